@@ -1,6 +1,6 @@
 //! The shared log beside a bare file with fdatasync and beside raft-engine, in one interleaved run.
 //!
-//! `cargo run --release -- [--dir DIRECTORY] [--seconds 4] [--rounds 5]`
+//! `cargo run --release -- [--dir DIRECTORY] [--seconds 4] [--rounds 5] [--bytes 256|4096]`
 //!
 //! 64 appenders in 64 groups, each with one append under way, contents of 256 bytes and of 4 KiB
 //! that no compression helps. Each group purges all but its last 256 entries, as a node does. Then
@@ -24,10 +24,12 @@ struct Options {
     dir: PathBuf,
     seconds: u64,
     rounds: usize,
+    /// Only the rows with contents of this length.
+    bytes: Option<usize>,
 }
 
 fn options() -> Result<Options, Failure> {
-    let mut options = Options { dir: std::env::temp_dir(), seconds: 4, rounds: 5 };
+    let mut options = Options { dir: std::env::temp_dir(), seconds: 4, rounds: 5, bytes: None };
     let mut arguments = std::env::args().skip(1);
     while let Some(name) = arguments.next() {
         let value = arguments.next().ok_or("each option takes a value")?;
@@ -35,7 +37,8 @@ fn options() -> Result<Options, Failure> {
             "--dir" => options.dir = value.into(),
             "--seconds" => options.seconds = value.parse()?,
             "--rounds" => options.rounds = value.parse()?,
-            _ => return Err(format!("{name}: --dir, --seconds and --rounds are known").into()),
+            "--bytes" => options.bytes = Some(value.parse()?),
+            _ => return Err(format!("{name} is none of --dir, --seconds, --rounds, --bytes").into()),
         }
     }
     Ok(options)
@@ -57,11 +60,15 @@ fn main() -> Result<(), Failure> {
 }
 
 fn run(root: &std::path::Path, options: &Options) -> Result<(), Failure> {
-    let settings = [
+    let mut settings = vec![
         Setting { length: 256, laggard: false },
         Setting { length: 4096, laggard: false },
         Setting { length: 4096, laggard: true },
     ];
+    settings.retain(|setting| options.bytes.is_none_or(|bytes| bytes == setting.length));
+    if settings.is_empty() {
+        return Err("--bytes is 256 or 4096".into());
+    }
     let time = Duration::from_secs(options.seconds);
     let mut rows: Vec<Vec<Vec<Row>>> = settings.iter().map(|_| vec![vec![]; 3]).collect();
     println!("{}", Row::HEADER);

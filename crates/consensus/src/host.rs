@@ -334,6 +334,9 @@ impl Host {
     /// replicas act on it at once.
     pub fn set_disk_state(&self, disk: DiskState, spare_bytes: u64) {
         self.fitness().set_disk(disk, spare_bytes);
+        // What makes the log faster is not worth a disk that fills.
+        let affordable_bytes = if disk == DiskState::Normal { spare_bytes / 4 } else { 0 };
+        self.inner.parts.seams.log.limit_spare_bytes(affordable_bytes);
     }
 
     /// How this node is.

@@ -8,7 +8,7 @@
 //!
 //! A directory holds `lock`, `identity` (magic `AHLOG-ID`, version u32, log id u64, CRC32C u32),
 //! after damage of a certain kind `doubt` (empty: groups that are unknown here may have been here),
-//! at times `spare` (a file that was a segment and is to be one again), and segments named by a
+//! at times `*.spare` (files that were segments and are to be some again), and segments named by a
 //! number of 16 hexadecimal digits that is never used twice. All numbers are little endian; *v* is a
 //! LEB128 number; checksums are CRC32C.
 //!
@@ -407,6 +407,10 @@ impl LogStore for SegmentedLog {
         }
     }
 
+    fn limit_spare_bytes(&self, bytes_max: u64) {
+        self.shared.state.lock().room.spare_bytes_max = bytes_max;
+    }
+
     fn group_bytes(&self, group: GroupId) -> u64 {
         self.shared.state.lock().index.bytes_of(group)
     }
@@ -587,6 +591,7 @@ fn build(
     let room = Room {
         reserve: config.segment_bytes / 16,
         groups: written.len() as u64,
+        spare_bytes_max: u64::MAX,
         ..Room::default()
     };
     let state = State {
@@ -615,7 +620,7 @@ fn build(
         current,
         prepared,
         aside: None,
-        spare: None,
+        spares: Vec::new(),
         number_next: recovered.number_next,
         number_own: recovered.number_next,
         batch: recovered.tail.batch,

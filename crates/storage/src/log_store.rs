@@ -232,6 +232,10 @@ pub trait LogStore: Send + Sync + 'static {
     /// unknown group is a new one. Until this is called, starts go on asking.
     fn unknown_groups_are_noted(&self);
 
+    /// From now on the log keeps so many bytes at most of files that it does not need, to write them again;
+    /// one such file it may always keep.
+    fn limit_spare_bytes(&self, bytes_max: u64);
+
     /// Bytes of a group's live entries: whom to ask for a snapshot.
     fn group_bytes(&self, group: GroupId) -> u64;
 
@@ -301,6 +305,10 @@ impl<L: LogLayer> LogStore for L {
 
     fn unknown_groups_are_noted(&self) {
         self.inner().unknown_groups_are_noted();
+    }
+
+    fn limit_spare_bytes(&self, bytes_max: u64) {
+        self.inner().limit_spare_bytes(bytes_max);
     }
 
     fn group_bytes(&self, group: GroupId) -> u64 {

@@ -57,8 +57,8 @@ pub(super) struct Index {
     recent: VecDeque<Recent>,
     contents: Contents,
     recent_bytes_max: usize,
-    /// Contents of removed entries. Freeing hundreds of them takes longer than everything else that is
-    /// done under the lock, so whoever holds it takes them away ([`Index::take_removed`]).
+    /// Contents of removed entries. Freeing all of a purge at once takes as long as an fsync, so the changes
+    /// that follow free a few each ([`Index::take_removed`]), and the writer the rest once it is idle.
     removed: Vec<Bytes>,
 }
 
@@ -100,9 +100,17 @@ impl Index {
         }
     }
 
-    /// What was removed since the last call, to be dropped without the lock.
-    pub(super) fn take_removed(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.removed)
+    /// Removed contents of at least so many bytes, or all that there are, to be dropped without the lock.
+    pub(super) fn take_removed(&mut self, bytes_min: u64) -> Vec<Bytes> {
+        let mut bytes = 0;
+        let first = self.removed.iter().rposition(|content| {
+            bytes += content.len() as u64;
+            bytes_min <= bytes
+        });
+        match first {
+            Some(first) => self.removed.split_off(first),
+            None => std::mem::take(&mut self.removed),
+        }
     }
 
     /// Bytes of a group's live entries.
@@ -362,5 +370,14 @@ mod tests {
         let slots = &index.groups[&group].slots;
         assert_eq!(slots.len(), 100);
         assert!(slots.capacity() < 1_000, "room for {}", slots.capacity());
+    }
+
+    #[test]
+    fn purged_contents_are_handed_out_in_parts_that_cover_what_is_asked_for() {
+        let mut index = Index::new(BTreeMap::new(), usize::MAX);
+        (0..100).for_each(|at| append(&mut index, 1, at));
+        index.purge(GroupId { shard: 1, incarnation: 1 }, LogPosition { term: 1, index: 89 });
+        let parts = [7, 15, u64::MAX, 1].map(|bytes| index.take_removed(bytes).len());
+        assert_eq!(parts, [1, 3, 86, 0]);
     }
 }

@@ -198,6 +198,8 @@ impl LogStore for MemoryLog {
         // None is in doubt here.
     }
 
+    fn limit_spare_bytes(&self, _bytes_max: u64) {}
+
     fn group_bytes(&self, group: GroupId) -> u64 {
         let state = self.shared.state.lock();
         let slots = state.visible.get(&group).into_iter().flat_map(|group| &group.slots);

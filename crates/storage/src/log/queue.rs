@@ -83,6 +83,8 @@ pub(super) struct Room {
     pub(super) wanted: u64,
     /// How often preparing a segment that someone waited for failed for want of space.
     pub(super) failures: u64,
+    /// Bytes of spare files that the disk can afford.
+    pub(super) spare_bytes_max: u64,
 }
 
 impl Room {
@@ -166,8 +168,8 @@ impl Shared {
         let admitted = self.admit(&mut state, &write, bytes, may_wait);
         let change = admitted.and_then(|()| state.accept(write));
         let change = change.unwrap_or_else(|error| Change::Nothing(Err(error)));
-        // Freed at the end of this call, without the lock.
-        let _removed = state.index.take_removed();
+        // Freed at the end of this call, without the lock. No less than comes, so that memory does not grow.
+        let _removed = state.index.take_removed(bytes);
         let bytes = match &change {
             Change::Nothing(_) => 0,
             Change::Append { .. }

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::frame::{FramePlace, FrameWriter};
 use super::recovery::{FoundSegment, Recovered, Tail, Unopened};
 use super::segment::{
-    DOUBT_NAME, HEADER_LENGTH, IDENTITY_NAME, SEGMENT_HEADER_BYTES, SPARE_NAME, USELESS_SUFFIX,
-    header, identity, log_id_of, name_of, number_of, path_of, read_identity, read_whole,
+    DOUBT_NAME, HEADER_LENGTH, IDENTITY_NAME, SEGMENT_HEADER_BYTES, SPARE_EXTENSION,
+    USELESS_SUFFIX, header, identity, log_id_of, name_of, number_of, path_of, read_identity,
+    read_whole,
 };
 use super::{Damage, OpenError, OpenReport};
 use crate::fs::{File, FileSystem};
@@ -19,6 +20,7 @@ const FIRST: u64 = 1;
 
 /// A file that is no part of the log any more, under the name for that.
 pub(super) struct Spare {
+    pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
     pub(super) length: u64,
 }
@@ -222,7 +224,9 @@ pub(super) fn tidy(
         for number in &recovered.leftovers {
             fs.remove(&path_of(dir, *number))?;
         }
-        remove_if_there(fs, &dir.join(SPARE_NAME))?;
+        for name in fs.list(dir)?.iter().filter(|name| name.ends_with(SPARE_EXTENSION)) {
+            fs.remove(&dir.join(name))?;
+        }
         fs.sync_dir(dir)?;
         Ok(kept)
     };
@@ -241,13 +245,13 @@ pub(super) fn recycle(
     dir: &Path,
     log_id: u64,
     number: u64,
-    spare: Spare,
+    spare: &Spare,
 ) -> io::Result<Arc<dyn File>> {
     spare.file.write_at(&header(log_id, number, spare.length), 0)?;
     spare.file.sync_data()?;
-    fs.rename(&dir.join(SPARE_NAME), &path_of(dir, number))?;
+    fs.rename(&spare.path, &path_of(dir, number))?;
     fs.sync_dir(dir)?;
-    Ok(spare.file)
+    Ok(Arc::clone(&spare.file))
 }
 
 /// Creates and prepares a segment, so that a later switch to it needs no space.
@@ -266,6 +270,18 @@ pub(super) fn prepare(
     file.sync_data()?;
     fs.sync_dir(dir)?;
     Ok(file)
+}
+
+/// Gives the space of spare files back. A failure is final, even for want of space: they are on no list
+/// any more.
+pub(super) fn remove_spares(
+    fs: &dyn FileSystem,
+    spares: impl IntoIterator<Item = Spare>,
+) -> io::Result<()> {
+    spares
+        .into_iter()
+        .try_for_each(|spare| remove_if_there(fs, &spare.path))
+        .map_err(io::Error::other)
 }
 
 /// Removes a segment whose preparation failed.

@@ -83,8 +83,8 @@ pub(super) struct Writer {
     pub(super) prepared: Option<Prepared>,
     /// Who makes and removes files; `None` if the writer does.
     pub(super) aside: Option<Aside>,
-    /// What the next segment can be made of.
-    pub(super) spare: Option<Spare>,
+    /// What the next segments can be made of.
+    pub(super) spares: Vec<Spare>,
     /// Number of the next segment that is made. None is used twice.
     pub(super) number_next: u64,
     /// The first one that this process has made. A disk that has lost something of an older one may
@@ -189,7 +189,7 @@ impl Writer {
     fn wait(&mut self, queue: &mut VecDeque<Queued>, poisoned: bool) -> Turn {
         let may_rest = poisoned || !self.has_upkeep();
         // What was made aside is taken in even if nothing else happens.
-        let may_sleep = poisoned || self.marked && !self.is_busy_aside();
+        let may_sleep = poisoned || self.marked && !self.is_busy_aside() && self.spares.len() <= 1;
         let mut rested = false;
         let mut state = self.shared.state.lock();
         // A log that has failed makes no more room.
@@ -241,6 +241,10 @@ impl Writer {
         } else if !idle {
             return Ok(()); // All is prepared: those who were just told want the lock now.
         }
+        if mark {
+            let removed = self.shared.state.lock().index.take_removed(u64::MAX);
+            drop(removed);
+        }
         self.prepare_ahead()
     }
 
@@ -261,7 +265,8 @@ impl Writer {
         }
         let bare = if turn { 0 } else { self.frame.length() };
         if !turn {
-            self.plan_upkeep(needed, &mut batch);
+            let waiting_bytes = queue.iter().map(|queued| queued.bytes).sum();
+            self.plan_upkeep(needed, waiting_bytes, &mut batch);
         }
         self.encode_changes(queue, &mut batch);
         let mut fsync = None;

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use crate::durable;
+use crate::fs::{FileSystem as _, RealFs};
 
 const MAGIC: &[u8; 8] = b"AHSTATE\0";
 
@@ -28,14 +29,27 @@ pub(super) enum Marker {
     Sequence(u64),
 }
 
-/// Publishes a completed checkpoint.
+/// Makes the marker of a new store.
+pub(super) fn create(path: &Path) -> io::Result<()> {
+    durable::replace_file(path, &encode(0))
+}
+
+/// Publishes a completed checkpoint, in place: a file that is replaced frees a block, and where freed blocks
+/// are discarded, the log's next fsync waits for that. A disk writes a sector whole; should it not, the marker
+/// is [`Marker::Damaged`] and the state is rebuilt.
 pub(super) fn write(path: &Path, sequence: u64) -> io::Result<()> {
+    let file = RealFs.open(path)?;
+    file.write_at(&encode(sequence), 0)?;
+    file.sync_data()
+}
+
+fn encode(sequence: u64) -> Vec<u8> {
     let mut content = Vec::with_capacity(MARKER_BYTES);
     content.extend_from_slice(MAGIC);
     content.extend_from_slice(&FORMAT.to_le_bytes());
     content.extend_from_slice(&sequence.to_le_bytes());
     content.extend_from_slice(&crc32c::crc32c(&content).to_le_bytes());
-    durable::replace_file(path, &content)
+    content
 }
 
 /// Reads the marker.

@@ -248,7 +248,7 @@ fn create(
         durable::sync_dir(&paths.engine)?;
         durable::sync_dir(&paths.current)?;
         // The marker comes last: a store without one was never handed out.
-        marker::write(&paths.marker, 0)?;
+        marker::create(&paths.marker)?;
         durable::sync_dir(&paths.dir)
     };
     durable().map_err(StateError::Io)?;

@@ -216,3 +216,29 @@ fn who_looks_for_damage_reads_the_disk_and_not_the_memory() {
     assert!(matches!(damaged, Err(ReadError::Corrupt { index: 3, .. })), "{damaged:?}");
     assert_eq!(log.damaged_groups(), [group(1)]);
 }
+
+#[test]
+fn copies_are_few_beside_callers_that_wait_until_the_log_is_far_too_large() {
+    let config =
+        LogConfig { segment_bytes: 2 << 20, disk_bytes_target: 16 << 20, ..LogConfig::default() };
+    let opened =
+        SegmentedLog::open_stepped(Arc::new(MemoryFs::new()), Path::new(DIR), config, false);
+    let (log, mut stepper) = opened.unwrap();
+    // The most that was copied in one batch, below and above one and a half times the target.
+    let mut copied = [0, 0];
+    for round in 0..300 {
+        let (before, indexes) = (log.stats(), round * 32..round * 32 + 32);
+        let group = group(if round < 50 { 1 } else { 2 });
+        log.submit(append(group, 1, indexes, 4096), Box::new(Result::unwrap));
+        if 50 < round {
+            log.submit(
+                LogWrite::Purge { group, up_to: at(1, round * 32) },
+                Box::new(Result::unwrap),
+            );
+        }
+        stepper.step(usize::MAX);
+        let most = &mut copied[usize::from(24 << 20 < before.disk_bytes)];
+        *most = (log.stats().bytes_written - before.bytes_written - 32 * 4096).max(*most);
+    }
+    assert!((16 << 10..40 << 10).contains(&copied[0]) && 200 << 10 < copied[1], "{copied:?}");
+}

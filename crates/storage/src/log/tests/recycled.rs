@@ -1,8 +1,10 @@
 //! Segments that are made of old ones: what stood in them before is no part of them.
 
 use super::*;
+use crate::fs::FileSystem as _;
+use crate::log::LogStepper;
 use crate::log::frame::{FramePlace, read_frame};
-use crate::log::segment::{SPARE_NAME, path_of, read_identity};
+use crate::log::segment::{SPARE_EXTENSION, path_of, read_identity};
 
 const BUSY: GroupId = group(2);
 
@@ -22,9 +24,12 @@ fn recycled(fs: &MemoryFs) -> usize {
     fs.trace().iter().filter(|call| call.contains("rename") && call.contains("spare")).count()
 }
 
+fn spares(fs: &MemoryFs) -> usize {
+    fs.list(Path::new(DIR)).unwrap().iter().filter(|name| name.ends_with(SPARE_EXTENSION)).count()
+}
+
 /// The newest segment's path and bytes, and the offsets of its frames.
 fn newest(fs: &MemoryFs) -> (std::path::PathBuf, Vec<u8>, Vec<usize>) {
-    use crate::fs::FileSystem as _;
     let dir = Path::new(DIR);
     let log_id = read_identity(&*fs.open(&dir.join("identity")).unwrap()).unwrap().unwrap();
     for name in segments(fs).iter().rev() {
@@ -131,11 +136,9 @@ fn segments_of_an_earlier_start_are_removed_and_not_used_again() {
 
 #[test]
 fn a_spare_that_a_crash_left_is_removed() {
-    use crate::fs::FileSystem as _;
     let fs = MemoryFs::new();
     let log = open(&fs, small()).unwrap();
-    let has_spare =
-        |fs: &MemoryFs| fs.list(Path::new(DIR)).unwrap().iter().any(|name| name == SPARE_NAME);
+    let has_spare = |fs: &MemoryFs| 0 < spares(fs);
     let mut index = 0;
     while !has_spare(&fs) {
         churn(&log, index..index + 1);
@@ -147,4 +150,54 @@ fn a_spare_that_a_crash_left_is_removed() {
     let log = open(&left, small()).unwrap();
     assert!(!has_spare(&left));
     assert_eq!(read_all(&log, BUSY).last().unwrap(), &entry(BUSY, 1, index - 1, 300));
+}
+
+/// Writes entries without a rest, and purges them all at once.
+fn fill_and_purge(log: &SegmentedLog, stepper: &mut LogStepper, indexes: std::ops::Range<u64>) {
+    let purge = LogWrite::Purge { group: BUSY, up_to: at(1, indexes.end - 1) };
+    let appends = indexes.map(|index| append(BUSY, 1, index..index + 1, 300));
+    for change in appends.chain([purge, vote(BUSY, 1, 1)]) {
+        log.submit(change, Box::new(Result::unwrap));
+        stepper.step(usize::MAX);
+    }
+}
+
+/// A busy log whose last purge has freed many segments.
+fn with_spares(fs: &MemoryFs) -> (SegmentedLog, LogStepper) {
+    let config = LogConfig { disk_bytes_target: 1 << 20, ..small() };
+    let opened = SegmentedLog::open_stepped(Arc::new(fs.clone()), Path::new(DIR), config, false);
+    let (log, mut stepper) = opened.unwrap();
+    fill_and_purge(&log, &mut stepper, 0..150);
+    assert!(5 < spares(fs), "{}", spares(fs));
+    (log, stepper)
+}
+
+#[test]
+fn a_busy_log_uses_all_that_a_purge_frees() {
+    let fs = MemoryFs::new();
+    let (log, mut stepper) = with_spares(&fs);
+    fs.keep_trace();
+    fill_and_purge(&log, &mut stepper, 150..250);
+    let is_dear = |call: &String| call.contains("create") || call.contains("remove");
+    assert!(5 < recycled(&fs) && !fs.trace().iter().any(is_dear), "{:?}", fs.trace());
+}
+
+#[test]
+fn an_idle_log_gives_its_spares_back() {
+    let fs = MemoryFs::new();
+    let (_log, mut stepper) = with_spares(&fs);
+    (0..spares(&fs)).for_each(|_| stepper.step(0));
+    assert_eq!(spares(&fs), 1);
+}
+
+#[test]
+fn a_busy_log_gives_its_spares_back_one_by_one_when_the_disk_needs_them() {
+    let fs = MemoryFs::new();
+    let (log, mut stepper) = with_spares(&fs);
+    log.limit_spare_bytes(0);
+    for left in (1..spares(&fs)).rev() {
+        log.submit(vote(BUSY, 1, 1), Box::new(Result::unwrap));
+        stepper.step(usize::MAX);
+        assert_eq!(spares(&fs), left);
+    }
 }

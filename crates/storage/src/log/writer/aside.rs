@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::thread::{Builder, Scope};
 
-use super::super::segment::{SPARE_NAME, Segment};
+use super::super::segment::{SPARE_EXTENSION, Segment};
 use super::super::tidy::{self, Spare};
 use super::Prepared;
 use crate::fs::{File, FileSystem, is_no_space};
@@ -91,14 +91,15 @@ pub(super) struct NextSegment {
     pub(super) length_min: u64,
     /// Bytes that the log may still take on disk.
     pub(super) bytes_left: u64,
-    pub(super) spare: Option<Spare>,
+    /// The last one is used if it is as long as it should be; all others are removed.
+    pub(super) spares: Vec<Spare>,
 }
 
 impl NextSegment {
     /// Makes it as long as it should be, or as it must be if there is no space for that.
     ///
     /// # Errors
-    /// The disk's. If that is for want of space, nothing of the segment and no spare file is left.
+    /// The disk's. If that is for want of space, nothing of the segment and none of its spares is left.
     pub(super) fn make(mut self) -> io::Result<Prepared> {
         match self.make_of(self.length) {
             Err(error) if is_no_space(&error) && self.length_min < self.length => {
@@ -110,12 +111,9 @@ impl NextSegment {
 
     fn make_of(&mut self, length: u64) -> io::Result<Prepared> {
         let (fs, dir, log_id, number) = (&*self.fs, &*self.dir, self.log_id, self.number);
-        let spare = self.spare.take_if(|spare| spare.length == length);
-        if self.spare.take().is_some() {
-            // It cannot be used: its space is given back.
-            tidy::remove_if_there(fs, &dir.join(SPARE_NAME))?;
-        }
-        let made = within_bound(length, self.bytes_left).and_then(|()| match spare {
+        let spare = self.spares.pop_if(|spare| spare.length == length);
+        tidy::remove_spares(fs, self.spares.drain(..))?;
+        let made = within_bound(length, self.bytes_left).and_then(|()| match &spare {
             Some(spare) => tidy::recycle(fs, dir, log_id, number, spare),
             None => tidy::prepare(fs, dir, log_id, number, length),
         });
@@ -123,7 +121,7 @@ impl NextSegment {
             Ok(file) => Ok(Prepared { segment: Arc::new(Segment { number, file }), length }),
             Err(error) if is_no_space(&error) => {
                 tidy::remove_failed(fs, dir, number)?;
-                tidy::remove_if_there(fs, &dir.join(SPARE_NAME))?;
+                tidy::remove_spares(fs, spare)?;
                 Err(error)
             }
             Err(error) => Err(error),
@@ -143,17 +141,17 @@ pub(super) fn within_bound(more: u64, bytes_left: u64) -> io::Result<()> {
 /// The file of a segment that is no part of the log any more.
 pub(super) struct Gone {
     pub(super) path: PathBuf,
-    /// Whether the next segment is to be made of it.
+    /// Whether another segment is to be made of it.
     pub(super) is_spare: bool,
     /// `None` if somebody still reads it.
     pub(super) file: Option<Arc<dyn File>>,
 }
 
-/// Removes files, oldest first, or gives them the name of the spare one.
+/// Removes files, oldest first, or gives them the names of spare ones.
 pub(super) fn remove(fs: &dyn FileSystem, dir: &Path, files: Vec<Gone>) -> io::Result<()> {
     for Gone { path, is_spare, file } in files {
         if is_spare {
-            fs.rename(&path, &dir.join(SPARE_NAME))?;
+            fs.rename(&path, &path.with_extension(SPARE_EXTENSION))?;
         } else {
             fs.remove(&path)?;
         }

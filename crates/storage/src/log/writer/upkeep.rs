@@ -9,7 +9,7 @@ use super::super::frame::{
 };
 use super::super::queue::{Room, State};
 use super::super::read::read_entry;
-use super::super::segment::{SEGMENT_HEADER_BYTES, SPARE_NAME, Segment, header, path_of};
+use super::super::segment::{SEGMENT_HEADER_BYTES, SPARE_EXTENSION, Segment, header, path_of};
 use super::super::tidy::{self, Spare};
 use super::super::written::SegmentUse;
 use super::aside::{self, Errand, Gone, NextSegment, Outcome};
@@ -22,6 +22,10 @@ const OLDEST_BYTES: u64 = FRAME_OVERHEAD_BYTES + 11;
 /// Frames of a segment, at least, if it may be longer: a turn takes four fsyncs more than a frame,
 /// three of them aside, and then fewer than one in a hundred.
 const FRAMES_MIN: u64 = 512;
+/// Copies make a batch longer by this part of it,
+const COPY_SHARE: u64 = 4;
+/// or by this many bytes, which an fsync hardly feels.
+const COPY_BYTES_MIN: u64 = 32 << 10;
 /// Slots looked at per batch while searching for entries to copy.
 const SCAN_SLOTS_MAX: usize = 16 * 1024;
 
@@ -116,7 +120,7 @@ impl Writer {
     }
 
     /// Puts into the batch what is due: the number of the oldest segment, and copies.
-    pub(super) fn plan_upkeep(&mut self, needed: u64, batch: &mut Batch) {
+    pub(super) fn plan_upkeep(&mut self, needed: u64, waiting_bytes: u64, batch: &mut Batch) {
         if 0 < self.notes_left {
             return;
         }
@@ -134,7 +138,7 @@ impl Writer {
         }
         let free = self.current.free().saturating_sub(self.frame.length());
         if needed + self.copy_room() + self.reserve() <= free && self.take_room(self.copy_room()) {
-            batch.copies = self.plan_copies();
+            batch.copies = self.plan_copies(self.copy_budget(waiting_bytes));
             for copied in &mut batch.copies {
                 let position = copied.position();
                 self.frame.copy(copied.group, position.index, 1);
@@ -147,8 +151,18 @@ impl Writer {
         self.config.segment_bytes / 16
     }
 
-    /// Live entries of the oldest segment, in order, as many as fit into one batch.
-    fn plan_copies(&mut self) -> Vec<Copied> {
+    /// Bytes of copies beside changes of so many bytes. Their callers wait for the copies too, so these are
+    /// few, until the log is half as large again as it should be.
+    fn copy_budget(&self, waiting_bytes: u64) -> u64 {
+        let is_urgent = self.config.disk_bytes_target < self.written.uses.disk_bytes() / 3 * 2;
+        if waiting_bytes == 0 || is_urgent {
+            return self.config.copy_bytes_max;
+        }
+        (waiting_bytes / COPY_SHARE).max(COPY_BYTES_MIN).min(self.config.copy_bytes_max)
+    }
+
+    /// Live entries of the oldest segment, in order: of so many bytes, or a single longer one.
+    fn plan_copies(&mut self, bytes_max: u64) -> Vec<Copied> {
         let Some(oldest) = self.written.uses.oldest() else { return vec![] };
         let victim = oldest.segment.number;
         if self.copying.victim != victim {
@@ -170,7 +184,7 @@ impl Writer {
                 Search::Paused => break,
             };
             let cost = u64::from(length) + SMALL_RECORD_BYTES + ENTRY_OVERHEAD_BYTES;
-            if self.config.copy_bytes_max < bytes + cost && !copies.is_empty() {
+            if bytes_max < bytes + cost && !copies.is_empty() {
                 break;
             }
             if self.copy_room() < cost + FRAME_OVERHEAD_BYTES {
@@ -319,12 +333,13 @@ impl Writer {
             let (segment, length) = (Arc::clone(&next.segment), next.length);
             return self.lengthen(segment, length, room.wanted + 2 * room.opening());
         }
-        Ok(())
+        self.trim_spares(room)
     }
 
     fn make_next(&mut self, wanted: u64, is_awaited: bool) -> io::Result<()> {
         let least = wanted + self.reserve() + SEGMENT_HEADER_BYTES + super::SEAL_BYTES;
         let length_min = self.config.segment_bytes.max(least.next_multiple_of(4096));
+        let spares = self.take_spares();
         let next = NextSegment {
             fs: Arc::clone(&self.fs),
             dir: self.dir.clone(),
@@ -333,7 +348,7 @@ impl Writer {
             length: self.paced_length().max(length_min),
             length_min,
             bytes_left: self.bytes_left(),
-            spare: self.spare.take(),
+            spares,
         };
         self.run_errand(Box::new(move || next.make().map(Some)), is_awaited)
     }
@@ -388,12 +403,25 @@ impl Writer {
         paced.clamp(config.segment_bytes, config.segment_bytes_max)
     }
 
-    /// Gives the space of what cannot be used back.
-    fn drop_spare(&mut self) -> io::Result<()> {
-        match self.spare.take() {
-            Some(_) => tidy::remove_if_there(&*self.fs, &self.dir.join(SPARE_NAME)),
-            None => Ok(()),
+    /// Removes a spare file if there are too many for the disk, or for a log that is idle. One at a time: the
+    /// writer may have to wait for the errand.
+    fn trim_spares(&mut self, room: &Room) -> io::Result<()> {
+        let is_surplus = self.marked || room.spare_bytes_max < self.spare_bytes();
+        if self.spares.len() <= 1 || !is_surplus {
+            return Ok(());
         }
+        let (fs, spare) = (Arc::clone(&self.fs), self.spares.remove(0));
+        self.run_errand(Box::new(move || tidy::remove_spares(&*fs, [spare]).map(|()| None)), false)
+    }
+
+    /// The spare files that are used or removed for more room in the log: all of them if space is short.
+    fn take_spares(&mut self) -> Vec<Spare> {
+        let kept = if self.short_of_space { 0 } else { self.spares.len().saturating_sub(1) };
+        self.spares.split_off(kept)
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        self.spares.iter().map(|spare| spare.length).sum()
     }
 
     fn lengthen(&mut self, segment: Arc<Segment>, length: u64, wanted: u64) -> io::Result<()> {
@@ -402,7 +430,8 @@ impl Writer {
         if longer <= length {
             return Ok(());
         }
-        self.drop_spare()?;
+        let spares = self.take_spares();
+        tidy::remove_spares(&*self.fs, spares)?;
         aside::within_bound(longer - length, self.bytes_left())?;
         segment.file.allocate(longer)?;
         // The file first: a header that is durable never promises a length that is not.
@@ -417,7 +446,9 @@ impl Writer {
     /// Bytes that the log may still take on disk.
     fn bytes_left(&self) -> u64 {
         let next = self.prepared.as_ref().map_or(0, |next| next.length);
-        self.config.disk_bytes_max.saturating_sub(self.written.uses.disk_bytes() + next)
+        self.config
+            .disk_bytes_max
+            .saturating_sub(self.written.uses.disk_bytes() + next + self.spare_bytes())
     }
 
     /// Removes the segments before `oldest`, which the disk now says is the oldest.
@@ -441,14 +472,16 @@ impl Writer {
             // Segments grow and shrink: what was as long as the current one is likely to be
             // wanted again.
             let is_spare = file.is_some()
-                && self.spare.is_none()
+                && self.spare_bytes() < self.config.disk_bytes_target
                 && self.number_own <= number
                 && length == self.current.length
                 && !self.short_of_space;
+            let path = path_of(&self.dir, number);
             if is_spare {
-                self.spare = file.clone().map(|file| Spare { file, length });
+                let path = path.with_extension(SPARE_EXTENSION);
+                self.spares.extend(file.clone().map(|file| Spare { path, file, length }));
             }
-            files.push(Gone { path: path_of(&self.dir, number), is_spare, file });
+            files.push(Gone { path, is_spare, file });
         }
         let (fs, dir) = (Arc::clone(&self.fs), self.dir.clone());
         // Some file systems need space to remove a file. What is not removed then is on no list any more,
@@ -465,7 +498,7 @@ impl Writer {
         state.stats.segments = self.written.uses.len() as u64 + u64::from(next.is_some());
         state.stats.disk_bytes = self.written.uses.disk_bytes()
             + next.map_or(0, |next| next.length)
-            + self.spare.as_ref().map_or(0, |spare| spare.length);
+            + self.spare_bytes();
         state.stats.disk_bytes_max = Some(self.config.disk_bytes_max);
     }
 }
