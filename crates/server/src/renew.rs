@@ -16,8 +16,8 @@ use std::time::Duration;
 use anchorhold_consensus::{Exit, is_newborns_log};
 use anchorhold_storage::snapshot::{SnapshotError, SnapshotStore};
 use anchorhold_storage::{
-    LogStore, Opened, RenewError, RenewableState, Renewed, SledConfig, SledState, StateError,
-    StateStats, StateStore,
+    DiskState, LogStore, Opened, RenewError, RenewableState, Renewed, SledConfig, SledState,
+    StateError, StateStats, StateStore,
 };
 use metrics::counter;
 use tokio::sync::oneshot;
@@ -54,12 +54,22 @@ impl BloatRules {
         }
     }
 
+    /// The rules of a running node. A renewal never makes its disk's state worse, and one that is almost full
+    /// already needs it most: that is how it gets back the room of replicas that have left.
+    fn while_running(config: &DiskConfig, disk: DiskState) -> Self {
+        match disk {
+            DiskState::Normal => Self::of(config),
+            DiskState::AlmostFull | DiskState::Full => {
+                Self { spare_bytes: config.full_bytes, ..Self::of(config) }
+            }
+        }
+    }
+
     fn is_bloated(&self, size: &Size) -> bool {
         self.disk_bytes_min <= size.tree && size.rows < size.tree / self.factor_max.max(1)
     }
 
-    /// Free bytes without which a state is not written anew. A start discards what a running node leaves
-    /// for want of them: both go by this.
+    /// Free bytes without which a state is not written anew. A start discards it for want of them.
     fn needed_bytes(&self, size: &Size) -> u64 {
         size.of_copy().saturating_add(self.spare_bytes)
     }
@@ -121,16 +131,19 @@ impl Renewal {
 
     /// Looks for ever, the first time after a while.
     pub async fn run(self) {
-        let (rules, mut has_warned) = (BloatRules::of(&self.config), false);
+        let mut has_warned = false;
         loop {
             tokio::time::sleep(Duration::from_secs(self.config.renew_interval_s)).await;
             let (stats, row_bytes) = (self.state.stats(), self.row_bytes());
             let (size, disk_bytes) = (Size::new(stats, row_bytes), stats.disk_bytes);
+            let free = self.core.disk.free_bytes();
+            let rules =
+                BloatRules::while_running(&self.config, self.core.host.fitness_report().disk);
             if !rules.is_bloated(&size) {
                 has_warned = false;
                 continue;
             }
-            let (needed, free) = (rules.needed_bytes(&size), self.core.disk.free_bytes());
+            let needed = rules.needed_bytes(&size);
             if free < needed {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
@@ -144,7 +157,7 @@ impl Renewal {
                 }
                 continue;
             }
-            self.renew(disk_bytes, row_bytes).await;
+            self.renew(disk_bytes, row_bytes, rules.spare_bytes).await;
         }
     }
 
@@ -155,7 +168,7 @@ impl Renewal {
         replicas.iter().chain([&catalog]).map(|replica| replica.state().bytes).sum()
     }
 
-    async fn renew(&self, disk_bytes: u64, row_bytes: u64) {
+    async fn renew(&self, disk_bytes: u64, row_bytes: u64, spare_bytes: u64) {
         tracing::info!(disk_bytes, row_bytes, "the state is bloated: it is written anew");
         let begun = self.core.clock.monotonic();
         let stop = Stop(Arc::default());
@@ -163,6 +176,7 @@ impl Renewal {
             is_stopped: Arc::clone(&stop.0),
             core: Arc::clone(&self.core),
             config: self.config.clone(),
+            spare_bytes,
             copied: 0,
             of: row_bytes,
             said: begun,
@@ -205,6 +219,8 @@ struct Pace {
     is_stopped: Arc<AtomicBool>,
     core: Arc<Core>,
     config: DiskConfig,
+    /// It breaks off when fewer bytes are free.
+    spare_bytes: u64,
     copied: u64,
     of: u64,
     /// Monotonic time of the last line.
@@ -221,7 +237,7 @@ impl Pace {
             self.said = now;
             tracing::info!(copied = self.copied, of = self.of, "the state is being written anew");
         }
-        let is_cramped = self.core.disk.free_bytes() < self.config.almost_full_bytes;
+        let is_cramped = self.core.disk.free_bytes() < self.spare_bytes;
         if is_cramped || self.is_stopped.load(Ordering::Relaxed) {
             return ControlFlow::Break(());
         }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anchorhold_proto::v1;
 
-use crate::cluster::{Cluster, geo};
+use crate::cluster::{Cluster, eventually, geo};
 
 /// The number of the copy that is in use.
 fn renewals(dir: &Path) -> u64 {
@@ -61,5 +62,24 @@ async fn a_bloated_state_is_written_anew_and_nobody_notices() {
         cluster.restart(0).await;
         cluster.wait_healthy().await;
     }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_is_almost_full_gets_the_room_of_a_bloated_state_back() {
+    let is_restart = AtomicBool::new(false);
+    let mut cluster = Cluster::start_with(1, move |config| {
+        if is_restart.swap(true, Ordering::Relaxed) {
+            config.disk.renew_interval_s = 1;
+            config.disk.renew_bytes_min = 1;
+            // Any disk is almost full by this.
+            config.disk.almost_full_bytes = 1 << 60;
+        }
+    })
+    .await;
+    cluster.stop(0).await;
+    cluster.restart(0).await;
+    let dir = cluster.dir(0);
+    eventually("the state is renewed", || async { (0 < renewals(dir)).then_some(()) }).await;
     cluster.stop_all().await;
 }
