@@ -263,9 +263,9 @@ impl Transport {
         let attempt_timeout = attempt_timeout.max(more);
         let attempt_end = begun.checked_add(attempt_timeout).map_or(end, |at| at.min(end));
         let sent = self.attempt(&node, call.method, call.body.clone(), attempt_end).await;
-        let took = sent.is_ok().then(|| begun.elapsed());
+        let took = sent.as_ref().map(|_| begun.elapsed()).map_err(|(origin, _)| *origin);
         upload.note(took);
-        if let Some(took) = took {
+        if let Ok(took) = took {
             self.patience.lock().entry(call.method.path).or_default().note(took);
         }
         (node, sent)

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use anchorhold_proto::limits::sending_time;
 
+use crate::retry::Origin;
+
 /// Smaller requests leave within half a second: a silent node is not to be waited for longer because of them.
 const LARGE_BYTES: usize = 64 << 10;
 
@@ -50,12 +52,16 @@ impl Upload<'_> {
         micros.map_or(slowest, |micros| slowest.min(Duration::from_micros(micros)))
     }
 
-    /// Takes in how long a try took that was answered; `None` if one was not.
-    pub(crate) fn note(&self, took: Option<Duration>) {
+    /// Takes in how long a try took that succeeded, or where one failed.
+    pub(crate) fn note(&self, took: Result<Duration, Origin>) {
+        let speed = match took {
+            Ok(took) => self.bytes as u128 * 1_000_000 / took.as_micros().max(1),
+            Err(Origin::NoAnswer) => 0,
+            // A refusal says nothing of the uplink: it may come before the request has left.
+            Err(Origin::NotSent | Origin::Answered) => return,
+        };
         if self.bytes != 0 {
-            let speed = |took: Duration| self.bytes as u128 * 1_000_000 / took.as_micros().max(1);
-            let speed = u64::try_from(took.map_or(0, speed)).unwrap_or(u64::MAX);
-            self.all.speed.store(speed, Ordering::Relaxed);
+            self.all.speed.store(u64::try_from(speed).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
     }
 }
@@ -87,14 +93,17 @@ mod tests {
         let uploads = Uploads::default();
         let (large, small) = (uploads.begin(1 << 20), uploads.begin(1_000));
         let quick = Duration::from_millis(500);
-        large.note(Some(quick));
+        large.note(Ok(quick));
         // It says nothing of the uplink.
-        small.note(Some(Duration::from_secs(9)));
+        small.note(Ok(Duration::from_secs(9)));
         assert_eq!(large.time(), quick);
-        large.note(Some(Duration::from_secs(60)));
+        large.note(Ok(Duration::from_secs(60)));
         assert_eq!(large.time(), Duration::from_secs(8));
-        large.note(Some(quick));
-        large.note(None);
+        large.note(Ok(quick));
+        large.note(Err(Origin::Answered));
+        large.note(Err(Origin::NotSent));
+        assert_eq!(large.time(), quick);
+        large.note(Err(Origin::NoAnswer));
         assert_eq!(large.time(), Duration::from_secs(8));
     }
 }
