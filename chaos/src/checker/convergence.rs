@@ -61,6 +61,10 @@ fn check_digests(shard: &FinalShard, names: &BTreeMap<u64, &str>, findings: &mut
             DigestRead::Made { applied_index, digest, .. } => {
                 digests.entry(*applied_index).or_default().insert(digest);
             }
+            DigestRead::Damaged(reason) => {
+                let text = || format!("node {}: {reason}", node(replica.node_id));
+                findings.violate(Invariant::ReplicasEqual, text, Vec::new);
+            }
             DigestRead::Failed(reason) => {
                 findings.leave_open(Invariant::ReplicasEqual, || {
                     format!(
@@ -80,7 +84,7 @@ fn check_digests(shard: &FinalShard, names: &BTreeMap<u64, &str>, findings: &mut
                 DigestRead::Made { applied_index, anchors, digest } if applied_index == index => {
                     Some(format!("{} {digest} ({anchors} anchors)", node(replica.node_id)))
                 }
-                DigestRead::Made { .. } | DigestRead::Failed(_) => None,
+                DigestRead::Made { .. } | DigestRead::Failed(_) | DigestRead::Damaged(_) => None,
             })
             .collect();
         findings.violate(
@@ -257,6 +261,11 @@ mod tests {
                 *digest =
                     DigestRead::Made { applied_index: 7, anchors: 3, digest: "ab".to_owned() };
             },
+            Invariant::ReplicasEqual,
+        );
+        let damaged = DigestRead::Damaged("it counts 3 anchors, 2 lie there".to_owned());
+        check_broken(
+            |state| state.shards[2].replicas[1].digest = damaged,
             Invariant::ReplicasEqual,
         );
         let stack = |state: &mut FinalState| {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, Client, ClientConfig, ClientError, admin_v1, v1};
+use anchorhold_client::{AdminClient, Client, ClientConfig, ClientError, Reason, admin_v1, v1};
 use anchorhold_proto::SessionToken;
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -102,6 +102,8 @@ pub enum DigestRead {
     },
     /// None, and why.
     Failed(String),
+    /// It says that its rows contradict each other, and how.
+    Damaged(String),
 }
 
 /// How long replicas may take to become equal after the heal.
@@ -273,6 +275,9 @@ async fn digest(admin: &AdminClient, shard_id: u64) -> DigestRead {
             anchors: reply.anchors,
             digest: reply.digest,
         },
+        Err(error) if error.reason() == Some(Reason::ReplicaDamaged) => {
+            DigestRead::Damaged(error.to_string())
+        }
         Err(error) => DigestRead::Failed(error.to_string()),
     }
 }
@@ -282,7 +287,7 @@ impl DigestRead {
     fn content(&self) -> Option<&str> {
         match self {
             Self::Made { digest, .. } => Some(digest),
-            Self::Failed(_) => None,
+            Self::Failed(_) | Self::Damaged(_) => None,
         }
     }
 }

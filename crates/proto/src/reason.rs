@@ -197,6 +197,8 @@ reasons! {
     DeadlineExceeded = "DEADLINE_EXCEEDED", DeadlineExceeded, Change,
         "The request's time was over before anything was proposed. Nothing was written. Give it a \
          longer deadline.";
+    ReplicaDamaged = "REPLICA_DAMAGED", DataLoss, Change,
+        "A replica's rows are not what it has applied. `anchorhold debug state verify` says what to do.";
     Internal = "INTERNAL", Internal, Change,
         "A bug, or nodes of versions that do not fit. A write may have been done: read before you decide \
          again. The node's log says more; report it.";

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use anchorhold_consensus::{DigestError, Replica, node_of_catalog_replica};
 use anchorhold_model::{NodeId, ShardId};
+use anchorhold_storage::StateError;
 use futures::future::join_all;
 use metrics::counter;
 
 use crate::core::Core;
-use crate::request::{self, HeldDigest, NodeReply, NodeRequest};
+use crate::request::{self, HeldDigest, NoDigest, NodeReply, NodeRequest};
 use crate::seams_real::with_causes;
 use crate::telemetry::name;
 
@@ -34,7 +35,7 @@ pub struct Comparison {
     /// The index; 0 if none could be found that any replica was at.
     pub index: u64,
     /// What each node's replica holds, or why that is not known.
-    pub replicas: BTreeMap<NodeId, Result<HeldDigest, String>>,
+    pub replicas: BTreeMap<NodeId, Result<HeldDigest, NoDigest>>,
 }
 
 impl Comparison {
@@ -43,9 +44,10 @@ impl Comparison {
         self.replicas.values().flatten().map(|held| held.digest.as_str()).collect()
     }
 
-    /// Whether two replicas differ.
+    /// Whether two replicas differ, or one is damaged: it differs from any sound one.
     pub fn is_different(&self) -> bool {
         1 < self.digests().len()
+            || self.replicas.values().any(|held| matches!(held, Err(NoDigest::Damaged(_))))
     }
 
     /// Whether all replicas were asked, answered, and are equal.
@@ -58,9 +60,12 @@ impl Comparison {
         if !self.is_different() {
             return None;
         }
-        let held = self.replicas.iter().filter_map(|(node, held)| {
-            let held = held.as_ref().ok()?;
-            Some(format!("node {node} holds {} ({} anchors)", held.digest, held.anchors))
+        let held = self.replicas.iter().filter_map(|(node, held)| match held {
+            Ok(held) => {
+                Some(format!("node {node} holds {} ({} anchors)", held.digest, held.anchors))
+            }
+            Err(NoDigest::Damaged(reason)) => Some(format!("node {node}'s is damaged ({reason})")),
+            Err(NoDigest::Unknown(_)) => None,
         });
         let held: Vec<_> = held.collect();
         Some(format!(
@@ -84,13 +89,21 @@ impl Core {
         index: Option<u64>,
         patience: Duration,
         bytes_per_second: u64,
-    ) -> Result<HeldDigest, String> {
-        let replica = self.replica(shard).ok_or("this node has no replica of the shard")?;
+    ) -> Result<HeldDigest, NoDigest> {
+        let replica =
+            self.replica(shard).ok_or_else(|| unknown("this node has no replica of the shard"))?;
         let found = loop {
+            let loads = replica.loads();
+            // Rows that are being removed or replaced contradict each other for a while.
+            let is_undisturbed =
+                || !replica.is_stopped() && loads.is_multiple_of(2) && loads == replica.loads();
             match replica.digest(index, patience, bytes_per_second).await {
                 // One after the other: two who gave up for each other would both learn nothing.
                 Err(DigestError::Busy) => tokio::time::sleep(BUSY_PAUSE).await,
-                decided => break decided.map_err(|error| with_causes(&error))?,
+                Err(DigestError::State(StateError::Damaged { reason })) if is_undisturbed() => {
+                    return Err(NoDigest::Damaged(reason));
+                }
+                decided => break decided.map_err(|error| unknown(with_causes(&error)))?,
             }
         };
         Ok(HeldDigest {
@@ -129,7 +142,7 @@ impl Core {
             let is_away = |node: NodeId| node != self.place.node && !self.host.is_heard(node);
             let is_complete =
                 tried.replicas.iter().all(|(node, held)| held.is_ok() || is_away(*node));
-            if known(&best) <= known(&tried) {
+            if tried.is_different() || known(&best) <= known(&tried) {
                 best = tried;
             }
             if is_complete || best.is_different() || end.has_passed() {
@@ -191,17 +204,17 @@ impl Core {
         index: u64,
         bytes_per_second: u64,
         budget: Duration,
-    ) -> Result<HeldDigest, String> {
+    ) -> Result<HeldDigest, NoDigest> {
         if node == self.place.node {
             let digest = self.digest(shard, Some(index), PATIENCE, bytes_per_second);
             let digest = tokio::time::timeout(budget, digest).await;
-            return digest.unwrap_or_else(|_| Err(format!("no digest within {budget:?}")));
+            return digest.unwrap_or_else(|_| Err(unknown(format!("no digest within {budget:?}"))));
         }
         let patience_ms = u64::try_from(PATIENCE.as_millis()).unwrap_or(u64::MAX);
         let question = NodeRequest::Digest { shard, index, patience_ms, bytes_per_second };
-        let question = request::encode(&question).map_err(|error| error.to_string())?;
+        let question = request::encode(&question).map_err(unknown)?;
         let answer = self.host.call(node, question, budget).await;
-        let answer = answer.map_err(|error| format!("it does not answer: {error}"))?;
+        let answer = answer.map_err(|error| unknown(format!("it does not answer: {error}")))?;
         match request::decode::<NodeReply>(&answer) {
             Ok(NodeReply::Digested(held)) => held,
             Ok(
@@ -209,21 +222,25 @@ impl Core {
                 | NodeReply::Shard(_)
                 | NodeReply::BallastReleased(_)
                 | NodeReply::Operated(_),
-            ) => Err("it answered something else".to_owned()),
-            Err(error) => Err(error.to_string()),
+            ) => Err(unknown("it answered something else")),
+            Err(error) => Err(unknown(error)),
         }
     }
+}
+
+fn unknown(why: impl ToString) -> NoDigest {
+    NoDigest::Unknown(why.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn held(digest: &str) -> Result<HeldDigest, String> {
+    fn held(digest: &str) -> Result<HeldDigest, NoDigest> {
         Ok(HeldDigest { applied_index: 7, revision: 3, anchors: 2, digest: digest.to_owned() })
     }
 
-    fn comparison(replicas: [Result<HeldDigest, String>; 3]) -> Comparison {
+    fn comparison(replicas: [Result<HeldDigest, NoDigest>; 3]) -> Comparison {
         let nodes = (1..).map(NodeId);
         Comparison { index: 7, replicas: nodes.zip(replicas).collect() }
     }
@@ -233,9 +250,9 @@ mod tests {
         let equal = comparison([held("a"), held("a"), held("a")]);
         assert!(equal.is_equal() && !equal.is_different());
         assert_eq!(equal.problem(ShardId(4)), None);
-        let partial = comparison([held("a"), Err("away".to_owned()), held("a")]);
+        let partial = comparison([held("a"), Err(unknown("away")), held("a")]);
         assert!(!partial.is_equal() && !partial.is_different());
-        let different = comparison([held("a"), Err("away".to_owned()), held("b")]);
+        let different = comparison([held("a"), Err(unknown("away")), held("b")]);
         assert!(!different.is_equal() && different.is_different());
         let problem = different.problem(ShardId(4)).unwrap();
         assert!(problem.contains("shard 4 differ at index 7"), "{problem}");

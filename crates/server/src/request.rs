@@ -69,7 +69,18 @@ pub enum NodeReply {
     /// How the operator stands.
     Operated(Standing),
     /// What the replica holds at the index, or why that is not known.
-    Digested(Result<HeldDigest, String>),
+    Digested(Result<HeldDigest, NoDigest>),
+}
+
+/// Why a replica gives no digest, for people.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum NoDigest {
+    /// It is not there, or not at the index: nothing is known of it.
+    #[error("{0}")]
+    Unknown(String),
+    /// Its rows contradict each other, as those of no sound replica do.
+    #[error("the replica is damaged: {0}")]
+    Damaged(String),
 }
 
 /// What a replica holds at one applied index.

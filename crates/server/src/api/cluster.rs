@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status};
 use super::{Call, Door};
 use crate::authorize::{Audience, Caller};
 use crate::report::{NodeReport, ReplicaReport};
+use crate::request::NoDigest;
 use crate::request::{self, NodeReply, NodeRequest};
 use crate::survey::{Health, ShardSurvey, Survey};
 
@@ -425,7 +426,10 @@ async fn replica_digest(
 ) -> Result<wire::GetReplicaDigestResponse, Failure> {
     let shard = known_shard(&call, request.shard_id).await?;
     let digested = call.core.digest(shard, None, call.deadline.remaining(), u64::MAX).await;
-    let found = digested.map_err(|error| Failure::new(Reason::ShardUnavailable, error))?;
+    let found = digested.map_err(|error| match error {
+        NoDigest::Unknown(why) => Failure::new(Reason::ShardUnavailable, why),
+        NoDigest::Damaged(why) => Failure::new(Reason::ReplicaDamaged, why),
+    })?;
     Ok(wire::GetReplicaDigestResponse {
         node_id: call.core.place.node.0,
         applied_index: found.applied_index,
@@ -446,7 +450,7 @@ async fn compare_replicas(
     let replicas = compared.replicas.iter().map(|(node, held)| {
         let (held, error) = match held {
             Ok(held) => (Some(held), String::new()),
-            Err(error) => (None, error.clone()),
+            Err(error) => (None, error.to_string()),
         };
         wire::ComparedReplica {
             node_id: node.0,

@@ -1,13 +1,14 @@
 //! Damage on a running node's disk is found before it is needed.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_proto::v1;
 use anchorhold_server::compare::Comparison;
 use anchorhold_server::core::Core;
-use anchorhold_storage::GroupId;
 use anchorhold_storage::snapshot::SnapshotHeader;
+use anchorhold_storage::{Batch, GroupId};
 
 use crate::cluster::{Cluster, eventually, geo, request_id};
 use crate::splitting::core;
@@ -176,5 +177,36 @@ async fn replicas_are_compared_without_the_nodes_that_have_none() {
     })
     .await;
     drop(frozen);
+    cluster.stop_all().await;
+}
+
+/// No checksum shows that: what is left is whole.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_has_lost_a_row_is_found_and_told() {
+    const MARK: &str = "the-anchor-that-the-engine-has-lost";
+    let mut cluster = Cluster::start_with(3, |config| config.disk.scrub_pause_s = 1).await;
+    let key = cluster.account("scrub", 1).await;
+    let anchor = Some(v1::Anchor { tags: vec![MARK.to_owned()], ..geo(1.0, 2.0, 0.0) });
+    let request = v1::CreateAnchorRequest { anchor, request_id: request_id(1) };
+    cluster.anchors(0, &key).create_anchor(request).await.unwrap();
+    let state = Arc::clone(&cluster.nodes[2].as_ref().unwrap().core().state);
+    let rows = eventually("the anchor is applied", || async {
+        let mut rows = Vec::new();
+        let scanned = state.scan(&[]..&[u8::MAX], &mut |key, value| {
+            if value.windows(MARK.len()).any(|bytes| bytes == MARK.as_bytes()) {
+                rows.push((key.to_vec(), None));
+            }
+            ControlFlow::Continue(())
+        });
+        scanned.unwrap();
+        (!rows.is_empty()).then_some(rows)
+    })
+    .await;
+    state.commit(Batch { rows }).unwrap();
+    eventually("the loss is told", || async {
+        let problems = cluster.problems().await?;
+        problems.into_iter().find(|problem| problem.contains("1 anchors, 0 lie there"))
+    })
+    .await;
     cluster.stop_all().await;
 }
