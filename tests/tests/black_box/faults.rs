@@ -1,5 +1,7 @@
 //! Nodes die under load; what was acknowledged is there, and everybody comes back by himself.
 
+use std::collections::BTreeSet;
+
 use anchorhold_chaos::ledger::Ledger;
 use anchorhold_chaos::load::Load;
 use anchorhold_client::{Client, ClientConfig, v1};
@@ -74,16 +76,19 @@ async fn anchors_that_are_gone_before_their_next_change_are_told_as_lost() {
     let account = cluster.account(0).await.unwrap();
     let client = client(&cluster, &account).await;
     let load = Load::start(&client, CLIENTS, SEED + 3);
+    let mut removed = BTreeSet::new();
     for _ in 0..REMOVALS {
         load.wait_for_each(1).await.expect("a client goes on without an anchor that it has lost");
         let listed = client.list_anchors(v1::ListAnchorsRequest::default()).await.unwrap().anchors;
         // Together: one after the other they would never be fewer than what the clients create meanwhile.
         let removals = listed.iter().map(|anchor| client.delete_anchor(anchor.id.as_str()));
         futures::future::try_join_all(removals).await.unwrap();
+        removed.extend(listed.into_iter().map(|anchor| anchor.id));
     }
     let ledger = load.stop().await.unwrap();
     let lost = ledger.verify(&client).await.unwrap();
     assert!(!lost.is_empty() && lost.iter().all(|one| one.found.is_none()), "{lost:?}");
+    assert_eq!(lost.into_iter().map(|one| one.id).collect::<BTreeSet<_>>(), removed);
 }
 
 /// Small segments of work between checkpoints and snapshots, so that kills hit those too.
