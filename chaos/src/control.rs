@@ -59,6 +59,19 @@ pub struct Applied {
     pub wall_ms: u64,
     /// How often each fault met someone since the start.
     pub hits: BTreeMap<String, u64>,
+    /// What it relies on being in its log, by group.
+    pub promised: BTreeMap<String, Promise>,
+    /// What its log held when it was opened, by group; `None` before that.
+    pub recovered: Option<BTreeMap<String, Promise>>,
+}
+
+/// How far one group's log reaches, or must. The same as `consensus::hooks::Promise`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promise {
+    /// The term of its last vote.
+    pub term: u64,
+    /// One past its last index.
+    pub log_end: u64,
 }
 
 /// The control file of one node.

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::RunClock;
+use crate::control::Promise;
 
 /// One line of `events.jsonl`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -65,8 +66,12 @@ pub enum EventKind {
         /// By name.
         hits: BTreeMap<String, u64>,
     },
-    /// How shards were changed in a phase.
+    /// A node has opened its log again after a power cut.
+    LogRecovered(LogRecovery),
+    /// Changes of shards were seen through.
     ShardsChanged {
+        /// When they were asked for.
+        asked_ns: Option<u64>,
         /// Shards that were split.
         splits: u64,
         /// Shards that became part of a neighbour.
@@ -91,6 +96,17 @@ pub enum EventKind {
         /// What, and why.
         text: String,
     },
+}
+
+/// A node's log before and after a power cut.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LogRecovery {
+    /// The node.
+    pub node: String,
+    /// What it relied on just before, by group.
+    pub promised: BTreeMap<String, Promise>,
+    /// What its next process found, by group.
+    pub recovered: BTreeMap<String, Promise>,
 }
 
 /// How far a fault has come.

@@ -5,7 +5,7 @@
 mod proof;
 mod tail;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,9 +16,10 @@ use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::control::{Applied, Control};
 use crate::cut::Cut;
 use crate::driver::{Damage, ProcessDriver};
-use crate::events::Canary;
+use crate::events::{Canary, EventKind, EventLog, LogRecovery};
 use crate::proxy::LinkId;
 use crate::scenario::{DamagedFile, Fault, FaultKind};
 
@@ -50,6 +51,8 @@ pub struct ActiveFault {
     freezes: Arc<AtomicU64>,
     /// The clocks that run fast, as they were when they began to.
     clocks: Vec<proof::Drift>,
+    /// What its nodes said last before their power was cut.
+    last_said: BTreeMap<String, Applied>,
 }
 
 /// What goes on while a fault lasts. It holds the cluster, and so ends when this is dropped: a run
@@ -110,6 +113,7 @@ pub async fn apply(
         connections,
         freezes: Arc::default(),
         clocks: Vec::new(),
+        last_said: BTreeMap::new(),
     };
     if active.is_excused {
         driver.excuse(&active.nodes, true);
@@ -243,6 +247,7 @@ async fn power_loss(
         // Asked before the silence only because it costs time.
         let applied = driver.control(node)?.change(|_| {}).await?;
         held += applied.hits.get("held_writes").copied().unwrap_or_default();
+        active.last_said.insert(node.clone(), applied);
     }
     driver.set_cut(active.id, Some(cut));
     driver.cut_power(nodes)?;
@@ -476,6 +481,7 @@ impl ActiveFault {
         mut self,
         driver: &Arc<ProcessDriver>,
         others: &[&Self],
+        events: &EventLog,
     ) -> anyhow::Result<Seen> {
         let is_held = |kinds: &[FaultKind], node: &String| {
             others.iter().any(|other| kinds.contains(&other.kind) && other.nodes.contains(node))
@@ -506,12 +512,19 @@ impl ActiveFault {
         }
         let down = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::Stop];
         let starts = self.nodes.iter().filter(|node| !is_held(&down, node));
+        let last_said = &self.last_said;
         let starts = starts.map(|node| async move {
             if driver.process(node)?.is_none() {
+                let before = last_said.get(node).filter(|said| is_last(driver, node, said));
                 driver.start_node(node).await?;
                 let begun = Instant::now();
                 let is_ready = driver.wait_ready(node, HEALED_READY_MAX).await;
                 let took = begun.elapsed().as_millis();
+                if let Some(before) = before
+                    && let Some(recovery) = log_recovery(driver, node, before).await
+                {
+                    events.append(EventKind::LogRecovered(recovery))?;
+                }
                 let words = if is_ready { "ready" } else { "still not ready" };
                 return anyhow::Ok(Some(format!("{node} {words} after {took} ms")));
             }
@@ -549,6 +562,20 @@ impl ActiveFault {
     }
 }
 
+/// Whether no process of a node has run since the one that said this: it may have removed replicas.
+fn is_last(driver: &ProcessDriver, node: &str, said: &Applied) -> bool {
+    let last = driver.control(node).ok().and_then(Control::applied);
+    last.is_some_and(|last| last.pid == said.pid)
+}
+
+/// What a node that was just started has found in its log, beside what it had promised. `None` if it has
+/// not come so far: another fault may hold it up.
+async fn log_recovery(driver: &ProcessDriver, node: &str, before: &Applied) -> Option<LogRecovery> {
+    driver.process(node).ok()??;
+    let recovered = driver.control(node).ok()?.change(|_| {}).await.ok()?.recovered?;
+    Some(LogRecovery { node: node.to_owned(), promised: before.promised.clone(), recovered })
+}
+
 /// Draws what becomes of the state engine's files in a power cut: kept, torn or gone. Returns who lost
 /// something, and what.
 fn tear_state(
@@ -584,6 +611,7 @@ mod tests {
             std::future::pending().await
         });
         let fault = ActiveFault {
+            last_said: BTreeMap::new(),
             id: 1,
             kind: FaultKind::Starve,
             nodes: Vec::new(),

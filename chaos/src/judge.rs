@@ -12,6 +12,7 @@ mod deaths;
 mod gaps;
 mod matrix;
 mod names;
+mod promises;
 mod sums;
 mod timeline;
 mod traffic;

@@ -2,7 +2,7 @@
 //!
 //! A harness that never saw a violation proves little. Each [`Mutant`] breaks one promise of a node
 //! built with debug assertions; every one is found by the simulation (`cargo xtask sim test`),
-//! and those that need no luck are found among real processes too (`anchorhold chaos mutants`).
+//! and among real processes (`anchorhold chaos mutants`).
 //!
 //! Not here: what a mutant does (`consensus::hooks`).
 
@@ -19,14 +19,7 @@ pub struct Mutant {
     pub name: &'static str,
     /// What it does, for people.
     pub text: &'static str,
-    /// How real processes find it; `None` if that takes luck, and only the simulation does.
-    pub real: Option<RealRun>,
-}
-
-/// A run of real processes that finds a mutant.
-#[derive(Clone, Copy, Debug)]
-pub struct RealRun {
-    /// The scenario.
+    /// The scenario that finds it.
     pub scenario: &'static str,
     /// The node that has the bug; `None`: all.
     pub node: Option<&'static str>,
@@ -39,76 +32,72 @@ pub const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "acknowledge-before-sync",
         text: "the log calls everything durable as soon as it has taken it",
-        real: Some(RealRun {
-            scenario: "lights-out",
-            node: None,
-            breaks: &[Invariant::NothingLost, Invariant::ReplicasComplete, Invariant::Linearizable],
-        }),
+        scenario: "lights-out",
+        node: None,
+        breaks: &[Invariant::NothingLost, Invariant::ReplicasComplete, Invariant::Linearizable],
     },
     Mutant {
         name: "apply-before-sync",
         text: "entries are applied before this node's own log has them on disk",
-        real: None,
+        scenario: "stalled-then-dark",
+        node: None,
+        breaks: &[Invariant::PromisesKept],
     },
     Mutant {
         name: "read-without-quorum",
         text: "a leader serves linearizable reads without asking a quorum whether it still leads",
-        real: Some(RealRun {
-            scenario: "old-leader",
-            node: None,
-            breaks: &[Invariant::Linearizable, Invariant::NothingLost, Invariant::StalenessBounded],
-        }),
+        scenario: "old-leader",
+        node: None,
+        breaks: &[Invariant::Linearizable, Invariant::NothingLost, Invariant::StalenessBounded],
     },
     Mutant {
         name: "apply-skipped",
         text: "now and then a replica records that it has applied an entry, and has not",
-        real: Some(RealRun {
-            scenario: "calm",
-            node: Some("b1"),
-            breaks: &[Invariant::ReplicasEqual, Invariant::ReplicasComplete],
-        }),
+        scenario: "calm",
+        node: Some("b1"),
+        breaks: &[Invariant::ReplicasEqual, Invariant::ReplicasComplete],
     },
     Mutant {
         name: "epoch-unchecked",
-        text: "a write is applied whatever epoch it was routed by",
-        real: None,
+        text: "a write is applied whatever epoch it was routed by, and whoever owns its key by now",
+        scenario: "split-race",
+        node: None,
+        breaks: &[Invariant::Linearizable, Invariant::ReplicasEqual],
     },
     Mutant {
         name: "operations-forgotten",
         text: "a node that starts has forgotten which requests it has seen",
-        real: Some(RealRun {
-            scenario: "one-restart",
-            node: Some("b1"),
-            breaks: &[Invariant::ReplicasEqual, Invariant::NothingDoubled, Invariant::Linearizable],
-        }),
+        scenario: "one-restart",
+        node: Some("b1"),
+        breaks: &[Invariant::ReplicasEqual, Invariant::NothingDoubled, Invariant::Linearizable],
     },
     Mutant {
         name: "state-trusted",
         text: "what a power cut leaves of the state is taken for whole",
-        real: None,
+        scenario: "lights-out",
+        node: None,
+        breaks: &[Invariant::ReplicasEqual, Invariant::ReplicasComplete],
     },
     Mutant {
         name: "vote-not-persisted",
         text: "a vote is given and never written down",
-        real: None,
+        scenario: "stalled-then-dark",
+        node: None,
+        breaks: &[Invariant::PromisesKept],
     },
     Mutant {
         name: "snapshot-half",
         text: "half of a snapshot's rows are loaded, and the load is called done",
-        real: Some(RealRun {
-            scenario: "left-behind",
-            node: Some("b1"),
-            breaks: &[Invariant::ReplicasEqual, Invariant::ReplicasComplete],
-        }),
+        scenario: "left-behind",
+        node: Some("b1"),
+        breaks: &[Invariant::ReplicasEqual, Invariant::ReplicasComplete],
     },
     Mutant {
         name: "staleness-unchecked",
         text: "a read of bounded staleness is served however stale it is",
-        real: Some(RealRun {
-            scenario: "old-leader",
-            node: None,
-            breaks: &[Invariant::StalenessBounded],
-        }),
+        scenario: "old-leader",
+        node: None,
+        breaks: &[Invariant::StalenessBounded],
     },
 ];
 
@@ -117,9 +106,7 @@ impl Mutant {
     pub fn named(name: &str) -> Option<&'static Self> {
         MUTANTS.iter().find(|mutant| mutant.name == name)
     }
-}
 
-impl RealRun {
     /// What of this report shows the bug; `None` if nothing does.
     pub fn evidence(&self, report: &Report) -> Option<String> {
         if report.verdict != Verdict::InvariantBroken {
@@ -185,11 +172,10 @@ mod tests {
     #[test]
     fn every_mutant_has_a_scenario_whose_invariants_can_find_it() {
         for mutant in MUTANTS {
-            let Some(real) = &mutant.real else { continue };
-            let (scenario, _) = Scenario::load(real.scenario).unwrap();
-            let asked = real.breaks.iter().any(|one| scenario.invariants.contains(one));
-            assert!(asked, "{}: {} does not ask for it", mutant.name, real.scenario);
-            if let Some(node) = real.node {
+            let (scenario, _) = Scenario::load(mutant.scenario).unwrap();
+            let asked = mutant.breaks.iter().any(|one| scenario.invariants.contains(one));
+            assert!(asked, "{}: {} does not ask for it", mutant.name, mutant.scenario);
+            if let Some(node) = mutant.node {
                 assert!(scenario.zones().contains_key(node), "{}: no node {node}", mutant.name);
             }
         }

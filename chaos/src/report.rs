@@ -257,6 +257,9 @@ pub struct MatrixRow {
     pub count: u64,
     /// Writes, acknowledged then or later, that were under way while they were on.
     pub acknowledged_writes: u64,
+    /// Splits, merges and moves that were under way while they were on, and came about.
+    #[serde(default)]
+    pub shard_changes: [u64; 3],
     /// Violations, by invariant. What no operation shows belongs to all kinds.
     pub broken: Vec<(Invariant, u64)>,
 }

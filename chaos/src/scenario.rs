@@ -164,6 +164,8 @@ const SHIPPED: &[(&str, &str)] = &[
     ("left-behind", include_str!("../scenarios/left-behind.toml")),
     ("one-restart", include_str!("../scenarios/one-restart.toml")),
     ("lights-out", include_str!("../scenarios/lights-out.toml")),
+    ("stalled-then-dark", include_str!("../scenarios/stalled-then-dark.toml")),
+    ("split-race", include_str!("../scenarios/split-race.toml")),
     ("calm", include_str!("../scenarios/calm.toml")),
 ];
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Invariant;
+use super::timeline::Story;
 use crate::checker::Violation;
 use crate::report::{FaultResult, MatrixRow};
 
@@ -11,17 +12,24 @@ const AFTER_NS: u64 = 10_000_000_000;
 
 /// One row for each kind of fault: its violations are those whose operations overlap one of its
 /// faults, or, if they overlap none, come after it and before any other.
-pub(super) fn matrix(faults: &[FaultResult], violations: &[Violation]) -> Vec<MatrixRow> {
+pub(super) fn matrix(
+    story: &Story,
+    faults: &[FaultResult],
+    violations: &[Violation],
+) -> Vec<MatrixRow> {
     let mut rows: BTreeMap<&str, MatrixRow> = BTreeMap::new();
     for fault in faults {
         let row = rows.entry(&fault.fault).or_insert_with(|| MatrixRow {
             fault: fault.fault.clone(),
             count: 0,
             acknowledged_writes: 0,
+            shard_changes: [0; 3],
             broken: Vec::new(),
         });
         row.count += u64::from(fault.took != Some(false));
         row.acknowledged_writes += fault.acknowledged_writes;
+        let changes = story.shard_changes(fault.asked_ns..fault.healed_ns.unwrap_or(u64::MAX));
+        row.shard_changes.iter_mut().zip(changes).for_each(|(all, more)| *all += more);
     }
     for violation in violations {
         for kind in blamed(faults, violation) {
@@ -43,7 +51,7 @@ fn count(row: &mut MatrixRow, invariant: Invariant) {
 /// The kinds of fault that may have to do with a violation, each once.
 fn blamed<'a>(faults: &'a [FaultResult], violation: &Violation) -> Vec<&'a str> {
     // What was read after the heal has no client, and says nothing of when it went wrong.
-    let is_timed = violation.invariant == Invariant::NodesRunOn;
+    let is_timed = matches!(violation.invariant, Invariant::NodesRunOn | Invariant::PromisesKept);
     let seen = violation.evidence.iter().filter(|operation| is_timed || operation.client.is_some());
     let spans: Vec<(u64, u64)> =
         seen.map(|operation| (operation.start_ns, operation.end_ns)).collect();
@@ -67,6 +75,7 @@ fn blamed<'a>(faults: &'a [FaultResult], violation: &Violation) -> Vec<&'a str> 
 mod tests {
     use super::*;
     use crate::checker::Evidence;
+    use crate::events::{Event, EventKind};
 
     fn fault(kind: &str, asked_ns: u64, healed_ns: u64) -> FaultResult {
         FaultResult {
@@ -95,7 +104,7 @@ mod tests {
         const S: u64 = 1_000_000_000;
         let faults = [fault("kill", 10 * S, 20 * S), fault("pause", 100 * S, 110 * S)];
         let broken = |start, end| {
-            let rows = matrix(&faults, &[violation(start * S, end * S)]);
+            let rows = matrix(&Story::default(), &faults, &[violation(start * S, end * S)]);
             let kinds = rows.into_iter().filter(|row| !row.broken.is_empty());
             kinds.map(|row| row.fault).collect::<Vec<_>>()
         };
@@ -103,5 +112,20 @@ mod tests {
         assert_eq!(broken(60, 61), ["kill"]);
         assert_eq!(broken(15, 101), ["kill", "pause"]);
         assert_eq!(broken(300, 301), ["pause"]);
+    }
+
+    #[test]
+    fn a_change_of_a_shard_counts_for_the_faults_that_were_on_while_it_was_under_way() {
+        let split = |(asked_ns, t_ns)| {
+            let asked_ns = Some(asked_ns);
+            Event {
+                t_ns,
+                kind: EventKind::ShardsChanged { asked_ns, splits: 1, merges: 0, moves: 0 },
+            }
+        };
+        let story = Story::of(&[(1, 9), (9, 11), (19, 45), (41, 50)].map(split));
+        let rows = matrix(&story, &[fault("kill", 10, 20), fault("pause", 30, 40)], &[]);
+        let changes: Vec<_> = rows.iter().map(|row| row.shard_changes).collect();
+        assert_eq!(changes, [[2, 0, 0], [1, 0, 0]]);
     }
 }

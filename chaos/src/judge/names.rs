@@ -46,6 +46,7 @@ invariants! {
     ReplicasEqual "replicas_equal" "After the heal all replicas of a shard hold the same state, bit by bit.";
     KeysCoveredOnce "keys_covered_once" "After the heal each key of every account belongs to exactly one shard.";
     ZonesDistinct "zones_distinct" "After the heal the voters of a shard stand in different zones.";
+    PromisesKept "promises_kept" "After a power cut a node's log reaches the last term in which it voted and the last entry that it applied.";
     NodesRunOn "nodes_run_on" "No node ends by itself, unless a fault gives it a reason: an error of its disk, damage to its files, a failpoint.";
 }
 

@@ -1,9 +1,10 @@
 //! Phases, faults and samples out of the list of events.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::deaths::Death;
-use crate::events::{Canary, Event, EventKind, FaultEvent, FaultStage, Sample};
+use crate::events::{Canary, Event, EventKind, FaultEvent, FaultStage, LogRecovery, Sample};
 use crate::report::{PhaseSpan, Second};
 
 /// What the events of a run say.
@@ -22,8 +23,10 @@ pub(super) struct Story {
     pub(super) missed: Vec<String>,
     /// How often each failpoint was reached; empty if the nodes have none.
     pub(super) failpoints: BTreeMap<String, u64>,
-    /// Splits, merges and moves.
-    pub(super) shard_changes: [u64; 3],
+    /// Logs that were opened after a power cut, by time.
+    pub(super) log_recoveries: Vec<(u64, LogRecovery)>,
+    /// Splits, merges and moves, each from when it was asked for until it was seen through.
+    shard_changes: Vec<(Range<u64>, [u64; 3])>,
     pub(super) end_ns: u64,
 }
 
@@ -61,10 +64,11 @@ impl Story {
                 self.lateness_ms.push((t_ns, *p99_us as f64 / 1_000.0));
             }
             EventKind::Progress { .. } => {}
-            EventKind::ShardsChanged { splits, merges, moves } => {
-                let all = &mut self.shard_changes;
-                *all = [all[0] + splits, all[1] + merges, all[2] + moves];
+            EventKind::ShardsChanged { asked_ns, splits, merges, moves } => {
+                let span_ns = asked_ns.unwrap_or(t_ns)..t_ns;
+                self.shard_changes.push((span_ns, [*splits, *merges, *moves]));
             }
+            EventKind::LogRecovered(recovery) => self.log_recoveries.push((t_ns, recovery.clone())),
             EventKind::Failpoints { hits } => self.failpoints.clone_from(hits),
             EventKind::NodeDied { node, how } => {
                 let (node, how) = (node.clone(), how.clone());
@@ -92,6 +96,13 @@ impl Story {
         if !fault.damaged.is_empty() {
             known.damaged.clone_from(&fault.damaged);
         }
+    }
+
+    /// Splits, merges and moves that came about, and were under way at some moment of a span.
+    pub(super) fn shard_changes(&self, span_ns: Range<u64>) -> [u64; 3] {
+        let changes = self.shard_changes.iter();
+        let within = changes.filter(|(ns, _)| ns.start < span_ns.end && span_ns.start <= ns.end);
+        within.fold([0; 3], |all, (_, more)| std::array::from_fn(|kind| all[kind] + more[kind]))
     }
 
     /// Writes what was sampled into the seconds.

@@ -8,7 +8,7 @@ use super::collect::{FinalState, histories, read_back_file, read_final_state};
 use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
-use super::{Invariant, budget, deaths, matrix};
+use super::{Invariant, budget, deaths, matrix, promises};
 use crate::checker::{Findings, Violation, convergence};
 use crate::events::read_events;
 use crate::history::End;
@@ -38,7 +38,7 @@ pub fn check(directory: &RunDirectory) -> anyhow::Result<Report> {
     });
     let mut traffic = Traffic::default();
     let mut judged = Vec::new();
-    let shards_merge = 0 < story.shard_changes[1];
+    let shards_merge = 0 < story.shard_changes(0..u64::MAX)[1];
     for (number, path) in (0..).zip(histories(directory)?) {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let back = read_back_file(directory, &name);
@@ -103,8 +103,9 @@ fn assemble(
         reads_ms.extend(reads.iter().map(|ms| f64::from(*ms)));
         findings.extend(one.findings);
     }
-    [totals.splits, totals.merges, totals.moves] = story.shard_changes;
+    [totals.splits, totals.merges, totals.moves] = story.shard_changes(0..u64::MAX);
     totals.faults = faults.iter().filter(|fault| fault.took != Some(false)).count() as u64;
+    promises::judge(story, &mut findings);
     let notes = deaths::judge(story, state, &mut findings);
     let asked: BTreeSet<Invariant> =
         description.invariants.iter().filter_map(|name| Invariant::named(name)).collect();
@@ -124,7 +125,7 @@ fn assemble(
         invariants,
         budgets: budget::budgets(&description.budgets, &faults, writes_ms, reads_ms),
         recovery: budget::recovery(&faults),
-        matrix: matrix::matrix(&faults, &findings.violations),
+        matrix: matrix::matrix(story, &faults, &findings.violations),
         violations: findings.violations,
         faults,
         timeline,

@@ -292,6 +292,15 @@ fn matrix(report: &Report) -> String {
     for row in &report.matrix {
         let _ = write!(html, "<td class=\"cell soft\">{}</td>", grouped(row.acknowledged_writes));
     }
+    for (kind, name) in ["splits", "merges", "moves"].into_iter().enumerate() {
+        if report.matrix.iter().all(|row| row.shard_changes[kind] == 0) {
+            continue;
+        }
+        let _ = write!(html, "</tr><tr><td class=\"soft\">{name} under way</td>");
+        for row in &report.matrix {
+            let _ = write!(html, "<td class=\"cell soft\">{}</td>", row.shard_changes[kind]);
+        }
+    }
     html.push_str("</tr></table></div>");
     html
 }

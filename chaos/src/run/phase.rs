@@ -114,11 +114,10 @@ impl Phases {
             None
         } else {
             let (access, seed) = (self.run.driver.access().await?, self.seed ^ round as u64);
-            Some(Reshaping::start(&access, phase.reshape, seed)?)
+            Some(Reshaping::start(&self.run, &access, phase.reshape, seed)?)
         };
         self.go_through(&faults, phase.lasts, round).await?;
         if let Some(reshaping) = reshaping {
-            events.append(reshaping.event())?;
             for (change, made) in reshaping.made() {
                 *self.changes.entry(change).or_default() += made;
             }
@@ -234,7 +233,7 @@ impl Phases {
         let Some(On { fault, mut event, before }) = self.active.remove(&id) else { return Ok(()) };
         let others: Vec<&ActiveFault> = self.active.values().map(|on| &on.fault).collect();
         let seen = fault
-            .heal(&self.run.driver, &others)
+            .heal(&self.run.driver, &others, &self.run.events)
             .await
             .with_context(|| format!("healing fault {}", event.fault))?;
         self.board.lock().faults.remove(&id);

@@ -11,6 +11,7 @@ use rand::{Rng, SeedableRng};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use super::Run;
 use crate::events::EventKind;
 use crate::scenario::Reshape;
 use crate::workload::ClusterAccess;
@@ -38,7 +39,7 @@ struct Made {
     moves: AtomicU64,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
     Split,
     Merge,
@@ -47,6 +48,7 @@ enum Change {
 
 impl Reshaping {
     pub(super) fn start(
+        run: &Run,
         access: &ClusterAccess,
         wanted: Reshape,
         seed: u64,
@@ -56,31 +58,25 @@ impl Reshaping {
         for (number, change) in (0..).zip(Change::ALL) {
             let Some(every) = change.every(&wanted) else { continue };
             let (admin, made) = (access.admin(CHANGE_MAX)?, Arc::clone(&made));
+            let (events, clock) = (Arc::clone(&run.events), run.clock);
             let mut random = StdRng::seed_from_u64(seed ^ number);
             tasks.push(tokio::spawn(async move {
                 let mut turns = interval(every);
                 turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
                 loop {
                     turns.tick().await;
+                    let asked_ns = clock.now_ns();
                     // Refused, or nobody there: faults are on. The next turn asks again.
                     let changed = timeout(CHANGE_MAX, change.make(&admin, &mut random)).await;
-                    if matches!(changed, Ok(Some(()))) {
+                    if matches!(changed, Ok(Some(())))
+                        && events.append(change.event(asked_ns)).is_ok()
+                    {
                         change.count(&made).fetch_add(1, Ordering::Relaxed);
                     }
                 }
             }));
         }
         Ok(Self { wanted, made, tasks })
-    }
-
-    /// What was made so far.
-    pub(super) fn event(&self) -> EventKind {
-        let count = |change: Change| change.count(&self.made).load(Ordering::Relaxed);
-        EventKind::ShardsChanged {
-            splits: count(Change::Split),
-            merges: count(Change::Merge),
-            moves: count(Change::Move),
-        }
     }
 
     /// The kinds that are wanted, and how many of each were made so far.
@@ -114,6 +110,11 @@ impl Change {
             Self::Merge => "merged",
             Self::Move => "moved",
         }
+    }
+
+    fn event(self, asked_ns: u64) -> EventKind {
+        let [splits, merges, moves] = Self::ALL.map(|kind| u64::from(kind == self));
+        EventKind::ShardsChanged { asked_ns: Some(asked_ns), splits, merges, moves }
     }
 
     fn count(self, made: &Made) -> &AtomicU64 {

@@ -9,6 +9,7 @@
 //! Not here: who decides what is on (`server::chaos`, the simulation).
 
 mod log;
+mod promise;
 mod state;
 
 use std::collections::BTreeMap;
@@ -16,12 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use anchorhold_model::{Entry, ShardState};
+use anchorhold_model::{Changes, Entry, Key, KeyRange, Outcome, ShardState, Write};
+use anchorhold_storage::{GroupId, StateError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use self::log::HookedLog;
+pub use self::promise::Promise;
 pub use self::state::HookedState;
+use crate::machine::StoredRecords;
 
 macro_rules! mutants {
     ($($(#[doc = $text:literal])+ $mutant:ident $name:literal;)+) => {
@@ -54,7 +58,7 @@ mutants! {
     ReadWithoutQuorum "read-without-quorum";
     /// Now and then a replica records that it has applied an entry, and has not.
     ApplySkipped "apply-skipped";
-    /// A write is applied whatever epoch it was routed by.
+    /// A write is applied whatever epoch it was routed by, and whoever owns its key by now.
     EpochUnchecked "epoch-unchecked";
     /// A node that starts has forgotten which requests it has seen.
     OperationsForgotten "operations-forgotten";
@@ -90,6 +94,7 @@ pub struct Hooks(Arc<Inner>);
 struct Inner {
     mutants: AtomicU32,
     points: Mutex<Points>,
+    promises: Mutex<BTreeMap<GroupId, Promise>>,
     on_end: Option<Box<OnEnd>>,
 }
 
@@ -126,6 +131,16 @@ impl Hooks {
         self.0.points.lock().hits.clone()
     }
 
+    /// The votes that this node has given and the entries that it has applied since the start.
+    pub fn promises(&self) -> BTreeMap<GroupId, Promise> {
+        self.0.promises.lock().clone()
+    }
+
+    /// The node relies on more of a group's log from now on.
+    pub(crate) fn promise(&self, group: GroupId, raise: impl FnOnce(&mut Promise)) {
+        raise(self.0.promises.lock().entry(group).or_default());
+    }
+
     /// The code is at this place now.
     pub(crate) fn reach(&self, point: &'static str) {
         let ends = {
@@ -148,14 +163,27 @@ impl Hooks {
         if self.has(Mutant::StalenessUnchecked) { Duration::MAX } else { asked }
     }
 
-    /// An entry as if all its commands had been routed by the shard's present epoch.
-    pub(crate) fn reroute(&self, mut entry: Entry, shard: &ShardState) -> Entry {
-        if self.has(Mutant::EpochUnchecked) {
-            for command in &mut entry.commands {
-                command.epoch = shard.descriptor.epoch;
-            }
+    /// [`anchorhold_model::apply()`]; for a mutant, as if every write had been routed rightly.
+    pub(crate) fn apply(
+        &self,
+        records: &StoredRecords<'_>,
+        entry: &Entry,
+    ) -> Result<(Vec<Outcome>, Changes), StateError> {
+        let is_of_anchor = |write: &Write| {
+            matches!(write, Write::Create(_) | Write::Update { .. } | Write::Delete { .. })
+        };
+        if !self.has(Mutant::EpochUnchecked)
+            || !entry.commands.iter().all(|command| is_of_anchor(&command.write))
+        {
+            return anchorhold_model::apply(records, entry);
         }
-        entry
+        let (mut entry, mut shard) = (entry.clone(), ShardState::clone(records.shard));
+        entry.commands.iter_mut().for_each(|command| command.epoch = shard.descriptor.epoch);
+        shard.descriptor.range = KeyRange { start: Key(0), end: None };
+        let (outcomes, mut changes) =
+            anchorhold_model::apply(&StoredRecords { shard: &shard, ..*records }, &entry)?;
+        changes.shard.descriptor.range = records.shard.descriptor.range;
+        Ok((outcomes, changes))
     }
 }
 

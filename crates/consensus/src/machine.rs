@@ -286,6 +286,8 @@ impl Machine {
                 stopped = self.shared.stopped() => return Err(stopped),
             }
         };
+        #[cfg(debug_assertions)]
+        self.shared.hooks.promise(self.shared.group, |promise| promise.log_end = index + 1);
         self.shared.wait_for_room().await?;
         let mut header = Header::clone(&self.shared.header.load());
         // openraft's suite applies entries that no log has; its gate is open beyond all of them.
@@ -332,11 +334,12 @@ impl Machine {
         let Some(shard) = header.shard.take() else {
             return Err(io::Error::other("a shard's entry reached a group without a shard"));
         };
-        #[cfg(debug_assertions)]
-        let entry = self.shared.hooks.reroute(entry, &shard);
         let (state, count) = (&*self.shared.state, &self.shared.count);
         let records = StoredRecords { state, shard: &shard, count };
         let mut applied = None;
+        #[cfg(debug_assertions)]
+        let mut run = || applied = Some(self.shared.hooks.apply(&records, &entry));
+        #[cfg(not(debug_assertions))]
         let mut run = || applied = Some(anchorhold_model::apply(&records, &entry));
         if entry.commands.iter().any(|command| matches!(command.write, Write::Split { .. })) {
             // It may have to count rows: that takes a while.

@@ -11,16 +11,17 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anchorhold_consensus::Clock;
-use anchorhold_consensus::hooks::{HookedLog, HookedState, Hooks, Mutant};
-use anchorhold_model::Timestamp;
-use anchorhold_storage::LogConfig;
+use anchorhold_consensus::hooks::{HookedLog, HookedState, Hooks, Mutant, Promise};
+use anchorhold_model::{ShardId, Timestamp};
 use anchorhold_storage::faults::{DiskFaults, DiskSwitch, FaultyFs, FaultyState};
 use anchorhold_storage::fs::{FileSystem, RealFs};
+use anchorhold_storage::{GroupId, LogConfig};
 use parking_lot::Mutex;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 
 use crate::config::DiskConfig;
@@ -100,6 +101,10 @@ pub struct Applied {
     pub wall_ms: u64,
     /// How often each fault met someone since the start.
     pub hits: BTreeMap<String, u64>,
+    /// What it relies on being in its log, by group.
+    pub promised: BTreeMap<String, Promise>,
+    /// What its log held when it was opened, by group; `None` before that.
+    pub recovered: Option<BTreeMap<String, Promise>>,
 }
 
 /// Between two looks at the control file.
@@ -121,7 +126,9 @@ impl NodeSeams {
         let disk = DiskSwitch::new(wanted.holds_unsynced);
         let clock = Arc::new(ChaosClock::new(SystemClock::start()));
         let hooks = Hooks::new(end_at);
+        let recovered = Recovered::default();
         let control = Control {
+            recovered: Arc::clone(&recovered),
             answer_file: control_file.with_extension("applied.json"),
             control_file: control_file.to_owned(),
             clock: Arc::clone(&clock),
@@ -137,6 +144,7 @@ impl NodeSeams {
             open: Arc::new(BreakableStores {
                 disk,
                 log: log_config(&wanted),
+                recovered,
                 hooks: hooks.clone(),
             }),
             hooks,
@@ -163,8 +171,17 @@ fn read(control_file: &Path) -> io::Result<Wanted> {
     Ok(serde_json::from_slice(&std::fs::read(control_file)?)?)
 }
 
+/// What the log held when it was opened.
+type Recovered = Arc<OnceLock<BTreeMap<GroupId, Promise>>>;
+
+fn by_name(promises: &BTreeMap<GroupId, Promise>) -> BTreeMap<String, Promise> {
+    let name = |group: &GroupId| format!("{}.{}", ShardId(group.shard), group.incarnation);
+    promises.iter().map(|(group, promise)| (name(group), *promise)).collect()
+}
+
 /// Turns the switches.
 struct Control {
+    recovered: Recovered,
     control_file: PathBuf,
     answer_file: PathBuf,
     clock: Arc<ChaosClock<SystemClock>>,
@@ -216,11 +233,22 @@ impl Control {
             hits.map(|(name, count)| (name.to_owned(), count)).into();
         let points = self.hooks.hits().into_iter();
         hits.extend(points.map(|(point, count)| (format!("{FAILPOINT}{point}"), count)));
-        let applied =
-            Applied { generation, pid: std::process::id(), wall_ms: self.clock.wall().0, hits };
+        let applied = Applied {
+            generation,
+            pid: std::process::id(),
+            wall_ms: self.clock.wall().0,
+            hits,
+            promised: by_name(&self.hooks.promises()),
+            recovered: self.recovered.get().map(by_name),
+        };
         let beside = self.answer_file.with_extension("new");
         std::fs::write(&beside, serde_json::to_vec(&applied)?)?;
-        std::fs::rename(beside, &self.answer_file)
+        // ext4 writes a file out at once that is renamed over another, and frees its block the next time:
+        // the fsyncs that are being measured would wait for that.
+        match renameat_with(CWD, &beside, CWD, &self.answer_file, RenameFlags::EXCHANGE) {
+            Ok(()) => std::fs::remove_file(beside),
+            Err(_) => std::fs::rename(beside, &self.answer_file),
+        }
     }
 }
 
@@ -283,6 +311,7 @@ impl<C: Clock> Clock for ChaosClock<C> {
 struct BreakableStores {
     disk: Arc<DiskSwitch>,
     log: LogConfig,
+    recovered: Recovered,
     hooks: Hooks,
 }
 
@@ -295,6 +324,7 @@ impl OpenStores for BreakableStores {
     ) -> Result<Stores, NodeError> {
         let fs = FaultyFs::new(Arc::new(RealFs), Arc::clone(&self.disk));
         let stores = open_stores(Arc::new(fs), self.log, data_dir, disk, free_bytes)?;
+        self.recovered.get_or_init(|| Promise::held_by(&*stores.log));
         let state = FaultyState::new(stores.state, Arc::clone(&self.disk));
         let state = HookedState::open(Arc::new(state), self.hooks.clone())
             .map_err(|error| NodeError::Store { store: "state", reason: error.to_string() })?;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anchorhold_chaos::clock::RunClock;
 use anchorhold_chaos::driver::{DriverConfig, DriverKind, ProcessDriver};
-use anchorhold_chaos::events::Canary;
+use anchorhold_chaos::events::{Canary, EventLog};
 use anchorhold_chaos::fault::{self, ActiveFault, Seen};
 use anchorhold_chaos::scenario::{Fault, FaultKind, FaultSettings, Scenario, Selector};
 use anchorhold_tests::binary;
@@ -47,6 +48,7 @@ async fn the_heal_of_one_fault_leaves_another_one_on() {
         node_arguments: Vec::new(),
     };
     let driver = Arc::new(ProcessDriver::start(config).await.unwrap());
+    let events = EventLog::open(&directory.path().join("events.jsonl"), RunClock::start()).unwrap();
     let name = driver.names()[0].clone();
     let process = || driver.process(&name).unwrap();
 
@@ -55,12 +57,12 @@ async fn the_heal_of_one_fault_leaves_another_one_on() {
     let (starve, _) = begin(&driver, 2, FaultKind::Starve).await;
     let (isolate, seen) = begin(&driver, 3, FaultKind::Isolate).await;
     assert_eq!(seen.canary, Canary::Took, "{}", seen.detail);
-    isolate.heal(&driver, &[&pause, &starve]).await.unwrap();
-    starve.heal(&driver, &[&pause]).await.unwrap();
+    isolate.heal(&driver, &[&pause, &starve], &events).await.unwrap();
+    starve.heal(&driver, &[&pause], &events).await.unwrap();
     // A signal takes effect when the process is next scheduled.
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(process().unwrap().is_paused(), "what froze it is still on");
-    pause.heal(&driver, &[]).await.unwrap();
+    pause.heal(&driver, &[], &events).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!process().unwrap().is_paused());
 
@@ -69,9 +71,9 @@ async fn the_heal_of_one_fault_leaves_another_one_on() {
     // Who is dead cannot be frozen: that is no fault that took, and no reason to give up.
     let (pause, seen) = begin(&driver, 5, FaultKind::Pause).await;
     assert_eq!(seen.canary, Canary::DidNotTake, "{}", seen.detail);
-    pause.heal(&driver, &[&kill]).await.unwrap();
+    pause.heal(&driver, &[&kill], &events).await.unwrap();
     assert!(process().is_none(), "what killed it is still on");
-    kill.heal(&driver, &[]).await.unwrap();
+    kill.heal(&driver, &[], &events).await.unwrap();
     assert!(process().is_some());
 
     // Dead already when the next fault hits it: that is told, and no reason to start it meanwhile.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anchorhold_chaos::mutants::{MUTANTS, Mutant, NodeMutant, RealRun};
+use anchorhold_chaos::mutants::{MUTANTS, Mutant, NodeMutant};
 use anchorhold_chaos::scenario::Scenario;
 use anyhow::Context as _;
 use clap::Args;
@@ -15,7 +15,7 @@ use crate::output;
 /// Flags of `chaos mutants`.
 #[derive(Args, Debug)]
 pub(super) struct MutantsArgs {
-    /// Which ones [default: all that real processes can find]
+    /// Which ones [default: all]
     names: Vec<String>,
     /// Only list them, and what finds each
     #[arg(long)]
@@ -46,14 +46,14 @@ pub(super) async fn run(args: MutantsArgs) -> anyhow::Result<()> {
     let chosen = chosen(&args.names)?;
     let (mut rows, mut missed) = (Vec::new(), Vec::new());
     let interrupt = Interrupt::listen();
-    for (mutant, real) in chosen {
-        let found = find(mutant, &real, &args, &interrupt).await?;
+    for mutant in chosen {
+        let found = find(mutant, &args, &interrupt).await?;
         if found.is_none() {
             missed.push(mutant.name);
         }
         let evidence = found.unwrap_or_else(|| "NOT FOUND".to_owned());
         eprintln!("{}: {evidence}", mutant.name);
-        rows.push([mutant.name.to_owned(), real.scenario.to_owned(), evidence]);
+        rows.push([mutant.name.to_owned(), mutant.scenario.to_owned(), evidence]);
     }
     println!("{}", output::table(["MUTANT", "SCENARIO", "EVIDENCE"], rows.into_iter()));
     if missed.is_empty() {
@@ -64,27 +64,20 @@ pub(super) async fn run(args: MutantsArgs) -> anyhow::Result<()> {
 
 fn list() -> String {
     let rows = MUTANTS.iter().map(|mutant| {
-        let real = mutant.real.map_or("–", |real| real.scenario).to_owned();
         let simulated = format!("cargo xtask sim --count 600 --mutant {}", mutant.name);
-        [mutant.name.to_owned(), real, simulated, mutant.text.to_owned()]
+        [mutant.name.to_owned(), mutant.scenario.to_owned(), simulated, mutant.text.to_owned()]
     });
     output::table(["MUTANT", "SCENARIO", "SIMULATION", "WHAT IT DOES"], rows)
 }
 
-/// The mutants of these names, or all that real processes can find.
-fn chosen(names: &[String]) -> anyhow::Result<Vec<(&'static Mutant, RealRun)>> {
+/// The mutants of these names, or all.
+fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static Mutant>> {
     if names.is_empty() {
-        let real = MUTANTS.iter().filter_map(|mutant| Some((mutant, mutant.real?)));
-        return Ok(real.collect());
+        return Ok(MUTANTS.iter().collect());
     }
     let one = |name: &String| {
-        let problem = |text: String| Failure::new(Exit::Usage, text, "");
-        let mutant = Mutant::named(name)
-            .ok_or_else(|| problem(format!("there is no mutant {name:?}: see --list")))?;
-        let real = mutant.real.ok_or_else(|| {
-            problem(format!("{name} is found by the simulation only: `cargo xtask sim test`"))
-        })?;
-        Ok((mutant, real))
+        let problem = format!("there is no mutant {name:?}: see --list");
+        Mutant::named(name).ok_or_else(|| Failure::new(Exit::Usage, problem, "").into())
     };
     names.iter().map(one).collect()
 }
@@ -92,27 +85,26 @@ fn chosen(names: &[String]) -> anyhow::Result<Vec<(&'static Mutant, RealRun)>> {
 /// Runs one mutant until it is found; what showed it.
 async fn find(
     mutant: &Mutant,
-    real: &RealRun,
     args: &MutantsArgs,
     interrupt: &Interrupt,
 ) -> anyhow::Result<Option<String>> {
     for attempt in 0..args.tries.max(1) {
-        let (scenario, text) = Scenario::load(real.scenario)?;
+        let (scenario, text) = Scenario::load(mutant.scenario)?;
         let how = HowArgs {
             binary: args.binary.clone(),
             out: Some(directory(&args.out, mutant.name, attempt)),
             mutants: vec![NodeMutant {
                 mutant: mutant.name.to_owned(),
-                node: real.node.map(str::to_owned),
+                node: mutant.node.map(str::to_owned),
             }],
             ..HowArgs::default()
         };
         let seed = args.seed + u64::from(attempt);
-        let report = run::one(scenario, text, seed, real.scenario, how, interrupt).await;
+        let report = run::one(scenario, text, seed, mutant.scenario, how, interrupt).await;
         // What an interrupted run did not show says nothing of the mutant.
         anyhow::ensure!(!interrupt.has_come(), "interrupted at {}", mutant.name);
         let report = report.with_context(|| format!("a run with {}", mutant.name))?;
-        if let Some(evidence) = real.evidence(&report) {
+        if let Some(evidence) = mutant.evidence(&report) {
             return Ok(Some(evidence));
         }
     }

@@ -17,6 +17,31 @@ impl HookedLog {
     pub fn new(inner: Arc<dyn LogStore>, hooks: Hooks) -> Self {
         Self { inner, hooks }
     }
+
+    /// Notes what the node promises by a change, in the moment when it is told that the change is durable.
+    fn noting_promises(&self, write: &LogWrite, done: Completion) -> Completion {
+        match write {
+            &LogWrite::SaveHardState { group, hard_state } => {
+                let hooks = self.hooks.clone();
+                Box::new(move |result| {
+                    if result.is_ok() {
+                        hooks.promise(group, |promise| promise.term = hard_state.term);
+                    }
+                    done(result);
+                })
+            }
+            &LogWrite::Drop { group } | &LogWrite::MarkLost { group, .. } => {
+                self.hooks.0.promises.lock().remove(&group);
+                let hooks = self.hooks.clone();
+                Box::new(move |result| {
+                    // Votes that waited in front of it have been noted since.
+                    hooks.0.promises.lock().remove(&group);
+                    done(result);
+                })
+            }
+            LogWrite::Append { .. } | LogWrite::Truncate { .. } | LogWrite::Purge { .. } => done,
+        }
+    }
 }
 
 impl LogLayer for HookedLog {
@@ -25,6 +50,7 @@ impl LogLayer for HookedLog {
     }
 
     fn submit_through(&self, write: LogWrite, done: Completion) {
+        let done = self.noting_promises(&write, done);
         let is_append = matches!(write, LogWrite::Append { .. });
         let vote = match &write {
             LogWrite::SaveHardState { hard_state, .. } => Some(*hard_state),

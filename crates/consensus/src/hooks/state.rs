@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use super::{Hooks, Mutant};
 use crate::keys::{self, Place};
 
-/// Of so many batches with records one is skipped.
-const SKIPPED_EVERY: u64 = 40;
+/// Of so many batches with records a mutant spoils one.
+const SPOILT_EVERY: u64 = 40;
 
 /// Stands in front of a state store, for failpoints and for mutants.
 pub struct HookedState {
@@ -73,18 +73,24 @@ impl HookedState {
         if loads { Purpose::Load } else { purpose }
     }
 
+    /// Counts a batch with records, and says whether it is a mutant's turn.
+    fn is_spoilt(&self) -> bool {
+        self.batches.fetch_add(1, Ordering::Relaxed) % SPOILT_EVERY == SPOILT_EVERY - 1
+    }
+
     fn commit_apply(&self, mut batch: Batch) -> Result<(), StateError> {
         self.hooks.reach("apply.commit");
         let has_records = batch.rows.iter().any(|(key, _)| is_record(key));
-        if has_records && self.hooks.has(Mutant::ApplySkipped) {
-            let number = self.batches.fetch_add(1, Ordering::Relaxed);
-            if number % SKIPPED_EVERY == SKIPPED_EVERY - 1 {
-                batch.rows.retain(|(key, _)| !is_record(key));
-            }
+        if has_records && self.hooks.has(Mutant::ApplySkipped) && self.is_spoilt() {
+            batch.rows.retain(|(key, _)| !is_record(key));
         }
         if has_records && self.hooks.has(Mutant::StateTrusted) {
             let (records, header) = batch.rows.into_iter().partition(|(key, _)| is_record(key));
             self.inner.commit(Batch { rows: header })?;
+            if self.is_spoilt() {
+                // The engine writes its pages out when it likes.
+                self.inner.checkpoint()?;
+            }
             self.inner.commit(Batch { rows: records })?;
         } else {
             self.inner.commit(batch)?;
