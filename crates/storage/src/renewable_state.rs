@@ -42,6 +42,8 @@ use crate::state_store::{
 const PIECE_BYTES: u64 = 128 << 10;
 /// Between two looks at something that is waited for.
 const PAUSE: Duration = Duration::from_millis(20);
+/// Pauses for which a piece gives way to commits.
+const CROWDED_PAUSES_MAX: u32 = 5;
 /// Looks at an old store that is still read, a minute in all: a scan or a checkpoint ends long before.
 const READER_LOOKS_MAX: u32 = 3_000;
 /// How long a copy may take nothing, which is longer than a busy disk explains. On a full one it never
@@ -185,8 +187,10 @@ impl RenewableState {
     fn copy_all(&self, to: &SledState, pace: Pace<'_>) -> Result<Option<u64>, StateError> {
         let (mut start, mut row_bytes) = (Vec::new(), 0);
         loop {
-            // What the copy cannot take at once would be waited for by all commits.
-            while to.commit_may_wait() {
+            // What the copy cannot take at once would be waited for by all commits. But they may keep it
+            // crowded for ever, and are written twice for as long as this lasts.
+            let mut pauses = 0..CROWDED_PAUSES_MAX;
+            while to.is_full() || to.commit_may_wait() && pauses.next().is_some() {
                 if pace(0).is_break() {
                     return Ok(None);
                 }

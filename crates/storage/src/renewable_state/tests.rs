@@ -104,10 +104,11 @@ fn what_is_committed_meanwhile_is_in_the_renewed_state() {
         });
         for number in 0_u64.. {
             let [key, _, high, ..] = (number * 37).to_le_bytes();
+            // Few keys: else rows come faster than they are copied, for minutes.
             let row = match number % 3 {
                 0 => (vec![key], None),
                 1 => (vec![key], Some(value(number, 700))),
-                _ => (vec![key, high], Some(value(number, 3_000))),
+                _ => (vec![key, high % 4], Some(value(number, 3_000))),
             };
             commit(&state, &[(&row.0, row.1.as_deref())]);
             match row {
