@@ -53,6 +53,10 @@ pub(crate) struct Header {
 /// How long a count for a split is kept right when no split comes, in milliseconds of shard time.
 const PREPARATION_KEEP_MS: u64 = 60_000;
 
+/// Entries applied before other tasks have their turn: a replica that catches up has thousands, and waits
+/// for nothing between them.
+const ENTRIES_PER_TURN: u64 = 16;
+
 /// How far a replica has come, as others wait for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
@@ -482,7 +486,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut count = 0_u64;
         while let Some(next) = entries.next().await {
+            count += 1;
+            if count.is_multiple_of(ENTRIES_PER_TURN) {
+                tokio::task::yield_now().await;
+            }
             let (entry, responder) = next?;
             let reply = self.apply_entry(entry).await?;
             if let Some(responder) = responder {

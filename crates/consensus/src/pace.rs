@@ -82,8 +82,13 @@ impl Bulk {
     pub(crate) async fn turn(&self) -> BulkTurn {
         // Nobody closes it.
         let turn = Arc::clone(&self.turns).acquire_owned().await.ok();
+        BulkTurn { _turn: turn, ..self.out_of_turn() }
+    }
+
+    /// Rests as in a turn, for who holds a lock and so cannot wait for one.
+    pub(crate) fn out_of_turn(&self) -> BulkTurn {
         let clock = Arc::clone(&self.clock);
-        BulkTurn { since: clock.monotonic(), clock, rests: self.rests, _turn: turn }
+        BulkTurn { since: clock.monotonic(), clock, rests: self.rests, _turn: None }
     }
 }
 

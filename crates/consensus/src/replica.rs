@@ -295,7 +295,8 @@ impl Replica {
         replica_id: ReplicaId,
         may_rest: bool,
     ) -> Result<Arc<Self>, StateError> {
-        let shared = Arc::new(open_shared(parts, group)?);
+        // Even an empty replica takes two checkpoints, and all others here go on meanwhile.
+        let shared = Arc::new(parts.seams.offload.blocking(|| open_shared(parts, group))?);
         standing::drop_superseded(parts, group, shared.header.load().applied).await?;
         let (submitter, exit) = (parts.submitter.clone(), parts.seams.exit.clone());
         let log = GroupLogStorage::new(submitter, group, exit, shared.stopping.subscribe());

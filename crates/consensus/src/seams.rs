@@ -63,6 +63,15 @@ pub trait Offload: Send + Sync + 'static {
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()>;
 }
 
+impl dyn Offload {
+    /// [`Offload::in_place`] for work that gives something.
+    pub(crate) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
+        let (mut work, mut given) = (Some(work), None);
+        self.in_place(&mut || given = work.take().map(|work| work()));
+        given.expect("work in place is done once")
+    }
+}
+
 /// Ends the process when going on would break a promise.
 pub trait Exit: Send + Sync + 'static {
     /// Says why and ends the process. In simulation the node is marked dead and this returns.

@@ -32,6 +32,13 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between two looks whether it is.
 const BUILD_LOOK: Duration = Duration::from_millis(50);
 
+/// So many entries may always follow the snapshot that is sent.
+const TAIL_ENTRIES_MIN: u64 = 256;
+/// And one for so many of its rows: a large file is dear to make, and its transfer worth going on with.
+const ROWS_PER_TAIL_ENTRY: u64 = 8;
+/// Looks for a newer snapshot before an old one is sent after all.
+const FRESH_LOOKS_MAX: u32 = 40;
+
 /// What is sent to whom.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Seed {
@@ -164,11 +171,18 @@ fn distance(catalog: &CatalogState, one: NodeId, other: NodeId) -> u8 {
 }
 
 /// The replica's latest snapshot, of the shard's present bounds; made if there is none, and room for one.
+/// An old one is replaced too: rows are loaded with rests, the entries behind them applied at full speed.
 async fn current_snapshot(
     replica: &Arc<Replica>,
     seed: &Seed,
     lacks_room: bool,
 ) -> Result<SnapshotFile, String> {
+    let applied = replica.status().applied_index.unwrap_or(0);
+    let is_fresh = |file: &SnapshotFile| {
+        let tail = applied.saturating_sub(file.header.position.map_or(0, |at| at.index));
+        tail <= TAIL_ENTRIES_MIN.max(file.rows / ROWS_PER_TAIL_ENTRY)
+    };
+    let mut fresh_looks = 0..FRESH_LOOKS_MAX;
     let build = async {
         loop {
             let file = snapshot::current(replica.shared()).map_err(|error| error.to_string())?;
@@ -178,6 +192,7 @@ async fn current_snapshot(
             if let Some(found) = file
                 && version_of(&found.snapshot) == Some(seed.version)
                 && found.meta.last_log_id.map_or(0, |id| id.index) >= seed.index_min
+                && (lacks_room || is_fresh(&found.snapshot) || fresh_looks.next().is_none())
             {
                 return Ok(found.snapshot);
             }

@@ -31,8 +31,8 @@ use crate::pace::BulkTurn;
 use crate::types::{Snapshot, SnapshotMeta, TypeConfig};
 use crate::wire::{self, WireStoredMembership};
 
-/// Rows copied while apply waits, at most.
-const CHUNK_ROWS_MAX: usize = 512;
+/// Rows copied or loaded while apply waits, at most: the state engine takes a millisecond or two for them.
+const CHUNK_ROWS_MAX: usize = 128;
 /// Bytes copied while apply waits, about.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// Between two looks whether a full disk has room.

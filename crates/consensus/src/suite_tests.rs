@@ -152,6 +152,16 @@ async fn an_entry_that_does_not_follow_the_last_one_is_refused() {
 }
 
 #[tokio::test]
+async fn a_replica_that_catches_up_lets_other_tasks_have_their_turn() {
+    let builder = Builder { on_disk: false, durable_end: 100 };
+    let (_dir, _log, mut machine) = builder.build().await.unwrap();
+    let other = tokio::spawn(async {});
+    let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
+    machine.apply(stream::iter((0..100).map(|index| Ok((entry(index), None))))).await.unwrap();
+    assert!(other.is_finished());
+}
+
+#[tokio::test]
 async fn a_snapshot_that_is_loaded_while_another_is_built_takes_its_place() {
     let builder = Builder { on_disk: false, durable_end: 100 };
     let (_dir, _log, mut machine) = builder.build().await.unwrap();

@@ -93,7 +93,7 @@ pub type VisitGlance<'a> = &'a mut dyn FnMut(&[u8], Glance<'_>) -> ControlFlow<(
 pub const SHORT_BYTES_MAX: usize = 2_048;
 
 /// Rows that [`StateStore::clear`] removes at a time.
-const CLEAR_BATCH_ROWS_MAX: usize = 512;
+const CLEAR_BATCH_ROWS_MAX: usize = 128;
 
 /// Longest key in bytes. Keys of this length still fit 256 times in one index page of sled without
 /// becoming a file of its own, which sled would never sync.

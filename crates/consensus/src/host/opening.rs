@@ -286,7 +286,7 @@ impl Host {
                 // Those rows are in use. Only the word that they are this one's goes.
                 held = KeyRange::EMPTY;
             }
-            self.clear_rows(one.descriptor.shard_id, held).await?;
+            self.clear_rows(one.descriptor.shard_id, held, None).await?;
         }
         Ok(())
     }
@@ -323,7 +323,7 @@ impl Host {
 
     /// Removes what is left of a replica that is gone, its rows only if they are its own still.
     async fn erase_gone(&self, group: GroupId) -> Result<(), StateError> {
-        self.erase(group, self.range_left(group)?).await
+        self.erase(group, self.range_left(group)?, None).await
     }
 
     /// Has [`Self::open_free`] remove what is left of a replica as soon as there is room. Until then

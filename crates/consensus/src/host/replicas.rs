@@ -26,6 +26,7 @@ use crate::birth::{self, group_of};
 use crate::card::Card;
 use crate::keys;
 use crate::machine::{Header, damaged, membership_of};
+use crate::pace::BulkTurn;
 use crate::replica::{NodeParts, Replica, Standing};
 use crate::snapshot::{ROOM_PAUSE, SnapshotContent};
 use crate::types::{Entry, EntryPayload, log_id};
@@ -275,7 +276,7 @@ impl Host {
         let _opening = self.inner.opening.lock().await;
         if is_ordered && self.is_left_over(descriptor) {
             tracing::info!(shard = group.shard, "removing what is left of a replica");
-            let erased = self.erase(group, descriptor.range).await;
+            let erased = self.erase(group, descriptor.range, None).await;
             erased.map_err(|error| error.to_string())?;
         }
         match self.may_begin(descriptor) {
@@ -451,16 +452,12 @@ impl Host {
             is_gone: false,
             born_of: None,
         };
-        let mut written = Ok(());
-        parts.seams.offload.in_place(&mut || {
-            let state = ShardState::new(descriptor.clone());
+        parts.seams.offload.blocking(|| {
             // A transfer to an earlier replica may have ended after that one was removed.
-            let removed = parts.seams.snapshots.remove_group(group).map_err(damaged);
-            written = removed
-                .and_then(|_| card.write(&parts.seams.snapshots, group))
-                .and_then(|()| write_founding_file(parts, group, Some(state)));
-        });
-        written?;
+            parts.seams.snapshots.remove_group(group).map_err(damaged)?;
+            card.write(&parts.seams.snapshots, group)?;
+            write_founding_file(parts, group, Some(ShardState::new(descriptor.clone())))
+        })?;
         match self.open(group, replica_id, may_found, false).await {
             // It has begun, and goes on from its file.
             Err(StateError::NoSpace) => {
@@ -492,7 +489,8 @@ impl Host {
             replicas.remove(&shard);
         }
         let card = Card { is_gone: true, ..self.card_of(replica) };
-        if let Err(error) = card.write(&self.inner.parts.seams.snapshots, group) {
+        let seams = &self.inner.parts.seams;
+        if let Err(error) = seams.offload.blocking(|| card.write(&seams.snapshots, group)) {
             // On a full disk it stays until there is room.
             let _opening = self.inner.opening.lock().await;
             self.inner.replicas.write().insert(shard, Arc::clone(replica));
@@ -511,8 +509,11 @@ impl Host {
             self.inner.clearing.lock().insert(shard, left);
             self.make_durable().await
         };
+        let has_room = self.fitness().report().disk == DiskState::Normal;
         let erased = match kept {
-            Ok(()) => self.erase(group, left).await,
+            Ok(()) => {
+                self.erase(group, left, has_room.then(|| self.inner.parts.bulk.out_of_turn())).await
+            }
             failed => failed,
         };
         match erased {
@@ -535,7 +536,12 @@ impl Host {
     }
 
     /// Removes what is left of a replica. Its file goes last: until then a restart does this again.
-    pub(super) async fn erase(&self, group: GroupId, range: KeyRange) -> Result<(), StateError> {
+    pub(super) async fn erase(
+        &self,
+        group: GroupId,
+        range: KeyRange,
+        turn: Option<BulkTurn>,
+    ) -> Result<(), StateError> {
         let seams = &self.inner.parts.seams;
         // Of a newborn the rows register it. Of one whose card says that it is gone nothing is needed,
         // and on a full disk the log has the room that the rest needs.
@@ -543,32 +549,38 @@ impl Host {
         if is_newborn || self.known_card(group).is_some_and(|card| card.is_gone) {
             birth::write(&seams.log, LogWrite::Drop { group }).await?;
         }
-        self.clear_rows(ShardId(group.shard), range).await?;
+        self.clear_rows(ShardId(group.shard), range, turn).await?;
         if seams.log.group(group).is_some() {
             birth::write(&seams.log, LogWrite::Drop { group }).await?;
         }
-        seams.snapshots.remove_group(group).map_err(damaged)?;
+        seams.offload.blocking(|| seams.snapshots.remove_group(group)).map_err(damaged)?;
         self.forget_broken(ShardId(group.shard));
         Ok(())
     }
 
     /// Removes a replica's rows, off the async threads: a large range takes seconds. The mark of an
-    /// unfinished load is durable first, so that whatever a crash leaves of the range is garbage.
+    /// unfinished load is durable first, so that whatever a crash leaves of the range is garbage. In a `turn` it rests
+    /// between two pieces.
     pub(super) async fn clear_rows(
         &self,
         shard: ShardId,
         range: KeyRange,
+        mut turn: Option<BulkTurn>,
     ) -> Result<(), StateError> {
         let state = self.inner.parts.seams.state.clone();
         let (done, cleared) = tokio::sync::oneshot::channel();
-        let clear = move || {
+        let mut clear = move || {
             let mut rows = 0;
             if !range.is_empty() {
                 state.commit(Batch { rows: vec![(keys::installing(shard), Some(vec![1]))] })?;
                 state.checkpoint()?;
                 let (start, end) = keys::records(range);
                 // Nobody waits for this, so it does not make others wait.
-                rows = clear_range(&*state, &start[..]..&end[..], &mut || state.settle())?;
+                rows = clear_range(&*state, &start[..]..&end[..], &mut || {
+                    state.settle()?;
+                    turn.iter_mut().for_each(BulkTurn::rest);
+                    Ok(())
+                })?;
             }
             let own = [keys::header(shard), keys::installing(shard), keys::birth(shard)];
             let marks = own.into_iter().map(|key| (key, None)).collect();

@@ -125,15 +125,8 @@ impl Replica {
         if self.is_stopped() {
             return Err(Status::aborted("the replica has stopped"));
         }
-        let (mut receiver, mut adopted) = (Some(receiver), None);
-        self.seams.offload.in_place(&mut || {
-            adopted = receiver.take().map(|receiver| receiver.finish());
-        });
-        let file = match adopted {
-            Some(Ok(file)) => file,
-            Some(Err(error)) => return Err(Status::data_loss(error.to_string())),
-            None => return Err(Status::internal("the snapshot was not stored")),
-        };
+        let file = self.seams.offload.blocking(|| receiver.finish());
+        let file = file.map_err(|error| Status::data_loss(error.to_string()))?;
         let meta = snapshot::meta_of(&file).map_err(|error| internal(&error))?;
         if meta.last_log_id.is_some_and(|id| vote.leader_id.term < id.leader_id.term) {
             // openraft takes that for impossible, and ends.
@@ -162,10 +155,8 @@ impl Replica {
             let Some(chunk) = chunk.transpose()? else {
                 return Err(Status::aborted("the snapshot broke off"));
             };
-            let mut written = Ok(());
-            self.seams
-                .offload
-                .in_place(&mut || written = receiver.write_at(chunk.offset, &chunk.data));
+            let written =
+                self.seams.offload.blocking(|| receiver.write_at(chunk.offset, &chunk.data));
             written.map_err(|error| Status::internal(error.to_string()))?;
             if chunk.last {
                 return Ok(());

@@ -399,3 +399,21 @@ async fn snapshots_for_a_node_that_is_down_use_up_nothing_of_what_may_be_sent() 
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_replica_begins_with_a_recent_snapshot_and_holds_no_other_task_up() {
+    let (cluster, shard) = with_a_large_shard(ConsensusConfig::default()).await;
+    for number in [0, 1] {
+        replica(&cluster, number, shard).renew_snapshot().await;
+        eventually("it has a file", || latest_file(&cluster, number, shard)?.header.position).await;
+    }
+    for item in ANCHORS..3 * ANCHORS {
+        cluster.write(shard, item).await;
+    }
+    let blocking = || cluster.nodes[3].disk.hold.blocking_checkpoints.load(Ordering::Relaxed);
+    let (node, blocking_before) = (cluster.nodes[3].identity.node_id, blocking());
+    change(&cluster, shard, &MemberChange::AddLearner { node, replica_id: NEW_ID }).await;
+    let rows = latest_file(&cluster, 3, shard).unwrap().rows;
+    assert!(ANCHORS < rows, "it began with {rows} rows");
+    assert_eq!(blocking(), blocking_before);
+}

@@ -1,5 +1,6 @@
 //! A cluster of hosts in this process.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -63,14 +64,25 @@ impl Clock for TestClock {
 
 struct Inline;
 
+thread_local! {
+    /// Whether this thread does what a real node keeps away from its other tasks.
+    static IS_OFFLOADED: Cell<bool> = const { Cell::new(false) };
+}
+
+fn offloaded(work: impl FnOnce()) {
+    let was = IS_OFFLOADED.replace(true);
+    work();
+    IS_OFFLOADED.set(was);
+}
+
 impl Offload for Inline {
     fn in_place(&self, work: &mut dyn FnMut()) {
-        work();
+        offloaded(work);
     }
 
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            tokio::task::spawn_blocking(work).await.unwrap();
+            tokio::task::spawn_blocking(|| offloaded(work)).await.unwrap();
         })
     }
 }
@@ -190,6 +202,8 @@ pub(crate) struct HoldingState {
 pub(crate) struct Hold {
     step: parking_lot::Mutex<HoldStep>,
     changed: parking_lot::Condvar,
+    /// Checkpoints that the other tasks of an async thread had to wait for.
+    pub(crate) blocking_checkpoints: AtomicU64,
 }
 
 #[derive(Default)]
@@ -228,6 +242,11 @@ impl Hold {
 impl StateLayer for HoldingState {
     fn inner(&self) -> &dyn StateStore {
         &*self.state
+    }
+
+    fn checkpoint_through(&self) -> Result<(), StateError> {
+        self.hold.blocking_checkpoints.fetch_add(u64::from(!IS_OFFLOADED.get()), Ordering::Relaxed);
+        self.state.checkpoint()
     }
 
     fn commit_through(&self, batch: Batch) -> Result<(), StateError> {
