@@ -182,7 +182,10 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
     judge::write(&report, &directory).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{:#?} {:#?}", report.reasons, report.violations);
     for invariant in Invariant::ALL {
-        assert_eq!(state(&report, *invariant), InvariantState::Kept, "{invariant}");
+        // Only a power cut tests that one.
+        let is_tested = *invariant != Invariant::PromisesKept;
+        let expected = if is_tested { InvariantState::Kept } else { InvariantState::Untested };
+        assert_eq!(state(&report, *invariant), expected, "{invariant}");
     }
     assert!(report.faults[0].measures.iter().any(|(name, _)| name == "write_gap_ms"));
     let page = std::fs::read_to_string(directory.report_html()).unwrap();
