@@ -75,6 +75,21 @@ fn value_of(pair: &KeyValue) -> u64 {
     std::str::from_utf8(&pair.value).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
+impl Stage {
+    fn new(clock: RunClock, recorder: Recorder) -> Self {
+        Self {
+            clock,
+            recorder,
+            stop: false.into(),
+            acknowledged: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            unknown: AtomicU64::new(0),
+            last_ack_ns: AtomicU64::new(0),
+            open: Mutex::default(),
+        }
+    }
+}
+
 impl EtcdWorkload {
     /// Starts the clients of a workload.
     ///
@@ -90,16 +105,7 @@ impl EtcdWorkload {
         let name = format!("{}-1", config.kind());
         let path = directory.history().join(format!("{name}.bin"));
         let header = Header { name, config: serde_json::to_string(config)?, account: 0, seed };
-        let stage = Arc::new(Stage {
-            clock,
-            recorder: Recorder::create(&path, &header)?,
-            stop: false.into(),
-            acknowledged: AtomicU64::new(0),
-            failed: AtomicU64::new(0),
-            unknown: AtomicU64::new(0),
-            last_ack_ns: AtomicU64::new(0),
-            open: Mutex::default(),
-        });
+        let stage = Arc::new(Stage::new(clock, Recorder::create(&path, &header)?));
         let (count, rate) = match config {
             WorkloadConfig::Set(set) => (set.clients, set.rate),
             WorkloadConfig::Register(register) => (register.clients, register.rate),
@@ -247,13 +253,13 @@ impl Client {
             }
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        let node = (self.at % self.members.len()) as u64 + 1;
         if !outcome.is_answer() {
             self.at += 1;
         }
         let (client, resolved) = (self.number, false);
-        let served = Served { shard: 1, node, ..Served::default() };
-        let served = if outcome.is_answer() { served } else { Served::default() };
+        // No shard, and so no gaps by shard: each attempt is an operation of its own, which hides for
+        // how long a client has waited, and the member that was asked need not be the leader.
+        let served = Served::default();
         let operation = Operation { client, start_ns, end_ns, resolved, served, action, outcome };
         stage.recorder.record(&operation)?;
         if matches!(operation.outcome, Outcome::Unknown { .. }) {
@@ -472,6 +478,7 @@ fn id_of(prefix: &str, pair: &KeyValue) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::HistoryReader;
 
     #[test]
     fn a_key_says_which_anchor_it_stands_for() {
@@ -480,5 +487,30 @@ mod tests {
         assert_eq!(id_of("register/", &pair), 0);
         assert!(key("set/", u128::MAX) < prefix_end("set/"));
         assert!(prefix_end("set/") < key("sett/", 0));
+    }
+
+    #[tokio::test]
+    async fn an_answer_names_neither_shard_nor_leader() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("set-1.bin");
+        let header =
+            Header { name: "set-1".to_owned(), config: String::new(), account: 0, seed: 1 };
+        let stage =
+            Arc::new(Stage::new(RunClock::start(), Recorder::create(&path, &header).unwrap()));
+        let mut rng = StdRng::seed_from_u64(1);
+        let mut client = Client {
+            stage: stage.clone(),
+            number: 0,
+            members: vec![Member::new("127.0.0.1:1", ATTEMPT_MAX).unwrap()],
+            at: 0,
+            prefix: prefix("set"),
+            pace: Pace::new(SetConfig::default().rate, 1, &mut rng),
+            rng,
+            values: 0,
+        };
+        client.record(0, Action::Delete { request: 1, id: 1 }, Outcome::Deleted).unwrap();
+        stage.recorder.finish().unwrap();
+        let recorded = HistoryReader::open(&path).unwrap().next().unwrap().unwrap();
+        assert_eq!(recorded.served, Served::default());
     }
 }

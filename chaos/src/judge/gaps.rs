@@ -236,4 +236,13 @@ mod tests {
         let streams = Streams::new(&[rare, steady(0, 30_000, 2, 7, 1)].concat());
         assert_eq!(streams.clients.len(), 1);
     }
+
+    #[test]
+    fn writes_that_name_no_shard_show_gaps_of_clients_and_none_of_shards() {
+        let streams =
+            Streams::new(&[steady(0, 1_000, 1, 0, 0), steady(2_490, 3_000, 1, 0, 0)].concat());
+        let gaps = streams.gaps(window(800, 3_000), 1_000 * MS, &BTreeSet::from([1]));
+        let gap = Some(1_500 * MS);
+        assert_eq!(gaps, Gaps { all: gap, worst_client: gap, ..Gaps::default() });
+    }
 }
