@@ -43,6 +43,8 @@ pub struct Findings {
     pub violations: Vec<Violation>,
     /// What could not be decided, and why.
     pub open: Vec<(Invariant, String)>,
+    /// What was left out of a check, and why. It changes no verdict.
+    pub notes: Vec<String>,
 }
 
 /// Violations of one invariant that are kept in detail, at most.
@@ -86,6 +88,9 @@ impl Findings {
         for violation in &mut self.violations {
             workload.clone_into(&mut violation.workload);
         }
+        for note in &mut self.notes {
+            *note = format!("{workload}: {note}");
+        }
         self
     }
 
@@ -99,6 +104,7 @@ impl Findings {
         }
         self.violations.extend(other.violations);
         self.open.extend(other.open);
+        self.notes.extend(other.notes);
     }
 
     /// How often an invariant was broken.

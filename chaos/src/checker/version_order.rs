@@ -10,7 +10,8 @@
 //!   not expect the current one.
 //!
 //! All of it is a sort and a sweep. Since revisions are counted by shards, the same sweep over all
-//! writes of a shard must hold too, and no two of them may share a revision.
+//! writes of a shard must hold too, and no two of them may share a revision. Where shards
+//! merge, that holds for the writes that the shard which answered has taken itself.
 //!
 //! Reads at weaker levels are held to what they promise: BOUNDED_STALENESS must show what was
 //! acknowledged before the read began less the staleness that its reply states.
@@ -79,14 +80,16 @@ pub(super) enum Freshness {
 #[derive(Clone, Copy, Debug)]
 struct ShardWrite {
     shard: u64,
+    /// The revision at which the shard answered.
+    answered_at: u64,
     seen: Seen,
     version: Version,
 }
 
 impl VersionOrder {
     /// Of a run in which shards became parts of others, or not. Who writes again what such a shard has
-    /// taken is answered by its successor, with the version that it got before: then only the versions
-    /// of each anchor are in an order.
+    /// taken is answered by its successor, with the version that it got before: that one is in no
+    /// order with the successor's own.
     pub fn new(shards_merge: bool) -> Self {
         Self { shards_merge, ..Self::default() }
     }
@@ -114,8 +117,8 @@ impl VersionOrder {
         if let What::Write { version: Some(version), .. } = what
             && operation.served.shard != 0
         {
-            let shard = operation.served.shard;
-            self.shard_writes.push(ShardWrite { shard, seen, version });
+            let (shard, answered_at) = (operation.served.shard, operation.served.revision);
+            self.shard_writes.push(ShardWrite { shard, answered_at, seen, version });
         }
         if id != 0 {
             self.keys.entry(id).or_default().push(seen);
@@ -146,9 +149,10 @@ impl VersionOrder {
             check_key(history, &mut findings);
         }
         drop(keys);
-        if !self.shards_merge {
-            check_shards(self.shard_writes, &mut findings);
+        if self.shards_merge {
+            self.shard_writes = own_writes(self.shard_writes, &mut findings);
         }
+        check_shards(self.shard_writes, &mut findings);
         findings
     }
 }
@@ -450,6 +454,31 @@ fn report_order(query: Query, seen: &Seen, newest: &Settled<'_>, findings: &mut 
             proof,
         ),
     }
+}
+
+/// The writes that did not come to their shard by a merge. Notes how many others there are.
+///
+/// A merge lifts the revision above those of both shards, so a write that is answered at its own
+/// revision was taken after the last one. A shard that changes its bounds while it answers names the
+/// write's revision whatever its own is, so the anchor must also have been in this shard before the
+/// write began. When merges were seen is of no use: one may end after the harness has stopped looking.
+fn own_writes(mut writes: Vec<ShardWrite>, findings: &mut Findings) -> Vec<ShardWrite> {
+    writes.sort_by_key(|write| (write.seen.id, write.version));
+    let own = writes.windows(2).filter_map(|pair| {
+        let [before, write] = pair else { return None };
+        let was_here = (before.seen.id, before.shard) == (write.seen.id, write.shard)
+            && before.seen.end_ns < write.seen.start_ns;
+        (was_here && write.answered_at == write.version.revision).then_some(*write)
+    });
+    let own: Vec<ShardWrite> = own.collect();
+    let (all, left_out) = (writes.len(), writes.len() - own.len());
+    if 0 < left_out {
+        findings.notes.push(format!(
+            "shards merged, so {left_out} of {all} writes may have got their revision from another \
+             shard than the one that answered: they were compared with those of their own anchor only"
+        ));
+    }
+    own
 }
 
 /// The same order over all writes of each shard, and no revision twice.

@@ -50,17 +50,44 @@ fn assert_broken(operations: &[Operation], invariant: Invariant) {
     assert!(!findings.violations[0].evidence.is_empty());
 }
 
+/// A write that begins at `start_ns`, got `revision`, and was answered by a shard at one of its own.
+fn answered(
+    id: u128,
+    start_ns: u64,
+    revision: u64,
+    (shard, shard_revision): (u64, u64),
+) -> Operation {
+    let action = Action::Update { request: start_ns.into(), id, value: start_ns, expected: None };
+    let outcome = Outcome::Written { id, version: Some(version(revision)) };
+    let served = Served { shard, revision: shard_revision, ..Served::default() };
+    Operation { served, ..at(start_ns, start_ns + 5, action, outcome) }
+}
+
+/// What is found if shard 1 has counted to 901, and then another anchor is written twice.
+fn after_901(shards_merge: bool, first: (u64, u64), revision: u64, second: (u64, u64)) -> Findings {
+    let mut order = VersionOrder::new(shards_merge);
+    order.add(&answered(ID + 1, 10, first.1, first));
+    order.add(&answered(ID, 20, 900, (1, 900)));
+    order.add(&answered(ID, 30, 901, (1, 901)));
+    order.add(&answered(ID + 1, 40, revision, second));
+    order.finish()
+}
+
 #[test]
 fn after_a_merge_an_old_answer_may_come_from_the_new_shard() {
-    // Taken by a shard that is no more, and sent again.
-    let action = Action::Update { request: 2, id: ID + 1, value: 2, expected: None };
-    let repeated = Outcome::Written { id: ID + 1, version: Some(version(50)) };
-    let operations = [write(0, 10, 1, Some(900)), at(20, 30, action, repeated)];
-    for shards_merge in [false, true] {
-        let mut order = VersionOrder::new(shards_merge);
-        operations.iter().for_each(|operation| order.add(operation));
-        assert_eq!(order.finish().violations.is_empty(), shards_merge);
-    }
+    // Taken by shard 2, which is no more, and sent again.
+    assert!(!after_901(false, (2, 49), 50, (1, 902)).is_clean());
+    let found = after_901(true, (2, 49), 50, (1, 902));
+    assert!(found.is_clean() && found.notes[0].contains("3 of 4 writes"), "{found:?}");
+    assert!(after_901(true, (2, 49), 50, (1, 50)).is_clean(), "shard 1 split while it answered");
+    assert!(after_901(true, (1, 49), 50, (1, 902)).is_clean(), "split off, and merged back");
+}
+
+#[test]
+fn what_a_shard_has_taken_itself_is_in_order_although_shards_merge() {
+    assert!(after_901(true, (1, 49), 902, (1, 902)).is_clean());
+    assert_eq!(after_901(true, (1, 49), 50, (1, 50)).count(Invariant::Linearizable), 1);
+    assert_eq!(after_901(true, (1, 49), 901, (1, 901)).count(Invariant::NothingDoubled), 1);
 }
 
 #[test]
