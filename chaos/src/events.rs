@@ -68,6 +68,15 @@ pub enum EventKind {
     },
     /// A node has opened its log again after a power cut.
     LogRecovered(LogRecovery),
+    /// What a node's log held after a power cut was not found out.
+    LogUnread(UnreadLog),
+    /// A fault that damaged files of these nodes has left nothing of it in their logs.
+    LogsSpared {
+        /// The fault's id.
+        fault: u32,
+        /// The nodes.
+        nodes: Vec<String>,
+    },
     /// Changes of shards were seen through.
     ShardsChanged {
         /// When they were asked for.
@@ -107,6 +116,17 @@ pub struct LogRecovery {
     pub promised: BTreeMap<String, Promise>,
     /// What its next process found, by group.
     pub recovered: BTreeMap<String, Promise>,
+}
+
+/// A log that could not be compared after a power cut.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UnreadLog {
+    /// The node.
+    pub node: String,
+    /// Why, for people.
+    pub why: String,
+    /// Whether faults explain it: another one was on, or the node ended on what the cut had left.
+    pub is_excused: bool,
 }
 
 /// How far a fault has come.

@@ -3,6 +3,7 @@
 //! Not here: which flows a network fault touches (`cut`), the means (`driver`), when (`run`).
 
 mod proof;
+mod recovery;
 mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +17,10 @@ use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::control::{Applied, Control};
+use crate::control::Applied;
 use crate::cut::Cut;
 use crate::driver::{Damage, ProcessDriver};
-use crate::events::{Canary, EventKind, EventLog, LogRecovery};
+use crate::events::{Canary, EventKind, EventLog};
 use crate::proxy::LinkId;
 use crate::scenario::{DamagedFile, Fault, FaultKind};
 
@@ -39,6 +40,8 @@ pub struct ActiveFault {
     nodes: Vec<String>,
     /// Those of them whose files it damaged.
     damaged: Vec<String>,
+    /// Those of the damaged whose logs hold nothing of it: another file was hit, or they were wiped.
+    spared: Vec<String>,
     /// Whether they may end by themselves meanwhile.
     is_excused: bool,
     /// The failpoint at which they end, if that is the fault.
@@ -107,6 +110,7 @@ pub async fn apply(
         kind: fault.kind,
         nodes,
         damaged: Vec::new(),
+        spared: Vec::new(),
         is_excused: excuses(fault),
         point: fault.settings.point,
         task: None,
@@ -152,7 +156,7 @@ async fn begin(
         FaultKind::TornTail if fault.tears_log() => tail::tear(driver, &nodes).await?,
         FaultKind::BitFlip | FaultKind::TornTail => {
             active.damaged.clone_from(&nodes);
-            damage(driver, fault, &nodes, rng).await?
+            damage(driver, fault, &nodes, &mut active.spared, rng).await?
         }
         FaultKind::Isolate
         | FaultKind::Flap
@@ -331,6 +335,7 @@ async fn damage(
     driver: &ProcessDriver,
     fault: &Fault,
     nodes: &[String],
+    spared: &mut Vec<String>,
     rng: &mut StdRng,
 ) -> anyhow::Result<Seen> {
     driver.kill(nodes)?;
@@ -346,6 +351,9 @@ async fn damage(
         Damage::BitFlip(count)
     };
     let file = fault.settings.file;
+    if file != DamagedFile::Log {
+        spared.extend_from_slice(nodes);
+    }
     let (mut detail, mut all) = (Vec::new(), true);
     for node in nodes {
         match driver.damage(node, file, damage, rng)? {
@@ -368,6 +376,7 @@ async fn damage(
                 driver.kill(std::slice::from_ref(node))?;
                 driver.wipe(node)?;
                 driver.start_node(node).await?;
+                spared.push(node.clone());
                 detail.push("wiped, and started as nobody".to_owned());
             }
         }
@@ -510,25 +519,14 @@ impl ActiveFault {
             driver.notice()?;
             driver.excuse(&self.nodes, false);
         }
+        if !self.spared.is_empty() {
+            events.append(EventKind::LogsSpared { fault: self.id, nodes: self.spared.clone() })?;
+        }
         let down = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::Stop];
-        let starts = self.nodes.iter().filter(|node| !is_held(&down, node));
-        let last_said = &self.last_said;
-        let starts = starts.map(|node| async move {
-            if driver.process(node)?.is_none() {
-                let before = last_said.get(node).filter(|said| is_last(driver, node, said));
-                driver.start_node(node).await?;
-                let begun = Instant::now();
-                let is_ready = driver.wait_ready(node, HEALED_READY_MAX).await;
-                let took = begun.elapsed().as_millis();
-                if let Some(before) = before
-                    && let Some(recovery) = log_recovery(driver, node, before).await
-                {
-                    events.append(EventKind::LogRecovered(recovery))?;
-                }
-                let words = if is_ready { "ready" } else { "still not ready" };
-                return anyhow::Ok(Some(format!("{node} {words} after {took} ms")));
-            }
-            Ok(None)
+        let starts = self.nodes.iter().map(|node| {
+            let is_hit = others.iter().any(|other| other.nodes.contains(node));
+            let said = self.last_said.get(node);
+            start_again(driver, node, said, is_held(&down, node), is_hit, events)
         });
         let started = futures::future::try_join_all(starts).await?;
         let started: Vec<String> = started.into_iter().flatten().collect();
@@ -562,18 +560,33 @@ impl ActiveFault {
     }
 }
 
-/// Whether no process of a node has run since the one that said this: it may have removed replicas.
-fn is_last(driver: &ProcessDriver, node: &str, said: &Applied) -> bool {
-    let last = driver.control(node).ok().and_then(Control::applied);
-    last.is_some_and(|last| last.pid == said.pid)
-}
-
-/// What a node that was just started has found in its log, beside what it had promised. `None` if it has
-/// not come so far: another fault may hold it up.
-async fn log_recovery(driver: &ProcessDriver, node: &str, before: &Applied) -> Option<LogRecovery> {
-    driver.process(node).ok()??;
-    let recovered = driver.control(node).ok()?.change(|_| {}).await.ok()?.recovered?;
-    Some(LogRecovery { node: node.to_owned(), promised: before.promised.clone(), recovered })
+/// Starts a node that a fault has left down, and says how that went. Of one that `said` something
+/// before its power was cut it is written down what its log holds, or why nobody knows.
+async fn start_again(
+    driver: &ProcessDriver,
+    node: &str,
+    said: Option<&Applied>,
+    is_kept_down: bool,
+    is_hit_by_others: bool,
+    events: &EventLog,
+) -> anyhow::Result<Option<String>> {
+    let starts = !is_kept_down && driver.process(node)?.is_none();
+    let before = said.filter(|said| starts && recovery::is_last(driver, node, said));
+    if said.is_some() && before.is_none() {
+        events.append(recovery::unread(node, "another fault starts it", true))?;
+    }
+    if !starts {
+        return Ok(None);
+    }
+    driver.start_node(node).await?;
+    let begun = Instant::now();
+    let is_ready = driver.wait_ready(node, HEALED_READY_MAX).await;
+    let took = begun.elapsed().as_millis();
+    if let Some(before) = before {
+        events.append(recovery::read(driver, node, before, is_hit_by_others).await?)?;
+    }
+    let words = if is_ready { "ready" } else { "still not ready" };
+    Ok(Some(format!("{node} {words} after {took} ms")))
 }
 
 /// Draws what becomes of the state engine's files in a power cut: kept, torn or gone. Returns who lost
@@ -616,6 +629,7 @@ mod tests {
             kind: FaultKind::Starve,
             nodes: Vec::new(),
             damaged: Vec::new(),
+            spared: Vec::new(),
             is_excused: false,
             point: "",
             task: Some(task),

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::deaths::Death;
-use crate::events::{Canary, Event, EventKind, FaultEvent, FaultStage, LogRecovery, Sample};
+use crate::events::{
+    Canary, Event, EventKind, FaultEvent, FaultStage, LogRecovery, Sample, UnreadLog,
+};
 use crate::report::{PhaseSpan, Second};
 
 /// What the events of a run say.
@@ -25,6 +27,10 @@ pub(super) struct Story {
     pub(super) failpoints: BTreeMap<String, u64>,
     /// Logs that were opened after a power cut, by time.
     pub(super) log_recoveries: Vec<(u64, LogRecovery)>,
+    /// Those that could not be looked at, by time.
+    pub(super) unread_logs: Vec<(u64, UnreadLog)>,
+    /// Nodes whose logs a fault that damages files has left whole, by the fault's id.
+    pub(super) spared_logs: BTreeMap<u32, Vec<String>>,
     /// Splits, merges and moves, each from when it was asked for until it was seen through.
     shard_changes: Vec<(Range<u64>, [u64; 3])>,
     pub(super) end_ns: u64,
@@ -69,6 +75,10 @@ impl Story {
                 self.shard_changes.push((span_ns, [*splits, *merges, *moves]));
             }
             EventKind::LogRecovered(recovery) => self.log_recoveries.push((t_ns, recovery.clone())),
+            EventKind::LogUnread(unread) => self.unread_logs.push((t_ns, unread.clone())),
+            EventKind::LogsSpared { fault, nodes } => {
+                self.spared_logs.insert(*fault, nodes.clone());
+            }
             EventKind::Failpoints { hits } => self.failpoints.clone_from(hits),
             EventKind::NodeDied { node, how } => {
                 let (node, how) = (node.clone(), how.clone());

@@ -106,7 +106,8 @@ fn assemble(
     [totals.splits, totals.merges, totals.moves] = story.shard_changes(0..u64::MAX);
     totals.faults = faults.iter().filter(|fault| fault.took != Some(false)).count() as u64;
     promises::judge(story, &mut findings);
-    let notes = deaths::judge(story, state, &mut findings);
+    let mut notes = deaths::judge(story, state, &mut findings);
+    notes.append(&mut findings.notes);
     let asked: BTreeSet<Invariant> =
         description.invariants.iter().filter_map(|name| Invariant::named(name)).collect();
     let invariants = Invariant::ALL.iter().map(|one| invariant(*one, &asked, &findings)).collect();
@@ -137,7 +138,8 @@ fn assemble(
         },
     };
     let never = budget::never_reached(&description.budgets, story, budget::zones(story));
-    decide(&mut report, problems, [story.missed.clone(), never].concat());
+    let missed = [story.missed.clone(), never].concat();
+    decide(&mut report, problems, missed, promises::is_testable(story));
     report
 }
 
@@ -205,12 +207,14 @@ fn invariant(
 
 /// Whether something in this run should have tested an invariant. A scenario may ask for everything:
 /// what its workloads do not touch is shown as not tested.
-fn is_testable(invariant: Invariant, workloads: &[WorkloadSummary]) -> bool {
+fn is_testable(invariant: Invariant, workloads: &[WorkloadSummary], has_power_cut: bool) -> bool {
     let is_tested = |workload: &WorkloadSummary| {
         let kind = workload.name.rsplit_once('-').map_or(workload.name.as_str(), |(kind, _)| kind);
         Invariant::tested_by(kind).contains(&invariant)
     };
-    invariant.is_of_cluster() || workloads.iter().any(is_tested)
+    invariant.is_of_cluster()
+        || (invariant == Invariant::PromisesKept && has_power_cut)
+        || workloads.iter().any(is_tested)
 }
 
 /// How slow the machine was at least whenever a budget was missed: where it was not slow, it is no
@@ -250,8 +254,13 @@ fn left_open(workload: &WorkloadSummary) -> Option<String> {
 }
 
 /// Decides the verdict: broken promises first, if they are proved, then what keeps the run from proving
-/// anything.
-fn decide(report: &mut Report, problems: Vec<String>, mut missed: Vec<String>) {
+/// anything. `has_power_cut`: one after which a log should have been compared.
+fn decide(
+    report: &mut Report,
+    problems: Vec<String>,
+    mut missed: Vec<String>,
+    has_power_cut: bool,
+) {
     let mut broken = Vec::new();
     let mut open = Vec::new();
     for one in &report.invariants {
@@ -268,7 +277,9 @@ fn decide(report: &mut Report, problems: Vec<String>, mut missed: Vec<String>) {
             InvariantState::Undecided => {
                 open.push(format!("{name} could not be decided: {}", one.open[0]))
             }
-            InvariantState::Untested if one.asked && is_testable(name, &report.workloads) => {
+            InvariantState::Untested
+                if one.asked && is_testable(name, &report.workloads, has_power_cut) =>
+            {
                 open.push(format!("{name} was asked for and nothing tested it"));
             }
             InvariantState::Untested | InvariantState::Kept => {}
@@ -385,7 +396,7 @@ mod tests {
     #[track_caller]
     fn check(mut report: Report, problems: &[&str], missed: &[&str], exit_code: u8) {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        decide(&mut report, owned(problems), owned(missed));
+        decide(&mut report, owned(problems), owned(missed), false);
         assert_eq!(report.verdict.exit_code(), exit_code, "{:?}", report.reasons);
         assert_eq!(report.reasons.is_empty(), exit_code == 0);
     }
@@ -446,5 +457,19 @@ mod tests {
         check(report(400.0, Some(16)), &[], &[], 2);
         check(report(600.0, Some(4)), &[], &[], 0);
         check(report(600.0, Some(4)), &[], &["not healthy within 60 s"], 2);
+    }
+
+    #[test]
+    fn a_power_cut_after_which_nothing_was_compared_is_no_pass() {
+        let verdict = |has_power_cut| {
+            let mut report = report(600.0, None);
+            let untested = invariant(InvariantState::Untested);
+            report
+                .invariants
+                .push(InvariantResult { invariant: Invariant::PromisesKept, ..untested });
+            decide(&mut report, Vec::new(), Vec::new(), has_power_cut);
+            report.verdict
+        };
+        assert_eq!([false, true].map(verdict), [Verdict::Pass, Verdict::Inconclusive]);
     }
 }

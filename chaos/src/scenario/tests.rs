@@ -191,3 +191,11 @@ fn a_run_is_read_again_without_its_topology_s_file_and_takes_its_time() {
     scenario.set_rounds(1);
     assert_eq!((scenario.rounds, scenario.timeout), (1, Duration::from_secs(1_000)));
 }
+
+#[test]
+fn scenarios_of_power_cuts_ask_for_promises() {
+    for name in ["lights-out", "zone-loss", "all-zones-power-loss", "catalogue"] {
+        let (scenario, _) = Scenario::load(name).unwrap();
+        assert!(scenario.invariants.contains(&crate::judge::Invariant::PromisesKept), "{name}");
+    }
+}
