@@ -28,6 +28,9 @@ pub(super) fn matrix(
         });
         row.count += u64::from(fault.took != Some(false));
         row.acknowledged_writes += fault.acknowledged_writes;
+        if fault.took == Some(false) {
+            continue;
+        }
         let changes = story.shard_changes(fault.asked_ns..fault.healed_ns.unwrap_or(u64::MAX));
         row.shard_changes.iter_mut().zip(changes).for_each(|(all, more)| *all += more);
     }
@@ -127,5 +130,7 @@ mod tests {
         let rows = matrix(&story, &[fault("kill", 10, 20), fault("pause", 30, 40)], &[]);
         let changes: Vec<_> = rows.iter().map(|row| row.shard_changes).collect();
         assert_eq!(changes, [[2, 0, 0], [1, 0, 0]]);
+        let missed = FaultResult { took: Some(false), ..fault("kill", 10, 20) };
+        assert_eq!(matrix(&story, &[missed], &[])[0].shard_changes, [0; 3]);
     }
 }

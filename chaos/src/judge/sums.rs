@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::Invariant;
 use crate::report::{InvariantState, Report, Totals, Verdict};
-use crate::scenario::coverage;
+use crate::scenario::{ROWS, coverage};
 
 /// Sums over runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -24,6 +24,8 @@ pub struct Sums {
     /// Faults that took hold and were on while writes were under way, by row of the catalogue, those
     /// never hit included.
     pub hits: BTreeMap<&'static str, u32>,
+    /// Splits, merges and moves that were under way while a fault was on, by the same rows.
+    pub shard_changes: BTreeMap<&'static str, [u64; 3]>,
     /// How often each failpoint was reached.
     pub failpoints: BTreeMap<String, u64>,
     /// The exit code of the worst run.
@@ -33,7 +35,8 @@ pub struct Sums {
 impl Sums {
     /// Adds reports up.
     pub fn of<'a>(reports: impl IntoIterator<Item = &'a Report>) -> Self {
-        let mut sums = Self::default();
+        let shard_changes = ROWS.iter().map(|row| (row.name, [0; 3])).collect();
+        let mut sums = Self { shard_changes, ..Self::default() };
         let mut hit = Vec::new();
         for report in reports {
             sums.add(report);
@@ -57,6 +60,10 @@ impl Sums {
             if matches!(one.invariant, Invariant::NothingLost | Invariant::ReplicasComplete) {
                 self.lost += one.broken;
             }
+        }
+        for row in &report.matrix {
+            let all = self.shard_changes.get_mut(row.fault.as_str()).into_iter().flatten();
+            all.zip(row.shard_changes).for_each(|(all, more)| *all += more);
         }
         for (name, count) in &report.failpoints {
             *self.failpoints.entry(name.clone()).or_default() += count;
@@ -97,7 +104,7 @@ fn severity_of_code(code: u8) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{FaultResult, InvariantResult, REPORT_FORMAT, RunFacts, Texts};
+    use crate::report::{FaultResult, InvariantResult, MatrixRow, REPORT_FORMAT, RunFacts, Texts};
 
     fn fault(kind: &str, took: Option<bool>, acknowledged_writes: u64) -> FaultResult {
         FaultResult {
@@ -172,5 +179,16 @@ mod tests {
         assert_eq!(with(Verdict::Pass, 0), (0, None));
         assert_eq!(with(Verdict::Pass, 2), (4, Some(2)));
         assert_eq!(with(Verdict::InvariantBroken, 1), (1, Some(1)));
+    }
+
+    #[test]
+    fn changes_of_shards_are_added_up_for_every_kind_of_fault() {
+        let with = |shard_changes| {
+            let (fault, broken) = ("kill".to_owned(), Vec::new());
+            let row = MatrixRow { fault, count: 1, acknowledged_writes: 1, shard_changes, broken };
+            Report { matrix: vec![row], ..report(Verdict::Pass, 0, Vec::new()) }
+        };
+        let sums = Sums::of(&[with([1, 2, 0]), with([3, 0, 0])]);
+        assert_eq!((sums.shard_changes["kill"], sums.shard_changes["pause"]), ([4, 2, 0], [0; 3]));
     }
 }

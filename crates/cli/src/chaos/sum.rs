@@ -79,8 +79,13 @@ pub(super) fn render(sums: &Sums) -> String {
         ("undecided invariants", output::thousands(sums.undecided)),
         ("writes of unknown outcome left", output::thousands(totals.left_open())),
     ]);
-    let hits = sums.hits.iter().map(|(name, count)| [(*name).to_owned(), count.to_string()]);
-    let hits = output::table(["FAULT", "HIT WHILE WRITES WENT ON"], hits);
+    let hits = sums.hits.iter().map(|(name, count)| {
+        let changes = sums.shard_changes.get(name).copied().unwrap_or_default();
+        let [splits, merges, moves] = changes.map(output::thousands);
+        [(*name).to_owned(), count.to_string(), splits, merges, moves]
+    });
+    let header = ["FAULT", "HIT WHILE WRITES WENT ON", "SPLITS MEANWHILE", "MERGES", "MOVES"];
+    let hits = output::table(header, hits);
     let points = sums.failpoints.iter().map(|(name, count)| [name.clone(), count.to_string()]);
     let points = if sums.failpoints.is_empty() {
         String::new()
