@@ -171,6 +171,8 @@ fn a_swarm_is_drawn_into_faults_of_its_phase() {
     let phase = scenario.phases.iter().find(|phase| phase.swarm.is_some()).unwrap();
     let faults = scenario.faults(phase, 0, 1);
     assert!(3 < faults.len());
+    let mut swarms = scenario.phases.iter().filter_map(|phase| phase.swarm.as_ref());
+    assert!(swarms.all(|swarm| swarm.kinds.contains(&FaultKind::DiskFull)));
     assert_eq!(faults, scenario.faults(phase, 0, 1));
     assert_ne!(faults, scenario.faults(phase, 1, 1), "each round draws anew");
     assert!(faults.iter().all(|fault| fault.after + fault.lasts.unwrap() <= phase.lasts));
