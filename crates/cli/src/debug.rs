@@ -20,7 +20,7 @@ use tokio::process::Command;
 
 use self::online::Online;
 use self::views::{
-    EntryView, GroupView, LogVerdict, ReplicaView, SnapshotView, StateVerdict, damaged,
+    Checked, EntryView, GroupView, LogVerdict, ReplicaView, SnapshotView, StateVerdict, damaged,
     print_entries, print_groups, print_snapshots,
 };
 use crate::context::{ClientArgs, Context};
@@ -72,7 +72,10 @@ struct Paced {
 enum LogCommand {
     /// List the Raft groups in the log
     Ls(Subject),
-    /// Read every byte and check that it is what was written; exit code 7 if not
+    /// Check that the log is what was written; exit code 7 if not
+    ///
+    /// Of a stopped node (--data-dir) everything is read. A running one (--node) reads its live entries only:
+    /// stop it to have frames, votes and seals checked too.
     Verify(Paced),
     /// List the entries of one group
     Dump {
@@ -201,6 +204,7 @@ fn log_verify(dir: &Path, output: Format) -> anyhow::Result<()> {
     let verdict = match inspection.log()?.and_then(|log| Ok((log.size(), log.groups()?))) {
         Ok(((disk_bytes, segments), groups)) => LogVerdict {
             intact: true,
+            checked: Checked::Everything,
             segments,
             disk_bytes,
             groups: groups.len(),

@@ -86,6 +86,7 @@ async fn what_a_killed_node_leaves_is_inspected_and_not_changed() {
     let log = debug(&dir, &["log", "verify"]);
     assert_exit(&log, 0, "");
     assert!(json(&log)["entries"].as_u64().unwrap() > 10, "{log:?}");
+    assert_eq!(json(&log)["checked"], "everything");
     let shard = groups[1]["shard"].to_string();
     let entries = json(&debug(&dir, &["log", "dump", "--shard", &shard]));
     let kinds: Vec<_> = entries.as_array().unwrap().iter().map(|one| &one["kind"]).collect();
@@ -177,8 +178,12 @@ struct Asked<'a> {
 
 impl Asked<'_> {
     fn run(&self, arguments: &[&str]) -> Output {
+        self.run_plain(&[arguments, &["-o", "json"]].concat())
+    }
+
+    fn run_plain(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(binary::anchorhold().unwrap());
-        command.arg("debug").args(arguments).args(["--node", &self.node, "-o", "json"]);
+        command.arg("debug").args(arguments).args(["--node", &self.node]);
         command.env("ANCHORHOLD_ENDPOINTS", self.cluster.endpoints().join(","));
         command.env("ANCHORHOLD_ADMIN_KEY", self.cluster.admin_key());
         command.output().unwrap()
@@ -231,6 +236,9 @@ async fn a_running_node_is_inspected_while_it_serves() {
     assert!(3 <= shards.len() && shards[0] == 0, "{groups}");
     let log = asked.json(&["log", "verify"]);
     assert!(log["intact"] == true && 10 < log["entries"].as_u64().unwrap(), "{log}");
+    assert_eq!(log["checked"], "live_entries");
+    let words = String::from_utf8(asked.run_plain(&["log", "verify"]).stdout).unwrap();
+    assert!(words.contains("stop the node") && !words.contains("every checksum"), "{words}");
     let shard = groups[1]["shard"].to_string();
     let entries = asked.json(&["log", "dump", "--shard", &shard]);
     let entries = entries.as_array().unwrap();

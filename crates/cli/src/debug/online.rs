@@ -7,7 +7,7 @@ use anchorhold_server::inspect::Damage;
 
 use super::no_shard;
 use super::views::{
-    EntryView, GroupView, LogVerdict, ReplicaView, SnapshotView, StateVerdict, damaged,
+    Checked, EntryView, GroupView, LogVerdict, ReplicaView, SnapshotView, StateVerdict, damaged,
     print_entries, print_groups, print_snapshots,
 };
 use crate::context::Context;
@@ -53,6 +53,7 @@ impl Online {
     pub(super) async fn log_verify(&self, output: Format) -> anyhow::Result<()> {
         let listed = self.groups().await?;
         let mut verdict = LogVerdict {
+            checked: Checked::LiveEntries,
             segments: listed.segments,
             disk_bytes: listed.disk_bytes,
             groups: listed.groups.len(),

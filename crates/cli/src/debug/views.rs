@@ -31,9 +31,21 @@ pub(super) struct EntryView {
     pub(super) bytes: u64,
 }
 
+/// What of a log a verdict speaks of.
+#[derive(Clone, Copy, Default, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Checked {
+    /// All that a start reads: entries, frames, votes and seals.
+    #[default]
+    Everything,
+    /// What a running node can read again.
+    LiveEntries,
+}
+
 #[derive(Default, Serialize)]
 pub(super) struct LogVerdict {
     pub(super) intact: bool,
+    pub(super) checked: Checked,
     pub(super) segments: u64,
     pub(super) disk_bytes: u64,
     pub(super) groups: usize,
@@ -137,17 +149,26 @@ impl LogVerdict {
     /// # Errors
     /// If there is damage.
     pub(super) fn print(&self, output: Format) -> anyhow::Result<()> {
-        output::print(output, self, || match &self.damage {
-            None => format!(
-                "intact: {} entries of {} groups, {}; every checksum of {} segments fits",
-                thousands(self.entries),
-                self.groups,
-                bytes(self.entry_bytes),
+        output::print(output, self, || self.words())?;
+        verdict(self.damage.as_ref())
+    }
+
+    fn words(&self) -> String {
+        if self.damage.is_some() {
+            return "DAMAGED".to_owned();
+        }
+        let (entries, groups, size) =
+            (thousands(self.entries), self.groups, bytes(self.entry_bytes));
+        match self.checked {
+            Checked::Everything => format!(
+                "intact: {entries} entries of {groups} groups, {size}; every checksum of {} segments fits",
                 self.segments
             ),
-            Some(_) => "DAMAGED".to_owned(),
-        })?;
-        verdict(self.damage.as_ref())
+            Checked::LiveEntries => format!(
+                "live entries intact: {entries} of {groups} groups, {size}\n\
+                 Frames, votes and seals were not read: for those, stop the node and use --data-dir."
+            ),
+        }
     }
 }
 
