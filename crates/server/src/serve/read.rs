@@ -20,7 +20,7 @@ use crate::request::{
 };
 use anchorhold_proto::convert::FilterSpec;
 
-/// How far two nodes' clocks may be apart: an expiry that is that near is shown to the leader.
+/// How far a leader's clock may be ahead of the common one: an expiry that is that near is shown to the leader.
 const CLOCK_SKEW_MS_MAX: u64 = 500;
 /// Ticks that one read asks for, at most. One is enough unless expiries fall due meanwhile.
 const TICKS_MAX: usize = 2;
@@ -307,8 +307,9 @@ impl Core {
 
     fn sight(&self, shard: &ShardState, level: Level) -> Sight {
         let due_until = match level {
+            // Not this node's own clock: a leader ticks no further than the common one bears it out.
             Level::Linearizable => {
-                Some(Timestamp(self.clock.wall().0.saturating_add(CLOCK_SKEW_MS_MAX)))
+                Some(Timestamp(self.host.common_wall().0.saturating_add(CLOCK_SKEW_MS_MAX)))
             }
             Level::BoundedStaleness { .. } | Level::Local => None,
         };

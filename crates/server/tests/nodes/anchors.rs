@@ -1,5 +1,8 @@
 use anchorhold_proto::{Reason, ReceivedFailure, SessionToken, reason_of, v1};
 use anchorhold_server::NodeConfig;
+use anchorhold_server::request::{Level, Read, ShardCall, ShardReply, ShardRequest};
+use anchorhold_server::telemetry::name;
+use metrics_exporter_prometheus::PrometheusBuilder;
 
 use crate::cluster::{Cluster, eventually, geo, request_id};
 
@@ -297,6 +300,45 @@ async fn an_expiry_that_passes_is_seen_by_the_next_read_without_any_write() {
     // The very next one: a little later shard time moves on by itself.
     let error = client.get_anchor(get(&ids[1])).await.unwrap_err();
     assert_eq!(reason_of(&error), Some(Reason::AnchorNotFound));
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_whose_clock_is_ahead_asks_for_no_tick_before_an_expiry_is_due() {
+    let mut cluster = Cluster::start(3).await;
+    let key = cluster.account("one", 1).await;
+    let mut client = cluster.anchors(0, &key);
+    let created = client.create_anchor(create(geo(48.1, 11.5, 520.0), 1)).await.unwrap();
+    let id = created.into_inner().anchor.unwrap().id;
+    client.update_anchor(expire_soon(&id)).await.unwrap();
+    let id: anchorhold_model::AnchorId = id.parse().unwrap();
+
+    // Such a node leads nothing, whatever it did before.
+    cluster.pass_on(1, std::time::Duration::from_secs(3_600));
+    let core = std::sync::Arc::clone(cluster.nodes[1].as_ref().unwrap().core());
+    let replica = eventually("it knows of its clock, and follows", || async {
+        core.host.fitness_report().clock_offset_ms.filter(|offset_ms| 1_000_000 < *offset_ms)?;
+        let mut replicas = core.host.replicas().into_iter();
+        replicas.find(|one| one.state().descriptor.range.contains_id(id) && !one.is_leader())
+    })
+    .await;
+
+    // The read runs on this thread, so this counts what it asks of others, and nothing else.
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let recording = metrics::set_default_local_recorder(&recorder);
+    let reply = eventually("the follower serves the read", || async {
+        let descriptor = replica.state().descriptor.clone();
+        let (shard, epoch, range) = (descriptor.shard_id, descriptor.epoch, descriptor.range);
+        let read = Read { level: Level::Linearizable, at_least: None };
+        let request = ShardRequest::Get { ids: vec![id], read };
+        let call = ShardCall { shard, epoch, range, budget_ms: 5_000, request };
+        core.serve(call, &core.deadline(std::time::Duration::from_secs(5))).await.ok()
+    })
+    .await;
+    drop(recording);
+    assert!(matches!(&reply, ShardReply::Got { anchors, .. } if anchors[0].is_some()), "{reply:?}");
+    let counted = recorder.handle().render();
+    assert!(!counted.contains(name::FORWARDED_TOTAL), "{counted}");
     cluster.stop_all().await;
 }
 
