@@ -95,23 +95,22 @@ async fn anchors_that_are_gone_before_their_next_change_are_told_as_lost() {
 const BUSY_DISK: &str = "[consensus]\nsnapshot_entries = 60\nsnapshot_entries_kept = 20\n\
                          checkpoint_interval_ms = 200\n";
 
-/// Kills in every run, and with `ANCHORHOLD_LONG=1`.
-const KILLS: usize = 30;
-const KILLS_LONG: usize = 400;
+/// Rounds in every run, and with `ANCHORHOLD_LONG=1`. Each kills one to three nodes.
+const ROUNDS: usize = 30;
+const ROUNDS_LONG: usize = 200;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kills_at_random_moments_lose_nothing_and_every_start_succeeds() {
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
-    let kills_max = if is_long { KILLS_LONG } else { KILLS };
+    let rounds = if is_long { ROUNDS_LONG } else { ROUNDS };
     println!("seed {SEED:#x}");
     let mut rng = StdRng::seed_from_u64(SEED);
     let mut cluster = TestCluster::start(BUSY_DISK).await.unwrap();
     let account = cluster.account(3).await.unwrap();
     let client = client(&cluster, &account).await;
     let load = Load::start(&client, CLIENTS, SEED + 2);
-    let (mut kills, mut rounds) = (0, 0);
-    while kills < kills_max {
-        rounds += 1;
+    let mut kills = 0;
+    for round in 0..rounds {
         load.wait_for_more(rng.random_range(0..60)).await.unwrap();
         let mut victims = [0, 1, 2];
         victims.shuffle(&mut rng);
@@ -124,7 +123,7 @@ async fn kills_at_random_moments_lose_nothing_and_every_start_succeeds() {
             cluster.restart(*victim).unwrap();
         }
         let started = cluster.wait_ready(victims).await;
-        started.unwrap_or_else(|error| panic!("after {kills} kills: {error:#}"));
+        started.unwrap_or_else(|error| panic!("in round {round}: {error:#}"));
     }
     load.wait_for_each(5).await.unwrap();
     let ledger = load.stop().await.unwrap();
