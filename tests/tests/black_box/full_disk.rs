@@ -1,15 +1,21 @@
 //! Disks run full under real processes: nothing acknowledged is lost, deletes work, and service is
 //! back by itself once there is room.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use anchorhold_proto::{Reason, admin_v1, reason_of, v1};
 use anchorhold_tests::cluster::{TestAccount, TestCluster};
-use anchorhold_tests::rpc::{geo_anchor, linearizable, request_id};
+use anchorhold_tests::rpc::{Rpc, geo_anchor, linearizable, request_id};
 use anchorhold_tests::skip::skip;
 use anchorhold_tests::small_disks::SmallDisks;
 use anchorhold_tests::wait::until;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::sync::watch;
 
 /// For disks of [`DISK_MEBIBYTES`]: two segments of the log take 32 of them, the ballast 16.
 const SMALL: &str = "[disk]\nalmost_full_bytes = 41943040\nfull_bytes = 12582912\n\
@@ -30,19 +36,9 @@ impl Kept {
     /// Stores fat anchors until the cluster says that its disks are full.
     async fn write_until_refused(&mut self, cluster: &TestCluster, account: &TestAccount) {
         for _ in 0..4_000 {
-            let anchors: Vec<_> = (0..50).map(fat_anchor).collect();
-            let id = request_id();
-            let rpc = cluster.account_rpc(0, account);
-            let stored = until("an outcome", || async {
-                match rpc.create_all(anchors.clone(), &id).await {
-                    Ok((stored, _)) => Ok(Some(stored)),
-                    Err(status) if is_disk_full(&status) => Ok(None),
-                    Err(status) => Err(status),
-                }
-            })
-            .await;
-            match stored {
-                Some(stored) => self.ids.extend(stored.into_iter().map(|anchor| anchor.id)),
+            let anchors = (0..50).map(fat_anchor).collect();
+            match store(&cluster.account_rpc(0, account), anchors).await {
+                Some(ids) => self.ids.extend(ids),
                 None => return,
             }
         }
@@ -80,6 +76,19 @@ impl Kept {
         let back: Vec<_> = gone.intersection(&found).collect();
         assert!(back.is_empty(), "{} deleted anchors are back", back.len());
     }
+}
+
+/// Sends a batch until it has an outcome: its ids, or `None` if the disks are full.
+async fn store(rpc: &Rpc, anchors: Vec<v1::Anchor>) -> Option<Vec<String>> {
+    let id = request_id();
+    until("an outcome", || async {
+        match rpc.create_all(anchors.clone(), &id).await {
+            Ok((stored, _)) => Ok(Some(stored.into_iter().map(|anchor| anchor.id).collect())),
+            Err(status) if is_disk_full(&status) => Ok(None),
+            Err(status) => Err(status),
+        }
+    })
+    .await
 }
 
 fn fat_anchor(number: i32) -> v1::Anchor {
@@ -212,6 +221,110 @@ async fn small_disks_run_full_and_nothing_is_lost_and_service_comes_back_by_itse
     cluster.wait_ready(&[0, 1, 2]).await.unwrap();
     write_one(&cluster, &account, &mut kept).await;
     kept.check(&cluster, &account, &gone(&kept)).await;
+}
+
+const SEED: u64 = 0xf011_d15c;
+/// Clusters whose disks fill in every run, and with `ANCHORHOLD_LONG=1`.
+const FILLINGS: u64 = 2;
+const FILLINGS_LONG: u64 = 30;
+/// Anchors that are there to be deleted when no new ones are taken: batches, and anchors of each.
+const STOCK: (usize, i32) = (4, 500);
+
+/// Writes and deletes through all nodes, and kills some of them at a random moment, while each client
+/// waits for an answer. Adds what was acknowledged to `kept` and `gone`; an anchor whose delete has
+/// no answer is in neither. Returns who was killed.
+async fn kill_under_load(
+    cluster: &mut TestCluster,
+    account: &TestAccount,
+    kept: &mut Kept,
+    gone: &mut BTreeSet<String>,
+    rng: &mut StdRng,
+) -> Vec<usize> {
+    let (ids, gone) = (&RefCell::new(&mut kept.ids), &RefCell::new(gone));
+    let deletes = &watch::Sender::new(0);
+    let clients = (0..3).map(|node| {
+        let rpc = cluster.account_rpc(node, account);
+        async move {
+            let writing = async {
+                loop {
+                    let stored = store(&rpc, (0..10).map(fat_anchor).collect()).await;
+                    ids.borrow_mut().extend(stored.into_iter().flatten());
+                }
+            };
+            let deleting = async {
+                loop {
+                    let id = ids.borrow_mut().pop_first().expect("something is left");
+                    let request = request_id();
+                    until("a delete on filling disks", || rpc.delete(&id, "", &request)).await;
+                    gone.borrow_mut().insert(id);
+                    deletes.send_modify(|count| *count += 1);
+                }
+            };
+            tokio::join!(writing, deleting)
+        }
+    });
+    // Lives until after the kills: to drop it would cancel its requests.
+    let mut load = pin!(futures::future::join_all(clients));
+    let (count, delay_us) = (rng.random_range(1..100), rng.random_range(0..10_000));
+    let moment = async {
+        deletes.subscribe().wait_for(|done| count <= *done).await.unwrap();
+        // Not always right behind an answer.
+        tokio::time::sleep(Duration::from_micros(delay_us)).await;
+    };
+    tokio::select! {
+        _ = &mut load => unreachable!("the clients never end"),
+        () = moment => {}
+    }
+    let mut victims = vec![0, 1, 2];
+    victims.shuffle(rng);
+    victims.truncate(rng.random_range(1..=3));
+    for victim in &victims {
+        cluster.kill(*victim).expect("a full disk ends no node");
+    }
+    victims
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kills_at_any_moment_while_the_disks_fill_under_load_lose_nothing() {
+    let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
+    for filling in 0..if is_long { FILLINGS_LONG } else { FILLINGS } {
+        let Some(disks) = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap() else {
+            skip("no small disks: this kernel gives no user namespaces");
+            return;
+        };
+        println!("seed {:#x}", SEED + filling);
+        let mut rng = StdRng::seed_from_u64(SEED + filling);
+        let mut cluster = TestCluster::start_on_small_disks(&disks, SMALL).await.unwrap();
+        let account = cluster.account(2).await.unwrap();
+        let (mut kept, mut gone) = (Kept { ids: BTreeSet::new() }, BTreeSet::new());
+        for _ in 0..STOCK.0 {
+            let anchors = (0..STOCK.1).map(|n| geo_anchor(47.0, 8.0 + f64::from(n) * 1e-4, 0.0));
+            let stored = store(&cluster.account_rpc(0, &account), anchors.collect()).await;
+            kept.ids.extend(stored.expect("there is room yet"));
+        }
+        // What another program leaves of each disk: so much that the load makes it almost full, then
+        // almost full, then full, every other time to the last byte.
+        let last = if filling % 2 == 0 { 0..1 } else { 0..12 << 20 };
+        for left_bytes in [41 << 20..LEFT_FOR_THE_LOAD, 12 << 20..41 << 20, last] {
+            for node in 0..3 {
+                disks.fill(node, rng.random_range(left_bytes.clone())).unwrap();
+            }
+            let victims =
+                kill_under_load(&mut cluster, &account, &mut kept, &mut gone, &mut rng).await;
+            println!("{left_bytes:?} bytes left: {victims:?} killed, {} kept", kept.ids.len());
+            for victim in &victims {
+                cluster.restart(*victim).unwrap();
+            }
+            cluster.wait_ready(&victims).await.unwrap();
+            kept.check(&cluster, &account, &gone).await;
+        }
+        for node in 0..3 {
+            disks.free(node).unwrap();
+        }
+        write_one(&cluster, &account, &mut kept).await;
+        wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
+        kept.check(&cluster, &account, &gone).await;
+    }
 }
 
 /// A bound on the data directory stands for a small disk: what the processes may take is counted,
