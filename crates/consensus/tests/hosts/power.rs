@@ -5,22 +5,27 @@
 //! The same rounds find both classic mistakes: answering before the fsync, and trusting the state
 //! engine as the only copy.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{ConsensusConfig, ReadLevel};
-use anchorhold_model::{AnchorId, Command, OperationId, Outcome, RequestId, ShardId, Write};
-use anchorhold_storage::fs::{Fault, FileSystem as _};
+use anchorhold_consensus::{ConsensusConfig, ReadLevel, Replica};
+use anchorhold_model::{
+    AnchorId, Command, FEATURE_MAP_BYTES_MAX, FeatureMap, OperationId, Outcome, RequestId, ShardId,
+    Write,
+};
+use anchorhold_storage::fs::{Fault, FileSystem as _, MemoryFs};
 use futures::FutureExt as _;
 
-use crate::support::{DurableDisk, PATIENCE, SNAPSHOT_DIR, TestCluster, anchor};
+use crate::support::{DurableDisk, PATIENCE, SNAPSHOT_DIR, TestCluster, anchor, eventually};
 
 const SEED: u64 = 0x00c0_ffee_0ff5;
 /// Rounds in every run, and with `ANCHORHOLD_LONG=1`.
 const ROUNDS: u64 = 8;
 const ROUNDS_LONG: u64 = 200;
-/// Writers at once, and writes of each in one round.
+/// Writers of anchors at once, beside one of feature maps, and writes of each in one round.
 const WRITERS: u64 = 4;
 const WRITES_MAX: u64 = 12;
 /// What a round wrote is deleted after so many more, apart from its first anchors: a state that
@@ -31,6 +36,9 @@ const ANCHORS_KEPT: usize = 4;
 const DELETES_MAX: usize = 250;
 /// A property of an anchor holds at most this many bytes.
 const FILLING_BYTES: usize = 3_900;
+
+/// The smallest feature map.
+const MAP_BYTES_MIN: usize = 100;
 
 /// Decisions that follow from a seed (splitmix64).
 struct Choice(u64);
@@ -43,6 +51,17 @@ impl Choice {
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         (mixed ^ (mixed >> 31)) % bound
     }
+
+    /// The length of a feature map: every power of two about as often, the largest more often.
+    fn map_bytes(&mut self) -> usize {
+        (FEATURE_MAP_BYTES_MAX >> self.below(17).saturating_sub(2)).max(MAP_BYTES_MIN)
+    }
+
+    /// A feature map in which no part is like another one.
+    fn map(&mut self, bytes: usize) -> FeatureMap {
+        let words = std::iter::repeat_with(|| self.below(u64::MAX).to_le_bytes());
+        FeatureMap::new("power".into(), &words.flatten().take(bytes).collect::<Vec<_>>())
+    }
 }
 
 /// Time that a call to a busy disk takes.
@@ -54,6 +73,15 @@ enum Mistake {
     None,
     AnswersEarly,
     TrustsTheEngine,
+}
+
+/// What the rounds look for.
+#[derive(Debug, PartialEq, Eq)]
+enum Failure {
+    /// Acknowledged anchors that a node lacks or has with another feature map, over all nodes.
+    Lost(usize),
+    /// A node has started and cannot open its replica, for this reason.
+    Unopened(String),
 }
 
 /// Snapshots often, so that the log is purged under the load.
@@ -76,22 +104,55 @@ struct Rounds {
     acknowledged: Vec<Vec<AnchorId>>,
     /// What was acknowledged and then deleted, by round.
     deleted: Vec<Vec<AnchorId>>,
+    /// The feature maps that were acknowledged and are not deleted.
+    maps: BTreeMap<AnchorId, FeatureMap>,
+    /// Each node's first snapshot file of the shard, for [`Mistake::TrustsTheEngine`].
+    founding_files: Vec<(PathBuf, Vec<u8>)>,
 }
 
 impl Rounds {
-    async fn start(mistake: Mistake) -> Self {
-        println!("seed {SEED:#x}");
+    async fn start(mistake: Mistake, seed: u64) -> Self {
+        println!("seed {seed:#x}");
         let answers_early = mistake == Mistake::AnswersEarly;
         let disk = || Some(DurableDisk { answers_early, ..DurableDisk::new() });
         let cluster = TestCluster::start_on(3, busy(), disk).await;
         let shard = cluster.create_account("power", Vec::new()).await[0];
-        let choice = Choice(SEED);
-        Self { cluster, shard, choice, mistake, item: 0, acknowledged: vec![], deleted: vec![] }
+        let mut founding_files = Vec::new();
+        for node in &cluster.nodes {
+            let files = node.disk.files();
+            let path =
+                eventually("the shard is founded", || snapshot_files(files, shard).pop()).await;
+            founding_files.push((path.clone(), files.bytes(&path).unwrap()));
+        }
+        let (choice, acknowledged, deleted, maps) = (Choice(seed), vec![], vec![], BTreeMap::new());
+        Self {
+            cluster,
+            shard,
+            choice,
+            mistake,
+            item: 0,
+            acknowledged,
+            deleted,
+            maps,
+            founding_files,
+        }
+    }
+
+    /// Stores a map of the largest size while no power is cut, to be carried through all rounds.
+    async fn store_largest_map(&mut self) {
+        while self.maps.is_empty() {
+            self.cluster.leader_of(self.shard).await;
+            let map = self.choice.map(FEATURE_MAP_BYTES_MAX);
+            self.maps.extend(write_maps(&self.cluster, self.shard, self.item, vec![map]).await);
+            self.item += 1;
+        }
     }
 
     /// Cuts one, two or all nodes' power under load and starts them again.
     async fn round(&mut self) {
         let victims = self.victims();
+        let lengths: Vec<usize> = (0..WRITES_MAX).map(|_| self.choice.map_bytes()).collect();
+        let maps = lengths.into_iter().map(|bytes| self.choice.map(bytes)).collect();
         if self.mistake == Mistake::AnswersEarly {
             // As long as a disk takes, what was answered early can be lost.
             for node in &self.cluster.nodes {
@@ -105,14 +166,18 @@ impl Rounds {
             fs.fail_at(fs.calls() + self.choice.below(60), Fault::PowerCut);
         }
         let first = self.item;
-        self.item += WRITERS * 10_000;
+        self.item += (WRITERS + 1) * 10_000;
         let sizes: Vec<u64> = (0..WRITERS).map(|_| self.choice.below(20)).collect();
         let (cluster, shard) = (&self.cluster, self.shard);
         let writers = (0..WRITERS).zip(&sizes).map(|(writer, size)| {
             write_until_refused(cluster, shard, first + writer * 10_000, *size)
         });
-        let written = futures::future::join_all(writers).await;
-        self.acknowledged.push(written.into_iter().flatten().collect());
+        let map_writer = write_maps(cluster, shard, first + WRITERS * 10_000, maps);
+        let (written, mapped) = tokio::join!(futures::future::join_all(writers), map_writer);
+        // The maps come last, so that few of them are kept for ever.
+        let ids = written.into_iter().flatten().chain(mapped.keys().copied());
+        self.acknowledged.push(ids.collect());
+        self.maps.extend(mapped);
         for victim in &victims {
             self.lose_power(*victim).await;
         }
@@ -162,13 +227,16 @@ impl Rounds {
         }
         durable.state = copy;
         if self.mistake == Mistake::TrustsTheEngine {
-            // A design without snapshot files beside the engine: only founding files are left.
+            // A design without snapshot files beside the engine: only the founding file is left.
             let files = node.disk.files();
-            for name in files.list(Path::new(SNAPSHOT_DIR)).unwrap() {
-                if !name.ends_with("none.snap") {
-                    files.remove(&Path::new(SNAPSHOT_DIR).join(name)).unwrap();
-                }
+            for path in snapshot_files(files, self.shard) {
+                files.remove(&path).unwrap();
             }
+            let (path, bytes) = &self.founding_files[victim];
+            let file = files.create(path, bytes.len() as u64).unwrap();
+            file.write_at(bytes, 0).unwrap();
+            file.sync_data().unwrap();
+            files.sync_dir(Path::new(SNAPSHOT_DIR)).unwrap();
         }
     }
 
@@ -186,6 +254,7 @@ impl Rounds {
             let deleted = async { while !self.delete(ids, request_id).await {} };
             tokio::time::timeout(PATIENCE, deleted).await.expect("the old are never deleted");
         }
+        self.maps.retain(|id, _| !old.contains(id));
         self.deleted.push(old);
     }
 
@@ -225,28 +294,37 @@ impl Rounds {
         returned.sum()
     }
 
-    /// Looks for everything acknowledged since a round, on every node.
-    async fn lost(&self, since: usize) -> usize {
+    /// Looks on every node for the anchors acknowledged since a round, and compares all feature maps
+    /// byte by byte.
+    async fn check(&self, since: usize) -> Result<(), Failure> {
+        let mut broken = self.cluster.nodes.iter().flat_map(|node| node.host().broken_replicas());
+        if let Some(broken) = broken.next() {
+            return Err(Failure::Unopened(broken.reason));
+        }
+        self.cluster.leader_of(self.shard).await;
+        let ids = self.acknowledged[since..].iter().flatten().chain(self.maps.keys());
+        let ids: BTreeSet<AnchorId> = ids.copied().collect();
         let mut lost = 0;
         for node in &self.cluster.nodes {
-            let replica = crate::support::eventually("the replica is open", || {
-                node.host().replica(self.shard)
-            })
-            .await;
+            let replica =
+                eventually("the replica is open", || node.host().replica(self.shard)).await;
             let asked = async {
                 while replica.read_barrier(ReadLevel::Linearizable, PATIENCE).await.is_err() {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             };
             tokio::time::timeout(2 * PATIENCE, asked).await.expect("no linearizable read");
-            let ids = self.acknowledged[since..].iter().flatten();
-            lost += ids.filter(|id| replica.anchor(**id).unwrap().is_none()).count();
+            let is_lost = |id: &&AnchorId| {
+                let found = replica.anchor_with_map(**id).unwrap();
+                found.is_none_or(|(_, map)| map.as_ref() != self.maps.get(*id))
+            };
+            lost += ids.iter().filter(is_lost).count();
         }
-        lost
+        if lost == 0 { Ok(()) } else { Err(Failure::Lost(lost)) }
     }
 }
 
-/// One writer: entries of 100 B to 1 MiB, until one is refused. Gives what was acknowledged.
+/// One writer of anchors: entries of 100 B to 1 MiB, until one is refused. Gives what was acknowledged.
 async fn write_until_refused(
     cluster: &TestCluster,
     shard: ShardId,
@@ -261,9 +339,7 @@ async fn write_until_refused(
     };
     let mut acknowledged = Vec::new();
     for write in 0..WRITES_MAX {
-        let leads = |replica: &std::sync::Arc<anchorhold_consensus::Replica>| replica.is_leader();
-        let mut replicas = cluster.nodes.iter().filter_map(|node| node.host().replica(shard));
-        let Some(replica) = replicas.find(leads) else { break };
+        let Some(replica) = leader(cluster, shard) else { break };
         let epoch = replica.state().descriptor.epoch;
         let mut ids = Vec::new();
         let commands = (0..count).map(|number| {
@@ -283,6 +359,47 @@ async fn write_until_refused(
         }
     }
     acknowledged
+}
+
+/// Writes one anchor with its feature map after the other, until one is refused. Gives what was
+/// acknowledged.
+async fn write_maps(
+    cluster: &TestCluster,
+    shard: ShardId,
+    first: u64,
+    maps: Vec<FeatureMap>,
+) -> BTreeMap<AnchorId, FeatureMap> {
+    let mut acknowledged = BTreeMap::new();
+    for (item, map) in (first..).zip(maps) {
+        let Some(replica) = leader(cluster, shard) else { break };
+        let (epoch, request_id) = (replica.state().descriptor.epoch, RequestId(u128::from(item)));
+        let anchor = Box::new(anchor(item));
+        let id = anchor.id;
+        let set = Write::SetFeatureMap { id, map: Some(map.clone()), if_version: None };
+        let commands = (0..).zip([Write::Create(anchor), set]).map(|(item, write)| Command {
+            operation: OperationId { request_id, item },
+            epoch,
+            write,
+        });
+        let Ok(outcomes) = replica.propose(commands.collect(), Duration::from_secs(2)).await else {
+            break;
+        };
+        assert!(outcomes.iter().all(|one| matches!(one, Outcome::Written { .. })), "{outcomes:?}");
+        acknowledged.insert(id, map);
+    }
+    acknowledged
+}
+
+fn leader(cluster: &TestCluster, shard: ShardId) -> Option<Arc<Replica>> {
+    let mut replicas = cluster.nodes.iter().filter_map(|node| node.host().replica(shard));
+    replicas.find(|replica| replica.is_leader())
+}
+
+fn snapshot_files(files: &MemoryFs, shard: ShardId) -> Vec<PathBuf> {
+    let (dir, prefix) = (Path::new(SNAPSHOT_DIR), format!("{:016x}-", shard.0));
+    let names = files.list(dir).unwrap().into_iter();
+    let names = names.filter(|name| name.starts_with(&prefix) && name.ends_with(".snap"));
+    names.map(|name| dir.join(name)).collect()
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -326,56 +443,67 @@ fn rounds() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn power_cuts_at_any_call_of_any_nodes_lose_nothing_and_every_start_succeeds() {
-    let mut rounds_left = Rounds::start(Mistake::None).await;
+    let mut rounds_left = Rounds::start(Mistake::None, SEED).await;
+    rounds_left.store_largest_map().await;
     for round in 0..rounds() {
         rounds_left.round().await;
-        rounds_left.cluster.leader_of(rounds_left.shard).await;
         let since = usize::try_from(round.saturating_sub(2)).unwrap();
-        assert_eq!(rounds_left.lost(since).await, 0, "after round {round}");
+        assert_eq!(rounds_left.check(since).await, Ok(()), "after round {round}");
         assert_eq!(rounds_left.returned(since.saturating_sub(ROUNDS_KEPT)), 0, "after {round}");
         rounds_left.thin_out().await;
         let acknowledged = rounds_left.acknowledged.last().map_or(0, Vec::len);
-        println!("round {round}: {acknowledged} anchors acknowledged, none lost");
+        let maps = rounds_left.maps.values().map(|map| map.content().len());
+        let maps = format!("{} maps of {} bytes", maps.len(), maps.clone().sum::<usize>());
+        println!("round {round}: {acknowledged} anchors acknowledged, {maps} kept, none lost");
     }
     let (kept, deleted) = (&rounds_left.acknowledged, &rounds_left.deleted);
     let acknowledged: usize = kept.iter().chain(deleted).map(Vec::len).sum();
     println!("{} rounds, {acknowledged} anchors acknowledged", rounds());
     assert!(100 < acknowledged, "{acknowledged}");
-    assert_eq!((rounds_left.lost(0).await, rounds_left.returned(0)), (0, 0));
+    assert_eq!((rounds_left.check(0).await, rounds_left.returned(0)), (Ok(()), 0));
 }
 
-/// Rounds in which a mistake must show, and how long one may take before the cluster counts as
-/// broken: openraft ends a replica that finds its log or state gone back.
+/// Rounds in which a mistake must show, and how long one may take before its cluster is given up.
 const MISTAKE_ROUNDS_MAX: u64 = 40;
 const MISTAKE_ROUND_MAX: Duration = Duration::from_secs(30);
 
-/// Runs the same rounds until something is lost, a start fails or the shard stands still.
-async fn finds(mistake: Mistake) -> bool {
-    let mut rounds = Rounds::start(mistake).await;
-    for round in 0..MISTAKE_ROUNDS_MAX {
-        let survived = std::panic::AssertUnwindSafe(async {
+/// Runs the same rounds until their check finds something.
+///
+/// A mistake may also wreck a cluster before anything can be read: openraft ends a replica that finds
+/// its log or state gone back. But a panic or a standstill may have any cause, and so counts for
+/// nothing: the rounds go on with a new cluster.
+async fn failure_of(mistake: Mistake) -> Failure {
+    let mut rounds = Rounds::start(mistake, SEED).await;
+    for round in 1..=MISTAKE_ROUNDS_MAX {
+        let checked = std::panic::AssertUnwindSafe(async {
             rounds.round().await;
-            rounds.cluster.leader_of(rounds.shard).await;
-            rounds.lost(0).await
+            rounds.check(0).await
         });
-        match tokio::time::timeout(MISTAKE_ROUND_MAX, survived.catch_unwind()).await {
-            Ok(Ok(0)) => {}
-            outcome => {
-                let lost = outcome.map_or(0, |lost| lost.unwrap_or(0));
-                println!("found in round {round}: {lost} lost, or a node that cannot go on");
-                return true;
+        match tokio::time::timeout(MISTAKE_ROUND_MAX, checked.catch_unwind()).await {
+            Ok(Ok(Ok(()))) => {}
+            Ok(Ok(Err(failure))) => {
+                println!("found in round {round}: {failure:?}");
+                return failure;
+            }
+            Ok(Err(_)) | Err(_) => {
+                println!("round {round} shows nothing: the cluster cannot be asked");
+                drop(rounds);
+                rounds = Rounds::start(mistake, SEED + round).await;
             }
         }
     }
-    false
+    panic!("no round has found the mistake");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answering_before_the_fsync_is_found() {
-    assert!(finds(Mistake::AnswersEarly).await, "no round has lost anything");
+    let failure = failure_of(Mistake::AnswersEarly).await;
+    assert!(matches!(failure, Failure::Lost(_)), "{failure:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trusting_the_state_engine_as_the_only_copy_is_found() {
-    assert!(finds(Mistake::TrustsTheEngine).await, "no round has lost anything");
+    // The engine has lost what the log has purged, and the node notices.
+    let reason = "its log begins after its snapshot file and its state";
+    assert_eq!(failure_of(Mistake::TrustsTheEngine).await, Failure::Unopened(reason.to_owned()));
 }
