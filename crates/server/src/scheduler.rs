@@ -14,6 +14,7 @@
 
 mod observe;
 mod disks;
+mod disk_gauges;
 mod headroom;
 mod hopeless;
 pub mod operate;
@@ -32,6 +33,7 @@ use tokio::task::JoinHandle;
 
 pub use self::observe::{Seen, ShardPast};
 
+use self::disk_gauges::DiskGauges;
 use self::headroom::HeadroomGauges;
 use self::hopeless::{broken_link, why_hopeless};
 use self::observe::Observer;
@@ -72,6 +74,7 @@ struct Scheduler {
     broken_links: BTreeMap<(NodeId, NodeId), Timestamp>,
     rounds: u64,
     headroom: HeadroomGauges,
+    disks: DiskGauges,
 }
 
 impl Core {
@@ -100,6 +103,7 @@ impl Scheduler {
             broken_links: BTreeMap::new(),
             rounds: 0,
             headroom: HeadroomGauges::default(),
+            disks: DiskGauges::default(),
         }
     }
 
@@ -182,6 +186,7 @@ impl Scheduler {
         }
         let seen = self.observer.seen(survey, &self.settings, config.split_load, now);
         self.core.seen.lock().clone_from(seen);
+        self.disks.look(&seen.slow_disks);
         let mut view = view::cluster_view(survey, catalog, &self.settings, seen);
         self.broken_links.retain(|_, until| now < *until);
         self.broken_links.keys().for_each(|(from, to)| view.avoid(*from, *to));

@@ -156,6 +156,8 @@ pub mod name {
     pub const DISK_BALLAST_BYTES: &str = "anchorhold_disk_ballast_bytes";
     /// Gauge.
     pub const DISK_STATE: &str = "anchorhold_disk_state";
+    /// Gauge by node.
+    pub const DISK_SLOW: &str = "anchorhold_disk_slow";
     /// Gauge by trouble.
     pub const UNFIT: &str = "anchorhold_node_unfit";
     /// Gauge.
@@ -240,6 +242,10 @@ fn describe() {
     gauge!(name::DISK_USED_BYTES, "Bytes of the data directory, the ballast aside");
     gauge!(name::DISK_BALLAST_BYTES, "Bytes that removing the ballast gives back");
     gauge!(name::DISK_STATE, "How full the disk is: 0 normal, 1 almost full, 2 full");
+    gauge!(
+        name::DISK_SLOW,
+        "Whether that node's disk is too slow to lead, from when it first was; NaN but where the catalog is led"
+    );
     gauge!(name::UNFIT, "Whether this node should not lead, by trouble");
     gauge!(name::CLOCK_OFFSET, "This node's clock minus the median of all");
     gauge!(name::BUILD_INFO, "Version of the binary");

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_server::node::OpenStores;
-use anchorhold_server::{DiskConfig, NodeError, Stores};
+use anchorhold_server::{DiskConfig, NodeError, Stores, telemetry};
 use anchorhold_storage::fs::FileSystem;
 use anchorhold_storage::{Completion, LogLayer, LogStats, LogStore, LogWrite};
 use parking_lot::Mutex;
@@ -84,6 +84,7 @@ fn leader_of_catalog(cluster: &Cluster) -> Option<usize> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_is_far_slower_than_the_others_leads_nothing_not_even_the_catalog() {
+    let metrics = telemetry::metrics().unwrap();
     let mut cluster = Cluster::start_with(3, |config| {
         quick(config);
         config.placement.slow_disk_ms = 1_000;
@@ -99,11 +100,26 @@ async fn a_node_whose_disk_is_far_slower_than_the_others_leads_nothing_not_even_
     };
     eventually("another node leads each shard and the catalog", leads_nothing).await;
     // Whoever leads the catalog now comes to the same finding, and says it.
+    let node_id = cluster.nodes[slow].as_ref().unwrap().core().place.node;
+    eventually("the new leader has seen it itself", || async {
+        let leader = leader_of_catalog(&cluster).filter(|leader| *leader != slow)?;
+        let seen = cluster.nodes[leader].as_ref()?.core().report().seen;
+        seen.slow_disks.contains_key(&node_id).then_some(())
+    })
+    .await;
     eventually("the disk is called slow", || async {
         let problems = cluster.problems().await?;
         problems.iter().any(|problem| problem.contains("disk")).then_some(())
     })
     .await;
     eventually("it still leads nothing", leads_nothing).await;
+
+    let shows = |value: u8| {
+        let wanted = format!("anchorhold_disk_slow{{node=\"{}\"}} {value}", node_id.0);
+        async move { metrics.render().lines().any(|line| line == wanted).then_some(()) }
+    };
+    eventually("the metrics name the slow disk", || shows(1)).await;
+    *cluster.slow_disk.lock() = None;
+    eventually("the metrics say that it is well again", || shows(0)).await;
     cluster.stop_all().await;
 }
