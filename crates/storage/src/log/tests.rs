@@ -15,6 +15,7 @@ mod older;
 mod power;
 mod recycled;
 mod stress;
+mod watched;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,12 +1,28 @@
 //! Readers beside a writer, a purger and copying forward.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::RecvTimeoutError;
 
+use super::watched::{self, WatchedFs};
 use super::*;
 use crate::fs::RealFs;
 use crate::log_store::ReadError;
 
-const GROUPS: u64 = 8;
+/// Groups and changes in every run, and with `ANCHORHOLD_LONG=1`.
+const SIZE: (u64, u64) = (8, 1_500);
+const SIZE_LONG: (u64, u64) = (64, 500_000);
+const READERS: usize = 3;
+
+/// Every fourth group is idle: it is never purged, so its entries are copied forward again and again.
+/// Those in front of this suffix are promised; the suffix is overwritten whenever it is being copied.
+const IDLE_SUFFIX: Range<u64> = 20..26;
+const IDLE_ENTRY_BYTES: usize = 200;
+
+fn is_idle(number: u64) -> bool {
+    number.is_multiple_of(4)
+}
 
 /// What is promised of a group: everything below `high` is there, or purged below `low`. `low`
 /// rises before the purge is submitted.
@@ -14,109 +30,226 @@ const GROUPS: u64 = 8;
 struct Bounds {
     low: AtomicU64,
     high: AtomicU64,
+    /// Of an idle group: the term of its suffix, which rises after the overwrite is submitted.
+    suffix_term: AtomicU64,
 }
 
 #[test]
 fn live_entries_are_readable_while_everything_else_goes_on() {
+    let (groups, rounds) = if long() { SIZE_LONG } else { SIZE };
     let dir = tempfile::tempdir().unwrap();
     let config = LogConfig {
-        segment_bytes: 32 << 10,
-        segment_bytes_max: 32 << 10,
+        segment_bytes: groups * (4 << 10),
+        segment_bytes_max: groups * (4 << 10),
         recent_bytes_max: 16 << 10,
-        disk_bytes_target: 128 << 10,
+        disk_bytes_target: groups * (16 << 10),
         copy_bytes_max: 4096,
         idle_marker: Duration::from_millis(1),
         ..LogConfig::default()
     };
-    let log = SegmentedLog::open(Arc::new(RealFs), dir.path(), config).unwrap();
-    let bounds: Vec<Bounds> = (0..GROUPS).map(|_| Bounds::default()).collect();
-    let stop = AtomicBool::new(false);
-    // Entries of group 0 are never purged: they are copied forward again and again.
-    write(&log, append(group(0), 1, 0..50, 200)).unwrap();
-    bounds[0].high.store(50, Ordering::SeqCst);
-    std::thread::scope(|scope| {
-        for _ in 0..2 {
-            scope.spawn(|| read_until(&log, &bounds, &stop));
+    let fs = WatchedFs::default();
+    let log = Arc::new(SegmentedLog::open(Arc::new(fs.clone()), dir.path(), config).unwrap());
+    let bounds: Arc<[Bounds]> = (0..groups).map(|_| Bounds::default()).collect();
+    for (number, bounds) in (0..).zip(&*bounds).filter(|(number, _)| is_idle(*number)) {
+        write(&*log, append(group(number), 1, 0..IDLE_SUFFIX.end, IDLE_ENTRY_BYTES)).unwrap();
+        bounds.high.store(IDLE_SUFFIX.start, Ordering::SeqCst);
+        bounds.suffix_term.store(1, Ordering::SeqCst);
+    }
+    let overwriting = overwrite_what_is_copied(&fs, &log, &bounds);
+    let mut expected = stress(&log, &bounds, rounds);
+    fs.watch(None);
+    assert!(0 < overwriting.join().unwrap(), "no suffix was overwritten while it was copied");
+
+    for (number, bounds) in (0..).zip(&*bounds).filter(|(number, _)| is_idle(*number)) {
+        let term = bounds.suffix_term.load(Ordering::SeqCst);
+        let term_of = |index| if IDLE_SUFFIX.contains(&index) { term } else { 1 };
+        let entry_at = |index| entry(group(number), term_of(index), index, IDLE_ENTRY_BYTES);
+        expected[slot(number)] = (0..IDLE_SUFFIX.end).map(entry_at).collect();
+    }
+    let check = |log: &SegmentedLog| {
+        for (number, entries) in (0..).zip(&expected) {
+            assert_eq!(*entries, read_all(log, group(number)), "group {number}");
         }
-        let mut state = 0x2545_f491_4f6c_dd1d_u64;
-        for round in 0..1500_u64 {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            let number = 1 + state % (GROUPS - 1);
-            change(&log, number, &bounds[usize::try_from(number).unwrap()], state >> 8, round);
-        }
-        stop.store(true, Ordering::SeqCst);
-    });
-    let before: Vec<Vec<LogEntry>> =
-        (0..GROUPS).map(|number| read_all(&log, group(number))).collect();
+        assert_eq!(log.damaged_groups(), []);
+    };
+    check(&log);
     drop(log);
     let log = SegmentedLog::open(Arc::new(RealFs), dir.path(), config).unwrap();
-    for (number, entries) in (0..).zip(before) {
-        assert_eq!(read_all(&log, group(number)), entries);
-    }
-    assert_eq!(read_all(&log, group(0)).len(), 50);
-    assert!(log.stats().disk_bytes < 400 << 10, "{:?}", log.stats());
+    check(&log);
+    assert!(log.stats().disk_bytes < groups * (50 << 10), "{:?}", log.stats());
 }
 
-/// Appends, overwrites an uncommitted suffix, or purges behind the readers.
-fn change(log: &SegmentedLog, number: u64, bounds: &Bounds, random: u64, round: u64) {
-    let group = group(number);
-    let high = bounds.high.load(Ordering::SeqCst);
-    let ignore = || Box::new(|outcome: Result<(), LogError>| outcome.unwrap());
-    match random % 8 {
-        0..5 => {
-            let count = 1 + random % 4;
-            let last = log.group(group).and_then(|found| found.last);
-            let first = last.map_or(0, |last| last.index + 1);
-            let length = usize::try_from(random % 900).unwrap();
-            log.submit(append(group, round, first..first + count, length), ignore());
-            if random.is_multiple_of(3) {
-                // This suffix is not promised to anyone: it is overwritten.
-                log.submit(LogWrite::Truncate { group, from: first }, ignore());
-                log.submit(append(group, round + 1, first..first + 1, length), ignore());
-                bounds.high.store(first + 1, Ordering::SeqCst);
-            } else {
-                bounds.high.store(first + count, Ordering::SeqCst);
-            }
+fn slot(number: u64) -> usize {
+    usize::try_from(number).unwrap()
+}
+
+fn submit(log: &SegmentedLog, change: LogWrite) {
+    log.submit(change, Box::new(|outcome| outcome.unwrap()));
+}
+
+/// Changes the groups that are not idle, beside readers of all. Returns what those must hold.
+fn stress(log: &SegmentedLog, bounds: &[Bounds], rounds: u64) -> Vec<VecDeque<LogEntry>> {
+    let busy: Vec<u64> = (0..bounds.len() as u64).filter(|number| !is_idle(*number)).collect();
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for _ in 0..READERS {
+            scope.spawn(|| read_until(log, bounds, &stop));
         }
-        5 => write(log, vote(group, round, 1)).unwrap(),
+        let changing = scope.spawn(|| {
+            let mut expected = vec![VecDeque::new(); bounds.len()];
+            let mut state = 0x2545_f491_4f6c_dd1d_u64;
+            for round in 0..rounds {
+                state ^= state << 13;
+                state ^= state >> 7;
+                state ^= state << 17;
+                let number = busy[slot(state % busy.len() as u64)];
+                let (bounds, held) = (&bounds[slot(number)], &mut expected[slot(number)]);
+                change(log, group(number), bounds, held, state >> 8, 2 * round);
+            }
+            expected
+        });
+        // The readers end after a panic, too.
+        let expected = changing.join();
+        stop.store(true, Ordering::SeqCst);
+        expected.unwrap()
+    })
+}
+
+/// Appends, overwrites a suffix that is not promised, votes, or purges behind the readers.
+fn change(
+    log: &SegmentedLog,
+    group: GroupId,
+    bounds: &Bounds,
+    held: &mut VecDeque<LogEntry>,
+    random: u64,
+    term: u64,
+) {
+    let (low, high) = (bounds.low.load(Ordering::SeqCst), bounds.high.load(Ordering::SeqCst));
+    let (count, length) = (1 + (random >> 8) % 4, slot((random >> 16) % 900));
+    let add = |held: &mut VecDeque<LogEntry>, term| {
+        let first = low + held.len() as u64;
+        submit(log, append(group, term, first..first + count, length));
+        held.extend((first..first + count).map(|index| entry(group, term, index, length)));
+    };
+    let overwrite = |held: &mut VecDeque<LogEntry>| {
+        if slot(high - low) < held.len() {
+            submit(log, LogWrite::Truncate { group, from: high });
+            held.truncate(slot(high - low));
+        }
+        add(held, term + 1);
+    };
+    match random % 8 {
+        0..3 => add(held, term),
+        // What was left unpromised rounds ago is on the disk by now,
+        3 => overwrite(held),
+        // and this is still in the queue.
+        4 => {
+            add(held, term);
+            overwrite(held);
+        }
+        5 => return write(log, vote(group, term, 1)).unwrap(),
         _ => {
-            let low = bounds.low.load(Ordering::SeqCst);
             if low + 20 < high {
                 bounds.low.store(high - 20, Ordering::SeqCst);
-                let up_to = at(round, high - 21);
-                log.submit(LogWrite::Purge { group, up_to }, ignore());
+                let up_to = held.drain(..slot(high - 20 - low)).next_back().unwrap().position;
+                submit(log, LogWrite::Purge { group, up_to });
             }
+            return;
         }
     }
+    if (random >> 32).is_multiple_of(2) {
+        bounds.high.store(low + held.len() as u64, Ordering::SeqCst);
+    }
+}
+
+/// Holds the log's writer in the middle of copying an idle suffix, with an entry read and its copy not
+/// written, and overwrites the suffix meanwhile. The thread ends with the watcher, and returns how
+/// often the writer was held to the end.
+fn overwrite_what_is_copied(
+    fs: &WatchedFs,
+    log: &Arc<SegmentedLog>,
+    bounds: &Arc<[Bounds]>,
+) -> std::thread::JoinHandle<u64> {
+    let suffix = |number, term| append(group(number), term, IDLE_SUFFIX, IDLE_ENTRY_BYTES);
+    let (ask, asked) = mpsc::channel();
+    let held = Arc::clone(log);
+    fs.watch(Some(Box::new(move |read| {
+        let Some([number, _, term, index]) = place_of(read) else { return };
+        let middle = IDLE_SUFFIX.start + term % (IDLE_SUFFIX.end - IDLE_SUFFIX.start);
+        if is_idle(number) && index == middle {
+            let (done, waiting) = mpsc::channel();
+            ask.send((number, done)).unwrap();
+            // The overwrite may need room that only the writer can make.
+            while waiting.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout)
+                && !held.submit_may_wait(&suffix(number, term))
+            {}
+        }
+    })));
+    let (log, bounds) = (Arc::clone(log), Arc::clone(bounds));
+    std::thread::spawn(move || {
+        let mut in_time = 0;
+        for (number, done) in asked {
+            let suffix_term = &bounds[slot(number)].suffix_term;
+            let term = suffix_term.load(Ordering::SeqCst) + 1;
+            submit(&log, LogWrite::Truncate { group: group(number), from: IDLE_SUFFIX.start });
+            submit(&log, suffix(number, term));
+            suffix_term.store(term, Ordering::SeqCst);
+            in_time += u64::from(done.send(()).is_ok());
+        }
+        in_time
+    })
+}
+
+/// Shard, incarnation, term and index of the entry that was read from a segment.
+fn place_of(read: &[u8]) -> Option<[u64; 4]> {
+    let content = read.get(crate::log::frame::ENTRY_CHECKSUM_BYTES as usize..)?;
+    let fields = content.split(|byte| *byte == b'/').take(4);
+    let fields: Vec<u64> = fields.map_while(|one| str::from_utf8(one).ok()?.parse().ok()).collect();
+    fields.try_into().ok()
 }
 
 fn read_until(log: &SegmentedLog, bounds: &[Bounds], stop: &AtomicBool) {
-    let mut round = 0_u64;
-    while !stop.load(Ordering::SeqCst) {
-        round += 1;
-        let number = round % GROUPS;
-        let bounds = &bounds[usize::try_from(number).unwrap()];
+    watched::slow_down_this_thread();
+    for (number, bounds) in (0..).zip(bounds).cycle() {
+        if stop.load(Ordering::SeqCst) {
+            return;
+        }
         let low = bounds.low.load(Ordering::SeqCst);
         let high = bounds.high.load(Ordering::SeqCst);
         if low == high {
             continue;
         }
-        match log.read(group(number), low..high, 4096) {
-            Ok(entries) => {
-                assert!(!entries.is_empty());
-                for (index, found) in (low..).zip(&entries) {
-                    assert_eq!(found.position.index, index);
-                    let text = format!("{number}/1/{}/{index}/", found.position.term);
-                    assert!(found.content.starts_with(text.as_bytes()), "{found:?}");
-                }
-            }
+        match read_checked(log, number, low..high) {
+            Ok(_) => {}
             // Only if the low end has moved meanwhile: a live entry is always readable.
             Err(ReadError::Purged { .. }) => assert!(low < bounds.low.load(Ordering::SeqCst)),
             Err(error) => panic!("group {number}, {low}..{high}: {error}"),
         }
+        if is_idle(number) {
+            let term = bounds.suffix_term.load(Ordering::SeqCst);
+            match read_checked(log, number, IDLE_SUFFIX) {
+                // No copy brings back what was overwritten.
+                Ok(entries) => assert!(entries.iter().all(|one| term <= one.position.term)),
+                // Between the truncation and the append.
+                Err(ReadError::Unknown { .. }) => {}
+                Err(error) => panic!("the suffix of group {number}: {error}"),
+            }
+        }
     }
+}
+
+/// Reads entries, each of which must be the one that belongs in its place.
+fn read_checked(
+    log: &SegmentedLog,
+    number: u64,
+    indexes: Range<u64>,
+) -> Result<Vec<LogEntry>, ReadError> {
+    let entries = log.read(group(number), indexes.clone(), 4096)?;
+    assert!(!entries.is_empty());
+    for (index, found) in indexes.zip(&entries) {
+        assert_eq!(*found, entry(group(number), found.position.term, index, found.content.len()));
+    }
+    Ok(entries)
 }
 
 #[test]
