@@ -304,7 +304,7 @@ async fn kills_at_any_moment_while_the_disks_fill_under_load_lose_nothing() {
         }
         // What another program leaves of each disk: so much that the load makes it almost full, then
         // almost full, then full, every other time to the last byte.
-        let last = if filling % 2 == 0 { 0..1 } else { 0..12 << 20 };
+        let last = if filling.is_multiple_of(2) { 0..1 } else { 0..12 << 20 };
         for left_bytes in [41 << 20..LEFT_FOR_THE_LOAD, 12 << 20..41 << 20, last] {
             for node in 0..3 {
                 disks.fill(node, rng.random_range(left_bytes.clone())).unwrap();
