@@ -170,6 +170,9 @@ impl Rounds {
                     None => return,
                 },
             };
+            // Writes that came in one frame are tasks that are ready now: the first to get here wakes this one,
+            // which would run before the others and leave them to the next round.
+            tokio::task::yield_now().await;
             let Some(first) = this.wanted(first) else { continue };
             let (mut bytes, mut commands) = (first.bytes, first.commands.len());
             let mut batch = vec![first];

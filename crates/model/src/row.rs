@@ -255,7 +255,10 @@ impl Changes {
 
 /// Format version, then postcard.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_extend(value, vec![FORMAT_VERSION]).expect("the model's types have a length")
+    // Measuring first costs less than growing does, and a row that is kept has no room to spare.
+    let mut bytes = vec![FORMAT_VERSION; value_length(value)];
+    postcard::to_slice(value, &mut bytes[1..]).expect("it was measured");
+    bytes
 }
 
 /// The reverse of [`encode`], for all of the bytes.
@@ -277,9 +280,12 @@ fn decode_front<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), DecodeE
 }
 
 fn row_bytes<T: Serialize>(key_length: usize, value: &T) -> u64 {
-    let value_length =
-        postcard::experimental::serialized_size(value).expect("the model's types have a length");
-    (key_length + 1 + value_length) as u64
+    (key_length + value_length(value)) as u64
+}
+
+/// Bytes that [`encode`] gives.
+fn value_length<T: Serialize>(value: &T) -> usize {
+    1 + postcard::experimental::serialized_size(value).expect("the model's types have a length")
 }
 
 #[cfg(test)]
