@@ -4,6 +4,7 @@
 Starts a three-node Anchorhold and, if etcd is installed, a three-node etcd on this machine, both
 with an fsync before each acknowledgement; lets closed-loop clients of the same kind (Rust, tonic,
 one connection to a node) create 256-byte values in each in turn, five rounds; prints medians.
+Anchorhold's client lets its calls share a stream; the rows "unary" make a gRPC call of each, as etcd's does.
 Everything listens on loopback, lives in a temporary directory and is ended here.
 
     cargo build --release
@@ -60,13 +61,14 @@ class Anchorhold:
             sys.exit(ran.stderr)
         return json.loads(ran.stdout)
 
-    def measure(self, shards, clients, seconds):
+    def measure(self, shards, clients, seconds, *flags):
         if shards not in self.keys:
             created = self.run("account", "create", f"writes-{shards}", "--shards", str(shards))
             self.keys[shards] = created["api_key"]
         ran = self.run(
             "bench", "write", "--bytes", str(BYTES), "--clients", str(clients),
-            "--duration", str(seconds), "--warm-up", "1", ANCHORHOLD_API_KEY=self.keys[shards],
+            "--duration", str(seconds), "--warm-up", "1", *flags,
+            ANCHORHOLD_API_KEY=self.keys[shards],
         )
         if ran["errors"]:
             sys.exit(f"writes failed: {ran['errors']}")
@@ -141,6 +143,11 @@ def main():
              lambda shards=shards, clients=clients: anchorhold.measure(shards, clients, options.seconds))
             for clients in (1, 64, 1024) for shards in (1, 12)
         ]
+        cases += [
+            ("Anchorhold, 1 shard, unary", clients,
+             lambda clients=clients: anchorhold.measure(1, clients, options.seconds, "--unary"))
+            for clients in (1, 64, 1024)
+        ]
         if shutil.which("etcd") and pathlib.Path(options.etcd_writes).exists():
             etcd = Etcd(directory, options.etcd_writes)
             started.callback(etcd.stop)
@@ -163,13 +170,13 @@ def compare(cases, rounds):
             measured[case].append(measure())
         print(f"round {number + 1} of {rounds} done", file=sys.stderr, flush=True)
     columns = ["rate", "p50_ms", "p99_ms", "cpu_us_per_request", "entries_per_fsync", "anchors_per_fsync"]
-    print(f"{'store':<24}{'clients':>8}" + "".join(f"{column:>19}" for column in columns))
+    print(f"{'store':<28}{'clients':>8}" + "".join(f"{column:>19}" for column in columns))
     for (name, clients, _), rows in zip(cases, measured):
         cells = ""
         for column in columns:
             values = [row[column] for row in rows if row.get(column) is not None]
             cells += f"{statistics.median(values):>19.2f}" if values else f"{'-':>19}"
-        print(f"{name:<24}{clients:>8}{cells}")
+        print(f"{name:<28}{clients:>8}{cells}")
 
 
 if __name__ == "__main__":

@@ -26,6 +26,8 @@ from anchorhold.v1 import anchor_service_pb2_grpc as anchor_grpc
 from anchorhold.v1 import common_pb2 as common_pb
 from anchorhold.v1 import locate_service_pb2 as locate_pb
 from anchorhold.v1 import locate_service_pb2_grpc as locate_grpc
+from anchorhold.v1 import multiplex_service_pb2 as multiplex_pb
+from anchorhold.v1 import multiplex_service_pb2_grpc as multiplex_grpc
 
 with open(os.environ["ANCHORHOLD_TEST_CLUSTER"], encoding="utf-8") as file:
     CLUSTER = json.load(file)
@@ -267,6 +269,26 @@ class ForeignClient(unittest.TestCase):
                     health_pb2.HealthCheckRequest(service=service), timeout=TIMEOUT_S
                 )
                 self.assertEqual(reply.status, health_pb2.HealthCheckResponse.SERVING, service)
+
+    def test_calls_share_a_stream_and_fail_one_by_one(self):
+        create = anchor_pb.CreateAnchorRequest(
+            anchor=geo_anchor(12.0, 34.0), request_id=str(uuid.uuid4())
+        )
+        calls = [
+            multiplex_pb.MultiplexRequest(
+                call_id=call_id,
+                method=multiplex_pb.MULTIPLEXED_METHOD_CREATE_ANCHOR,
+                request=request,
+                timeout_ms=1000 * TIMEOUT_S,
+            )
+            for call_id, request in [(7, b""), (8, create.SerializeToString())]
+        ]
+        stub = multiplex_grpc.MultiplexServiceStub(self.channels[0])
+        answers = stub.Multiplex(iter(calls), metadata=KEY, timeout=TIMEOUT_S)
+        answers = {answer.call_id: answer for answer in answers}
+        self.assertEqual(answers[7].status.code, grpc.StatusCode.INVALID_ARGUMENT.value[0])
+        created = anchor_pb.CreateAnchorResponse.FromString(answers[8].response).anchor
+        self.assertEqual(self.get(created.id, node=1).anchor.etag, created.etag)
 
     def test_reflection_lists_the_services_in_both_versions(self):
         def ask(method, request):

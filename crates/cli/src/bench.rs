@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anchorhold_client::{Client, ClientError, v1};
+use anchorhold_client::{Client, ClientConfig, ClientError, v1};
 use anchorhold_cluster::ProcessIdentity;
 use anyhow::bail;
 use clap::{Args, Subcommand};
@@ -54,6 +54,10 @@ struct LoadArgs {
     /// HTTP/2 connections to each node
     #[arg(long, global = true, default_value_t = 1)]
     connections: usize,
+    /// Make each request a gRPC call of its own, as clients in other languages do [default: small ones
+    /// share a stream]
+    #[arg(long, global = true)]
+    unary: bool,
     /// HTTP address of a node to read counters from; may be given several times [default: the
     /// demo's nodes]
     #[arg(long, global = true, value_name = "HOST:PORT")]
@@ -124,7 +128,8 @@ const JITTER_DEG: f64 = 0.05;
 pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
     let load = args.load.load()?;
-    let client = Client::connect(context.client_config(args.load.connections)?).await?;
+    let config = context.client_config(args.load.connections)?;
+    let client = Client::connect(ClientConfig { multiplexed: !args.load.unary, ..config }).await?;
     let (kind, batch, work) = match args.command {
         BenchCommand::Write { bytes, batch } => ("write", batch, Work::Write { bytes, batch }),
         BenchCommand::Read { batch, consistency: level } => {
@@ -254,8 +259,11 @@ fn random_anchor(rng: &mut StdRng, bytes: usize) -> v1::Anchor {
     const KEY: &str = "payload";
     let latitude_deg = rng.random_range(-1.0_f64..=1.0).asin().to_degrees();
     let longitude_deg = rng.random_range(-180.0..180.0);
-    let digits = bytes.saturating_sub(KEY.len());
-    let payload: String = (0..digits).map(|_| rng.random_range('a'..='z')).collect();
+    // All at once: letter by letter it takes an eighth of what the client does for a write.
+    let mut letters = vec![0_u8; bytes.saturating_sub(KEY.len())];
+    rng.fill(&mut letters[..]);
+    letters.iter_mut().for_each(|letter| *letter = b'a' + *letter % 26);
+    let payload = String::from_utf8(letters).expect("letters are ASCII");
     let pose = v1::GeoPose { latitude_deg, longitude_deg, height_m: 0.0, orientation: None };
     v1::Anchor {
         pose: Some(v1::Pose { frame: Some(v1::pose::Frame::Geo(pose)) }),

@@ -1,7 +1,8 @@
 //! Connections to nodes.
 //!
 //! A node is known by its address. Its connections are made when first used and made again after a
-//! failure; a node that failed is passed over for a while as long as others are there.
+//! failure; a node that failed is passed over for a while as long as others are there, and stays suspect
+//! until it has answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,17 +12,18 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
+use crate::connection::Connection;
 use crate::{ClientConfig, ClientError, RetryConfig};
 
 /// A node as this process sees it.
 pub(crate) struct Node {
     /// `host:port`.
     pub(crate) address: String,
-    channels: Vec<Channel>,
+    connections: Vec<Connection>,
     next: AtomicUsize,
-    /// Milliseconds since the pool's start until which it is passed over.
+    /// Milliseconds since the pool's start until which it is passed over; 0 since it has answered.
     rests_until_ms: AtomicU64,
 }
 
@@ -38,9 +40,13 @@ pub(crate) struct Pool {
 
 impl Node {
     /// A connection; they take turns.
-    pub(crate) fn channel(&self) -> Channel {
-        let turn = self.next.fetch_add(1, Ordering::Relaxed) % self.channels.len();
-        self.channels[turn].clone()
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.connections[self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len()]
+    }
+
+    /// Whether it has not answered since it last failed.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.rests_until_ms.load(Ordering::Relaxed) != 0
     }
 }
 
@@ -91,10 +97,10 @@ impl Pool {
             .keep_alive_timeout(self.config.keepalive)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20);
-        let channels = (0..self.connections_per_node).map(|_| endpoint.connect_lazy()).collect();
+        let connections = (0..self.connections_per_node).map(|_| endpoint.connect_lazy());
         Ok(Node {
             address: address.to_owned(),
-            channels,
+            connections: connections.map(Connection::new).collect(),
             next: AtomicUsize::new(0),
             rests_until_ms: AtomicU64::new(0),
         })
@@ -108,7 +114,7 @@ impl Pool {
 
     /// Notes that a node answered.
     pub(crate) fn wake(&self, node: &Node) {
-        if node.rests_until_ms.load(Ordering::Relaxed) != 0 {
+        if node.is_suspect() {
             node.rests_until_ms.store(0, Ordering::Relaxed);
         }
     }
@@ -133,6 +139,11 @@ impl Pool {
         let untried = || candidates().find(|node| !is_tried(node));
         let node = fresh.or_else(untried).or_else(|| candidates().next());
         node.expect("a pool has at least one endpoint, see ClientConfig::validate").clone()
+    }
+
+    /// Whether any node is not suspect. If none is, the client may be at fault, or all are busy.
+    pub(crate) fn has_trusted(&self) -> bool {
+        self.nodes.read().values().any(|node| !node.is_suspect())
     }
 
     /// How many nodes are known.

@@ -243,7 +243,13 @@ impl Client {
         self.demand(&mut request.read);
         let key = self.key_of_criterion(request.criterion.as_ref());
         let target = read_target(key, request.read.as_ref());
-        self.read(method::LOCATE, target, &request).await
+        let multiplexed = method::LOCATE.multiplexed.filter(|_| is_short(&request));
+        self.read(Method { multiplexed, ..method::LOCATE }, target, &request).await
+    }
+
+    #[cfg(test)]
+    pub(crate) fn transport(&self) -> &Transport {
+        &self.transport
     }
 
     /// Gives a write a request id if it has none.
@@ -350,6 +356,15 @@ impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Client").field("config", self.transport.config()).finish_non_exhaustive()
     }
+}
+
+/// Whether a search is soon done and has a short answer: on a shared stream it cannot be cancelled, and
+/// holds up the answers behind it.
+fn is_short(request: &v1::LocateRequest) -> bool {
+    const NEIGHBOURS_MAX: u32 = 32;
+    let is_few = |near: &v1::NearPoint| near.k <= NEIGHBOURS_MAX;
+    let is_few = matches!(&request.criterion, Some(Criterion::NearPoint(near)) if is_few(near));
+    is_few && request.filter.is_none()
 }
 
 fn key_of_id(id: &str) -> Option<Key> {

@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -52,7 +52,11 @@ impl<Reply: Message + Default> Decoder for ReplyDecoder<Reply> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Reply>, Status> {
-        let reply = Reply::decode(buffer);
-        reply.map(Some).map_err(|error| Status::internal(format!("unreadable reply: {error}")))
+        decode(buffer).map(Some)
     }
+}
+
+/// Reads a reply.
+pub(crate) fn decode<Reply: Message + Default>(bytes: impl Buf) -> Result<Reply, Status> {
+    Reply::decode(bytes).map_err(|error| Status::internal(format!("unreadable reply: {error}")))
 }

@@ -26,6 +26,9 @@ pub struct ClientConfig {
     /// Whether to learn routes and send requests where they are served. Without it the given
     /// endpoints are used in turn, and nodes forward.
     pub direct: bool,
+    /// Whether small calls share one stream on each connection. Without it each is a gRPC call of its
+    /// own, which a balancer of HTTP/2 can spread over nodes.
+    pub multiplexed: bool,
     /// Seeds request ids and jitter, for tests that must repeat. Unset takes the system's
     /// randomness.
     pub seed: Option<u64>,
@@ -40,7 +43,8 @@ pub struct RetryConfig {
     pub attempt_timeout: Duration,
     /// How long a node may be silent before another one is asked as well; longer while answers
     /// usually take longer, and never longer than `attempt_timeout`. The time that a large request may
-    /// take to leave is added. The first answer counts.
+    /// take to leave is added. A node that has not answered since it last failed has a quarter of it. The
+    /// first answer counts.
     pub hedge_after: Duration,
     /// The pause after the first failure that is no matter of a single node.
     pub pause_min: Duration,
@@ -66,6 +70,7 @@ impl Default for ClientConfig {
             connections_per_node: 1,
             zone: None,
             direct: true,
+            multiplexed: true,
             seed: None,
         }
     }
@@ -75,7 +80,7 @@ impl Default for RetryConfig {
     fn default() -> Self {
         Self {
             attempt_timeout: Duration::from_secs(2),
-            hedge_after: Duration::from_millis(400),
+            hedge_after: Duration::from_millis(200),
             pause_min: Duration::from_millis(20),
             pause_max: Duration::from_millis(250),
             node_rest: Duration::from_secs(1),
@@ -118,6 +123,7 @@ impl std::fmt::Debug for ClientConfig {
             .field("connections_per_node", &self.connections_per_node)
             .field("zone", &self.zone)
             .field("direct", &self.direct)
+            .field("multiplexed", &self.multiplexed)
             .finish_non_exhaustive()
     }
 }

@@ -7,6 +7,7 @@
 //! * Writes go straight to the shard's leader, reads to a replica that can serve them. Routes are
 //!   learnt at the start and corrected by replies; a wrong one costs a hop, never a wrong answer,
 //!   because nodes forward.
+//! * Small calls to a node share one stream, which costs both sides much less than a stream each.
 //! * A call is retried until its deadline whenever that is safe: reads always, writes under one
 //!   request id, so that they have one effect. What no retry can mend is returned at once.
 //! * A [`ClientError`] says by a stable [`Reason`] what happened, and of a write whether it may have
@@ -50,8 +51,10 @@ mod channel;
 mod client;
 mod codec;
 mod config;
+mod connection;
 mod error;
 mod method;
+mod multiplex;
 mod pages;
 mod patience;
 mod retry;

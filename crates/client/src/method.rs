@@ -1,5 +1,7 @@
 //! The methods that are called, as the wire names them.
 
+use anchorhold_proto::v1::MultiplexedMethod;
+
 /// Whether a method writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
@@ -23,6 +25,8 @@ pub(crate) struct Method {
     pub(crate) path: &'static str,
     /// Whether it writes.
     pub(crate) effect: Effect,
+    /// Its name on the stream that small calls share, if it may go there.
+    pub(crate) multiplexed: Option<MultiplexedMethod>,
 }
 
 impl Method {
@@ -44,8 +48,12 @@ impl Method {
 }
 
 macro_rules! methods {
-    ($($name:ident = $effect:ident $path:literal;)+) => {
-        $(pub(crate) const $name: Method = Method { path: $path, effect: Effect::$effect };)+
+    ($($name:ident = $effect:ident $path:literal $(or $multiplexed:ident)?;)+) => {
+        $(pub(crate) const $name: Method = Method {
+            path: $path,
+            effect: Effect::$effect,
+            multiplexed: [$(MultiplexedMethod::$multiplexed)?].first().copied(),
+        };)+
 
         #[cfg(test)]
         const ALL: &[Method] = &[$($name,)+];
@@ -53,17 +61,17 @@ macro_rules! methods {
 }
 
 methods! {
-    CREATE_ANCHOR = Write "/anchorhold.v1.AnchorService/CreateAnchor";
+    CREATE_ANCHOR = Write "/anchorhold.v1.AnchorService/CreateAnchor" or CreateAnchor;
     BATCH_CREATE_ANCHORS = Write "/anchorhold.v1.AnchorService/BatchCreateAnchors";
-    GET_ANCHOR = Read "/anchorhold.v1.AnchorService/GetAnchor";
+    GET_ANCHOR = Read "/anchorhold.v1.AnchorService/GetAnchor" or GetAnchor;
     BATCH_GET_ANCHORS = Read "/anchorhold.v1.AnchorService/BatchGetAnchors";
-    UPDATE_ANCHOR = Write "/anchorhold.v1.AnchorService/UpdateAnchor";
-    DELETE_ANCHOR = Write "/anchorhold.v1.AnchorService/DeleteAnchor";
+    UPDATE_ANCHOR = Write "/anchorhold.v1.AnchorService/UpdateAnchor" or UpdateAnchor;
+    DELETE_ANCHOR = Write "/anchorhold.v1.AnchorService/DeleteAnchor" or DeleteAnchor;
     SET_FEATURE_MAP = Write "/anchorhold.v1.AnchorService/SetFeatureMap";
     GET_FEATURE_MAP = Read "/anchorhold.v1.AnchorService/GetFeatureMap";
     DELETE_FEATURE_MAP = Write "/anchorhold.v1.AnchorService/DeleteFeatureMap";
     LIST_ANCHORS = Read "/anchorhold.v1.AnchorService/ListAnchors";
-    LOCATE = Read "/anchorhold.v1.LocateService/Locate";
+    LOCATE = Read "/anchorhold.v1.LocateService/Locate" or Locate;
     GET_ROUTES = Read "/anchorhold.v1.RoutingService/GetRoutes";
     CREATE_ACCOUNT = MakeSecret "/anchorhold.admin.v1.AccountService/CreateAccount";
     GET_ACCOUNT = Read "/anchorhold.admin.v1.AccountService/GetAccount";
@@ -121,7 +129,7 @@ mod tests {
         let mut stated = BTreeMap::new();
         for file in descriptors.file.iter().filter(|file| file.package() != "anchorhold.peer.v1") {
             for service in &file.service {
-                for method in &service.method {
+                for method in service.method.iter().filter(|method| !method.client_streaming()) {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let level = method.options.clone().unwrap_or_default().idempotency_level();
                     stated.insert(path, level);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anchorhold_proto::failure::METADATA_LEADER;
 use anchorhold_proto::{NextMove, Reason, ReceivedFailure};
-use tonic::Code;
+use tonic::{Code, ConnectError, Status};
 
 use crate::RetryConfig;
 
@@ -17,6 +17,23 @@ pub(crate) enum Origin {
     NoAnswer,
     /// The node answered.
     Answered,
+}
+
+impl Origin {
+    /// Whether a status came from a node or was made here, and then whether the request had left.
+    pub(crate) fn of(status: &Status) -> Self {
+        let mut source = std::error::Error::source(status);
+        if source.is_none() {
+            return Self::Answered;
+        }
+        while let Some(error) = source {
+            if error.is::<ConnectError>() {
+                return Self::NotSent;
+            }
+            source = error.source();
+        }
+        Self::NoAnswer
+    }
 }
 
 /// What to do next.
@@ -109,7 +126,6 @@ fn backoff(pauses: u32, config: &RetryConfig, jitter: f64) -> Duration {
 #[cfg(test)]
 mod tests {
     use anchorhold_proto::Failure;
-    use tonic::Status;
 
     use super::*;
 

@@ -1,6 +1,7 @@
 //! Retries, redirects and deadlines against scripted nodes in this process.
 
 mod fake;
+mod multiplex;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -278,6 +279,26 @@ async fn another_node_is_asked_while_one_is_silent_and_the_first_answer_counts()
     // The silent one rests: the next write does not wait for it.
     client.create_anchor(anchor()).await.unwrap();
     assert_eq!(nodes[0].received_count(), 1);
+}
+
+#[tokio::test]
+async fn a_node_that_was_silent_is_not_waited_for_as_long_as_an_election_took() {
+    let nodes = fake::start(2).await;
+    let mut config = config(&nodes);
+    let hour = Duration::from_secs(3_600);
+    let hedge_after = Duration::from_millis(50);
+    config.retry = RetryConfig {
+        hedge_after,
+        attempt_timeout: hour,
+        node_rest: Duration::ZERO,
+        ..config.retry
+    };
+    let client = Client::connect(config).await.unwrap();
+    nodes[0].script(vec![Answer::Hang; 100]);
+    client.create_anchor(anchor()).await.unwrap();
+    // As if that answer had waited for an election.
+    client.transport().note_answer(crate::method::CREATE_ANCHOR, hour);
+    client.create_anchor(anchor()).await.expect("the other node is asked before time is over");
 }
 
 #[tokio::test]

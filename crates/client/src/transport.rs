@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_proto::limits::{MESSAGE_BYTES_MAX, RETRY_WINDOW};
+use anchorhold_proto::limits::{MULTIPLEXED_REQUEST_BYTES_MAX, RETRY_WINDOW};
 use anchorhold_proto::{Reason, ReceivedFailure, text, v1};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -18,13 +18,10 @@ use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::{Code, ConnectError, Request, Status};
+use tonic::{Code, Status};
 
 use crate::channel::{Node, Pool};
-use crate::codec::EncodedCodec;
 use crate::method::{self, Method};
 use crate::patience::Patience;
 use crate::retry::{self, Origin, Tries, Verdict};
@@ -76,6 +73,9 @@ struct Progress {
 
 /// Tries of one call that may be open at once.
 const OPEN_MAX: usize = 3;
+
+/// A node that has not answered since it failed has this part of the least time before another is asked.
+const SUSPECT_SHARE: u32 = 4;
 
 /// Least time between two background refreshes of the routes.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
@@ -143,8 +143,8 @@ impl Transport {
                 let node = self.choose(call.target, routes.as_deref(), &mut progress);
                 progress.tries.sent += 1;
                 progress.silent.push(node.clone());
+                send_at = self.hedge_at(call.method, &node, &upload, open.len() + 1);
                 open.push(self.try_once(node, &call, &upload, progress.timeouts, end));
-                send_at = self.hedge_at(call.method, &upload, open.len());
             }
             let (node, sent) = match (send_at, open.is_empty()) {
                 (Some(at), true) => {
@@ -219,12 +219,24 @@ impl Transport {
         Some(pause)
     }
 
-    /// When another node is to be asked as well, if `open` tries are not answered by then.
-    fn hedge_at(&self, method: Method, upload: &Upload<'_>, open: usize) -> Option<Instant> {
+    /// When another node is to be asked as well, if `open` tries, the last at `node`, are not answered by then.
+    fn hedge_at(
+        &self,
+        method: Method,
+        node: &Node,
+        upload: &Upload<'_>,
+        open: usize,
+    ) -> Option<Instant> {
         if !method.may_be_hedged() || self.pool.len() < 2 || OPEN_MAX <= open {
             return None;
         }
         let RetryConfig { hedge_after, attempt_timeout, .. } = self.config.retry;
+        if node.is_suspect() && self.pool.has_trusted() {
+            // Whatever answers have taken lately: those that waited for the election made that long.
+            return Some(
+                Instant::now() + (hedge_after / SUSPECT_SHARE).saturating_add(upload.time()),
+            );
+        }
         let patience = self.patience.lock().get(method.path).copied().unwrap_or_default();
         let wait = patience.hedge_after(hedge_after, attempt_timeout).saturating_add(upload.time());
         let turns = u32::try_from(open).unwrap_or(u32::MAX);
@@ -266,9 +278,14 @@ impl Transport {
         let took = sent.as_ref().map(|_| begun.elapsed()).map_err(|(origin, _)| *origin);
         upload.note(took);
         if let Ok(took) = took {
-            self.patience.lock().entry(call.method.path).or_default().note(took);
+            self.note_answer(call.method, took);
         }
         (node, sent)
+    }
+
+    /// Takes in how long an answer took.
+    pub(crate) fn note_answer(&self, method: Method, took: Duration) {
+        self.patience.lock().entry(method.path).or_default().note(took);
     }
 
     /// The node to ask next.
@@ -327,27 +344,25 @@ impl Transport {
     where
         Reply: Message + Default + Send + 'static,
     {
-        let mut request = Request::new(body);
-        request.metadata_mut().insert("authorization", self.authorization.clone());
-        request.set_timeout(end.saturating_duration_since(Instant::now()));
-        let mut grpc = Grpc::new(node.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let path = PathAndQuery::from_static(method.path);
+        let (connection, key) = (node.connection(), &self.authorization);
+        let is_small = self.config.multiplexed && body.len() <= MULTIPLEXED_REQUEST_BYTES_MAX;
         let answer = timeout_at(end, async {
-            grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
-            grpc.unary(request, path, EncodedCodec::default()).await
+            match method.multiplexed.filter(|_| is_small) {
+                Some(method) => connection.multiplexed(method, key, body, end).await,
+                // Boxed, or every call would carry its kilobytes about.
+                None => Box::pin(connection.unary(method.path, key, body, end)).await,
+            }
         });
         let no_answer = || {
             let status = Status::deadline_exceeded(format!("{} did not answer", node.address));
             (Origin::NoAnswer, ReceivedFailure::of_status(&status))
         };
         match answer.await {
-            Ok(Ok(reply)) => Ok(reply.into_inner()),
+            Ok(Ok(reply)) => Ok(reply),
             Err(_) => Err(no_answer()),
             // How tonic says, on either side, that `grpc-timeout` has run out.
-            Ok(Err(status)) if status.code() == Code::Cancelled => Err(no_answer()),
-            Ok(Err(status)) => {
-                let (origin, mut failure) =
-                    (origin_of(&status), ReceivedFailure::of_status(&status));
+            Ok(Err((_, failure))) if failure.code == Code::Cancelled => Err(no_answer()),
+            Ok(Err((origin, mut failure))) => {
                 if origin != Origin::Answered {
                     // What the transport says does not name whom it failed to reach.
                     failure.message = format!("{}: {}", node.address, failure.message);
@@ -469,19 +484,4 @@ impl Progress {
             Some(_) | None => ClientError::of(last, self.tries.sent),
         }
     }
-}
-
-/// Whether a status came from a node or was made here, and then whether the request had left.
-fn origin_of(status: &Status) -> Origin {
-    let mut source = std::error::Error::source(status);
-    if source.is_none() {
-        return Origin::Answered;
-    }
-    while let Some(error) = source {
-        if error.is::<ConnectError>() {
-            return Origin::NotSent;
-        }
-        source = error.source();
-    }
-    Origin::NoAnswer
 }

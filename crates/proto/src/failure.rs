@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
-use crate::v1::ItemError;
+use crate::v1::{CallStatus, ItemError};
 use crate::{FieldError, Reason, reason, text};
 
 /// Why a request, or an item of one, failed: what the wire carries in `google.rpc` details.
@@ -131,6 +131,19 @@ impl From<Failure> for Status {
 impl From<FieldError> for Status {
     fn from(error: FieldError) -> Self {
         Failure::from(error).into()
+    }
+}
+
+impl From<Status> for CallStatus {
+    fn from(status: Status) -> Self {
+        let (message, details) = (status.message().to_owned(), status.details().to_vec().into());
+        Self { code: status.code().into(), message, details }
+    }
+}
+
+impl From<CallStatus> for Status {
+    fn from(status: CallStatus) -> Self {
+        Self::with_details(status.code.into(), status.message, status.details)
     }
 }
 

@@ -69,6 +69,9 @@ pub const LAYOUT_SAMPLE_MAX: usize = 100_000;
 /// Bytes of one request or response message, at most. A batch of the largest anchors fits.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1_024 * 1_024;
 
+/// Bytes of the request of one call over a stream, at most.
+pub const MULTIPLEXED_REQUEST_BYTES_MAX: usize = 8_192;
+
 /// How long a client may retry one request id. Nodes remember an id for 15 minutes of shard time;
 /// the difference pays for clocks that disagree.
 pub const RETRY_WINDOW: Duration = Duration::from_secs(600);

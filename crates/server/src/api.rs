@@ -1,6 +1,6 @@
 //! The gRPC services: one method, one straight path.
 //!
-//! Every call goes through [`Door::call`]: authorize, admit, measure, then the method's own work,
+//! Every call goes through the [`Door`]: authorize, admit, measure, then the method's own work,
 //! which gets plain checked values and gives plain values or a [`Failure`]. Here is also the one
 //! place where what a shard says becomes what a client is told.
 
@@ -11,6 +11,7 @@ mod debug;
 mod feature_map;
 mod lay_out;
 mod locate;
+mod multiplex;
 mod placement;
 mod reply;
 mod routing;
@@ -40,6 +41,7 @@ pub use self::anchor::Anchors;
 pub use self::cluster::Cluster;
 pub use self::debug::Debugging;
 pub use self::locate::Locates;
+pub use self::multiplex::Multiplexing;
 pub use self::placement::Placement;
 pub use self::routing::Routing;
 
@@ -92,11 +94,37 @@ impl Door {
     where
         Work: Future<Output = Result<Answer, Failure>>,
     {
-        let begun = self.core.clock.monotonic();
-        let result = self.admit(audience, request, work).await;
+        let (caller, timeout) = (caller_of(&request)?, timeout_of(request.metadata()));
+        let question = request.into_inner();
+        let answer = self.answer(method, audience, caller, timeout, |call| work(call, question));
+        answer.await.map(Response::new)
+    }
+
+    /// Admits a call of somebody who was let in, lets it work and counts it. `timeout` is the client's.
+    async fn answer<Answer, Work>(
+        &self,
+        method: &'static str,
+        audience: Audience,
+        caller: Caller,
+        timeout: Option<Duration>,
+        work: impl FnOnce(Call) -> Work,
+    ) -> Result<Answer, Status>
+    where
+        Work: Future<Output = Result<Answer, Failure>>,
+    {
+        let core = &self.core;
+        let begun = core.clock.monotonic();
+        let admitted = core.slots.take(caller.account().ok(), core.limits.requests_max);
+        let result = match (admitted.map_err(full), caller.admit(audience)) {
+            (Ok(_slot), Ok(())) => {
+                let deadline = core.deadline(budget(timeout, &core.limits));
+                work(Call { core: Arc::clone(core), caller, deadline }).await
+            }
+            (Err(failure), _) | (_, Err(failure)) => Err(failure),
+        };
         let took = self.core.clock.monotonic().saturating_sub(begun);
         self.count(method, result.is_ok(), took);
-        result.map(Response::new).map_err(|failure| {
+        result.map_err(|failure| {
             let code = code_text(failure.reason.code());
             counter!(name::RPC_TOTAL, "method" => method, "code" => code).increment(1);
             // Codes only: a message may name what a log must not.
@@ -115,17 +143,35 @@ impl Door {
         methods.entry(method).or_insert_with(|| MethodMetrics::of(method)).note(is_ok, took);
     }
 
-    /// Who calls, by the metadata of a request. A caller whom the catalog here does not know may be in a
-    /// newer one: nobody is turned away by an old view.
+    /// Who calls, by the metadata of a request, if it is of the audience and there is room for the answer.
     ///
     /// # Errors
-    /// CREDENTIAL_MISSING, CREDENTIAL_INVALID or PERMISSION_DENIED; what keeps the catalog from answering.
-    pub async fn identify(&self, metadata: &MetadataMap) -> Result<Caller, Failure> {
+    /// CREDENTIAL_MISSING, CREDENTIAL_INVALID or PERMISSION_DENIED; what keeps the catalog from answering;
+    /// NODE_STOPPING; OVERLOADED.
+    pub async fn let_in(
+        &self,
+        metadata: &MetadataMap,
+        audience: Audience,
+    ) -> Result<Caller, Failure> {
+        if self.core.host.has_left() {
+            // It hears of no key that is revoked.
+            let message = "this node has left the cluster: ask another one";
+            return Err(Failure::new(Reason::NodeStopping, message));
+        }
+        let caller = self.identify(metadata).await?;
+        caller.admit(audience)?;
+        self.core.check_unread(caller.account().ok())?;
+        Ok(caller)
+    }
+
+    /// A caller whom the catalog here does not know may be in a newer one: nobody is turned away by an old
+    /// view.
+    async fn identify(&self, metadata: &MetadataMap) -> Result<Caller, Failure> {
         let core = &self.core;
         let caller = match core.access.identify(&core.catalog(), metadata) {
             Err(failure) if authorize::is_matter_of_catalog(&failure, metadata) => {
-                let deadline = core.deadline(budget(metadata, &core.limits));
-                core.catch_up_with_catalog(&deadline).await?;
+                let deadline = core.deadline(budget(timeout_of(metadata), &core.limits));
+                Box::pin(core.catch_up_with_catalog(&deadline)).await?;
                 core.access.identify(&core.catalog(), metadata)
             }
             decided => decided,
@@ -134,28 +180,12 @@ impl Door {
             counter!(name::REFUSED_TOTAL, "reason" => "credential").increment(1);
         })
     }
+}
 
-    async fn admit<Question, Answer, Work>(
-        &self,
-        audience: Audience,
-        request: Request<Question>,
-        work: impl FnOnce(Call, Question) -> Work,
-    ) -> Result<Answer, Failure>
-    where
-        Work: Future<Output = Result<Answer, Failure>>,
-    {
-        let core = &self.core;
-        // Whoever came past the gate is known.
-        let unidentified = || Failure::new(Reason::Internal, "nobody has found out who calls");
-        let caller = request.extensions().get::<Caller>().cloned().ok_or_else(unidentified)?;
-        let most = core.limits.requests_max;
-        let _slot = core.slots.take(caller.account().ok(), most).map_err(full)?;
-        let budget = budget(request.metadata(), &core.limits);
-        let deadline = core.deadline(budget);
-        caller.admit(audience)?;
-        let call = Call { core: Arc::clone(core), caller, deadline };
-        work(call, request.into_inner()).await
-    }
+/// Whoever came past the gate is known.
+fn caller_of<Question>(request: &Request<Question>) -> Result<Caller, Failure> {
+    let unidentified = || Failure::new(Reason::Internal, "nobody has found out who calls");
+    request.extensions().get::<Caller>().cloned().ok_or_else(unidentified)
 }
 
 impl Core {
@@ -202,13 +232,16 @@ impl Call {
 }
 
 /// How long a request may take: what the client says, within the node's bounds.
-fn budget(metadata: &MetadataMap, limits: &crate::config::Limits) -> Duration {
+fn budget(client: Option<Duration>, limits: &crate::config::Limits) -> Duration {
     let most = Duration::from_millis(limits.deadline_ms_max);
-    let client = metadata.get("grpc-timeout").and_then(|text| parse_timeout(text.to_str().ok()?));
     match client {
         Some(client) => client.saturating_sub(REPLY_MARGIN).min(most),
         None => Duration::from_millis(limits.deadline_ms_default),
     }
+}
+
+fn timeout_of(metadata: &MetadataMap) -> Option<Duration> {
+    parse_timeout(metadata.get("grpc-timeout")?.to_str().ok()?)
 }
 
 /// Reads gRPC's timeout header: up to eight digits and a unit.
@@ -433,9 +466,9 @@ mod tests {
         let with = |text: &str| {
             let mut metadata = MetadataMap::new();
             metadata.insert("grpc-timeout", text.parse().unwrap());
-            budget(&metadata, &limits)
+            budget(timeout_of(&metadata), &limits)
         };
-        assert_eq!(budget(&MetadataMap::new(), &limits), Duration::from_secs(5));
+        assert_eq!(budget(None, &limits), Duration::from_secs(5));
         assert_eq!(with("1S"), Duration::from_millis(980));
         assert_eq!(with("5H"), Duration::from_secs(60));
         assert_eq!(with("1m"), Duration::ZERO);

@@ -125,7 +125,7 @@ pub enum LogFormat {
 pub struct Limits {
     /// Bytes of one request, at most.
     pub message_bytes_max: usize,
-    /// Requests that one connection may have open, at most.
+    /// Requests that one connection may have open, and calls that one multiplexed stream may, at most.
     pub connection_requests_max: usize,
     /// Requests that are worked on at once, at most, and three quarters of it for one account; beyond it
     /// RESOURCE_EXHAUSTED.

@@ -31,7 +31,7 @@ pub struct Unsent {
 }
 
 /// Some of these bytes, until it is dropped.
-struct Share {
+pub struct Share {
     unsent: Arc<Unsent>,
     account: Option<AccountNumber>,
     bytes: usize,
@@ -52,10 +52,12 @@ impl Unsent {
     /// The same answer, counted until it is sent.
     pub fn count(self: &Arc<Self>, account: Option<AccountNumber>, answer: Body) -> Body {
         let unsent = Arc::clone(self);
-        until_sent(answer, move |part| unsent.take(account, part.len() + ANSWER_BYTES))
+        until_sent(answer, move |part| unsent.take(account, part.len()))
     }
 
-    fn take(self: &Arc<Self>, account: Option<AccountNumber>, bytes: usize) -> Share {
+    /// Counts an answer of so many bytes.
+    pub fn take(self: &Arc<Self>, account: Option<AccountNumber>, bytes: usize) -> Share {
+        let bytes = bytes + ANSWER_BYTES;
         self.all.fetch_add(bytes, Ordering::Relaxed);
         if let Some(account) = account {
             *self.of.lock().entry(account).or_default() += bytes;

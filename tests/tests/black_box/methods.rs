@@ -11,7 +11,7 @@ pub(crate) struct Method {
     pub(crate) is_admin: bool,
 }
 
-/// The methods of `anchorhold.v1` and `anchorhold.admin.v1`; all are unary.
+/// The methods of `anchorhold.v1` and `anchorhold.admin.v1`. One message is a request to each.
 pub(crate) fn all() -> Vec<Method> {
     let set = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("our own descriptors");
     let mut methods = Vec::new();
@@ -22,7 +22,6 @@ pub(crate) fn all() -> Vec<Method> {
         }
         for service in &file.service {
             for method in &service.method {
-                assert!(!method.client_streaming() && !method.server_streaming());
                 methods.push(Method {
                     path: format!("/{package}.{}/{}", service.name(), method.name()),
                     is_admin: package == "anchorhold.admin.v1",

@@ -4,19 +4,24 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anchorhold_model::{AccountNumber, KeyRange, Version};
 use anchorhold_proto::v1::anchor_service_server::{AnchorService, AnchorServiceServer};
 use anchorhold_proto::v1::locate_service_server::{LocateService, LocateServiceServer};
+use anchorhold_proto::v1::multiplex_response::Result as CallResult;
+use anchorhold_proto::v1::multiplex_service_server::{MultiplexService, MultiplexServiceServer};
 use anchorhold_proto::v1::routing_service_server::{RoutingService, RoutingServiceServer};
 use anchorhold_proto::{Failure, SessionToken, convert, v1};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::net::TcpListener;
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Server;
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status, Streaming};
 
 /// The account of every fake cluster.
 pub(super) const ACCOUNT: u32 = 7;
@@ -29,6 +34,8 @@ pub(super) enum Answer {
     Fail(Failure),
     /// Never.
     Hang,
+    /// By ending the stream that the request came over.
+    Break(Failure),
 }
 
 /// A scripted node.
@@ -39,6 +46,8 @@ pub(super) struct State {
     pub(super) node_id: u64,
     pub(super) address: SocketAddr,
     pub(super) connections: AtomicUsize,
+    /// Multiplexed streams that were opened.
+    pub(super) streams: AtomicUsize,
     /// Answers to come.
     pub(super) script: Mutex<VecDeque<Answer>>,
     /// Request ids, or the ids that were read, in the order of arrival.
@@ -70,6 +79,7 @@ pub(super) async fn start(count: u64) -> Vec<Node> {
             node_id,
             address: listener.local_addr().unwrap(),
             connections: AtomicUsize::new(0),
+            streams: AtomicUsize::new(0),
             script: Mutex::default(),
             received: Mutex::default(),
             metadata: Mutex::default(),
@@ -98,6 +108,7 @@ fn serve(node: Node, listener: TcpListener) {
     let server = Server::builder()
         .add_service(AnchorServiceServer::new(node.clone()))
         .add_service(LocateServiceServer::new(node.clone()))
+        .add_service(MultiplexServiceServer::new(node.clone()))
         .add_service(RoutingServiceServer::new(node))
         .serve_with_incoming(incoming);
     tokio::spawn(server);
@@ -149,7 +160,7 @@ impl Node {
         let answer = self.0.script.lock().pop_front();
         match answer {
             None => Ok(()),
-            Some(Answer::Fail(failure)) => Err(failure.into()),
+            Some(Answer::Fail(failure) | Answer::Break(failure)) => Err(failure.into()),
             Some(Answer::Hang) => std::future::pending().await,
         }
     }
@@ -175,6 +186,62 @@ impl Node {
     fn note_token(&self, read: Option<v1::ReadOptions>) {
         let token = SessionToken::decode(&read.unwrap_or_default().session_token).unwrap();
         self.tokens.lock().push(token);
+    }
+}
+
+impl Node {
+    /// Answers a call of a stream as its unary method does.
+    async fn answer(
+        self,
+        metadata: MetadataMap,
+        call: v1::MultiplexRequest,
+    ) -> Result<v1::MultiplexResponse, Status> {
+        fn unary<T: Message + Default>(
+            metadata: MetadataMap,
+            call: &v1::MultiplexRequest,
+        ) -> Request<T> {
+            let message = T::decode(call.request.clone()).unwrap();
+            let mut request = Request::from_parts(metadata, Extensions::new(), message);
+            request.set_timeout(Duration::from_millis(call.timeout_ms.into()));
+            request
+        }
+        fn encoded(response: Response<impl Message>) -> CallResult {
+            CallResult::Response(response.get_ref().encode_to_vec().into())
+        }
+        let breaks = matches!(self.0.script.lock().front(), Some(Answer::Break(_)));
+        let result = match call.method() {
+            v1::MultiplexedMethod::CreateAnchor => {
+                self.create_anchor(unary(metadata, &call)).await.map(encoded)
+            }
+            v1::MultiplexedMethod::GetAnchor => {
+                self.get_anchor(unary(metadata, &call)).await.map(encoded)
+            }
+            v1::MultiplexedMethod::Locate => self.locate(unary(metadata, &call)).await.map(encoded),
+            v1::MultiplexedMethod::Unspecified
+            | v1::MultiplexedMethod::UpdateAnchor
+            | v1::MultiplexedMethod::DeleteAnchor => Err(Status::unimplemented("no test needs it")),
+        };
+        let result = match result {
+            Ok(response) => response,
+            Err(status) if breaks => return Err(status),
+            Err(status) => CallResult::Status(status.into()),
+        };
+        Ok(v1::MultiplexResponse { call_id: call.call_id, result: Some(result) })
+    }
+}
+
+#[tonic::async_trait]
+impl MultiplexService for Node {
+    type MultiplexStream = BoxStream<'static, Result<v1::MultiplexResponse, Status>>;
+
+    async fn multiplex(
+        &self,
+        request: Request<Streaming<v1::MultiplexRequest>>,
+    ) -> Result<Response<Self::MultiplexStream>, Status> {
+        self.streams.fetch_add(1, Ordering::Relaxed);
+        let (node, (metadata, _, calls)) = (self.clone(), request.into_parts());
+        let answers = calls.map_ok(move |call| node.clone().answer(metadata.clone(), call));
+        Ok(Response::new(answers.try_buffer_unordered(usize::MAX).boxed()))
     }
 }
 

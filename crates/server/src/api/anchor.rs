@@ -108,7 +108,7 @@ impl AnchorService for Anchors {
     }
 }
 
-async fn create(
+pub(super) async fn create(
     call: Call,
     request: v1::CreateAnchorRequest,
 ) -> Result<v1::CreateAnchorResponse, Failure> {
@@ -254,7 +254,10 @@ fn created(id: Key, outcome: Result<Outcome, Failure>) -> Result<v1::Anchor, Fai
     }
 }
 
-async fn get(call: Call, request: v1::GetAnchorRequest) -> Result<v1::GetAnchorResponse, Failure> {
+pub(super) async fn get(
+    call: Call,
+    request: v1::GetAnchorRequest,
+) -> Result<v1::GetAnchorResponse, Failure> {
     let account = call.account()?;
     let id = anchor_id_from_wire(&request.id).map_err(|error| error.within("id"))?;
     let id = own(account, id)?;
@@ -297,7 +300,7 @@ async fn batch_get(
     })
 }
 
-async fn update(
+pub(super) async fn update(
     call: Call,
     request: v1::UpdateAnchorRequest,
 ) -> Result<v1::UpdateAnchorResponse, Failure> {
@@ -313,7 +316,7 @@ async fn update(
     })
 }
 
-async fn delete(
+pub(super) async fn delete(
     call: Call,
     request: v1::DeleteAnchorRequest,
 ) -> Result<v1::DeleteAnchorResponse, Failure> {

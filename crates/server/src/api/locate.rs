@@ -53,7 +53,10 @@ struct Located {
     ranges: Vec<KeyRange>,
 }
 
-async fn locate(call: Call, request: v1::LocateRequest) -> Result<v1::LocateResponse, Failure> {
+pub(super) async fn locate(
+    call: Call,
+    request: v1::LocateRequest,
+) -> Result<v1::LocateResponse, Failure> {
     let account = call.account()?;
     let spec = locate_from_wire(request)?;
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());

@@ -20,7 +20,7 @@ use tower::layer::layer_fn;
 use tower::{Layer, Service};
 
 use crate::api::Door;
-use crate::authorize::{Audience, Caller};
+use crate::authorize::Audience;
 use crate::unsent::until_sent;
 
 /// What only a known key opens; health checks and reflection are for everybody.
@@ -53,19 +53,10 @@ pub(super) fn layer<Inner>(
     layer_fn(move |inner| Gate { door: door.clone(), reflections: Arc::clone(&reflections), inner })
 }
 
-/// Who calls, if the method is for it and there is room for the answer.
-async fn admit(door: &Door, path: &str, metadata: &MetadataMap) -> Result<Caller, Failure> {
-    if door.core().host.has_left() {
-        // It hears of no key that is revoked.
-        let message = "this node has left the cluster: ask another one";
-        return Err(Failure::new(Reason::NodeStopping, message));
-    }
-    let caller = door.identify(metadata).await?;
-    if path.starts_with(OPERATORS) && !FOR_ANY_KEY.contains(&path) {
-        caller.admit(Audience::Operators)?;
-    }
-    door.core().check_unread(caller.account().ok())?;
-    Ok(caller)
+/// Whose requests to a method are read at all.
+fn audience(path: &str) -> Audience {
+    let is_for_operators = path.starts_with(OPERATORS) && !FOR_ANY_KEY.contains(&path);
+    if is_for_operators { Audience::Operators } else { Audience::Anyone }
 }
 
 impl<Inner> Service<Request<Body>> for Gate<Inner>
@@ -101,7 +92,7 @@ where
             }
             let (mut parts, body) = request.into_parts();
             let metadata = MetadataMap::from_headers(mem::take(&mut parts.headers));
-            let caller = admit(&door, parts.uri.path(), &metadata).await;
+            let caller = door.let_in(&metadata, audience(parts.uri.path())).await;
             parts.headers = metadata.into_headers();
             match caller {
                 Ok(caller) => {

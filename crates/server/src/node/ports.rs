@@ -7,9 +7,10 @@ use anchorhold_proto::admin_v1::account_service_server::AccountServiceServer;
 use anchorhold_proto::admin_v1::cluster_service_server::ClusterServiceServer;
 use anchorhold_proto::admin_v1::debug_service_server::DebugServiceServer;
 use anchorhold_proto::admin_v1::placement_service_server::PlacementServiceServer;
-use anchorhold_proto::limits::MESSAGE_BYTES_MAX;
+use anchorhold_proto::limits::{MESSAGE_BYTES_MAX, MULTIPLEXED_REQUEST_BYTES_MAX};
 use anchorhold_proto::v1::anchor_service_server::AnchorServiceServer;
 use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
+use anchorhold_proto::v1::multiplex_service_server::MultiplexServiceServer;
 use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -22,7 +23,9 @@ use tonic_web::GrpcWebLayer;
 use tower::util::option_layer;
 
 use super::{cors, gate};
-use crate::api::{Accounts, Anchors, Cluster, Debugging, Door, Locates, Placement, Routing};
+use crate::api::{
+    Accounts, Anchors, Cluster, Debugging, Door, Locates, Multiplexing, Placement, Routing,
+};
 use crate::config::NodeConfig;
 use crate::core::Core;
 use crate::http;
@@ -39,6 +42,18 @@ const PEER_STREAMS_MAX: u32 = 65_536;
 const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// Time between two looks at whether the node is ready.
 const READINESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What the client port serves beside health and reflection.
+const SERVICES: [&str; 8] = [
+    AnchorServiceServer::<Anchors>::NAME,
+    LocateServiceServer::<Locates>::NAME,
+    MultiplexServiceServer::<Multiplexing>::NAME,
+    RoutingServiceServer::<Routing>::NAME,
+    AccountServiceServer::<Accounts>::NAME,
+    ClusterServiceServer::<Cluster>::NAME,
+    DebugServiceServer::<Debugging>::NAME,
+    PlacementServiceServer::<Placement>::NAME,
+];
 
 /// Serves the client and the HTTP port until `stopping` says so.
 pub(super) fn serve(
@@ -89,20 +104,18 @@ async fn serve_clients(
                 .max_encoding_message_size(answer_bytes_max)
         };
     }
+    // A call that is somewhat too large is refused by itself, and the stream goes on.
+    let multiplexing =
+        MultiplexServiceServer::new(Multiplexing::new(door.clone(), stopping.clone()))
+            .max_decoding_message_size(2 * MULTIPLEXED_REQUEST_BYTES_MAX);
     let streams_max = u32::try_from(config.limits.connection_requests_max).unwrap_or(u32::MAX);
     // Named one by one: the descriptors hold the peer service too, which is not served here.
     let reflection = || {
-        tonic_reflection::server::Builder::configure()
+        let described = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(anchorhold_proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .with_service_name(AnchorServiceServer::<Anchors>::NAME)
-            .with_service_name(LocateServiceServer::<Locates>::NAME)
-            .with_service_name(RoutingServiceServer::<Routing>::NAME)
-            .with_service_name(AccountServiceServer::<Accounts>::NAME)
-            .with_service_name(ClusterServiceServer::<Cluster>::NAME)
-            .with_service_name(DebugServiceServer::<Debugging>::NAME)
-            .with_service_name(PlacementServiceServer::<Placement>::NAME)
-            .with_service_name("grpc.health.v1.Health")
+            .with_service_name("grpc.health.v1.Health");
+        SERVICES.into_iter().fold(described, |described, name| described.with_service_name(name))
     };
     let (v1, v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => (
@@ -130,6 +143,7 @@ async fn serve_clients(
         .add_optional_service(v1alpha)
         .add_service(sized!(AnchorServiceServer, Anchors::new(door.clone())))
         .add_service(sized!(LocateServiceServer, Locates::new(door.clone())))
+        .add_service(multiplexing)
         .add_service(sized!(RoutingServiceServer, Routing::new(door.clone())))
         .add_service(sized!(AccountServiceServer, Accounts::new(door.clone())))
         .add_service(sized!(ClusterServiceServer, Cluster::new(door.clone())))
@@ -172,23 +186,13 @@ async fn watch_readiness(
     reporter: HealthReporter,
     mut stopping: watch::Receiver<bool>,
 ) {
-    const SERVICES: [&str; 8] = [
-        "",
-        AnchorServiceServer::<Anchors>::NAME,
-        LocateServiceServer::<Locates>::NAME,
-        RoutingServiceServer::<Routing>::NAME,
-        AccountServiceServer::<Accounts>::NAME,
-        ClusterServiceServer::<Cluster>::NAME,
-        PlacementServiceServer::<Placement>::NAME,
-        DebugServiceServer::<Debugging>::NAME,
-    ];
     let mut told = None;
     loop {
         let is_stopping = *stopping.borrow();
         let ready = !is_stopping && core.unready().is_none();
         if told != Some(ready) {
             let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-            for service in SERVICES {
+            for service in [""].into_iter().chain(SERVICES) {
                 reporter.set_service_status(service, status).await;
             }
             told = Some(ready);

@@ -11,6 +11,7 @@ mod layouts;
 mod anchors;
 mod locate;
 mod merging;
+mod multiplex;
 mod readiness;
 mod renewing;
 mod reports;
