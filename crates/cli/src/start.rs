@@ -3,6 +3,8 @@
 //! The configuration is merged from the file, then `ANCHORHOLD_*` variables, then flags; what
 //! comes later wins. All settings of the file can be given by `--set`.
 
+mod panics;
+
 use std::io::Read as _;
 use std::path::PathBuf;
 
@@ -95,8 +97,7 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
     })?;
     anchorhold_server::telemetry::start_logs(config.log_format, &config.log_filter)
         .map_err(|problem| Failure::new(Exit::Usage, problem, ""))?;
-    #[cfg(debug_assertions)]
-    end_at_panics();
+    let starting = panics::watch();
     anchorhold_server::open_files::raise_limit();
     let seams = seams()?;
     let mut stop = std::pin::pin!(stop_signal(args.exit_with_stdin)?);
@@ -104,6 +105,7 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
         node = Node::build(config, seams) => node.context("the node cannot start")?,
         () = &mut stop => return Ok(()),
     };
+    drop(starting);
     stop.await;
     node.shutdown().await;
     Ok(())
@@ -124,20 +126,6 @@ fn seams() -> anyhow::Result<NodeSeams> {
             .context("cannot follow the harness's control file"),
         None => Ok(NodeSeams::real()),
     }
-}
-
-/// From now on a panic in any thread ends the process, as in a release: where panics unwind, only the
-/// task would end, and nobody would notice. Those of the state engine are left to who opens it.
-#[cfg(debug_assertions)]
-fn end_at_panics() {
-    let previous = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panicked| {
-        previous(panicked);
-        let is_caught = panicked.location().is_some_and(|place| place.file().contains("/sled-"));
-        if !is_caught {
-            std::process::abort();
-        }
-    }));
 }
 
 /// Completes when the node shall shut down: SIGINT, SIGTERM or the end of standard input.
@@ -266,13 +254,12 @@ mod tests {
     }
 
     /// The test runs itself once more, as the process that has to end.
-    #[cfg(debug_assertions)]
     #[test]
     fn a_panic_that_nobody_waits_for_ends_the_process() {
         const TEST: &str = "start::tests::a_panic_that_nobody_waits_for_ends_the_process";
         const IS_CHILD: &str = "ANCHORHOLD_TEST_PANICS";
         if std::env::var_os(IS_CHILD).is_some() {
-            end_at_panics();
+            drop(panics::watch());
             let task: std::thread::JoinHandle<()> = std::thread::spawn(|| panic!("in a thread"));
             drop(task.join());
             return;

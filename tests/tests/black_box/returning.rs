@@ -1,6 +1,8 @@
 //! A node that was away comes back: by the log if little happened, by a snapshot if much did.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use anchorhold_proto::{admin_v1, v1};
@@ -144,7 +146,7 @@ async fn a_node_rebuilds_its_state_from_snapshots_and_log_when_sled_is_gone_or_d
     let mut cluster = TestCluster::start(SHORT_LOG).await.unwrap();
     let account = cluster.account(2).await.unwrap();
     let mut ids = write(&cluster, &account, 1, 150).await;
-    for damage in ["removed", "overwritten"] {
+    for damage in ["removed", "overwritten", "unspeakable"] {
         for index in 0..3 {
             cluster.kill(index).unwrap();
         }
@@ -161,6 +163,10 @@ async fn a_node_rebuilds_its_state_from_snapshots_and_log_when_sled_is_gone_or_d
         agreed_digests(&cluster, &account).await;
         ids.extend(write(&cluster, &account, 2, 10).await);
     }
+    // A release cannot catch the engine's panic: it would have ended, had it not begun again.
+    for node in cluster.nodes() {
+        assert!(std::fs::read_to_string(&node.log_file).unwrap().contains("the node begins again"));
+    }
 }
 
 /// Damages every file of a node's sled directory.
@@ -170,6 +176,11 @@ fn spoil_state(data_dir: &std::path::Path, damage: &str) {
     if damage == "removed" {
         std::fs::remove_dir_all(&state).expect("removable");
         return;
+    }
+    if damage == "unspeakable" {
+        // The one damage that is sure to make sled panic when it opens: a name that is no text.
+        let blob = state.join("current/sled/blobs").join(OsStr::from_bytes(b"\xff"));
+        return std::fs::write(blob, "").expect("writable");
     }
     let mut directories = vec![state];
     while let Some(directory) = directories.pop() {
