@@ -147,7 +147,10 @@ pub const BUDGETS: &[Budget] = &[
         name: "shard_gap_ms",
         text: "longest time without an acknowledged write in one shard",
     },
-    Budget { name: "unaffected_shard_gap_ms", text: "the same, only shards that no hit node led" },
+    Budget {
+        name: "unaffected_shard_gap_ms",
+        text: "longest time without an acknowledged write in a shard that no hit node led",
+    },
     Budget { name: "leaders_ms", text: "until every shard had a leader again" },
     Budget { name: "replication_ms", text: "from the heal until no replica was missing" },
     Budget {
