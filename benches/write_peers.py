@@ -28,6 +28,7 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 BYTES = 256
 NODES = 3
+SHARDS = (1, 12)
 
 
 def free_port():
@@ -61,10 +62,14 @@ class Anchorhold:
             sys.exit(ran.stderr)
         return json.loads(ran.stdout)
 
-    def measure(self, shards, clients, seconds, *flags):
-        if shards not in self.keys:
+    def prepare(self):
+        for shards in SHARDS:
             created = self.run("account", "create", f"writes-{shards}", "--shards", str(shards))
             self.keys[shards] = created["api_key"]
+        # Or the one shard is split as it grows, and its later rounds measure several.
+        self.run("scheduler", "pause")
+
+    def measure(self, shards, clients, seconds, *flags):
         ran = self.run(
             "bench", "write", "--bytes", str(BYTES), "--clients", str(clients),
             "--duration", str(seconds), "--warm-up", "1", *flags,
@@ -138,10 +143,11 @@ def main():
         directory = pathlib.Path(directory)
         anchorhold = Anchorhold(directory, options.binary)
         started.callback(anchorhold.stop)
+        anchorhold.prepare()
         cases = [
             (f"Anchorhold, {shards} shard{'s' if 1 < shards else ''}", clients,
              lambda shards=shards, clients=clients: anchorhold.measure(shards, clients, options.seconds))
-            for clients in (1, 64, 1024) for shards in (1, 12)
+            for clients in (1, 64, 1024) for shards in SHARDS
         ]
         cases += [
             ("Anchorhold, 1 shard, unary", clients,
