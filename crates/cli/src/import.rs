@@ -90,8 +90,10 @@ Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an
   tags                                 text with ';' between, or a list
   properties                           a JSON object
   feature_map                          as `export` writes it, for --feature-maps
+Case and blanks or brackets between the words do not count: `Height (m)` is height_m.
 Everything else becomes a property under its own name; empty values are left out. Rename by
 --column, such as --column latitude=Y --column longitude=X.
+CSV may have commas, semicolons or tabs between its columns; numbers have a decimal point.
 GeoJSON positions come from the geometry, which must be a Point.
 
 Anchors get new ids, unless --keep-ids restores those of an export. Ids begin with the account's
@@ -155,6 +157,13 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     let scanned = scanned.await??;
     report_bad(&source, &scanned, args.skip_bad)?;
     report_missing_maps(&source, &scanned)?;
+    if scanned.lacks_heights() && !args.keep_ids {
+        eprintln!(
+            "{} gives no heights: its anchors lie at 0 m, and distances are measured in 3-D. If a \
+             column has them, name it: --column height_m=NAME",
+            source.name
+        );
+    }
     if args.dry_run {
         eprintln!("{} anchors can be imported; nothing was written", thousands(scanned.rows));
         return Ok(());

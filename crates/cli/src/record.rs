@@ -72,9 +72,12 @@ pub(crate) struct Mapping {
 }
 
 impl Mapping {
-    /// The field that a name in the file stands for; `None` means that it is a property.
+    /// The field that a name in the file stands for; `None` means that it is a property. Case and
+    /// what stands between the words do not count: `Height (m)` is `height_m`.
     pub(crate) fn field(&self, name: &str) -> Option<Field> {
-        let name = self.renames.get(name).map_or(name, String::as_str).to_ascii_lowercase();
+        let name = self.renames.get(name).map_or(name, String::as_str);
+        let words = name.split([' ', '-', '(', ')', '[', ']']).filter(|word| !word.is_empty());
+        let name = words.collect::<Vec<_>>().join("_").to_ascii_lowercase();
         let found = NAMES.iter().find(|(_, names)| names.contains(&name.as_str()));
         found.map(|(field, _)| *field)
     }

@@ -254,6 +254,22 @@ async fn a_file_is_imported_once_and_comes_back_by_an_export() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_import_without_heights_says_so() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, &cluster.account(1).await.unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("peaks.csv");
+    std::fs::write(&path, "lat;lon;altitude\n45.9763;7.6586;4530\n").unwrap();
+    let says_so = |more: &[&str]| {
+        let output = shell.run(&[&["import", path.to_str().unwrap(), "--dry-run"], more].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("gives no heights")
+    };
+    assert!(says_so(&[]));
+    assert!(!says_so(&["--column=height_m=altitude"]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_export_brings_lost_anchors_back_under_their_ids() {
     let cluster = shared().await;
     let (account, other) = (cluster.account(2).await.unwrap(), cluster.account(1).await.unwrap());

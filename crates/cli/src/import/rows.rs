@@ -5,7 +5,7 @@
 //!
 //! Not here: what the fields mean (`record`), sending anchors (`import`).
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
 use anchorhold_proto::v1;
@@ -43,6 +43,8 @@ pub(crate) type Rows<'a> = Box<dyn Iterator<Item = anyhow::Result<Row>> + Send +
 
 /// Longest line of NDJSON, in bytes: far more than the largest anchor takes.
 const LINE_BYTES_MAX: u64 = 1 << 20;
+/// What may stand between the columns of CSV. Spreadsheets write `;` in much of Europe.
+const DELIMITERS: [u8; 3] = *b",;\t";
 
 impl FileFormat {
     /// The format that a file's name tells.
@@ -80,13 +82,18 @@ pub(crate) fn read<'a>(
 }
 
 fn read_csv<'a>(input: impl Read + Send + 'a, mapping: &'a Mapping) -> anyhow::Result<Rows<'a>> {
-    let mut reader = csv::ReaderBuilder::new().flexible(true).from_reader(input);
-    let header = reader.headers().context("line 1: the header cannot be read")?;
-    let names: Vec<String> =
-        header.iter().map(|name| name.trim_matches(['\u{feff}', ' ']).to_owned()).collect();
+    let unreadable = "line 1: the header cannot be read";
+    let (mut input, mut first_line) = (BufReader::new(input), Vec::new());
+    input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut first_line).context(unreadable)?;
+    let mut reader =
+        csv_reader(delimiter(&first_line, mapping), Cursor::new(first_line).chain(input));
+    let names = column_names(&mut reader).context(unreadable)?;
     check_header(&names, mapping)?;
     let is_export = names.iter().eq(COLUMNS);
-    let rows = reader.into_byte_records().map(move |record| {
+    let records = reader.into_byte_records();
+    let records =
+        records.filter(|record| !record.as_ref().is_ok_and(|all| all.iter().all(is_blank)));
+    let rows = records.map(move |record| {
         let record = record.context("the file cannot be read")?;
         let line = record.position().map_or(0, csv::Position::line);
         Ok(Row { line, anchor: csv_anchor(&names, &record, mapping, is_export) })
@@ -94,9 +101,39 @@ fn read_csv<'a>(input: impl Read + Send + 'a, mapping: &'a Mapping) -> anyhow::R
     Ok(Box::new(rows))
 }
 
+fn csv_reader<R: Read>(delimiter: u8, input: R) -> csv::Reader<R> {
+    csv::ReaderBuilder::new().delimiter(delimiter).flexible(true).from_reader(input)
+}
+
+/// The delimiter by which a header names a position. If none does, the one that gives the most
+/// columns, so that the error lists them as they were meant.
+fn delimiter(header: &[u8], mapping: &Mapping) -> u8 {
+    // The last of equals wins.
+    let best = DELIMITERS.into_iter().rev().max_by_key(|delimiter| {
+        let names = column_names(&mut csv_reader(*delimiter, header)).unwrap_or_default();
+        (has_position(&names, mapping), names.len())
+    });
+    best.unwrap_or(b',')
+}
+
+fn column_names(reader: &mut csv::Reader<impl Read>) -> csv::Result<Vec<String>> {
+    let names = reader.headers()?.iter();
+    Ok(names.map(|name| name.trim_matches(['\u{feff}', ' ']).to_owned()).collect())
+}
+
+fn has_position(names: &[String], mapping: &Mapping) -> bool {
+    names.iter().any(|name| matches!(mapping.field(name), Some(Field::Latitude | Field::X)))
+}
+
+fn is_blank(value: &[u8]) -> bool {
+    value.trim_ascii().is_empty()
+}
+
 fn check_header(names: &[String], mapping: &Mapping) -> anyhow::Result<()> {
-    let count = |wanted| names.iter().filter(|name| mapping.field(name) == Some(wanted)).count();
-    if count(Field::Latitude) == 0 && count(Field::X) == 0 {
+    if names.is_empty() {
+        bail!("the file is empty; CSV begins with a line that names its columns");
+    }
+    if !has_position(names, mapping) {
         bail!(
             "line 1: no column is a position; the columns are {}. Name one `latitude` and one \
              `longitude`, or say which they are: --column latitude=NAME --column longitude=NAME",
@@ -104,10 +141,7 @@ fn check_header(names: &[String], mapping: &Mapping) -> anyhow::Result<()> {
         );
     }
     for (index, name) in names.iter().enumerate() {
-        if name.is_empty() {
-            bail!("line 1: column {} has no name", index + 1);
-        }
-        if names[..index].contains(name) {
+        if !name.is_empty() && names[..index].contains(name) {
             bail!("line 1: two columns are named {name:?}");
         }
     }
@@ -124,7 +158,10 @@ fn csv_anchor(
         return Err(format!("{} columns, the header has {}", record.len(), names.len()));
     }
     let mut fields = Vec::with_capacity(names.len());
-    for (name, value) in names.iter().zip(record) {
+    for (column, (name, value)) in (1..).zip(names.iter().zip(record)) {
+        if name.is_empty() && !is_blank(value) {
+            return Err(format!("column {column} has a value, but no name in line 1"));
+        }
         let text = str::from_utf8(value).map_err(|_| format!("{name} is not UTF-8 text"))?;
         let trimmed = text.trim();
         // Blanks line columns up. But `export` writes those of a creator as they are.
@@ -308,9 +345,28 @@ mod tests {
     #[test]
     fn a_csv_header_must_name_a_position_and_each_column_once() {
         refused(FileFormat::Csv, "a,b\n1,2\n", "--column latitude=NAME");
-        refused(FileFormat::Csv, "", "no column is a position");
+        refused(FileFormat::Csv, "", "the file is empty");
+        refused(FileFormat::Csv, "a;b\n1;2\n", "the columns are a, b.");
         refused(FileFormat::Csv, "lat,lon,a,a\n", "two columns are named \"a\"");
-        refused(FileFormat::Csv, "lat,lon,,\n", "column 3 has no name");
+    }
+
+    #[test]
+    fn csv_may_have_semicolons_or_tabs_between_its_columns() {
+        let expected = ["2: 1.000000, 2.000000, 0.0 m a, b"];
+        check(FileFormat::Csv, b"name;lat;lon\na, b;1;2\n", &expected);
+        check(FileFormat::Csv, b"name\tlat\tlon\na, b\t1\t2\n", &expected);
+        check(FileFormat::Csv, b"name;\"x, y, z, w, v\";lat;lon\na, b;;1;2\n", &expected);
+        check(FileFormat::Csv, b"name,x;y;z;w;v,lat,lon\n\"a, b\",,1,2\n", &expected);
+        check(FileFormat::Csv, b"lat;lon\n1,5;2\n", &["2! lat \"1,5\" is not a number"]);
+    }
+
+    #[test]
+    fn empty_rows_and_columns_of_a_spreadsheet_are_passed_over() {
+        check(
+            FileFormat::Csv,
+            b"lat,lon,,\n,,,\n  \n1,2,,\n3,4,,lost\n",
+            &["4: 1.000000, 2.000000, 0.0 m ", "5! column 4 has a value, but no name in line 1"],
+        );
     }
 
     #[test]

@@ -30,6 +30,17 @@ pub(crate) struct Scan {
     pub(crate) sample: Vec<Pose>,
 }
 
+impl Scan {
+    /// Whether there are anchors on Earth and, by the sample, none of them has a height.
+    pub(crate) fn lacks_heights(&self) -> bool {
+        let heights_m = self.sample.iter().filter_map(|pose| match pose {
+            Pose::Geo { point, .. } => Some(point.height_m()),
+            Pose::Local { .. } => None,
+        });
+        heights_m.map(f64::abs).reduce(f64::max) == Some(0.0)
+    }
+}
+
 /// Bad rows kept, at most.
 const BAD_KEPT_MAX: usize = 100;
 /// Poses in a sample, at most.

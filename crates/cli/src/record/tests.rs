@@ -47,6 +47,16 @@ fn text_will_do_for_numbers_and_unknown_names_become_properties() {
 }
 
 #[test]
+fn names_may_be_written_as_people_head_their_columns() {
+    let time = "2030-01-01T00:00:00Z";
+    let headed = json!({"Lat": 1, "Lon": 2, "Height (m)": 3, "Expire Time": time, "_id": "x"});
+    let plain = json!({
+        "lat": 1, "lon": 2, "height_m": 3, "expire_time": time, "properties": {"_id": "x"},
+    });
+    assert_eq!(read(&headed).unwrap(), read(&plain).unwrap());
+}
+
+#[test]
 fn renames_constants_and_tags_of_the_mapping_are_applied() {
     let mapping = Mapping {
         keeps_ids: false,
