@@ -679,9 +679,8 @@ impl Host {
     }
 
     async fn close(&self) {
-        for task in self.inner.tasks.lock().drain(..) {
-            task.abort();
-        }
+        let tasks = std::mem::take(&mut *self.inner.tasks.lock());
+        tasks.iter().for_each(JoinHandle::abort);
         let mut all = self.replicas();
         all.push(self.catalog_replica());
         self.hand_all_over(&all).await;
@@ -689,6 +688,8 @@ impl Host {
         if 0 < left {
             tracing::debug!(left, "some leaderships were not taken over");
         }
+        // One that is at the disk goes on until it next waits, and must not outlive its node.
+        drop(futures::future::join_all(tasks).await);
         for replica in &all {
             replica.stop("the node is stopping").await;
         }

@@ -59,7 +59,7 @@ pub trait Clock: Send + Sync + 'static {
 pub trait Offload: Send + Sync + 'static {
     /// Runs `work` to its end before returning. For short work that may touch the disk.
     fn in_place(&self, work: &mut dyn FnMut());
-    /// Runs `work` on another thread.
+    /// Runs `work` on another thread. The future is ready when it is done, and never if it is not.
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()>;
 }
 

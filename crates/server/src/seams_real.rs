@@ -98,10 +98,11 @@ impl Offload for TokioOffload {
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         let task = tokio::task::spawn_blocking(work);
         Box::pin(async move {
-            if let Err(error) = task.await
-                && error.is_panic()
-            {
-                std::panic::resume_unwind(error.into_panic());
+            match task.await {
+                Ok(()) => {}
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                // The runtime shuts down, and drops the caller next.
+                Err(_) => std::future::pending().await,
             }
         })
     }
@@ -252,5 +253,21 @@ impl NodeSeams {
             #[cfg(debug_assertions)]
             hooks: anchorhold_consensus::hooks::Hooks::default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn work_that_an_ending_runtime_drops_does_not_pass_for_done() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let handle = runtime.handle().clone();
+        drop(runtime);
+        let _within = handle.enter();
+        assert_eq!(TokioOffload.spawn(Box::new(|| ())).now_or_never(), None);
     }
 }

@@ -356,3 +356,22 @@ async fn a_log_whose_end_a_snapshot_has_superseded_keeps_no_node_from_starting()
     split::settle(&cluster, whole).await;
     split::assert_all_there(&cluster, &ids).await;
 }
+
+/// What went on after the stop would find the runtime gone, and take that for damage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stop_waits_for_a_task_that_is_at_the_disk() {
+    let cluster = TestCluster::start(1).await;
+    let (arrived, arrival) = tokio::sync::oneshot::channel();
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    *cluster.nodes[0].heard.at_opening.lock() = Some(Box::new(move || {
+        arrived.send(()).unwrap();
+        released.recv().unwrap_err();
+    }));
+    cluster.create_account_unled("a", Vec::new()).await;
+    tokio::time::timeout(PATIENCE, arrival).await.unwrap().unwrap();
+    let mut stop = cluster.nodes[0].host().shutdown();
+    let early = tokio::time::timeout(Duration::from_secs(2), &mut stop).await;
+    assert!(early.is_err(), "it has stopped, and a replica is still being opened");
+    drop(release);
+    tokio::time::timeout(PATIENCE, stop).await.unwrap();
+}

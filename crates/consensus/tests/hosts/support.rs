@@ -107,10 +107,14 @@ pub(crate) struct Heard {
     born: parking_lot::Mutex<BTreeMap<ShardId, u64>>,
     /// Children that opened with other rows than it was told that they were born with.
     pub(crate) misled: parking_lot::Mutex<Vec<ShardId>>,
+    /// Done by whoever opens the next replica, in the middle of that.
+    pub(crate) at_opening: parking_lot::Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
 impl Listener for Heard {
     fn opened(&self, replica: &Arc<Replica>) {
+        let work = self.at_opening.lock().take();
+        work.into_iter().for_each(tokio::task::block_in_place);
         let (shard, revision) = (replica.shard_id(), replica.state().revision);
         if self.born.lock().remove(&shard).is_some_and(|born| born != revision) {
             self.misled.lock().push(shard);
