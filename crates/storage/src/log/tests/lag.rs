@@ -92,22 +92,28 @@ fn a_group_stuck_at_twenty_thousand_entries_leaves_the_disk_bounded() {
         recent_bytes_max: 64 << 10,
         ..small()
     };
-    let log = open(&fs, config).unwrap();
+    // The worst case: callers always wait, and the writer has no idle moment to copy in.
+    let opened = SegmentedLog::open_stepped(Arc::new(fs.clone()), Path::new(DIR), config, false);
+    let (log, mut stepper) = opened.unwrap();
+    let mut apply = |change| {
+        log.submit(change, Box::new(Result::unwrap));
+        stepper.step(usize::MAX);
+    };
     let (stuck, busy) = (group(1), group(2));
     let mut most = 0;
-    for round in 0..if long() { 2_000 } else { 400 } {
+    for round in 0..if long() { 20_000 } else { 2_000 } {
         if round < 200 {
-            write(&log, append(stuck, 1, round * 100..round * 100 + 100, 100)).unwrap();
+            apply(append(stuck, 1, round * 100..round * 100 + 100, 100));
         }
-        write(&log, append(busy, 1, round * 100..round * 100 + 100, 300)).unwrap();
+        apply(append(busy, 1, round * 100..round * 100 + 100, 300));
         if round % 2 == 1 {
-            let up_to = at(1, round * 100 - 50);
-            write(&log, LogWrite::Purge { group: busy, up_to }).unwrap();
+            apply(LogWrite::Purge { group: busy, up_to: at(1, round * 100 - 50) });
         }
         most = most.max(log.stats().disk_bytes);
     }
-    // 2.4 MB are live; the target, and a segment or two under way.
-    assert!(most <= 7 << 20, "{most}");
+    // Of 65 MB and more. Copies hurry from 9 MiB on, one and a half times the target; the 2.4 MB that
+    // are live then take 150 batches, which write less than 6 MiB.
+    assert!(most <= 15 << 20, "{most}");
     let log = open(&fs.after_crash(0), config).unwrap();
     assert_eq!(read_all(&log, stuck).len(), 20_000);
 }
