@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 pub use memory::{Fault, MemoryFs};
 pub use real::RealFs;
+pub(crate) use real::RealLock;
 
 /// A directory tree. Files that must not run out of space later are made with their full length.
 pub trait FileSystem: Send + Sync + 'static {

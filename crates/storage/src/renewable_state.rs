@@ -33,7 +33,8 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 
 use crate::durable;
-use crate::sled_state::{Opened, SledConfig, SledState};
+use crate::fs::RealLock;
+use crate::sled_state::{self, Opened, SledConfig, SledState};
 use crate::state_store::{
     Batch, KEY_BYTES_MAX, StateError, StateStats, StateStore, Visit, VisitGlance,
 };
@@ -90,7 +91,7 @@ pub struct RenewableState {
     /// Held by a renewal. Where the store in use lies.
     place: Mutex<PathBuf>,
     /// Dropped last.
-    _owner: File,
+    _owner: RealLock,
 }
 
 struct Copy {
@@ -105,7 +106,7 @@ impl RenewableState {
     /// # Errors
     /// As [`SledState::open`].
     pub fn open(dir: &Path, config: SledConfig) -> Result<(Self, Opened), StateError> {
-        let owner = own(dir)?;
+        let owner = sled_state::lock(dir, "owner")?;
         settle(dir).map_err(StateError::Io)?;
         let (state, opened) = SledState::open(dir, config)?;
         let renewable = Self {
@@ -296,17 +297,6 @@ impl RenewableState {
     fn is_locked(&self, store: &Path) -> bool {
         File::open(store.join("lock"))
             .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
-    }
-}
-
-/// Takes the directory for this process.
-fn own(dir: &Path) -> Result<File, StateError> {
-    fs::create_dir_all(dir).map_err(StateError::Io)?;
-    let file = File::create(dir.join("owner")).map_err(StateError::Io)?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(StateError::InUse { path: dir.to_owned() }),
-        Err(TryLockError::Error(error)) => Err(StateError::Io(error)),
     }
 }
 

@@ -61,7 +61,6 @@ mod room;
 #[cfg(test)]
 mod tests;
 
-use std::fs::File;
 use std::ops::{ControlFlow, Range};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -77,8 +76,9 @@ use self::buffer::Buffer;
 use self::engine::{Engine, Found, Written};
 use self::layout::LongRef;
 use self::open::Paths;
+pub(crate) use self::open::lock;
 use self::room::Room;
-use crate::fs::{FileSystem, RealFs};
+use crate::fs::{FileSystem, RealFs, RealLock};
 use crate::state_store::{
     Batch, Glance, KEY_BYTES_MAX, StateError, StateStats, StateStore, Visit, VisitGlance,
 };
@@ -136,7 +136,7 @@ pub struct SledState {
     dirty: AtomicBool,
     checkpoints: AtomicU64,
     /// Dropped last.
-    _lock: File,
+    _lock: RealLock,
 }
 
 #[derive(Debug)]
@@ -221,7 +221,7 @@ impl SledState {
         disk: &Arc<dyn FileSystem>,
     ) -> Result<(Self, Opened), StateError> {
         let paths = Paths::new(dir);
-        let lock = open::lock(&paths)?;
+        let lock = lock(dir, "lock")?;
         let (opening, opened) = open::open(&paths, &config, disk)?;
         let sequence = opening.sequence;
         let room = Room::new(&paths.engine.join("db")).map_err(StateError::Io)?;
@@ -271,7 +271,7 @@ impl SledState {
     /// [`StateError::InUse`], [`StateError::Io`].
     pub fn discard(dir: &Path) -> Result<(), StateError> {
         let paths = Paths::new(dir);
-        let _lock = open::lock(&paths)?;
+        let _lock = lock(dir, "lock")?;
         open::discard(&paths).map_err(StateError::Io)
     }
 

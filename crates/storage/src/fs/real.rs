@@ -18,7 +18,20 @@ struct RealFile(fs::File);
 
 /// The open file is the lock. It is given back by name: a process that is being started right now holds
 /// a copy of the file for a moment, and closing this one would not do.
-struct RealLock(fs::File);
+#[derive(Debug)]
+pub(crate) struct RealLock(fs::File);
+
+impl RealLock {
+    /// As [`FileSystem::lock`].
+    pub(crate) fn take(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Self(file)),
+            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
 
 impl FileLock for RealLock {}
 
@@ -81,12 +94,7 @@ impl FileSystem for RealFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Box::new(RealLock(file))),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        Ok(Box::new(RealLock::take(path)?))
     }
 
     fn unique_id(&self) -> io::Result<u64> {

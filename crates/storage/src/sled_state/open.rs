@@ -1,6 +1,6 @@
 //! Opens a store or finds out why it must be discarded.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use super::layout::RowSum;
 use super::marker::{self, Marker};
 use super::{Opened, SledConfig, engine, layout, panic_note};
 use crate::durable;
-use crate::fs::FileSystem;
+use crate::fs::{FileSystem, RealLock};
 use crate::state_store::StateError;
 
 /// Starts that may end inside the engine's open, without a panic, before the state is suspected.
@@ -92,15 +92,16 @@ impl From<io::Error> for Refusal {
     }
 }
 
-/// Takes the directory for this process; the lock lasts as long as the file is open.
-pub(super) fn lock(paths: &Paths) -> Result<File, StateError> {
-    fs::create_dir_all(&paths.dir).map_err(StateError::Io)?;
-    let file = File::create(paths.dir.join("lock")).map_err(StateError::Io)?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(StateError::InUse { path: paths.dir.clone() }),
-        Err(TryLockError::Error(error)) => Err(StateError::Io(error)),
-    }
+/// Takes a directory for this process, by the file of that name in it, until the lock is dropped.
+pub(crate) fn lock(dir: &Path, name: &str) -> Result<RealLock, StateError> {
+    fs::create_dir_all(dir).map_err(StateError::Io)?;
+    RealLock::take(&dir.join(name)).map_err(|error| {
+        if error.kind() == ErrorKind::WouldBlock {
+            StateError::InUse { path: dir.to_owned() }
+        } else {
+            StateError::Io(error)
+        }
+    })
 }
 
 /// Opens what is there, or starts empty. Long values lie on `disk`.

@@ -355,6 +355,21 @@ fn a_store_is_open_only_once() {
     assert_eq!(rows(&open(dir.path()).0, b"", END).len(), 1, "and was not discarded for it");
 }
 
+/// A process that is being started holds a copy of each open file for a moment.
+#[test]
+fn a_directory_is_free_at_once_while_processes_are_started() {
+    let dir = temp();
+    let starting = std::thread::spawn(|| {
+        for _ in 0..100 {
+            std::process::Command::new("true").status().unwrap();
+        }
+    });
+    while !starting.is_finished() {
+        drop(lock(dir.path(), "lock").unwrap());
+    }
+    starting.join().unwrap();
+}
+
 #[test]
 fn a_panic_in_the_engine_condemns_the_state_and_other_panics_do_not() {
     let dir = temp();
