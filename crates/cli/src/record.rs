@@ -58,6 +58,9 @@ const NAMES: &[(Field, &[&str])] = &[
     (Field::OutputOnly, &["etag", "revision", "create_time", "update_time"]),
 ];
 
+/// What people put between the words of a heading.
+const WORD_GAPS: [char; 6] = [' ', '-', '(', ')', '[', ']'];
+
 /// How names in a file become fields, and what every anchor gets besides.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mapping {
@@ -75,11 +78,17 @@ impl Mapping {
     /// The field that a name in the file stands for; `None` means that it is a property. Case and
     /// what stands between the words do not count: `Height (m)` is `height_m`.
     pub(crate) fn field(&self, name: &str) -> Option<Field> {
-        let name = self.renames.get(name).map_or(name, String::as_str);
-        let words = name.split([' ', '-', '(', ')', '[', ']']).filter(|word| !word.is_empty());
-        let name = words.collect::<Vec<_>>().join("_").to_ascii_lowercase();
-        let found = NAMES.iter().find(|(_, names)| names.contains(&name.as_str()));
-        found.map(|(field, _)| *field)
+        let named = |name: &str| {
+            let found = NAMES.iter().find(|(_, names)| names.contains(&name));
+            found.map(|(field, _)| *field)
+        };
+        let name = self.renames.get(name).map_or(name, String::as_str).to_ascii_lowercase();
+        if !name.contains(WORD_GAPS) {
+            return named(&name);
+        }
+        let words: Vec<_> = name.split(WORD_GAPS).filter(|word| !word.is_empty()).collect();
+        // These are read past, and `export` does not spell them so: `Create Time` is the user's own.
+        named(&words.join("_")).filter(|field| !matches!(field, Field::Id | Field::OutputOnly))
     }
 
     /// The anchor that these fields are.

@@ -57,6 +57,14 @@ fn names_may_be_written_as_people_head_their_columns() {
 }
 
 #[test]
+fn a_heading_that_only_resembles_what_the_cluster_sets_stays_a_property() {
+    let anchor = read(&json!({"lat": 1, "lon": 2, "Create Time": "May", "[id]": "7"})).unwrap();
+    let expected = [("Create Time", "May"), ("[id]", "7")];
+    let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    assert_eq!(AnchorRecord::from(anchor).properties, expected.into());
+}
+
+#[test]
 fn renames_constants_and_tags_of_the_mapping_are_applied() {
     let mapping = Mapping {
         keeps_ids: false,
