@@ -82,8 +82,9 @@ fn a_log_that_is_mostly_live_is_not_copied_for_ever() {
     assert_eq!(read_all(&log, idle).len(), 500);
 }
 
-#[test]
-fn a_group_stuck_at_twenty_thousand_entries_leaves_the_disk_bounded() {
+/// The most bytes on disk, of a target of 6 MiB, while one group is stuck with 2.4 MB and another writes
+/// 65 MB and more. After each change the writer has so many turns in which nobody waits for it.
+fn disk_bytes_beside_a_stuck_group(idle_turns: usize) -> u64 {
     let fs = MemoryFs::new();
     let config = LogConfig {
         segment_bytes: 256 << 10,
@@ -92,12 +93,12 @@ fn a_group_stuck_at_twenty_thousand_entries_leaves_the_disk_bounded() {
         recent_bytes_max: 64 << 10,
         ..small()
     };
-    // The worst case: callers always wait, and the writer has no idle moment to copy in.
     let opened = SegmentedLog::open_stepped(Arc::new(fs.clone()), Path::new(DIR), config, false);
     let (log, mut stepper) = opened.unwrap();
     let mut apply = |change| {
         log.submit(change, Box::new(Result::unwrap));
         stepper.step(usize::MAX);
+        (0..idle_turns).for_each(|_| stepper.step(0));
     };
     let (stuck, busy) = (group(1), group(2));
     let mut most = 0;
@@ -111,11 +112,24 @@ fn a_group_stuck_at_twenty_thousand_entries_leaves_the_disk_bounded() {
         }
         most = most.max(log.stats().disk_bytes);
     }
-    // Of 65 MB and more. Copies hurry from 9 MiB on, one and a half times the target; the 2.4 MB that
-    // are live then take 150 batches, which write less than 6 MiB.
-    assert!(most <= 15 << 20, "{most}");
     let log = open(&fs.after_crash(0), config).unwrap();
     assert_eq!(read_all(&log, stuck).len(), 20_000);
+    most
+}
+
+#[test]
+fn a_group_stuck_at_twenty_thousand_entries_leaves_the_disk_bounded() {
+    let most = disk_bytes_beside_a_stuck_group(2);
+    // The target, and a segment or two under way.
+    assert!(most <= 7 << 20, "{most}");
+}
+
+#[test]
+fn a_stuck_group_leaves_the_disk_bounded_though_the_writer_is_never_idle() {
+    let most = disk_bytes_beside_a_stuck_group(0);
+    // Copies hurry from 9 MiB on, one and a half times the target; what is live then takes 150 batches,
+    // which write less than 6 MiB.
+    assert!(most <= 15 << 20, "{most}");
 }
 
 #[test]
