@@ -5,6 +5,8 @@
 //! more than a third), and the sum of [`energy`](crate::potential::energy) falls: so nothing is ever
 //! moved back. Of a shard that takes no data for want of room, a replica moves if only that sum falls.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use anchorhold_model::{NodeId, ReplicaRole, ShardId};
 
 use crate::plan::settle;
@@ -99,10 +101,17 @@ impl<'a> Candidates<'a> {
 
     /// Replicas first: where they are decides who may lead.
     pub(crate) fn plan(mut self, survey: &mut Survey<'a>, plan: &mut Plan) {
-        let mut moved = std::collections::BTreeSet::new();
-        for entry in self.replicas.into_iter().flatten() {
+        let mut moved = BTreeSet::new();
+        let mut replicas: VecDeque<_> =
+            self.replicas.into_iter().flatten().map(|entry| (entry, false)).collect();
+        while let Some((entry, has_waited)) = replicas.pop_front() {
             let planned = plan.operators.len();
             let result = move_replica(survey, entry);
+            // A leader that has to leave with its replica makes the leaders uneven: followers go first.
+            if !has_waited && result.as_ref().is_ok_and(|op| op.leader_after().is_some()) {
+                replicas.push_back((entry, true));
+                continue;
+            }
             let need = result.as_ref().map_or_else(|(need, _)| *need, |op| Some(op.reason));
             settle(plan, survey, entry, need, result.map_err(|(_, why)| why));
             if planned < plan.operators.len() {
@@ -302,12 +311,15 @@ fn move_leader(survey: &Survey<'_>, entry: &ShardEntry) -> Result<Operator, WhyN
     let from = survey.view.slot(leader).ok_or(WhyNot::NoLeader)?;
     let load = status.load.saturating_add(survey.config.leader_balance_load);
     let mut best: Option<(u128, NodeId)> = None;
-    let mut behind = None;
+    let (mut behind, mut refusal) = (None, WhyNot::Hysteresis);
     for (replica, slot) in status.replicas.iter().zip(&entry.slots) {
         let site = &survey.sites[*slot as usize];
-        let away = shard.want.leader_region.is_some_and(|region| region != site.region);
         let may_lead = replica.role == ReplicaRole::Voter && replica.is_live && site.may_lead();
-        if replica.node_id == leader || !may_lead || away {
+        if replica.node_id == leader || !may_lead || shard.want.is_abroad(site) {
+            continue;
+        }
+        if shard.remoteness_of(leader) < shard.want.remoteness(site) {
+            refusal = WhyNot::PreferredZone;
             continue;
         }
         let Some(energy) = leader_energy_after(survey, from, *slot, load) else { continue };
@@ -319,7 +331,7 @@ fn move_leader(survey: &Survey<'_>, entry: &ShardEntry) -> Result<Operator, WhyN
         best = Some(best.map_or(key, |other| other.min(key)));
     }
     let Some((_, to)) = best else {
-        return Err(behind.map_or(WhyNot::Hysteresis, WhyNot::CatchingUp));
+        return Err(behind.map_or(refusal, WhyNot::CatchingUp));
     };
     let operator = shard.operator(vec![Step::TransferLeader(to)], Reason::LeaderBalance(leader));
     survey.check_limits(&operator, entry)?;
@@ -426,6 +438,35 @@ mod tests {
             expect![[r#"
                 s1 not: settling
                 s1 not: n4 leads more than others: hysteresis
+            "#]],
+        );
+    }
+
+    /// The zones lead four, three and two; whoever could give or take one leads two.
+    #[test]
+    fn a_zone_gives_a_leader_away_although_the_nodes_lead_equally_many() {
+        let led = [1, 1, 4, 4, 2, 2, 5, 3, 3].into_iter().zip(1..).map(|(leader, shard)| {
+            let voters = [1, 2, 3].map(|node| if node + 3 == leader { leader } else { node });
+            let voters =
+                voters.map(|node| format!("n{node}{}", if node == leader { "*" } else { "" }));
+            format!("s{shard} c1 {} changed=999999\n", voters.join(" "))
+        });
+        let config = PlacementConfig::default();
+        let view = view_of(&format!("{SIX}{}", led.collect::<String>()), &config);
+        let operators = plan(&view, &config, Timestamp(1_000_000), 1).operators;
+        let planned: Vec<String> = operators.iter().map(ToString::to_string).collect();
+        expect!["s1@1.1.1 lead n3: n1 leads more than others"].assert_eq(&planned.join("\n"));
+    }
+
+    #[test]
+    fn a_follower_leaves_a_full_node_before_a_leader() {
+        check(
+            "n1 north/a\nn2 north/b\nn3 north/c\nn4 north/a\nc1 zonal home=north",
+            "s1 c1 n1 n2* n3 size=50\ns2 c1 n1* n2 n3 size=50",
+            expect![[r#"
+                s1@1.1.1 add n4, wait n4, voters +n4 -n1, remove n1: n1 holds more than others
+                s2 not: n2 holds more than others: hysteresis
+                s2 not: n1 leads more than others: hysteresis
             "#]],
         );
     }

@@ -52,6 +52,8 @@ pub enum WhyNot {
     NoLeaderTarget,
     /// A change would make too little difference.
     Hysteresis,
+    /// Its leader is in a zone that is preferred to those of its other voters.
+    PreferredZone,
     /// It was moved or split a short while ago.
     Settling,
     /// Its last operator was given up a moment ago.
@@ -108,6 +110,7 @@ impl WhyNot {
             Self::CatchingUp(_) => "catching up",
             Self::NoLeaderTarget => "no leader target",
             Self::Hysteresis => "hysteresis",
+            Self::PreferredZone => "preferred zone",
             Self::Settling => "settling",
             Self::Resting => "resting",
             Self::Recovering => "recovering",
@@ -135,6 +138,7 @@ impl WhyNot {
             Self::CatchingUp(_) => "wait until the replica has caught up",
             Self::NoLeaderTarget => "bring back a node that may lead",
             Self::Hysteresis => "nothing: it is balanced well enough",
+            Self::PreferredZone => "nothing, or name other zones in placement.leader_zones",
         }
     }
 }
@@ -165,6 +169,7 @@ impl fmt::Display for WhyNot {
             | Self::ResidencyForbids
             | Self::NoLeaderTarget
             | Self::Hysteresis
+            | Self::PreferredZone
             | Self::Settling
             | Self::Resting
             | Self::Recovering => f.write_str(self.name()),

@@ -247,7 +247,7 @@ pub(crate) fn next(
 }
 
 /// A reason's place in the order of urgency.
-fn rank(reason: Reason) -> u8 {
+pub(crate) fn rank(reason: Reason) -> u8 {
     match reason {
         Reason::Residency(_) => 0,
         Reason::UnfinishedJoint => 1,
@@ -264,9 +264,10 @@ fn rank(reason: Reason) -> u8 {
         Reason::SplitSize => 12,
         Reason::SplitLoad => 13,
         Reason::LeaderRegion => 14,
-        Reason::ReplicaBalance(_) => 15,
-        Reason::LeaderBalance(_) => 16,
-        Reason::Merge => 17,
+        Reason::LeaderZone => 15,
+        Reason::ReplicaBalance(_) => 16,
+        Reason::LeaderBalance(_) => 17,
+        Reason::Merge => 18,
     }
 }
 

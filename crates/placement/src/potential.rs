@@ -27,6 +27,8 @@ pub struct Potential {
     pub crowding: u64,
     /// Leaders away from home.
     pub leaders_away: u64,
+    /// How many preferred zones come before each leader's, summed over shards.
+    pub leaders_aside: u64,
     /// Unevenness of what nodes hold.
     pub imbalance: u128,
     /// Unevenness of what nodes and zones lead.
@@ -118,8 +120,8 @@ impl Potential {
             self.extra += u64::from(!is_good);
             if entry.status.leader == Some(replica.node_id) {
                 self.bad_leaders += u64::from(site.sheds_leaders);
-                let away = want.leader_region.is_some_and(|region| region != site.region);
-                self.leaders_away += u64::from(away);
+                self.leaders_away += u64::from(want.is_abroad(site));
+                self.leaders_aside += want.remoteness(site).min(want.leader_zones.len()) as u64;
             }
         }
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);

@@ -18,7 +18,7 @@ impl Shard<'_> {
             Reason::LeaderOnBadNode(node_id) | Reason::SlowDisk(node_id) => {
                 self.hand_over(node_id, need)
             }
-            Reason::LeaderRegion => self.return_leader(need),
+            Reason::LeaderRegion | Reason::LeaderZone => self.return_leader(need),
             Reason::MissingVoter => self.add_voters(need),
             Reason::MissingLearner => self.add_learner(need),
             // A lost voter counts against a quorum and never for one: without it the others need
@@ -110,16 +110,15 @@ impl Shard<'_> {
         Err(WhyNot::NoLeaderTarget)
     }
 
+    /// Gives the leadership to a voter that is nearer to where the class wants it.
     fn return_leader(&self, reason: Reason) -> Result<Operator, WhyNot> {
         let leader = self.entry.status.leader.ok_or(WhyNot::NoLeader)?;
         let successor = self.successor(leader)?;
-        let region = |node_id: NodeId| {
-            self.survey.view.slot(node_id).map(|slot| self.survey.sites[slot as usize].region)
-        };
-        if region(successor) != self.want.leader_region {
-            return Err(WhyNot::NoLeaderTarget);
+        if self.remoteness_of(successor) < self.remoteness_of(leader) {
+            return Ok(self.operator(vec![Step::TransferLeader(successor)], reason));
         }
-        Ok(self.operator(vec![Step::TransferLeader(successor)], reason))
+        // The successor is the nearest of those that are not behind.
+        Err(self.nearer_voter().map_or(WhyNot::NoLeaderTarget, WhyNot::CatchingUp))
     }
 
     /// Adds all voters that lack in one joint change. One that would only make their number even
@@ -247,6 +246,45 @@ mod tests {
             "s1 c1 n1* n2 n3",
             expect![[r#"
                 s1@1.1.1 add n4, wait n4, voters +n4 -n3, remove n3: n3 is dead
+            "#]],
+        );
+    }
+
+    #[test]
+    fn a_leader_goes_to_the_best_zone_that_can_lead() {
+        check(
+            "n1 north/a\nn2 north/b\nn3 north/c\nc1 zonal home=north leaders=c,b",
+            "s1 c1 n1* n2 n3\ns2 c1 n1* n2 n3 lag3=900\ns3 c1 n1 n2* n3 lag3=900\ns4 c1 n1 n2 n3*",
+            expect![[r#"
+                s1@1.1.1 lead n3: another zone is preferred for its leader
+                s2@1.1.1 lead n2: another zone is preferred for its leader
+                s3 not: another zone is preferred for its leader: n3 catching up
+            "#]],
+        );
+    }
+
+    #[test]
+    fn a_replica_in_a_preferred_zone_leads_only_after_the_one_that_it_replaces_is_gone() {
+        check(
+            "n1 north/a\nn2 north/b\nn3 north/c\nn4 north/a\nc1 zonal home=north leaders=a",
+            "s1 c1 n1* n2 n3 size=50\ns2 c1 n1* n2 n3 size=50",
+            expect![[r#"
+                s2@1.1.1 add n4, wait n4, lead n2, voters +n4 -n1, remove n1, lead n4: n1 holds more than others
+                s1 not: n2 holds more than others: hysteresis
+                s1 not: n1 leads more than others: preferred zone
+            "#]],
+        );
+    }
+
+    #[test]
+    fn a_zone_that_is_back_gets_a_leader_with_the_replica_that_led() {
+        check(
+            "n1 north/a\nn2 north/b\nn3 north/c\nn4 north/a\nc1 zonal home=north",
+            "s1 c1 n1* n2 n4\ns2 c1 n1 n2* n3",
+            expect![[r#"
+                s1@1.1.1 add n3, wait n3, voters +n3, lead n3, voters -n1, remove n1: n1 shares its zone or region
+                s2 not: n2 holds more than others: hysteresis
+                s2 not: n2 leads more than others: hysteresis
             "#]],
         );
     }

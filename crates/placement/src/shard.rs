@@ -179,7 +179,39 @@ impl<'a> Shard<'a> {
             return Some(reason);
         }
         let is_away = want.leader_region.is_some() && count.leader_region != want.leader_region;
-        (is_away && status.leader.is_some()).then_some(Reason::LeaderRegion)
+        if is_away && status.leader.is_some() {
+            return Some(Reason::LeaderRegion);
+        }
+        // While no better zone can lead it, it lacks nothing, and is balanced like any other.
+        let is_aside = !want.leader_zones.is_empty() && self.nearer_voter().is_some();
+        is_aside.then_some(Reason::LeaderZone)
+    }
+
+    /// A voter that may lead and is nearer than the leader to where the class wants that.
+    pub(crate) fn nearer_voter(&self) -> Option<NodeId> {
+        let now = self.remoteness_of(self.entry.status.leader?);
+        let mut nearer =
+            self.possible_leaders().filter(|(_, site)| self.want.remoteness(site) < now);
+        nearer.next().map(|(replica, _)| replica.node_id)
+    }
+
+    /// The voters that answer and whose nodes may lead.
+    fn possible_leaders(&self) -> impl Iterator<Item = (&ReplicaStatus, &Site)> {
+        let sites = self.entry.slots.iter().map(|slot| &self.survey.sites[*slot as usize]);
+        self.entry.status.replicas.iter().zip(sites).filter(|(replica, site)| {
+            replica.role == ReplicaRole::Voter && site.may_lead() && is_live(replica, site)
+        })
+    }
+
+    /// [`Want::remoteness`] of a node; of an unknown one the largest.
+    pub(crate) fn remoteness_of(&self, node_id: NodeId) -> usize {
+        self.site(node_id).map_or(usize::MAX, |site| self.want.remoteness(site))
+    }
+
+    /// What speaks against a node as the leader: the less, the better.
+    fn reluctance(&self, site: &Site) -> (usize, u64, u64) {
+        let zone = &self.survey.zones[usize::from(site.zone)];
+        (self.want.remoteness(site), zone.strain(), site.strain())
     }
 
     /// What it needs most if its replicas on these dead nodes are left as they are.
@@ -241,25 +273,18 @@ impl<'a> Shard<'a> {
     /// The voter that should lead instead, `without` being out of the question.
     pub(crate) fn successor(&self, without: NodeId) -> Result<NodeId, WhyNot> {
         let mut behind = None;
-        let mut best: Option<((bool, u64, u64, NodeId), NodeId)> = None;
-        for (replica, slot) in self.entry.status.replicas.iter().zip(&self.entry.slots) {
-            let site = &self.survey.sites[*slot as usize];
-            let may_lead = replica.role == ReplicaRole::Voter
-                && replica.node_id != without
-                && site.may_lead()
-                && is_live(replica, site);
-            if !may_lead {
+        let mut best = None;
+        for (replica, site) in self.possible_leaders() {
+            if replica.node_id == without {
                 continue;
             }
             if self.survey.config.transfer_lag_entries_max < replica.lag_entries {
                 lowest(&mut behind, replica.node_id);
                 continue;
             }
-            let away = self.want.leader_region.is_some_and(|region| region != site.region);
-            let zone = &self.survey.zones[usize::from(site.zone)];
-            let key = (away, zone.strain(), site.strain(), replica.node_id);
-            if best.is_none_or(|(other, _)| key < other) {
-                best = Some((key, replica.node_id));
+            let key = (self.reluctance(site), replica.node_id);
+            if best.is_none_or(|other| key < other) {
+                best = Some(key);
             }
         }
         let refusal = behind.map_or(WhyNot::NoLeaderTarget, WhyNot::CatchingUp);
@@ -370,7 +395,16 @@ impl<'a> Shard<'a> {
             }
         }
         steps.push(Step::RemoveReplica(victim));
-        Ok(self.operator(steps, reason))
+        let mut operator = self.operator(steps, reason);
+        // A leadership that had to leave a preferred zone with its replica comes back with the new one. Not
+        // before the old one is gone: two of four voters in one zone would not survive the loss of it.
+        let site = &self.survey.sites[target as usize];
+        let is_nearer = |heir: NodeId| self.want.remoteness(site) < self.remoteness_of(heir);
+        let is_preferred = self.want.leader_zones.contains(&site.zone) && site.may_lead();
+        if is_preferred && operator.leader_after().is_some_and(is_nearer) {
+            operator.steps.push(Step::TransferLeader(to));
+        }
+        Ok(operator)
     }
 
     /// Whether the new replica on `target` is to lead in place of `victim`'s, and not the best of those
@@ -383,14 +417,17 @@ impl<'a> Shard<'a> {
         reason: Reason,
     ) -> bool {
         let target = &self.survey.sites[target as usize];
-        let is_home = |site: &Site| self.want.leader_region.is_none_or(|home| home == site.region);
-        match best {
+        match best.map(|heir| self.site(heir)) {
+            // A zone that is back gets its leaders with its replicas: they would be moved twice otherwise.
+            Ok(Some(heir)) if matches!(reason, Reason::Diversity(_)) => {
+                target.may_lead() && self.reluctance(target) < self.reluctance(heir)
+            }
             // A leadership that went abroad for balance would have to come back, and there was no need.
             Ok(heir) => {
                 matches!(reason, Reason::ReplicaBalance(_))
                     && target.may_lead()
-                    && is_home(target)
-                    && !self.site(heir).is_some_and(is_home)
+                    && !self.want.is_abroad(target)
+                    && heir.is_none_or(|heir| self.want.is_abroad(heir))
             }
             // It must be no worse off there.
             Err(WhyNot::NoLeaderTarget) => {
@@ -400,10 +437,10 @@ impl<'a> Shard<'a> {
         }
     }
 
-    /// Whether an operator gives the leadership to another region than the class's home.
+    /// Whether an operator takes the leadership further from where the class wants it.
     pub(crate) fn leads_away(&self, operator: &Operator) -> bool {
-        let heir = operator.leader_after().and_then(|heir| self.site(heir));
-        heir.zip(self.want.leader_region).is_some_and(|(heir, home)| heir.region != home)
+        let leaders = self.entry.status.leader.zip(operator.leader_after());
+        leaders.is_some_and(|(now, heir)| self.remoteness_of(now) < self.remoteness_of(heir))
     }
 
     /// An operator that takes the replica on `victim` away without another in its place.

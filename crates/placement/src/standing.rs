@@ -77,6 +77,8 @@ pub enum Lead {
     Unfit,
     /// It lies outside of the region that the class calls its home.
     AwayFromHome,
+    /// The leader's zone is preferred to its own.
+    LessPreferred,
     /// It has so many entries less than the leader; `None` if nobody knows how many.
     Behind(Option<u64>),
     /// It leads as much already, or nearly: the leadership would only move.
@@ -258,13 +260,16 @@ impl Look<'_> {
             return Lead::Successor;
         }
         let lag = replica.map_or(0, |replica| replica.lag_entries);
-        let is_home =
-            |site: &Site| self.shard.want.leader_region.is_none_or(|home| home == site.region);
+        let (remoteness, of_leader) =
+            (self.shard.want.remoteness(site), self.shard.remoteness_of(leader));
         if !site.may_lead() {
             return Lead::Unfit;
         }
-        if !is_home(site) {
+        if self.shard.want.is_abroad(site) {
             return Lead::AwayFromHome;
+        }
+        if of_leader < remoteness && self.shard.site(leader).is_some_and(Site::may_lead) {
+            return Lead::LessPreferred;
         }
         if survey.config.transfer_lag_entries_max < lag {
             return Lead::Behind((lag != u64::MAX).then_some(lag));
@@ -273,7 +278,7 @@ impl Look<'_> {
         let is_next = survey.view.slot(leader).is_some_and(|from| {
             let leading = &survey.sites[from as usize];
             leading.sheds_leaders
-                || !is_home(leading)
+                || remoteness < of_leader
                 || leader_energy_after(survey, from, slot, load).is_some()
         });
         if is_next { Lead::Successor } else { Lead::Even }
@@ -300,6 +305,7 @@ fn loser(need: Reason) -> Option<NodeId> {
         | Reason::SplitSize
         | Reason::SplitLoad
         | Reason::LeaderRegion
+        | Reason::LeaderZone
         | Reason::LeaderBalance(_)
         | Reason::Merge => None,
     }
@@ -352,6 +358,7 @@ impl fmt::Display for Lead {
             Self::Silent => write!(f, "does not lead: it does not answer"),
             Self::Unfit => write!(f, "is to lead nothing now"),
             Self::AwayFromHome => write!(f, "does not lead: it is outside of the class's home"),
+            Self::LessPreferred => write!(f, "does not lead: the leader's zone is preferred"),
             Self::Nobody => write!(f, "does not lead: nobody does at the moment"),
             Self::Behind(Some(entries)) => {
                 write!(f, "does not lead: it is {entries} entries behind")
@@ -440,6 +447,19 @@ mod tests {
                 n3: holds the only one in its zone; can take the lead over when its turn comes
                 n4: can take over from n1 when its turn comes
                 s1@1.1.1 lead n2: n1 should not lead"#]],
+        );
+    }
+
+    #[test]
+    fn a_preferred_zone_is_the_reason_for_a_leader() {
+        check(
+            "n1 north/a\nn2 north/b\nn3 north/c\nc1 zonal home=north leaders=c,a\n\
+             s1 c1 n1* n2 n3 lag3=900",
+            expect![[r#"
+                n1: holds the only one in its zone; leads
+                n2: holds the only one in its zone; does not lead: the leader's zone is preferred
+                n3: holds the only one in its zone; does not lead: it is 900 entries behind
+                s1 not: another zone is preferred for its leader: n3 catching up"#]],
         );
     }
 

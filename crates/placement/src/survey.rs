@@ -64,6 +64,8 @@ pub(crate) struct Want {
     pub(crate) learner_regions: Vec<u16>,
     pub(crate) residency: Option<Vec<u16>>,
     pub(crate) leader_region: Option<u16>,
+    /// Zones of that region that should lead, the best first.
+    pub(crate) leader_zones: Vec<u16>,
     /// The least crowding of voters that is possible now.
     pub(crate) voters_crowding: u64,
     /// The same of learners.
@@ -141,7 +143,7 @@ impl<'a> Survey<'a> {
         };
         survey.fill_zones();
         for class in view.classes() {
-            let want = survey.want(class, &regions);
+            let want = survey.want(class, &regions, &names);
             survey.wants.insert(class.class_id, want);
         }
         survey
@@ -184,10 +186,11 @@ impl<'a> Survey<'a> {
         (site.is_leaving, site.is_open) = (!site.is_dead, false);
     }
 
-    fn want(&self, class: &ClassView, regions: &[&str]) -> Want {
+    fn want(&self, class: &ClassView, regions: &[&str], zones: &[(&str, &str)]) -> Want {
         let place = |name: &str| regions.binary_search(&name).ok().map(small);
         let home = class.home.as_deref().map(|home| place(home).into_iter().collect::<Vec<u16>>());
         let leader_region = home.as_ref().and_then(|home| home.first().copied());
+        let zone = |name: &String| zones.binary_search(&(class.home.as_deref()?, name)).ok();
         let mut want = Want {
             voters: self.config.voters,
             voter_regions: home,
@@ -195,6 +198,7 @@ impl<'a> Survey<'a> {
             learner_regions: Vec::new(),
             residency: None,
             leader_region,
+            leader_zones: class.leader_zones.iter().filter_map(zone).map(small).collect(),
             voters_crowding: 0,
             learners_crowding: 0,
         };
@@ -419,6 +423,20 @@ impl<'a> Survey<'a> {
     }
 }
 
+impl Want {
+    /// How far a node is from where leaders should be: the place of its zone among the preferred ones; after
+    /// them the other zones of the home, all alike; then other regions.
+    pub(crate) fn remoteness(&self, site: &Site) -> usize {
+        let preferred = self.leader_zones.iter().position(|zone| *zone == site.zone);
+        preferred.unwrap_or(self.leader_zones.len() + usize::from(self.is_abroad(site)))
+    }
+
+    /// Whether a node lies outside of the region that should lead.
+    pub(crate) fn is_abroad(&self, site: &Site) -> bool {
+        self.leader_region.is_some_and(|home| home != site.region)
+    }
+}
+
 impl Site {
     /// Whether it may be given a leadership.
     pub(crate) fn may_lead(&self) -> bool {
@@ -447,10 +465,11 @@ impl ZoneSite {
         ratio(self.leader_weight, self.load_max, 1_000_000)
     }
 
-    /// What it leads, beside what one of its nodes can lead on average: so that zones weigh as much
-    /// as nodes where unevenness is summed up.
+    /// What it leads, beside two thirds of what one of its nodes can lead on average: where unevenness is
+    /// summed up, a zone weighs as much as a node and a half. If they weighed the same, a zone would keep two
+    /// shards more than another whenever the nodes in question lead equally many.
     pub(crate) fn as_node(&self) -> (u64, u64) {
-        (self.leader_weight, self.load_max / self.leading_nodes.max(1))
+        (self.leader_weight, self.load_max / self.leading_nodes.max(1) / 3 * 2)
     }
 
     /// The fullness of its emptiest open node.

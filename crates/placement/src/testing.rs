@@ -71,7 +71,7 @@ pub(crate) fn any_nodes() -> impl Strategy<Value = Vec<NodeView>> {
 }
 
 /// Reads a view: nodes `n3 north/c down disk=almost slow capacity=100 load=500 avoids=n6`, later lines on
-/// the same node change it; classes `c1 zonal|regional home=north`, `paired … pair=south`,
+/// the same node change it; classes `c1 zonal|regional home=north leaders=b,a`, `paired … pair=south`,
 /// `pinned … within=north,east`; shards `s1 c1 n1* n2 l3 size=50 anchors=9 load=7 busy=6 changed=5
 /// led=4 joint lag2=500 range=0..5`, `*` the leader and `l` learners; `flight s1 add n6` and `flight s1 split`
 /// operators in flight.
@@ -175,7 +175,13 @@ fn read_class(words: &[&str]) -> ClassView {
         other => panic!("unknown class {other:?}"),
     };
     let class_id = ClassId(u32::try_from(number(words[0])).unwrap());
-    ClassView { class_id, kind, home: value("home") }
+    let leader_zones = value("leaders").map(|zones| zones.split(',').map(str::to_owned).collect());
+    ClassView {
+        class_id,
+        kind,
+        home: value("home"),
+        leader_zones: leader_zones.unwrap_or_default(),
+    }
 }
 
 fn read_shard(words: &[&str]) -> ShardStatus {

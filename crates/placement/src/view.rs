@@ -111,6 +111,8 @@ pub struct ClassView {
     pub kind: ClassKind,
     /// The region of the voters; anywhere if unset.
     pub home: Option<String>,
+    /// Zones of the home that should lead, the best first; leaders are spread over all if none is named.
+    pub leader_zones: Vec<String>,
 }
 
 /// What a node holds, counted as if the operators in flight were through.

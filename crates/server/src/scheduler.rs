@@ -109,10 +109,21 @@ impl Scheduler {
 
     async fn lead(mut self) {
         tracing::info!("this node leads the catalog and looks after the cluster");
+        self.warn_of_unknown_leader_zones();
         let interval = Duration::from_millis(self.settings.interval_ms);
         while self.core.host.catalog_replica().is_leader() {
             self.look().await;
             tokio::time::sleep(interval).await;
+        }
+    }
+
+    /// A zone that is misspelt would be passed over like one that is away.
+    fn warn_of_unknown_leader_zones(&self) {
+        let catalog = self.core.catalog();
+        for zone in &self.settings.leader_zones {
+            if catalog.nodes.values().all(|node| node.zone != *zone) {
+                tracing::warn!(zone, "placement.leader_zones names a zone that has no node so far");
+            }
         }
     }
 

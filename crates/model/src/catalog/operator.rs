@@ -86,6 +86,8 @@ pub enum Reason {
     LostReplica(NodeId),
     /// The leader's node writes far more slowly than the others.
     SlowDisk(NodeId),
+    /// A voter could lead in a zone that is preferred to the leader's.
+    LeaderZone,
 }
 
 /// A change of one shard.
@@ -285,6 +287,7 @@ impl Reason {
             Self::Merge => "merge",
             Self::LostReplica(_) => "lost_replica",
             Self::SlowDisk(_) => "slow_disk",
+            Self::LeaderZone => "leader_zone",
         }
     }
 }
@@ -330,6 +333,7 @@ impl fmt::Display for Reason {
             Self::Merge => write!(f, "small neighbours"),
             Self::LostReplica(node_id) => write!(f, "the replica on {node_id} is lost"),
             Self::SlowDisk(node_id) => write!(f, "the disk of {node_id} is slow"),
+            Self::LeaderZone => write!(f, "another zone is preferred for its leader"),
         }
     }
 }

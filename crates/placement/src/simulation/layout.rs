@@ -190,6 +190,7 @@ fn class(region: u64) -> ClassView {
         class_id: class_id(region),
         kind: ClassKind::Zonal,
         home: Some(region_name(region)),
+        leader_zones: Vec::new(),
     }
 }
 

@@ -8,6 +8,8 @@
 //! P8: of shards with equal needs, those with fewer live voters come first. P9: an operator of an
 //! old epoch is dropped. P10: steps may be taken twice.
 
+mod leader_zones;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -17,6 +19,7 @@ use proptest::prelude::*;
 
 use super::{Event, Layout, Pace, Simulation};
 use crate::lifecycle::LifecycleConfig;
+use crate::plan::rank;
 use crate::shard::Shard;
 use crate::survey::Survey;
 use crate::testing::{cases, view_of};
@@ -496,9 +499,8 @@ fn lose_and_regain_zone(simulation: &mut Simulation, zones: u64) {
     panic!("P3: balance begins again after each rest");
 }
 
-/// P7: the zones of a region lead equally many shards, up to a tenth. Where a tenth is less than
-/// two, two may remain: of equal shards a transfer evens out only if the gap between the nodes and
-/// the one between their zones are more than two together.
+/// P7: the zones of a region lead equally many shards, up to a tenth or one shard. With more zones
+/// than voters two may remain: a zone can lead only what it holds.
 fn check_leaders(view: &ClusterView) {
     let mut regions = BTreeMap::<&str, BTreeMap<&str, u64>>::new();
     for (node, tally) in view.nodes() {
@@ -507,7 +509,8 @@ fn check_leaders(view: &ClusterView) {
     }
     for (region, zones) in regions {
         let (least, most) = (zones.values().min().unwrap(), zones.values().max().unwrap());
-        assert!(most - least <= 2.max(most / 10), "P7: leaders of {region}: {zones:?}");
+        let gap = if zones.len() <= 3 { 1 } else { 2 };
+        assert!(most - least <= gap.max(most / 10), "P7: leaders of {region}: {zones:?}");
     }
 }
 
@@ -615,11 +618,11 @@ proptest! {
             Some((shard.look().need?, operator.live_voters, operator.shard_id))
         });
         let needs: Vec<(Reason, usize, ShardId)> = needs.collect();
-        for pair in needs.windows(2) {
-            let (one, two) = (pair[0], pair[1]);
-            let is_same = std::mem::discriminant(&one.0) == std::mem::discriminant(&two.0);
-            let is_ordered = (one.1, one.2) < (two.1, two.2);
-            prop_assert!(!is_same || is_ordered, "P8: {one:?} {two:?}");
+        for (position, one) in needs.iter().enumerate() {
+            for later in &needs[position + 1..] {
+                let order = |need: &(Reason, usize, ShardId)| (rank(need.0), need.1, need.2);
+                prop_assert!(order(one) < order(later), "P8: {one:?} {later:?}");
+            }
         }
     }
 
@@ -682,6 +685,7 @@ fn steps_may_be_taken_twice_whatever_they_are_for() {
         ("split_size", "s1 c1 n1* n2 n3 anchors=200001"),
         ("split_load", "s1 c1 n1* n2 n3 load=2001 anchors=1000"),
         ("leader_region", "s1 c4 n1 n2 n7* n8 n9"),
+        ("leader_zone", "c1 zonal home=north leaders=b\ns1 c1 n1* n2 n3"),
         ("replica_balance", "n4 north/a\ns1 c1 n1* n2 n3 size=50\ns2 c1 n1 n2* n3 size=50"),
         ("leader_balance", "s1 c1 n1* n2 n3\ns2 c1 n1* n2 n3\ns3 c1 n1* n2 n3"),
         ("merge", "s1 c1 n1* n2 n3 range=0..5\ns2 c1 n1 n2* n3 range=5..9"),

@@ -1,7 +1,7 @@
 //! How a cluster looks after its nodes and replicas. Every node has these numbers; those of the node
 //! that leads the catalog count.
 
-use anchorhold_model::catalog::SchedulerRecord;
+use anchorhold_model::catalog::{SchedulerRecord, is_valid_name};
 use anchorhold_placement::PlacementConfig;
 use anchorhold_placement::lifecycle::LifecycleConfig;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,9 @@ pub struct PlacementSettings {
     pub settle_ms: u64,
     /// How long a shard whose leader changed keeps it, as far as balance is concerned.
     pub leader_settle_ms: u64,
+    /// Zones that should lead the shards of their region, the best first. Leaders are spread over all zones if none is
+    /// named, and over the others while these are away.
+    pub leader_zones: Vec<String>,
     /// How long an operator may take before it is given up.
     pub operator_ms_max: u64,
     /// Operators at once, at most.
@@ -84,6 +87,7 @@ impl Default for PlacementSettings {
             absent_ms: 60_000,
             settle_ms: plan.settle_ms,
             leader_settle_ms: plan.leader_settle_ms,
+            leader_zones: Vec::new(),
             operator_ms_max: 600_000,
             operators_max: 64,
             incoming_max: plan.incoming_max,
@@ -121,6 +125,10 @@ impl PlacementSettings {
         if self.operator_ms_max == 0 || self.load_max == 0 {
             let rule = "and placement.operator_ms_max must be at least 1";
             return Err(wrong("placement.load_max", rule));
+        }
+        if !self.leader_zones.iter().all(|zone| is_valid_name(zone)) {
+            let rule = "must be names of zones without their region, such as [\"a\", \"b\"]";
+            return Err(wrong("placement.leader_zones", rule));
         }
         if self.split_settle_ms < self.interval_ms {
             // What a shard was before its split must not be taken for what its halves are.

@@ -31,6 +31,7 @@ pub fn cluster_view(
             class_id: class.class_id,
             kind: class.kind.clone(),
             home: class.home.clone(),
+            leader_zones: settings.leader_zones.clone(),
         });
     }
     for node in catalog.nodes.values() {

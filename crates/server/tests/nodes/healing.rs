@@ -65,6 +65,31 @@ fn id_of(cluster: &Cluster, node: usize) -> NodeId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leaders_follow_the_preferred_zones_through_the_loss_of_the_first_and_its_return() {
+    async fn wait_until_all_are_led_by(cluster: &Cluster, node: usize) {
+        eventually(&format!("zone {node} leads all"), || async {
+            let replicas = cluster.nodes[node].as_ref().unwrap().core().host.replicas();
+            (replicas.iter().filter(|replica| replica.is_leader()).count() == 6).then_some(())
+        })
+        .await;
+    }
+    let mut cluster = Cluster::start_with(3, |config| {
+        impatient(config);
+        config.placement.leader_zones = ["zone-2", "zone-1"].map(str::to_owned).into();
+    })
+    .await;
+    let key = cluster.account("one", 6).await;
+    let ids = write(&cluster, &key, 12, 1).await;
+    wait_until_all_are_led_by(&cluster, 2).await;
+    cluster.stop(2).await;
+    wait_until_all_are_led_by(&cluster, 1).await;
+    cluster.restart(2).await;
+    wait_until_all_are_led_by(&cluster, 2).await;
+    read_all(&cluster, 2, &key, &ids).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_node_is_replaced_by_a_new_one_and_its_vote_counts() {
     let mut cluster = Cluster::start_with(3, impatient).await;
     let key = cluster.account("one", 4).await;
