@@ -221,7 +221,8 @@ impl Core {
                 NodeReply::Status(_)
                 | NodeReply::Shard(_)
                 | NodeReply::BallastReleased(_)
-                | NodeReply::Operated(_),
+                | NodeReply::Operated(_)
+                | NodeReply::IsRenewing(_),
             ) => Err(unknown("it answered something else")),
             Err(error) => Err(unknown(error)),
         }

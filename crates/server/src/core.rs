@@ -24,6 +24,7 @@ use crate::disk::Disk;
 use crate::forward::{Lagging, Silence};
 use crate::index::Indexes;
 use crate::load::LoadMeter;
+use crate::renew::Claim;
 use crate::report::{KnownReports, Ledger};
 use crate::request::{self, NodeReply, NodeRequest, ShardError};
 use crate::route::Routes;
@@ -82,6 +83,8 @@ pub struct Core {
     pub(crate) ledger: Mutex<Ledger>,
     /// What the others have said of themselves.
     pub(crate) known_reports: KnownReports,
+    /// Whether this node writes its state anew, or is about to.
+    pub(crate) renewal_claim: Claim,
     /// Calls of clients that are worked on.
     pub slots: Slots,
     /// Answers that clients have yet to read.
@@ -166,6 +169,7 @@ impl Core {
             seen: Mutex::default(),
             ledger: Mutex::new(Ledger::new(parts.random.random())),
             known_reports: KnownReports::default(),
+            renewal_claim: Claim::default(),
             slots: Slots::default(),
             unsent: Arc::default(),
             was_ready: AtomicBool::default(),
@@ -246,6 +250,9 @@ impl Calls {
             }
             (Some(core), Ok(NodeRequest::ReleaseBallast)) => {
                 NodeReply::BallastReleased(core.release_ballast())
+            }
+            (Some(core), Ok(NodeRequest::IsRenewing)) => {
+                NodeReply::IsRenewing(core.renewal_claim.is_made())
             }
             (Some(core), Ok(NodeRequest::Operate { shard, number })) => {
                 NodeReply::Operated(core.operate(shard, number))

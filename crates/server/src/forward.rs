@@ -362,7 +362,8 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             NodeReply::Status(_)
             | NodeReply::BallastReleased(_)
             | NodeReply::Operated(_)
-            | NodeReply::Digested(_),
+            | NodeReply::Digested(_)
+            | NodeReply::IsRenewing(_),
         ) => Err(misunderstood("something else for a shard's answer")),
         // The other node may have acted: only its words were not understood.
         Err(_) if is_write => Err(ShardError::OutcomeUnknown),

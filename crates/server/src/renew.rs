@@ -6,6 +6,10 @@
 //! and rebuilds it, which costs nothing but time, because the state should never be the only copy; but
 //! only if every snapshot file that the rebuild needs has just been read and verified, and the log has
 //! lost nothing that follows it.
+//!
+//! Running nodes take turns at it.
+
+mod turn;
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -22,6 +26,8 @@ use anchorhold_storage::{
 use metrics::counter;
 use tokio::sync::oneshot;
 
+pub(crate) use self::turn::Claim;
+
 use crate::config::DiskConfig;
 use crate::core::Core;
 use crate::seams_real::with_causes;
@@ -30,6 +36,11 @@ use crate::telemetry::name;
 /// Room that the tree of a copy must find, in bytes for each byte of rows: freshly written, sled takes twice what
 /// is in it, and the rest goes on meanwhile.
 const ROOM_FACTOR: u64 = 3;
+/// A node does not wait for its turn with less than so many times the room that its copy needs: by then it
+/// might have too little.
+const WAITING_ROOM_FACTOR: u64 = 2;
+/// Longest time after which a node that waits for its turn asks again, in milliseconds.
+const TURN_RETRY_MS_MAX: u64 = 30_000;
 /// Between two lines about how far a renewal is.
 const SAY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -72,6 +83,12 @@ impl BloatRules {
     /// Free bytes without which a state is not written anew. A start discards it for want of them.
     fn needed_bytes(&self, size: &Size) -> u64 {
         size.of_copy().saturating_add(self.spare_bytes)
+    }
+
+    /// Whether a state can be left to grow until other nodes have renewed theirs.
+    fn may_wait(&self, size: &Size, free_bytes: u64) -> bool {
+        let room = size.of_copy().saturating_mul(WAITING_ROOM_FACTOR);
+        room <= free_bytes.saturating_sub(self.spare_bytes)
     }
 }
 
@@ -131,9 +148,11 @@ impl Renewal {
 
     /// Looks for ever, the first time after a while.
     pub async fn run(self) {
-        let mut has_warned = false;
+        let interval = Duration::from_secs(self.config.renew_interval_s);
+        let (mut has_warned, mut retry) = (false, None);
         loop {
-            tokio::time::sleep(Duration::from_secs(self.config.renew_interval_s)).await;
+            let waited = retry.take();
+            tokio::time::sleep(waited.unwrap_or(interval)).await;
             let (stats, row_bytes) = (self.state.stats(), self.row_bytes());
             let (size, disk_bytes) = (Size::new(stats, row_bytes), stats.disk_bytes);
             let free = self.core.disk.free_bytes();
@@ -157,8 +176,25 @@ impl Renewal {
                 }
                 continue;
             }
+            let turn = self.core.renewal_claim.make();
+            if rules.may_wait(&size, free)
+                && let Some(other) = turn::other_claimant(&self.core).await
+            {
+                if waited.is_none() {
+                    tracing::info!(%other, "the state is bloated, and waits for another node's renewal");
+                }
+                retry = Some(self.retry_pause());
+                continue;
+            }
             self.renew(disk_bytes, row_bytes, rules.spare_bytes).await;
+            drop(turn);
         }
+    }
+
+    /// Random, so that two nodes that stood back for each other do not meet again.
+    fn retry_pause(&self) -> Duration {
+        let ms_max = self.config.renew_interval_s.saturating_mul(1_000).min(TURN_RETRY_MS_MAX);
+        Duration::from_millis(ms_max / 4 + self.core.random::<u64>() % (ms_max / 2).max(1))
     }
 
     /// Bytes of the rows that somebody needs.
@@ -435,6 +471,15 @@ mod tests {
             state = kept;
             assert_eq!(matches!(opened, Opened::Intact { .. }), stays, "{what}: {opened:?}");
         }
+    }
+
+    #[test]
+    fn a_node_waits_for_its_turn_only_while_it_has_room_for_two_copies() {
+        let (rules, size) =
+            (BloatRules { spare_bytes: 50, ..RULES }, Size { tree: 900, rows: 100, files: 0 });
+        assert_eq!(rules.needed_bytes(&size), 350);
+        assert!(rules.may_wait(&size, 650));
+        assert!(!rules.may_wait(&size, 649));
     }
 
     #[test]

@@ -55,6 +55,8 @@ pub enum NodeRequest {
         /// Bytes per second that may be read.
         bytes_per_second: u64,
     },
+    /// Whether the node writes its state anew, or is about to.
+    IsRenewing,
 }
 
 /// The answer to a [`NodeRequest`].
@@ -70,6 +72,8 @@ pub enum NodeReply {
     Operated(Standing),
     /// What the replica holds at the index, or why that is not known.
     Digested(Result<HeldDigest, NoDigest>),
+    /// Whether it does.
+    IsRenewing(bool),
 }
 
 /// Why a replica gives no digest, for people.

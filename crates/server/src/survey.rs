@@ -116,7 +116,8 @@ impl Core {
             NodeReply::Shard(_)
             | NodeReply::BallastReleased(_)
             | NodeReply::Operated(_)
-            | NodeReply::Digested(_) => None,
+            | NodeReply::Digested(_)
+            | NodeReply::IsRenewing(_) => None,
         }
     }
 }

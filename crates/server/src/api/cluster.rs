@@ -266,7 +266,8 @@ async fn release_ballast(
                 NodeReply::Status(_)
                 | NodeReply::Shard(_)
                 | NodeReply::Operated(_)
-                | NodeReply::Digested(_),
+                | NodeReply::Digested(_)
+                | NodeReply::IsRenewing(_),
             ) => {
                 return Err(no_answer("it answered something else"));
             }

@@ -157,7 +157,8 @@ async fn ask(core: &Arc<Core>, node: NodeId, record: &OperatorRecord) -> Option<
         NodeReply::Shard(_)
         | NodeReply::Status(_)
         | NodeReply::BallastReleased(_)
-        | NodeReply::Digested(_) => None,
+        | NodeReply::Digested(_)
+        | NodeReply::IsRenewing(_) => None,
     }
 }
 

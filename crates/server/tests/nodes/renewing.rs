@@ -8,15 +8,52 @@ use anchorhold_proto::v1;
 
 use crate::cluster::{Cluster, eventually, geo};
 
-/// The number of the copy that is in use.
-fn renewals(dir: &Path) -> u64 {
+/// The copies of a node's state by their numbers, and whether each is complete.
+fn copies(dir: &Path) -> Vec<(u64, bool)> {
     let entries = std::fs::read_dir(dir.join("state")).unwrap();
-    let complete = entries.filter_map(|entry| {
+    let copies = entries.filter_map(|entry| {
         let path = entry.unwrap().path();
         let number = path.file_name()?.to_str()?.strip_prefix("renewed-")?.parse().ok()?;
-        path.join("complete").exists().then_some(number)
+        Some((number, path.join("complete").exists()))
     });
-    complete.max().unwrap_or(0)
+    copies.collect()
+}
+
+/// The number of the copy that is in use.
+fn renewals(dir: &Path) -> u64 {
+    let complete = copies(dir).into_iter().filter(|(_, is_complete)| *is_complete);
+    complete.map(|(number, _)| number).max().unwrap_or(0)
+}
+
+/// The number of the copy that is being written.
+fn copy_under_way(dir: &Path) -> Option<u64> {
+    copies(dir).into_iter().max().filter(|(_, is_complete)| !is_complete).map(|(number, _)| number)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_take_turns_at_writing_their_states_anew() {
+    let mut cluster = Cluster::start_with(3, |config| {
+        config.disk.renew_interval_s = 1;
+        config.disk.renew_bytes_min = 1;
+        // The catalog's few rows take most of a second: left to themselves, all would be at it half of the time.
+        config.disk.renew_bytes_per_second = 2_000;
+    })
+    .await;
+    let dirs = [0, 1, 2].map(|node| cluster.dir(node));
+    let all_have_more = |had: [u64; 3]| dirs.iter().zip(had).all(|(dir, had)| had < renewals(dir));
+    // What was begun before all knew each other does not count.
+    let had = dirs.map(renewals);
+    eventually("each has had a turn", || async { all_have_more(had).then_some(()) }).await;
+    let had = dirs.map(renewals);
+    eventually("each has had another", || async {
+        // Those that were under way at both looks were so at the same time.
+        let (first, second) = (dirs.map(copy_under_way), dirs.map(copy_under_way));
+        let at_once = first.iter().zip(second).filter(|(one, two)| one.is_some() && *one == two);
+        assert!(at_once.count() <= 1, "{first:?}");
+        all_have_more(had).then_some(())
+    })
+    .await;
+    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
