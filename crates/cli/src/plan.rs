@@ -1,13 +1,16 @@
 //! `anchorhold plan`: `explain` asks a running cluster, `simulate` runs the planner on one that exists
 //! in memory only.
 //!
-//! The planner and the node timers are those of a running node. How many replicas are built at once
-//! is not: see [`limits`]. Times of the simulated cluster are virtual; only the planner's own time
-//! is measured.
+//! The planner, its limits and the node timers are those of a running node. Times of the simulated
+//! cluster are virtual; only the planner's own time is measured.
 
+use std::num::NonZeroUsize;
+
+use anchorhold_model::catalog::SchedulerRecord;
 use anchorhold_placement::lifecycle::LifecycleConfig;
 use anchorhold_placement::simulation::{Event, Layout, Pace, Response, Simulation};
 use anchorhold_placement::{PlacementConfig, Potential, potential};
+use anchorhold_server::config::PlacementSettings;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -16,6 +19,9 @@ use crate::context::ClientArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Format, bytes, thousands};
 use crate::placing;
+
+/// Virtual time between two plans where only the bandwidth limits: long rounds are few.
+const UNLIMITED_ROUND_MS: u64 = 5_000;
 
 /// `anchorhold plan`.
 #[derive(Args, Debug)]
@@ -31,10 +37,8 @@ enum PlanCommand {
     Explain(ClientArgs),
     /// Run the planner on a simulated cluster of any size and see what it does
     ///
-    /// Replicas are built as fast as the bandwidth allows. A running cluster also keeps to
-    /// placement.operators_max and placement.incoming_max of its configuration, so with many shards
-    /// it takes longer than the report says. They are left out here because each change lasts for a
-    /// whole round: a large zone would be rebuilt in thousands of rounds.
+    /// It keeps to the limits that a node has by default, and to the bandwidth. With very many shards
+    /// those limits take thousands of rounds: try --operators and --incoming, or --unlimited.
     ///
     /// Ends with exit code 3 if a scenario does not come to its end, or anything is moved back.
     Simulate(SimulateArgs),
@@ -70,13 +74,18 @@ struct SimulateArgs {
     /// MiB per second that a node sends and receives for new replicas
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     bandwidth_mib: u64,
-    /// Virtual seconds between two plans
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
-    round_s: u64,
-    /// Replicas built on a node at the same time; as many as its bandwidth copies in a round if not
-    /// said
+    /// Virtual seconds between two plans [default: as on a node; 5 with --unlimited]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    round_s: Option<u64>,
+    /// Changes at the same time, at most [default: placement.operators_max of a node]
     #[arg(long)]
-    incoming: Option<usize>,
+    operators: Option<NonZeroUsize>,
+    /// Replicas built on a node at the same time, at most [default: placement.incoming_max of a node]
+    #[arg(long)]
+    incoming: Option<NonZeroUsize>,
+    /// Keep to no limit but the bandwidth: the shortest time that is possible, in few rounds
+    #[arg(long, conflicts_with_all = ["operators", "incoming"])]
+    unlimited: bool,
     /// Rounds per event, at most
     #[arg(long, default_value_t = 5_000)]
     rounds_max: u64,
@@ -147,11 +156,14 @@ pub(crate) async fn run(args: &PlanArgs) -> anyhow::Result<()> {
         thousands(args.nodes),
         started.elapsed().as_secs_f64()
     );
-    let pace = Pace {
-        round_ms: args.round_s * 1_000,
-        rounds_max: args.rounds_max,
-        compares_potential: true,
-    };
+    let pace =
+        Pace { round_ms: round_ms(args), rounds_max: args.rounds_max, compares_potential: true };
+    eprintln!(
+        "at most {} changes at once, {} of them to one node; a plan every {} s",
+        thousands(simulation.config().operators_max as u64),
+        simulation.config().incoming_max,
+        pace.round_ms / 1_000
+    );
     let mut views = Vec::new();
     for name in &args.event {
         let mut times_ms = Vec::new();
@@ -171,7 +183,8 @@ pub(crate) async fn run(args: &PlanArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     let problem = "the planner did not come to an end, or moved something back";
-    Err(Failure::new(Exit::Unhealthy, problem, "raise --rounds-max, or report it").into())
+    Err(Failure::new(Exit::Unhealthy, problem, "raise --rounds-max or the limits, or report it")
+        .into())
 }
 
 /// Bounds that depend on each other.
@@ -186,24 +199,33 @@ fn check(args: &SimulateArgs) -> anyhow::Result<()> {
     Err(Failure::new(Exit::Usage, problem, next).into())
 }
 
-/// The planner's limits, but for what is built at once: as much as the bandwidth copies in a round.
-///
-/// Limits count what runs at the same time. A node plans every second, and a small shard is copied
-/// by then; here each change lasts for a round at least, and nodes would idle for most of it. With
-/// the defaults of `[placement]` it would take more than 5,000 rounds to rebuild the 335,000
-/// replicas of one zone of 1,000 nodes and 1,000,000 shards, each with a plan of half a second.
+/// Virtual time between two plans.
+fn round_ms(args: &SimulateArgs) -> u64 {
+    let usual =
+        if args.unlimited { UNLIMITED_ROUND_MS } else { PlacementSettings::default().interval_ms };
+    args.round_s.map_or(usual, |seconds| seconds * 1_000)
+}
+
+/// The limits of a node, or those that were asked for.
 fn limits(args: &SimulateArgs) -> PlacementConfig {
-    let copies = args.bandwidth_mib * args.round_s / args.shard_mib;
-    let incoming_max = args.incoming.unwrap_or_else(|| usize::try_from(copies).unwrap_or(4).max(4));
-    let nodes = usize::try_from(args.nodes).unwrap_or(usize::MAX);
+    let mut config = PlacementSettings::default().planning(&SchedulerRecord::default());
+    config.operators_max = args.operators.map_or(config.operators_max, NonZeroUsize::get);
+    config.incoming_max = args.incoming.map_or(config.incoming_max, NonZeroUsize::get);
+    if !args.unlimited {
+        return config;
+    }
+    // As many at once as the bandwidth copies in a round: more would only wait for each other.
+    let copies = args.bandwidth_mib * round_ms(args) / 1_000 / args.shard_mib;
+    let copies = usize::try_from(copies).unwrap_or(0).max(config.incoming_max);
+    let of_all = copies.saturating_mul(usize::try_from(args.nodes).unwrap_or(usize::MAX));
     PlacementConfig {
-        incoming_max,
-        outgoing_max: incoming_max,
-        balance_incoming_max: incoming_max,
-        spread_incoming_max: incoming_max,
-        zone_incoming_max: incoming_max.saturating_mul(nodes),
-        operators_max: incoming_max.saturating_mul(nodes),
-        ..PlacementConfig::default()
+        incoming_max: copies,
+        outgoing_max: copies,
+        balance_incoming_max: copies,
+        spread_incoming_max: copies,
+        zone_incoming_max: of_all,
+        operators_max: of_all,
+        ..config
     }
 }
 
@@ -311,33 +333,41 @@ fn table(views: &[EventView]) -> String {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_small_cluster_heals_and_moves_hardly_more_than_it_must() {
-        let args = SimulateArgs {
-            nodes: 18,
-            shards: 900,
-            regions: 1,
-            zones: 3,
-            event: Vec::new(),
-            count: None,
-            shard_mib: 32,
-            capacity_percent: 220,
-            bandwidth_mib: 100,
-            round_s: 5,
-            incoming: None,
-            rounds_max: 1_000,
-            seed: 1,
-            output: Format::Json,
-        };
+    #[derive(clap::Parser)]
+    struct Flags {
+        #[command(flatten)]
+        args: SimulateArgs,
+    }
+
+    /// What the death of a zone and its return do to 900 shards on 18 nodes.
+    fn lose_and_regain_zone(flags: &str) -> [EventView; 2] {
+        let line = format!("simulate --nodes 18 --shards 900 --regions 1 {flags}");
+        let args = <Flags as clap::Parser>::parse_from(line.split_whitespace()).args;
         let mut simulation = build(&args);
-        let pace = Pace { round_ms: 5_000, rounds_max: 1_000, compares_potential: true };
-        for name in [EventName::KillZone, EventName::ReturnZone] {
+        let pace = Pace { round_ms: round_ms(&args), rounds_max: 2_000, compares_potential: true };
+        [EventName::KillZone, EventName::ReturnZone].map(|name| {
             let response = simulation.respond(event(name, &args), &pace, Simulation::plan);
             let left = potential(simulation.view(), simulation.config());
-            let view = EventView::new(name, &response, vec![1.0], &left);
+            EventView::new(name, &response, vec![1.0], &left)
+        })
+    }
+
+    #[test]
+    fn a_small_cluster_heals_and_moves_hardly_more_than_it_must() {
+        for view in ["", "--unlimited"].into_iter().flat_map(lose_and_regain_zone) {
             assert!(view.settled);
             assert_eq!((view.degraded_shards_last, view.rounds_with_rising_potential), (0, 0));
             assert!(view.moved_per_needed_permille.is_some_and(|ratio| ratio <= 1_100));
         }
+    }
+
+    #[test]
+    fn a_simulation_keeps_to_the_limits_of_a_node_or_to_those_that_are_asked_for() {
+        let [killed, returned] = lose_and_regain_zone("--operators 10");
+        assert!(900 / 10 <= killed.rounds, "{}", killed.rounds);
+        // Each of the zone's six nodes takes one replica back at a time.
+        assert!(900 / 6 <= returned.rounds, "{}", returned.rounds);
+        let [_, returned] = lose_and_regain_zone("--unlimited");
+        assert!(returned.rounds < 900 / 6, "{}", returned.rounds);
     }
 }
