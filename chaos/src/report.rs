@@ -201,7 +201,7 @@ pub struct BudgetResult {
     pub name: String,
     /// Of all its values.
     pub statistic: Statistic,
-    /// At most this, in milliseconds.
+    /// At most this, in the unit that the name ends with.
     pub bound: f64,
     /// What it was; `None` if it was not measured.
     pub value: Option<f64>,
@@ -343,6 +343,11 @@ impl Totals {
 }
 
 impl BudgetResult {
+    /// A value of its measure with the unit: `17 ms`, `160 %`.
+    pub fn amount(&self, value: f64) -> String {
+        format!("{value:.0} {}", if text::is_percent(&self.name) { "%" } else { "ms" })
+    }
+
     /// Whether it was kept; `None` if it was not measured.
     pub fn is_met(&self) -> Option<bool> {
         self.value.map(|value| value <= self.bound)

@@ -58,8 +58,13 @@ pub(super) fn faults(story: &Story, traffic: &Traffic, state: &FinalState) -> Ve
             ("rebuilt_ms", rebuilt),
             ("spread_ms", spread),
         ];
-        let times = [("before_p99_ms", before), ("spreading_p99_ms", spreading)]
-            .map(|(name, spread)| (name, spread.map(|spread| spread.p99)));
+        let [before, spreading] = [before, spreading].map(|times| times.map(|times| times.p99));
+        let percent = spreading.zip(before.filter(|ms| 0.0 < *ms)).map(|(ms, of)| 100.0 * ms / of);
+        let times = [
+            ("before_p99_ms", before),
+            ("spreading_p99_ms", spreading),
+            ("spreading_p99_percent", percent),
+        ];
         let measures = measures.map(|(name, ns)| (name, ns.map(|ns| ns as f64 / 1e6)));
         let measures = measures.into_iter().chain(times);
         let measures = measures.filter_map(|(name, ms)| Some((name.to_owned(), ms?)));
@@ -130,11 +135,14 @@ fn rebuilt(fault: &FaultEvent, story: &Story) -> Option<u64> {
     (was_missing && !is_missing).then(|| story.time_until(applied_ns, healed_ns, whole)).flatten()
 }
 
-/// Whether each of so many zones leads its share, give or take a tenth or one shard.
+/// Whether each of so many zones leads its share: within a tenth, or as nearly as whole shards allow.
 fn is_even(sample: &Sample, zones: usize) -> bool {
     let led: u32 = sample.leaders_per_zone.values().sum();
     let share = f64::from(led) / zones.max(1) as f64;
-    let is_near = |led: &u32| (f64::from(*led) - share).abs() <= (share / 10.0).max(1.0);
+    let is_near = |led: &u32| {
+        let off = (f64::from(*led) - share).abs();
+        off <= share / 10.0 || off < 1.0
+    };
     sample.leaders_per_zone.len() == zones && sample.leaders_per_zone.values().all(is_near)
 }
 
@@ -413,6 +421,17 @@ mod tests {
         assert_eq!(measure_of(&found[0], "spread_ms"), Some(1_000.0));
         assert_eq!(measure_of(&found[0], "before_p99_ms"), Some(3.0));
         assert_eq!(measure_of(&found[0], "spreading_p99_ms"), Some(9.0));
+        assert_eq!(measure_of(&found[0], "spreading_p99_percent"), Some(300.0));
+    }
+
+    #[test]
+    fn zones_are_even_within_a_tenth_or_as_nearly_as_shards_allow() {
+        let are_even = |led| {
+            let EventKind::Sample(sample) = sample(0, 0, led).kind else { unreachable!() };
+            is_even(&sample, 3)
+        };
+        assert!([[8, 8, 8], [2, 1, 1], [9, 10, 11]].into_iter().all(are_even));
+        assert!(![[7, 8, 9], [3, 1, 1], [12, 12, 0]].into_iter().any(are_even));
     }
 
     #[test]

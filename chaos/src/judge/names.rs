@@ -159,8 +159,8 @@ pub const BUDGETS: &[Budget] = &[
     },
     Budget {
         name: "spread_ms",
-        text: "from the heal of such a fault until every zone led its share again, give or take a tenth \
-               or one shard; as long as was looked, if it never did",
+        text: "from the heal of such a fault until every zone led its share again, within a tenth or \
+               as nearly as it can; as long as was looked, if it never did",
     },
     Budget {
         name: "before_p99_ms",
@@ -170,6 +170,7 @@ pub const BUDGETS: &[Budget] = &[
         name: "spreading_p99_ms",
         text: "the same from its heal until every zone led its share again",
     },
+    Budget { name: "spreading_p99_percent", text: "the one in percent of the other" },
     Budget { name: "write_ms", text: "time that one acknowledged write took, of the whole run" },
     Budget { name: "read_ms", text: "time that one answered read took, of the whole run" },
 ];

@@ -291,8 +291,8 @@ fn decide(
         match budget.value {
             None => open.push(format!("{name} has a budget and was not measured")),
             Some(value) if budget.bound < value => {
-                let text =
-                    format!("{name} is {value:.0} ms, above its budget of {:.0} ms", budget.bound);
+                let [value, bound] = [value, budget.bound].map(|value| budget.amount(value));
+                let text = format!("{name} is {value}, above its budget of {bound}");
                 let slow = slowness(report, budget);
                 if LATENESS_MS_MAX < slow {
                     open.push(format!("{text}; {}", late(slow)));

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::chart::{self, COLOURS, client_name};
 use super::style::STYLE;
-use super::text::{duration, escaped, grouped, long_duration, moment, wall_time};
+use super::text::{duration, escaped, grouped, long_duration, measured, moment, wall_time};
 use super::{FaultResult, InvariantState, RecoveryRow, Report, Spread, Verdict};
 use crate::checker::Violation;
 use crate::judge::{BUDGETS, Invariant, Statistic};
@@ -153,7 +153,7 @@ fn spread_cells(report: &Report, name: &str, spread: Option<&Spread>) -> String 
         let value = spread.statistic(statistic);
         let is_over = bound(report, name, statistic).is_some_and(|bound| bound < value);
         let class = if is_over { "n over" } else { "n" };
-        format!("<td class=\"{class}\">{}</td>", duration(value))
+        format!("<td class=\"{class}\">{}</td>", measured(name, value))
     };
     Statistic::ALL.map(cell).concat()
 }
@@ -188,12 +188,12 @@ fn recovery(report: &Report) -> String {
                 Some(false) => ("bad", "missed"),
                 None => ("warn", "not measured"),
             };
-            let value = budget.value.map_or("–".to_owned(), duration);
+            let value = budget.value.map_or("–".to_owned(), |value| measured(&budget.name, value));
             format!(
                 "<tr><td><span class=\"pill {class}\">{text}</span></td><td>{}</td><td>{}</td><td class=\"n\">{value}</td><td class=\"n\">{}</td></tr>",
                 escaped(text_of(&budget.name)),
                 statistic_text(budget.statistic),
-                duration(budget.bound)
+                measured(&budget.name, budget.bound)
             )
         })
         .collect();

@@ -25,9 +25,11 @@ pub fn junit(report: &Report) -> String {
         let name = format!("{}_{}", budget.name, budget.statistic.suffix());
         let outcome = match (budget.is_met(), budget.value) {
             (Some(true), _) => Outcome::Passed,
-            (Some(false), Some(value)) => {
-                Outcome::Failed(format!("{value:.0} ms, budget {:.0} ms", budget.bound))
-            }
+            (Some(false), Some(value)) => Outcome::Failed(format!(
+                "{}, budget {}",
+                budget.amount(value),
+                budget.amount(budget.bound)
+            )),
             (Some(false) | None, _) => Outcome::Error("not measured".to_owned()),
         };
         cases.push((name, outcome));

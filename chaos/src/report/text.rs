@@ -44,6 +44,16 @@ pub(super) fn duration(ms: f64) -> String {
     }
 }
 
+/// Whether a measure is in percent; all others are in milliseconds.
+pub(super) fn is_percent(measure: &str) -> bool {
+    measure.ends_with("_percent")
+}
+
+/// A value of a measure with its unit.
+pub(super) fn measured(measure: &str, value: f64) -> String {
+    if is_percent(measure) { format!("{value:.0} %") } else { duration(value) }
+}
+
 /// A length of time in nanoseconds: `2 min 05 s`.
 pub(super) fn long_duration(ns: u64) -> String {
     let seconds = ns.div_ceil(1_000_000_000);
@@ -93,7 +103,8 @@ mod tests {
         assert_eq!(grouped(999), "999");
         assert_eq!(grouped(1_234_567), "1,234,567");
         assert_eq!(duration(0.417), "0.42 ms");
-        assert_eq!(duration(1_336.0), "1.34 s");
+        assert_eq!(measured("spread_ms", 1_336.0), "1.34 s");
+        assert_eq!(measured("spreading_p99_percent", 1_336.0), "1336 %");
         assert_eq!(long_duration(125_000_000_000), "2 min 5 s");
         assert_eq!(moment(1_234_567_890), "1.235 s");
         assert_eq!(wall_time(1_795_412_400_000), "2026-11-23 05:40 UTC");

@@ -86,14 +86,14 @@ pub(super) fn summary(report: &Report) -> String {
     facts.extend(report.reasons.iter().map(|reason| ("because", reason.clone())));
     facts.extend(report.notes.iter().map(|note| ("note", note.clone())));
     let budgets = report.budgets.iter().map(|budget| {
-        let value = budget.value.map_or("–".to_owned(), |value| format!("{value:.0} ms"));
+        let value = budget.value.map_or("–".to_owned(), |value| budget.amount(value));
         let is_met = match budget.is_met() {
             Some(true) => "met",
             Some(false) => "MISSED",
             None => "not measured",
         };
         let name = format!("{}_{}", budget.name, budget.statistic.suffix());
-        [name, value, format!("{:.0} ms", budget.bound), is_met.to_owned()]
+        [name, value, budget.amount(budget.bound), is_met.to_owned()]
     });
     let budgets: Vec<[String; 4]> = budgets.collect();
     let budgets = if budgets.is_empty() {
