@@ -276,13 +276,15 @@ mod tests {
         );
     }
 
+    /// To the new replica it could go only by way of four voters: `chaos run zone-heal` has shown the shard's
+    /// writes to wait for half a second then.
     #[test]
-    fn a_zone_that_is_back_gets_a_leader_with_the_replica_that_led() {
+    fn a_leader_that_leaves_a_crowded_zone_hands_over_to_a_voter_that_stays() {
         check(
             "n1 north/a\nn2 north/b\nn3 north/c\nn4 north/a\nc1 zonal home=north",
             "s1 c1 n1* n2 n4\ns2 c1 n1 n2* n3",
             expect![[r#"
-                s1@1.1.1 add n3, wait n3, voters +n3, lead n3, voters -n1, remove n1: n1 shares its zone or region
+                s1@1.1.1 add n3, wait n3, lead n4, voters +n3 -n1, remove n1: n1 shares its zone or region
                 s2 not: n2 holds more than others: hysteresis
                 s2 not: n2 leads more than others: hysteresis
             "#]],

@@ -417,17 +417,13 @@ impl<'a> Shard<'a> {
         reason: Reason,
     ) -> bool {
         let target = &self.survey.sites[target as usize];
-        match best.map(|heir| self.site(heir)) {
-            // A zone that is back gets its leaders with its replicas: they would be moved twice otherwise.
-            Ok(Some(heir)) if matches!(reason, Reason::Diversity(_)) => {
-                target.may_lead() && self.reluctance(target) < self.reluctance(heir)
-            }
+        match best {
             // A leadership that went abroad for balance would have to come back, and there was no need.
             Ok(heir) => {
                 matches!(reason, Reason::ReplicaBalance(_))
                     && target.may_lead()
                     && !self.want.is_abroad(target)
-                    && heir.is_none_or(|heir| self.want.is_abroad(heir))
+                    && self.site(heir).is_none_or(|heir| self.want.is_abroad(heir))
             }
             // It must be no worse off there.
             Err(WhyNot::NoLeaderTarget) => {
