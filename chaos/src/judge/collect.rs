@@ -188,21 +188,35 @@ async fn final_state(access: &ClusterAccess) -> anyhow::Result<FinalState> {
         admins.insert(node.node_id, AdminClient::new(config)?);
     }
     let begun = Instant::now();
+    let shards = settled_shards(|| list_shards(&admin, &admins)).await?;
+    let nodes = access.nodes.iter().map(FinalNode::of).collect();
+    let waited_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let accounts = list_accounts(&admin).await?;
+    Ok(FinalState { nodes, accounts, shards, waited_ms })
+}
+
+/// Reads the shards until all are settled, or have had their time.
+async fn settled_shards<Reading>(
+    mut read: impl FnMut() -> Reading,
+) -> anyhow::Result<Vec<FinalShard>>
+where
+    Reading: Future<Output = anyhow::Result<Vec<FinalShard>>>,
+{
+    let begun = Instant::now();
     let mut whole = BTreeMap::new();
     loop {
-        let mut shards = list_shards(&admin, &admins).await?;
-        let is_settled = shards.iter().all(FinalShard::is_settled);
-        if is_settled || SETTLE_MAX <= begun.elapsed() {
+        // Asked first: each replica that has left since it was listed takes a whole deadline to say so, and
+        // a reading that used the time up like that says how things stood when it began.
+        let is_last = SETTLE_MAX <= begun.elapsed();
+        let mut shards = read().await?;
+        if is_last || shards.iter().all(FinalShard::is_settled) {
             for shard in &mut shards {
                 let before = whole.remove(&shard.shard_id);
                 if let Some(before) = before.filter(|before| shard.only_moves_since(before)) {
                     *shard = before;
                 }
             }
-            let nodes = access.nodes.iter().map(FinalNode::of).collect();
-            let waited_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-            let accounts = list_accounts(&admin).await?;
-            return Ok(FinalState { nodes, accounts, shards, waited_ms });
+            return Ok(shards);
         }
         let settled = shards.into_iter().filter(FinalShard::is_settled);
         whole.extend(settled.map(|shard| (shard.shard_id, shard)));
@@ -461,6 +475,20 @@ mod tests {
             },
         });
         FinalShard { leader: 1, replicas: replicas.collect(), ..FinalShard::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_first_reading_that_waited_for_moved_replicas_is_not_the_last() {
+        let moved = shard(&[Some((7, "aa")), None, Some((7, "aa"))]);
+        let mut readings = [moved, shard(&[Some((8, "aa")); 3])].into_iter();
+        let read = || {
+            let found = readings.next().unwrap();
+            async {
+                sleep(3 * CALL_DEADLINE).await;
+                Ok(vec![found])
+            }
+        };
+        assert!(settled_shards(read).await.unwrap()[0].is_settled());
     }
 
     #[test]
