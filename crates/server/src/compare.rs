@@ -17,7 +17,7 @@ use futures::future::join_all;
 use metrics::counter;
 
 use crate::core::Core;
-use crate::request::{self, HeldDigest, NoDigest, NodeReply, NodeRequest};
+use crate::request::{HeldDigest, NoDigest, NodeReply, NodeRequest};
 use crate::seams_real::with_causes;
 use crate::telemetry::name;
 
@@ -212,18 +212,9 @@ impl Core {
         }
         let patience_ms = u64::try_from(PATIENCE.as_millis()).unwrap_or(u64::MAX);
         let question = NodeRequest::Digest { shard, index, patience_ms, bytes_per_second };
-        let question = request::encode(&question).map_err(unknown)?;
-        let answer = self.host.call(node, question, budget).await;
-        let answer = answer.map_err(|error| unknown(format!("it does not answer: {error}")))?;
-        match request::decode::<NodeReply>(&answer) {
+        match self.ask_node(node, &question, budget).await {
             Ok(NodeReply::Digested(held)) => held,
-            Ok(
-                NodeReply::Status(_)
-                | NodeReply::Shard(_)
-                | NodeReply::BallastReleased(_)
-                | NodeReply::Operated(_)
-                | NodeReply::IsRenewing(_),
-            ) => Err(unknown("it answered something else")),
+            Ok(_) => Err(unknown("it answered something else")),
             Err(error) => Err(unknown(error)),
         }
     }

@@ -200,6 +200,22 @@ impl Core {
         Deadline::after(&self.clock, budget)
     }
 
+    /// Asks another node. One that could not take the request answers as for a shard, whatever was asked.
+    ///
+    /// # Errors
+    /// Why there is no answer, for people.
+    pub(crate) async fn ask_node(
+        &self,
+        node: NodeId,
+        question: &NodeRequest,
+        timeout: Duration,
+    ) -> Result<NodeReply, String> {
+        let question = request::encode(question).map_err(|error| error.to_string())?;
+        let answer = self.host.call(node, question, timeout).await;
+        let answer = answer.map_err(|error| format!("it does not answer: {error}"))?;
+        request::decode(&answer).map_err(|error| error.to_string())
+    }
+
     /// Follows the catalog until the host is gone.
     pub async fn follow_catalog(self: Arc<Self>) {
         // Not a new receiver: what has changed since the routes were made would be missed.

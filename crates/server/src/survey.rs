@@ -17,7 +17,7 @@ use futures::future::join_all;
 
 use crate::core::Core;
 use crate::report::{NodeReport, ReplicaReport};
-use crate::request::{self, NodeReply, NodeRequest};
+use crate::request::{NodeReply, NodeRequest};
 use crate::scheduler::Seen;
 
 /// Voters that a shard should have, if there are as many zones.
@@ -109,15 +109,10 @@ impl Core {
 
     async fn ask_report(&self, node: NodeId) -> Option<NodeReport> {
         let asked = self.known_reports.ask(node);
-        let question = request::encode(&NodeRequest::Status { known: asked.mark() }).ok()?;
-        let answer = self.host.call(node, question, REPORT_TIMEOUT).await.ok()?;
-        match request::decode::<NodeReply>(&answer).ok()? {
-            NodeReply::Status(difference) => self.known_reports.answer(&asked, *difference),
-            NodeReply::Shard(_)
-            | NodeReply::BallastReleased(_)
-            | NodeReply::Operated(_)
-            | NodeReply::Digested(_)
-            | NodeReply::IsRenewing(_) => None,
+        let question = NodeRequest::Status { known: asked.mark() };
+        match self.ask_node(node, &question, REPORT_TIMEOUT).await {
+            Ok(NodeReply::Status(difference)) => self.known_reports.answer(&asked, *difference),
+            Ok(_) | Err(_) => None,
         }
     }
 }

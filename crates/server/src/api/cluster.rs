@@ -20,8 +20,7 @@ use tonic::{Request, Response, Status};
 use super::{Call, Door};
 use crate::authorize::{Audience, Caller};
 use crate::report::{NodeReport, ReplicaReport};
-use crate::request::NoDigest;
-use crate::request::{self, NodeReply, NodeRequest};
+use crate::request::{NoDigest, NodeReply, NodeRequest};
 use crate::survey::{Health, ShardSurvey, Survey};
 
 /// The service.
@@ -256,22 +255,10 @@ async fn release_ballast(
     let released = if node == core.place.node {
         core.release_ballast()
     } else if is_known(&*core.catalog_with(is_known, &call.deadline).await?) {
-        let question = request::encode(&NodeRequest::ReleaseBallast)
-            .map_err(|error| no_answer(&error.to_string()))?;
-        let answer = core.host.call(node, question, call.deadline.remaining()).await;
-        let answer = answer.map_err(|error| no_answer(&error.to_string()))?;
-        match request::decode::<NodeReply>(&answer) {
+        match core.ask_node(node, &NodeRequest::ReleaseBallast, call.deadline.remaining()).await {
             Ok(NodeReply::BallastReleased(released)) => released,
-            Ok(
-                NodeReply::Status(_)
-                | NodeReply::Shard(_)
-                | NodeReply::Operated(_)
-                | NodeReply::Digested(_)
-                | NodeReply::IsRenewing(_),
-            ) => {
-                return Err(no_answer("it answered something else"));
-            }
-            Err(error) => return Err(no_answer(&error.to_string())),
+            Ok(_) => Err("it answered something else".to_owned()),
+            Err(reason) => Err(reason),
         }
     } else {
         return Err(Failure::new(Reason::NodeNotFound, format!("there is no node {node}")));

@@ -13,7 +13,7 @@ use anchorhold_model::catalog::NodeState;
 use futures::future::join_all;
 
 use crate::core::Core;
-use crate::request::{self, NodeReply, NodeRequest};
+use crate::request::{NodeReply, NodeRequest};
 
 /// How long another node may take to answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +53,6 @@ pub(super) async fn other_claimant(core: &Core) -> Option<NodeId> {
 
 /// The node, if it says so.
 async fn claimant(core: &Core, node: NodeId) -> Option<NodeId> {
-    let question = request::encode(&NodeRequest::IsRenewing).ok()?;
-    let answer = core.host.call(node, question, ASK_TIMEOUT).await.ok()?;
-    matches!(request::decode(&answer), Ok(NodeReply::IsRenewing(true))).then_some(node)
+    let answer = core.ask_node(node, &NodeRequest::IsRenewing, ASK_TIMEOUT).await;
+    matches!(answer, Ok(NodeReply::IsRenewing(true))).then_some(node)
 }

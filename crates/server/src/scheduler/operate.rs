@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::Core;
 use crate::merge::NotMerged;
-use crate::request::{self, NodeReply, NodeRequest};
+use crate::request::{NodeReply, NodeRequest};
 use crate::telemetry::name;
 
 /// Time between two questions.
@@ -150,15 +150,9 @@ async fn ask(core: &Arc<Core>, node: NodeId, record: &OperatorRecord) -> Option<
     if node == core.place.node {
         return Some(core.operate(shard, number));
     }
-    let question = request::encode(&NodeRequest::Operate { shard, number }).ok()?;
-    let answer = core.host.call(node, question, ASK_TIMEOUT).await.ok()?;
-    match request::decode::<NodeReply>(&answer).ok()? {
-        NodeReply::Operated(standing) => Some(standing),
-        NodeReply::Shard(_)
-        | NodeReply::Status(_)
-        | NodeReply::BallastReleased(_)
-        | NodeReply::Digested(_)
-        | NodeReply::IsRenewing(_) => None,
+    match core.ask_node(node, &NodeRequest::Operate { shard, number }, ASK_TIMEOUT).await {
+        Ok(NodeReply::Operated(standing)) => Some(standing),
+        Ok(_) | Err(_) => None,
     }
 }
 
