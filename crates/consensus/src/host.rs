@@ -647,7 +647,7 @@ impl Host {
     /// Lets another node lead the catalog, if this one does and a fit one votes that is suitable.
     pub async fn hand_over_catalog(&self, is_suitable: impl Fn(NodeId) -> bool) {
         let is_suitable = |node| is_suitable(node) && self.may_lead(node);
-        membership::hand_over(&self.catalog_replica(), is_suitable).await;
+        self.catalog_replica().hand_over(is_suitable).await;
     }
 
     /// Lets others lead what is led here. Who is away is not waited for: a shard that rests has its leader
@@ -665,11 +665,11 @@ impl Host {
 
     /// Gives a leadership to one of the nodes that were heard, if it does not refuse connections by now:
     /// to a fit one, or else to any, which passes it on as soon as there is a fit one.
-    async fn hand_on(&self, replica: &Arc<Replica>, heard: &BTreeMap<NodeId, bool>) {
+    async fn hand_on(&self, replica: &Replica, heard: &BTreeMap<NodeId, bool>) {
         let is_there = |node: NodeId| !self.peers().refuses(node);
         let is_fit = |node: NodeId| heard.get(&node) == Some(&true) && is_there(node);
-        membership::hand_over(replica, is_fit).await;
-        membership::hand_over(replica, |node| heard.contains_key(&node) && is_there(node)).await;
+        replica.hand_over(is_fit).await;
+        replica.hand_over(|node| heard.contains_key(&node) && is_there(node)).await;
     }
 
     /// Stops all replicas: leaders hand over first where another voter is ready, the state is

@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::Host;
 use crate::link::CallKind;
-use crate::membership::hand_over_to;
 use crate::proposer::hint;
 use crate::replica::Replica;
 use crate::types::{PeerNode, StoredMembership, TypeConfig};
@@ -255,7 +254,7 @@ impl Host {
         if !self.may_lead(node) {
             return Err(refused(format!("{node} is silent or should not lead")));
         }
-        hand_over_to(replica, ReplicaId(id)).await;
+        replica.hand_over_to(ReplicaId(id)).await;
         let led = async {
             while replica.leader().is_none_or(|leader| leader.node_id != node) {
                 tokio::time::sleep(Duration::from_millis(20)).await;

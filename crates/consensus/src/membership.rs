@@ -19,8 +19,6 @@ use crate::types::PeerNode;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Longest wait for one membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for a follower to take over.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Keeps the catalog's members as they should be while this node leads it.
 pub(crate) async fn keep(host: Host) {
@@ -128,41 +126,5 @@ fn members_to_be(catalog: &CatalogState, voting: &BTreeSet<NodeId>) -> Vec<NodeV
 fn report<E: std::fmt::Display>(what: &str, result: Result<(), E>) {
     if let Err(error) = result {
         tracing::debug!(%error, "the catalog's leader could not {what}");
-    }
-}
-
-/// Gives a leadership to the voter that is closest among those on suitable nodes, and waits a little
-/// for it to take over.
-pub(crate) async fn hand_over(replica: &Arc<Replica>, is_suitable: impl Fn(NodeId) -> bool) {
-    if !replica.is_leader() {
-        return;
-    }
-    let status = replica.status();
-    let metrics = replica.raft().metrics().borrow_watched().clone();
-    let membership = metrics.membership_config.membership();
-    let suits =
-        |id: &u64| membership.get_node(id).is_some_and(|node| is_suitable(NodeId(node.node_id)));
-    let voters: BTreeSet<u64> = membership.voter_ids().filter(suits).collect();
-    let others = status
-        .matched
-        .iter()
-        .filter(|(id, _)| *id != replica.replica_id() && voters.contains(&id.0));
-    let Some((target, _)) = others.max_by_key(|(id, matched)| (*matched, std::cmp::Reverse(*id)))
-    else {
-        return;
-    };
-    hand_over_to(replica, *target).await;
-}
-
-/// Gives a leadership to a voter, and waits a little for it to take over.
-pub(crate) async fn hand_over_to(replica: &Arc<Replica>, target: ReplicaId) {
-    replica.rouse().await;
-    if replica.raft().trigger().transfer_leader(target.0).await.is_ok() {
-        let taken = async {
-            while replica.is_leader() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        drop(tokio::time::timeout(HAND_OVER_TIMEOUT, taken).await);
     }
 }

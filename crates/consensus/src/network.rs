@@ -391,6 +391,11 @@ impl NetTransferLeader<TypeConfig> for ReplicaClient {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+        // openraft tells all voters, so that their leases end. The heir's votes are granted in spite of
+        // those, and whoever gets this message campaigns.
+        if *req.to_node_id() != self.target {
+            return Ok(Ok(()));
+        }
         let message = wire::encode(&TransferMessage {
             to: self.target,
             from_leader: req.from_leader().into(),

@@ -3,6 +3,7 @@
 mod campaign;
 mod candidacy;
 mod feature_map;
+mod hand_over;
 mod leading;
 mod quiescence;
 mod reading;

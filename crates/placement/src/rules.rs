@@ -276,8 +276,7 @@ mod tests {
         );
     }
 
-    /// To the new replica it could go only by way of four voters: `chaos run zone-heal` has shown the shard's
-    /// writes to wait for half a second then.
+    /// To the new replica it could go only by way of four voters, which takes one more change of members.
     #[test]
     fn a_leader_that_leaves_a_crowded_zone_hands_over_to_a_voter_that_stays() {
         check(

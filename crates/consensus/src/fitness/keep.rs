@@ -17,7 +17,6 @@ use super::{Trouble, Vitals};
 use crate::host::Host;
 use crate::link::CallKind;
 use crate::members::is_close;
-use crate::membership::hand_over_to;
 use crate::replica::Replica;
 use crate::wire;
 
@@ -111,7 +110,7 @@ pub(crate) async fn act(host: Host) {
         let urgent = |replica: &&Arc<Replica>| is_round || replica.has_lost_quorum();
         let offers = replicas.iter().filter(urgent).filter_map(|replica| {
             let heir = memory.look(&host, replica, own)?;
-            Some(hand_over_to(replica, heir))
+            Some(replica.hand_over_to(heir))
         });
         let offers: Vec<_> = offers.collect();
         join_all(offers).await;

@@ -115,6 +115,23 @@ async fn a_shard_whose_heir_does_not_hear_that_it_should_lead_is_led_all_the_sam
     cluster.write(shard, 3).await;
 }
 
+/// No timer runs out within the test: the third voter leads only if it is asked.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_voter_is_asked_when_the_heir_does_not_take_over() {
+    let cluster = TestCluster::start_with(3, members::no_elections()).await;
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    let leader = cluster.leader_of(shard).await;
+    let (heir, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (host, node) = (cluster.nodes[leader].host(), cluster.nodes[heir].identity.node_id);
+    members::make_ready(&cluster, shard, (leader, heir), 1).await;
+    let expected = host.replica(shard).unwrap().state().descriptor.epoch;
+    deafen(&cluster, heir);
+    let transfer = MemberChange::TransferLeader { node };
+    let refused = host.change_members(shard, expected, &transfer).await.unwrap_err();
+    assert!(matches!(refused, MemberError::Refused(_)), "{refused}");
+    assert!(cluster.nodes[third].host().replica(shard).unwrap().is_leader());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_leads_whoever_follows_it() {
     let mut cluster = TestCluster::start(2).await;

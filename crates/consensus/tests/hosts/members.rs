@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{MemberChange, MemberError, ReadLevel, Replica};
+use anchorhold_consensus::{ConsensusConfig, MemberChange, MemberError, ReadLevel, Replica};
 use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome};
 use anchorhold_model::{AccountNumber, Epoch, Key, NodeId, ReplicaId, RequestId, ShardId};
 use anchorhold_storage::{GroupId, LogStore as _};
@@ -301,6 +301,59 @@ async fn the_leader_hands_over_only_to_a_voter_that_is_there() {
         matches!(answer, Err(MemberError::Refused(_))).then_some(())
     })
     .await;
+}
+
+/// Timers so long that nobody campaigns unasked while a test looks, however busy the machine is.
+pub(crate) fn no_elections() -> ConsensusConfig {
+    ConsensusConfig {
+        election_timeout_ms_min: 6_000,
+        election_timeout_ms_max: 9_000,
+        log_stall_ms: 60_000,
+        ..ConsensusConfig::default()
+    }
+}
+
+/// Writes an item and waits until the heir has it, and the leader knows that it may lead.
+pub(crate) async fn make_ready(
+    cluster: &TestCluster,
+    shard: ShardId,
+    (leader, heir): (usize, usize),
+    item: u64,
+) {
+    let id = cluster.write(shard, item).await;
+    eventually("the heir may lead", || {
+        let may_lead = cluster.nodes[leader].host().may_lead(node(cluster, heir));
+        let status = replica(cluster, leader, shard)?.status();
+        let is_known = status.matched.iter().all(|(_, matched)| matched.is_some());
+        replica(cluster, heir, shard)?.anchor(id).unwrap().filter(|_| may_lead && is_known)
+    })
+    .await;
+}
+
+/// Were all voters to campaign, another one would win now and then among three, and nobody among four.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_heir_takes_over_by_a_single_election_among_three_voters_and_among_four() {
+    let cluster = TestCluster::start_with(4, no_elections()).await;
+    let shard = cluster.create_account("one", Vec::new()).await[0];
+    for voters in [3, 4] {
+        if voters == 4 {
+            change(&cluster, shard, &add(&cluster, 3, NEW_ID)).await;
+            let (add, remove) = (vec![node(&cluster, 3)], Vec::new());
+            change(&cluster, shard, &MemberChange::ChangeVoters { add, remove }).await;
+        }
+        for round in 0..12 {
+            let leader = cluster.leader_of(shard).await;
+            let heir = (leader + 1 + round % (voters - 1)) % voters;
+            make_ready(&cluster, shard, (leader, heir), (100 * voters + round) as u64).await;
+            let term = |number| replica(&cluster, number, shard).unwrap().status().term;
+            let (before, expected) = (term(leader), epoch(&cluster, leader, shard));
+            let transfer = MemberChange::TransferLeader { node: node(&cluster, heir) };
+            let made =
+                cluster.nodes[leader].host().change_members(shard, expected, &transfer).await;
+            assert_eq!(made, Ok(expected), "round {round} with {voters} voters");
+            assert_eq!(term(heir), before + 1, "round {round} with {voters} voters");
+        }
+    }
 }
 
 /// A follower is taken out of a shard while it has yet to apply a split of it: the rows that the split
