@@ -284,9 +284,20 @@ impl ClientArgs {
     /// The demo whose processes are meant.
     ///
     /// # Errors
-    /// If there is none that runs.
+    /// If there is none that runs, or endpoints name another cluster and no flag the demo.
     pub(crate) fn find_demo(&self) -> anyhow::Result<StateFile> {
-        find_demo(self.demo.as_deref())
+        let file = find_demo(self.demo.as_deref())?;
+        let own = file.read()?.map(|state| state.endpoints()).unwrap_or_default();
+        let is_own =
+            |named: &String| own.contains(named) || own.contains(&format!("http://{named}"));
+        match self.endpoint.iter().find(|named| self.demo.is_none() && !is_own(named)) {
+            Some(other) => {
+                let problem = format!("{other} is no node of the demo that runs here");
+                let next = "leave the endpoints out if the demo is meant, or name it by --demo";
+                Err(Failure::new(Exit::NotFound, problem, next).into())
+            }
+            None => Ok(file),
+        }
     }
 }
 
