@@ -9,7 +9,7 @@
 //! | `01 shard(8)  04` | remains: set while only log and file are left of the shard, after a merge |
 //! | `02 …` | records by id, as `model::row` encodes them |
 
-use anchorhold_model::{KeyRange, ShardId, row};
+use anchorhold_model::{AnchorId, KeyRange, ShardId, row};
 
 const REPLICA: u8 = 1;
 const RECORD: u8 = 2;
@@ -62,6 +62,13 @@ pub(crate) fn record(key: &[u8]) -> Vec<u8> {
     let mut full = Vec::with_capacity(1 + key.len());
     full.push(RECORD);
     full.extend_from_slice(key);
+    full
+}
+
+/// The key of an anchor's record.
+pub(crate) fn anchor(id: AnchorId) -> [u8; 1 + row::ANCHOR_KEY_LENGTH] {
+    let mut full = [RECORD; _];
+    full[1..].copy_from_slice(&row::anchor_key(id));
     full
 }
 

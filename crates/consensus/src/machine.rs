@@ -225,7 +225,7 @@ impl Records for StoredRecords<'_> {
     }
 
     fn anchor(&self, id: AnchorId) -> Result<Option<Arc<Anchor>>, StateError> {
-        let row = self.state.get(&keys::record(&row::anchor_key(id)))?;
+        let row = self.state.get(&keys::anchor(id))?;
         row.map(|row| row::decode_anchor(&row).map(Arc::new).map_err(damaged)).transpose()
     }
 

@@ -25,7 +25,7 @@ use anchorhold_model::catalog::{
     CatalogCommand, CatalogEntry, CatalogOutcome, CatalogState, DEFAULT_CLASS,
 };
 use anchorhold_model::{
-    Anchor, AnchorId, Command, Key, KeyRange, NodeId, OperationId, Outcome, Records, ReplicaId,
+    Anchor, AnchorId, Command, Key, KeyRange, NodeId, OperationId, Outcome, ReplicaId,
     ShardDescriptor, ShardId, ShardState, Stamp, Timestamp, Write, row,
 };
 use anchorhold_storage::{Glance, GroupId, LogStore, StateError};
@@ -43,9 +43,7 @@ use crate::host::Listener;
 use crate::keys;
 use crate::link::Peers;
 use crate::log::GroupLogStorage;
-use crate::machine::{
-    Applied, Machine, MachineShared, StoredRecords, damaged, membership_of, normal_payload,
-};
+use crate::machine::{Applied, Machine, MachineShared, damaged, membership_of, normal_payload};
 use crate::merge::Merges;
 use crate::network::Network;
 use crate::pace::{Bulk, Pace};
@@ -656,9 +654,10 @@ impl Replica {
     /// # Errors
     /// If the state cannot be read.
     pub fn anchor(&self, id: AnchorId) -> Result<Option<Arc<Anchor>>, StateError> {
-        let shard = self.shared.shard.load();
-        let (state, count) = (&*self.shared.state, &self.shared.count);
-        StoredRecords { state, shard: &shard, count }.anchor(id)
+        let mut found = None;
+        let mut decode = |stored: &[u8]| found = Some(row::decode_anchor(stored).map(Arc::new));
+        self.shared.state.peek(&keys::anchor(id), &mut decode)?;
+        found.transpose().map_err(damaged)
     }
 
     /// Visits stored anchors of a range in id order until `visit` breaks. Only the part of the

@@ -119,6 +119,13 @@ impl StateStore for MemoryState {
         Ok(self.inner.read().rows.get(key).cloned())
     }
 
+    fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
+        if let Some(value) = self.inner.read().rows.get(key) {
+            show(value);
+        }
+        Ok(())
+    }
+
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {
         self.visit(range, Vec::clone, |key, value| visit(key, value));
         Ok(())

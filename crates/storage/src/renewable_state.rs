@@ -340,6 +340,10 @@ impl StateStore for RenewableState {
         self.current.load().get(key)
     }
 
+    fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
+        self.current.load().peek(key, show)
+    }
+
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {
         self.current.load_full().scan(range, visit)
     }

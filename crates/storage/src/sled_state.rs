@@ -321,6 +321,19 @@ impl StateStore for SledState {
         self.get_settled(key)
     }
 
+    fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
+        if let Some(gathered) = self.shared.buffer.get(key) {
+            gathered.iter().for_each(|value| show(value));
+            return Ok(());
+        }
+        match self.shared.engine.find(key)? {
+            None => {}
+            Some(Found::Whole(stored)) => show(Found::whole(&stored)),
+            Some(Found::Long(_)) => self.get_settled(key)?.iter().for_each(|value| show(value)),
+        }
+        Ok(())
+    }
+
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {
         self.walk(range, &mut |key, met| match met {
             Met::Here(value) => Ok(visit(key, value)),

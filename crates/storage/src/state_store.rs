@@ -149,6 +149,13 @@ pub trait StateStore: Send + Sync + 'static {
     /// [`StateError`] if it cannot be read.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StateError>;
 
+    /// Shows a row's value if there is one, without a copy. For rows that are most likely there: `get`
+    /// is quicker to say that one is not. `show` must not use the store.
+    ///
+    /// # Errors
+    /// [`StateError`] if it cannot be read.
+    fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError>;
+
     /// Visits the rows of a range in key order until `visit` breaks. Beside writers the view is
     /// fuzzy: hold the group's apply for a consistent one.
     ///
@@ -261,6 +268,10 @@ pub trait StateLayer: Send + Sync + 'static {
 impl<L: StateLayer> StateStore for L {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StateError> {
         self.inner().get(key)
+    }
+
+    fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
+        self.inner().peek(key, show)
     }
 
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {

@@ -50,7 +50,7 @@ pub(super) struct Inventory {
     pub(super) named: NamedFiles,
 }
 
-/// A row as a scan finds it.
+/// A row as the tree holds it.
 pub(super) enum Found {
     Whole(sled::IVec),
     Long(LongRef),
@@ -106,6 +106,20 @@ impl Engine {
         }
     }
 
+    /// A row, without a look at the keys first: that misses the processor's caches, and is of no use for
+    /// a row that is there.
+    pub(super) fn find(&self, key: &[u8]) -> Result<Option<Found>, StateError> {
+        let stored = self.call(|| self.tree.get(layout::row_key(key)));
+        stored.map_err(|error| self.failure(error))?.map(|stored| self.found(stored)).transpose()
+    }
+
+    fn found(&self, stored: sled::IVec) -> Result<Found, StateError> {
+        match self.decode(&stored)? {
+            Stored::Whole(_) => Ok(Found::Whole(stored)),
+            Stored::Long(reference) => Ok(Found::Long(reference)),
+        }
+    }
+
     /// What the tree holds of a row.
     fn stored(&self, row_key: &[u8], key_hash: u64) -> Result<Option<sled::IVec>, StateError> {
         if !self.keys.may_hold(key_hash) {
@@ -139,12 +153,8 @@ impl Engine {
         let mut rows = self.tree.range(layout::row_key(range.start)..layout::row_key(range.end));
         std::iter::from_fn(move || {
             let row = self.call(|| rows.next())?;
-            Some(row.map_err(|error| self.failure(error)).and_then(|(key, stored)| {
-                match self.decode(&stored)? {
-                    Stored::Whole(_) => Ok((key, Found::Whole(stored))),
-                    Stored::Long(reference) => Ok((key, Found::Long(reference))),
-                }
-            }))
+            let row = row.map_err(|error| self.failure(error));
+            Some(row.and_then(|(key, stored)| Ok((key, self.found(stored)?))))
         })
     }
 
@@ -292,7 +302,7 @@ impl Engine {
 impl Found {
     /// The value of a row stored whole.
     pub(super) fn whole(stored: &sled::IVec) -> &[u8] {
-        // `range` has decoded it before.
+        // `Engine::found` has decoded it before.
         stored.get(1..).unwrap_or_default()
     }
 }

@@ -79,8 +79,17 @@ pub fn commit(store: &dyn StateStore, rows: &[(&[u8], Option<&[u8]>)]) {
     store.commit(Batch { rows }).expect("a commit succeeds");
 }
 
+/// A row that nobody writes meanwhile, by both ways to it.
 fn get(store: &dyn StateStore, key: &[u8]) -> Option<Vec<u8>> {
-    store.get(key).expect("a get succeeds")
+    let found = store.get(key).expect("a get succeeds");
+    assert!(peek(store, key) == found, "a peek shows what a get gives");
+    found
+}
+
+fn peek(store: &dyn StateStore, key: &[u8]) -> Option<Vec<u8>> {
+    let mut shown = None;
+    store.peek(key, &mut |value| shown = Some(value.to_vec())).expect("a peek succeeds");
+    shown
 }
 
 const END: &[u8] = &[0xff; KEY_BYTES_MAX + 1];
@@ -308,9 +317,11 @@ fn readers_beside_a_writer_see_whole_values(store: &dyn StateStore) {
         });
         let mut newest = 0;
         while !done.load(Ordering::Acquire) {
-            let found = round_of(&get(store, &keys[5]).expect("the row is always there"));
-            assert!(newest <= found, "a get went back behind an earlier one");
-            newest = found;
+            for found in [store.get(&keys[5]).expect("a get succeeds"), peek(store, &keys[5])] {
+                let found = round_of(&found.expect("the row is always there"));
+                assert!(newest <= found, "a read went back behind an earlier one");
+                newest = found;
+            }
         }
     });
     assert_eq!(rows(store, b"", END).iter().map(|(_, value)| round_of(value)).min(), Some(ROUNDS));
