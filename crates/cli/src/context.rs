@@ -65,7 +65,7 @@ pub(crate) struct ClientArgs {
         long,
         global = true,
         value_name = "DIR",
-        env = "ANCHORHOLD_DEMO",
+        env = DEMO_VARIABLE,
         help_heading = "Cluster"
     )]
     demo: Option<PathBuf>,
@@ -92,6 +92,7 @@ pub(crate) struct ClientArgs {
     pub(crate) output: Format,
 }
 
+const DEMO_VARIABLE: &str = "ANCHORHOLD_DEMO";
 const KEY_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY";
 const KEY_FILE_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY_FILE";
 
@@ -290,7 +291,8 @@ impl ClientArgs {
         let own = file.read()?.map(|state| state.endpoints()).unwrap_or_default();
         let is_own =
             |named: &String| own.contains(named) || own.contains(&format!("http://{named}"));
-        match self.endpoint.iter().find(|named| self.demo.is_none() && !is_own(named)) {
+        let is_unnamed = is_from(DEMO_VARIABLE, &self.demo);
+        match self.endpoint.iter().find(|named| is_unnamed && !is_own(named)) {
             Some(other) => {
                 let problem = format!("{other} is no node of the demo that runs here");
                 let next = "leave the endpoints out if the demo is meant, or name it by --demo";

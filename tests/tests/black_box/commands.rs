@@ -45,8 +45,6 @@ impl Shell {
         command.env("ANCHORHOLD_ENDPOINTS", &self.endpoints);
         command.env("ANCHORHOLD_ADMIN_KEY", &self.admin_key);
         command.env("ANCHORHOLD_API_KEY", &self.api_key);
-        // Whoever runs the tests may have a demo running.
-        command.env_remove("ANCHORHOLD_DEMO");
         command
     }
 
@@ -539,14 +537,10 @@ async fn until_json<T>(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zone_of_the_demo_is_not_killed_while_endpoints_name_another_cluster() {
     let demo = TestCluster::start("").await.unwrap();
-    let run_time = tempfile::tempdir().unwrap();
-    std::fs::create_dir(run_time.path().join("anchorhold")).unwrap();
-    let data_dir = demo.data_dir().into_os_string().into_encoded_bytes();
-    std::fs::write(run_time.path().join("anchorhold/demo"), data_dir).unwrap();
     let kill = |endpoint: &str| {
         let mut command = Command::new(binary::anchorhold().unwrap());
         command.args(["zone", "kill", &demo.nodes()[2].zone, "--endpoint", endpoint]);
-        command.env("XDG_RUNTIME_DIR", run_time.path()).output().unwrap()
+        command.env("ANCHORHOLD_DEMO", demo.data_dir()).output().unwrap()
     };
     let refused = kill("127.0.0.1:1");
     assert_eq!(refused.status.code(), Some(NOT_FOUND), "{refused:?}");
