@@ -235,11 +235,15 @@ impl Shared {
             if fits && is_short {
                 return Ok(());
             }
-            if !fits && (failures < state.room.failures || !may_wait) {
+            if !fits && failures < state.room.failures {
                 return Err(LogError::NoSpace);
             }
             if !fits {
                 state.room.wanted = state.room.wanted.max(bytes + spared);
+            }
+            if !may_wait {
+                // The room is made all the same: nothing else may ever ask for as much.
+                return Err(LogError::NoSpace);
             }
             self.work.notify_one();
             self.room.wait(state);
