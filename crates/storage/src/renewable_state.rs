@@ -21,7 +21,7 @@
 //!
 //! Not here: when a state is to be renewed (`server::renew`).
 
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
@@ -295,8 +295,8 @@ impl RenewableState {
     }
 
     fn is_locked(&self, store: &Path) -> bool {
-        File::open(store.join("lock"))
-            .is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+        RealLock::take(&store.join("lock"))
+            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 }
 

@@ -65,6 +65,13 @@ const SAME_ID_SECONDS_MAX: u64 = 600;
 /// Seconds after which a node has given up whatever was sent: more than any deadline of an import.
 const ON_ITS_WAY_SECONDS_MAX: u64 = 200;
 
+impl Drop for Ledger {
+    fn drop(&mut self) {
+        // By name: a process that is being started holds a copy of the file, and closing would not do.
+        drop(self.file.unlock());
+    }
+}
+
 impl Ledger {
     /// Opens the progress file of an import, or begins one.
     ///
@@ -376,6 +383,8 @@ mod tests {
         let path = directory.path().join("p");
         let first = Ledger::open(&path, &identity()).unwrap();
         assert!(Ledger::open(&path, &identity()).is_err());
+        // As a process has it that is being started.
+        let _copy = first.file.try_clone().unwrap();
         drop(first);
         Ledger::open(&path, &identity()).unwrap();
     }
