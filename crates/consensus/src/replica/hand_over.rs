@@ -29,7 +29,8 @@ impl Replica {
     }
 
     /// Hands over to a voter, or to another one if that does not take over in time. Returns when this
-    /// replica leads no more, or all have been asked.
+    /// replica leads no more, or all have been asked. One that has lost its quorum asks only the heir: it
+    /// would not hear what comes of that, and falls silent, so that an election follows if nothing does.
     pub(crate) async fn hand_over_to(&self, heir: ReplicaId) {
         self.rouse().await;
         let others = self.heirs().into_iter().map(|(id, _)| id).filter(|id| *id != heir);
