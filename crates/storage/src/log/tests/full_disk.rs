@@ -102,3 +102,21 @@ fn an_entry_larger_than_a_segment_gets_a_segment_of_its_size() {
     assert_eq!(log.groups().len(), 3001);
     assert_eq!(log.group(a).unwrap().last, Some(at(1, 6)));
 }
+
+#[test]
+fn room_is_made_for_a_change_that_was_refused_because_it_could_not_wait() {
+    let config = LogConfig { segment_bytes: 16 << 10, ..small() };
+    let opened =
+        SegmentedLog::open_stepped(Arc::new(MemoryFs::new()), Path::new(DIR), config, false);
+    let (log, mut stepper) = opened.unwrap();
+    let mut apply = || {
+        let (done, outcome) = std::sync::mpsc::channel();
+        let longer_than_a_segment = append(group(1), 1, 0..100, 300);
+        log.submit(longer_than_a_segment, Box::new(move |result| done.send(result).unwrap()));
+        stepper.step(usize::MAX);
+        outcome.try_recv().unwrap()
+    };
+    assert!(matches!(apply(), Err(LogError::NoSpace)));
+    apply().unwrap();
+    assert_eq!(read_all(&log, group(1)).len(), 100);
+}

@@ -262,21 +262,3 @@ fn copies_are_few_beside_callers_that_wait_until_the_log_is_far_too_large() {
     }
     assert!((16 << 10..40 << 10).contains(&copied[0]) && 200 << 10 < copied[1], "{copied:?}");
 }
-
-#[test]
-fn room_is_made_for_a_change_that_was_refused_because_it_could_not_wait() {
-    let config = LogConfig { segment_bytes: 16 << 10, ..small() };
-    let opened =
-        SegmentedLog::open_stepped(Arc::new(MemoryFs::new()), Path::new(DIR), config, false);
-    let (log, mut stepper) = opened.unwrap();
-    let mut apply = || {
-        let (done, outcome) = std::sync::mpsc::channel();
-        let longer_than_a_segment = append(group(1), 1, 0..100, 300);
-        log.submit(longer_than_a_segment, Box::new(move |result| done.send(result).unwrap()));
-        stepper.step(usize::MAX);
-        outcome.try_recv().unwrap()
-    };
-    assert!(matches!(apply(), Err(LogError::NoSpace)));
-    apply().unwrap();
-    assert_eq!(read_all(&log, group(1)).len(), 100);
-}
