@@ -5,11 +5,12 @@
 //! who it was could vote twice.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use anchorhold_consensus::Identity;
 use anchorhold_model::NodeId;
+use anchorhold_storage::fs::RealLock;
 use sha2::{Digest, Sha256};
 
 /// A locked data directory.
@@ -17,7 +18,7 @@ use sha2::{Digest, Sha256};
 pub struct DataDir {
     path: PathBuf,
     /// Held until the process ends or this is dropped.
-    lock: File,
+    _lock: RealLock,
 }
 
 /// Why a data directory cannot be used.
@@ -51,14 +52,6 @@ pub enum DataDirError {
     },
 }
 
-impl Drop for DataDir {
-    fn drop(&mut self) {
-        // By name: a process that is being started right now holds a copy of the file for a moment, and
-        // closing this one would not do.
-        drop(self.lock.unlock());
-    }
-}
-
 impl DataDir {
     /// Creates the directory if needed and locks it.
     ///
@@ -67,16 +60,12 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
         fs::create_dir_all(path).map_err(io)?;
-        let lock = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(path.join("LOCK"))
-            .map_err(io)?;
-        match lock.try_lock() {
-            Ok(()) => Ok(Self { path: path.to_owned(), lock }),
-            Err(fs::TryLockError::WouldBlock) => Err(DataDirError::InUse { path: path.to_owned() }),
-            Err(fs::TryLockError::Error(source)) => Err(io(source)),
+        match RealLock::take(&path.join("LOCK")) {
+            Ok(lock) => Ok(Self { path: path.to_owned(), _lock: lock }),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                Err(DataDirError::InUse { path: path.to_owned() })
+            }
+            Err(source) => Err(io(source)),
         }
     }
 
@@ -136,7 +125,7 @@ impl DataDir {
         let path = self.path.join(name);
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(DataDirError::Io { path, source }),
         };
         let damaged = |reason: &str| DataDirError::Damaged {

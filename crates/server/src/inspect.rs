@@ -6,13 +6,14 @@
 //!
 //! Not here: showing it (`cli`), repairing anything (a node's start does).
 
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anchorhold_consensus::inspect::{self, EntrySummary, StateSummary};
+use anchorhold_storage::fs::RealLock;
 use anchorhold_storage::log_store::{GroupId, GroupLog, LogEntry, LogStore, ReadError};
 use anchorhold_storage::overlay_fs::OverlayFs;
 use anchorhold_storage::snapshot::{self, SnapshotError, SnapshotFile};
@@ -63,7 +64,7 @@ pub enum InspectError {
 #[derive(Debug)]
 pub struct Inspection {
     dir: PathBuf,
-    _lock: File,
+    _lock: RealLock,
 }
 
 /// A log that opens.
@@ -136,17 +137,15 @@ impl Inspection {
     pub fn open(dir: &Path) -> Result<Self, InspectError> {
         let dir = dir.to_owned();
         let lock_path = dir.join("LOCK");
-        let lock = match File::open(&lock_path) {
-            Ok(lock) => lock,
+        match RealLock::share(&lock_path) {
+            Ok(lock) => Ok(Self { dir, _lock: lock }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(InspectError::NoDataDir { dir, missing: "LOCK" });
+                Err(InspectError::NoDataDir { dir, missing: "LOCK" })
             }
-            Err(source) => return Err(InspectError::Io { path: lock_path, source }),
-        };
-        match lock.try_lock_shared() {
-            Ok(()) => Ok(Self { dir, _lock: lock }),
-            Err(TryLockError::WouldBlock) => Err(InspectError::InUse { dir }),
-            Err(TryLockError::Error(source)) => Err(InspectError::Io { path: lock_path, source }),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Err(InspectError::InUse { dir })
+            }
+            Err(source) => Err(InspectError::Io { path: lock_path, source }),
         }
     }
 

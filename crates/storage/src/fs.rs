@@ -17,8 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use memory::{Fault, MemoryFs};
-pub use real::RealFs;
-pub(crate) use real::RealLock;
+pub use real::{RealFs, RealLock};
 
 /// A directory tree. Files that must not run out of space later are made with their full length.
 pub trait FileSystem: Send + Sync + 'static {

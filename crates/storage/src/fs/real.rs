@@ -1,6 +1,6 @@
 //! The operating system's file system.
 
-use std::fs::{self, OpenOptions, TryLockError};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -16,20 +16,32 @@ pub struct RealFs;
 
 struct RealFile(fs::File);
 
-/// The open file is the lock. It is given back by name: a process that is being started right now holds
-/// a copy of the file for a moment, and closing this one would not do.
+/// A lock on a file of the operating system, held until this is dropped.
+///
+/// It is given back by name: a process that is being started right now holds a copy of the file for a
+/// moment, and closing this one would not do.
 #[derive(Debug)]
-pub(crate) struct RealLock(fs::File);
+pub struct RealLock(fs::File);
 
 impl RealLock {
-    /// As [`FileSystem::lock`].
-    pub(crate) fn take(path: &Path) -> io::Result<Self> {
+    /// Keeps everybody else out. Makes the file if there is none.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::WouldBlock`] if somebody holds it; whatever the disk says.
+    pub fn take(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Self(file)),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        file.try_lock()?;
+        Ok(Self(file))
+    }
+
+    /// Keeps out whoever would [`take`](Self::take) it. Changes nothing on the disk.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::WouldBlock`] if it is taken, [`io::ErrorKind::NotFound`] if there is no such file.
+    pub fn share(path: &Path) -> io::Result<Self> {
+        let file = fs::File::open(path)?;
+        file.try_lock_shared()?;
+        Ok(Self(file))
     }
 }
 
@@ -154,5 +166,30 @@ mod tests {
             let file = RealFs.create(&dir.path().join(length.to_string()), length).unwrap();
             assert_eq!(file.length().unwrap(), length);
         }
+    }
+
+    #[test]
+    fn a_lock_is_given_back_although_a_process_that_starts_holds_a_copy_of_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        for lock in [RealLock::take, RealLock::share] {
+            let held = lock(&path).unwrap();
+            assert_eq!(RealLock::take(&path).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+            let _copy = held.0.try_clone().unwrap();
+            drop(held);
+            RealLock::take(&path).unwrap();
+        }
+    }
+
+    #[test]
+    fn only_a_lock_that_is_there_and_not_taken_can_be_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        assert_eq!(RealLock::share(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
+        let taken = RealLock::take(&path).unwrap();
+        assert_eq!(RealLock::share(&path).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        drop(taken);
+        let _first = RealLock::share(&path).unwrap();
+        RealLock::share(&path).unwrap();
     }
 }
