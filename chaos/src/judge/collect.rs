@@ -205,8 +205,8 @@ where
     let begun = Instant::now();
     let mut whole = BTreeMap::new();
     loop {
-        // Asked first: each replica that has left since it was listed takes a whole deadline to say so, and
-        // a reading that used the time up like that says how things stood when it began.
+        // Asked first: a node that is silent takes a whole deadline, and a reading that used the time up like
+        // that says how things stood when it began.
         let is_last = SETTLE_MAX <= begun.elapsed();
         let mut shards = read().await?;
         if is_last || shards.iter().all(FinalShard::is_settled) {
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_first_reading_that_waited_for_moved_replicas_is_not_the_last() {
+    async fn a_first_reading_that_used_the_time_up_is_not_the_last() {
         let moved = shard(&[Some((7, "aa")), None, Some((7, "aa"))]);
         let mut readings = [moved, shard(&[Some((8, "aa")); 3])].into_iter();
         let read = || {

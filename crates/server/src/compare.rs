@@ -190,7 +190,8 @@ impl Core {
         Some((nodes, applied.unwrap_or(0)))
     }
 
-    fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
+    /// This node's replica of a shard, or of the catalog.
+    pub(crate) fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
         match shard {
             ShardId::CATALOG => Some(self.host.catalog_replica()),
             _ => self.host.replica(shard),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anchorhold_chaos::load::Load;
 use anchorhold_client::AdminClient;
 use anchorhold_cluster::Topology;
-use anchorhold_proto::{admin_v1, v1};
+use anchorhold_proto::{Reason, admin_v1, reason_of, v1};
 use anchorhold_tests::cluster::{TestAccount, TestCluster};
 use anchorhold_tests::wait::until;
 
@@ -148,4 +148,22 @@ async fn a_node_is_drained_and_leaves_under_load_and_no_client_sees_an_error() {
     let mut expected: Vec<&String> = written.iter().map(|anchor| &anchor.id).collect();
     expected.sort();
     assert!(list(&client, 500).await.iter().eq(expected), "what was written is what is listed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_replica_says_so_and_is_not_asked_for_its_digest_again() {
+    let cluster = TestCluster::start_topology(Topology::three_zones(2), "").await.unwrap();
+    let account = cluster.account(1).await.unwrap();
+    let shard_id = shards(&operator(&cluster), &account).await[0].shard_id;
+    until("three nodes give a digest, and the others have no replica", || async {
+        let mut refusals = Vec::new();
+        for node in 0..cluster.nodes().len() {
+            let rpc = cluster.admin(node);
+            let request = rpc.request(admin_v1::GetReplicaDigestRequest { shard_id });
+            let reply = rpc.clusters().get_replica_digest(request).await;
+            refusals.extend(reply.err().map(|status| reason_of(&status)));
+        }
+        if refusals == [Some(Reason::ShardNotFound); 3] { Ok(()) } else { Err(refusals) }
+    })
+    .await;
 }

@@ -17,7 +17,7 @@ use anchorhold_proto::{Failure, PageToken, QueryHash, Reason};
 use anchorhold_storage::DiskState;
 use tonic::{Request, Response, Status};
 
-use super::{Call, Door};
+use super::{Call, Door, debug};
 use crate::authorize::{Audience, Caller};
 use crate::report::{NodeReport, ReplicaReport};
 use crate::request::{NoDigest, NodeReply, NodeRequest};
@@ -413,6 +413,7 @@ async fn replica_digest(
     request: wire::GetReplicaDigestRequest,
 ) -> Result<wire::GetReplicaDigestResponse, Failure> {
     let shard = known_shard(&call, request.shard_id).await?;
+    debug::replica(&call.core, request.shard_id)?;
     let digested = call.core.digest(shard, None, call.deadline.remaining(), u64::MAX).await;
     let found = digested.map_err(|error| match error {
         NoDigest::Unknown(why) => Failure::new(Reason::ShardUnavailable, why),

@@ -232,13 +232,9 @@ async fn within<T>(call: &Call, work: impl Future<Output = T>) -> Result<T, Fail
     })
 }
 
-fn replica(core: &Core, shard_id: u64) -> Result<Arc<Replica>, Failure> {
-    let shard = ShardId(shard_id);
-    let found = match shard {
-        ShardId::CATALOG => Some(core.host.catalog_replica()),
-        _ => core.host.replica(shard),
-    };
-    found.ok_or_else(|| {
+/// The replica of the node that is asked. If it has none, asking it again is of no use.
+pub(super) fn replica(core: &Core, shard_id: u64) -> Result<Arc<Replica>, Failure> {
+    core.replica(ShardId(shard_id)).ok_or_else(|| {
         let message = format!("node {} has no replica of shard {shard_id}", core.place.node);
         Failure::new(Reason::ShardNotFound, message)
     })
