@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::AtomicU32;
 
 use tempfile::TempDir;
@@ -262,44 +263,50 @@ fn an_old_state_that_is_still_read_goes_although_the_disk_is_short_of_room() {
     assert_eq!(names(dir.path()), ["lock", "owner", "renewed-2"]);
 }
 
-/// Rows of a kilobyte each that are on the disk, in a state with so much memory for cached pages. Then
-/// bytes of some of them are changed on the disk, behind the state's back.
+const SPOILT_ROWS: u64 = 12_000;
+const MARK: &[u8] = b"<as it was written>";
+
+/// Rows of a kilobyte each that are on the disk, in a state with so much memory for cached pages. Then a
+/// byte of each is changed on the disk, behind the state's back. Of each, because sled evicts late and by
+/// chance: however small its cache, it may hold any dozen of them.
 fn spoilt(dir: &Path, cache_bytes_max: u64) -> RenewableState {
-    const ROWS: u64 = 12_000;
     let (state, _) = RenewableState::open(dir, SledConfig { cache_bytes_max }).unwrap();
     let row = |number: u64| {
-        let text = [format!("<{number:08}>").into_bytes(), value(number, 1_000)].concat();
+        let text = [MARK, &value(number, 1_000)].concat();
         (number.to_be_bytes().to_vec(), Some(text))
     };
-    for first in (0..ROWS).step_by(500) {
+    for first in (0..SPOILT_ROWS).step_by(500) {
         state.commit(Batch { rows: (first..first + 500).map(row).collect() }).unwrap();
     }
     state.checkpoint().unwrap();
     let db = dir.join("current/sled/db");
-    let mut bytes = fs::read(&db).unwrap();
+    let bytes = fs::read(&db).unwrap();
+    let file = fs::File::options().write(true).open(&db).unwrap();
     let mut changed = 0;
-    for number in (0..ROWS).step_by(1_000) {
-        let text = format!("<{number:08}>").into_bytes();
-        let places = bytes.windows(text.len()).enumerate().filter(|(_, found)| *found == text);
-        for place in places.map(|(place, _)| place).collect::<Vec<_>>() {
-            bytes[place + 1] ^= 1;
-            changed += 1;
-        }
+    for (place, _) in (0..).zip(bytes.windows(MARK.len())).filter(|(_, found)| *found == MARK) {
+        file.write_all_at(b"!", place).unwrap();
+        changed += 1;
     }
-    assert!(12 <= changed, "{changed} rows are on the disk");
-    fs::write(&db, bytes).unwrap();
+    assert!(SPOILT_ROWS <= changed, "{changed} rows are on the disk");
     state
 }
 
+/// A scan that ends well has shown every row as it was written.
 fn read_all(state: &RenewableState) -> Result<(), StateError> {
-    state.scan(b""..END, &mut |_, _| ControlFlow::Continue(()))
+    let mut sound = 0;
+    state.scan(b""..END, &mut |_, value| {
+        sound += u64::from(value.starts_with(MARK));
+        ControlFlow::Continue(())
+    })?;
+    assert_eq!(sound, SPOILT_ROWS);
+    Ok(())
 }
 
 #[test]
 fn reading_all_rows_finds_what_the_disk_has_spoilt_of_rows_that_are_not_cached() {
     let dir = tempfile::tempdir().unwrap();
     let state = spoilt(dir.path(), 1 << 20);
-    let error = read_all(&state).expect_err("most rows are read from the disk");
+    let error = read_all(&state).expect_err("many rows are read from the disk");
     println!("{error}");
     drop(state);
     assert!(matches!(open(dir.path()).1, Opened::Discarded { .. }));
