@@ -1,4 +1,4 @@
-//! Tests of the log, from the contract down to each byte. `docs/log-tests.md` says which is where.
+//! Tests of the log, from the contract down to each byte. `docs/internals/testing.md` lists them.
 
 mod aside;
 mod conformance;
