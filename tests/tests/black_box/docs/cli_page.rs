@@ -1,0 +1,166 @@
+//! Generates `docs/cli.md` from what `--help` prints for every command of the binary.
+
+use std::fmt::Write as _;
+use std::process::Command;
+
+use anchorhold_tests::binary;
+
+use super::check_generated;
+
+const HEAD: &str = "\
+# Commands
+
+One binary runs a node, administers a cluster, and reads and writes anchors. Results go to standard
+output, progress and hints to standard error. `--help` prints the same text as this page.
+[Concepts](concepts.md#terms) explains the terms.
+";
+
+/// The heading in `--help` of the flags that all commands share which talk to a cluster.
+const SHARED: &str = "Cluster";
+/// An item begins at most this far from the margin; its description goes on further right.
+const ITEM_INDENT_MAX: usize = 6;
+
+/// What `--help` says of one command.
+#[derive(Default)]
+struct Help {
+    about: String,
+    usage: String,
+    sections: Vec<Section>,
+    /// Free text after the sections.
+    epilogue: String,
+}
+
+#[derive(Clone, PartialEq)]
+struct Section {
+    heading: String,
+    /// Name and description.
+    items: Vec<(String, String)>,
+}
+
+#[test]
+fn the_page_of_commands_lists_every_one_with_its_flags() {
+    let shared = Help::of("anchorhold cluster").section(SHARED).unwrap().clone();
+    let mut page = String::from(HEAD);
+    write_command(&mut page, "anchorhold", &shared);
+    page.push_str("\n## Connection flags\n\nEvery command that talks to a cluster takes these.\n");
+    write_table(&mut page, "anchorhold", &shared);
+    check_generated("docs/cli.md", &page);
+}
+
+/// Writes a command, then those below it.
+fn write_command(page: &mut String, command: &str, shared: &Section) {
+    let help = Help::of(command);
+    let level = "#".repeat(command.split(' ').count().max(2));
+    let (about, usage) = (escaped(help.about.trim()), help.usage.trim());
+    write!(page, "\n{level} {command}\n\n{about}\n\n```text\n{usage}\n```\n").unwrap();
+    for section in help.sections.iter().filter(|section| *section != shared) {
+        write_table(page, command, section);
+    }
+    if help.sections.contains(shared) {
+        page.push_str("\nTakes the [connection flags](#connection-flags).\n");
+    }
+    if !help.epilogue.is_empty() {
+        write!(page, "\n```text\n{}```\n", help.epilogue).unwrap();
+    }
+    for (name, _) in help.section("Commands").into_iter().flat_map(|section| &section.items) {
+        write_command(page, &subcommand(command, name), shared);
+    }
+}
+
+/// The command line of a subcommand, which `--help` lists with its aliases: `explain, --explain`.
+fn subcommand(command: &str, names: &str) -> String {
+    format!("{command} {}", names.split_once(',').map_or(names, |(name, _)| name))
+}
+
+fn write_table(page: &mut String, command: &str, Section { heading, items }: &Section) {
+    if items.is_empty() {
+        return;
+    }
+    let column = if heading == SHARED { "options" } else { heading };
+    write!(page, "\n| {} | meaning |\n|---|---|\n", column.to_lowercase()).unwrap();
+    for (name, description) in items {
+        let name = match heading.as_str() {
+            "Commands" => format!("[`{name}`](#{})", subcommand(command, name).replace(' ', "-")),
+            _ => format!("`{name}`"),
+        };
+        // `--help` shows the value of a variable after its name, and here there is none.
+        let description = description.replace("=]", "]");
+        let [name, description] =
+            [name, escaped(&description)].map(|cell| cell.replace('|', "\\|"));
+        writeln!(page, "| {name} | {description} |").unwrap();
+    }
+}
+
+/// Keeps Markdown from taking plain text for markup. Code spans stay as they are.
+fn escaped(text: &str) -> String {
+    let parts = text.split('`').enumerate().map(|(index, part)| match index % 2 {
+        0 => part.replace('<', "\\<").replace('*', "\\*"),
+        _ => part.to_owned(),
+    });
+    parts.collect::<Vec<_>>().join("`")
+}
+
+impl Help {
+    /// Asks the binary. With no variables and no terminal, the text is the same on every machine.
+    fn of(command: &str) -> Self {
+        let output = Command::new(binary::anchorhold().unwrap())
+            .args(command.split(' ').skip(1))
+            .arg("--help")
+            .env_clear()
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{command} --help: {output:?}");
+        Self::parse(&String::from_utf8(output.stdout).unwrap())
+    }
+
+    fn parse(text: &str) -> Self {
+        let (about, rest) = text.split_once("Usage: ").unwrap();
+        let (usage, rest) = rest.split_once("\n\n").unwrap();
+        let usage = usage.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+        let mut help = Self { about: about.to_owned(), usage, ..Self::default() };
+        for line in rest.lines() {
+            let is_indented = line.is_empty() || line.starts_with(' ');
+            let heading = line.strip_suffix(':').filter(|words| words.split(' ').count() <= 3);
+            match (help.epilogue.is_empty(), is_indented, heading) {
+                (true, true, _) => help.sections.last_mut().unwrap().add(line),
+                (true, false, Some(heading)) => {
+                    help.sections.push(Section { heading: heading.to_owned(), items: Vec::new() });
+                }
+                _ => writeln!(help.epilogue, "{line}").unwrap(),
+            }
+        }
+        for section in &mut help.sections {
+            section.items.retain(|(name, _)| name != "help" && name != "-h, --help");
+        }
+        help
+    }
+
+    fn section(&self, heading: &str) -> Option<&Section> {
+        self.sections.iter().find(|section| section.heading == heading)
+    }
+}
+
+impl Section {
+    /// Takes a line that begins an item or continues the description of the last one.
+    fn add(&mut self, line: &str) {
+        let text = line.trim();
+        if text.is_empty() {
+            return;
+        }
+        if line.len() - line.trim_start().len() <= ITEM_INDENT_MAX {
+            let (name, description) = text.split_once("  ").unwrap_or((text, ""));
+            self.items.push((name.to_owned(), description.trim().to_owned()));
+            return;
+        }
+        let (_, description) = self.items.last_mut().unwrap();
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        // The possible values of a flag come as a list, after a paragraph without a full stop.
+        let (gap, text) = match text.strip_prefix("- ") {
+            Some(value) => (if description.ends_with(':') { " " } else { "; " }, value),
+            None if description.is_empty() => ("", text.as_str()),
+            None if text == "Possible values:" && !description.ends_with('.') => (". ", &*text),
+            None => (" ", text.as_str()),
+        };
+        write!(description, "{gap}{text}").unwrap();
+    }
+}

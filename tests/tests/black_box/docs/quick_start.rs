@@ -1,0 +1,118 @@
+//! Runs the commands of the README, as it has them, and compares what they print.
+//!
+//! The binary under test stands in for `cargo run --release --` and for the installed `anchorhold`.
+//! A line of output in the README must be printed too, up to a `…` and with any spacing.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use anchorhold_tests::binary;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::read;
+
+/// A command of the README and the output that is shown below it.
+struct Step {
+    line: String,
+    shown: Vec<String>,
+}
+
+/// The demo's process, which is stopped as by Ctrl-C when this is dropped.
+struct Demo(Child);
+
+#[test]
+fn the_commands_of_the_readme_work() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut demo, mut commands_run) = (None, 0);
+    for step in steps(&read("README.md")) {
+        match step.line.split_whitespace().collect::<Vec<_>>().as_slice() {
+            ["cargo", "install", "--locked", "--path", package] => {
+                let manifest = read(&format!("{package}/Cargo.toml"));
+                assert!(manifest.contains("name = \"anchorhold\"\n"), "{}", step.line);
+            }
+            // That is what runs this test.
+            ["cargo", "test", "--workspace"] => {}
+            ["cargo", "run", "--release", "--", arguments @ ..] => {
+                let (started, printed) = Demo::start(anchorhold(directory.path(), arguments));
+                demo = Some(started);
+                step.check(&printed);
+            }
+            ["anchorhold", arguments @ ..] => {
+                // Without a demo the command would look for a node on the default port.
+                assert!(demo.is_some(), "no demo runs for `{}`", step.line);
+                let output = anchorhold(directory.path(), arguments).output().unwrap();
+                assert!(output.status.success(), "{}: {output:?}", step.line);
+                step.check(&String::from_utf8_lossy(&output.stdout));
+                commands_run += 1;
+            }
+            _ => panic!("this test cannot run `{}`", step.line),
+        }
+    }
+    assert!(4 <= commands_run, "{commands_run} commands found");
+}
+
+/// The commands in the `console` blocks of a page, in order and without their comments.
+fn steps(page: &str) -> Vec<Step> {
+    let blocks = page.split("```console\n").skip(1);
+    let mut steps: Vec<Step> = Vec::new();
+    for line in blocks.flat_map(|block| block.lines().take_while(|line| *line != "```")) {
+        match line.strip_prefix("$ ") {
+            Some(command) => {
+                let line = command.split_once(" #").map_or(command, |(line, _)| line);
+                steps.push(Step { line: line.trim().to_owned(), shown: Vec::new() });
+            }
+            None => steps.last_mut().unwrap().shown.push(line.to_owned()),
+        }
+    }
+    steps
+}
+
+/// The binary, confined to a directory: it finds no demo but that of this test, and no other
+/// command finds that one.
+fn anchorhold(directory: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(binary::anchorhold().unwrap());
+    command.args(arguments).current_dir(directory).stdin(Stdio::null());
+    command.env_clear().env("TMPDIR", directory).env("XDG_RUNTIME_DIR", directory);
+    command
+}
+
+impl Step {
+    fn check(&self, printed: &str) {
+        let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        for shown in &self.shown {
+            let shown = words(shown.split_once('…').map_or(shown, |(start, _)| start));
+            let is_printed = words(printed).contains(&shown);
+            assert!(is_printed, "`{}` does not print `{shown}`:\n{printed}", self.line);
+        }
+    }
+}
+
+impl Demo {
+    /// Returns when the demo is ready, with what it has printed. One that cannot get ready ends
+    /// by itself.
+    fn start(mut command: Command) -> (Self, String) {
+        let errors = tempfile::NamedTempFile::new().unwrap();
+        command.stdout(Stdio::piped()).stderr(errors.reopen().unwrap());
+        let mut demo = Self(command.spawn().unwrap());
+        let (mut output, mut printed) =
+            (BufReader::new(demo.0.stdout.as_mut().unwrap()), String::new());
+        // Its last line says how to stop it.
+        while !printed.contains("Ctrl-C") {
+            if output.read_line(&mut printed).unwrap() == 0 {
+                let errors = std::fs::read_to_string(errors.path()).unwrap();
+                panic!("the demo has ended:\n{printed}{errors}");
+            }
+        }
+        (demo, printed)
+    }
+}
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        // The pid is the demo's until it is waited for. The demo stops its nodes before it exits.
+        if kill_process(Pid::from_child(&self.0), Signal::INT).is_ok() {
+            drop(self.0.wait());
+        }
+    }
+}
