@@ -1,0 +1,190 @@
+#!/usr/bin/env python3
+"""Record what a release stored and offered, for the compatibility tests.
+
+usage: record.py BINARY PROTO_DIR OUT_DIR
+
+BINARY and PROTO_DIR are the release's; `buf` must be on the PATH. Writes into OUT_DIR:
+
+  data.tar.gz       data directories of three nodes, the account's API key, and its export
+  descriptor.binpb  the protos, for `buf breaking`
+  commands.txt      every command with its flags
+  config.toml       every setting with its default
+"""
+
+import json
+import random
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+# a0 is decommissioned, so that its replicas move to a1.
+NODES = ["a0", "b1", "c1", "a1"]
+KEPT = ["a1", "b1", "c1"]
+ADMIN_KEY = "aha_" + "0" * 64
+WAIT_SECONDS_MAX = 120
+
+
+def free_address() -> str:
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+def wait_for(what: str, is_true: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while time.monotonic() < deadline:
+        try:
+            if is_true():
+                return
+        except subprocess.CalledProcessError:
+            pass
+        time.sleep(0.2)
+    raise TimeoutError(what)
+
+
+class Cluster:
+    """Nodes that advertise `NAME.invalid`, so that no real address stays in their data."""
+
+    def __init__(self, binary: str, root: Path) -> None:
+        self.binary = binary
+        self.root = root
+        self.api_key = ""
+        self.clients = {name: free_address() for name in NODES}
+        self.peers = {name: free_address() for name in NODES}
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        (root / "admin.key").write_text(ADMIN_KEY)
+        dial = "".join(f'"{name}.invalid:6481" = "{at}"\n' for name, at in self.peers.items())
+        (root / "node.toml").write_text(
+            f"[peer_dial]\n{dial}[consensus]\nsnapshot_entries = 25\nsnapshot_entries_kept = 5\n"
+        )
+
+    def start(self, name: str) -> None:
+        first = "--bootstrap=release" if name == NODES[0] else f"--join={NODES[0]}.invalid:6481"
+        command = [
+            *(self.binary, "start", first, "--exit-with-stdin", "--log-filter=error"),
+            *("--config=node.toml", "--admin-key-file=admin.key"),
+            *(f"--data-dir={name}", f"--zone={name[0]}", f"--http-address={free_address()}"),
+            *(f"--client-address={self.clients[name]}", f"--peer-address={self.peers[name]}"),
+            f"--peer-advertised={name}.invalid:6481",
+            f"--client-advertised={self.clients[name]}",
+        ]
+        self.processes[name] = subprocess.Popen(command, cwd=self.root, stdin=subprocess.PIPE)
+        count = len(self.processes)
+        wait_for(f"{name} is up", lambda: self.run("node", "list").count('"up"') == count)
+
+    def stop(self, name: str, how: signal.Signals) -> None:
+        process = self.processes.pop(name)
+        process.send_signal(how)
+        process.wait()
+
+    def run(self, *arguments: str) -> str:
+        environment = {
+            "ANCHORHOLD_ENDPOINTS": ",".join(self.clients[name] for name in self.processes),
+            "ANCHORHOLD_ADMIN_KEY": ADMIN_KEY,
+        }
+        if self.api_key:
+            environment["ANCHORHOLD_API_KEY"] = self.api_key
+        command = [self.binary, *arguments, "-o", "json"]
+        return subprocess.check_output(command, cwd=self.root, env=environment, text=True)
+
+    def json(self, *arguments: str) -> Any:
+        return json.loads(self.run(*arguments))
+
+
+def write_anchors(cluster: Cluster, rng: random.Random, count: int) -> None:
+    """Creates anchors one by one; updates some, deletes some and gives some a feature map."""
+    for number in range(count):
+        if number % 5 == 4:
+            pose = ["--space=7", *(f"--{axis}={rng.uniform(-50, 50)}" for axis in "xyz")]
+        else:
+            pose = [f"--lat={rng.uniform(-80, 80)}", f"--lon={rng.uniform(-180, 180)}"]
+            pose.append(f"--height={rng.uniform(0, 900)}")
+        fields = [f"--property=name=Tür {number}", f"--tag=t{number % 3}", "--creator=phone"]
+        if number % 2:
+            fields += ["--quality=0.75", "--horizontal-accuracy=1.5", "--vertical-accuracy=3"]
+            fields += ["--orientation=[0,0.6,0,0.8]", "--expire-time=2120-01-01T00:00:00Z"]
+        anchor = cluster.json("anchor", "put", *pose, *fields)["id"]
+        if number % 7 == 1:
+            cluster.run("anchor", "put", f"--id={anchor}", "--property=state=updated")
+        if number % 11 == 2:
+            cluster.run("anchor", "rm", anchor)
+        elif number % 9 == 3:
+            # Short maps stay in their row, long ones get a file.
+            content = rng.randbytes(100) * rng.choice([1, 1_000])
+            (cluster.root / "map.bin").write_bytes(content)
+            cluster.run("anchor", "map", "put", anchor, "map.bin", "--format=test/1")
+
+
+def record_data(cluster: Cluster) -> None:
+    rng = random.Random(1)
+    for name in NODES[:3]:
+        cluster.start(name)
+    cluster.api_key = cluster.json("account", "create", "app", "--shards=2")["api_key"]
+    (cluster.root / "api.key").write_text(cluster.api_key)
+    write_anchors(cluster, rng, 120)
+    largest = max(cluster.json("shard", "list", "--account=1"), key=lambda one: one["anchors"])
+    cluster.run("shard", "split", str(largest["shard_id"]))
+    cluster.start("a1")
+    cluster.run("node", "decommission", "n1", "--wait")
+    cluster.stop("a0", signal.SIGTERM)
+    write_anchors(cluster, rng, 150)
+    cluster.stop("c1", signal.SIGKILL)
+    write_anchors(cluster, rng, 15)
+    cluster.run("export", "anchors.ndjson", "--feature-maps=maps")
+    cluster.stop("b1", signal.SIGTERM)
+    cluster.stop("a1", signal.SIGTERM)
+
+
+def commands(binary: str, path: list[str]) -> list[str]:
+    """One line per command: its words, then its long flags."""
+    text = subprocess.check_output([binary, *path, "-h"], text=True)
+    flags = re.findall(r"^ {2,6}(?:-\w, )?(--[a-z0-9-]+)", text, re.MULTILINE)
+    lines = [" ".join([*path, *sorted(set(flags))])]
+    listed = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    for name in re.findall(r"^  ([a-z][a-z-]*)", listed, re.MULTILINE):
+        if name != "help":
+            lines += commands(binary, [*path, name])
+    return lines
+
+
+def packed(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Leaves out the owner, and the ballast: 128 MiB of zeros that a node writes again."""
+    if member.name.endswith("/ballast"):
+        return None
+    member.uid = member.gid = 0
+    member.uname = member.gname = ""
+    return member
+
+
+def main() -> None:
+    if len(sys.argv) != 4:
+        sys.exit(__doc__)
+    binary, protos, out = (Path(argument).resolve() for argument in sys.argv[1:])
+    out.mkdir(parents=True, exist_ok=True)
+    descriptor = out / "descriptor.binpb"
+    subprocess.check_call(["buf", "build", "--exclude-source-info", "-o", descriptor], cwd=protos)
+    (out / "commands.txt").write_text("\n".join(commands(str(binary), [])) + "\n")
+    settings = subprocess.check_output([binary, "start", "--print-config"], env={})
+    (out / "config.toml").write_bytes(settings)
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(str(binary), Path(directory))
+        try:
+            record_data(cluster)
+        finally:
+            for name in list(cluster.processes):
+                cluster.stop(name, signal.SIGKILL)
+        with tarfile.open(out / "data.tar.gz", "w:gz") as archive:
+            for name in [*KEPT, "api.key", "anchors.ndjson", "maps"]:
+                archive.add(cluster.root / name, name, filter=packed)
+
+
+if __name__ == "__main__":
+    main()
