@@ -5,7 +5,7 @@
 //! founds a second cluster, where the first one looks for it. A directory that was copied makes two nodes of
 //! one: two votes in each of its groups that count as one.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
@@ -13,49 +13,20 @@ use anchorhold_model::catalog::NodeState;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::{Code, Status};
 
 use crate::host::Host;
+use crate::link::rejection::HAS_LEFT;
 use crate::link::{CallKind, Peers};
 use crate::{Identity, Seams};
 
-/// Details of a refusal: who calls has left the cluster.
-const HAS_LEFT: &[u8] = b"has left";
 /// Details of a refusal: who calls has the id of the node that it calls.
 const SAME_NODE: &[u8] = b"same node";
 /// How long it counts that a node of another cluster has looked for a member here. They ask twice a second.
 const SOUGHT_FOR: Duration = Duration::from_secs(10);
 /// How long a node may take to say that it is there.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-
-/// What others have said of this node's place.
-#[derive(Default)]
-pub(crate) struct Belonging {
-    has_left: AtomicBool,
-    /// When a node of another cluster last looked for a member here, and where that node is reached.
-    sought: Mutex<Option<(Duration, String)>>,
-}
-
-impl Belonging {
-    /// Takes in why a peer has refused a call.
-    pub(crate) fn heed(&self, refusal: &Status) {
-        if refusal.details() == HAS_LEFT {
-            self.note_leave();
-        }
-    }
-
-    /// Notes that this node has left the cluster.
-    pub(crate) fn note_leave(&self) {
-        if !self.has_left.swap(true, Ordering::AcqRel) {
-            tracing::error!(
-                "this node has left the cluster: stop it, and empty its directory before using it \
-                 again"
-            );
-        }
-    }
-}
 
 fn refuse(reason: impl Into<String>, details: &'static [u8]) -> Status {
     Status::with_details(Code::FailedPrecondition, reason, Bytes::from_static(details))

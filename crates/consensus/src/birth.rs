@@ -19,16 +19,18 @@ use anchorhold_model::row::Row;
 use anchorhold_model::{ShardDescriptor, ShardId, ShardState};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile, SnapshotHeader};
 use anchorhold_storage::{
-    GroupId, GroupLog, HardState, LogError, LogPosition, LogStore, LogWrite, StateError, StateStore,
+    GroupId, GroupLog, HardState, LogPosition, LogStore, LogWrite, StateError, StateStore,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use crate::card::Birthplace;
+use crate::format::damaged;
+use crate::format::header::{Header, membership_of};
 use crate::keys;
-use crate::machine::{Header, damaged, membership_of};
+use crate::log::write::{finish, submit};
 use crate::types::{Snapshot, SnapshotMeta};
 use crate::wire::{self, WireLogId, WireStoredMembership};
 
@@ -249,28 +251,4 @@ pub(crate) async fn begin_log(log: &Arc<dyn LogStore>, birth: &Birth) -> Result<
         finish(written).await?;
     }
     Ok(())
-}
-
-type Written = oneshot::Receiver<Result<(), LogError>>;
-
-fn submit(log: &Arc<dyn LogStore>, write: LogWrite) -> Written {
-    let (done, waiting) = oneshot::channel();
-    log.submit(write, Box::new(move |result| drop(done.send(result))));
-    waiting
-}
-
-async fn finish(written: Written) -> Result<(), StateError> {
-    match written.await {
-        Ok(Err(LogError::NoSpace)) => Err(StateError::NoSpace),
-        Ok(result) => result.map_err(damaged),
-        Err(_) => Err(damaged("the log's writer has stopped")),
-    }
-}
-
-/// Has the log written, and waits for it.
-///
-/// # Errors
-/// [`StateError::NoSpace`] if it has no room for that now; any other if it cannot be.
-pub(crate) async fn write(log: &Arc<dyn LogStore>, write: LogWrite) -> Result<(), StateError> {
-    finish(submit(log, write)).await
 }

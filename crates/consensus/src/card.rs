@@ -14,7 +14,7 @@ use anchorhold_storage::snapshot::{SnapshotError, SnapshotStore};
 use anchorhold_storage::{GroupId, StateError};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::damaged;
+use crate::format::damaged;
 use crate::wire;
 
 /// A replica's card.

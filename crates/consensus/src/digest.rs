@@ -13,10 +13,10 @@ use anchorhold_storage::StateError;
 use anchorhold_storage::snapshot::SnapshotRow;
 use tokio::sync::oneshot;
 
-use crate::inspect::{Record, read_record};
+use crate::format::damaged;
+use crate::format::header::{Header, Record, read_record};
 use crate::keys::{self, Place};
-use crate::machine::{Header, MachineShared, damaged};
-use crate::replica::Replica;
+use crate::machine::MachineShared;
 use crate::snapshot::{Cut, CutMark};
 use crate::wire;
 
@@ -69,7 +69,7 @@ pub(crate) struct Wanted {
 pub(crate) struct CutOwner {
     shared: Arc<MachineShared>,
     /// `None`: it owns none yet.
-    mark: Option<CutMark>,
+    pub(crate) mark: Option<CutMark>,
 }
 
 impl Drop for CutOwner {
@@ -102,38 +102,8 @@ impl MachineShared {
     }
 }
 
-impl Replica {
-    /// Digests everything that the replica holds, as of `index`, or as of now. Reads every row, at
-    /// so many bytes per second at most: for checks, not for every day. Waits for the index as long
-    /// as `patience`.
-    ///
-    /// # Errors
-    /// [`DigestError`].
-    pub async fn digest(
-        &self,
-        index: Option<u64>,
-        patience: Duration,
-        bytes_per_second: u64,
-    ) -> Result<ReplicaDigest, DigestError> {
-        let shared = self.shared();
-        let mut waiting = Err(DigestError::Busy);
-        shared.offload.in_place(&mut || waiting = begin(shared, index));
-        let begun = tokio::time::timeout(patience, waiting?).await;
-        let Ok(begun) = begun else {
-            *shared.wanted.lock() = None;
-            return Err(DigestError::NotReached);
-        };
-        // The header of the cut, not the replica's own, which goes on.
-        let owner = begun.ok().flatten().ok_or(DigestError::Busy)?;
-        let mark = owner.mark.clone().unwrap_or_default();
-        let digested = read(shared, &mark, bytes_per_second).await;
-        drop(owner);
-        digested
-    }
-}
-
 /// Begins a cut, or leaves word that it is wanted.
-fn begin(
+pub(crate) fn begin(
     shared: &Arc<MachineShared>,
     index: Option<u64>,
 ) -> Result<oneshot::Receiver<Option<CutOwner>>, DigestError> {
@@ -206,7 +176,7 @@ impl RowCounts {
 }
 
 /// Reads the cut to its end.
-async fn read(
+pub(crate) async fn read(
     shared: &Arc<MachineShared>,
     mark: &CutMark,
     bytes_per_second: u64,

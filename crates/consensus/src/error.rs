@@ -1,6 +1,13 @@
-use anchorhold_model::{ShardDescriptor, ShardId};
+use anchorhold_model::{NodeId, ReplicaId, ShardDescriptor, ShardId};
 
-use crate::LeaderHint;
+/// Who leads a shard, as far as known here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaderHint {
+    /// The leading replica.
+    pub replica_id: ReplicaId,
+    /// Its node.
+    pub node_id: NodeId,
+}
 
 /// Why a proposal gave no outcome.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use anchorhold_storage::{GroupId, LogPosition, LogStore, LogWrite, Lost, StateError};
 
-use crate::birth;
+use crate::log::write;
 
 /// Why a replica does less than the others of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub(crate) async fn close_if_forgotten(
 pub(crate) async fn close(log: &Arc<dyn LogStore>, group: GroupId) -> Result<(), StateError> {
     let to = LogPosition { term: u64::MAX, index: u64::MAX >> 1 };
     let lost = Lost { to, hard_state_known: false };
-    birth::write(log, LogWrite::MarkLost { group, from: 0, lost }).await
+    write::write(log, LogWrite::MarkLost { group, from: 0, lost }).await
 }
 
 /// Notes that a group's other replicas lack what was committed here. All that its log holds stays.
@@ -104,5 +104,5 @@ pub(crate) async fn close(log: &Arc<dyn LogStore>, group: GroupId) -> Result<(),
 /// If that cannot be stored.
 pub(crate) async fn close_ahead(log: &Arc<dyn LogStore>, group: GroupId) -> Result<(), StateError> {
     let lost = Lost { to: NOWHERE, hard_state_known: false };
-    birth::write(log, LogWrite::MarkLost { group, from: u64::MAX >> 1, lost }).await
+    write::write(log, LogWrite::MarkLost { group, from: u64::MAX >> 1, lost }).await
 }

@@ -17,15 +17,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use anchorhold_model::{Changes, Entry, Key, KeyRange, Outcome, ShardState, Write};
-use anchorhold_storage::{GroupId, StateError};
+use anchorhold_storage::GroupId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use self::log::HookedLog;
 pub use self::promise::Promise;
 pub use self::state::HookedState;
-use crate::machine::StoredRecords;
 
 macro_rules! mutants {
     ($($(#[doc = $text:literal])+ $mutant:ident $name:literal;)+) => {
@@ -161,29 +159,6 @@ impl Hooks {
     /// How stale a read may be: any, if nobody shall check.
     pub(crate) fn staleness_max(&self, asked: Duration) -> Duration {
         if self.has(Mutant::StalenessUnchecked) { Duration::MAX } else { asked }
-    }
-
-    /// [`anchorhold_model::apply()`]; for a mutant, as if every write had been routed rightly.
-    pub(crate) fn apply(
-        &self,
-        records: &StoredRecords<'_>,
-        entry: &Entry,
-    ) -> Result<(Vec<Outcome>, Changes), StateError> {
-        let is_of_anchor = |write: &Write| {
-            matches!(write, Write::Create(_) | Write::Update { .. } | Write::Delete { .. })
-        };
-        if !self.has(Mutant::EpochUnchecked)
-            || !entry.commands.iter().all(|command| is_of_anchor(&command.write))
-        {
-            return anchorhold_model::apply(records, entry);
-        }
-        let (mut entry, mut shard) = (entry.clone(), ShardState::clone(records.shard));
-        entry.commands.iter_mut().for_each(|command| command.epoch = shard.descriptor.epoch);
-        shard.descriptor.range = KeyRange { start: Key(0), end: None };
-        let (outcomes, mut changes) =
-            anchorhold_model::apply(&StoredRecords { shard: &shard, ..*records }, &entry)?;
-        changes.shard.descriptor.range = records.shard.descriptor.range;
-        Ok((outcomes, changes))
     }
 }
 

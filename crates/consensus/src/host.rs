@@ -6,17 +6,17 @@ mod opening;
 mod rebuild;
 mod replicas;
 
+pub use crate::replica::listener::Listener;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use anchorhold_model::catalog::{
-    CatalogCommand, CatalogOutcome, CatalogRejection, CatalogState, NodeRecord, NodeState,
+    CatalogCommand, CatalogOutcome, CatalogState, NodeRecord, NodeState,
 };
-use anchorhold_model::{Changes, KeyRange, NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
-use anchorhold_proto::peer_v1::peer_server::PeerServer;
-use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer};
+use anchorhold_model::{KeyRange, NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
 use anchorhold_storage::{Batch, DiskState, GroupId, StateError};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -24,59 +24,34 @@ use futures::{StreamExt as _, stream};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tonic::Status;
 
 use crate::birth::Births;
 use crate::catalog_calls::{self, CatalogAnswer};
 use crate::error::{CallError, ProposeError};
 use crate::fence;
-use crate::fitness::{self, Fitness, FitnessReport};
-use crate::join;
-use crate::keys;
-use crate::link::{CallKind, MESSAGE_BYTES_MAX, PeerEndpoint, Peers};
+use crate::fitness::{Fitness, FitnessReport};
+use crate::format::damaged;
+use crate::keys::{self, CATALOG_GROUP};
+use crate::link::{CallKind, Peers};
 use crate::log_watch::WatchedLog;
-use crate::machine::damaged;
+use crate::machine::pending_merges::Merges;
 use crate::members::MemberCall;
-use crate::membership;
-use crate::merge::{self, Merges};
 use crate::pace::{Bulk, Pace};
-use crate::quiescence;
 use crate::renewal::{self, Told};
 use crate::replica::{NodeParts, Replica, Standing};
 use crate::seams::BoxFuture;
-use crate::shard_index;
-use crate::shard_upkeep;
 use crate::stamp::Stamper;
 use crate::submitter::Submitter;
-use crate::upkeep;
 use crate::wire;
 use crate::{ConsensusConfig, Identity, Seams};
 
-/// The catalog's group.
-pub(crate) const CATALOG_GROUP: GroupId = GroupId { shard: ShardId::CATALOG.0, incarnation: 1 };
 /// The cluster epoch of a cluster that never lost its home region.
 pub const FIRST_CLUSTER_EPOCH: u16 = 1;
-/// Longest wait for the founding of a cluster.
-const FOUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for one catalog command of the node itself.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Leaderships that a node which stops hands over at once, and the longest wait for all it has.
 const HAND_OVERS_MAX: usize = 64;
 const HAND_OVERS_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Follows what is applied on this node, to keep derived indexes. Called from the apply path in
-/// log order, per shard: must be quick.
-pub trait Listener: Send + Sync + 'static {
-    /// A replica is open: its records are as `replica.scan_anchors` gives them, and every later
-    /// change will be reported.
-    fn opened(&self, replica: &Arc<Replica>);
-    /// An entry was applied and committed to the state.
-    fn applied(&self, shard: ShardId, changes: &Changes);
-    /// The records were replaced as a whole (a snapshot was installed): derived state is void.
-    fn replaced(&self, replica: &Arc<Replica>);
-    /// The replica is gone from this node, or its records are about to be replaced.
-    fn removed(&self, shard: ShardId);
-}
 
 /// Answers calls of other nodes' servers.
 pub trait CallHandler: Send + Sync + 'static {
@@ -112,19 +87,6 @@ pub struct NodeRegistration {
     pub client_address: String,
     /// The binary's version.
     pub version: String,
-}
-
-impl NodeRegistration {
-    fn command(&self, instance: u128) -> CatalogCommand {
-        CatalogCommand::RegisterNode {
-            instance,
-            region: self.region.clone(),
-            zone: self.zone.clone(),
-            peer_address: self.peer_address.clone(),
-            client_address: self.client_address.clone(),
-            version: self.version.clone(),
-        }
-    }
 }
 
 /// The identity of the node that founds a cluster.
@@ -179,22 +141,8 @@ struct Inner {
 }
 
 impl Host {
-    /// Opens every replica that the disk knows of and starts them. `listener` and `calls` are told
-    /// from the first moment on. Serve [`Host::peer_service`] on the peer port right after.
-    ///
-    /// # Errors
-    /// If the state or a snapshot file cannot be read.
-    pub fn start(
-        start: HostStart,
-        seams: Seams,
-        listener: Arc<dyn Listener>,
-        calls: Arc<dyn CallHandler>,
-    ) -> BoxFuture<'static, Result<Self, StateError>> {
-        // Boxed, or each crate that awaits it compiles all that a host ever does once more.
-        Box::pin(Self::launch(start, seams, listener, calls))
-    }
-
-    async fn launch(
+    /// Builds the host and opens the replicas on its disk. Starts no background worker.
+    pub(crate) async fn new(
         start: HostStart,
         mut seams: Seams,
         listener: Arc<dyn Listener>,
@@ -250,37 +198,14 @@ impl Host {
         };
         host.learn_addresses();
         host.open_known_replicas().await?;
-        // Only now: a source that is not open yet is not missing.
-        host.spawn(merge::keep);
-        host.fence_those_that_wait().await?;
-        host.parts().seams.log.unknown_groups_are_noted();
-        host.spawn(|host| host.reconcile_forever());
-        host.spawn(membership::keep);
-        host.spawn(renewal::keep);
-        host.spawn(upkeep::keep);
-        host.spawn(fitness::keep::ask_others);
-        host.spawn(fitness::keep::act);
-        host.spawn(fitness::gone::replace_gone);
-        host.spawn(quiescence::keep);
-        host.spawn(shard_upkeep::keep);
-        host.spawn(|host| host.open_forever());
-        host.spawn(shard_index::keep);
-        host.spawn(move |host| host.found_and_announce(start.found));
         Ok(host)
     }
 
-    fn spawn<F>(&self, task: impl FnOnce(Self) -> F)
+    pub(crate) fn spawn<F>(&self, task: impl FnOnce(Self) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         self.inner.tasks.lock().push(tokio::spawn(task(self.clone())));
-    }
-
-    /// The gRPC service that other nodes talk to; to be served on the peer port.
-    pub fn peer_service(&self) -> PeerServer<PeerEndpoint> {
-        PeerServer::new(PeerEndpoint::new(self.clone()))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Who this node is.
@@ -324,6 +249,11 @@ impl Host {
 
     pub(crate) fn set_catalog(&self, replica: Arc<Replica>) {
         self.inner.catalog.store(replica);
+    }
+
+    /// The addresses, locality and version that this node was started with.
+    pub(crate) fn registration(&self) -> &NodeRegistration {
+        &self.inner.node
     }
 
     pub(crate) fn told(&self) -> &Told {
@@ -466,70 +396,6 @@ impl Host {
         self.peers().forward(node, content, timeout).await
     }
 
-    /// Takes a node into the cluster.
-    pub(crate) async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {
-        let identity = self.identity();
-        let cluster_id = Bytes::copy_from_slice(&identity.cluster_id.to_be_bytes());
-        if request.cluster_id.as_ref().is_some_and(|expected| *expected != cluster_id) {
-            return Err(Status::failed_precondition("this is another cluster"));
-        }
-        let instance: [u8; 16] = request
-            .instance
-            .as_ref()
-            .try_into()
-            .map_err(|_| Status::invalid_argument("instance must be 16 bytes"))?;
-        let node = NodeRegistration {
-            region: request.region,
-            zone: request.zone,
-            peer_address: request.peer_address,
-            client_address: request.client_address,
-            version: request.version,
-        };
-        // The founder may be asked before it has finished founding, and is to get the first id.
-        let mut catalog = self.catalog();
-        let founded = catalog.wait_for(|catalog| catalog.nodes.contains_key(&identity.node_id));
-        if !matches!(tokio::time::timeout(ANNOUNCE_TIMEOUT, founded).await, Ok(Ok(_))) {
-            return Err(Status::unavailable("the cluster is not founded yet"));
-        }
-        let instance = u128::from_be_bytes(instance);
-        let member = self.catalog().borrow().node_by_instance(instance).map(|node| node.node_id);
-        let node_id = match member.filter(|_| request.cluster_id.is_some()) {
-            // It looks for the others. What is new about it is told once the catalog has a leader.
-            Some(node_id) => node_id,
-            None => self.register(&node, instance).await?,
-        };
-        self.peers().set_address(node_id, &node.peer_address);
-        let known = |(id, address): (NodeId, String)| KnownPeer { node_id: id.0, address };
-        let own = (identity.node_id, self.inner.node.peer_address.clone());
-        let mut peers = self.peers().addresses();
-        peers.push(own);
-        peers.retain(|(id, _)| *id != node_id);
-        Ok(JoinReply {
-            cluster_id,
-            cluster_epoch: u32::from(identity.cluster_epoch),
-            node_id: node_id.0,
-            peers: peers.into_iter().map(known).collect(),
-        })
-    }
-
-    async fn register(&self, node: &NodeRegistration, instance: u128) -> Result<NodeId, Status> {
-        match self.propose_catalog(node.command(instance), ANNOUNCE_TIMEOUT).await {
-            Ok(CatalogOutcome::NodeRegistered { node_id }) => Ok(node_id),
-            Ok(CatalogOutcome::Rejected(rejection)) => {
-                Err(Status::failed_precondition(rejection.to_string()))
-            }
-            Ok(_) => Err(Status::internal("the catalog answered something else")),
-            Err(error) => Err(Status::unavailable(error.to_string())),
-        }
-    }
-
-    /// Looks for the other nodes until the catalog has answered once, at these addresses (`host:port`) and
-    /// through the peers that are known: any of them may have a new one.
-    pub fn search_peers(&self, addresses: Vec<String>) {
-        let node = self.inner.node.clone();
-        self.spawn(|host| join::search(host, node, addresses));
-    }
-
     /// Notes where a peer can be reached, beside what the catalog and handshakes say.
     pub fn learn_peer(&self, node: NodeId, address: &str) {
         self.peers().set_address(node, address);
@@ -548,100 +414,6 @@ impl Host {
         let catalog = self.catalog().borrow().clone();
         catalog.nodes.get(&node).is_some_and(|node| has_moved_out(&catalog, node))
             && catalog.shards.values().all(|shard| shard.replica_on(node).is_none())
-    }
-
-    /// Founds the cluster if that was asked for, then sees to it that the catalog knows this
-    /// node's present addresses.
-    async fn found_and_announce(self, found: Option<String>) {
-        if let Some(name) = found {
-            self.found_cluster(&name).await;
-        }
-        loop {
-            let known = {
-                let catalog = self.catalog();
-                let catalog = catalog.borrow();
-                let node = catalog.nodes.get(&self.inner.identity.node_id);
-                node.map(|node| NodeRegistration {
-                    region: node.region.clone(),
-                    zone: node.zone.clone(),
-                    peer_address: node.peer_address.clone(),
-                    client_address: node.client_address.clone(),
-                    version: node.version.clone(),
-                })
-            };
-            if known.as_ref() == Some(&self.inner.node) {
-                return;
-            }
-            let command = self.inner.node.command(self.inner.identity.instance);
-            match self.propose_catalog(command, ANNOUNCE_TIMEOUT).await {
-                Ok(CatalogOutcome::NodeRegistered { node_id }) => {
-                    if node_id != self.inner.identity.node_id {
-                        self.inner.parts.seams.exit.exit(&format!(
-                            "the catalog knows this data directory as {node_id:?}, its identity \
-                             file says {:?}; it was copied or restored: start with an empty one",
-                            self.inner.identity.node_id
-                        ));
-                    }
-                    return;
-                }
-                // Its replicas are counted on where they were.
-                Ok(CatalogOutcome::Rejected(rejection @ CatalogRejection::NodeMoved { .. })) => {
-                    let NodeRegistration { region, zone, .. } = &self.inner.node;
-                    self.inner.parts.seams.exit.exit(&format!(
-                        "{rejection}, and was started in zone {zone} of region {region}: start it \
-                         with its own `--region` and `--zone`, or as a new node with an empty \
-                         data directory"
-                    ));
-                    return;
-                }
-                Ok(CatalogOutcome::Rejected(reason)) => {
-                    tracing::error!(%reason, "the catalog refuses this node");
-                    return;
-                }
-                Ok(outcome) => {
-                    tracing::error!(?outcome, "the catalog answered something else");
-                    return;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "this node could not announce itself, trying again");
-                    tokio::time::sleep(Duration::from_millis(500)).await;
-                }
-            }
-        }
-    }
-
-    async fn found_cluster(&self, name: &str) {
-        let catalog = self.catalog_replica();
-        let identity = &self.inner.identity;
-        if !renewal::may_found(&catalog) || catalog.fence().is_some() {
-            return; // What it knows of the cluster is lost, not missing.
-        }
-        if !catalog.raft().is_initialized().await.unwrap_or(true) {
-            let node = crate::types::PeerNode { node_id: identity.node_id.0 };
-            let members = BTreeMap::from([(catalog.replica_id().0, node)]);
-            if let Err(error) = catalog.raft().initialize(members).await {
-                tracing::error!(%error, "the catalog could not be founded");
-                return;
-            }
-        }
-        // An earlier start may have ended right here. Where the cluster is founded this changes nothing.
-        while self.catalog().borrow().cluster.is_none() {
-            let (cluster_id, name) = (identity.cluster_id, name.to_owned());
-            let command = CatalogCommand::Bootstrap { cluster_id, name };
-            match self.propose_catalog(command, FOUND_TIMEOUT).await {
-                Ok(CatalogOutcome::Bootstrapped { .. }) => {
-                    tracing::info!("the cluster is founded");
-                    return;
-                }
-                Ok(outcome) => {
-                    tracing::error!(?outcome, "the cluster could not be founded");
-                    return;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "the cluster is not founded yet, trying again");
-                }
-            }
-        }
     }
 
     /// Lets another node lead the catalog, if this one does and a fit one votes that is suitable.

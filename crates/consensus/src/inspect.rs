@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use anchorhold_model::{Anchor, AnchorId, FeatureMap, KeyRange, ShardId, Timestamp, row};
+use anchorhold_model::{KeyRange, ShardId, Timestamp, row};
 use anchorhold_storage::snapshot::SnapshotHeader;
 use anchorhold_storage::{GroupId, LogEntry, StateError, StateStore};
 
-use crate::host::CATALOG_GROUP;
-use crate::keys::{self, Place};
-use crate::machine::{Header, damaged};
+use crate::format::damaged;
+use crate::format::header::{Header, Record, read_record};
+use crate::keys::{self, CATALOG_GROUP, Place};
 use crate::snapshot::SnapshotContent;
 use crate::wire;
 
@@ -62,27 +62,6 @@ pub fn read_state(state: &dyn StateStore) -> Result<StateSummary, StateError> {
     })?;
     failed.map_or(Ok(()), Err)?;
     reader.finish()
-}
-
-/// What a record's row holds.
-pub(crate) enum Record {
-    Anchor(Box<Anchor>),
-    Operation,
-    FeatureMap(AnchorId, FeatureMap),
-}
-
-/// Reads a record's row, to see that it means something.
-pub(crate) fn read_record(key: &[u8], value: &[u8]) -> Result<Record, StateError> {
-    let read = match row::RowKey::parse(key).map_err(damaged)? {
-        row::RowKey::Anchor(_) => {
-            row::decode_anchor(value).map(|anchor| Record::Anchor(Box::new(anchor)))
-        }
-        row::RowKey::Operation(..) => row::decode_operation(value).map(|_| Record::Operation),
-        row::RowKey::FeatureMap(id) => {
-            row::decode_feature_map(value).map(|map| Record::FeatureMap(id, map))
-        }
-    };
-    read.map_err(damaged)
 }
 
 #[derive(Default)]

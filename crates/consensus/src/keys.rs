@@ -10,6 +10,10 @@
 //! | `02 …` | records by id, as `model::row` encodes them |
 
 use anchorhold_model::{AnchorId, KeyRange, ShardId, row};
+use anchorhold_storage::GroupId;
+
+/// The catalog's group.
+pub(crate) const CATALOG_GROUP: GroupId = GroupId { shard: ShardId::CATALOG.0, incarnation: 1 };
 
 const REPLICA: u8 = 1;
 const RECORD: u8 = 2;

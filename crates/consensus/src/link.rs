@@ -11,6 +11,7 @@
 //! is full, or the link is down, a question fails at once.
 
 pub mod endpoint;
+pub(crate) mod rejection;
 mod stream;
 
 pub use endpoint::PeerEndpoint;
@@ -29,10 +30,11 @@ use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tonic::transport::Channel;
 
-use crate::belonging::Belonging;
+use crate::Identity;
 use crate::error::CallError;
+use crate::link::rejection::Belonging;
 use crate::seams::Dial;
-use crate::{Identity, wire};
+use crate::wire;
 
 use stream::StreamClass;
 pub(crate) use stream::{LinkStream, Question, Room};

@@ -1,5 +1,7 @@
 //! One group's view of the shared log, as openraft wants it.
 
+pub(crate) mod write;
+
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};

@@ -6,31 +6,37 @@
 //!
 //! Not here: deciding what an entry changes (`model`), snapshot files (`crate::snapshot`).
 
+pub(crate) mod pending_merges;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+#[cfg(debug_assertions)]
+use anchorhold_model::Key;
 use anchorhold_model::apply::OperationRecord;
 use anchorhold_model::catalog::{self, CatalogState};
 use anchorhold_model::{
-    Anchor, AnchorId, KeyRange, NodeId, OperationId, Outcome, Records, Replica, ReplicaId,
-    ReplicaRole, RowTotals, ShardDescriptor, ShardId, ShardState, Write, row,
+    Anchor, AnchorId, Changes, KeyRange, NodeId, OperationId, Outcome, Records, Replica, ReplicaId,
+    ReplicaRole, RowTotals, ShardId, ShardState, Write, row,
 };
 use anchorhold_storage::snapshot::{SnapshotFile, SnapshotStore};
-use anchorhold_storage::{Batch, GroupId, LogPosition, LogStore, StateError, StateStore};
+use anchorhold_storage::{Batch, GroupId, LogStore, StateError, StateStore};
 use arc_swap::ArcSwap;
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
 use crate::birth::{self, Births};
 use crate::digest::Wanted;
-use crate::host::Listener;
+use crate::format::damaged;
+use crate::format::header::Header;
+#[cfg(debug_assertions)]
+use crate::hooks::{Hooks, Mutant};
 use crate::keys;
-use crate::merge::Merges;
+use crate::machine::pending_merges::Merges;
 use crate::pace::Bulk;
 use crate::row_count::RowCount;
 use crate::seams::{Exit, Offload};
@@ -39,16 +45,7 @@ use crate::types::{
     Entry, EntryPayload, LogId, Membership, Payload, Reply, Snapshot, SnapshotMeta,
     StoredMembership, TypeConfig, log_id,
 };
-use crate::wire::{self, WireLogId, WireStoredMembership};
-
-/// What the header row says: how far the state has come and what it is.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Header {
-    pub(crate) applied: Option<WireLogId>,
-    pub(crate) membership: WireStoredMembership,
-    /// `None` for the catalog.
-    pub(crate) shard: Option<ShardState>,
-}
+use crate::wire;
 
 /// How long a count for a split is kept right when no split comes, in milliseconds of shard time.
 const PREPARATION_KEEP_MS: u64 = 60_000;
@@ -98,7 +95,7 @@ pub(crate) struct MachineShared {
     /// The catalog's state; `None` in a shard.
     pub(crate) catalog: Option<Arc<watch::Sender<Arc<CatalogState>>>>,
     #[cfg(debug_assertions)]
-    pub(crate) hooks: crate::hooks::Hooks,
+    pub(crate) hooks: Hooks,
 }
 
 impl MachineShared {
@@ -213,10 +210,6 @@ pub(crate) struct StoredRecords<'a> {
     pub(crate) count: &'a Mutex<Option<RowCount>>,
 }
 
-pub(crate) fn damaged(error: impl ToString) -> StateError {
-    StateError::Damaged { reason: error.to_string() }
-}
-
 impl Records for StoredRecords<'_> {
     type Error = StateError;
 
@@ -246,10 +239,44 @@ impl Records for StoredRecords<'_> {
     }
 }
 
+#[cfg(debug_assertions)]
+impl Hooks {
+    /// [`anchorhold_model::apply()`]; for a mutant, as if every write had been routed rightly.
+    pub(crate) fn apply(
+        &self,
+        records: &StoredRecords<'_>,
+        entry: &anchorhold_model::Entry,
+    ) -> Result<(Vec<Outcome>, Changes), StateError> {
+        let is_of_anchor = |write: &Write| {
+            matches!(write, Write::Create(_) | Write::Update { .. } | Write::Delete { .. })
+        };
+        if !self.has(Mutant::EpochUnchecked)
+            || !entry.commands.iter().all(|command| is_of_anchor(&command.write))
+        {
+            return anchorhold_model::apply(records, entry);
+        }
+        let (mut entry, mut shard) = (entry.clone(), ShardState::clone(records.shard));
+        entry.commands.iter_mut().for_each(|command| command.epoch = shard.descriptor.epoch);
+        shard.descriptor.range = KeyRange { start: Key(0), end: None };
+        let (outcomes, mut changes) =
+            anchorhold_model::apply(&StoredRecords { shard: &shard, ..*records }, &entry)?;
+        changes.shard.descriptor.range = records.shard.descriptor.range;
+        Ok((outcomes, changes))
+    }
+}
+
+/// Receives the changes that a state machine makes. Called on the apply path, in log order.
+pub(crate) trait ApplyObserver: Send + Sync + 'static {
+    /// An entry was applied and committed to the state.
+    fn applied(&self, shard: ShardId, changes: &Changes);
+    /// The shard's records are being replaced by a snapshot.
+    fn removed(&self, shard: ShardId);
+}
+
 /// The state machine as openraft drives it.
 pub(crate) struct Machine {
     shared: Arc<MachineShared>,
-    listener: Arc<dyn Listener>,
+    listener: Arc<dyn ApplyObserver>,
     durable: watch::Receiver<u64>,
     /// Told when a snapshot has replaced the records as a whole.
     replaced: Box<dyn Fn() + Send + Sync>,
@@ -260,7 +287,7 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(
         shared: Arc<MachineShared>,
-        listener: Arc<dyn Listener>,
+        listener: Arc<dyn ApplyObserver>,
         durable: watch::Receiver<u64>,
         replaced: Box<dyn Fn() + Send + Sync>,
     ) -> Self {
@@ -462,16 +489,6 @@ fn replicas_of(membership: &Membership) -> Vec<Replica> {
     membership.nodes().map(replica).collect()
 }
 
-/// The membership that a descriptor names, as the group's first entry.
-pub(crate) fn membership_of(descriptor: &ShardDescriptor) -> crate::wire::WireMembership {
-    let node = |replica: &Replica| {
-        (replica.replica_id.0, crate::types::PeerNode { node_id: replica.node_id.0 })
-    };
-    let nodes = descriptor.replicas.iter().map(node).collect();
-    let voters = descriptor.voters().map(|replica| replica.replica_id.0).collect();
-    crate::wire::WireMembership { configs: vec![voters], nodes }
-}
-
 impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotData = SnapshotFile;
     type SnapshotBuilder = SnapshotBuilder;
@@ -531,17 +548,4 @@ impl RaftStateMachine<TypeConfig> for Machine {
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         crate::snapshot::current(&self.shared)
     }
-}
-
-/// The position of a log id as the storage names it.
-pub(crate) fn position(id: WireLogId) -> LogPosition {
-    LogPosition { term: id.0, index: id.1 }
-}
-
-/// An encoded entry with its kind byte in front.
-pub(crate) fn normal_payload(encoded: &[u8]) -> Payload {
-    let mut bytes = Vec::with_capacity(1 + encoded.len());
-    bytes.push(wire::KIND_NORMAL);
-    bytes.extend_from_slice(encoded);
-    Payload(bytes.into())
 }

@@ -12,33 +12,32 @@
 //!
 //! Not here: what a merge changes (`model`), the order of its steps over both shards (`server`).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::catalog::CatalogState;
-use anchorhold_model::row::Row;
 use anchorhold_model::{
     Command, Epoch, Frozen, MergeStep, Merged, Merging, NodeId, OperationId, Outcome, Rejection,
     RequestId, ShardDescriptor, ShardId, Write,
 };
-use anchorhold_storage::{Batch, GroupId, LogWrite, StateError, StateStore};
+use anchorhold_storage::{Batch, GroupId, LogWrite, StateError};
 use openraft::async_runtime::WatchReceiver;
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
-use crate::birth::{self, group_of};
+use crate::birth::group_of;
 use crate::card::Card;
 use crate::error::ProposeError;
 use crate::fence;
+use crate::format::damaged;
 use crate::host::Host;
 use crate::keys;
 use crate::log::GroupLogStorage;
-use crate::machine::{Machine, damaged};
+use crate::log::write;
+use crate::machine::Machine;
+use crate::machine::pending_merges::Errand;
+use crate::replica::listener::ListenerAdapter;
 use crate::replica::{Replica, Standing};
-use crate::wire;
 
 /// How often a node looks whether the source is open by now.
 const OPEN_POLL: Duration = Duration::from_millis(20);
@@ -47,153 +46,9 @@ const LAG_ENTRIES_MAX: u64 = 128;
 /// Looks after which a source that nothing here can bring about is taken for lost.
 const OPEN_LOOKS: usize = 500;
 
-/// What is left of a shard whose keys are another's, until that one has a file that holds them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remains {
-    shard: u64,
-    incarnation: u32,
-    target: u64,
-    target_incarnation: u32,
-    /// The target's applied index from which its file holds them.
-    index: u64,
-}
-
-impl Remains {
-    fn source(&self) -> GroupId {
-        GroupId { shard: self.shard, incarnation: self.incarnation }
-    }
-
-    fn target(&self) -> GroupId {
-        GroupId { shard: self.target, incarnation: self.target_incarnation }
-    }
-}
-
-/// What a replica asks its node for.
-pub(crate) enum Errand {
-    /// Bring a source to its end, for a target that is about to own its keys.
-    TakeIn { target: GroupId, source: Box<Frozen>, done: oneshot::Sender<()> },
-    /// Stop everything that a shard supersedes.
-    GiveUp { by: Box<ShardDescriptor>, done: oneshot::Sender<Vec<ShardDescriptor>> },
-    /// The target owns the keys.
-    TakenIn { source: ShardId },
-}
-
-/// The merges of a node.
-pub(crate) struct Merges {
-    remains: Mutex<BTreeMap<ShardId, Remains>>,
-    errands: mpsc::UnboundedSender<Errand>,
-    inbox: Mutex<Option<mpsc::UnboundedReceiver<Errand>>>,
-}
-
-impl Default for Merges {
-    fn default() -> Self {
-        let (errands, inbox) = mpsc::unbounded_channel();
-        Self { remains: Mutex::default(), errands, inbox: Mutex::new(Some(inbox)) }
-    }
-}
-
-impl Merges {
-    /// Reads what the state has of earlier merges.
-    ///
-    /// # Errors
-    /// If it cannot be read.
-    pub(crate) fn load(&self, state: &dyn StateStore) -> Result<(), StateError> {
-        let what = "a row of what remains of a shard";
-        *self.remains.lock() = birth::marks(state, what, |place| {
-            if let keys::Place::Remains(shard) = place { Some(shard) } else { None }
-        })?;
-        Ok(())
-    }
-
-    /// Whether a shard's keys are another's here, and only its log and file are left.
-    pub(crate) fn is_ended(&self, shard: ShardId) -> bool {
-        self.remains.lock().contains_key(&shard)
-    }
-
-    /// Whether a shard's file should be made anew, so that what it took in can go.
-    pub(crate) fn wants_file(&self, target: ShardId) -> bool {
-        self.remains.lock().values().any(|remains| remains.target == target.0)
-    }
-
-    /// Has the node bring a source to its end. Comes back when its rows are as the entry says; if
-    /// they can never be, only when the replica that asks is `stopped`: it will be replaced. If it is
-    /// stopped before it hears of the end, the node brings the source back.
-    pub(crate) async fn take_in(
-        &self,
-        target: GroupId,
-        source: &Frozen,
-        stopped: impl Future<Output = io::Error>,
-    ) -> io::Result<()> {
-        let (done, mut taken) = oneshot::channel();
-        let source = Box::new(source.clone());
-        self.ask(Errand::TakeIn { target, source, done })?;
-        tokio::select! {
-            biased;
-            Ok(()) = &mut taken => Ok(()),
-            stopped = stopped => {
-                taken.close();
-                taken.try_recv().map_err(|_| stopped)
-            }
-        }
-    }
-
-    /// Has the node stop what a shard supersedes, and names it. If the replica that asks is `stopped`
-    /// before it hears of it, the node brings all of that back.
-    pub(crate) async fn give_up(
-        &self,
-        by: &ShardDescriptor,
-        stopped: impl Future<Output = io::Error>,
-    ) -> io::Result<Vec<ShardDescriptor>> {
-        if self.inbox.lock().is_some() {
-            // No node is there yet, and so no other replica that could be in the way.
-            return Ok(Vec::new());
-        }
-        let (done, mut given_up) = oneshot::channel();
-        self.ask(Errand::GiveUp { by: Box::new(by.clone()), done })?;
-        tokio::select! {
-            biased;
-            ended = &mut given_up => ended.map_err(|_| io::Error::other("the node is stopping")),
-            stopped = stopped => {
-                given_up.close();
-                // What was named just before is not brought back any more: its end is to be noted.
-                given_up.try_recv().map_err(|_| stopped)
-            }
-        }
-    }
-
-    /// The target's batch is committed.
-    pub(crate) fn taken_in(&self, source: ShardId) {
-        // Nobody is there to hear it when the node stops.
-        drop(self.errands.send(Errand::TakenIn { source }));
-    }
-
-    fn ask(&self, errand: Errand) -> io::Result<()> {
-        self.errands.send(errand).map_err(|_| io::Error::other("the node is stopping"))
-    }
-
-    /// Notes that a shard's keys are the target's from an index of its log on. Gives the rows to
-    /// commit with that.
-    pub(crate) fn note(&self, target: GroupId, index: u64, source: &ShardDescriptor) -> Vec<Row> {
-        let shard = source.shard_id;
-        let remains = Remains {
-            shard: shard.0,
-            incarnation: source.epoch.incarnation,
-            target: target.shard,
-            target_incarnation: target.incarnation,
-            index,
-        };
-        self.remains.lock().insert(shard, remains);
-        vec![
-            (keys::header(shard), None),
-            (keys::birth(shard), None),
-            (keys::remains(shard), Some(wire::encode(&remains).to_vec())),
-        ]
-    }
-}
-
 /// Does what replicas ask for, for ever.
 pub(crate) async fn keep(host: Host) {
-    let Some(mut inbox) = host.merges().inbox.lock().take() else { return };
+    let Some(mut inbox) = host.merges().take_inbox() else { return };
     while let Some(errand) = inbox.recv().await {
         match errand {
             Errand::TakeIn { target, source, done } => {
@@ -500,7 +355,7 @@ async fn finish(host: &Host, replica: &Replica, source: &Frozen) -> Result<(), S
         return Err(format!("its log here ends at {last:?}, before the merge"));
     }
     let durable = log.durable();
-    let listener = parts.listener.clone();
+    let listener = Arc::new(ListenerAdapter(parts.listener.clone()));
     // The replica's own machine has ended; this one takes its place for these entries.
     shared.stopping.send_replace(false);
     let mut machine = Machine::new(shared.clone(), listener, durable, Box::new(|| {}));
@@ -521,8 +376,7 @@ async fn finish(host: &Host, replica: &Replica, source: &Frozen) -> Result<(), S
 /// # Errors
 /// If the disk fails, or [`StateError::NoSpace`].
 pub(crate) async fn clear_up(host: &Host) -> Result<(), StateError> {
-    let all: Vec<Remains> = host.merges().remains.lock().values().copied().collect();
-    for remains in all {
+    for remains in host.merges().remains() {
         let (source, target) = (remains.source(), remains.target());
         let seams = &host.parts().seams;
         let file = seams.snapshots.latest(target).map_err(damaged)?;
@@ -594,7 +448,7 @@ impl Host {
         }
         let shard = ShardId(source.shard);
         if seams.log.group(source).is_some() {
-            birth::write(&seams.log, LogWrite::Drop { group: source }).await?;
+            write::write(&seams.log, LogWrite::Drop { group: source }).await?;
         }
         let mut removed = Ok(());
         seams.offload.in_place(&mut || {
@@ -606,7 +460,7 @@ impl Host {
             [keys::header(shard), keys::birth(shard), keys::remains(shard)].map(|key| (key, None));
         seams.state.commit(Batch { rows: rows.into() })?;
         self.births().forget(shard);
-        self.merges().remains.lock().remove(&shard);
+        self.merges().forget(shard);
         self.forget_broken(shard);
         Ok(())
     }

@@ -13,11 +13,11 @@ use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::ConsensusConfig;
-use crate::error::ProposeError;
-use crate::machine::normal_payload;
-use crate::replica::LeaderHint;
+use crate::error::{LeaderHint, ProposeError};
+use crate::format::header::normal_payload;
+use crate::replica::Raft;
 use crate::stamp::Stamper;
-use crate::types::{PeerNode, Raft, Reply, TypeConfig};
+use crate::types::{PeerNode, Reply, TypeConfig};
 
 type Answer = Result<Vec<Outcome>, ProposeError>;
 

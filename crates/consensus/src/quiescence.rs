@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::fitness::gone::{TURN, turn};
 use crate::fitness::keep::{ReplicaKey, key};
-use crate::host::{CATALOG_GROUP, Host};
+use crate::host::Host;
+use crate::keys::CATALOG_GROUP;
 use crate::link::CallKind;
 use crate::replica::{Idle, Replica, Rest};
 use crate::wire::{self, WireError};

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use crate::replica::Raft;
 use crate::seams::Clock;
-use crate::types::Raft;
 
 /// Longest round: a heartbeat takes far less, and who waits may ask again.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);

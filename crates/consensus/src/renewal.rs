@@ -24,11 +24,12 @@ use anchorhold_storage::{LogStore, LogWrite, StateError};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 
-use crate::birth;
 use crate::card::Card;
 use crate::fence::Fence;
-use crate::host::{self, CATALOG_GROUP, Host};
+use crate::host::{self, Host};
+use crate::keys::CATALOG_GROUP;
 use crate::link::CallKind;
+use crate::log::write;
 use crate::members::MemberCall;
 use crate::replica::Replica;
 use crate::wire;
@@ -242,7 +243,7 @@ pub(crate) async fn settled_id(
     if card.is_gone {
         // What the log has is of the one before.
         if log.group(CATALOG_GROUP).is_some() {
-            birth::write(log, LogWrite::Drop { group: CATALOG_GROUP }).await?;
+            write::write(log, LogWrite::Drop { group: CATALOG_GROUP }).await?;
         }
         Card { is_gone: false, ..card }.write(snapshots, CATALOG_GROUP)?;
     }
@@ -304,7 +305,7 @@ mod tests {
             LogWrite::SaveHardState { group: CATALOG_GROUP, hard_state }
         };
         assert_eq!(settled_id(&log, &snapshots, NODE, None).await.unwrap(), first_id(NODE));
-        birth::write(&log, vote(4)).await.unwrap();
+        write::write(&log, vote(4)).await.unwrap();
         let next = next_id(first_id(NODE));
         let card =
             Card { replica_id: next.0, made_at: 1, may_found: false, is_gone: true, born_of: None };
@@ -312,7 +313,7 @@ mod tests {
         assert_eq!(settled_id(&log, &snapshots, NODE, None).await.unwrap(), next);
         assert!(log.group(CATALOG_GROUP).is_none(), "the vote was another replica's");
         // What the new one promises stays.
-        birth::write(&log, vote(5)).await.unwrap();
+        write::write(&log, vote(5)).await.unwrap();
         assert_eq!(settled_id(&log, &snapshots, NODE, None).await.unwrap(), next);
         assert!(log.group(CATALOG_GROUP).is_some());
         // A card that is gone, or makes no sense, says nothing of what came after the last member.
@@ -321,7 +322,7 @@ mod tests {
             if let Some(content) = damage {
                 snapshots.set_card(CATALOG_GROUP, content).unwrap();
             }
-            birth::write(&log, vote(6)).await.unwrap();
+            write::write(&log, vote(6)).await.unwrap();
             let found = settled_id(&log, &snapshots, NODE, Some(next)).await.unwrap();
             assert!(next_id(next) < found && node_of_catalog_replica(found) == NODE);
             assert!(log.group(CATALOG_GROUP).is_none());

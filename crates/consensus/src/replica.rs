@@ -2,19 +2,24 @@
 
 mod campaign;
 mod candidacy;
+mod digest;
 mod feature_map;
 mod hand_over;
 mod leading;
+pub(crate) mod listener;
 mod quiescence;
 mod reading;
 mod receiving;
 mod standing;
+pub(crate) mod status;
 
 use self::candidacy::Candidacy;
 pub use self::feature_map::MappedAnchor;
 pub(crate) use self::leading::Led;
 use self::quiescence::Quiescence;
 pub(crate) use self::quiescence::{Idle, Rest};
+pub use self::status::{ReplicaStatus, Role};
+pub use crate::error::LeaderHint;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -25,8 +30,8 @@ use anchorhold_model::catalog::{
     CatalogCommand, CatalogEntry, CatalogOutcome, CatalogState, DEFAULT_CLASS,
 };
 use anchorhold_model::{
-    Anchor, AnchorId, Command, Key, KeyRange, NodeId, OperationId, Outcome, ReplicaId,
-    ShardDescriptor, ShardId, ShardState, Stamp, Timestamp, Write, row,
+    Anchor, AnchorId, Command, Key, KeyRange, OperationId, Outcome, ReplicaId, ShardDescriptor,
+    ShardId, ShardState, Stamp, Timestamp, Write, row,
 };
 use anchorhold_storage::{Glance, GroupId, LogStore, StateError};
 use arc_swap::ArcSwap;
@@ -39,79 +44,27 @@ use crate::error::ProposeError;
 use crate::fence::{self, Fence};
 use crate::fitness::Fitness;
 use crate::fitness::conduct::{Admission, Conduct};
-use crate::host::Listener;
+use crate::format::damaged;
+use crate::format::header::{membership_of, normal_payload};
 use crate::keys;
 use crate::link::Peers;
 use crate::log::GroupLogStorage;
-use crate::machine::{Applied, Machine, MachineShared, damaged, membership_of, normal_payload};
-use crate::merge::Merges;
+use crate::machine::pending_merges::Merges;
+use crate::machine::{Applied, Machine, MachineShared};
 use crate::network::Network;
 use crate::pace::{Bulk, Pace};
 use crate::proposer::{Proposer, propose_error};
 use crate::reads::{Freshness, ReadRounds, RoundFailure, RoundsUnderWay};
+use crate::replica::listener::{Listener, ListenerAdapter};
+use crate::runtime;
 use crate::snapshot;
 use crate::stamp::Stamper;
 use crate::submitter::Submitter;
-use crate::types::{Raft, Reply, TypeConfig};
+use crate::types::{Reply, TypeConfig};
 use crate::wire::{self, TransferMessage};
-use crate::{ConsensusConfig, Seams, runtime};
+use crate::{ConsensusConfig, Seams};
 
 pub(crate) use self::standing::Standing;
-
-/// Who leads a shard, as far as known here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderHint {
-    /// The leading replica.
-    pub replica_id: ReplicaId,
-    /// Its node.
-    pub node_id: NodeId,
-}
-
-/// A replica's role in its group right now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// Leads.
-    Leader,
-    /// Follows and votes.
-    Follower,
-    /// Tries to lead.
-    Candidate,
-    /// Follows without a vote.
-    Learner,
-    /// Has stopped.
-    Stopped,
-}
-
-/// What operators see of a replica.
-#[derive(Clone, Debug)]
-pub struct ReplicaStatus {
-    /// The shard.
-    pub shard_id: ShardId,
-    /// The replica.
-    pub replica_id: ReplicaId,
-    /// Its role.
-    pub role: Role,
-    /// Raft term.
-    pub term: u64,
-    /// The leader, if known.
-    pub leader: Option<LeaderHint>,
-    /// Voters of the group, as this replica knows its membership.
-    pub voters: usize,
-    /// Last index in the log.
-    pub last_index: Option<u64>,
-    /// Applied index.
-    pub applied_index: Option<u64>,
-    /// Index of the last snapshot.
-    pub snapshot_index: Option<u64>,
-    /// On a leader: each replica's matched index, its own included.
-    pub matched: Vec<(ReplicaId, Option<u64>)>,
-    /// Whether a joint change of its members was begun and not finished.
-    pub is_joint: bool,
-    /// What the replica is kept from, and why.
-    pub fence: Option<Fence>,
-    /// Whether it will never take part again: only another replica in its place helps.
-    pub is_lost: bool,
-}
 
 /// Called with each row of a scan; says whether to go on.
 type VisitRow<'a> = dyn FnMut(row::RowKey, &[u8]) -> Result<ControlFlow<()>, StateError> + 'a;
@@ -149,6 +102,7 @@ pub struct Replica {
     silence: Mutex<leading::Silence>,
 }
 
+pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// What all replicas of a node share.
@@ -303,7 +257,7 @@ impl Replica {
         let (replaced, replacements) = watch::channel(0_u64);
         let machine = Machine::new(
             shared.clone(),
-            parts.listener.clone(),
+            Arc::new(ListenerAdapter(parts.listener.clone())),
             durable(parts, &log),
             Box::new(move || replaced.send_modify(|count| *count += 1)),
         );

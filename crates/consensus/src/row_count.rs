@@ -9,8 +9,8 @@ use std::ops::ControlFlow;
 use anchorhold_model::{KeyRange, RowTotals, Timestamp, row};
 use anchorhold_storage::{Glance, StateError, StateStore};
 
+use crate::format::damaged;
 use crate::keys;
-use crate::machine::damaged;
 
 /// Rows counted while apply waits, at most.
 const CHUNK_ROWS_MAX: usize = 2_048;

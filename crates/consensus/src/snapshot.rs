@@ -25,8 +25,10 @@ use openraft::RaftSnapshotBuilder;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use crate::format::damaged;
+use crate::format::header::{Header, position};
 use crate::keys;
-use crate::machine::{Header, MachineShared, damaged, position};
+use crate::machine::MachineShared;
 use crate::pace::BulkTurn;
 use crate::types::{Snapshot, SnapshotMeta, TypeConfig};
 use crate::wire::{self, WireStoredMembership};

@@ -24,21 +24,18 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::host::Listener;
+use crate::format::header::{Header, normal_payload};
 use crate::log::GroupLogStorage;
-use crate::machine::{Applied, Header, Machine, MachineShared, normal_payload};
+use crate::machine::{Applied, ApplyObserver, Machine, MachineShared};
 use crate::pace::Bulk;
-use crate::replica::Replica;
 use crate::seams::{BoxFuture, Clock, Exit, Offload};
 use crate::submitter::Submitter;
 use crate::types::{Entry, EntryPayload, TypeConfig, log_id};
 
 struct Silent;
 
-impl Listener for Silent {
-    fn opened(&self, _replica: &Arc<Replica>) {}
+impl ApplyObserver for Silent {
     fn applied(&self, _shard: ShardId, _changes: &Changes) {}
-    fn replaced(&self, _replica: &Arc<Replica>) {}
     fn removed(&self, _shard: ShardId) {}
 }
 

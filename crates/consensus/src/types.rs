@@ -9,8 +9,6 @@ use bytes::Bytes;
 use openraft::vote::RaftLeaderId;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Machine;
-
 openraft::declare_raft_types!(
     /// Types of every group: opaque payloads, replica ids as openraft's node ids.
     pub(crate) TypeConfig:
@@ -23,7 +21,6 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::runtime::NodeRuntime,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
 pub(crate) type Committed =
     <openraft::impls::leader_id_std::LeaderId<u64, u64> as RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::LogId<Committed>;

@@ -10,12 +10,12 @@ use anchorhold_storage::{Batch, GroupId, StateError};
 
 use super::rebuild::Rebuild;
 use super::replicas::{known_range, own_replica_id};
-use super::{BrokenReplica, CATALOG_GROUP, Host};
+use super::{BrokenReplica, Host};
 use crate::birth::{self, Birth};
 use crate::card::{Birthplace, Card};
 use crate::fence;
-use crate::keys;
-use crate::machine::damaged;
+use crate::format::damaged;
+use crate::keys::{self, CATALOG_GROUP};
 use crate::replica::{Replica, Standing};
 use crate::snapshot::ROOM_PAUSE;
 
@@ -293,7 +293,7 @@ impl Host {
 
     /// Notes of replicas that are opened later what a damaged log may have forgotten of them: it is not
     /// known any more by then.
-    pub(super) async fn fence_those_that_wait(&self) -> Result<(), StateError> {
+    pub(crate) async fn fence_those_that_wait(&self) -> Result<(), StateError> {
         let newborns = self.births().all();
         let newborns = newborns.iter().map(|birth| birth::group_of(&birth.child));
         for group in self.waiting_groups().into_iter().chain(newborns) {
@@ -479,7 +479,7 @@ impl Host {
     }
 
     /// Opens newborns, and replicas that had to wait for a part of their range.
-    pub(super) async fn open_forever(self) {
+    pub(crate) async fn open_forever(self) {
         loop {
             self.births().changed.notified().await;
             while let Err(error) = self.open_free().await {

@@ -22,10 +22,12 @@ use anchorhold_storage::{Batch, DiskState, GroupId, LogStore, LogWrite, StateErr
 
 use super::Host;
 use crate::Identity;
-use crate::birth::{self, group_of};
+use crate::birth::group_of;
 use crate::card::Card;
+use crate::format::damaged;
+use crate::format::header::{Header, membership_of};
 use crate::keys;
-use crate::machine::{Header, damaged, membership_of};
+use crate::log::write;
 use crate::pace::BulkTurn;
 use crate::replica::{NodeParts, Replica, Standing};
 use crate::snapshot::{ROOM_PAUSE, SnapshotContent};
@@ -95,7 +97,7 @@ impl Host {
         }
     }
 
-    pub(super) async fn reconcile_forever(self) {
+    pub(crate) async fn reconcile_forever(self) {
         let mut catalog = self.catalog();
         loop {
             self.learn_addresses();
@@ -547,11 +549,11 @@ impl Host {
         // and on a full disk the log has the room that the rest needs.
         let is_newborn = seams.snapshots.latest(group).map_err(damaged)?.is_none();
         if is_newborn || self.known_card(group).is_some_and(|card| card.is_gone) {
-            birth::write(&seams.log, LogWrite::Drop { group }).await?;
+            write::write(&seams.log, LogWrite::Drop { group }).await?;
         }
         self.clear_rows(ShardId(group.shard), range, turn).await?;
         if seams.log.group(group).is_some() {
-            birth::write(&seams.log, LogWrite::Drop { group }).await?;
+            write::write(&seams.log, LogWrite::Drop { group }).await?;
         }
         seams.offload.blocking(|| seams.snapshots.remove_group(group)).map_err(damaged)?;
         self.forget_broken(ShardId(group.shard));
@@ -626,7 +628,7 @@ async fn begin_founded_log(parts: &NodeParts, group: GroupId) -> Result<(), Stat
     let members = membership_of(descriptor).into_membership().map_err(damaged)?;
     let entry = Entry { log_id: log_id(0, 0), payload: EntryPayload::Membership(members) };
     let write = LogWrite::Append { group, entries: vec![wire::log_entry(&entry)] };
-    match birth::write(&parts.seams.log, write).await {
+    match write::write(&parts.seams.log, write).await {
         // Its vote counts without it, and may be needed.
         Err(StateError::NoSpace) => Ok(()),
         written => written,

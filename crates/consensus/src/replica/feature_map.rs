@@ -6,8 +6,8 @@ use anchorhold_model::{Anchor, AnchorId, FeatureMap, row};
 use anchorhold_storage::StateError;
 
 use super::Replica;
+use crate::format::damaged;
 use crate::keys;
-use crate::machine::damaged;
 
 /// Looks at the two rows, at most. Each but the last was overtaken by a change of the map.
 const LOOKS_MAX: usize = 100;

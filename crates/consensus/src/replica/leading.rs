@@ -17,7 +17,9 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 
-use super::{LeaderHint, Metrics, Replica, Role};
+use super::status::Role;
+use super::{Metrics, Replica};
+use crate::error::LeaderHint;
 use crate::proposer::hint;
 use crate::types::{TypeConfig, Vote};
 

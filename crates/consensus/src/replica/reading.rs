@@ -6,9 +6,9 @@ use std::time::Duration;
 use anchorhold_model::{Epoch, Timestamp};
 use openraft::async_runtime::WatchReceiver;
 
+use super::Replica;
 use super::leading::LEADS_CHECK;
-use super::{LeaderHint, Replica};
-use crate::error::ReadError;
+use crate::error::{LeaderHint, ReadError};
 use crate::fence::Fence;
 #[cfg(debug_assertions)]
 use crate::hooks::Mutant;

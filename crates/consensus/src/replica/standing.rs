@@ -3,10 +3,12 @@ use anchorhold_storage::snapshot::{SnapshotFile, SnapshotStore};
 use anchorhold_storage::{GroupId, LogWrite, StateError};
 
 use super::NodeParts;
-use crate::machine::{Header, damaged};
+use crate::format::damaged;
+use crate::format::header::Header;
+use crate::keys;
+use crate::log::write;
 use crate::snapshot::SnapshotContent;
 use crate::wire;
-use crate::{birth, keys};
 
 /// What a node has of a group's state before it is opened.
 pub(crate) struct Standing {
@@ -128,5 +130,5 @@ pub(crate) async fn drop_superseded(
         return Ok(());
     }
     tracing::info!(shard = group.shard, from = index, "dropping what a snapshot has superseded");
-    birth::write(&parts.seams.log, LogWrite::Truncate { group, from: index }).await
+    write::write(&parts.seams.log, LogWrite::Truncate { group, from: index }).await
 }

@@ -1,0 +1,39 @@
+//! Records what rejected calls and handshakes say about this node's cluster membership.
+//!
+//! Not here: rejecting the calls of other nodes (`host::identity_check`).
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tonic::Status;
+
+/// Details of a refusal: who calls has left the cluster.
+pub(crate) const HAS_LEFT: &[u8] = b"has left";
+
+/// What others have said of this node's place.
+#[derive(Default)]
+pub(crate) struct Belonging {
+    pub(crate) has_left: AtomicBool,
+    /// When a node of another cluster last looked for a member here, and where that node is reached.
+    pub(crate) sought: Mutex<Option<(Duration, String)>>,
+}
+
+impl Belonging {
+    /// Takes in why a peer has refused a call.
+    pub(crate) fn heed(&self, refusal: &Status) {
+        if refusal.details() == HAS_LEFT {
+            self.note_leave();
+        }
+    }
+
+    /// Notes that this node has left the cluster.
+    pub(crate) fn note_leave(&self) {
+        if !self.has_left.swap(true, Ordering::AcqRel) {
+            tracing::error!(
+                "this node has left the cluster: stop it, and empty its directory before using it \
+                 again"
+            );
+        }
+    }
+}

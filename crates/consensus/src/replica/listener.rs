@@ -1,0 +1,35 @@
+//! The interface through which derived indexes follow the replicas of a node.
+
+use std::sync::Arc;
+
+use anchorhold_model::{Changes, ShardId};
+
+use super::Replica;
+use crate::machine::ApplyObserver;
+
+/// Follows what is applied on this node, to keep derived indexes. Called from the apply path in
+/// log order, per shard: must be quick.
+pub trait Listener: Send + Sync + 'static {
+    /// A replica is open: its records are as `replica.scan_anchors` gives them, and every later
+    /// change will be reported.
+    fn opened(&self, replica: &Arc<Replica>);
+    /// An entry was applied and committed to the state.
+    fn applied(&self, shard: ShardId, changes: &Changes);
+    /// The records were replaced as a whole (a snapshot was installed): derived state is void.
+    fn replaced(&self, replica: &Arc<Replica>);
+    /// The replica is gone from this node, or its records are about to be replaced.
+    fn removed(&self, shard: ShardId);
+}
+
+/// Passes the state machine's notifications on to a [`Listener`].
+pub(crate) struct ListenerAdapter(pub(crate) Arc<dyn Listener>);
+
+impl ApplyObserver for ListenerAdapter {
+    fn applied(&self, shard: ShardId, changes: &Changes) {
+        self.0.applied(shard, changes);
+    }
+
+    fn removed(&self, shard: ShardId) {
+        self.0.removed(shard);
+    }
+}
