@@ -4,6 +4,11 @@
 //! so the order of fields and variants is part of each format.
 
 pub(crate) mod header;
+pub(crate) mod keys;
+pub(crate) mod replica_record;
+pub(crate) mod runtime;
+pub(crate) mod types;
+pub(crate) mod wire;
 
 use anchorhold_storage::StateError;
 

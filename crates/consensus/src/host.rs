@@ -2,9 +2,17 @@
 //!
 //! Which replicas there are, how they come and go: `replicas`; which may be open at once: `opening`.
 
-mod opening;
-mod rebuild;
-mod replicas;
+mod catalog;
+pub(crate) mod catalog_recovery;
+pub(crate) mod identity_check;
+pub(crate) mod initial_snapshot;
+pub(crate) mod join;
+mod lifecycle;
+pub(crate) mod membership;
+pub(crate) mod merge;
+mod open;
+mod rebuild_progress;
+pub(crate) mod split;
 
 pub use crate::replica::listener::Listener;
 
@@ -25,25 +33,26 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::birth::Births;
-use crate::catalog_calls::{self, CatalogAnswer};
+use crate::config::{ConsensusConfig, Identity};
 use crate::error::{CallError, ProposeError};
-use crate::fence;
-use crate::fitness::{Fitness, FitnessReport};
 use crate::format::damaged;
-use crate::keys::{self, CATALOG_GROUP};
-use crate::link::{CallKind, Peers};
-use crate::log_watch::WatchedLog;
-use crate::machine::pending_merges::Merges;
-use crate::members::MemberCall;
-use crate::pace::{Bulk, Pace};
-use crate::renewal::{self, Told};
-use crate::replica::{NodeParts, Replica, Standing};
-use crate::seams::BoxFuture;
-use crate::stamp::Stamper;
-use crate::submitter::Submitter;
-use crate::wire;
-use crate::{ConsensusConfig, Identity, Seams};
+use crate::format::keys::{self, CATALOG_GROUP};
+use crate::format::wire;
+use crate::health::clock::Stamper;
+use crate::health::{Fitness, FitnessReport};
+use crate::host::catalog::CatalogAnswer;
+use crate::host::catalog_recovery::Told;
+use crate::host::membership::MemberCall;
+use crate::log::fence;
+use crate::log::stall_detector::WatchedLog;
+use crate::log::submitter::Submitter;
+use crate::replica::stored_state::Standing;
+use crate::replica::{NodeParts, Replica};
+use crate::seams::{BoxFuture, Seams};
+use crate::state_machine::pending_merges::Merges;
+use crate::state_machine::pending_splits::Births;
+use crate::state_machine::throttle::{Bulk, Pace};
+use crate::transport::{CallKind, Peers};
 
 /// The cluster epoch of a cluster that never lost its home region.
 pub const FIRST_CLUSTER_EPOCH: u16 = 1;
@@ -338,12 +347,12 @@ impl Host {
         command: CatalogCommand,
         timeout: Duration,
     ) -> Result<CatalogOutcome, ProposeError> {
-        catalog_calls::propose(self, command, timeout).await
+        catalog::propose(self, command, timeout).await
     }
 
     pub(crate) async fn answer_catalog_call(&self, content: &[u8]) -> Bytes {
         let answer = match wire::decode("a catalog command", content) {
-            Ok(command) => catalog_calls::propose_here(self, command, ANNOUNCE_TIMEOUT).await,
+            Ok(command) => catalog::propose_here(self, command, ANNOUNCE_TIMEOUT).await,
             Err(error) => CatalogAnswer::Failed(error.to_string()),
         };
         wire::encode(&answer)
@@ -496,7 +505,7 @@ async fn to_its_end(
 
 async fn open_catalog(parts: &NodeParts, identity: &Identity) -> Result<Arc<Replica>, StateError> {
     if parts.seams.snapshots.latest(CATALOG_GROUP).map_err(damaged)?.is_none() {
-        replicas::write_founding_file(parts, CATALOG_GROUP, None)?;
+        lifecycle::write_founding_file(parts, CATALOG_GROUP, None)?;
     } else {
         fence::close_if_forgotten(&parts.seams.log, CATALOG_GROUP).await?;
     }
@@ -509,11 +518,12 @@ async fn open_catalog(parts: &NodeParts, identity: &Identity) -> Result<Arc<Repl
             return Err(damaged(format!("the catalog, which no other node has: {reason}")));
         }
         tracing::error!(reason, "the replica of the catalog here is lost: another one begins");
-        renewal::give_up(&seams.snapshots, identity.node_id, member)?;
+        catalog_recovery::give_up(&seams.snapshots, identity.node_id, member)?;
         forget_catalog(parts)?;
     }
     let replica_id =
-        renewal::settled_id(&seams.log, &seams.snapshots, identity.node_id, member).await?;
+        catalog_recovery::settled_id(&seams.log, &seams.snapshots, identity.node_id, member)
+            .await?;
     Replica::open(parts, CATALOG_GROUP, replica_id, false).await
 }
 
@@ -526,5 +536,5 @@ pub(crate) fn forget_catalog(parts: &NodeParts) -> Result<(), StateError> {
     state.commit(Batch { rows: vec![(keys::installing(ShardId::CATALOG), Some(vec![1]))] })?;
     state.checkpoint()?;
     snapshots.remove_group(CATALOG_GROUP).map_err(damaged)?;
-    replicas::write_founding_file(parts, CATALOG_GROUP, None)
+    lifecycle::write_founding_file(parts, CATALOG_GROUP, None)
 }

@@ -11,9 +11,9 @@ use anchorhold_storage::{GroupId, LogEntry, StateError, StateStore};
 
 use crate::format::damaged;
 use crate::format::header::{Header, Record, read_record};
-use crate::keys::{self, CATALOG_GROUP, Place};
-use crate::snapshot::SnapshotContent;
-use crate::wire;
+use crate::format::keys::{self, CATALOG_GROUP, Place};
+use crate::format::wire;
+use crate::state_machine::snapshot::SnapshotContent;
 
 /// What a node's state holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -147,7 +147,7 @@ pub struct EntrySummary {
 /// # Errors
 /// Why it means nothing.
 pub fn read_entry(group: GroupId, entry: &LogEntry) -> Result<EntrySummary, String> {
-    use crate::types::EntryPayload;
+    use crate::format::types::EntryPayload;
     let read = wire::entry_from_content(entry.position, entry.content.clone());
     let read = read.map_err(|error| error.to_string())?;
     Ok(match read.payload {

@@ -1,7 +1,7 @@
 //! Many Raft groups on one node.
 //!
 //! A [`Host`] runs one openraft instance per replica over one shared log, one state store and one
-//! [`peer link`](link) per pair of nodes. It proposes commands, applies what was committed with the
+//! [`peer link`](transport) per pair of nodes. It proposes commands, applies what was committed with the
 //! pure `model::apply`, feeds the changes to derived indexes, and answers when a read is allowed.
 //! openraft's types never leave this crate.
 //!
@@ -23,70 +23,44 @@ macro_rules! failpoint {
 
 pub mod config;
 pub mod error;
-pub mod fitness;
-pub mod fence;
+pub mod health;
 #[cfg(debug_assertions)]
 pub mod hooks;
 pub mod host;
 pub mod inspect;
-pub mod link;
 pub mod read;
 pub mod replica;
 pub mod seams;
+pub mod service;
+pub mod transport;
 
-mod belonging;
-mod card;
-mod birth;
-mod catalog_calls;
-mod digest;
+mod compat;
 mod format;
-mod join;
-mod keys;
 mod log;
-mod log_watch;
-mod machine;
-mod members;
-mod membership;
-mod merge;
-mod network;
-mod pace;
-mod proposer;
-mod quiescence;
-mod reads;
-mod renewal;
-mod row_count;
-mod runtime;
-mod seeding;
-mod shard_upkeep;
-mod shard_index;
-mod snapshot;
-mod split;
-mod stamp;
 mod start;
-mod submitter;
-mod types;
-mod upkeep;
-mod wire;
+mod state_machine;
+mod worker;
 
 #[cfg(test)]
 mod suite_tests;
 
-pub use belonging::runs_at;
-pub use birth::is_newborns_log;
+pub use compat::{fence, fitness, link};
 pub use config::{ConsensusConfig, Identity};
-pub use digest::{DigestError, ReplicaDigest};
 pub use error::LeaderHint;
 pub use error::{CallError, ProposeError, ReadError};
-pub use fence::Fence;
-pub use fitness::{FitnessReport, Trouble};
+pub use health::{FitnessReport, Trouble};
+pub use host::catalog_recovery::node_of_catalog_replica;
+pub use host::identity_check::runs_at;
+pub use host::join::{JoinError, join};
+pub use host::membership::{MemberChange, MemberError};
+pub use host::merge::MergeError;
+pub use host::split::{SplitDone, SplitError};
 pub use host::{BrokenReplica, CallHandler, Host, HostStart, NodeRegistration, founder};
-pub use join::{JoinError, join};
-pub use members::{MemberChange, MemberError};
-pub use merge::MergeError;
+pub use log::fence::Fence;
 pub use read::{ReadLevel, ReadView};
-pub use renewal::node_of_catalog_replica;
 pub use replica::listener::Listener;
 pub use replica::status::{ReplicaStatus, Role};
 pub use replica::{MappedAnchor, Replica};
 pub use seams::{Clock, Dial, Exit, Offload, Seams};
-pub use split::{SplitDone, SplitError};
+pub use state_machine::digest::{DigestError, ReplicaDigest};
+pub use state_machine::pending_splits::is_newborns_log;

@@ -1,5 +1,8 @@
 //! One group's view of the shared log, as openraft wants it.
 
+pub mod fence;
+pub(crate) mod stall_detector;
+pub(crate) mod submitter;
 pub(crate) mod write;
 
 use std::fmt::Debug;
@@ -17,10 +20,10 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::{oneshot, watch};
 
+use crate::format::types::{Entry, LogId, TypeConfig, Vote, log_id};
+use crate::format::wire;
+use crate::log::submitter::Submitter;
 use crate::seams::Exit;
-use crate::submitter::Submitter;
-use crate::types::{Entry, LogId, TypeConfig, Vote, log_id};
-use crate::wire;
 
 /// Bytes that one read for replication returns, at most (but at least one entry).
 const READ_BYTES_MAX: usize = 4 << 20;
@@ -390,8 +393,8 @@ mod tests {
     use futures::StreamExt as _;
 
     use super::*;
+    use crate::format::types::{EntryPayload, Payload};
     use crate::seams::{BoxFuture, Offload};
-    use crate::types::{EntryPayload, Payload};
 
     /// Longest wait for anything in these tests.
     const PATIENCE: Duration = Duration::from_secs(60);

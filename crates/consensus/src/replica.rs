@@ -4,20 +4,21 @@ mod campaign;
 mod candidacy;
 mod digest;
 mod feature_map;
-mod hand_over;
-mod leading;
+pub(crate) mod leader;
 pub(crate) mod listener;
-mod quiescence;
-mod reading;
-mod receiving;
-mod standing;
+pub(crate) mod network;
+pub(crate) mod proposer;
+pub(crate) mod quiescence;
+mod read_barrier;
+mod read_index;
+mod snapshot_receiver;
 pub(crate) mod status;
+pub(crate) mod stored_state;
+mod transfer_leader;
 
 use self::candidacy::Candidacy;
 pub use self::feature_map::MappedAnchor;
-pub(crate) use self::leading::Led;
 use self::quiescence::Quiescence;
-pub(crate) use self::quiescence::{Idle, Rest};
 pub use self::status::{ReplicaStatus, Role};
 pub use crate::error::LeaderHint;
 
@@ -39,32 +40,32 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use crate::birth::Births;
+use crate::config::ConsensusConfig;
 use crate::error::ProposeError;
-use crate::fence::{self, Fence};
-use crate::fitness::Fitness;
-use crate::fitness::conduct::{Admission, Conduct};
 use crate::format::damaged;
 use crate::format::header::{membership_of, normal_payload};
-use crate::keys;
-use crate::link::Peers;
+use crate::format::keys;
+use crate::format::runtime;
+use crate::format::types::{Reply, TypeConfig};
+use crate::format::wire::{self, TransferMessage};
+use crate::health::Fitness;
+use crate::health::clock::Stamper;
+use crate::health::policy::{Admission, Conduct};
 use crate::log::GroupLogStorage;
-use crate::machine::pending_merges::Merges;
-use crate::machine::{Applied, Machine, MachineShared};
-use crate::network::Network;
-use crate::pace::{Bulk, Pace};
-use crate::proposer::{Proposer, propose_error};
-use crate::reads::{Freshness, ReadRounds, RoundFailure, RoundsUnderWay};
+use crate::log::fence::{self, Fence};
+use crate::log::submitter::Submitter;
 use crate::replica::listener::{Listener, ListenerAdapter};
-use crate::runtime;
-use crate::snapshot;
-use crate::stamp::Stamper;
-use crate::submitter::Submitter;
-use crate::types::{Reply, TypeConfig};
-use crate::wire::{self, TransferMessage};
-use crate::{ConsensusConfig, Seams};
-
-pub(crate) use self::standing::Standing;
+use crate::replica::network::Network;
+use crate::replica::proposer::{Proposer, propose_error};
+use crate::replica::read_index::{Freshness, ReadRounds, RoundFailure, RoundsUnderWay};
+use crate::replica::stored_state::Standing;
+use crate::seams::Seams;
+use crate::state_machine::pending_merges::Merges;
+use crate::state_machine::pending_splits::Births;
+use crate::state_machine::snapshot;
+use crate::state_machine::throttle::{Bulk, Pace};
+use crate::state_machine::{Applied, Machine, MachineShared};
+use crate::transport::Peers;
 
 /// Called with each row of a scan; says whether to go on.
 type VisitRow<'a> = dyn FnMut(row::RowKey, &[u8]) -> Result<ControlFlow<()>, StateError> + 'a;
@@ -99,7 +100,7 @@ pub struct Replica {
     leader_lease: Duration,
     quiescence: Quiescence,
     /// Heartbeats of a leader without a quorum.
-    silence: Mutex<leading::Silence>,
+    silence: Mutex<leader::Silence>,
 }
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
@@ -250,7 +251,7 @@ impl Replica {
     ) -> Result<Arc<Self>, StateError> {
         // Even an empty replica takes two checkpoints, and all others here go on meanwhile.
         let shared = Arc::new(parts.seams.offload.blocking(|| open_shared(parts, group))?);
-        standing::drop_superseded(parts, group, shared.header.load().applied).await?;
+        stored_state::drop_superseded(parts, group, shared.header.load().applied).await?;
         let (submitter, exit) = (parts.submitter.clone(), parts.seams.exit.clone());
         let log = GroupLogStorage::new(submitter, group, exit, shared.stopping.subscribe());
         let stalled = log.stalled();

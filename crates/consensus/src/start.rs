@@ -7,19 +7,16 @@ use std::sync::Arc;
 use anchorhold_proto::peer_v1::peer_server::PeerServer;
 use anchorhold_storage::StateError;
 
-use crate::fitness;
 use crate::host::{CallHandler, Host, HostStart};
-use crate::link::MESSAGE_BYTES_MAX;
-use crate::link::endpoint::PeerEndpoint;
-use crate::membership;
-use crate::merge;
-use crate::quiescence;
-use crate::renewal;
+use crate::host::{catalog_recovery, merge};
 use crate::replica::listener::Listener;
 use crate::seams::{BoxFuture, Seams};
-use crate::shard_index;
-use crate::shard_upkeep;
-use crate::upkeep;
+use crate::service::PeerEndpoint;
+use crate::transport::MESSAGE_BYTES_MAX;
+use crate::worker::{
+    catalog_voters, fast_failover, health_check, log_compaction, quiescence, replica_repair,
+    shard_report,
+};
 
 impl Host {
     /// Opens every replica that the disk knows of and starts them. `listener` and `calls` are told
@@ -50,16 +47,16 @@ impl Host {
         host.fence_those_that_wait().await?;
         host.parts().seams.log.unknown_groups_are_noted();
         host.spawn(|host| host.reconcile_forever());
-        host.spawn(membership::keep);
-        host.spawn(renewal::keep);
-        host.spawn(upkeep::keep);
-        host.spawn(fitness::keep::ask_others);
-        host.spawn(fitness::keep::act);
-        host.spawn(fitness::gone::replace_gone);
+        host.spawn(catalog_voters::keep);
+        host.spawn(catalog_recovery::keep);
+        host.spawn(log_compaction::keep);
+        host.spawn(health_check::ask_others);
+        host.spawn(health_check::act);
+        host.spawn(fast_failover::replace_gone);
         host.spawn(quiescence::keep);
-        host.spawn(shard_upkeep::keep);
+        host.spawn(replica_repair::keep);
         host.spawn(|host| host.open_forever());
-        host.spawn(shard_index::keep);
+        host.spawn(shard_report::keep);
         host.spawn(move |host| host.found_and_announce(found));
         Ok(host)
     }

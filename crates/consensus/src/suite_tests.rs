@@ -25,12 +25,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::format::header::{Header, normal_payload};
+use crate::format::types::{Entry, EntryPayload, TypeConfig, log_id};
 use crate::log::GroupLogStorage;
-use crate::machine::{Applied, ApplyObserver, Machine, MachineShared};
-use crate::pace::Bulk;
+use crate::log::submitter::Submitter;
 use crate::seams::{BoxFuture, Clock, Exit, Offload};
-use crate::submitter::Submitter;
-use crate::types::{Entry, EntryPayload, TypeConfig, log_id};
+use crate::state_machine::throttle::Bulk;
+use crate::state_machine::{Applied, ApplyObserver, Machine, MachineShared};
 
 struct Silent;
 

@@ -5,8 +5,8 @@ use anchorhold_storage::{LogPosition, StateError};
 use serde::{Deserialize, Serialize};
 
 use crate::format::damaged;
-use crate::types::Payload;
-use crate::wire::{self, WireLogId, WireStoredMembership};
+use crate::format::types::Payload;
+use crate::format::wire::{self, WireLogId, WireStoredMembership};
 
 /// What the header row says: how far the state has come and what it is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -18,13 +18,13 @@ pub(crate) struct Header {
 }
 
 /// The membership that a descriptor names, as the group's first entry.
-pub(crate) fn membership_of(descriptor: &ShardDescriptor) -> crate::wire::WireMembership {
+pub(crate) fn membership_of(descriptor: &ShardDescriptor) -> crate::format::wire::WireMembership {
     let node = |replica: &Replica| {
-        (replica.replica_id.0, crate::types::PeerNode { node_id: replica.node_id.0 })
+        (replica.replica_id.0, crate::format::types::PeerNode { node_id: replica.node_id.0 })
     };
     let nodes = descriptor.replicas.iter().map(node).collect();
     let voters = descriptor.voters().map(|replica| replica.replica_id.0).collect();
-    crate::wire::WireMembership { configs: vec![voters], nodes }
+    crate::format::wire::WireMembership { configs: vec![voters], nodes }
 }
 
 /// The position of a log id as the storage names it.

@@ -11,7 +11,7 @@ use anchorhold_storage::{Batch, StateError, StateLayer, StateStore};
 use parking_lot::Mutex;
 
 use super::{Hooks, Mutant};
-use crate::keys::{self, Place};
+use crate::format::keys::{self, Place};
 
 /// Of so many batches with records a mutant spoils one.
 const SPOILT_EVERY: u64 = 40;

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::Replica;
-use crate::digest::{DigestError, ReplicaDigest, begin, read};
+use crate::state_machine::digest::{DigestError, ReplicaDigest, begin, read};
 
 impl Replica {
     /// Digests everything that the replica holds, as of `index`, or as of now. Reads every row, at

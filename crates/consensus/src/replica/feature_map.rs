@@ -7,7 +7,7 @@ use anchorhold_storage::StateError;
 
 use super::Replica;
 use crate::format::damaged;
-use crate::keys;
+use crate::format::keys;
 
 /// Looks at the two rows, at most. Each but the last was overtaken by a change of the map.
 const LOOKS_MAX: usize = 100;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anchorhold_model::{Changes, ShardId};
 
 use super::Replica;
-use crate::machine::ApplyObserver;
+use crate::state_machine::ApplyObserver;
 
 /// Follows what is applied on this node, to keep derived indexes. Called from the apply path in
 /// log order, per shard: must be quick.

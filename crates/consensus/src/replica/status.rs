@@ -3,7 +3,7 @@
 use anchorhold_model::{ReplicaId, ShardId};
 
 use crate::error::LeaderHint;
-use crate::fence::Fence;
+use crate::log::fence::Fence;
 
 /// A replica's role in its group right now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

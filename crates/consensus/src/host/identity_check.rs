@@ -1,0 +1,105 @@
+//! Whether this node belongs where it is, by what others say.
+//!
+//! Three mistakes of whoever starts nodes look like a node that is well. One that has left its cluster hears
+//! nothing of the catalog any more, and would take revoked keys for ever. A founder whose disk was replaced
+//! founds a second cluster, where the first one looks for it. A directory that was copied makes two nodes of
+//! one: two votes in each of its groups that count as one.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anchorhold_model::NodeId;
+use anchorhold_model::catalog::NodeState;
+use anchorhold_proto::peer_v1::peer_client::PeerClient;
+use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
+use bytes::Bytes;
+use prost::Message as _;
+use tonic::{Code, Status};
+
+use crate::config::Identity;
+use crate::host::Host;
+use crate::seams::Seams;
+use crate::transport::rejection::HAS_LEFT;
+use crate::transport::{CallKind, Peers};
+
+/// Details of a refusal: who calls has the id of the node that it calls.
+const SAME_NODE: &[u8] = b"same node";
+/// How long it counts that a node of another cluster has looked for a member here. They ask twice a second.
+const SOUGHT_FOR: Duration = Duration::from_secs(10);
+/// How long a node may take to say that it is there.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+fn refuse(reason: impl Into<String>, details: &'static [u8]) -> Status {
+    Status::with_details(Code::FailedPrecondition, reason, Bytes::from_static(details))
+}
+
+impl Host {
+    /// Whether this node has left the cluster. What it has of the catalog, keys included, stands still then.
+    pub fn has_left(&self) -> bool {
+        self.peers().belonging.has_left.load(Ordering::Acquire)
+    }
+
+    /// Refuses the calls of a node that has left the cluster: it may not have heard of that.
+    ///
+    /// # Errors
+    /// What tells it.
+    pub(crate) fn check_member(&self, node: NodeId) -> Result<(), Status> {
+        let catalog = self.catalog();
+        let state = catalog.borrow().nodes.get(&node).map(|node| node.state);
+        if state == Some(NodeState::Removed) {
+            return Err(refuse(format!("node {node} has left the cluster"), HAS_LEFT));
+        }
+        Ok(())
+    }
+
+    /// The answer to a handshake that does not fit. Notes whom nodes of another cluster look for here.
+    pub(crate) fn refuse_hello(&self, hello: &PeerHello, reason: String) -> Status {
+        let own = self.identity();
+        if hello.cluster_id == own.cluster_id.to_be_bytes()[..] {
+            let is_same = hello.node_id == own.node_id.0;
+            return refuse(reason, if is_same { SAME_NODE } else { &[] });
+        }
+        if !hello.address.is_empty() {
+            let sought = (self.parts().seams.clock.monotonic(), hello.address.clone());
+            let before = self.peers().belonging.sought.lock().replace(sought);
+            if let (None, Some(problem)) = (before, self.misplaced()) {
+                tracing::error!("{problem}");
+            }
+        }
+        Status::failed_precondition(reason)
+    }
+
+    /// Why this may be a second cluster in the place of a member of the first, and how to return to that one.
+    /// Nothing speaks for it any more once another node has joined here, or there is an account.
+    pub fn misplaced(&self) -> Option<String> {
+        let is_new = {
+            let catalog = self.catalog();
+            let catalog = catalog.borrow();
+            catalog.nodes.len() <= 1 && catalog.accounts.is_empty()
+        };
+        let sought = self.peers().belonging.sought.lock().clone().filter(|_| is_new);
+        let (at, address) = sought?;
+        let now = self.parts().seams.clock.monotonic();
+        (now.saturating_sub(at) < SOUGHT_FOR).then(|| {
+            format!(
+                "nodes of another cluster look for a member here: to return to it, stop this node, \
+                 empty its directory, and start it with `--join {address}`"
+            )
+        })
+    }
+}
+
+/// Whether another process that is the same node answers at an address (`host:port`): one of the two runs on
+/// a copy of the other's directory.
+pub async fn runs_at(identity: &Identity, address: &str, seams: &Seams) -> bool {
+    let Ok(channel) = seams.dial.channel(identity.node_id, address) else { return false };
+    let peers = Peers::new(identity.clone(), String::new(), seams.dial.clone(), 1);
+    let request = CallRequest {
+        hello: peers.hello(identity.node_id).encode_to_vec().into(),
+        kind: CallKind::Vitals.number(),
+        content: Bytes::new(),
+    };
+    let mut client = PeerClient::new(channel);
+    let answer = tokio::time::timeout(ANSWER_MAX, client.call(request)).await;
+    matches!(answer, Ok(Err(refusal)) if refusal.details() == SAME_NODE)
+}

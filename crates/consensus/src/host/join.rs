@@ -1,0 +1,302 @@
+//! How a new node becomes a member.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anchorhold_model::NodeId;
+use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, CatalogRejection};
+use anchorhold_proto::peer_v1::peer_client::PeerClient;
+use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer};
+use bytes::Bytes;
+use tonic::Status;
+
+use crate::config::Identity;
+use crate::host::catalog_recovery;
+use crate::host::{ANNOUNCE_TIMEOUT, Host, NodeRegistration};
+use crate::read::ReadLevel;
+use crate::seams::Seams;
+
+/// Longest wait for one node's answer.
+const ONE_ANSWER_MAX: Duration = Duration::from_secs(15);
+/// Between two searches for the other nodes.
+const SEARCH_PAUSE: Duration = Duration::from_secs(2);
+/// Longest wait for the founding of a cluster.
+const FOUND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why no node took this one in.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("no node took this one in: {}", reasons.join("; "))]
+pub struct JoinError {
+    /// What each address answered.
+    pub reasons: Vec<String>,
+}
+
+/// Asks the nodes at `addresses`, one after the other, to take this one into their cluster; the
+/// same instance always gets the same node id.
+///
+/// # Errors
+/// What each address answered, if none took the node in.
+pub async fn join(
+    addresses: &[String],
+    instance: u128,
+    node: &NodeRegistration,
+    seams: &Seams,
+) -> Result<(Identity, Vec<(NodeId, String)>), JoinError> {
+    let mut reasons = Vec::new();
+    for address in addresses {
+        let asked = tokio::time::timeout(ONE_ANSWER_MAX, ask(address, instance, node, seams)).await;
+        match asked.unwrap_or_else(|_| Err("no answer in time".into())) {
+            Ok(member) => return Ok(member),
+            Err(reason) => reasons.push(format!("{address}: {reason}")),
+        }
+    }
+    Err(JoinError { reasons })
+}
+
+/// Until the catalog has answered once, tells others where this node is, and learns where they are. It asks
+/// at `addresses`: if all came back under other ones, none would find another. And it asks all known peers:
+/// of two that came back so, one after the other, each has the other's old address, and a third has both.
+async fn search(host: Host, node: NodeRegistration, addresses: Vec<String>) {
+    let Identity { cluster_id, instance, .. } = *host.identity();
+    loop {
+        tokio::time::sleep(SEARCH_PAUSE).await;
+        if catalog_answers(&host).await {
+            return;
+        }
+        let known = host.peers().addresses().into_iter().map(|(_, address)| address);
+        let known: Vec<String> = known.filter(|address| !addresses.contains(address)).collect();
+        for address in addresses.iter().chain(&known) {
+            let asked = send(address, Some(cluster_id), instance, &node, &host.parts().seams);
+            let Ok(Ok(reply)) = tokio::time::timeout(ONE_ANSWER_MAX, asked).await else { continue };
+            let before = host.peers().addresses();
+            for peer in &reply.peers {
+                host.learn_peer(NodeId(peer.node_id), &peer.address);
+            }
+            // Tried at once: the next one may know older addresses, which would take the place of these.
+            if host.peers().addresses() != before && catalog_answers(&host).await {
+                return;
+            }
+        }
+    }
+}
+
+async fn catalog_answers(host: &Host) -> bool {
+    // Who led it last is known after a restart, too, and says nothing.
+    let catalog = host.catalog_replica();
+    catalog.read_barrier(ReadLevel::Linearizable, SEARCH_PAUSE).await.is_ok()
+}
+
+async fn ask(
+    address: &str,
+    instance: u128,
+    node: &NodeRegistration,
+    seams: &Seams,
+) -> Result<(Identity, Vec<(NodeId, String)>), String> {
+    let reply = send(address, None, instance, node, seams).await?;
+    let cluster_id: [u8; 16] =
+        reply.cluster_id.as_ref().try_into().map_err(|_| "the cluster id is not 16 bytes")?;
+    let identity = Identity {
+        cluster_id: u128::from_be_bytes(cluster_id),
+        cluster_epoch: u16::try_from(reply.cluster_epoch)
+            .map_err(|_| "the cluster epoch is out of range")?,
+        node_id: NodeId(reply.node_id),
+        instance,
+    };
+    let peers = reply.peers.into_iter().map(|peer| (NodeId(peer.node_id), peer.address)).collect();
+    Ok((identity, peers))
+}
+
+async fn send(
+    address: &str,
+    cluster_id: Option<u128>,
+    instance: u128,
+    node: &NodeRegistration,
+    seams: &Seams,
+) -> Result<JoinReply, String> {
+    // The address belongs to a node whose id is not known yet.
+    let channel = seams.dial.channel(NodeId(0), address)?;
+    let request = JoinRequest {
+        cluster_id: cluster_id.map(|id| Bytes::copy_from_slice(&id.to_be_bytes())),
+        instance: Bytes::copy_from_slice(&instance.to_be_bytes()),
+        region: node.region.clone(),
+        zone: node.zone.clone(),
+        peer_address: node.peer_address.clone(),
+        client_address: node.client_address.clone(),
+        version: node.version.clone(),
+    };
+    let reply = PeerClient::new(channel).join(request).await;
+    Ok(reply.map_err(|status| status.message().to_owned())?.into_inner())
+}
+
+impl NodeRegistration {
+    fn command(&self, instance: u128) -> CatalogCommand {
+        CatalogCommand::RegisterNode {
+            instance,
+            region: self.region.clone(),
+            zone: self.zone.clone(),
+            peer_address: self.peer_address.clone(),
+            client_address: self.client_address.clone(),
+            version: self.version.clone(),
+        }
+    }
+}
+
+impl Host {
+    /// Takes a node into the cluster.
+    pub(crate) async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {
+        let identity = self.identity();
+        let cluster_id = Bytes::copy_from_slice(&identity.cluster_id.to_be_bytes());
+        if request.cluster_id.as_ref().is_some_and(|expected| *expected != cluster_id) {
+            return Err(Status::failed_precondition("this is another cluster"));
+        }
+        let instance: [u8; 16] = request
+            .instance
+            .as_ref()
+            .try_into()
+            .map_err(|_| Status::invalid_argument("instance must be 16 bytes"))?;
+        let node = NodeRegistration {
+            region: request.region,
+            zone: request.zone,
+            peer_address: request.peer_address,
+            client_address: request.client_address,
+            version: request.version,
+        };
+        // The founder may be asked before it has finished founding, and is to get the first id.
+        let mut catalog = self.catalog();
+        let founded = catalog.wait_for(|catalog| catalog.nodes.contains_key(&identity.node_id));
+        if !matches!(tokio::time::timeout(ANNOUNCE_TIMEOUT, founded).await, Ok(Ok(_))) {
+            return Err(Status::unavailable("the cluster is not founded yet"));
+        }
+        let instance = u128::from_be_bytes(instance);
+        let member = self.catalog().borrow().node_by_instance(instance).map(|node| node.node_id);
+        let node_id = match member.filter(|_| request.cluster_id.is_some()) {
+            // It looks for the others. What is new about it is told once the catalog has a leader.
+            Some(node_id) => node_id,
+            None => self.register(&node, instance).await?,
+        };
+        self.peers().set_address(node_id, &node.peer_address);
+        let known = |(id, address): (NodeId, String)| KnownPeer { node_id: id.0, address };
+        let own = (identity.node_id, self.registration().peer_address.clone());
+        let mut peers = self.peers().addresses();
+        peers.push(own);
+        peers.retain(|(id, _)| *id != node_id);
+        Ok(JoinReply {
+            cluster_id,
+            cluster_epoch: u32::from(identity.cluster_epoch),
+            node_id: node_id.0,
+            peers: peers.into_iter().map(known).collect(),
+        })
+    }
+
+    async fn register(&self, node: &NodeRegistration, instance: u128) -> Result<NodeId, Status> {
+        match self.propose_catalog(node.command(instance), ANNOUNCE_TIMEOUT).await {
+            Ok(CatalogOutcome::NodeRegistered { node_id }) => Ok(node_id),
+            Ok(CatalogOutcome::Rejected(rejection)) => {
+                Err(Status::failed_precondition(rejection.to_string()))
+            }
+            Ok(_) => Err(Status::internal("the catalog answered something else")),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+
+    /// Looks for the other nodes until the catalog has answered once, at these addresses (`host:port`) and
+    /// through the peers that are known: any of them may have a new one.
+    pub fn search_peers(&self, addresses: Vec<String>) {
+        let node = self.registration().clone();
+        self.spawn(|host| search(host, node, addresses));
+    }
+
+    /// Founds the cluster if that was asked for, then sees to it that the catalog knows this
+    /// node's present addresses.
+    pub(crate) async fn found_and_announce(self, found: Option<String>) {
+        if let Some(name) = found {
+            self.found_cluster(&name).await;
+        }
+        loop {
+            let known = {
+                let catalog = self.catalog();
+                let catalog = catalog.borrow();
+                let node = catalog.nodes.get(&self.identity().node_id);
+                node.map(|node| NodeRegistration {
+                    region: node.region.clone(),
+                    zone: node.zone.clone(),
+                    peer_address: node.peer_address.clone(),
+                    client_address: node.client_address.clone(),
+                    version: node.version.clone(),
+                })
+            };
+            if known.as_ref() == Some(self.registration()) {
+                return;
+            }
+            let command = self.registration().command(self.identity().instance);
+            match self.propose_catalog(command, ANNOUNCE_TIMEOUT).await {
+                Ok(CatalogOutcome::NodeRegistered { node_id }) => {
+                    if node_id != self.identity().node_id {
+                        self.parts().seams.exit.exit(&format!(
+                            "the catalog knows this data directory as {node_id:?}, its identity \
+                             file says {:?}; it was copied or restored: start with an empty one",
+                            self.identity().node_id
+                        ));
+                    }
+                    return;
+                }
+                // Its replicas are counted on where they were.
+                Ok(CatalogOutcome::Rejected(rejection @ CatalogRejection::NodeMoved { .. })) => {
+                    let NodeRegistration { region, zone, .. } = self.registration();
+                    self.parts().seams.exit.exit(&format!(
+                        "{rejection}, and was started in zone {zone} of region {region}: start it \
+                         with its own `--region` and `--zone`, or as a new node with an empty \
+                         data directory"
+                    ));
+                    return;
+                }
+                Ok(CatalogOutcome::Rejected(reason)) => {
+                    tracing::error!(%reason, "the catalog refuses this node");
+                    return;
+                }
+                Ok(outcome) => {
+                    tracing::error!(?outcome, "the catalog answered something else");
+                    return;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "this node could not announce itself, trying again");
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                }
+            }
+        }
+    }
+
+    async fn found_cluster(&self, name: &str) {
+        let catalog = self.catalog_replica();
+        let identity = self.identity();
+        if !catalog_recovery::may_found(&catalog) || catalog.fence().is_some() {
+            return; // What it knows of the cluster is lost, not missing.
+        }
+        if !catalog.raft().is_initialized().await.unwrap_or(true) {
+            let node = crate::format::types::PeerNode { node_id: identity.node_id.0 };
+            let members = BTreeMap::from([(catalog.replica_id().0, node)]);
+            if let Err(error) = catalog.raft().initialize(members).await {
+                tracing::error!(%error, "the catalog could not be founded");
+                return;
+            }
+        }
+        // An earlier start may have ended right here. Where the cluster is founded this changes nothing.
+        while self.catalog().borrow().cluster.is_none() {
+            let (cluster_id, name) = (identity.cluster_id, name.to_owned());
+            let command = CatalogCommand::Bootstrap { cluster_id, name };
+            match self.propose_catalog(command, FOUND_TIMEOUT).await {
+                Ok(CatalogOutcome::Bootstrapped { .. }) => {
+                    tracing::info!("the cluster is founded");
+                    return;
+                }
+                Ok(outcome) => {
+                    tracing::error!(?outcome, "the cluster could not be founded");
+                    return;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "the cluster is not founded yet, trying again");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! The periodic background tasks of a node, one per file.
+//!
+//! Workers may use every other folder, and no folder uses them.
+//!
+//! Not here: starting them (`start`), dispatching the calls that they send to peers (`service`).
+
+pub(crate) mod catalog_voters;
+pub(crate) mod fast_failover;
+pub(crate) mod health_check;
+pub(crate) mod log_compaction;
+pub(crate) mod quiescence;
+pub(crate) mod replica_repair;
+pub(crate) mod shard_report;

@@ -1,0 +1,304 @@
+//! Checkpoints and snapshots, paced for the whole node.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_model::{NodeId, ShardId};
+use anchorhold_storage::{DiskState, GroupId, LogPosition, LogStore, StateError};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+
+use crate::config::ConsensusConfig;
+use crate::host::Host;
+use crate::host::merge;
+use crate::replica::Replica;
+
+/// A snapshot that makes fewer entries than this superfluous is not worth its cost.
+const LARGE_ENTRIES_MIN: u64 = 8;
+
+/// Bytes that a snapshot or a purge must give back where the disk has little room left: what fills it
+/// may be the logs.
+const SCARCE_BYTES: u64 = 1 << 20;
+
+/// Entries that one who follows closely may lack: openraft does not purge what is being sent.
+const ON_THEIR_WAY: u64 = 256;
+
+/// Makes a checkpoint of the state now and then, and starts snapshots of the groups whose logs have
+/// grown; a few at a time, whatever the number of groups.
+pub(crate) async fn keep(host: Host) {
+    let config = host.parts().config.clone();
+    tokio::time::sleep(Duration::from_millis(config.checkpoint_interval_ms)).await;
+    loop {
+        if !checkpoint(&host).await {
+            return;
+        }
+        let mut replicas = host.replicas();
+        replicas.push(host.catalog_replica());
+        if let Some(reason) = replicas.iter().find_map(|replica| replica.failure()) {
+            // Its storage failed under it: a node that keeps such a replica only looks healthy.
+            host.parts().seams.exit.exit(&reason);
+            return;
+        }
+        replicas.iter().for_each(|replica| replica.lift_fence());
+        match merge::clear_up(&host).await {
+            // The rest goes when there is room.
+            Ok(()) | Err(StateError::NoSpace) => {}
+            Err(error) => {
+                let reason = format!("what a merge has left cannot be removed: {error}");
+                host.parts().seams.exit.exit(&reason);
+                return;
+            }
+        }
+        let disk = host.fitness_report().disk;
+        let log = &host.parts().seams.log;
+        // A newborn needs one file, once, and its parent shrinks only after that. Where many are to shrink,
+        // the longest does so first: others may grow as fast as they shrink. Without much room on the disk
+        // that goes for all: a newborn's file takes some.
+        replicas.sort_by_cached_key(|replica| {
+            let is_newborn = host.births().of(replica.shard_id()).is_some();
+            let is_first = is_newborn && disk == DiskState::Normal;
+            (!is_first, Reverse(log.group_bytes(replica.group())))
+        });
+        let (damaged, bounds) = (log.damaged_groups(), Bounds::now(&config, &**log));
+        Round { host: &host, disk, damaged, bounds }.shrink_all(replicas).await;
+    }
+}
+
+/// One look at all logs.
+struct Round<'a> {
+    host: &'a Host,
+    disk: DiskState,
+    damaged: Vec<GroupId>,
+    bounds: Bounds,
+}
+
+impl Round<'_> {
+    /// Makes logs shorter, those that come first before the others, until the next checkpoint is due. When a
+    /// snapshot is built, or cannot be, the next one's turn comes.
+    async fn shrink_all(&self, replicas: Vec<Arc<Replica>>) {
+        let config = &self.host.parts().config;
+        // A snapshot stands beside the one before it until it is whole. For the catalog's there is room.
+        let builds_max = if self.disk == DiskState::Full { 0 } else { config.snapshot_builds_max };
+        let all = replicas.iter().map(|replica| replica.shared().builds.subscribe());
+        let mut builds: FuturesUnordered<_> = all.filter(is_under_way).map(ended).collect();
+        let mut waiting = Vec::new();
+        for replica in replicas {
+            let build = replica.shared().builds.subscribe();
+            let (is_built, has_place) = (is_under_way(&build), builds.len() < builds_max);
+            if self.shrink(&replica, has_place && !is_built).await {
+                builds.push(ended(build));
+            } else if !has_place && !is_built {
+                waiting.push(replica);
+            }
+        }
+        let next_checkpoint =
+            tokio::time::sleep(Duration::from_millis(config.checkpoint_interval_ms));
+        tokio::pin!(next_checkpoint);
+        for replica in waiting {
+            while builds_max <= builds.len() {
+                tokio::select! {
+                    biased;
+                    () = &mut next_checkpoint => return,
+                    Some(()) = builds.next() => {}
+                }
+            }
+            // Whether there is room for one more file is known only a while after the one before it.
+            if self.host.fitness_report().disk != DiskState::Normal {
+                break;
+            }
+            let build = replica.shared().builds.subscribe();
+            if self.shrink(&replica, true).await {
+                builds.push(ended(build));
+            }
+        }
+        next_checkpoint.await;
+    }
+
+    /// Makes one log shorter if it should be, by a snapshot only if that `has_place` among those that are
+    /// built. Returns whether one was started.
+    async fn shrink(&self, replica: &Replica, has_place: bool) -> bool {
+        let Self { host, disk, damaged, bounds } = self;
+        let log_bytes = host.parts().seams.log.group_bytes(replica.group());
+        // What cannot be read cannot be moved, and keeps all segments behind it.
+        let is_damaged = damaged.contains(&replica.group());
+        replica.set_log_full(bounds.full <= log_bytes);
+        let (births, shard) = (host.births(), replica.shard_id());
+        let is_large = match disk {
+            DiskState::Normal => bounds.large <= log_bytes,
+            DiskState::AlmostFull | DiskState::Full => gives_room(host, replica, log_bytes),
+        };
+        let entries = host.parts().config.snapshot_entries.min(bounds.entries);
+        let wish = Wish {
+            entries: if is_damaged { 1 } else { entries },
+            is_large: is_damaged || is_large,
+            kept: bounds.entries,
+            // However little room there is: it takes none.
+            may_purge: is_damaged
+                || is_large
+                || *disk != DiskState::Normal && SCARCE_BYTES <= log_bytes,
+            // One that loads another state builds nothing before that, and would keep its place for as long.
+            may_build: (has_place || shard == ShardId::CATALOG)
+                && !births.is_parent(shard)
+                && replica.loads().is_multiple_of(2),
+        };
+        // A newborn's first file frees its parent, whose next one drops what is the child's.
+        let is_wanted = || {
+            births.of(shard).is_some()
+                || births.take_renewal(shard)
+                || host.merges().wants_file(shard)
+        };
+        shrink(host, replica, wish, is_wanted).await
+    }
+}
+
+/// Whether a replica's snapshot is being built.
+fn is_under_way(builds: &watch::Receiver<usize>) -> bool {
+    *builds.borrow() != 0
+}
+
+/// Waits until the snapshot is built that was under way or has been asked for since `builds` was made, or
+/// until it has failed or is refused.
+async fn ended(mut builds: watch::Receiver<usize>) {
+    // An error: the replica is gone.
+    while builds.changed().await.is_ok() {
+        if !is_under_way(&builds) {
+            return;
+        }
+    }
+}
+
+/// What one group's log may hold.
+#[derive(Debug, PartialEq)]
+struct Bounds {
+    /// Bytes at which it is to be made shorter, however few its entries are.
+    large: u64,
+    /// Bytes at which it takes no data until it is shorter.
+    full: u64,
+    /// Entries since its last snapshot, and as many before it.
+    entries: u64,
+}
+
+impl Bounds {
+    /// Those of the configuration, unless all logs together come near the bound of the disk: then those
+    /// that take more than the mean shrink. At that bound nothing is taken any more, not even what
+    /// would shrink a log.
+    fn now(config: &ConsensusConfig, log: &dyn LogStore) -> Self {
+        let groups = log.groups();
+        let own = Self {
+            large: config.snapshot_log_bytes,
+            full: config.shard_log_bytes_max,
+            entries: entries_each(config.node_log_entries, log, &groups),
+        };
+        let stats = log.stats();
+        let Some(max) = stats.disk_bytes_max.filter(|max| max / 2 < stats.disk_bytes) else {
+            return own;
+        };
+        let all: u64 = groups.iter().map(|group| log.group_bytes(*group)).sum();
+        let mean = (all / groups.len().max(1) as u64).max(1);
+        let is_close = max / 4 * 3 < stats.disk_bytes;
+        Self {
+            large: own.large.min(mean),
+            full: if is_close { own.full.min(mean) } else { own.full },
+            ..own
+        }
+    }
+}
+
+/// Entries that each log may have since its last snapshot, and as many before it: any number, unless all logs
+/// together have more than `all_max`. Then half of the mean: the longest log has more on one side.
+fn entries_each(all_max: u64, log: &dyn LogStore, groups: &[GroupId]) -> u64 {
+    let end = |at: Option<LogPosition>| at.map_or(0, |at| at.index + 1);
+    let held = groups.iter().filter_map(|group| log.group(*group));
+    let all: u64 = held.map(|held| end(held.last).saturating_sub(end(held.purged))).sum();
+    if all <= all_max {
+        return u64::MAX;
+    }
+    (all_max / 2 / groups.len().max(1) as u64).max(LARGE_ENTRIES_MIN)
+}
+
+/// Whether a node that is heard has yet to get what it has missed, from this one. Another snapshot would
+/// purge what it needs next: as long as there are writes it would need one after the other. `kept` is how
+/// many entries stay for it.
+fn is_catching_up(host: &Host, replica: &Replica, kept: u64) -> bool {
+    let metrics = replica.raft().metrics().borrow_watched().clone();
+    let Some(matched) = &metrics.replication else { return false };
+    let applied = metrics.last_applied.map_or(0, |id| id.index);
+    let own = replica.replica_id().0;
+    let lag_max = host.parts().config.snapshot_entries_kept.min(kept).max(ON_THEIR_WAY);
+    metrics.membership_config.membership().nodes().any(|(id, node)| {
+        let matched = matched.get(id).copied().flatten().map_or(0, |id| id.index);
+        *id != own
+            && matched.saturating_add(lag_max) < applied
+            && host.fitness().other(NodeId(node.node_id)).is_some()
+    })
+}
+
+/// Whether a snapshot and the purge that follows leave more room on the disk than before, and the
+/// disk has the room that the new file takes until then.
+fn gives_room(host: &Host, replica: &Replica, log_bytes: u64) -> bool {
+    let before = host.parts().seams.snapshots.latest(replica.group());
+    let before = before.ok().flatten().map_or(0, |file| file.bytes);
+    let taken = replica.state().bytes;
+    taken < host.fitness().spare_bytes()
+        && taken.saturating_add(SCARCE_BYTES) <= log_bytes.saturating_add(before)
+}
+
+/// When a replica's log is to be made shorter.
+#[derive(Clone, Copy)]
+struct Wish {
+    /// Entries since the last snapshot.
+    entries: u64,
+    /// Whether the log is so large that a snapshot is due, however few its entries are.
+    is_large: bool,
+    /// Entries that the last snapshot has made superfluous and that may stay for those who lag behind.
+    kept: u64,
+    /// Whether none of them may, whoever could use them.
+    may_purge: bool,
+    may_build: bool,
+}
+
+/// Starts a snapshot if the log has grown or one is wanted anyway, or purges what one has made
+/// superfluous if that may go. Returns whether a snapshot was started.
+async fn shrink(host: &Host, replica: &Replica, wish: Wish, is_wanted: impl Fn() -> bool) -> bool {
+    let metrics = replica.raft().metrics();
+    let (applied, snapshot, purged) = {
+        let metrics = metrics.borrow_watched();
+        let index = |id: &crate::format::types::LogId| id.index;
+        (
+            metrics.last_applied.as_ref().map_or(0, index),
+            metrics.snapshot.as_ref().map_or(0, index),
+            metrics.purged.as_ref().map_or(0, index),
+        )
+    };
+    let is_catching_up = || is_catching_up(host, replica, wish.kept);
+    let up_to = snapshot.saturating_sub(if wish.may_purge { 0 } else { wish.kept });
+    if purged < up_to && (wish.may_purge || !is_catching_up()) {
+        // Who lags behind that gets the snapshot. Errors: the replica has stopped.
+        drop(replica.raft().trigger().purge_log(up_to).await);
+        return false;
+    }
+    let since = applied.saturating_sub(snapshot);
+    let is_grown = wish.entries <= since && (wish.is_large || !is_catching_up())
+        || wish.is_large && LARGE_ENTRIES_MIN <= since;
+    wish.may_build && (is_grown || is_wanted()) && replica.raft().trigger().snapshot().await.is_ok()
+}
+
+/// Returns whether the node may go on.
+async fn checkpoint(host: &Host) -> bool {
+    let (state, exit) = (host.parts().seams.state.clone(), host.parts().seams.exit.clone());
+    let (done, result) = tokio::sync::oneshot::channel();
+    let work = Box::new(move || drop(done.send(state.checkpoint())));
+    host.parts().seams.offload.spawn(work).await;
+    match result.await {
+        // A full disk: the log keeps what is not durable in the state, and the next one may succeed.
+        Ok(Ok(()) | Err(StateError::NoSpace)) => true,
+        Ok(Err(error)) => {
+            exit.exit(&format!("the state cannot be made durable: {error}"));
+            false
+        }
+        Err(_) => true,
+    }
+}
