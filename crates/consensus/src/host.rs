@@ -12,6 +12,7 @@ pub(crate) mod membership;
 pub(crate) mod merge;
 mod open;
 mod rebuild_progress;
+pub(crate) mod registry;
 pub(crate) mod split;
 
 pub use crate::replica::listener::Listener;
@@ -21,9 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use anchorhold_model::catalog::{
-    CatalogCommand, CatalogOutcome, CatalogState, NodeRecord, NodeState,
-};
+use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, CatalogState};
 use anchorhold_model::{KeyRange, NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
 use anchorhold_storage::{Batch, DiskState, GroupId, StateError};
 use arc_swap::ArcSwap;
@@ -43,6 +42,7 @@ use crate::health::{Fitness, FitnessReport};
 use crate::host::catalog::CatalogAnswer;
 use crate::host::catalog_recovery::Told;
 use crate::host::membership::MemberCall;
+use crate::host::registry::{Registry, has_moved_out};
 use crate::log::fence;
 use crate::log::stall_detector::WatchedLog;
 use crate::log::submitter::Submitter;
@@ -128,12 +128,9 @@ pub struct BrokenReplica {
 }
 
 struct Inner {
-    identity: Identity,
+    registry: Arc<Registry>,
     node: NodeRegistration,
-    parts: NodeParts,
     calls: Arc<dyn CallHandler>,
-    replicas: RwLock<BTreeMap<ShardId, Arc<Replica>>>,
-    catalog: ArcSwap<Replica>,
     /// What nodes have said of their replicas of the catalog.
     told: Told,
     /// Replicas with a file whose range an open one still owns a part of.
@@ -188,13 +185,17 @@ impl Host {
         parts.births.load(&*parts.seams.state)?;
         parts.merges.load(&*parts.seams.state)?;
         let catalog = open_catalog(&parts, &start.identity).await?;
+        let registry = Registry {
+            identity: start.identity,
+            parts,
+            replicas: RwLock::default(),
+            catalog: ArcSwap::new(catalog),
+        };
         let host = Self {
             inner: Arc::new(Inner {
-                identity: start.identity,
+                registry: Arc::new(registry),
                 node: start.node,
                 calls,
-                replicas: RwLock::default(),
-                catalog: ArcSwap::new(catalog),
                 told: Told::default(),
                 waiting: Mutex::default(),
                 broken: Mutex::default(),
@@ -202,7 +203,6 @@ impl Host {
                 opening: tokio::sync::Mutex::default(),
                 tasks: Mutex::default(),
                 changing: tokio::sync::Mutex::default(),
-                parts,
             }),
         };
         host.learn_addresses();
@@ -217,24 +217,28 @@ impl Host {
         self.inner.tasks.lock().push(tokio::spawn(task(self.clone())));
     }
 
+    pub(crate) fn registry(&self) -> &Arc<Registry> {
+        &self.inner.registry
+    }
+
     /// Who this node is.
     pub fn identity(&self) -> &Identity {
-        &self.inner.identity
+        self.inner.registry.identity()
     }
 
     /// The catalog as applied here, and its changes.
     pub fn catalog(&self) -> watch::Receiver<Arc<CatalogState>> {
-        self.inner.parts.catalog.subscribe()
+        self.inner.registry.catalog()
     }
 
     /// This node's replica of a shard.
     pub fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
-        self.inner.replicas.read().get(&shard).cloned()
+        self.inner.registry.replica(shard)
     }
 
     /// All replicas on this node but the catalog's, in shard order.
     pub fn replicas(&self) -> Vec<Arc<Replica>> {
-        self.inner.replicas.read().values().cloned().collect()
+        self.inner.registry.replicas()
     }
 
     /// What the replicas here say of their shards, those included that a split has made and that are
@@ -253,11 +257,11 @@ impl Host {
 
     /// The catalog's replica on this node.
     pub fn catalog_replica(&self) -> Arc<Replica> {
-        self.inner.catalog.load_full()
+        self.inner.registry.catalog_replica()
     }
 
     pub(crate) fn set_catalog(&self, replica: Arc<Replica>) {
-        self.inner.catalog.store(replica);
+        self.inner.registry.catalog.store(replica);
     }
 
     /// The addresses, locality and version that this node was started with.
@@ -275,7 +279,7 @@ impl Host {
         self.fitness().set_disk(disk, spare_bytes);
         // What makes the log faster is not worth a disk that fills.
         let affordable_bytes = if disk == DiskState::Normal { spare_bytes / 4 } else { 0 };
-        self.inner.parts.seams.log.limit_spare_bytes(affordable_bytes);
+        self.parts().seams.log.limit_spare_bytes(affordable_bytes);
     }
 
     /// How this node is.
@@ -301,7 +305,7 @@ impl Host {
 
     /// Whether a node's disk has room for more replicas, as far as is known here.
     pub fn has_room(&self, node: NodeId) -> bool {
-        let disk = if node == self.inner.identity.node_id {
+        let disk = if node == self.identity().node_id {
             Some(self.fitness().report().disk)
         } else {
             self.fitness().other(node).map(|other| other.disk)
@@ -310,32 +314,27 @@ impl Host {
     }
 
     pub(crate) fn fitness(&self) -> &Fitness {
-        &self.inner.parts.fitness
+        self.inner.registry.fitness()
     }
 
     pub(crate) fn births(&self) -> &Births {
-        &self.inner.parts.births
+        self.inner.registry.births()
     }
 
     pub(crate) fn merges(&self) -> &Merges {
-        &self.inner.parts.merges
+        &self.parts().merges
     }
 
     pub(crate) fn parts(&self) -> &NodeParts {
-        &self.inner.parts
+        self.inner.registry.parts()
     }
 
     pub(crate) fn peers(&self) -> &Arc<Peers> {
-        &self.inner.parts.peers
+        self.inner.registry.peers()
     }
 
     pub(crate) fn replica_of_group(&self, group: GroupId) -> Option<Arc<Replica>> {
-        let replica = if group == CATALOG_GROUP {
-            self.catalog_replica()
-        } else {
-            self.replica(ShardId(group.shard))?
-        };
-        (replica.group() == group).then_some(replica)
+        self.inner.registry.replica_of_group(group)
     }
 
     /// Proposes a catalog command, at its leader wherever that is, and waits for the outcome.
@@ -417,14 +416,6 @@ impl Host {
         }
     }
 
-    /// Whether a node that is silent need not be looked for: it is not where it was, and no shard counts on
-    /// it any more.
-    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
-        let catalog = self.catalog().borrow().clone();
-        catalog.nodes.get(&node).is_some_and(|node| has_moved_out(&catalog, node))
-            && catalog.shards.values().all(|shard| shard.replica_on(node).is_none())
-    }
-
     /// Lets another node lead the catalog, if this one does and a fit one votes that is suitable.
     pub async fn hand_over_catalog(&self, is_suitable: impl Fn(NodeId) -> bool) {
         let is_suitable = |node| is_suitable(node) && self.may_lead(node);
@@ -474,25 +465,14 @@ impl Host {
         for replica in &all {
             replica.stop("the node is stopping").await;
         }
-        let state = self.inner.parts.seams.state.clone();
+        let state = self.parts().seams.state.clone();
         let checkpoint = Box::new(move || {
             if let Err(error) = state.checkpoint() {
                 tracing::warn!(%error, "no last checkpoint; the log has everything");
             }
         });
-        self.inner.parts.seams.offload.spawn(checkpoint).await;
+        self.parts().seams.offload.spawn(checkpoint).await;
     }
-}
-
-/// Whether a node has left for good, or is down while another one has its address: most likely its disk was
-/// emptied.
-fn has_moved_out(catalog: &CatalogState, node: &NodeRecord) -> bool {
-    let is_there = |other: &NodeRecord| {
-        !matches!(other.state, NodeState::Down | NodeState::Removed)
-            && other.peer_address == node.peer_address
-    };
-    node.state == NodeState::Removed
-        || node.state == NodeState::Down && catalog.nodes.values().any(is_there)
 }
 
 /// Makes or removes a replica to the end, though the caller may be gone before: what was given up half

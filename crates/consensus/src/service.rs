@@ -256,7 +256,7 @@ async fn answer_question(
             replica.may_vote()?;
             let raft = replica.raft();
             let response = if kind == MessageKind::PreVote {
-                quiescence::may_be_replaced(host, replica, from).await?;
+                quiescence::may_be_replaced(host.registry(), replica, from).await?;
                 raft.pre_vote(vote.request()).await
             } else {
                 let response = raft.vote(vote.request()).await;
@@ -364,12 +364,14 @@ impl PeerService for PeerEndpoint {
             Some(CallKind::Server) => self.host.answer_call(from, call.content).await,
             Some(CallKind::Catalog) => self.host.answer_catalog_call(&call.content).await,
             Some(CallKind::Member) => self.host.answer_member_call(from, &call.content).await,
-            Some(CallKind::Quiesce) => quiescence::answer_quiesce(&self.host, &call.content)
-                .map_err(|error| Status::invalid_argument(error.to_string()))?,
-            Some(CallKind::Rouse) => quiescence::answer_rouse(&self.host, &call.content)
+            Some(CallKind::Quiesce) => {
+                quiescence::answer_quiesce(self.host.registry(), &call.content)
+                    .map_err(|error| Status::invalid_argument(error.to_string()))?
+            }
+            Some(CallKind::Rouse) => quiescence::answer_rouse(self.host.registry(), &call.content)
                 .await
                 .map_err(|error| Status::invalid_argument(error.to_string()))?,
-            Some(CallKind::Leads) => quiescence::answer_leads(&self.host, &call.content)
+            Some(CallKind::Leads) => quiescence::answer_leads(self.host.registry(), &call.content)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?,
             Some(CallKind::SnapshotHeld) => {
                 initial_snapshot::answer_held(&self.host, &call.content)

@@ -50,10 +50,10 @@ impl Host {
         host.spawn(catalog_voters::keep);
         host.spawn(catalog_recovery::keep);
         host.spawn(log_compaction::keep);
-        host.spawn(health_check::ask_others);
-        host.spawn(health_check::act);
-        host.spawn(fast_failover::replace_gone);
-        host.spawn(quiescence::keep);
+        host.spawn(|host| health_check::ask_others(Arc::clone(host.registry())));
+        host.spawn(|host| health_check::act(Arc::clone(host.registry())));
+        host.spawn(|host| fast_failover::replace_gone(Arc::clone(host.registry())));
+        host.spawn(|host| quiescence::keep(Arc::clone(host.registry())));
         host.spawn(replica_repair::keep);
         host.spawn(|host| host.open_forever());
         host.spawn(shard_report::keep);

@@ -55,12 +55,12 @@ impl Host {
         may_found: bool,
         may_rest: bool,
     ) -> Result<(), StateError> {
-        if may_found && has_only_voted(&*self.inner.parts.seams.log, group) {
-            begin_founded_log(&self.inner.parts, group).await?;
+        if may_found && has_only_voted(&*self.parts().seams.log, group) {
+            begin_founded_log(self.parts(), group).await?;
         }
-        let replica = Replica::open(&self.inner.parts, group, replica_id, may_rest).await?;
+        let replica = Replica::open(self.parts(), group, replica_id, may_rest).await?;
         self.forget_broken(ShardId(group.shard));
-        self.inner.replicas.write().insert(ShardId(group.shard), replica.clone());
+        self.inner.registry.replicas.write().insert(ShardId(group.shard), replica.clone());
         if may_found {
             tokio::spawn(self.clone().found_if_nobody_did(replica));
         }
@@ -80,7 +80,7 @@ impl Host {
         if !replica.raft().is_initialized().await.unwrap_or(true) {
             replica.found().await;
         }
-        let lacks_entries = || has_only_voted(&*self.inner.parts.seams.log, replica.group());
+        let lacks_entries = || has_only_voted(&*self.parts().seams.log, replica.group());
         while lacks_entries() && !replica.is_stopped() {
             let words = replica.leaders_words();
             tokio::time::sleep(LEADER_SILENT_AFTER).await;
@@ -103,7 +103,7 @@ impl Host {
         loop {
             self.learn_addresses();
             let wanted = catalog.borrow_and_update().clone();
-            if self.check_member(self.inner.identity.node_id).is_err() {
+            if self.check_member(self.identity().node_id).is_err() {
                 self.peers().belonging.note_leave();
             }
             match self.reconcile(&wanted).await {
@@ -114,7 +114,7 @@ impl Host {
                     continue;
                 }
                 Err(error) => {
-                    self.inner.parts.seams.exit.exit(&format!("a replica cannot be kept: {error}"));
+                    self.parts().seams.exit.exit(&format!("a replica cannot be kept: {error}"));
                     return;
                 }
             }
@@ -154,7 +154,7 @@ impl Host {
         }
         let mut looks_left = LEADERS_LOOKS;
         for descriptor in catalog.shards.values() {
-            let here = descriptor.replica_on(self.inner.identity.node_id);
+            let here = descriptor.replica_on(self.identity().node_id);
             let Some(own) = here else { continue };
             let is_missing = || self.replica(descriptor.shard_id).is_none();
             if descriptor.epoch == Epoch::FIRST && is_missing() {
@@ -206,7 +206,7 @@ impl Host {
         replica_id: ReplicaId,
     ) -> Result<(), StateError> {
         let group = group_of(descriptor);
-        match Card::read(&self.inner.parts.seams.snapshots, group) {
+        match Card::read(&self.parts().seams.snapshots, group) {
             Ok(card) if card.is_none_or(|card| card.allows(replica_id)) => {}
             Ok(_) => return Ok(()),
             Err(error) => {
@@ -232,7 +232,7 @@ impl Host {
         self.may_hold(descriptor)?;
         let group = group_of(descriptor);
         let is_ordered = self.is_ordered(descriptor.shard_id, replica_id);
-        let card = match Card::read(&self.inner.parts.seams.snapshots, group) {
+        let card = match Card::read(&self.parts().seams.snapshots, group) {
             Ok(card) => card,
             // An operator under way gives an id out that is later than all before.
             Err(error) if is_ordered => {
@@ -269,7 +269,7 @@ impl Host {
                     Err(StateError::NoSpace) => tokio::time::sleep(ROOM_PAUSE).await,
                     Err(error) => {
                         let reason = format!("what a merge has left cannot be removed: {error}");
-                        self.inner.parts.seams.exit.exit(&reason);
+                        self.parts().seams.exit.exit(&reason);
                         return Err(reason);
                     }
                 }
@@ -339,7 +339,7 @@ impl Host {
     fn is_ordered(&self, shard: ShardId, replica_id: ReplicaId) -> bool {
         let catalog = self.catalog().borrow().clone();
         catalog.operators.get(&shard).is_some_and(|record| {
-            let own = Step::AddLearner(self.inner.identity.node_id);
+            let own = Step::AddLearner(self.identity().node_id);
             let steps = record.operator.steps.iter().enumerate();
             steps
                 .filter(|(_, step)| **step == own)
@@ -351,7 +351,7 @@ impl Host {
     /// waits for. Its shard has removed it, or the leader would not ask for another.
     fn is_left_over(&self, descriptor: &ShardDescriptor) -> bool {
         let (shard, group) = (descriptor.shard_id, group_of(descriptor));
-        let seams = &self.inner.parts.seams;
+        let seams = &self.parts().seams;
         let is_known = self.replica(shard).is_some()
             || self.births().of(shard).is_some()
             || self.inner.waiting.lock().contains(&group)
@@ -417,7 +417,7 @@ impl Host {
     }
 
     pub(super) fn card_for(&self, group: GroupId, replica_id: ReplicaId) -> Card {
-        let known = Card::read(&self.inner.parts.seams.snapshots, group);
+        let known = Card::read(&self.parts().seams.snapshots, group);
         known.ok().flatten().unwrap_or(Card {
             replica_id: replica_id.0,
             made_at: Epoch::FIRST.conf_version,
@@ -429,7 +429,7 @@ impl Host {
 
     /// Notes that a group's replica here is no more.
     pub(crate) fn mark_gone(&self, group: GroupId) -> Result<(), StateError> {
-        let snapshots = &self.inner.parts.seams.snapshots;
+        let snapshots = &self.parts().seams.snapshots;
         match Card::read(snapshots, group) {
             Ok(Some(card)) => Card { is_gone: true, ..card }.write(snapshots, group),
             Ok(None) => Ok(()),
@@ -447,7 +447,7 @@ impl Host {
         may_found: bool,
     ) -> Result<(), StateError> {
         let group = group_of(descriptor);
-        let parts = &self.inner.parts;
+        let parts = self.parts();
         let card = Card {
             replica_id: replica_id.0,
             made_at: descriptor.epoch.conf_version,
@@ -483,7 +483,7 @@ impl Host {
         let range = replica.state().descriptor.range;
         {
             let _opening = self.inner.opening.lock().await;
-            let mut replicas = self.inner.replicas.write();
+            let mut replicas = self.inner.registry.replicas.write();
             if !replicas.get(&shard).is_some_and(|open| Arc::ptr_eq(open, replica)) {
                 // A merge has it.
                 return Ok(());
@@ -492,17 +492,17 @@ impl Host {
             replicas.remove(&shard);
         }
         let card = Card { is_gone: true, ..self.card_of(replica) };
-        let seams = &self.inner.parts.seams;
+        let seams = &self.parts().seams;
         if let Err(error) = seams.offload.blocking(|| card.write(&seams.snapshots, group)) {
             // On a full disk it stays until there is room.
             let _opening = self.inner.opening.lock().await;
-            self.inner.replicas.write().insert(shard, Arc::clone(replica));
+            self.inner.registry.replicas.write().insert(shard, Arc::clone(replica));
             self.inner.clearing.lock().remove(&shard);
             return Err(error);
         }
         self.births().forget(shard);
         replica.stop(why).await;
-        self.inner.parts.listener.removed(shard);
+        self.parts().listener.removed(shard);
         // What it was applying until then may have split it: a part of its keys is its child's now. That
         // is durable before the log goes, which could tell of it again.
         let left = replica.state().descriptor.range;
@@ -515,7 +515,7 @@ impl Host {
         let has_room = self.fitness().report().disk == DiskState::Normal;
         let erased = match kept {
             Ok(()) => {
-                self.erase(group, left, has_room.then(|| self.inner.parts.bulk.out_of_turn())).await
+                self.erase(group, left, has_room.then(|| self.parts().bulk.out_of_turn())).await
             }
             failed => failed,
         };
@@ -531,10 +531,10 @@ impl Host {
 
     /// Has everything that was committed to the state written to the disk.
     async fn make_durable(&self) -> Result<(), StateError> {
-        let state = self.inner.parts.seams.state.clone();
+        let state = self.parts().seams.state.clone();
         let (done, kept) = tokio::sync::oneshot::channel();
         let work = Box::new(move || drop(done.send(state.checkpoint())));
-        self.inner.parts.seams.offload.spawn(work).await;
+        self.parts().seams.offload.spawn(work).await;
         kept.await.map_err(damaged)?
     }
 
@@ -545,7 +545,7 @@ impl Host {
         range: KeyRange,
         turn: Option<BulkTurn>,
     ) -> Result<(), StateError> {
-        let seams = &self.inner.parts.seams;
+        let seams = &self.parts().seams;
         // Of a newborn the rows register it. Of one whose card says that it is gone nothing is needed,
         // and on a full disk the log has the room that the rest needs.
         let is_newborn = seams.snapshots.latest(group).map_err(damaged)?.is_none();
@@ -570,7 +570,7 @@ impl Host {
         range: KeyRange,
         mut turn: Option<BulkTurn>,
     ) -> Result<(), StateError> {
-        let state = self.inner.parts.seams.state.clone();
+        let state = self.parts().seams.state.clone();
         let (done, cleared) = tokio::sync::oneshot::channel();
         let mut clear = move || {
             let mut rows = 0;
@@ -592,7 +592,7 @@ impl Host {
             Ok(rows)
         };
         let work = Box::new(move || drop(done.send(clear())));
-        self.inner.parts.seams.offload.spawn(work).await;
+        self.parts().seams.offload.spawn(work).await;
         let rows = cleared.await.map_err(damaged)??;
         tracing::info!(?shard, rows, "rows that no replica here owns any more are removed");
         Ok(())

@@ -123,7 +123,7 @@ impl Host {
         if self.inner.broken.lock().values().any(takes_broken) {
             return true;
         }
-        let replicas = self.inner.replicas.read();
+        let replicas = self.inner.registry.replicas.read();
         replicas.values().any(|replica| takes(&replica.state().descriptor))
             || newborns.iter().any(|birth| {
                 !replicas.contains_key(&birth.child.shard_id) && takes(&self.known_as(birth))
@@ -132,7 +132,7 @@ impl Host {
 
     /// What a newborn that is not open is by now: it may have split itself.
     pub(crate) fn known_as(&self, birth: &Birth) -> ShardDescriptor {
-        let standing = Standing::read(&self.inner.parts, pending_splits::group_of(&birth.child));
+        let standing = Standing::read(self.parts(), pending_splits::group_of(&birth.child));
         let known = standing.ok().and_then(|found| found.descriptor().cloned());
         known.unwrap_or_else(|| birth.child.clone())
     }
@@ -144,7 +144,7 @@ impl Host {
         let shard = replica.shard_id();
         {
             let _opening = self.inner.opening.lock().await;
-            let mut replicas = self.inner.replicas.write();
+            let mut replicas = self.inner.registry.replicas.write();
             if !replicas.get(&shard).is_some_and(|open| Arc::ptr_eq(open, replica)) {
                 return false;
             }
@@ -161,7 +161,7 @@ impl Host {
     pub(crate) fn end(&self, shard: ShardId) {
         self.births().forget(shard);
         self.inner.clearing.lock().remove(&shard);
-        self.inner.parts.listener.removed(shard);
+        self.parts().listener.removed(shard);
         self.births().announce();
     }
 
@@ -204,7 +204,7 @@ impl Host {
     }
 
     pub(super) async fn open_known_replicas(&self) -> Result<(), StateError> {
-        let parts = &self.inner.parts;
+        let parts = self.parts();
         let _opening = self.inner.opening.lock().await;
         let mut found = Vec::new();
         for group in parts.seams.snapshots.groups() {
@@ -278,7 +278,7 @@ impl Host {
     /// too, but by then whoever owns those keys now may be open.
     async fn clear_what_was_given_away(&self, found: &[Found]) -> Result<(), StateError> {
         for one in found.iter().filter(|one| one.is_rebuilt) {
-            let mut held = known_range(&self.inner.parts, one.group)?;
+            let mut held = known_range(self.parts(), one.group)?;
             if one.descriptor.range.contains_range(&held) {
                 continue;
             }
@@ -298,7 +298,7 @@ impl Host {
         let newborns = self.births().all();
         let newborns = newborns.iter().map(|birth| pending_splits::group_of(&birth.child));
         for group in self.waiting_groups().into_iter().chain(newborns) {
-            fence::close_if_forgotten(&self.inner.parts.seams.log, group).await?;
+            fence::close_if_forgotten(&self.parts().seams.log, group).await?;
         }
         Ok(())
     }
@@ -340,15 +340,15 @@ impl Host {
     /// The keys whose rows are still those of a replica that is gone.
     fn range_left(&self, group: GroupId) -> Result<KeyRange, StateError> {
         let shard = ShardId(group.shard);
-        let state = &self.inner.parts.seams.state;
+        let state = &self.parts().seams.state;
         let has_rows = state.get(&keys::header(shard))?.is_some()
             || state.get(&keys::installing(shard))?.is_some();
-        if has_rows { known_range(&self.inner.parts, group) } else { Ok(KeyRange::EMPTY) }
+        if has_rows { known_range(self.parts(), group) } else { Ok(KeyRange::EMPTY) }
     }
 
     /// A group's card, as far as it can be read.
     pub(super) fn known_card(&self, group: GroupId) -> Option<Card> {
-        Card::read(&self.inner.parts.seams.snapshots, group).unwrap_or_else(|error| {
+        Card::read(&self.parts().seams.snapshots, group).unwrap_or_else(|error| {
             // What the snapshot file names is still known, and founds nothing.
             tracing::error!(shard = group.shard, %error, "a replica's card is damaged");
             None
@@ -356,7 +356,7 @@ impl Host {
     }
 
     fn settle_if_filed(&self, group: GroupId) -> Result<(), StateError> {
-        let seams = &self.inner.parts.seams;
+        let seams = &self.parts().seams;
         let latest = seams.snapshots.latest(group).map_err(damaged)?;
         match latest.filter(|file| file.header.position.is_some()) {
             Some(_) => self.births().settle(&*seams.state, ShardId(group.shard)),
@@ -366,11 +366,11 @@ impl Host {
 
     /// Opens a replica that has a snapshot file.
     async fn open_filed(&self, group: GroupId) -> Result<(), StateError> {
-        let parts = &self.inner.parts;
+        let parts = self.parts();
         let card = self.known_card(group);
         let replica_id = match card {
             Some(card) => Some(ReplicaId(card.replica_id)),
-            None => own_replica_id(parts, &self.inner.identity, group)?,
+            None => own_replica_id(parts, self.identity(), group)?,
         };
         let Some(replica_id) = replica_id else {
             tracing::warn!(shard = group.shard, "a snapshot file names no replica here");
@@ -398,7 +398,7 @@ impl Host {
     ) -> Result<(), StateError> {
         let (shard, group) = (descriptor.shard_id, pending_splits::group_of(descriptor));
         tracing::error!(%shard, replica = %replica_id, reason, "a replica here is lost");
-        let held = known_range(&self.inner.parts, group)?;
+        let held = known_range(self.parts(), group)?;
         let broken = BrokenReplica { replica_id, descriptor: descriptor.clone(), reason, held };
         self.inner.waiting.lock().remove(&group);
         self.inner.broken.lock().insert(shard, broken);
@@ -434,7 +434,7 @@ impl Host {
     }
 
     fn lacks_beginning(&self, group: GroupId) -> Result<bool, StateError> {
-        let seams = &self.inner.parts.seams;
+        let seams = &self.parts().seams;
         Ok(seams.log.group(group).is_some_and(|log| log.purged.is_some())
             && seams.snapshots.latest(group).map_err(damaged)?.is_none())
     }
@@ -487,7 +487,7 @@ impl Host {
             while let Err(error) = self.open_free().await {
                 if !matches!(error, StateError::NoSpace) {
                     let reason = format!("a replica cannot be opened: {error}");
-                    self.inner.parts.seams.exit.exit(&reason);
+                    self.parts().seams.exit.exit(&reason);
                     return;
                 }
                 // Some may have made room for others.
@@ -525,7 +525,7 @@ impl Host {
                 continue;
             }
             let shard = ShardId(group.shard);
-            let standing = Standing::read(&self.inner.parts, group)?;
+            let standing = Standing::read(self.parts(), group)?;
             let is_free = standing.descriptor().is_none_or(|descriptor| {
                 !self.is_taken(descriptor) && !self.waits_for_parent(group)
             });
@@ -575,9 +575,9 @@ impl Host {
     /// Opens what a split made: with its own log and file, if it had them before, else with those
     /// that it is born with.
     async fn open_newborn(&self, birth: &Birth) -> Result<(), StateError> {
-        let parts = &self.inner.parts;
+        let parts = self.parts();
         let (shard, group) = (birth.child.shard_id, pending_splits::group_of(&birth.child));
-        let Some(own) = birth.child.replica_on(self.inner.identity.node_id) else {
+        let Some(own) = birth.child.replica_on(self.identity().node_id) else {
             tracing::warn!(?shard, "a split's child has no replica for this node");
             parts.listener.removed(shard);
             self.births().forget(shard);
@@ -619,13 +619,13 @@ impl Host {
     async fn drop_outdated(&self, birth: &Birth, known: Card) -> Result<(), StateError> {
         let (shard, group) = (birth.child.shard_id, pending_splits::group_of(&birth.child));
         tracing::info!(%shard, "a split makes a replica again that is gone");
-        self.inner.parts.listener.removed(shard);
+        self.parts().listener.removed(shard);
         if known.is_gone {
             // It may have split itself: not all that it was born with was its own to the end.
             self.erase_gone(group).await?;
         } else {
             let marks = vec![(keys::birth(shard), None), (keys::header(shard), None)];
-            self.inner.parts.seams.state.commit(Batch { rows: marks })?;
+            self.parts().seams.state.commit(Batch { rows: marks })?;
         }
         // Last: without room it is tried again.
         self.births().forget(shard);
@@ -638,7 +638,7 @@ impl Host {
     /// parent before it had a file may have acknowledged things, and what they rest on is lost.
     pub(super) fn may_begin(&self, descriptor: &ShardDescriptor) -> Result<bool, StateError> {
         let (shard, group) = (descriptor.shard_id, pending_splits::group_of(descriptor));
-        let seams = &self.inner.parts.seams;
+        let seams = &self.parts().seams;
         if self.lacks_beginning(group)? {
             tracing::warn!(%shard, "has a log and nothing that it begins with");
             return Ok(false);

@@ -17,7 +17,7 @@ use anchorhold_model::NodeId;
 use futures::future::join_all;
 
 use crate::format::wire;
-use crate::host::Host;
+use crate::host::registry::Registry;
 use crate::replica::Replica;
 use crate::replica::leader::Led;
 use crate::transport::CallKind;
@@ -36,18 +36,18 @@ pub(crate) const TURN: Duration = Duration::from_millis(250);
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Looks for leaders that are gone, for ever.
-pub(crate) async fn replace_gone(host: Host) {
+pub(crate) async fn replace_gone(registry: Arc<Registry>) {
     let mut campaigns = Campaigns::default();
     loop {
-        let refusing = host.peers().refusing();
+        let refusing = registry.peers().refusing();
         if refusing.is_empty() {
             campaigns.0.clear();
-            host.peers().refused().await;
+            registry.peers().refused().await;
             continue;
         }
         let mut leads = false;
         for node in refusing {
-            leads |= replace_leaders_on(&host, node, &mut campaigns).await;
+            leads |= replace_leaders_on(&registry, node, &mut campaigns).await;
         }
         tokio::time::sleep(if leads { INTERVAL } else { IDLE_INTERVAL }).await;
     }
@@ -71,11 +71,11 @@ enum Step {
 }
 
 /// Returns whether the node leads anything, as far as is known here.
-async fn replace_leaders_on(host: &Host, gone: NodeId, campaigns: &mut Campaigns) -> bool {
-    let own = host.identity().node_id;
-    let mut replicas = host.replicas();
-    replicas.push(host.catalog_replica());
-    let now = host.parts().seams.clock.monotonic();
+async fn replace_leaders_on(registry: &Registry, gone: NodeId, campaigns: &mut Campaigns) -> bool {
+    let own = registry.identity().node_id;
+    let mut replicas = registry.replicas();
+    replicas.push(registry.catalog_replica());
+    let now = registry.parts().seams.clock.monotonic();
     campaigns.repeat(&replicas, now).await;
     let led: Vec<(Arc<Replica>, Led)> = replicas
         .into_iter()
@@ -94,13 +94,14 @@ async fn replace_leaders_on(host: &Host, gone: NodeId, campaigns: &mut Campaigns
         .flat_map(|(_, led)| led.voters.iter().copied())
         .filter(|node| *node != own && *node != gone)
         .collect();
-    let asked =
-        others.into_iter().map(|node| async move { (node, is_refused(host, node, gone).await) });
+    let asked = others
+        .into_iter()
+        .map(|node| async move { (node, is_refused(registry, node, gone).await) });
     let answers = join_all(asked).await;
     let mut refused: BTreeSet<NodeId> =
         answers.into_iter().filter(|(_, is)| *is).map(|(node, _)| node).collect();
     refused.insert(own);
-    let now = host.parts().seams.clock.monotonic();
+    let now = registry.parts().seams.clock.monotonic();
     for (replica, led) in led {
         let Some(turn) = turn(replica.shard_id().0, &led.voters, &refused, own) else { continue };
         if campaigns.is_due(&replica, led.term, turn, now) {
@@ -116,9 +117,9 @@ async fn replace_leaders_on(host: &Host, gone: NodeId, campaigns: &mut Campaigns
 }
 
 /// Asks a node whether another one refuses its connections too.
-async fn is_refused(host: &Host, asked: NodeId, gone: NodeId) -> bool {
+async fn is_refused(registry: &Registry, asked: NodeId, gone: NodeId) -> bool {
     let question = wire::encode(&gone);
-    let answer = host.peers().call(asked, CallKind::Refused, question, ASK_TIMEOUT).await;
+    let answer = registry.peers().call(asked, CallKind::Refused, question, ASK_TIMEOUT).await;
     let Ok(answer) = answer else { return false };
     wire::decode("whether a node refuses connections", &answer).unwrap_or(false)
 }

@@ -15,8 +15,8 @@ use tokio::task::JoinHandle;
 use crate::format::wire;
 use crate::health::policy::{GroupView, NodeFitness, conduct};
 use crate::health::{Trouble, Vitals};
-use crate::host::Host;
 use crate::host::membership::is_close;
+use crate::host::registry::Registry;
 use crate::replica::Replica;
 use crate::transport::CallKind;
 
@@ -37,34 +37,34 @@ const OFFER_PAUSE: Duration = Duration::from_secs(3);
 const ORPHANED_AFTER: Duration = Duration::from_secs(2);
 
 /// Asks every peer how it is, for ever, and forgets those that are gone.
-pub(crate) async fn ask_others(host: Host) {
+pub(crate) async fn ask_others(registry: Arc<Registry>) {
     let mut asked: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
     loop {
         tokio::time::sleep(ASK_INTERVAL).await;
-        for (node, _) in host.peers().addresses() {
+        for (node, _) in registry.peers().addresses() {
             // One that does not answer holds up none of the others.
             if asked.get(&node).is_some_and(|asked| !asked.is_finished()) {
                 continue;
             }
             // Who is back after all says so, is a peer again, and is asked before it is judged.
             let was_asked = asked.remove(&node).is_some();
-            if was_asked && host.fitness().other(node).is_none() && host.is_gone(node) {
+            if was_asked && registry.fitness().other(node).is_none() && registry.is_gone(node) {
                 tracing::debug!(%node, "a node that is gone is not looked for any more");
-                host.peers().forget(node);
+                registry.peers().forget(node);
                 continue;
             }
-            let host = host.clone();
-            asked.insert(node, tokio::spawn(async move { ask(&host, node).await }));
+            let registry = Arc::clone(&registry);
+            asked.insert(node, tokio::spawn(async move { ask(&registry, node).await }));
         }
     }
 }
 
-async fn ask(host: &Host, node: NodeId) {
-    let asked = host.parts().seams.clock.monotonic();
-    let answer = host.peers().call(node, CallKind::Vitals, Bytes::new(), ASK_TIMEOUT).await;
+async fn ask(registry: &Registry, node: NodeId) {
+    let asked = registry.parts().seams.clock.monotonic();
+    let answer = registry.peers().call(node, CallKind::Vitals, Bytes::new(), ASK_TIMEOUT).await;
     let Ok(answer) = answer else { return };
     match wire::decode::<Vitals>("a node's vitals", &answer) {
-        Ok(vitals) => host.fitness().note(node, vitals, asked),
+        Ok(vitals) => registry.fitness().note(node, vitals, asked),
         Err(error) => tracing::debug!(%error, node = node.0, "a node's vitals make no sense"),
     }
 }
@@ -81,13 +81,13 @@ struct Memory {
 pub(crate) type ReplicaKey = (u64, ReplicaId);
 
 /// Lets the replicas act as this node's fitness demands, for ever.
-pub(crate) async fn act(host: Host) {
+pub(crate) async fn act(registry: Arc<Registry>) {
     let mut memory = Memory::default();
     let mut look = 0_u32;
     loop {
         tokio::time::sleep(ACT_INTERVAL).await;
-        host.fitness().set_withdrawn(is_withdrawn(&host));
-        let report = host.fitness().report();
+        registry.fitness().set_withdrawn(is_withdrawn(&registry));
+        let report = registry.fitness().report();
         let mut is_round = look.is_multiple_of(LOOKS_PER_ROUND);
         let mut is_long_round = look.is_multiple_of(LOOKS_PER_LONG_ROUND);
         look = look.wrapping_add(1);
@@ -96,9 +96,9 @@ pub(crate) async fn act(host: Host) {
             memory.troubles.clone_from(&report.troubles);
             (is_round, is_long_round) = (true, true);
         }
-        let own = NodeFitness { disk: report.disk, is_fit: host.fitness().may_lead(&report) };
-        let mut replicas = host.replicas();
-        replicas.push(host.catalog_replica());
+        let own = NodeFitness { disk: report.disk, is_fit: registry.fitness().may_lead(&report) };
+        let mut replicas = registry.replicas();
+        replicas.push(registry.catalog_replica());
         if is_long_round {
             memory.forget_all_but(&replicas);
         } else {
@@ -109,7 +109,7 @@ pub(crate) async fn act(host: Host) {
         }
         let urgent = |replica: &&Arc<Replica>| is_round || replica.has_lost_quorum();
         let offers = replicas.iter().filter(urgent).filter_map(|replica| {
-            let heir = memory.look(&host, replica, own)?;
+            let heir = memory.look(&registry, replica, own)?;
             Some(replica.hand_over_to(heir))
         });
         let offers: Vec<_> = offers.collect();
@@ -118,12 +118,12 @@ pub(crate) async fn act(host: Host) {
 }
 
 /// Whether the catalog says that this node should lead nothing for now.
-fn is_withdrawn(host: &Host) -> bool {
-    let catalog = host.catalog();
+fn is_withdrawn(registry: &Registry) -> bool {
+    let catalog = registry.catalog();
     let catalog = catalog.borrow();
     catalog
         .nodes
-        .get(&host.identity().node_id)
+        .get(&registry.identity().node_id)
         .is_some_and(|node| node.wish != Wish::Serve || node.state == NodeState::Returning)
 }
 
@@ -136,8 +136,8 @@ fn say(before: &[Trouble], now: &[Trouble]) {
 }
 
 /// What was heard of another node lately, unless its process has ended since.
-fn heard_of(host: &Host, node: NodeId) -> Option<NodeFitness> {
-    host.fitness().other(node).filter(|_| !host.peers().refuses(node))
+fn heard_of(registry: &Registry, node: NodeId) -> Option<NodeFitness> {
+    registry.fitness().other(node).filter(|_| !registry.peers().refuses(node))
 }
 
 impl Memory {
@@ -148,8 +148,13 @@ impl Memory {
     }
 
     /// Sets what a replica does, and says to whom it should give its leadership now.
-    fn look(&mut self, host: &Host, replica: &Replica, own: NodeFitness) -> Option<ReplicaId> {
-        let now = host.parts().seams.clock.monotonic();
+    fn look(
+        &mut self,
+        registry: &Registry,
+        replica: &Replica,
+        own: NodeFitness,
+    ) -> Option<ReplicaId> {
+        let now = registry.parts().seams.clock.monotonic();
         let own_id = replica.replica_id();
         let metrics = replica.raft().metrics().borrow_watched().clone();
         let leads = metrics.state == ServerState::Leader;
@@ -181,7 +186,7 @@ impl Memory {
             led_by: replica.led().map(|led| led.leader.node_id),
             others: nodes
                 .iter()
-                .map(|(node, id)| (*node, heard_of(host, *node), matched(id)))
+                .map(|(node, id)| (*node, heard_of(registry, *node), matched(id)))
                 .collect(),
         };
         let wanted = conduct(&group);

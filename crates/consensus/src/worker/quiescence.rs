@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::keys::CATALOG_GROUP;
 use crate::format::wire::{self, WireError};
-use crate::host::Host;
+use crate::host::registry::Registry;
 use crate::replica::Replica;
 use crate::replica::quiescence::{Idle, Rest};
 use crate::transport::CallKind;
@@ -75,29 +75,29 @@ struct Memory {
 }
 
 /// Lets shards rest and wakes them, for ever.
-pub(crate) async fn keep(host: Host) {
+pub(crate) async fn keep(registry: Arc<Registry>) {
     let mut memory = Memory::default();
     let mut look = 0_u32;
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
         look = look.wrapping_add(1);
-        memory.confirm_leaders(&host, look.is_multiple_of(LOOKS_PER_REVIEW)).await;
-        memory.wake_orphans(&host);
-        if host.parts().config.quiesce_after_ms != 0 && look.is_multiple_of(LOOKS_PER_ROUND) {
-            memory.let_rest(&host).await;
+        memory.confirm_leaders(&registry, look.is_multiple_of(LOOKS_PER_REVIEW)).await;
+        memory.wake_orphans(&registry);
+        if registry.parts().config.quiesce_after_ms != 0 && look.is_multiple_of(LOOKS_PER_ROUND) {
+            memory.let_rest(&registry).await;
         }
     }
 }
 
-fn is_silent(host: &Host, node: NodeId) -> bool {
-    node != host.identity().node_id && !host.fitness().has_heard(node, SILENCE_MAX)
+fn is_silent(registry: &Registry, node: NodeId) -> bool {
+    node != registry.identity().node_id && !registry.fitness().has_heard(node, SILENCE_MAX)
 }
 
 impl Memory {
     /// Asks the leaders' nodes of replicas whether they lead. Those that began at rest and that none
     /// confirms wake; now and then all are asked about, whatever went wrong with one.
-    async fn confirm_leaders(&mut self, host: &Host, is_round: bool) {
-        let mut replicas = host.replicas();
+    async fn confirm_leaders(&mut self, registry: &Registry, is_round: bool) {
+        let mut replicas = registry.replicas();
         let unconfirmed = replicas.iter().any(|replica| replica.is_unconfirmed());
         if !unconfirmed {
             self.unconfirmed_since = None;
@@ -106,12 +106,12 @@ impl Memory {
         if replicas.is_empty() {
             return;
         }
-        let now = host.parts().seams.clock.monotonic();
+        let now = registry.parts().seams.clock.monotonic();
         let mut asked: BTreeMap<NodeId, Vec<Arc<Replica>>> = BTreeMap::new();
         let mut unled = Vec::new();
         for replica in &replicas {
             match replica.leader().map(|leader| leader.node_id) {
-                Some(node) if node != host.identity().node_id => {
+                Some(node) if node != registry.identity().node_id => {
                     asked.entry(node).or_default().push(Arc::clone(replica));
                 }
                 Some(_) if replica.is_leader() => {}
@@ -120,7 +120,8 @@ impl Memory {
                 None => unled.push(Arc::clone(replica)),
             }
         }
-        let asked = asked.into_iter().map(|(node, replicas)| ask_who_leads(host, node, replicas));
+        let asked =
+            asked.into_iter().map(|(node, replicas)| ask_who_leads(registry, node, replicas));
         unled.extend(join_all(asked).await.into_iter().flatten());
         if unconfirmed
             && SILENCE_MAX <= now.saturating_sub(*self.unconfirmed_since.get_or_insert(now))
@@ -137,17 +138,20 @@ impl Memory {
     }
 
     /// Wakes the replicas whose leaders' nodes are silent.
-    fn wake_orphans(&mut self, host: &Host) {
-        let own = host.identity().node_id;
-        let peers = host.peers().addresses();
-        let silent: BTreeSet<NodeId> =
-            peers.into_iter().map(|(node, _)| node).filter(|node| is_silent(host, *node)).collect();
+    fn wake_orphans(&mut self, registry: &Registry) {
+        let own = registry.identity().node_id;
+        let peers = registry.peers().addresses();
+        let silent: BTreeSet<NodeId> = peers
+            .into_iter()
+            .map(|(node, _)| node)
+            .filter(|node| is_silent(registry, *node))
+            .collect();
         let waking = std::mem::take(&mut self.waking);
         if silent.is_empty() {
             return;
         }
         let mut turns: BTreeMap<u32, Vec<Arc<Replica>>> = BTreeMap::new();
-        for replica in host.replicas() {
+        for replica in registry.replicas() {
             if !replica.is_quiesced() || replica.is_unconfirmed() {
                 continue;
             }
@@ -172,13 +176,13 @@ impl Memory {
     }
 
     /// Asks the members of the shards that have been idle for long enough whether they rest too.
-    async fn let_rest(&mut self, host: &Host) {
-        let now = host.parts().seams.clock.monotonic();
-        let after = Duration::from_millis(host.parts().config.quiesce_after_ms);
+    async fn let_rest(&mut self, registry: &Registry) {
+        let now = registry.parts().seams.clock.monotonic();
+        let after = Duration::from_millis(registry.parts().config.quiesce_after_ms);
         let mut due = Vec::new();
         let mut seen = BTreeMap::new();
-        for replica in host.replicas() {
-            let Some(idle) = idle(host, &replica) else { continue };
+        for replica in registry.replicas() {
+            let Some(idle) = idle(registry, &replica) else { continue };
             let since = match self.idle.remove(&key(&replica)) {
                 Some((before, since)) if before == idle => since,
                 Some(_) | None => now,
@@ -198,10 +202,10 @@ impl Memory {
             return;
         }
         tokio::time::sleep(DRAIN).await;
-        let agreed = ask_members(host, &due).await;
+        let agreed = ask_members(registry, &due).await;
         for (replica, idle) in due {
             let shard = replica.shard_id();
-            let rests = may_rest(host, &idle, |to| agreed.contains(&(shard, to)));
+            let rests = may_rest(registry, &idle, |to| agreed.contains(&(shard, to)));
             if !(rests && replica.rest_as_leader(&idle)) {
                 replica.stir();
                 self.idle.remove(&key(&replica));
@@ -213,7 +217,7 @@ impl Memory {
 /// Asks a node which of some replicas' shards it leads; returns those that it does not. Leaders that
 /// rest although a member is awake or not in step are woken.
 async fn ask_who_leads(
-    host: &Host,
+    registry: &Registry,
     node: NodeId,
     replicas: Vec<Arc<Replica>>,
 ) -> Vec<Arc<Replica>> {
@@ -222,7 +226,7 @@ async fn ask_who_leads(
         (shard, incarnation)
     };
     let question = wire::encode(&replicas.iter().map(named).collect::<Vec<_>>());
-    let answer = host.peers().call(node, CallKind::Leads, question, ASK_TIMEOUT).await;
+    let answer = registry.peers().call(node, CallKind::Leads, question, ASK_TIMEOUT).await;
     let answer = answer.ok().and_then(|answer| wire::decode("who leads", &answer).ok());
     let stands: Vec<Option<(Rest, bool)>> = answer.unwrap_or_default();
     let (mut unled, mut behind) = (Vec::new(), Vec::new());
@@ -237,15 +241,15 @@ async fn ask_who_leads(
         replica.confirm_rest();
     }
     if !behind.is_empty() {
-        rouse_at(host, node, &behind).await;
+        rouse_at(registry, node, &behind).await;
     }
     unled
 }
 
 /// Asks a node to wake shards that it leads; returns which of them it does lead.
-async fn rouse_at(host: &Host, node: NodeId, groups: &[(u64, u32)]) -> Option<Vec<bool>> {
+async fn rouse_at(registry: &Registry, node: NodeId, groups: &[(u64, u32)]) -> Option<Vec<bool>> {
     let content = wire::encode(&groups);
-    let answer = host.peers().call(node, CallKind::Rouse, content, ASK_TIMEOUT).await;
+    let answer = registry.peers().call(node, CallKind::Rouse, content, ASK_TIMEOUT).await;
     answer.ok().and_then(|answer| wire::decode("whether it leads", &answer).ok())
 }
 
@@ -253,10 +257,10 @@ async fn rouse_at(host: &Host, node: NodeId, groups: &[(u64, u32)]) -> Option<Ve
 ///
 /// # Errors
 /// If the question makes no sense.
-pub(crate) fn answer_leads(host: &Host, content: &[u8]) -> Result<Bytes, WireError> {
+pub(crate) fn answer_leads(registry: &Registry, content: &[u8]) -> Result<Bytes, WireError> {
     let groups: Vec<(u64, u32)> = wire::decode("a question who leads", content)?;
     let stand = |(shard, incarnation)| {
-        let replica = host.replica_of_group(GroupId { shard, incarnation });
+        let replica = registry.replica_of_group(GroupId { shard, incarnation });
         replica.and_then(|replica| replica.stand())
     };
     Ok(wire::encode(&groups.into_iter().map(stand).collect::<Vec<_>>()))
@@ -280,28 +284,28 @@ fn hears_no_quorum(replica: &Replica, silent: &BTreeSet<NodeId>) -> bool {
 }
 
 /// A shard that is led here and may rest, once it has been so for a while.
-fn idle(host: &Host, replica: &Replica) -> Option<Idle> {
-    let idle = has_no_newborns(host, replica).then(|| replica.idle()).flatten()?;
+fn idle(registry: &Registry, replica: &Replica) -> Option<Idle> {
+    let idle = has_no_newborns(registry, replica).then(|| replica.idle()).flatten()?;
     // A member that is alive and lags needs its leader.
     let lags = |(id, node, _): &(u64, u64, bool)| {
-        host.fitness().other(NodeId(*node)).is_some() && !replica.has_acknowledged_all(*id)
+        registry.fitness().other(NodeId(*node)).is_some() && !replica.has_acknowledged_all(*id)
     };
     (!idle.members.iter().any(lags)).then_some(idle)
 }
 
 /// Whether a replica neither was born a moment ago nor has children that were.
-fn has_no_newborns(host: &Host, replica: &Replica) -> bool {
+fn has_no_newborns(registry: &Registry, replica: &Replica) -> bool {
     let shard = replica.shard_id();
-    !host.births().is_parent(shard) && host.births().of(shard).is_none()
+    !registry.births().is_parent(shard) && registry.births().of(shard).is_none()
 }
 
 /// Whether all members that are alive have agreed, a quorum of the voters among them.
-fn may_rest(host: &Host, idle: &Idle, has_agreed: impl Fn(u64) -> bool) -> bool {
+fn may_rest(registry: &Registry, idle: &Idle, has_agreed: impl Fn(u64) -> bool) -> bool {
     let mut voters = 1;
     let mut agreed_voters = 1;
     for (id, node, votes) in &idle.members {
         let agrees = has_agreed(*id);
-        if !agrees && host.fitness().other(NodeId(*node)).is_some() {
+        if !agrees && registry.fitness().other(NodeId(*node)).is_some() {
             return false;
         }
         voters += usize::from(*votes);
@@ -311,7 +315,10 @@ fn may_rest(host: &Host, idle: &Idle, has_agreed: impl Fn(u64) -> bool) -> bool 
 }
 
 /// Asks the nodes of all members, each once. Returns who agreed.
-async fn ask_members(host: &Host, due: &[(Arc<Replica>, Idle)]) -> BTreeSet<(ShardId, u64)> {
+async fn ask_members(
+    registry: &Registry,
+    due: &[(Arc<Replica>, Idle)],
+) -> BTreeSet<(ShardId, u64)> {
     let mut questions: BTreeMap<NodeId, Vec<Question>> = BTreeMap::new();
     for (replica, idle) in due {
         let GroupId { shard, incarnation } = replica.group();
@@ -322,7 +329,7 @@ async fn ask_members(host: &Host, due: &[(Arc<Replica>, Idle)]) -> BTreeSet<(Sha
     }
     let asked = questions.into_iter().map(|(node, questions)| async move {
         let content = wire::encode(&questions);
-        let answer = host.peers().call(node, CallKind::Quiesce, content, ASK_TIMEOUT).await;
+        let answer = registry.peers().call(node, CallKind::Quiesce, content, ASK_TIMEOUT).await;
         let answer: Vec<bool> = answer
             .ok()
             .and_then(|answer| wire::decode("who rests", &answer).ok())
@@ -337,15 +344,15 @@ async fn ask_members(host: &Host, due: &[(Arc<Replica>, Idle)]) -> BTreeSet<(Sha
 ///
 /// # Errors
 /// If the question makes no sense.
-pub(crate) fn answer_quiesce(host: &Host, content: &[u8]) -> Result<Bytes, WireError> {
+pub(crate) fn answer_quiesce(registry: &Registry, content: &[u8]) -> Result<Bytes, WireError> {
     let questions: Vec<Question> = wire::decode("a question who may rest", content)?;
     let rests = |question: &Question| {
         let group = GroupId { shard: question.shard, incarnation: question.incarnation };
-        let replica = host.replica_of_group(group).filter(|_| group != CATALOG_GROUP);
+        let replica = registry.replica_of_group(group).filter(|_| group != CATALOG_GROUP);
         let Some(replica) = replica.filter(|replica| replica.replica_id().0 == question.to) else {
             return false;
         };
-        has_no_newborns(host, &replica) && replica.rest_as_member(question.rest)
+        has_no_newborns(registry, &replica) && replica.rest_as_member(question.rest)
     };
     Ok(wire::encode(&questions.iter().map(rests).collect::<Vec<bool>>()))
 }
@@ -354,10 +361,10 @@ pub(crate) fn answer_quiesce(host: &Host, content: &[u8]) -> Result<Bytes, WireE
 ///
 /// # Errors
 /// If the question makes no sense.
-pub(crate) async fn answer_rouse(host: &Host, content: &[u8]) -> Result<Bytes, WireError> {
+pub(crate) async fn answer_rouse(registry: &Registry, content: &[u8]) -> Result<Bytes, WireError> {
     let groups: Vec<(u64, u32)> = wire::decode("which shards are to wake", content)?;
     let woken = groups.into_iter().map(async |(shard, incarnation)| {
-        let replica = host.replica_of_group(GroupId { shard, incarnation })?;
+        let replica = registry.replica_of_group(GroupId { shard, incarnation })?;
         replica.wake().await;
         Some(replica.is_leader())
     });
@@ -371,7 +378,7 @@ pub(crate) async fn answer_rouse(host: &Host, content: &[u8]) -> Result<Bytes, W
 /// # Errors
 /// Why it may not.
 pub(crate) async fn may_be_replaced(
-    host: &Host,
+    registry: &Registry,
     replica: &Replica,
     from: NodeId,
 ) -> Result<(), String> {
@@ -383,11 +390,11 @@ pub(crate) async fn may_be_replaced(
         return if replica.is_leader() { Err("it leads".to_owned()) } else { Ok(()) };
     };
     let node = led.leader.node_id;
-    if node == from || is_silent(host, node) {
+    if node == from || is_silent(registry, node) {
         return Ok(());
     }
     let GroupId { shard, incarnation } = replica.group();
-    let leads = rouse_at(host, node, &[(shard, incarnation)]).await;
+    let leads = rouse_at(registry, node, &[(shard, incarnation)]).await;
     match leads.and_then(|leads| leads.first().copied()) {
         Some(false) => {
             replica.stir();
