@@ -36,7 +36,6 @@ use crate::config::{ConsensusConfig, Identity};
 use crate::error::{CallError, ProposeError};
 use crate::format::damaged;
 use crate::format::keys::{self, CATALOG_GROUP};
-use crate::format::wire;
 use crate::health::clock::Stamper;
 use crate::health::{Fitness, FitnessReport};
 use crate::host::catalog::CatalogAnswer;
@@ -349,29 +348,27 @@ impl Host {
         catalog::propose(self, command, timeout).await
     }
 
-    pub(crate) async fn answer_catalog_call(&self, content: &[u8]) -> Bytes {
-        let answer = match wire::decode("a catalog command", content) {
-            Ok(command) => catalog::propose_here(self, command, ANNOUNCE_TIMEOUT).await,
-            Err(error) => CatalogAnswer::Failed(error.to_string()),
-        };
-        wire::encode(&answer)
+    pub(crate) async fn answer_catalog_call(&self, command: CatalogCommand) -> CatalogAnswer {
+        catalog::propose_here(self, command, ANNOUNCE_TIMEOUT).await
     }
 
-    pub(crate) async fn answer_member_call(&self, from: NodeId, content: &[u8]) -> Bytes {
+    pub(crate) async fn answer_member_call(
+        &self,
+        from: NodeId,
+        call: MemberCall,
+    ) -> Result<(), String> {
         let host = self.clone();
-        let answer: Result<(), String> = match wire::decode("a member call", content) {
-            Ok(MemberCall::Create { descriptor, replica_id }) => {
+        match call {
+            MemberCall::Create { descriptor, replica_id } => {
                 to_its_end(async move { host.create_replica(&descriptor, replica_id).await }).await
             }
-            Ok(MemberCall::Removed { descriptor }) => {
+            MemberCall::Removed { descriptor } => {
                 to_its_end(async move { host.remove_replica(&descriptor).await }).await
             }
-            Ok(MemberCall::CatalogStands { replica_id, is_lost }) => {
+            MemberCall::CatalogStands { replica_id, is_lost } => {
                 self.note_catalog_stand(from, replica_id, is_lost)
             }
-            Err(error) => Err(error.to_string()),
-        };
-        wire::encode(&answer)
+        }
     }
 
     pub(crate) async fn answer_call(&self, from: NodeId, content: Bytes) -> Bytes {

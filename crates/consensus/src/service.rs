@@ -1,6 +1,7 @@
 //! The receiving side of the links: hands messages to replicas and answers them.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,12 +24,15 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::format::types::{AppendRequest, LogId};
 use crate::format::wire::{
     self, AppendAnswer, AppendMessage, MessageKind, ReadIndexMessage, TransferMessage, VoteAnswer,
-    VoteMessage,
+    VoteMessage, WireError,
 };
 use crate::host::Host;
 use crate::host::initial_snapshot;
 use crate::replica::Replica;
 use crate::transport::CallKind;
+use crate::transport::call::serve;
+use crate::worker::fast_failover::RefusedCall;
+use crate::worker::health_check::VitalsCall;
 use crate::worker::quiescence;
 
 /// Answers waiting to be sent on one link, at most.
@@ -290,6 +294,41 @@ async fn answer_question(
     }
 }
 
+/// Serves one call of a peer and returns the encoded response.
+///
+/// # Errors
+/// If the request cannot be decoded and its response type cannot say so.
+async fn dispatch(
+    host: &Host,
+    from: NodeId,
+    kind: CallKind,
+    content: Bytes,
+) -> Result<Bytes, WireError> {
+    let registry = host.registry();
+    match kind {
+        CallKind::Server => Ok(host.answer_call(from, content).await),
+        CallKind::Catalog => serve(&content, |command| host.answer_catalog_call(command)).await,
+        CallKind::Member => serve(&content, |call| host.answer_member_call(from, call)).await,
+        CallKind::Quiesce => {
+            serve(&content, |call| ready(quiescence::answer_quiesce(registry, call))).await
+        }
+        CallKind::Rouse => serve(&content, |call| quiescence::answer_rouse(registry, call)).await,
+        CallKind::Leads => {
+            serve(&content, |call| ready(quiescence::answer_leads(registry, call))).await
+        }
+        CallKind::SnapshotHeld => {
+            serve(&content, |call| ready(initial_snapshot::answer_held(host, call))).await
+        }
+        CallKind::SendSnapshot => {
+            serve(&content, |seed| initial_snapshot::answer_send(host, seed)).await
+        }
+        CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
+        CallKind::Refused => {
+            serve(&content, |RefusedCall(node)| ready(host.peers().refuses(node))).await
+        }
+    }
+}
+
 /// Gathers answers that wait into frames.
 fn answer_frames(
     hello: LinkMessage,
@@ -360,34 +399,11 @@ impl PeerService for PeerEndpoint {
         let call = request.into_inner();
         let from = self.check_hello(call.hello)?;
         self.host.check_member(from)?;
-        let content = match CallKind::from_number(call.kind) {
-            Some(CallKind::Server) => self.host.answer_call(from, call.content).await,
-            Some(CallKind::Catalog) => self.host.answer_catalog_call(&call.content).await,
-            Some(CallKind::Member) => self.host.answer_member_call(from, &call.content).await,
-            Some(CallKind::Quiesce) => {
-                quiescence::answer_quiesce(self.host.registry(), &call.content)
-                    .map_err(|error| Status::invalid_argument(error.to_string()))?
-            }
-            Some(CallKind::Rouse) => quiescence::answer_rouse(self.host.registry(), &call.content)
-                .await
-                .map_err(|error| Status::invalid_argument(error.to_string()))?,
-            Some(CallKind::Leads) => quiescence::answer_leads(self.host.registry(), &call.content)
-                .map_err(|error| Status::invalid_argument(error.to_string()))?,
-            Some(CallKind::SnapshotHeld) => {
-                initial_snapshot::answer_held(&self.host, &call.content)
-                    .map_err(|error| Status::invalid_argument(error.to_string()))?
-            }
-            Some(CallKind::SendSnapshot) => {
-                initial_snapshot::answer_send(&self.host, &call.content).await
-            }
-            Some(CallKind::Vitals) => wire::encode(&self.host.fitness().vitals()),
-            Some(CallKind::Refused) => {
-                let node = wire::decode("a node's id", &call.content)
-                    .map_err(|error| Status::invalid_argument(error.to_string()))?;
-                wire::encode(&self.host.peers().refuses(node))
-            }
-            None => return Err(Status::unimplemented("unknown kind of call")),
-        };
+        let kind = CallKind::from_number(call.kind)
+            .ok_or_else(|| Status::unimplemented("unknown kind of call"))?;
+        let content = dispatch(&self.host, from, kind, call.content)
+            .await
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Response::new(CallReply { content }))
     }
 

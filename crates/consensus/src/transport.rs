@@ -10,6 +10,7 @@
 //! may wait up to `HOLD` so that those of all groups share a frame. Queues are bounded; when one
 //! is full, or the link is down, a question fails at once.
 
+pub(crate) mod call;
 pub(crate) mod rejection;
 pub(crate) mod stream;
 

@@ -6,10 +6,11 @@ use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome};
 use anchorhold_model::{NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::error::ProposeError;
-use crate::format::wire;
+use crate::error::{CallError, ProposeError};
+use crate::format::wire::WireError;
 use crate::host::Host;
 use crate::transport::CallKind;
+use crate::transport::call::{AskError, PeerCall};
 
 /// Wait between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -25,6 +26,17 @@ pub(crate) enum CatalogAnswer {
     /// The outcome is unknown. Catalog commands may be sent again: each has one effect.
     Unknown,
     Failed(String),
+}
+
+impl PeerCall for CatalogCommand {
+    const KIND: CallKind = CallKind::Catalog;
+    const REQUEST_NAME: &'static str = "a catalog command";
+    const RESPONSE_NAME: &'static str = "a catalog answer";
+    type Response = CatalogAnswer;
+
+    fn on_bad_request(error: WireError) -> Result<Self::Response, WireError> {
+        Ok(CatalogAnswer::Failed(error.to_string()))
+    }
 }
 
 /// Proposes on this node's replica.
@@ -56,7 +68,6 @@ pub(crate) async fn propose(
     let shard = ShardId::CATALOG;
     let clock = host.parts().seams.clock.clone();
     let deadline = clock.monotonic() + timeout;
-    let content = wire::encode(&command);
     let own = host.identity().node_id;
     let mut hint = Some(own);
     let mut others = Vec::new();
@@ -77,7 +88,7 @@ pub(crate) async fn propose(
         let answer = if target == own {
             propose_here(host, command.clone(), left).await
         } else {
-            ask(host, target, &content, left.min(ONE_CALL_MAX)).await
+            ask(host, target, &command, left.min(ONE_CALL_MAX)).await
         };
         match answer {
             CatalogAnswer::Done(outcome) => return Ok(outcome),
@@ -94,13 +105,12 @@ pub(crate) async fn propose(
 async fn ask(
     host: &Host,
     target: NodeId,
-    content: &bytes::Bytes,
+    command: &CatalogCommand,
     timeout: Duration,
 ) -> CatalogAnswer {
-    match host.peers().call(target, CallKind::Catalog, content.clone(), timeout).await {
-        Ok(answer) => wire::decode("a catalog answer", &answer)
-            .unwrap_or_else(|error| CatalogAnswer::Failed(error.to_string())),
-        Err(crate::CallError::Unreachable { sent: true, .. }) => CatalogAnswer::Unknown,
+    match host.peers().ask(target, command, timeout).await {
+        Ok(answer) => answer,
+        Err(AskError::Call(CallError::Unreachable { sent: true, .. })) => CatalogAnswer::Unknown,
         Err(error) => CatalogAnswer::Failed(error.to_string()),
     }
 }

@@ -32,7 +32,7 @@ use crate::host::{self, Host};
 use crate::log::fence::Fence;
 use crate::log::write;
 use crate::replica::Replica;
-use crate::transport::CallKind;
+use crate::transport::call::AskError;
 
 /// How often a node looks after its replica of the catalog, and asks for another.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -135,14 +135,15 @@ pub(crate) async fn keep(host: Host) {
 
 /// Tells all nodes how the replica stands. Whether the catalog's leader has it so.
 async fn tell(host: &Host, replica_id: ReplicaId, is_lost: bool) -> bool {
-    let call = wire::encode(&MemberCall::CatalogStands { replica_id, is_lost });
+    let call = MemberCall::CatalogStands { replica_id, is_lost };
     for (peer, _) in host.peers().addresses() {
-        let answer = host.peers().call(peer, CallKind::Member, call.clone(), ASK_TIMEOUT).await;
-        let Ok(answer) = answer else { continue };
-        match wire::decode::<Result<(), String>>("a member's answer", &answer) {
+        match host.peers().ask(peer, &call, ASK_TIMEOUT).await {
             Ok(Ok(())) => return true,
             Ok(Err(reason)) => tracing::debug!(%peer, reason, "the catalog has it otherwise"),
-            Err(error) => tracing::debug!(%peer, %error, "no answer about the catalog"),
+            Err(AskError::Call(_)) => {}
+            Err(AskError::Decode(error)) => {
+                tracing::debug!(%peer, %error, "no answer about the catalog");
+            }
         }
     }
     false

@@ -14,7 +14,6 @@ use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, ReplicaId};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile};
 use anchorhold_storage::{DiskState, GroupId};
-use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +22,10 @@ use crate::format::wire::{self, WireError, WireVote};
 use crate::host::Host;
 use crate::host::membership::{MemberCall, is_close};
 use crate::replica::Replica;
-use crate::replica::network::{Network, SNAPSHOT_TIMEOUT};
+use crate::replica::network::{Network, SNAPSHOT_TIMEOUT, SnapshotHeldCall};
 use crate::state_machine::snapshot::{self, SnapshotContent};
 use crate::transport::CallKind;
+use crate::transport::call::PeerCall;
 
 /// Longest wait for a snapshot to be built.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,7 +41,7 @@ const FRESH_LOOKS_MAX: u32 = 40;
 
 /// What is sent to whom.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Seed {
+pub(crate) struct Seed {
     shard: u64,
     incarnation: u32,
     /// The new replica and its node.
@@ -53,6 +53,17 @@ struct Seed {
     version: u32,
     /// The snapshot must reach this index: the leader's log begins behind it.
     index_min: u64,
+}
+
+impl PeerCall for Seed {
+    const KIND: CallKind = CallKind::SendSnapshot;
+    const REQUEST_NAME: &'static str = "a seed";
+    const RESPONSE_NAME: &'static str = "whether a snapshot was sent";
+    type Response = Result<(), String>;
+
+    fn on_bad_request(error: WireError) -> Result<Self::Response, WireError> {
+        Ok(Err(error.to_string()))
+    }
 }
 
 impl Host {
@@ -109,11 +120,8 @@ impl Host {
     }
 
     async fn ask_to_send(&self, source: NodeId, seed: &Seed) -> Result<(), String> {
-        let content = wire::encode(seed);
-        let answer = self.peers().call(source, CallKind::SendSnapshot, content, SNAPSHOT_TIMEOUT);
-        let answer = answer.await.map_err(|error| error.to_string())?;
-        wire::decode::<Result<(), String>>("whether a snapshot was sent", &answer)
-            .map_err(|error| error.to_string())?
+        let answer = self.peers().ask(source, seed, SNAPSHOT_TIMEOUT).await;
+        answer.map_err(|error| error.to_string())?
     }
 
     async fn send_seed(&self, replica: &Arc<Replica>, seed: &Seed) -> Result<(), String> {
@@ -138,28 +146,19 @@ impl Host {
 }
 
 /// Sends a replica's snapshot to another node, as the shard's leader asks.
-pub(crate) async fn answer_send(host: &Host, content: &[u8]) -> Bytes {
-    let sent: Result<(), String> = async {
-        let seed: Seed =
-            wire::decode("a seed", content).map_err(|error: WireError| error.to_string())?;
-        let group = GroupId { shard: seed.shard, incarnation: seed.incarnation };
-        let replica = host.replica_of_group(group).ok_or("no replica of this group lives here")?;
-        replica.may_follow()?;
-        host.send_seed(&replica, &seed).await
-    }
-    .await;
-    wire::encode(&sent)
+pub(crate) async fn answer_send(host: &Host, seed: Seed) -> Result<(), String> {
+    let group = GroupId { shard: seed.shard, incarnation: seed.incarnation };
+    let replica = host.replica_of_group(group).ok_or("no replica of this group lives here")?;
+    replica.may_follow()?;
+    host.send_seed(&replica, &seed).await
 }
 
 /// How many bytes of a snapshot a broken transfer has left here.
-///
-/// # Errors
-/// If the question makes no sense.
-pub(crate) fn answer_held(host: &Host, content: &[u8]) -> Result<Bytes, WireError> {
-    let (shard, incarnation, digest) = wire::decode("a snapshot's name", content)?;
+pub(crate) fn answer_held(host: &Host, call: SnapshotHeldCall) -> u64 {
+    let SnapshotHeldCall { shard, incarnation, digest } = call;
     let snapshots = &host.parts().seams.snapshots;
     let group = GroupId { shard, incarnation };
-    Ok(wire::encode(&snapshots.held_bytes(group, SnapshotDigest(digest))))
+    snapshots.held_bytes(group, SnapshotDigest(digest))
 }
 
 /// 0 in one zone, 1 in one region, else 2.

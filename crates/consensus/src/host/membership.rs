@@ -21,11 +21,12 @@ use openraft::raft::Precondition;
 use serde::{Deserialize, Serialize};
 
 use crate::format::types::{PeerNode, StoredMembership, TypeConfig};
-use crate::format::wire;
+use crate::format::wire::{self, WireError};
 use crate::host::Host;
 use crate::replica::Replica;
 use crate::replica::proposer::hint;
 use crate::transport::CallKind;
+use crate::transport::call::PeerCall;
 
 /// Longest wait for a node to make or remove a replica.
 const MEMBER_CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,6 +100,17 @@ pub(crate) enum MemberCall {
     CatalogStands { replica_id: ReplicaId, is_lost: bool },
 }
 
+impl PeerCall for MemberCall {
+    const KIND: CallKind = CallKind::Member;
+    const REQUEST_NAME: &'static str = "a member call";
+    const RESPONSE_NAME: &'static str = "a member's answer";
+    type Response = Result<(), String>;
+
+    fn on_bad_request(error: WireError) -> Result<Self::Response, WireError> {
+        Ok(Err(error.to_string()))
+    }
+}
+
 fn refused(reason: impl ToString) -> MemberError {
     MemberError::Refused(reason.to_string())
 }
@@ -161,11 +173,8 @@ impl Host {
     }
 
     pub(crate) async fn tell_member(&self, node: NodeId, call: &MemberCall) -> Result<(), String> {
-        let content = wire::encode(call);
-        let answer = self.peers().call(node, CallKind::Member, content, MEMBER_CALL_TIMEOUT).await;
+        let answer = self.peers().ask(node, call, MEMBER_CALL_TIMEOUT).await;
         let answer = answer.map_err(|error| error.to_string())?;
-        let answer: Result<(), String> =
-            wire::decode("a member's answer", &answer).map_err(|error| error.to_string())?;
         answer.map_err(|reason| format!("node {node}: {reason}"))
     }
 

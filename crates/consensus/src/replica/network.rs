@@ -24,6 +24,7 @@ use openraft::network::{
 use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse};
 use parking_lot::Mutex;
 use prost::Message as _;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
@@ -43,6 +44,7 @@ use crate::seams::Offload;
 use crate::state_machine::pending_splits::{self, Births};
 use crate::state_machine::snapshot::SnapshotContent;
 use crate::state_machine::throttle::Pace;
+use crate::transport::call::PeerCall;
 use crate::transport::stream::{LinkStream, Question, Room};
 use crate::transport::{CallKind, MESSAGE_BYTES_MAX, Peer, Peers};
 
@@ -70,6 +72,21 @@ pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
 const HELD_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+
+/// Asks a node how many bytes of a snapshot file an interrupted transfer has left there.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SnapshotHeldCall {
+    pub(crate) shard: u64,
+    pub(crate) incarnation: u32,
+    pub(crate) digest: [u8; 32],
+}
+
+impl PeerCall for SnapshotHeldCall {
+    const KIND: CallKind = CallKind::SnapshotHeld;
+    const REQUEST_NAME: &'static str = "a snapshot's name";
+    const RESPONSE_NAME: &'static str = "a number of bytes";
+    type Response = u64;
+}
 
 /// Makes one group's clients.
 pub(crate) struct Network {
@@ -534,12 +551,10 @@ impl ReplicaClient {
     /// Why the node does not say. It would take no file either, and each is tried for ever: the pieces that
     /// are made ready for those that are down must not use up what the others may be sent.
     async fn held_bytes(&self, file: &SnapshotFile) -> Result<u64, String> {
-        let question = wire::encode(&(self.group.shard, self.group.incarnation, file.digest.0));
-        let answer =
-            self.peers.call(self.node, CallKind::SnapshotHeld, question, HELD_TIMEOUT).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        let held: u64 =
-            wire::decode("a number of bytes", &answer).map_err(|error| error.to_string())?;
+        let GroupId { shard, incarnation } = self.group;
+        let call = SnapshotHeldCall { shard, incarnation, digest: file.digest.0 };
+        let answer = self.peers.ask(self.node, &call, HELD_TIMEOUT).await;
+        let held = answer.map_err(|error| error.to_string())?;
         Ok(held.min(file.bytes))
     }
 

@@ -15,12 +15,13 @@ use std::time::Duration;
 
 use anchorhold_model::NodeId;
 use futures::future::join_all;
+use serde::{Deserialize, Serialize};
 
-use crate::format::wire;
 use crate::host::registry::Registry;
 use crate::replica::Replica;
 use crate::replica::leader::Led;
 use crate::transport::CallKind;
+use crate::transport::call::PeerCall;
 use crate::worker::health_check::{ReplicaKey, key};
 
 /// Time between two looks while a node that leads refuses connections, and while one that leads
@@ -34,6 +35,17 @@ pub(crate) const TURN: Duration = Duration::from_millis(250);
 
 /// How long a campaign may go without a result before it is repeated.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Asks a node whether the named node refuses its connections.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RefusedCall(pub(crate) NodeId);
+
+impl PeerCall for RefusedCall {
+    const KIND: CallKind = CallKind::Refused;
+    const REQUEST_NAME: &'static str = "a node's id";
+    const RESPONSE_NAME: &'static str = "whether a node refuses connections";
+    type Response = bool;
+}
 
 /// Looks for leaders that are gone, for ever.
 pub(crate) async fn replace_gone(registry: Arc<Registry>) {
@@ -118,10 +130,7 @@ async fn replace_leaders_on(registry: &Registry, gone: NodeId, campaigns: &mut C
 
 /// Asks a node whether another one refuses its connections too.
 async fn is_refused(registry: &Registry, asked: NodeId, gone: NodeId) -> bool {
-    let question = wire::encode(&gone);
-    let answer = registry.peers().call(asked, CallKind::Refused, question, ASK_TIMEOUT).await;
-    let Ok(answer) = answer else { return false };
-    wire::decode("whether a node refuses connections", &answer).unwrap_or(false)
+    registry.peers().ask(asked, &RefusedCall(gone), ASK_TIMEOUT).await.unwrap_or(false)
 }
 
 /// After how many others this voter campaigns; `None` if no quorum of the voters is refused. Which

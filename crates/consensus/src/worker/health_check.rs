@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use anchorhold_model::catalog::{NodeState, Wish};
 use anchorhold_model::{NodeId, ReplicaId, ShardId};
-use bytes::Bytes;
 use futures::future::join_all;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
-use crate::format::wire;
 use crate::health::policy::{GroupView, NodeFitness, conduct};
 use crate::health::{Trouble, Vitals};
 use crate::host::membership::is_close;
 use crate::host::registry::Registry;
 use crate::replica::Replica;
 use crate::transport::CallKind;
+use crate::transport::call::{AskError, PeerCall};
 
 /// How often the others are asked.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,6 +35,17 @@ const OFFER_PAUSE: Duration = Duration::from_secs(3);
 /// Without a word of a leader for as long, a group is led by whoever can: three times what an election
 /// takes whose candidate is fit and has all entries.
 const ORPHANED_AFTER: Duration = Duration::from_secs(2);
+
+/// Asks a node for its health report. The request is empty on the wire.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VitalsCall;
+
+impl PeerCall for VitalsCall {
+    const KIND: CallKind = CallKind::Vitals;
+    const REQUEST_NAME: &'static str = "a health request";
+    const RESPONSE_NAME: &'static str = "a node's vitals";
+    type Response = Vitals;
+}
 
 /// Asks every peer how it is, for ever, and forgets those that are gone.
 pub(crate) async fn ask_others(registry: Arc<Registry>) {
@@ -61,11 +72,12 @@ pub(crate) async fn ask_others(registry: Arc<Registry>) {
 
 async fn ask(registry: &Registry, node: NodeId) {
     let asked = registry.parts().seams.clock.monotonic();
-    let answer = registry.peers().call(node, CallKind::Vitals, Bytes::new(), ASK_TIMEOUT).await;
-    let Ok(answer) = answer else { return };
-    match wire::decode::<Vitals>("a node's vitals", &answer) {
+    match registry.peers().ask(node, &VitalsCall, ASK_TIMEOUT).await {
         Ok(vitals) => registry.fitness().note(node, vitals, asked),
-        Err(error) => tracing::debug!(%error, node = node.0, "a node's vitals make no sense"),
+        Err(AskError::Call(_)) => {}
+        Err(AskError::Decode(error)) => {
+            tracing::debug!(%error, node = node.0, "a node's vitals make no sense");
+        }
     }
 }
 

@@ -17,16 +17,15 @@ use std::time::Duration;
 
 use anchorhold_model::{NodeId, ShardId};
 use anchorhold_storage::GroupId;
-use bytes::Bytes;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::format::keys::CATALOG_GROUP;
-use crate::format::wire::{self, WireError};
 use crate::host::registry::Registry;
 use crate::replica::Replica;
 use crate::replica::quiescence::{Idle, Rest};
 use crate::transport::CallKind;
+use crate::transport::call::PeerCall;
 use crate::worker::fast_failover::{TURN, turn};
 use crate::worker::health_check::{ReplicaKey, key};
 
@@ -61,6 +60,41 @@ struct Question {
     /// The replica that is asked.
     to: u64,
     rest: Rest,
+}
+
+/// Asks a node to quiesce replicas. The response says for each whether it did.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct QuiesceCall(Vec<Question>);
+
+impl PeerCall for QuiesceCall {
+    const KIND: CallKind = CallKind::Quiesce;
+    const REQUEST_NAME: &'static str = "a question who may rest";
+    const RESPONSE_NAME: &'static str = "who rests";
+    type Response = Vec<bool>;
+}
+
+/// Asks a node to wake groups, each given as (shard, incarnation). The response says for each
+/// whether the node leads it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RouseCall(Vec<(u64, u32)>);
+
+impl PeerCall for RouseCall {
+    const KIND: CallKind = CallKind::Rouse;
+    const REQUEST_NAME: &'static str = "which shards are to wake";
+    const RESPONSE_NAME: &'static str = "whether it leads";
+    type Response = Vec<bool>;
+}
+
+/// Asks a node which of these groups it leads, each given as (shard, incarnation). For each that it
+/// leads, the response has its position and whether it is quiesced.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LeadsCall(Vec<(u64, u32)>);
+
+impl PeerCall for LeadsCall {
+    const KIND: CallKind = CallKind::Leads;
+    const REQUEST_NAME: &'static str = "a question who leads";
+    const RESPONSE_NAME: &'static str = "who leads";
+    type Response = Vec<Option<(Rest, bool)>>;
 }
 
 /// What is remembered between two looks.
@@ -225,10 +259,8 @@ async fn ask_who_leads(
         let GroupId { shard, incarnation } = replica.group();
         (shard, incarnation)
     };
-    let question = wire::encode(&replicas.iter().map(named).collect::<Vec<_>>());
-    let answer = registry.peers().call(node, CallKind::Leads, question, ASK_TIMEOUT).await;
-    let answer = answer.ok().and_then(|answer| wire::decode("who leads", &answer).ok());
-    let stands: Vec<Option<(Rest, bool)>> = answer.unwrap_or_default();
+    let call = LeadsCall(replicas.iter().map(named).collect());
+    let stands = registry.peers().ask(node, &call, ASK_TIMEOUT).await.unwrap_or_default();
     let (mut unled, mut behind) = (Vec::new(), Vec::new());
     for (replica, stand) in replicas.into_iter().zip(stands) {
         let Some((rest, leader_rests)) = stand else {
@@ -248,22 +280,19 @@ async fn ask_who_leads(
 
 /// Asks a node to wake shards that it leads; returns which of them it does lead.
 async fn rouse_at(registry: &Registry, node: NodeId, groups: &[(u64, u32)]) -> Option<Vec<bool>> {
-    let content = wire::encode(&groups);
-    let answer = registry.peers().call(node, CallKind::Rouse, content, ASK_TIMEOUT).await;
-    answer.ok().and_then(|answer| wire::decode("whether it leads", &answer).ok())
+    registry.peers().ask(node, &RouseCall(groups.to_vec()), ASK_TIMEOUT).await.ok()
 }
 
 /// Says where this node's replicas stand that lead.
-///
-/// # Errors
-/// If the question makes no sense.
-pub(crate) fn answer_leads(registry: &Registry, content: &[u8]) -> Result<Bytes, WireError> {
-    let groups: Vec<(u64, u32)> = wire::decode("a question who leads", content)?;
+pub(crate) fn answer_leads(
+    registry: &Registry,
+    LeadsCall(groups): LeadsCall,
+) -> Vec<Option<(Rest, bool)>> {
     let stand = |(shard, incarnation)| {
         let replica = registry.replica_of_group(GroupId { shard, incarnation });
         replica.and_then(|replica| replica.stand())
     };
-    Ok(wire::encode(&groups.into_iter().map(stand).collect::<Vec<_>>()))
+    groups.into_iter().map(stand).collect()
 }
 
 /// Wakes replicas after a while, a few at a time.
@@ -328,24 +357,19 @@ async fn ask_members(
         }
     }
     let asked = questions.into_iter().map(|(node, questions)| async move {
-        let content = wire::encode(&questions);
-        let answer = registry.peers().call(node, CallKind::Quiesce, content, ASK_TIMEOUT).await;
-        let answer: Vec<bool> = answer
-            .ok()
-            .and_then(|answer| wire::decode("who rests", &answer).ok())
-            .unwrap_or_default();
-        let agreed = questions.into_iter().zip(answer).filter(|(_, agrees)| *agrees);
+        let call = QuiesceCall(questions);
+        let answer = registry.peers().ask(node, &call, ASK_TIMEOUT).await.unwrap_or_default();
+        let agreed = call.0.into_iter().zip(answer).filter(|(_, agrees)| *agrees);
         agreed.map(|(question, _)| (ShardId(question.shard), question.to)).collect::<Vec<_>>()
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// Lets the replicas rest that may, and says which do.
-///
-/// # Errors
-/// If the question makes no sense.
-pub(crate) fn answer_quiesce(registry: &Registry, content: &[u8]) -> Result<Bytes, WireError> {
-    let questions: Vec<Question> = wire::decode("a question who may rest", content)?;
+pub(crate) fn answer_quiesce(
+    registry: &Registry,
+    QuiesceCall(questions): QuiesceCall,
+) -> Vec<bool> {
     let rests = |question: &Question| {
         let group = GroupId { shard: question.shard, incarnation: question.incarnation };
         let replica = registry.replica_of_group(group).filter(|_| group != CATALOG_GROUP);
@@ -354,22 +378,18 @@ pub(crate) fn answer_quiesce(registry: &Registry, content: &[u8]) -> Result<Byte
         };
         has_no_newborns(registry, &replica) && replica.rest_as_member(question.rest)
     };
-    Ok(wire::encode(&questions.iter().map(rests).collect::<Vec<bool>>()))
+    questions.iter().map(rests).collect()
 }
 
 /// Wakes replicas, and says which of them lead.
-///
-/// # Errors
-/// If the question makes no sense.
-pub(crate) async fn answer_rouse(registry: &Registry, content: &[u8]) -> Result<Bytes, WireError> {
-    let groups: Vec<(u64, u32)> = wire::decode("which shards are to wake", content)?;
+pub(crate) async fn answer_rouse(registry: &Registry, RouseCall(groups): RouseCall) -> Vec<bool> {
     let woken = groups.into_iter().map(async |(shard, incarnation)| {
         let replica = registry.replica_of_group(GroupId { shard, incarnation })?;
         replica.wake().await;
         Some(replica.is_leader())
     });
     let leads = join_all(woken).await.into_iter().map(Option::unwrap_or_default);
-    Ok(wire::encode(&leads.collect::<Vec<bool>>()))
+    leads.collect()
 }
 
 /// Whether the leader of a shard that rests may be replaced, as a node asks that has not heard of it:
