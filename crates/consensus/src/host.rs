@@ -2,21 +2,28 @@
 //!
 //! Which replicas there are, how they come and go: `replicas`; which may be open at once: `opening`.
 
-mod opening;
-mod rebuild;
-mod replicas;
+mod catalog;
+pub(crate) mod catalog_recovery;
+pub(crate) mod identity_check;
+pub(crate) mod initial_snapshot;
+pub(crate) mod join;
+mod lifecycle;
+pub(crate) mod membership;
+pub(crate) mod merge;
+mod open;
+mod rebuild_progress;
+pub(crate) mod registry;
+pub(crate) mod split;
+
+pub use crate::replica::listener::Listener;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use anchorhold_model::catalog::{
-    CatalogCommand, CatalogOutcome, CatalogRejection, CatalogState, NodeRecord, NodeState,
-};
-use anchorhold_model::{Changes, KeyRange, NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
-use anchorhold_proto::peer_v1::peer_server::PeerServer;
-use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer};
+use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, CatalogState};
+use anchorhold_model::{KeyRange, NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
 use anchorhold_storage::{Batch, DiskState, GroupId, StateError};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -24,59 +31,35 @@ use futures::{StreamExt as _, stream};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tonic::Status;
 
-use crate::birth::Births;
-use crate::catalog_calls::{self, CatalogAnswer};
+use crate::config::{ConsensusConfig, Identity};
 use crate::error::{CallError, ProposeError};
-use crate::fence;
-use crate::fitness::{self, Fitness, FitnessReport};
-use crate::join;
-use crate::keys;
-use crate::link::{CallKind, MESSAGE_BYTES_MAX, PeerEndpoint, Peers};
-use crate::log_watch::WatchedLog;
-use crate::machine::damaged;
-use crate::members::MemberCall;
-use crate::membership;
-use crate::merge::{self, Merges};
-use crate::pace::{Bulk, Pace};
-use crate::quiescence;
-use crate::renewal::{self, Told};
-use crate::replica::{NodeParts, Replica, Standing};
-use crate::seams::BoxFuture;
-use crate::shard_index;
-use crate::shard_upkeep;
-use crate::stamp::Stamper;
-use crate::submitter::Submitter;
-use crate::upkeep;
-use crate::wire;
-use crate::{ConsensusConfig, Identity, Seams};
+use crate::format::damaged;
+use crate::format::keys::{self, CATALOG_GROUP};
+use crate::health::clock::Stamper;
+use crate::health::{Fitness, FitnessReport};
+use crate::host::catalog::CatalogAnswer;
+use crate::host::catalog_recovery::Told;
+use crate::host::membership::MemberCall;
+use crate::host::registry::{Registry, has_moved_out};
+use crate::log::fence;
+use crate::log::stall_detector::WatchedLog;
+use crate::log::submitter::Submitter;
+use crate::replica::stored_state::Standing;
+use crate::replica::{NodeParts, Replica};
+use crate::seams::{BoxFuture, Seams};
+use crate::state_machine::pending_merges::Merges;
+use crate::state_machine::pending_splits::Births;
+use crate::state_machine::throttle::{Bulk, Pace};
+use crate::transport::{CallKind, Peers};
 
-/// The catalog's group.
-pub(crate) const CATALOG_GROUP: GroupId = GroupId { shard: ShardId::CATALOG.0, incarnation: 1 };
 /// The cluster epoch of a cluster that never lost its home region.
 pub const FIRST_CLUSTER_EPOCH: u16 = 1;
-/// Longest wait for the founding of a cluster.
-const FOUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for one catalog command of the node itself.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Leaderships that a node which stops hands over at once, and the longest wait for all it has.
 const HAND_OVERS_MAX: usize = 64;
 const HAND_OVERS_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Follows what is applied on this node, to keep derived indexes. Called from the apply path in
-/// log order, per shard: must be quick.
-pub trait Listener: Send + Sync + 'static {
-    /// A replica is open: its records are as `replica.scan_anchors` gives them, and every later
-    /// change will be reported.
-    fn opened(&self, replica: &Arc<Replica>);
-    /// An entry was applied and committed to the state.
-    fn applied(&self, shard: ShardId, changes: &Changes);
-    /// The records were replaced as a whole (a snapshot was installed): derived state is void.
-    fn replaced(&self, replica: &Arc<Replica>);
-    /// The replica is gone from this node, or its records are about to be replaced.
-    fn removed(&self, shard: ShardId);
-}
 
 /// Answers calls of other nodes' servers.
 pub trait CallHandler: Send + Sync + 'static {
@@ -114,19 +97,6 @@ pub struct NodeRegistration {
     pub version: String,
 }
 
-impl NodeRegistration {
-    fn command(&self, instance: u128) -> CatalogCommand {
-        CatalogCommand::RegisterNode {
-            instance,
-            region: self.region.clone(),
-            zone: self.zone.clone(),
-            peer_address: self.peer_address.clone(),
-            client_address: self.client_address.clone(),
-            version: self.version.clone(),
-        }
-    }
-}
-
 /// The identity of the node that founds a cluster.
 pub fn founder(cluster_id: u128, instance: u128) -> Identity {
     Identity {
@@ -157,12 +127,9 @@ pub struct BrokenReplica {
 }
 
 struct Inner {
-    identity: Identity,
+    registry: Arc<Registry>,
     node: NodeRegistration,
-    parts: NodeParts,
     calls: Arc<dyn CallHandler>,
-    replicas: RwLock<BTreeMap<ShardId, Arc<Replica>>>,
-    catalog: ArcSwap<Replica>,
     /// What nodes have said of their replicas of the catalog.
     told: Told,
     /// Replicas with a file whose range an open one still owns a part of.
@@ -179,22 +146,8 @@ struct Inner {
 }
 
 impl Host {
-    /// Opens every replica that the disk knows of and starts them. `listener` and `calls` are told
-    /// from the first moment on. Serve [`Host::peer_service`] on the peer port right after.
-    ///
-    /// # Errors
-    /// If the state or a snapshot file cannot be read.
-    pub fn start(
-        start: HostStart,
-        seams: Seams,
-        listener: Arc<dyn Listener>,
-        calls: Arc<dyn CallHandler>,
-    ) -> BoxFuture<'static, Result<Self, StateError>> {
-        // Boxed, or each crate that awaits it compiles all that a host ever does once more.
-        Box::pin(Self::launch(start, seams, listener, calls))
-    }
-
-    async fn launch(
+    /// Builds the host and opens the replicas on its disk. Starts no background worker.
+    pub(crate) async fn new(
         start: HostStart,
         mut seams: Seams,
         listener: Arc<dyn Listener>,
@@ -231,13 +184,17 @@ impl Host {
         parts.births.load(&*parts.seams.state)?;
         parts.merges.load(&*parts.seams.state)?;
         let catalog = open_catalog(&parts, &start.identity).await?;
+        let registry = Registry {
+            identity: start.identity,
+            parts,
+            replicas: RwLock::default(),
+            catalog: ArcSwap::new(catalog),
+        };
         let host = Self {
             inner: Arc::new(Inner {
-                identity: start.identity,
+                registry: Arc::new(registry),
                 node: start.node,
                 calls,
-                replicas: RwLock::default(),
-                catalog: ArcSwap::new(catalog),
                 told: Told::default(),
                 waiting: Mutex::default(),
                 broken: Mutex::default(),
@@ -245,62 +202,42 @@ impl Host {
                 opening: tokio::sync::Mutex::default(),
                 tasks: Mutex::default(),
                 changing: tokio::sync::Mutex::default(),
-                parts,
             }),
         };
         host.learn_addresses();
         host.open_known_replicas().await?;
-        // Only now: a source that is not open yet is not missing.
-        host.spawn(merge::keep);
-        host.fence_those_that_wait().await?;
-        host.parts().seams.log.unknown_groups_are_noted();
-        host.spawn(|host| host.reconcile_forever());
-        host.spawn(membership::keep);
-        host.spawn(renewal::keep);
-        host.spawn(upkeep::keep);
-        host.spawn(fitness::keep::ask_others);
-        host.spawn(fitness::keep::act);
-        host.spawn(fitness::gone::replace_gone);
-        host.spawn(quiescence::keep);
-        host.spawn(shard_upkeep::keep);
-        host.spawn(|host| host.open_forever());
-        host.spawn(shard_index::keep);
-        host.spawn(move |host| host.found_and_announce(start.found));
         Ok(host)
     }
 
-    fn spawn<F>(&self, task: impl FnOnce(Self) -> F)
+    pub(crate) fn spawn<F>(&self, task: impl FnOnce(Self) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         self.inner.tasks.lock().push(tokio::spawn(task(self.clone())));
     }
 
-    /// The gRPC service that other nodes talk to; to be served on the peer port.
-    pub fn peer_service(&self) -> PeerServer<PeerEndpoint> {
-        PeerServer::new(PeerEndpoint::new(self.clone()))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    pub(crate) fn registry(&self) -> &Arc<Registry> {
+        &self.inner.registry
     }
 
     /// Who this node is.
     pub fn identity(&self) -> &Identity {
-        &self.inner.identity
+        self.inner.registry.identity()
     }
 
     /// The catalog as applied here, and its changes.
     pub fn catalog(&self) -> watch::Receiver<Arc<CatalogState>> {
-        self.inner.parts.catalog.subscribe()
+        self.inner.registry.catalog()
     }
 
     /// This node's replica of a shard.
     pub fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
-        self.inner.replicas.read().get(&shard).cloned()
+        self.inner.registry.replica(shard)
     }
 
     /// All replicas on this node but the catalog's, in shard order.
     pub fn replicas(&self) -> Vec<Arc<Replica>> {
-        self.inner.replicas.read().values().cloned().collect()
+        self.inner.registry.replicas()
     }
 
     /// What the replicas here say of their shards, those included that a split has made and that are
@@ -319,11 +256,16 @@ impl Host {
 
     /// The catalog's replica on this node.
     pub fn catalog_replica(&self) -> Arc<Replica> {
-        self.inner.catalog.load_full()
+        self.inner.registry.catalog_replica()
     }
 
     pub(crate) fn set_catalog(&self, replica: Arc<Replica>) {
-        self.inner.catalog.store(replica);
+        self.inner.registry.catalog.store(replica);
+    }
+
+    /// The addresses, locality and version that this node was started with.
+    pub(crate) fn registration(&self) -> &NodeRegistration {
+        &self.inner.node
     }
 
     pub(crate) fn told(&self) -> &Told {
@@ -336,7 +278,7 @@ impl Host {
         self.fitness().set_disk(disk, spare_bytes);
         // What makes the log faster is not worth a disk that fills.
         let affordable_bytes = if disk == DiskState::Normal { spare_bytes / 4 } else { 0 };
-        self.inner.parts.seams.log.limit_spare_bytes(affordable_bytes);
+        self.parts().seams.log.limit_spare_bytes(affordable_bytes);
     }
 
     /// How this node is.
@@ -362,7 +304,7 @@ impl Host {
 
     /// Whether a node's disk has room for more replicas, as far as is known here.
     pub fn has_room(&self, node: NodeId) -> bool {
-        let disk = if node == self.inner.identity.node_id {
+        let disk = if node == self.identity().node_id {
             Some(self.fitness().report().disk)
         } else {
             self.fitness().other(node).map(|other| other.disk)
@@ -371,32 +313,27 @@ impl Host {
     }
 
     pub(crate) fn fitness(&self) -> &Fitness {
-        &self.inner.parts.fitness
+        self.inner.registry.fitness()
     }
 
     pub(crate) fn births(&self) -> &Births {
-        &self.inner.parts.births
+        self.inner.registry.births()
     }
 
     pub(crate) fn merges(&self) -> &Merges {
-        &self.inner.parts.merges
+        &self.parts().merges
     }
 
     pub(crate) fn parts(&self) -> &NodeParts {
-        &self.inner.parts
+        self.inner.registry.parts()
     }
 
     pub(crate) fn peers(&self) -> &Arc<Peers> {
-        &self.inner.parts.peers
+        self.inner.registry.peers()
     }
 
     pub(crate) fn replica_of_group(&self, group: GroupId) -> Option<Arc<Replica>> {
-        let replica = if group == CATALOG_GROUP {
-            self.catalog_replica()
-        } else {
-            self.replica(ShardId(group.shard))?
-        };
-        (replica.group() == group).then_some(replica)
+        self.inner.registry.replica_of_group(group)
     }
 
     /// Proposes a catalog command, at its leader wherever that is, and waits for the outcome.
@@ -408,32 +345,30 @@ impl Host {
         command: CatalogCommand,
         timeout: Duration,
     ) -> Result<CatalogOutcome, ProposeError> {
-        catalog_calls::propose(self, command, timeout).await
+        catalog::propose(self, command, timeout).await
     }
 
-    pub(crate) async fn answer_catalog_call(&self, content: &[u8]) -> Bytes {
-        let answer = match wire::decode("a catalog command", content) {
-            Ok(command) => catalog_calls::propose_here(self, command, ANNOUNCE_TIMEOUT).await,
-            Err(error) => CatalogAnswer::Failed(error.to_string()),
-        };
-        wire::encode(&answer)
+    pub(crate) async fn answer_catalog_call(&self, command: CatalogCommand) -> CatalogAnswer {
+        catalog::propose_here(self, command, ANNOUNCE_TIMEOUT).await
     }
 
-    pub(crate) async fn answer_member_call(&self, from: NodeId, content: &[u8]) -> Bytes {
+    pub(crate) async fn answer_member_call(
+        &self,
+        from: NodeId,
+        call: MemberCall,
+    ) -> Result<(), String> {
         let host = self.clone();
-        let answer: Result<(), String> = match wire::decode("a member call", content) {
-            Ok(MemberCall::Create { descriptor, replica_id }) => {
+        match call {
+            MemberCall::Create { descriptor, replica_id } => {
                 to_its_end(async move { host.create_replica(&descriptor, replica_id).await }).await
             }
-            Ok(MemberCall::Removed { descriptor }) => {
+            MemberCall::Removed { descriptor } => {
                 to_its_end(async move { host.remove_replica(&descriptor).await }).await
             }
-            Ok(MemberCall::CatalogStands { replica_id, is_lost }) => {
+            MemberCall::CatalogStands { replica_id, is_lost } => {
                 self.note_catalog_stand(from, replica_id, is_lost)
             }
-            Err(error) => Err(error.to_string()),
-        };
-        wire::encode(&answer)
+        }
     }
 
     pub(crate) async fn answer_call(&self, from: NodeId, content: Bytes) -> Bytes {
@@ -466,70 +401,6 @@ impl Host {
         self.peers().forward(node, content, timeout).await
     }
 
-    /// Takes a node into the cluster.
-    pub(crate) async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {
-        let identity = self.identity();
-        let cluster_id = Bytes::copy_from_slice(&identity.cluster_id.to_be_bytes());
-        if request.cluster_id.as_ref().is_some_and(|expected| *expected != cluster_id) {
-            return Err(Status::failed_precondition("this is another cluster"));
-        }
-        let instance: [u8; 16] = request
-            .instance
-            .as_ref()
-            .try_into()
-            .map_err(|_| Status::invalid_argument("instance must be 16 bytes"))?;
-        let node = NodeRegistration {
-            region: request.region,
-            zone: request.zone,
-            peer_address: request.peer_address,
-            client_address: request.client_address,
-            version: request.version,
-        };
-        // The founder may be asked before it has finished founding, and is to get the first id.
-        let mut catalog = self.catalog();
-        let founded = catalog.wait_for(|catalog| catalog.nodes.contains_key(&identity.node_id));
-        if !matches!(tokio::time::timeout(ANNOUNCE_TIMEOUT, founded).await, Ok(Ok(_))) {
-            return Err(Status::unavailable("the cluster is not founded yet"));
-        }
-        let instance = u128::from_be_bytes(instance);
-        let member = self.catalog().borrow().node_by_instance(instance).map(|node| node.node_id);
-        let node_id = match member.filter(|_| request.cluster_id.is_some()) {
-            // It looks for the others. What is new about it is told once the catalog has a leader.
-            Some(node_id) => node_id,
-            None => self.register(&node, instance).await?,
-        };
-        self.peers().set_address(node_id, &node.peer_address);
-        let known = |(id, address): (NodeId, String)| KnownPeer { node_id: id.0, address };
-        let own = (identity.node_id, self.inner.node.peer_address.clone());
-        let mut peers = self.peers().addresses();
-        peers.push(own);
-        peers.retain(|(id, _)| *id != node_id);
-        Ok(JoinReply {
-            cluster_id,
-            cluster_epoch: u32::from(identity.cluster_epoch),
-            node_id: node_id.0,
-            peers: peers.into_iter().map(known).collect(),
-        })
-    }
-
-    async fn register(&self, node: &NodeRegistration, instance: u128) -> Result<NodeId, Status> {
-        match self.propose_catalog(node.command(instance), ANNOUNCE_TIMEOUT).await {
-            Ok(CatalogOutcome::NodeRegistered { node_id }) => Ok(node_id),
-            Ok(CatalogOutcome::Rejected(rejection)) => {
-                Err(Status::failed_precondition(rejection.to_string()))
-            }
-            Ok(_) => Err(Status::internal("the catalog answered something else")),
-            Err(error) => Err(Status::unavailable(error.to_string())),
-        }
-    }
-
-    /// Looks for the other nodes until the catalog has answered once, at these addresses (`host:port`) and
-    /// through the peers that are known: any of them may have a new one.
-    pub fn search_peers(&self, addresses: Vec<String>) {
-        let node = self.inner.node.clone();
-        self.spawn(|host| join::search(host, node, addresses));
-    }
-
     /// Notes where a peer can be reached, beside what the catalog and handshakes say.
     pub fn learn_peer(&self, node: NodeId, address: &str) {
         self.peers().set_address(node, address);
@@ -539,108 +410,6 @@ impl Host {
         let catalog = self.catalog().borrow().clone();
         for node in catalog.nodes.values().filter(|node| !has_moved_out(&catalog, node)) {
             self.peers().set_address(node.node_id, &node.peer_address);
-        }
-    }
-
-    /// Whether a node that is silent need not be looked for: it is not where it was, and no shard counts on
-    /// it any more.
-    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
-        let catalog = self.catalog().borrow().clone();
-        catalog.nodes.get(&node).is_some_and(|node| has_moved_out(&catalog, node))
-            && catalog.shards.values().all(|shard| shard.replica_on(node).is_none())
-    }
-
-    /// Founds the cluster if that was asked for, then sees to it that the catalog knows this
-    /// node's present addresses.
-    async fn found_and_announce(self, found: Option<String>) {
-        if let Some(name) = found {
-            self.found_cluster(&name).await;
-        }
-        loop {
-            let known = {
-                let catalog = self.catalog();
-                let catalog = catalog.borrow();
-                let node = catalog.nodes.get(&self.inner.identity.node_id);
-                node.map(|node| NodeRegistration {
-                    region: node.region.clone(),
-                    zone: node.zone.clone(),
-                    peer_address: node.peer_address.clone(),
-                    client_address: node.client_address.clone(),
-                    version: node.version.clone(),
-                })
-            };
-            if known.as_ref() == Some(&self.inner.node) {
-                return;
-            }
-            let command = self.inner.node.command(self.inner.identity.instance);
-            match self.propose_catalog(command, ANNOUNCE_TIMEOUT).await {
-                Ok(CatalogOutcome::NodeRegistered { node_id }) => {
-                    if node_id != self.inner.identity.node_id {
-                        self.inner.parts.seams.exit.exit(&format!(
-                            "the catalog knows this data directory as {node_id:?}, its identity \
-                             file says {:?}; it was copied or restored: start with an empty one",
-                            self.inner.identity.node_id
-                        ));
-                    }
-                    return;
-                }
-                // Its replicas are counted on where they were.
-                Ok(CatalogOutcome::Rejected(rejection @ CatalogRejection::NodeMoved { .. })) => {
-                    let NodeRegistration { region, zone, .. } = &self.inner.node;
-                    self.inner.parts.seams.exit.exit(&format!(
-                        "{rejection}, and was started in zone {zone} of region {region}: start it \
-                         with its own `--region` and `--zone`, or as a new node with an empty \
-                         data directory"
-                    ));
-                    return;
-                }
-                Ok(CatalogOutcome::Rejected(reason)) => {
-                    tracing::error!(%reason, "the catalog refuses this node");
-                    return;
-                }
-                Ok(outcome) => {
-                    tracing::error!(?outcome, "the catalog answered something else");
-                    return;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "this node could not announce itself, trying again");
-                    tokio::time::sleep(Duration::from_millis(500)).await;
-                }
-            }
-        }
-    }
-
-    async fn found_cluster(&self, name: &str) {
-        let catalog = self.catalog_replica();
-        let identity = &self.inner.identity;
-        if !renewal::may_found(&catalog) || catalog.fence().is_some() {
-            return; // What it knows of the cluster is lost, not missing.
-        }
-        if !catalog.raft().is_initialized().await.unwrap_or(true) {
-            let node = crate::types::PeerNode { node_id: identity.node_id.0 };
-            let members = BTreeMap::from([(catalog.replica_id().0, node)]);
-            if let Err(error) = catalog.raft().initialize(members).await {
-                tracing::error!(%error, "the catalog could not be founded");
-                return;
-            }
-        }
-        // An earlier start may have ended right here. Where the cluster is founded this changes nothing.
-        while self.catalog().borrow().cluster.is_none() {
-            let (cluster_id, name) = (identity.cluster_id, name.to_owned());
-            let command = CatalogCommand::Bootstrap { cluster_id, name };
-            match self.propose_catalog(command, FOUND_TIMEOUT).await {
-                Ok(CatalogOutcome::Bootstrapped { .. }) => {
-                    tracing::info!("the cluster is founded");
-                    return;
-                }
-                Ok(outcome) => {
-                    tracing::error!(?outcome, "the cluster could not be founded");
-                    return;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "the cluster is not founded yet, trying again");
-                }
-            }
         }
     }
 
@@ -693,25 +462,14 @@ impl Host {
         for replica in &all {
             replica.stop("the node is stopping").await;
         }
-        let state = self.inner.parts.seams.state.clone();
+        let state = self.parts().seams.state.clone();
         let checkpoint = Box::new(move || {
             if let Err(error) = state.checkpoint() {
                 tracing::warn!(%error, "no last checkpoint; the log has everything");
             }
         });
-        self.inner.parts.seams.offload.spawn(checkpoint).await;
+        self.parts().seams.offload.spawn(checkpoint).await;
     }
-}
-
-/// Whether a node has left for good, or is down while another one has its address: most likely its disk was
-/// emptied.
-fn has_moved_out(catalog: &CatalogState, node: &NodeRecord) -> bool {
-    let is_there = |other: &NodeRecord| {
-        !matches!(other.state, NodeState::Down | NodeState::Removed)
-            && other.peer_address == node.peer_address
-    };
-    node.state == NodeState::Removed
-        || node.state == NodeState::Down && catalog.nodes.values().any(is_there)
 }
 
 /// Makes or removes a replica to the end, though the caller may be gone before: what was given up half
@@ -724,7 +482,7 @@ async fn to_its_end(
 
 async fn open_catalog(parts: &NodeParts, identity: &Identity) -> Result<Arc<Replica>, StateError> {
     if parts.seams.snapshots.latest(CATALOG_GROUP).map_err(damaged)?.is_none() {
-        replicas::write_founding_file(parts, CATALOG_GROUP, None)?;
+        lifecycle::write_founding_file(parts, CATALOG_GROUP, None)?;
     } else {
         fence::close_if_forgotten(&parts.seams.log, CATALOG_GROUP).await?;
     }
@@ -737,11 +495,12 @@ async fn open_catalog(parts: &NodeParts, identity: &Identity) -> Result<Arc<Repl
             return Err(damaged(format!("the catalog, which no other node has: {reason}")));
         }
         tracing::error!(reason, "the replica of the catalog here is lost: another one begins");
-        renewal::give_up(&seams.snapshots, identity.node_id, member)?;
+        catalog_recovery::give_up(&seams.snapshots, identity.node_id, member)?;
         forget_catalog(parts)?;
     }
     let replica_id =
-        renewal::settled_id(&seams.log, &seams.snapshots, identity.node_id, member).await?;
+        catalog_recovery::settled_id(&seams.log, &seams.snapshots, identity.node_id, member)
+            .await?;
     Replica::open(parts, CATALOG_GROUP, replica_id, false).await
 }
 
@@ -754,5 +513,5 @@ pub(crate) fn forget_catalog(parts: &NodeParts) -> Result<(), StateError> {
     state.commit(Batch { rows: vec![(keys::installing(ShardId::CATALOG), Some(vec![1]))] })?;
     state.checkpoint()?;
     snapshots.remove_group(CATALOG_GROUP).map_err(damaged)?;
-    replicas::write_founding_file(parts, CATALOG_GROUP, None)
+    lifecycle::write_founding_file(parts, CATALOG_GROUP, None)
 }

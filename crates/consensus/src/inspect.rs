@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use anchorhold_model::{Anchor, AnchorId, FeatureMap, KeyRange, ShardId, Timestamp, row};
+use anchorhold_model::{KeyRange, ShardId, Timestamp, row};
 use anchorhold_storage::snapshot::SnapshotHeader;
 use anchorhold_storage::{GroupId, LogEntry, StateError, StateStore};
 
-use crate::host::CATALOG_GROUP;
-use crate::keys::{self, Place};
-use crate::machine::{Header, damaged};
-use crate::snapshot::SnapshotContent;
-use crate::wire;
+use crate::format::damaged;
+use crate::format::header::{Header, Record, read_record};
+use crate::format::keys::{self, CATALOG_GROUP, Place};
+use crate::format::wire;
+use crate::state_machine::snapshot::SnapshotContent;
 
 /// What a node's state holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,27 +62,6 @@ pub fn read_state(state: &dyn StateStore) -> Result<StateSummary, StateError> {
     })?;
     failed.map_or(Ok(()), Err)?;
     reader.finish()
-}
-
-/// What a record's row holds.
-pub(crate) enum Record {
-    Anchor(Box<Anchor>),
-    Operation,
-    FeatureMap(AnchorId, FeatureMap),
-}
-
-/// Reads a record's row, to see that it means something.
-pub(crate) fn read_record(key: &[u8], value: &[u8]) -> Result<Record, StateError> {
-    let read = match row::RowKey::parse(key).map_err(damaged)? {
-        row::RowKey::Anchor(_) => {
-            row::decode_anchor(value).map(|anchor| Record::Anchor(Box::new(anchor)))
-        }
-        row::RowKey::Operation(..) => row::decode_operation(value).map(|_| Record::Operation),
-        row::RowKey::FeatureMap(id) => {
-            row::decode_feature_map(value).map(|map| Record::FeatureMap(id, map))
-        }
-    };
-    read.map_err(damaged)
 }
 
 #[derive(Default)]
@@ -168,7 +147,7 @@ pub struct EntrySummary {
 /// # Errors
 /// Why it means nothing.
 pub fn read_entry(group: GroupId, entry: &LogEntry) -> Result<EntrySummary, String> {
-    use crate::types::EntryPayload;
+    use crate::format::types::EntryPayload;
     let read = wire::entry_from_content(entry.position, entry.content.clone());
     let read = read.map_err(|error| error.to_string())?;
     Ok(match read.payload {

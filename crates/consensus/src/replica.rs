@@ -2,19 +2,25 @@
 
 mod campaign;
 mod candidacy;
+mod digest;
 mod feature_map;
-mod hand_over;
-mod leading;
-mod quiescence;
-mod reading;
-mod receiving;
-mod standing;
+pub(crate) mod leader;
+pub(crate) mod listener;
+pub(crate) mod network;
+pub(crate) mod proposer;
+pub(crate) mod quiescence;
+mod read_barrier;
+mod read_index;
+mod snapshot_receiver;
+pub(crate) mod status;
+pub(crate) mod stored_state;
+mod transfer_leader;
 
 use self::candidacy::Candidacy;
 pub use self::feature_map::MappedAnchor;
-pub(crate) use self::leading::Led;
 use self::quiescence::Quiescence;
-pub(crate) use self::quiescence::{Idle, Rest};
+pub use self::status::{ReplicaStatus, Role};
+pub use crate::error::LeaderHint;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -25,8 +31,8 @@ use anchorhold_model::catalog::{
     CatalogCommand, CatalogEntry, CatalogOutcome, CatalogState, DEFAULT_CLASS,
 };
 use anchorhold_model::{
-    Anchor, AnchorId, Command, Key, KeyRange, NodeId, OperationId, Outcome, ReplicaId,
-    ShardDescriptor, ShardId, ShardState, Stamp, Timestamp, Write, row,
+    Anchor, AnchorId, Command, Key, KeyRange, OperationId, Outcome, ReplicaId, ShardDescriptor,
+    ShardId, ShardState, Stamp, Timestamp, Write, row,
 };
 use anchorhold_storage::{Glance, GroupId, LogStore, StateError};
 use arc_swap::ArcSwap;
@@ -34,84 +40,32 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use crate::birth::Births;
+use crate::config::ConsensusConfig;
 use crate::error::ProposeError;
-use crate::fence::{self, Fence};
-use crate::fitness::Fitness;
-use crate::fitness::conduct::{Admission, Conduct};
-use crate::host::Listener;
-use crate::keys;
-use crate::link::Peers;
+use crate::format::damaged;
+use crate::format::header::{membership_of, normal_payload};
+use crate::format::keys;
+use crate::format::runtime;
+use crate::format::types::{Reply, TypeConfig};
+use crate::format::wire::{self, TransferMessage};
+use crate::health::Fitness;
+use crate::health::clock::Stamper;
+use crate::health::policy::{Admission, Conduct};
 use crate::log::GroupLogStorage;
-use crate::machine::{Applied, Machine, MachineShared, damaged, membership_of, normal_payload};
-use crate::merge::Merges;
-use crate::network::Network;
-use crate::pace::{Bulk, Pace};
-use crate::proposer::{Proposer, propose_error};
-use crate::reads::{Freshness, ReadRounds, RoundFailure, RoundsUnderWay};
-use crate::snapshot;
-use crate::stamp::Stamper;
-use crate::submitter::Submitter;
-use crate::types::{Raft, Reply, TypeConfig};
-use crate::wire::{self, TransferMessage};
-use crate::{ConsensusConfig, Seams, runtime};
-
-pub(crate) use self::standing::Standing;
-
-/// Who leads a shard, as far as known here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderHint {
-    /// The leading replica.
-    pub replica_id: ReplicaId,
-    /// Its node.
-    pub node_id: NodeId,
-}
-
-/// A replica's role in its group right now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// Leads.
-    Leader,
-    /// Follows and votes.
-    Follower,
-    /// Tries to lead.
-    Candidate,
-    /// Follows without a vote.
-    Learner,
-    /// Has stopped.
-    Stopped,
-}
-
-/// What operators see of a replica.
-#[derive(Clone, Debug)]
-pub struct ReplicaStatus {
-    /// The shard.
-    pub shard_id: ShardId,
-    /// The replica.
-    pub replica_id: ReplicaId,
-    /// Its role.
-    pub role: Role,
-    /// Raft term.
-    pub term: u64,
-    /// The leader, if known.
-    pub leader: Option<LeaderHint>,
-    /// Voters of the group, as this replica knows its membership.
-    pub voters: usize,
-    /// Last index in the log.
-    pub last_index: Option<u64>,
-    /// Applied index.
-    pub applied_index: Option<u64>,
-    /// Index of the last snapshot.
-    pub snapshot_index: Option<u64>,
-    /// On a leader: each replica's matched index, its own included.
-    pub matched: Vec<(ReplicaId, Option<u64>)>,
-    /// Whether a joint change of its members was begun and not finished.
-    pub is_joint: bool,
-    /// What the replica is kept from, and why.
-    pub fence: Option<Fence>,
-    /// Whether it will never take part again: only another replica in its place helps.
-    pub is_lost: bool,
-}
+use crate::log::fence::{self, Fence};
+use crate::log::submitter::Submitter;
+use crate::replica::listener::{Listener, ListenerAdapter};
+use crate::replica::network::Network;
+use crate::replica::proposer::{Proposer, propose_error};
+use crate::replica::read_index::{Freshness, ReadRounds, RoundFailure, RoundsUnderWay};
+use crate::replica::stored_state::Standing;
+use crate::seams::Seams;
+use crate::state_machine::pending_merges::Merges;
+use crate::state_machine::pending_splits::Births;
+use crate::state_machine::snapshot;
+use crate::state_machine::throttle::{Bulk, Pace};
+use crate::state_machine::{Applied, Machine, MachineShared};
+use crate::transport::Peers;
 
 /// Called with each row of a scan; says whether to go on.
 type VisitRow<'a> = dyn FnMut(row::RowKey, &[u8]) -> Result<ControlFlow<()>, StateError> + 'a;
@@ -146,9 +100,10 @@ pub struct Replica {
     leader_lease: Duration,
     quiescence: Quiescence,
     /// Heartbeats of a leader without a quorum.
-    silence: Mutex<leading::Silence>,
+    silence: Mutex<leader::Silence>,
 }
 
+pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// What all replicas of a node share.
@@ -296,14 +251,14 @@ impl Replica {
     ) -> Result<Arc<Self>, StateError> {
         // Even an empty replica takes two checkpoints, and all others here go on meanwhile.
         let shared = Arc::new(parts.seams.offload.blocking(|| open_shared(parts, group))?);
-        standing::drop_superseded(parts, group, shared.header.load().applied).await?;
+        stored_state::drop_superseded(parts, group, shared.header.load().applied).await?;
         let (submitter, exit) = (parts.submitter.clone(), parts.seams.exit.clone());
         let log = GroupLogStorage::new(submitter, group, exit, shared.stopping.subscribe());
         let stalled = log.stalled();
         let (replaced, replacements) = watch::channel(0_u64);
         let machine = Machine::new(
             shared.clone(),
-            parts.listener.clone(),
+            Arc::new(ListenerAdapter(parts.listener.clone())),
             durable(parts, &log),
             Box::new(move || replaced.send_modify(|count| *count += 1)),
         );

@@ -24,21 +24,18 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::host::Listener;
+use crate::format::header::{Header, normal_payload};
+use crate::format::types::{Entry, EntryPayload, TypeConfig, log_id};
 use crate::log::GroupLogStorage;
-use crate::machine::{Applied, Header, Machine, MachineShared, normal_payload};
-use crate::pace::Bulk;
-use crate::replica::Replica;
+use crate::log::submitter::Submitter;
 use crate::seams::{BoxFuture, Clock, Exit, Offload};
-use crate::submitter::Submitter;
-use crate::types::{Entry, EntryPayload, TypeConfig, log_id};
+use crate::state_machine::throttle::Bulk;
+use crate::state_machine::{Applied, ApplyObserver, Machine, MachineShared};
 
 struct Silent;
 
-impl Listener for Silent {
-    fn opened(&self, _replica: &Arc<Replica>) {}
+impl ApplyObserver for Silent {
     fn applied(&self, _shard: ShardId, _changes: &Changes) {}
-    fn replaced(&self, _replica: &Arc<Replica>) {}
     fn removed(&self, _shard: ShardId) {}
 }
 

@@ -1,0 +1,70 @@
+//! Starts a [`Host`]: its replicas, its background workers and its gRPC service for peers.
+//!
+//! Workers and the service use the host, so they are wired up here and the host imports neither.
+
+use std::sync::Arc;
+
+use anchorhold_proto::peer_v1::peer_server::PeerServer;
+use anchorhold_storage::StateError;
+
+use crate::host::{CallHandler, Host, HostStart};
+use crate::host::{catalog_recovery, merge};
+use crate::replica::listener::Listener;
+use crate::seams::{BoxFuture, Seams};
+use crate::service::PeerEndpoint;
+use crate::transport::MESSAGE_BYTES_MAX;
+use crate::worker::{
+    catalog_voters, fast_failover, health_check, log_compaction, quiescence, replica_repair,
+    shard_report,
+};
+
+impl Host {
+    /// Opens every replica that the disk knows of and starts them. `listener` and `calls` are told
+    /// from the first moment on. Serve [`Host::peer_service`] on the peer port right after.
+    ///
+    /// # Errors
+    /// If the state or a snapshot file cannot be read.
+    pub fn start(
+        start: HostStart,
+        seams: Seams,
+        listener: Arc<dyn Listener>,
+        calls: Arc<dyn CallHandler>,
+    ) -> BoxFuture<'static, Result<Self, StateError>> {
+        // Boxed, or each crate that awaits it compiles all that a host ever does once more.
+        Box::pin(Self::launch(start, seams, listener, calls))
+    }
+
+    async fn launch(
+        mut start: HostStart,
+        seams: Seams,
+        listener: Arc<dyn Listener>,
+        calls: Arc<dyn CallHandler>,
+    ) -> Result<Self, StateError> {
+        let found = start.found.take();
+        let host = Self::new(start, seams, listener, calls).await?;
+        // Only now: a source that is not open yet is not missing.
+        host.spawn(merge::keep);
+        host.fence_those_that_wait().await?;
+        host.parts().seams.log.unknown_groups_are_noted();
+        host.spawn(|host| host.reconcile_forever());
+        host.spawn(catalog_voters::keep);
+        host.spawn(catalog_recovery::keep);
+        host.spawn(log_compaction::keep);
+        host.spawn(|host| health_check::ask_others(Arc::clone(host.registry())));
+        host.spawn(|host| health_check::act(Arc::clone(host.registry())));
+        host.spawn(|host| fast_failover::replace_gone(Arc::clone(host.registry())));
+        host.spawn(|host| quiescence::keep(Arc::clone(host.registry())));
+        host.spawn(replica_repair::keep);
+        host.spawn(|host| host.open_forever());
+        host.spawn(shard_report::keep);
+        host.spawn(move |host| host.found_and_announce(found));
+        Ok(host)
+    }
+
+    /// The gRPC service that other nodes talk to; to be served on the peer port.
+    pub fn peer_service(&self) -> PeerServer<PeerEndpoint> {
+        PeerServer::new(PeerEndpoint::new(self.clone()))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+}
