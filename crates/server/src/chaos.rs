@@ -25,7 +25,9 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 
 use crate::config::DiskConfig;
-use crate::node::{NodeError, NodeSeams, OpenStores, Stores};
+use crate::error::NodeError;
+use crate::node::NodeSeams;
+use crate::seams::{OpenStores, Stores};
 use crate::seams_real::{DiskStores, SystemClock, open_stores};
 
 /// The variable that names the control file.

@@ -17,8 +17,8 @@ use futures::future::join_all;
 use metrics::counter;
 
 use crate::core::Core;
+use crate::error::with_causes;
 use crate::request::{HeldDigest, NoDigest, NodeReply, NodeRequest};
-use crate::seams_real::with_causes;
 use crate::telemetry::name;
 
 /// How long a replica may take until it has applied the index.

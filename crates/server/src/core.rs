@@ -1,38 +1,42 @@
 //! What every request of one node shares.
 
+pub(crate) mod compaction_claim;
+pub mod operator_steps;
+mod status;
+
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use anchorhold_consensus::seams::BoxFuture;
-use anchorhold_consensus::{CallHandler, Clock, Host, Offload};
+use anchorhold_consensus::{Clock, Host, Offload};
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, Timestamp};
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{LogStore, StateStore};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Semaphore, watch};
 
+use self::compaction_claim::Claim;
+use self::operator_steps::Steps;
 use crate::authorize::Access;
 use crate::catalog_view::CatalogView;
 use crate::clock::Deadline;
 use crate::config::{Limits, PlacementSettings};
 use crate::disk::Disk;
-use crate::forward::{Lagging, Silence};
+use crate::forward::lagging::{Lagging, Silence};
 use crate::index::Indexes;
 use crate::load::LoadMeter;
-use crate::renew::Claim;
-use crate::report::{KnownReports, Ledger};
-use crate::request::{self, NodeReply, NodeRequest, ShardError};
+use crate::report::{KnownReports, Ledger, Seen};
+use crate::request::{self, NodeReply, NodeRequest};
 use crate::route::Routes;
-use crate::scheduler::Seen;
-use crate::scheduler::operate::Steps;
-use crate::serve::ScanRoom;
+use crate::serve::room::ScanRoom;
 use crate::slots::Slots;
 use crate::unsent::Unsent;
+
+// Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
+pub use crate::node::peer_calls::Calls;
 
 /// Feature maps that are read at once, at most.
 const MAPS_MAX: usize = 256;
@@ -236,63 +240,5 @@ impl Core {
 
     fn take_catalog(&self, catalog: &CatalogState) {
         self.routes.set_catalog(catalog.shards.values().cloned(), &catalog.removed_shards);
-    }
-}
-
-/// Answers other nodes. Made before the core, because the host needs it at its start.
-#[derive(Clone, Default)]
-pub struct Calls {
-    /// Not owned: the core owns the host, which owns this.
-    core: Arc<OnceLock<Weak<Core>>>,
-}
-
-impl Calls {
-    /// From now on calls are answered.
-    pub fn set_core(&self, core: &Arc<Core>) {
-        // Set once, by the node that made it.
-        let _ = self.core.set(Arc::downgrade(core));
-    }
-
-    async fn answer(self, content: Bytes) -> Bytes {
-        let core = self.core.get().and_then(Weak::upgrade);
-        let reply = match (core, request::decode::<NodeRequest>(&content)) {
-            (None, _) => NodeReply::Shard(Err(ShardError::NoReplica)),
-            (_, Err(error)) => {
-                let reason = error.to_string();
-                NodeReply::Shard(Err(ShardError::Misunderstood { reason }))
-            }
-            (Some(core), Ok(NodeRequest::Status { known })) => {
-                NodeReply::Status(Box::new(core.report_since(known)))
-            }
-            (Some(core), Ok(NodeRequest::ReleaseBallast)) => {
-                NodeReply::BallastReleased(core.release_ballast())
-            }
-            (Some(core), Ok(NodeRequest::IsRenewing)) => {
-                NodeReply::IsRenewing(core.renewal_claim.is_made())
-            }
-            (Some(core), Ok(NodeRequest::Operate { shard, number })) => {
-                NodeReply::Operated(core.operate(shard, number))
-            }
-            (
-                Some(core),
-                Ok(NodeRequest::Digest { shard, index, patience_ms, bytes_per_second }),
-            ) => {
-                let patience = Duration::from_millis(patience_ms);
-                NodeReply::Digested(
-                    core.digest(shard, Some(index), patience, bytes_per_second).await,
-                )
-            }
-            (Some(core), Ok(NodeRequest::Shard(call))) => {
-                let deadline = core.deadline(Duration::from_millis(call.budget_ms));
-                NodeReply::Shard(core.serve(*call, &deadline).await)
-            }
-        };
-        request::encode(&reply).unwrap_or_default()
-    }
-}
-
-impl CallHandler for Calls {
-    fn call(&self, _from: NodeId, content: Bytes) -> BoxFuture<'static, Bytes> {
-        Box::pin(self.clone().answer(content))
     }
 }

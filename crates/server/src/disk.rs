@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::DiskConfig;
-use crate::node::OpenStores;
+use crate::seams::OpenStores;
 
 /// Free bytes without which a start waits: the stores could not even be opened.
 const START_BYTES_MIN: u64 = 2 << 20;
@@ -232,7 +232,8 @@ mod tests {
     use anchorhold_storage::fs::MemoryFs;
 
     use super::*;
-    use crate::node::{NodeError, Stores};
+    use crate::error::NodeError;
+    use crate::seams::Stores;
 
     /// A data directory on a disk that others write to as well.
     #[derive(Default)]

@@ -3,6 +3,7 @@
 //! Each answer says which shards contributed. A shard that has changed meanwhile is routed anew;
 //! one that does not answer fails its own items only.
 
+pub(crate) mod failure;
 mod feature_map;
 mod near;
 mod page;

@@ -6,11 +6,8 @@
 //! with the deadline; a node that is silent leaves time for the others (`try_time`). Repeating a
 //! write is safe because its operation id is the same.
 
-mod lagging;
+pub(crate) mod lagging;
 
-pub(crate) use self::lagging::Lagging;
-
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +15,6 @@ use anchorhold_consensus::CallError;
 use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
 use metrics::counter;
-use parking_lot::Mutex;
 
 use crate::clock::Deadline;
 use crate::core::Core;
@@ -36,17 +32,11 @@ pub(crate) const TRY_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Kept of a try for the way of its answer, at most.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(50);
-/// How long a node that did not answer is asked after all others.
-const SILENCE_REST: Duration = Duration::from_secs(1);
 /// How often a try looks whether the shard is led elsewhere by now.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// First pause between rounds, doubled up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-
-/// Nodes that did not answer, and until when they are asked last.
-#[derive(Default)]
-pub(crate) struct Silence(Mutex<BTreeMap<NodeId, Duration>>);
 
 /// What is known after some tries.
 struct Tries {
@@ -375,20 +365,6 @@ fn misunderstood(reason: &str) -> ShardError {
     ShardError::Misunderstood { reason: reason.to_owned() }
 }
 
-impl Silence {
-    fn begin(&self, node: NodeId, now: Duration) {
-        self.0.lock().insert(node, now + SILENCE_REST);
-    }
-
-    fn end(&self, node: NodeId) {
-        self.0.lock().remove(&node);
-    }
-
-    fn lasts(&self, node: NodeId, now: Duration) -> bool {
-        self.0.lock().get(&node).is_some_and(|until| now < *until)
-    }
-}
-
 impl Default for Tries {
     fn default() -> Self {
         Self { unknown: false, is_slow: false, failed: Vec::new(), last: None, pause: PAUSE_MIN }
@@ -496,17 +472,6 @@ mod tests {
         let left = Duration::from_secs(30);
         assert_eq!(try_time(&search(&["door"]), false, left), left);
         assert_eq!(try_time(&search(&[]), false, left), TRY_TIMEOUT);
-    }
-
-    #[test]
-    fn a_node_that_was_silent_rests_until_it_answers_or_a_moment_has_passed() {
-        let silence = Silence::default();
-        let (node, now) = (NodeId(1), Duration::from_secs(9));
-        silence.begin(node, now);
-        assert!(silence.lasts(node, now) && !silence.lasts(NodeId(2), now));
-        assert!(!silence.lasts(node, now + SILENCE_REST));
-        silence.end(node);
-        assert!(!silence.lasts(node, now));
     }
 
     #[test]

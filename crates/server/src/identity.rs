@@ -13,43 +13,14 @@ use anchorhold_model::NodeId;
 use anchorhold_storage::fs::RealLock;
 use sha2::{Digest, Sha256};
 
+pub use crate::error::DataDirError;
+
 /// A locked data directory.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     /// Held until the process ends or this is dropped.
     _lock: RealLock,
-}
-
-/// Why a data directory cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum DataDirError {
-    /// Another process has it.
-    #[error("{} is in use by another process", path.display())]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// What it says about the node cannot be trusted.
-    #[error(
-        "{} is damaged: {reason}. Restore it, or empty the whole directory to let the node join as a new one",
-        path.display()
-    )]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What does not fit.
-        reason: String,
-    },
-    /// The disk failed.
-    #[error("{} cannot be used", path.display())]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// The failure.
-        #[source]
-        source: std::io::Error,
-    },
 }
 
 impl DataDir {

@@ -21,7 +21,7 @@ use anchorhold_storage::{
     LogConfig, LostGroup, OpenError, OpenReport, Opened, RenewableState, SegmentedLog, SledConfig,
 };
 
-use crate::seams_real::with_causes;
+use crate::error::with_causes;
 
 /// Something that is not as it was written, in plain words.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -23,6 +23,7 @@ pub mod chaos;
 pub mod core;
 mod dial_map;
 pub mod disk;
+pub mod error;
 pub mod find;
 pub mod forward;
 pub mod http;
@@ -42,6 +43,7 @@ mod reread;
 pub mod route;
 pub mod scheduler;
 pub mod scrub;
+pub mod seams;
 pub mod seams_real;
 pub mod serve;
 pub mod slots;
@@ -54,8 +56,10 @@ pub mod unsent;
 pub use config::{
     AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NodeConfig, PlacementSettings,
 };
+pub use error::NodeError;
 pub use listen::{Connection, Listen, Listening};
-pub use node::{Addresses, Node, NodeError, NodeSeams, Stores};
+pub use node::{Addresses, Node, NodeSeams};
+pub use seams::Stores;
 
 /// The version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -6,24 +6,21 @@
 
 mod cors;
 mod gate;
+pub(crate) mod peer_calls;
 mod ports;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_consensus::{
-    Clock, Dial, Exit, Host, HostStart, Identity, JoinError, NodeRegistration, Offload, Seams,
-    founder, join, runs_at,
+    Clock, Dial, Exit, Host, HostStart, Identity, NodeRegistration, Offload, Seams, founder, join,
+    runs_at,
 };
 use anchorhold_localization::ForestConfig;
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::CatalogState;
-use anchorhold_storage::fs::FileSystem;
-use anchorhold_storage::snapshot::SnapshotStore;
-use anchorhold_storage::{LogStore, RenewableState, StateError, StateStore};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -31,16 +28,20 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use self::peer_calls::Calls;
 use crate::authorize::Access;
-use crate::config::{ConfigError, DiskConfig, NodeConfig};
-use crate::core::{Calls, Core, CoreParts, Place};
+use crate::config::NodeConfig;
+use crate::core::{Core, CoreParts, Place};
 use crate::dial_map::DialMap;
 use crate::disk::Disk;
-use crate::identity::{DataDir, DataDirError};
+use crate::identity::DataDir;
 use crate::index::Indexes;
 use crate::listen::{Listen, Listening};
 use crate::renew::Renewal;
 use crate::scrub::Scrub;
+
+pub use crate::error::NodeError;
+pub use crate::seams::{OpenStores, Stores};
 
 /// Everything that differs between a real node and a simulated one.
 #[derive(Clone)]
@@ -62,97 +63,6 @@ pub struct NodeSeams {
     /// Bugs and stops on command.
     #[cfg(debug_assertions)]
     pub hooks: anchorhold_consensus::hooks::Hooks,
-}
-
-/// Opens the stores of a node.
-pub trait OpenStores: Send + Sync + 'static {
-    /// Opens the stores below a data directory in which so many bytes may still be written: what
-    /// they set aside ahead stays small beside that. `disk` says when a state is discarded because it
-    /// takes too much of it.
-    ///
-    /// # Errors
-    /// [`NodeError::Store`] if one of them cannot be used.
-    fn open(
-        &self,
-        data_dir: &Path,
-        disk: &DiskConfig,
-        free_bytes: u64,
-    ) -> Result<Stores, NodeError>;
-
-    /// The file system that data directories lie on.
-    fn file_system(&self) -> Arc<dyn FileSystem>;
-
-    /// Bytes that a data directory takes; what cannot be read does not count.
-    fn used_bytes(&self, data_dir: &Path) -> u64;
-}
-
-/// What a node keeps on disk.
-#[derive(Clone)]
-pub struct Stores {
-    /// The shared log.
-    pub log: Arc<dyn LogStore>,
-    /// The applied state.
-    pub state: Arc<dyn StateStore>,
-    /// What lies below the state, if it can be written anew.
-    pub renewable: Option<Arc<RenewableState>>,
-    /// Snapshot files.
-    pub snapshots: Arc<SnapshotStore>,
-}
-
-/// Why a node does not start.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// A setting is wrong.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// A store cannot be used.
-    #[error("the {store} in the data directory cannot be used: {reason}")]
-    Store {
-        /// Which.
-        store: &'static str,
-        /// Why.
-        reason: String,
-    },
-    /// A port cannot be listened to.
-    #[error("{setting}: cannot listen to {address}")]
-    Listen {
-        /// The setting.
-        setting: &'static str,
-        /// The address.
-        address: SocketAddr,
-        /// Why.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The node belongs to no cluster and was not told to found or join one.
-    #[error(
-        "{data_dir} belongs to no cluster yet: start with `bootstrap` to found one, or with `join` \
-         to enter one"
-    )]
-    Homeless {
-        /// The data directory.
-        data_dir: String,
-    },
-    /// No member took the node in.
-    #[error(transparent)]
-    Join(#[from] JoinError),
-    /// The node runs elsewhere.
-    #[error(
-        "node {node} runs at {address}: this data directory is a copy of its own, start with an \
-         empty one"
-    )]
-    Copied {
-        /// The node.
-        node: NodeId,
-        /// Where peers reach it.
-        address: String,
-    },
-    /// The replicas could not be opened.
-    #[error("the replicas could not be opened")]
-    Replicas(#[from] StateError),
 }
 
 /// Where a node listens, with the ports that were taken.

@@ -26,11 +26,9 @@ use anchorhold_storage::{
 use metrics::counter;
 use tokio::sync::oneshot;
 
-pub(crate) use self::turn::Claim;
-
 use crate::config::DiskConfig;
 use crate::core::Core;
-use crate::seams_real::with_causes;
+use crate::error::with_causes;
 use crate::telemetry::name;
 
 /// Room that the tree of a copy must find, in bytes for each byte of rows: freshly written, sled takes twice what

@@ -15,8 +15,6 @@ use anchorhold_model::{NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::scheduler::Seen;
-
 /// Removed replicas that a node remembers; who knows less is told everything.
 const GONE_MAX: usize = 1_024;
 
@@ -92,6 +90,47 @@ pub struct ReplicaReport {
     pub bytes: u64,
     /// The shard as known here.
     pub descriptor: ShardDescriptor,
+}
+
+/// What the node that leads the catalog has seen over time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seen {
+    /// Of the shards.
+    pub shards: BTreeMap<ShardId, ShardPast>,
+    /// Nodes whose disks are far slower than the others', and the microseconds of an fsync there.
+    pub slow_disks: BTreeMap<NodeId, u64>,
+}
+
+/// What was seen of a shard over time. What was there at the first look may have changed just before:
+/// that counts as then. Times are 0 for what has not changed since it was founded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardPast {
+    /// When its members or bounds changed last.
+    pub change_time: Timestamp,
+    /// Since when it has had more load than a shard should, without a pause.
+    pub busy_since: Timestamp,
+    /// Who led it last.
+    pub leader: Option<NodeId>,
+    /// When that one began to.
+    pub lead_time: Timestamp,
+    /// How often it is asked, in thousandths of a request per second: over about ten looks, so that
+    /// neither chance nor a leader that begins to count moves anything.
+    pub load_milli: u64,
+    /// A replica that its node, which answers, does not have.
+    pub absent: Option<Absent>,
+    /// Until when it is left alone because its last operator was given up.
+    pub rest_until: Timestamp,
+}
+
+/// A replica that is not where it should be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Absent {
+    /// The replica.
+    pub replica_id: ReplicaId,
+    /// Since when.
+    pub since: Timestamp,
+    /// For how long, at the last look.
+    pub for_ms: u64,
 }
 
 /// Up to which of a node's reports somebody knows.

@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use anchorhold_proto::convert::{FilterSpec, RegionSpec};
 
 use crate::report::{ReportDifference, ReportMark};
-use crate::scheduler::operate::Standing;
 
 /// Version of this module's encoding.
 pub const FORMAT_VERSION: u8 = 11;
@@ -74,6 +73,32 @@ pub enum NodeReply {
     Digested(Result<HeldDigest, NoDigest>),
     /// Whether it does.
     IsRenewing(bool),
+}
+
+/// How an operator stands, as the shard's leader says.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// All its steps are taken.
+    Through,
+    /// A step is being taken, or waited for.
+    Working {
+        /// Which, and what was in the way last.
+        what: String,
+    },
+    /// Another replica leads.
+    NotLeader {
+        /// Its node, if known.
+        leader: Option<NodeId>,
+    },
+    /// The shard is not what it was planned for any more.
+    Moved,
+    /// A step cannot be taken, now or later.
+    Impossible {
+        /// Why not.
+        why: String,
+    },
+    /// This node's copy of the catalog does not have the operator.
+    Unknown,
 }
 
 /// Why a replica gives no digest, for people.

@@ -31,7 +31,7 @@ use anchorhold_model::{NodeId, ShardId, Timestamp};
 use anchorhold_placement::{ClusterView, Operator, PlacementConfig, Step, plan};
 use tokio::task::JoinHandle;
 
-pub use self::observe::{Seen, ShardPast};
+pub use crate::report::{Seen, ShardPast};
 
 use self::disk_gauges::DiskGauges;
 use self::headroom::HeadroomGauges;

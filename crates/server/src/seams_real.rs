@@ -20,9 +20,11 @@ use rustix::time::{ClockId, clock_gettime};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::config::DiskConfig;
+use crate::error::{NodeError, with_causes};
 use crate::listen::TcpListen;
-use crate::node::{NodeError, NodeSeams, OpenStores, Stores};
+use crate::node::NodeSeams;
 use crate::renew::{BloatRules, discard_if_cramped};
+use crate::seams::{OpenStores, Stores};
 
 /// Connects to the address that a peer announced, over TCP.
 #[derive(Clone, Copy, Debug, Default)]
@@ -225,18 +227,6 @@ fn tell(report: &OpenReport) {
     } else if !report.damages.is_empty() && report.lost.is_empty() {
         tracing::warn!("the damage cost nothing that is still needed; the disk may be failing");
     }
-}
-
-/// An error and what caused it, in one line.
-pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text.push_str(": ");
-        text.push_str(&inner.to_string());
-        cause = inner.source();
-    }
-    text
 }
 
 impl NodeSeams {

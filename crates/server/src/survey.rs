@@ -16,9 +16,8 @@ use anchorhold_placement::headroom::VOTER_LAG_ENTRIES_MAX;
 use futures::future::join_all;
 
 use crate::core::Core;
-use crate::report::{NodeReport, ReplicaReport};
+use crate::report::{NodeReport, ReplicaReport, Seen};
 use crate::request::{NodeReply, NodeRequest};
-use crate::scheduler::Seen;
 
 /// Voters that a shard should have, if there are as many zones.
 const VOTERS: usize = 3;

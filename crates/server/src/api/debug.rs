@@ -19,9 +19,9 @@ use super::{Call, Door};
 use crate::authorize::Audience;
 use crate::compare::BUSY_PAUSE;
 use crate::core::Core;
+use crate::error::with_causes;
 use crate::inspect::{is_snapshot, read_entries, snapshot_contents};
 use crate::reread::Reread;
-use crate::seams_real::with_causes;
 
 /// Bytes per second that are read, at most, if the request says nothing.
 const RATE_DEFAULT: u64 = 64 << 20;

@@ -3,6 +3,8 @@
 //! Who lacks what its leader has, or does not reach it, is mostly no better a moment later, and each
 //! read would wait there anew. Other reads it may answer well: those of another level, or without a
 //! session that has seen something.
+//!
+//! Nodes that did not answer at all are tracked here too, in [`Silence`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +18,8 @@ use crate::request::{Level, ShardRequest};
 const REST: Duration = Duration::from_secs(5);
 /// Lags that are remembered, at most; beyond it all are forgotten, which costs a try each.
 const LAGS_MAX: usize = 16_384;
+/// How long a node that did not answer is asked after all others.
+const SILENCE_REST: Duration = Duration::from_secs(1);
 
 /// Who lags, and until when that counts.
 #[derive(Default)]
@@ -40,7 +44,7 @@ impl Lag {
 }
 
 impl Lagging {
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &self,
         shard: ShardId,
         node: NodeId,
@@ -55,7 +59,7 @@ impl Lagging {
         lags.insert(lag, now + REST);
     }
 
-    pub(super) fn lasts(
+    pub(crate) fn lasts(
         &self,
         shard: ShardId,
         node: NodeId,
@@ -64,6 +68,24 @@ impl Lagging {
     ) -> bool {
         let Some(lag) = Lag::of(shard, node, request) else { return false };
         self.0.lock().get(&lag).is_some_and(|until| now < *until)
+    }
+}
+
+/// Nodes that did not answer, and until when they are asked last.
+#[derive(Default)]
+pub(crate) struct Silence(Mutex<BTreeMap<NodeId, Duration>>);
+
+impl Silence {
+    pub(crate) fn begin(&self, node: NodeId, now: Duration) {
+        self.0.lock().insert(node, now + SILENCE_REST);
+    }
+
+    pub(crate) fn end(&self, node: NodeId) {
+        self.0.lock().remove(&node);
+    }
+
+    pub(crate) fn lasts(&self, node: NodeId, now: Duration) -> bool {
+        self.0.lock().get(&node).is_some_and(|until| now < *until)
     }
 }
 
@@ -108,5 +130,16 @@ mod tests {
             lagging.begin(ShardId(shard), NodeId(2), &get, now);
         }
         assert_eq!(lagging.0.lock().len(), 1);
+    }
+
+    #[test]
+    fn a_node_that_was_silent_rests_until_it_answers_or_a_moment_has_passed() {
+        let silence = Silence::default();
+        let (node, now) = (NodeId(1), Duration::from_secs(9));
+        silence.begin(node, now);
+        assert!(silence.lasts(node, now) && !silence.lasts(NodeId(2), now));
+        assert!(!silence.lasts(node, now + SILENCE_REST));
+        silence.end(node);
+        assert!(!silence.lasts(node, now));
     }
 }

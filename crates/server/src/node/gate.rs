@@ -39,14 +39,14 @@ const REFLECTIONS_MAX: usize = 64;
 
 /// Stands before the services of a node.
 #[derive(Clone)]
-pub(super) struct Gate<Inner> {
+pub(crate) struct Gate<Inner> {
     door: Door,
     /// Places for calls of reflection.
     reflections: Arc<Semaphore>,
     inner: Inner,
 }
 
-pub(super) fn layer<Inner>(
+pub(crate) fn layer<Inner>(
     door: Door,
 ) -> impl Layer<Inner, Service = Gate<Inner>> + Clone + use<Inner> {
     let reflections = Arc::new(Semaphore::new(REFLECTIONS_MAX));

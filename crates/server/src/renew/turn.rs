@@ -5,7 +5,6 @@
 //! Of two that reach each other at least one sees the other's claim. One that does not answer is not
 //! waited for: a claim ends with its process, and nothing but speed depends on it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
@@ -17,30 +16,6 @@ use crate::request::{NodeReply, NodeRequest};
 
 /// How long another node may take to answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Whether a node writes its state anew, or is about to.
-#[derive(Default)]
-pub(crate) struct Claim(AtomicBool);
-
-/// A claim, for as long as it lasts.
-pub(super) struct Made<'a>(&'a Claim);
-
-impl Claim {
-    pub(crate) fn is_made(&self) -> bool {
-        self.0.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn make(&self) -> Made<'_> {
-        self.0.store(true, Ordering::SeqCst);
-        Made(self)
-    }
-}
-
-impl Drop for Made<'_> {
-    fn drop(&mut self) {
-        self.0.0.store(false, Ordering::SeqCst);
-    }
-}
 
 /// Another node that says that it has made its claim.
 pub(super) async fn other_claimant(core: &Core) -> Option<NodeId> {

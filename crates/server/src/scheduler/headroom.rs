@@ -88,7 +88,7 @@ fn losses(survey: &Survey, view: &ClusterView, config: &PlacementConfig) -> Vec<
 mod tests {
     use super::*;
     use crate::config::PlacementSettings;
-    use crate::scheduler::Seen;
+    use crate::report::Seen;
     use crate::scheduler::view::cluster_view;
     use crate::survey::tests::survey;
 

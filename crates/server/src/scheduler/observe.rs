@@ -10,11 +10,10 @@ use anchorhold_model::{Epoch, NodeId, Replica, ReplicaId, ShardId, Timestamp};
 use anchorhold_placement::lifecycle::{
     LifecycleConfig, NodeLife, Observation, is_zone_event, step,
 };
-use serde::{Deserialize, Serialize};
 
 use super::disks::Disks;
 use crate::config::PlacementSettings;
-use crate::report::ReplicaReport;
+use crate::report::{Absent, ReplicaReport, Seen, ShardPast};
 use crate::survey::{ShardSurvey, Survey};
 
 /// Entries that a replica may lack and still count as caught up.
@@ -96,47 +95,6 @@ pub(super) struct Observer {
     disks: Disks,
     /// Shards whose operator was given up, and until when they are left alone.
     resting: BTreeMap<ShardId, Timestamp>,
-}
-
-/// What the node that leads the catalog has seen over time.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
-    /// Of the shards.
-    pub shards: BTreeMap<ShardId, ShardPast>,
-    /// Nodes whose disks are far slower than the others', and the microseconds of an fsync there.
-    pub slow_disks: BTreeMap<NodeId, u64>,
-}
-
-/// What was seen of a shard over time. What was there at the first look may have changed just before:
-/// that counts as then. Times are 0 for what has not changed since it was founded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardPast {
-    /// When its members or bounds changed last.
-    pub change_time: Timestamp,
-    /// Since when it has had more load than a shard should, without a pause.
-    pub busy_since: Timestamp,
-    /// Who led it last.
-    pub leader: Option<NodeId>,
-    /// When that one began to.
-    pub lead_time: Timestamp,
-    /// How often it is asked, in thousandths of a request per second: over about ten looks, so that
-    /// neither chance nor a leader that begins to count moves anything.
-    pub load_milli: u64,
-    /// A replica that its node, which answers, does not have.
-    pub absent: Option<Absent>,
-    /// Until when it is left alone because its last operator was given up.
-    pub rest_until: Timestamp,
-}
-
-/// A replica that is not where it should be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Absent {
-    /// The replica.
-    pub replica_id: ReplicaId,
-    /// Since when.
-    pub since: Timestamp,
-    /// For how long, at the last look.
-    pub for_ms: u64,
 }
 
 impl Observer {

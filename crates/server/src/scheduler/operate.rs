@@ -17,10 +17,11 @@ use anchorhold_placement::{ShardNow, progress};
 use anchorhold_proto::Reason;
 use metrics::counter;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use crate::core::Core;
+pub use crate::core::operator_steps::Steps;
 use crate::merge::NotMerged;
+pub use crate::request::Standing;
 use crate::request::{NodeReply, NodeRequest};
 use crate::telemetry::name;
 
@@ -36,38 +37,6 @@ const SPLIT_TIMEOUT: Duration = Duration::from_secs(30);
 const BUSY_KEYS_MIN: usize = 32;
 /// Longest wait for the catalog.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How an operator stands, as the shard's leader says.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
-    /// All its steps are taken.
-    Through,
-    /// A step is being taken, or waited for.
-    Working {
-        /// Which, and what was in the way last.
-        what: String,
-    },
-    /// Another replica leads.
-    NotLeader {
-        /// Its node, if known.
-        leader: Option<NodeId>,
-    },
-    /// The shard is not what it was planned for any more.
-    Moved,
-    /// A step cannot be taken, now or later.
-    Impossible {
-        /// Why not.
-        why: String,
-    },
-    /// This node's copy of the catalog does not have the operator.
-    Unknown,
-}
-
-/// Steps that are being taken on this node, and what was in the way of the last ones.
-#[derive(Default)]
-pub struct Steps {
-    running: Mutex<BTreeMap<(ShardId, u64), Standing>>,
-}
 
 /// How operators ended since the last look.
 #[derive(Default)]

@@ -7,9 +7,8 @@ use anchorhold_placement::{
     ClassView, ClusterView, DiskState, NodeStatus, ReplicaStatus, ShardStatus,
 };
 
-use super::observe::{Seen, ShardPast};
 use crate::config::PlacementSettings;
-use crate::report::{NodeReport, ReplicaReport};
+use crate::report::{NodeReport, ReplicaReport, Seen, ShardPast};
 use crate::survey::{ShardSurvey, Survey};
 
 /// Bytes that a byte of rows takes on disk: 3.5 were measured, log and state engine together

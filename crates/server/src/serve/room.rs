@@ -21,7 +21,7 @@ pub struct ScanRoom {
 }
 
 /// A place that is taken, until it is dropped.
-pub(super) struct ScanPlace<'a> {
+pub(crate) struct ScanPlace<'a> {
     _of_node: SemaphorePermit<'a>,
     _of_account: OwnedSemaphorePermit,
 }
@@ -34,14 +34,14 @@ impl ScanRoom {
     }
 
     /// A place for an account, if there is one at once.
-    pub(super) fn try_take(&self, account: AccountNumber) -> Option<ScanPlace<'_>> {
+    pub(crate) fn try_take(&self, account: AccountNumber) -> Option<ScanPlace<'_>> {
         let of_account = self.share_of(account).try_acquire_owned().ok()?;
         let of_node = self.places.try_acquire().ok()?;
         Some(ScanPlace { _of_node: of_node, _of_account: of_account })
     }
 
     /// Waits for a place. `None` if there is no more room at all, which never happens.
-    pub(super) async fn take(&self, account: AccountNumber) -> Option<ScanPlace<'_>> {
+    pub(crate) async fn take(&self, account: AccountNumber) -> Option<ScanPlace<'_>> {
         // First that of the account: who waits for it holds nothing that others could use.
         let of_account = self.share_of(account).acquire_owned().await.ok()?;
         let of_node = self.places.acquire().await.ok()?;

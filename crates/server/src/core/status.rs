@@ -1,0 +1,113 @@
+//! Builds the status report of this node and its replicas, and releases the node's ballast.
+//!
+//! Not here: the report's types (`report`), collecting the reports of all nodes (`scheduler`).
+
+use std::sync::Arc;
+
+use anchorhold_consensus::{BrokenReplica, Replica, Role};
+
+use super::Core;
+use crate::report::{NodeReport, ReplicaReport, ReportDifference, ReportMark};
+
+impl Core {
+    /// How this node and its replicas are.
+    pub fn report(&self) -> NodeReport {
+        self.load.retain(|shard| self.host.replica(shard).is_some());
+        let catalog = self.host.catalog_replica();
+        let replicas = std::iter::once(catalog).chain(self.host.replicas());
+        let broken = self.host.broken_replicas().into_iter();
+        let broken = broken.map(|one| (one.descriptor.shard_id, Arc::new(report_broken(one))));
+        let fitness = self.host.fitness_report();
+        let log = self.log.stats();
+        NodeReport {
+            node: self.place.node,
+            started: self.started,
+            disk_bytes: self.disk.used_bytes(),
+            disk_bytes_free: self.disk.free_bytes(),
+            ballast_bytes: self.disk.ballast_bytes(),
+            disk: fitness.disk.number(),
+            troubles: fitness.troubles,
+            clock_offset_ms: fitness.clock_offset_ms,
+            damage: self.damage.lock().clone(),
+            seen: self.seen.lock().clone(),
+            fsyncs: log.fsyncs,
+            fsync_micros: log.fsync_micros,
+            fsync_p99_micros: log.fsync_p99_micros,
+            replicas: replicas
+                .map(|replica| {
+                    let load = self.load.rate(&*self.clock, replica.shard_id());
+                    (replica.shard_id(), Arc::new(report_replica(&replica, load)))
+                })
+                .chain(broken)
+                .collect(),
+        }
+    }
+
+    /// The same, as far as it is not known.
+    pub(crate) fn report_since(&self, known: Option<ReportMark>) -> ReportDifference {
+        // Made while the ledger is held: reports are noted in the order in which they were made.
+        let mut ledger = self.ledger.lock();
+        ledger.difference(self.report(), known)
+    }
+
+    /// Gives this node's ballast up. Says how many bytes that were.
+    ///
+    /// # Errors
+    /// The disk's words.
+    pub fn release_ballast(&self) -> Result<u64, String> {
+        let mut released = Ok(0);
+        self.offload.in_place(&mut || {
+            released = self.disk.release_ballast().map_err(|error| error.to_string());
+            self.disk.tell(&self.host);
+        });
+        released
+    }
+}
+
+fn report_replica(replica: &Replica, load: u64) -> ReplicaReport {
+    let status = replica.status();
+    let state = replica.state();
+    ReplicaReport {
+        shard: status.shard_id,
+        replica: status.replica_id,
+        leads: status.role == Role::Leader,
+        votes: matches!(status.role, Role::Leader | Role::Follower | Role::Candidate),
+        stopped: status.role == Role::Stopped || status.is_lost,
+        lost: status.is_lost,
+        is_joint: status.is_joint,
+        load,
+        problem: status.fence.map(|fence| fence.to_string()),
+        leader: status.leader.map(|leader| leader.node_id),
+        term: status.term,
+        last_index: status.last_index,
+        applied_index: status.applied_index,
+        matched: status.matched,
+        revision: state.revision,
+        anchors: state.anchors,
+        bytes: state.bytes,
+        descriptor: state.descriptor.clone(),
+    }
+}
+
+fn report_broken(broken: BrokenReplica) -> ReplicaReport {
+    ReplicaReport {
+        shard: broken.descriptor.shard_id,
+        replica: broken.replica_id,
+        leads: false,
+        votes: false,
+        stopped: true,
+        lost: true,
+        is_joint: false,
+        load: 0,
+        problem: Some(broken.reason),
+        leader: None,
+        term: 0,
+        last_index: None,
+        applied_index: None,
+        matched: Vec::new(),
+        revision: 0,
+        anchors: 0,
+        bytes: 0,
+        descriptor: broken.descriptor,
+    }
+}

@@ -1,0 +1,109 @@
+//! The errors that keep a node from starting, and the text of an error with its causes.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use anchorhold_consensus::JoinError;
+use anchorhold_model::NodeId;
+use anchorhold_storage::StateError;
+
+use crate::config::ConfigError;
+
+/// Why a node does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// A setting is wrong.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// A store cannot be used.
+    #[error("the {store} in the data directory cannot be used: {reason}")]
+    Store {
+        /// Which.
+        store: &'static str,
+        /// Why.
+        reason: String,
+    },
+    /// A port cannot be listened to.
+    #[error("{setting}: cannot listen to {address}")]
+    Listen {
+        /// The setting.
+        setting: &'static str,
+        /// The address.
+        address: SocketAddr,
+        /// Why.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The node belongs to no cluster and was not told to found or join one.
+    #[error(
+        "{data_dir} belongs to no cluster yet: start with `bootstrap` to found one, or with `join` \
+         to enter one"
+    )]
+    Homeless {
+        /// The data directory.
+        data_dir: String,
+    },
+    /// No member took the node in.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// The node runs elsewhere.
+    #[error(
+        "node {node} runs at {address}: this data directory is a copy of its own, start with an \
+         empty one"
+    )]
+    Copied {
+        /// The node.
+        node: NodeId,
+        /// Where peers reach it.
+        address: String,
+    },
+    /// The replicas could not be opened.
+    #[error("the replicas could not be opened")]
+    Replicas(#[from] StateError),
+}
+
+/// Why a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum DataDirError {
+    /// Another process has it.
+    #[error("{} is in use by another process", path.display())]
+    InUse {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// What it says about the node cannot be trusted.
+    #[error(
+        "{} is damaged: {reason}. Restore it, or empty the whole directory to let the node join as a new one",
+        path.display()
+    )]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// What does not fit.
+        reason: String,
+    },
+    /// The disk failed.
+    #[error("{} cannot be used", path.display())]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The failure.
+        #[source]
+        source: std::io::Error,
+    },
+}
+
+/// An error and what caused it, in one line.
+pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(inner) = cause {
+        text.push_str(": ");
+        text.push_str(&inner.to_string());
+        cause = inner.source();
+    }
+    text
+}
