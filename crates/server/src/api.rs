@@ -6,13 +6,14 @@
 
 mod account;
 mod anchor;
+pub(crate) mod auth_layer;
 mod cluster;
 mod debug;
 mod feature_map;
-mod lay_out;
 mod locate;
 mod multiplex;
 mod placement;
+mod presplit;
 mod reply;
 mod routing;
 
@@ -29,11 +30,11 @@ use parking_lot::RwLock;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
-use crate::authorize::{self, Audience, Caller};
-use crate::clock::Deadline;
+use crate::auth::{self, Audience, Caller};
+use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
-use crate::find::failure::OVERLOAD_PAUSE;
-use crate::slots::Full;
+use crate::core::request_limiter::Full;
+use crate::deadline::Deadline;
 use crate::telemetry::{MethodMetrics, name};
 
 pub use self::account::Accounts;
@@ -165,7 +166,7 @@ impl Door {
     async fn identify(&self, metadata: &MetadataMap) -> Result<Caller, Failure> {
         let core = &self.core;
         let caller = match core.access.identify(&core.catalog(), metadata) {
-            Err(failure) if authorize::is_matter_of_catalog(&failure, metadata) => {
+            Err(failure) if auth::is_matter_of_catalog(&failure, metadata) => {
                 let deadline = core.deadline(budget(timeout_of(metadata), &core.limits));
                 Box::pin(core.catch_up_with_catalog(&deadline)).await?;
                 core.access.identify(&core.catalog(), metadata)

@@ -331,7 +331,7 @@ impl AdminKey {
     /// [`ConfigError`] if the file cannot be read or the digest is not one.
     pub fn digest(&self) -> Result<Option<[u8; 32]>, ConfigError> {
         if let Some(text) = &self.sha256 {
-            let digest = crate::authorize::from_hex(text)
+            let digest = crate::auth::from_hex(text)
                 .ok_or_else(|| wrong("admin_key.sha256", "give 64 hexadecimal digits"))?;
             return Ok(Some(digest));
         }
@@ -353,7 +353,7 @@ impl AdminKey {
             );
             return Err(wrong("admin_key", problem));
         }
-        Ok(Some(crate::authorize::digest(plain.as_bytes())))
+        Ok(Some(crate::auth::digest(plain.as_bytes())))
     }
 
     fn validate(&self) -> Result<(), ConfigError> {

@@ -1,8 +1,17 @@
 //! What every request of one node shares.
 
+pub mod catalog;
 pub(crate) mod compaction_claim;
+pub mod disk;
+pub(crate) mod distance_bounds;
+pub mod load;
 pub mod operator_steps;
+pub mod request_limiter;
+pub mod response_budget;
+pub mod routes;
+pub mod scan_limiter;
 mod status;
+pub(crate) mod suspects;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,22 +27,22 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Semaphore, watch};
 
+use self::catalog::CatalogView;
 use self::compaction_claim::Claim;
+use self::disk::Disk;
+use self::load::LoadMeter;
 use self::operator_steps::Steps;
-use crate::authorize::Access;
-use crate::catalog_view::CatalogView;
-use crate::clock::Deadline;
+use self::request_limiter::Slots;
+use self::response_budget::Unsent;
+use self::routes::Routes;
+use self::scan_limiter::ScanRoom;
+use self::suspects::{Lagging, Silence};
+use crate::auth::Access;
 use crate::config::{Limits, PlacementSettings};
-use crate::disk::Disk;
-use crate::forward::lagging::{Lagging, Silence};
+use crate::deadline::Deadline;
 use crate::index::Indexes;
-use crate::load::LoadMeter;
+use crate::protocol::{self, NodeReply, NodeRequest};
 use crate::report::{KnownReports, Ledger, Seen};
-use crate::request::{self, NodeReply, NodeRequest};
-use crate::route::Routes;
-use crate::serve::room::ScanRoom;
-use crate::slots::Slots;
-use crate::unsent::Unsent;
 
 // Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
 pub use crate::node::peer_calls::Calls;
@@ -214,10 +223,10 @@ impl Core {
         question: &NodeRequest,
         timeout: Duration,
     ) -> Result<NodeReply, String> {
-        let question = request::encode(question).map_err(|error| error.to_string())?;
+        let question = protocol::encode(question).map_err(|error| error.to_string())?;
         let answer = self.host.call(node, question, timeout).await;
         let answer = answer.map_err(|error| format!("it does not answer: {error}"))?;
-        request::decode(&answer).map_err(|error| error.to_string())
+        protocol::decode(&answer).map_err(|error| error.to_string())
     }
 
     /// Follows the catalog until the host is gone.

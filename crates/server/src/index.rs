@@ -8,7 +8,7 @@
 //! anchor that is expired at the reached shard time is in no forest; one forest holds one account's
 //! anchors in one space.
 //!
-//! Not here: records, filters by content (`serve`), which shards to ask (`locate`).
+//! Not here: records, filters by content (`shard`), which shards to ask (`locate`).
 
 pub mod contents;
 

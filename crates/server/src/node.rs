@@ -5,9 +5,16 @@
 //! at the end: say NOT_SERVING, let open calls finish, hand leaderships over, checkpoint.
 
 mod cors;
-mod gate;
+pub mod data_dir;
+mod dial_map;
+#[cfg(debug_assertions)]
+pub mod fault_injection;
+pub mod http;
+pub mod listen;
+pub mod open_files;
 pub(crate) mod peer_calls;
 mod ports;
+pub mod system;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -28,17 +35,17 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use self::data_dir::DataDir;
+use self::dial_map::DialMap;
+use self::listen::{Listen, Listening};
 use self::peer_calls::Calls;
-use crate::authorize::Access;
+use crate::auth::Access;
 use crate::config::NodeConfig;
+use crate::core::disk::Disk;
 use crate::core::{Core, CoreParts, Place};
-use crate::dial_map::DialMap;
-use crate::disk::Disk;
-use crate::identity::DataDir;
 use crate::index::Indexes;
-use crate::listen::{Listen, Listening};
-use crate::renew::Renewal;
-use crate::scrub::Scrub;
+use crate::maintenance::compaction::Renewal;
+use crate::maintenance::scrub::Scrub;
 
 pub use crate::error::NodeError;
 pub use crate::seams::{OpenStores, Stores};

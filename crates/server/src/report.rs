@@ -310,7 +310,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::survey::tests::{replica, survey};
+    use crate::scheduler::cluster_status::tests::{replica, survey};
 
     /// What node 1 says that has these shards, each at a revision.
     fn report(replicas: &BTreeMap<u64, u64>) -> NodeReport {

@@ -10,15 +10,26 @@
 //! decided is in the catalog: it goes on where the old one died. Silence counts from when a node
 //! began to lead the catalog; that of a suspect node from when the catalog was told of it.
 //!
-//! Not here: what to do (`placement`), how a step is taken ([`operate`]).
+//! Not here: what to do (`placement`), how a step is taken ([`executor`]).
 
 mod observe;
-mod disks;
+mod slow_disks;
 mod disk_gauges;
 mod headroom;
-mod hopeless;
-pub mod operate;
+mod stuck_operators;
+pub mod executor;
 pub mod view;
+pub mod cluster_status;
+pub mod presplit;
+pub mod split;
+pub mod merge;
+
+/// The former path of [`executor`], with the types that it used to define.
+#[doc(hidden)]
+pub mod operate {
+    pub use crate::core::operator_steps::Steps;
+    pub use crate::protocol::Standing;
+}
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,14 +44,14 @@ use tokio::task::JoinHandle;
 
 pub use crate::report::{Seen, ShardPast};
 
+use self::cluster_status::Survey;
 use self::disk_gauges::DiskGauges;
+use self::executor::Ends;
 use self::headroom::HeadroomGauges;
-use self::hopeless::{broken_link, why_hopeless};
 use self::observe::Observer;
-use self::operate::Ends;
+use self::stuck_operators::{broken_link, why_hopeless};
 use crate::config::PlacementSettings;
 use crate::core::Core;
-use crate::survey::Survey;
 
 /// How often a node that does not lead the catalog looks whether it does.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -264,7 +275,7 @@ impl Scheduler {
         for record in catalog.operators.values() {
             let Some(why) = why_hopeless(record, survey, catalog, now) else { continue };
             tracing::warn!(operator = %record.operator, "given up: {why}");
-            operate::count(record, "given_up");
+            executor::count(record, "given_up");
             // Who has just begun to listen does not know whether anybody led or was there all that time.
             if self.observer.has_listened(now)
                 && let Some(link) = broken_link(record, survey, now)
@@ -301,7 +312,7 @@ impl Scheduler {
             let (core, ends) = (Arc::clone(&self.core), Arc::clone(&self.ends));
             self.tasks
                 .entry(key)
-                .or_insert_with(|| tokio::spawn(operate::see_through(core, record.clone(), ends)));
+                .or_insert_with(|| tokio::spawn(executor::see_through(core, record.clone(), ends)));
         }
     }
 

@@ -19,8 +19,8 @@ use anchorhold_proto::{Failure, FieldError, PageToken, QueryHash, Reason};
 use tonic::{Request, Response, Status};
 
 use super::{Call, Door};
-use crate::authorize::{Audience, account_digest, account_key, digest, to_hex};
-use crate::layout;
+use crate::auth::{Audience, account_digest, account_key, digest, to_hex};
+use crate::scheduler::presplit;
 
 /// The service.
 #[derive(Clone)]
@@ -90,7 +90,9 @@ impl AccountService for Accounts {
         &self,
         request: Request<wire::LayOutAccountRequest>,
     ) -> Result<Response<wire::LayOutAccountResponse>, Status> {
-        self.door.call("LayOutAccount", Audience::Operators, request, super::lay_out::lay_out).await
+        self.door
+            .call("LayOutAccount", Audience::Operators, request, super::presplit::lay_out)
+            .await
     }
 }
 
@@ -112,7 +114,7 @@ async fn create(
     let class = class_of(&catalog, &request.placement_class)?;
     let shards = usize::try_from(request.shards.max(1)).unwrap_or(1);
     // The catalog puts the number in: it is not known before.
-    let cuts = layout::even_cuts(AccountNumber(0), shards);
+    let cuts = presplit::even_cuts(AccountNumber(0), shards);
     let placements = placements(&call.core.host, &catalog, class, cuts.len() + 1)?;
     let (key, text) = make_key(&call, request_id);
     let command = CatalogCommand::CreateAccount {
@@ -323,7 +325,7 @@ pub(super) fn placements(
     shards: usize,
 ) -> Result<Vec<Vec<anchorhold_model::NodeId>>, Failure> {
     let has_room = |node| host.has_room(node);
-    let placed = layout::place(catalog, class.home.as_deref(), shards, &has_room);
+    let placed = presplit::place(catalog, class.home.as_deref(), shards, &has_room);
     if placed.len() == shards {
         return Ok(placed);
     }

@@ -16,8 +16,8 @@ use tonic::{Request, Response, Status};
 
 use super::reply::{serving, session_token, session_token_of_read};
 use super::{Call, Door, feature_map, refused};
-use crate::authorize::{Audience, own};
-use crate::find::{Contributions, PageQuery, RoutedWrite};
+use crate::auth::{Audience, own};
+use crate::coordinator::{Contributions, PageQuery, RoutedWrite};
 
 /// The service.
 #[derive(Clone)]

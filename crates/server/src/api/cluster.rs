@@ -18,10 +18,10 @@ use anchorhold_storage::DiskState;
 use tonic::{Request, Response, Status};
 
 use super::{Call, Door, debug};
-use crate::authorize::{Audience, Caller};
+use crate::auth::{Audience, Caller};
+use crate::protocol::{NoDigest, NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport};
-use crate::request::{NoDigest, NodeReply, NodeRequest};
-use crate::survey::{Health, ShardSurvey, Survey};
+use crate::scheduler::cluster_status::{Health, ShardSurvey, Survey};
 
 /// The service.
 #[derive(Clone)]
@@ -493,7 +493,7 @@ fn count(number: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::survey::tests::survey;
+    use crate::scheduler::cluster_status::tests::survey;
 
     #[test]
     fn a_replica_is_listed_with_the_term_in_which_it_leads() {

@@ -16,12 +16,12 @@ use anchorhold_storage::snapshot::SnapshotError;
 use tonic::{Request, Response, Status};
 
 use super::{Call, Door};
-use crate::authorize::Audience;
-use crate::compare::BUSY_PAUSE;
+use crate::auth::Audience;
 use crate::core::Core;
 use crate::error::with_causes;
-use crate::inspect::{is_snapshot, read_entries, snapshot_contents};
-use crate::reread::Reread;
+use crate::maintenance::consistency_check::BUSY_PAUSE;
+use crate::maintenance::inspect::{is_snapshot, read_entries, snapshot_contents};
+use crate::maintenance::verify::Reread;
 
 /// Bytes per second that are read, at most, if the request says nothing.
 const RATE_DEFAULT: u64 = 64 << 20;

@@ -12,8 +12,8 @@ use anchorhold_proto::{Failure, FieldError, Reason, etag, v1};
 use super::Call;
 use super::anchor::{change_one, not_found};
 use super::reply::{serving, session_token, session_token_of_read};
-use crate::authorize::own;
-use crate::find::failure::OVERLOAD_PAUSE;
+use crate::auth::own;
+use crate::coordinator::failure::OVERLOAD_PAUSE;
 
 pub(super) async fn set(
     call: Call,

@@ -15,8 +15,8 @@ use tonic::{Request, Response, Status};
 
 use super::reply::{serving, session_token_of_read};
 use super::{Call, Door};
-use crate::authorize::{Audience, own};
-use crate::find::{Contributions, Near, PageQuery, Unanswered};
+use crate::auth::{Audience, own};
+use crate::coordinator::{Contributions, Near, PageQuery, Unanswered};
 
 /// The service.
 #[derive(Clone)]

@@ -24,8 +24,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Call, Door, anchor, caller_of, locate};
-use crate::authorize::{Audience, Caller};
-use crate::unsent::Share;
+use crate::auth::{Audience, Caller};
+use crate::core::response_budget::Share;
 
 /// The service.
 #[derive(Clone)]

@@ -21,9 +21,9 @@ use tonic::{Request, Response, Status};
 use super::account::propose;
 use super::cluster::node_state;
 use super::{Call, Door};
-use crate::authorize::Audience;
+use crate::auth::Audience;
+use crate::scheduler::cluster_status::Survey;
 use crate::scheduler::view::{cluster_view, led_by};
-use crate::survey::Survey;
 
 /// Nodes that an answer about a shard names, at most.
 const STANDINGS_MAX: usize = 100;

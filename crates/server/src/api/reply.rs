@@ -4,9 +4,9 @@ use anchorhold_proto::convert::{duration_to_wire, role_to_wire};
 use anchorhold_proto::{SessionToken, v1};
 use bytes::Bytes;
 
+use crate::coordinator::Contributions;
 use crate::core::Core;
-use crate::find::Contributions;
-use crate::request::{Level, Served};
+use crate::protocol::{Level, Served};
 
 /// Who served.
 pub(super) fn serving(core: &Core, contributions: &Contributions) -> v1::ServingInfo {

@@ -9,7 +9,7 @@ use anchorhold_proto::{Failure, v1};
 use tonic::{Request, Response, Status};
 
 use super::{Call, Door};
-use crate::authorize::Audience;
+use crate::auth::Audience;
 
 /// The service.
 #[derive(Clone)]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use anchorhold_model::ShardId;
 use parking_lot::Mutex;
 
-use crate::request::Standing;
+use crate::protocol::Standing;
 
 /// Steps that are being taken on this node, and what was in the way of the last ones.
 #[derive(Default)]

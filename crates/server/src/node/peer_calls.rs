@@ -10,7 +10,7 @@ use anchorhold_model::NodeId;
 use bytes::Bytes;
 
 use crate::core::Core;
-use crate::request::{self, NodeReply, NodeRequest, ShardError};
+use crate::protocol::{self, NodeReply, NodeRequest, ShardError};
 
 /// Answers other nodes. Made before the core, because the host needs it at its start.
 #[derive(Clone, Default)]
@@ -28,7 +28,7 @@ impl Calls {
 
     async fn answer(self, content: Bytes) -> Bytes {
         let core = self.core.get().and_then(Weak::upgrade);
-        let reply = match (core, request::decode::<NodeRequest>(&content)) {
+        let reply = match (core, protocol::decode::<NodeRequest>(&content)) {
             (None, _) => NodeReply::Shard(Err(ShardError::NoReplica)),
             (_, Err(error)) => {
                 let reason = error.to_string();
@@ -60,7 +60,7 @@ impl Calls {
                 NodeReply::Shard(core.serve(*call, &deadline).await)
             }
         };
-        request::encode(&reply).unwrap_or_default()
+        protocol::encode(&reply).unwrap_or_default()
     }
 }
 

@@ -22,14 +22,15 @@ use tonic_health::server::{HealthReporter, health_reporter};
 use tonic_web::GrpcWebLayer;
 use tower::util::option_layer;
 
-use super::{cors, gate};
+use super::cors;
+use crate::api::auth_layer;
 use crate::api::{
     Accounts, Anchors, Cluster, Debugging, Door, Locates, Multiplexing, Placement, Routing,
 };
 use crate::config::NodeConfig;
 use crate::core::Core;
-use crate::http;
-use crate::listen::Listening;
+use crate::node::http;
+use crate::node::listen::Listening;
 
 /// Pings on an idle connection, and how long an answer may take.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -137,7 +138,7 @@ async fn serve_clients(
         .max_concurrent_streams(streams_max)
         .layer(option_layer(cors::layer(&config.cors_origins)))
         .layer(GrpcWebLayer::new())
-        .layer(gate::layer(door.clone()))
+        .layer(auth_layer::layer(door.clone()))
         .add_service(health.max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX))
         .add_optional_service(v1)
         .add_optional_service(v1alpha)

@@ -8,7 +8,7 @@ use anchorhold_placement::headroom::{Risk, headroom};
 use anchorhold_placement::{ClusterView, PlacementConfig};
 use metrics::gauge;
 
-use crate::survey::Survey;
+use crate::scheduler::cluster_status::Survey;
 use crate::telemetry::name;
 
 /// Looks at the cluster for each time that it is reckoned: that takes about as long as a plan.
@@ -89,8 +89,8 @@ mod tests {
     use super::*;
     use crate::config::PlacementSettings;
     use crate::report::Seen;
+    use crate::scheduler::cluster_status::tests::survey;
     use crate::scheduler::view::cluster_view;
-    use crate::survey::tests::survey;
 
     /// For each zone whether it may be lost, and how many shards would stand still.
     fn check(up: &[u64], expected: &[(&str, bool, u64)]) {

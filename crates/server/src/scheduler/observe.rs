@@ -11,10 +11,10 @@ use anchorhold_placement::lifecycle::{
     LifecycleConfig, NodeLife, Observation, is_zone_event, step,
 };
 
-use super::disks::Disks;
+use super::slow_disks::Disks;
 use crate::config::PlacementSettings;
 use crate::report::{Absent, ReplicaReport, Seen, ShardPast};
-use crate::survey::{ShardSurvey, Survey};
+use crate::scheduler::cluster_status::{ShardSurvey, Survey};
 
 /// Entries that a replica may lack and still count as caught up.
 const LAG_ENTRIES_MAX: u64 = 128;
@@ -344,9 +344,9 @@ mod tests {
     use anchorhold_model::{KeyRange, ShardDescriptor};
 
     use super::*;
+    use crate::node::system::SystemClock;
     use crate::report::NodeReport;
-    use crate::seams_real::SystemClock;
-    use crate::survey::tests::{replica, survey};
+    use crate::scheduler::cluster_status::tests::{replica, survey};
 
     /// One that begins to listen now.
     fn observer() -> Observer {

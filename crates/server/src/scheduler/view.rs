@@ -9,7 +9,7 @@ use anchorhold_placement::{
 
 use crate::config::PlacementSettings;
 use crate::report::{NodeReport, ReplicaReport, Seen, ShardPast};
-use crate::survey::{ShardSurvey, Survey};
+use crate::scheduler::cluster_status::{ShardSurvey, Survey};
 
 /// Bytes that a byte of rows takes on disk: 3.5 were measured, log and state engine together
 /// (docs/measurements.md).
@@ -158,7 +158,7 @@ mod tests {
     use anchorhold_placement::{Operator, Reason};
 
     use super::*;
-    use crate::survey::tests::survey;
+    use crate::scheduler::cluster_status::tests::survey;
 
     #[test]
     fn the_planner_knows_of_slow_disks() {

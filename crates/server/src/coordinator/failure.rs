@@ -1,0 +1,95 @@
+//! Maps the error of a shard to the failure that a client receives, with its retry delay.
+
+use std::time::Duration;
+
+use anchorhold_model::NodeId;
+use anchorhold_proto::failure::{METADATA_LEADER, METADATA_LEADER_NODE_ID};
+use anchorhold_proto::{Failure, Reason};
+use metrics::counter;
+
+use crate::core::Core;
+use crate::protocol::{Level, Read, ShardError};
+use crate::telemetry::name;
+
+/// When a client that was refused for load may come back.
+pub(crate) const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
+/// When a client may try again while a leader is elected.
+const ELECTION_PAUSE: Duration = Duration::from_millis(200);
+
+impl Core {
+    /// What a client is told when a shard gave no answer. `read` is how it was read, unless it was
+    /// written.
+    pub fn failure(&self, error: &ShardError, read: Option<Read>) -> Failure {
+        match error {
+            // Try again, here or at another node: nothing was done.
+            ShardError::NoReplica | ShardError::Unreachable | ShardError::Failed { .. } => {
+                Failure::new(Reason::ShardUnavailable, "no replica of the shard could answer")
+                    .retry_after(ELECTION_PAUSE)
+            }
+            ShardError::NoLeader | ShardError::NotLeader { leader: None } => {
+                let message = "the shard has no leader at the moment";
+                Failure::new(Reason::NoLeader, message).retry_after(ELECTION_PAUSE)
+            }
+            // Try again at the leader that is named.
+            ShardError::NotLeader { leader: Some(leader) } => self.not_leader(*leader),
+            // Refresh the routes first.
+            ShardError::StaleEpoch { .. } => Failure::new(Reason::StaleEpoch, error.to_string()),
+            // Try again later.
+            ShardError::Busy => {
+                counter!(name::REFUSED_TOTAL, "reason" => "shard_busy").increment(1);
+                Failure::new(Reason::Overloaded, error.to_string()).retry_after(OVERLOAD_PAUSE)
+            }
+            // Try again soon.
+            ShardError::Merging | ShardError::NotMerged { .. } => {
+                Failure::new(Reason::ShardUnavailable, error.to_string())
+                    .retry_after(OVERLOAD_PAUSE)
+            }
+            // Delete something, or give the nodes more room.
+            ShardError::DiskFull => {
+                counter!(name::REFUSED_TOTAL, "reason" => "disk_full").increment(1);
+                Failure::new(Reason::DiskFull, error.to_string())
+            }
+            // Try again later, or not at all.
+            ShardError::NotSplit { is_early: true, .. } => {
+                Failure::new(Reason::ShardUnavailable, error.to_string())
+                    .retry_after(Duration::from_millis(500))
+            }
+            ShardError::NotSplit { is_early: false, .. } => {
+                Failure::new(Reason::SplitImpossible, error.to_string())
+            }
+            // Try again with the same request id.
+            ShardError::OutcomeUnknown => {
+                Failure::new(Reason::CommitUnknown, error.to_string()).retry_after(ELECTION_PAUSE)
+            }
+            // Try again, or ask for less.
+            ShardError::Behind => {
+                let is_session = read.is_some_and(|read| read.at_least.is_some());
+                let is_bounded =
+                    read.is_some_and(|read| matches!(read.level, Level::BoundedStaleness { .. }));
+                let reason = match (is_bounded, is_session) {
+                    (true, _) => Reason::StalenessUnmet,
+                    (false, true) => Reason::SessionBehind,
+                    (false, false) => Reason::ShardUnavailable,
+                };
+                Failure::new(reason, error.to_string()).retry_after(OVERLOAD_PAUSE)
+            }
+            // Give it more time.
+            ShardError::TimeUp => Failure::new(Reason::DeadlineExceeded, error.to_string()),
+            // A bug, or nodes of releases that do not fit.
+            ShardError::Misunderstood { .. } => {
+                tracing::error!(%error, "nodes do not understand each other");
+                Failure::new(Reason::Internal, "nodes do not understand each other")
+            }
+        }
+    }
+
+    fn not_leader(&self, leader: NodeId) -> Failure {
+        let failure = Failure::new(Reason::NotLeader, "another node leads the shard")
+            .retry_after(ELECTION_PAUSE)
+            .with(METADATA_LEADER_NODE_ID, leader.0);
+        match self.catalog().nodes.get(&leader) {
+            Some(node) => failure.with(METADATA_LEADER, &node.client_address),
+            None => failure,
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! Jobs that keep the data of this node sound: scrub, consistency check, compaction and expiry.
+//!
+//! [`inspect`] reads the data directory of a node that does not run.
+//!
+//! Not here: changes to the members or bounds of shards (`scheduler`), starting the jobs (`node`).
+
+pub mod scrub;
+pub(crate) mod verify;
+pub mod consistency_check;
+pub mod compaction;
+mod compaction_turn;
+pub mod expiry;
+pub mod inspect;

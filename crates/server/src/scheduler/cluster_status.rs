@@ -1,0 +1,547 @@
+//! How the cluster is: the catalog as known here, and what each node says of itself.
+//!
+//! [`Survey`] is a plain value; everything that is derived from it is pure. Reports are asked when
+//! someone wants to know, not kept.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_consensus::{Trouble, node_of_catalog_replica};
+use anchorhold_model::catalog::{CatalogState, DEFAULT_CLASS, NodeRecord, NodeState};
+use anchorhold_model::{
+    KeyRange, NodeId, Replica, ReplicaId, ReplicaRole, ShardDescriptor, ShardId,
+};
+use anchorhold_placement::headroom::VOTER_LAG_ENTRIES_MAX;
+use futures::future::join_all;
+
+use crate::core::Core;
+use crate::protocol::{NodeReply, NodeRequest};
+use crate::report::{NodeReport, ReplicaReport, Seen};
+
+/// Voters that a shard should have, if there are as many zones.
+const VOTERS: usize = 3;
+/// How long a node may take to say how it is.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The cluster at one moment, as seen from one node.
+pub struct Survey {
+    /// The catalog.
+    pub catalog: Arc<CatalogState>,
+    /// What the nodes that answered say.
+    pub reports: BTreeMap<NodeId, NodeReport>,
+}
+
+/// One shard, put together from its replicas' reports.
+pub struct ShardSurvey<'a> {
+    /// The shard.
+    pub descriptor: ShardDescriptor,
+    /// The replica that leads, if one says so and no other says so in a later term.
+    pub leader: Option<(NodeId, &'a ReplicaReport)>,
+    /// What each node says of its replica.
+    pub replicas: BTreeMap<NodeId, &'a ReplicaReport>,
+    /// Whether it misses a voter that answers and has caught up, or does not spread over as many zones as
+    /// it should.
+    pub degraded: bool,
+}
+
+impl ShardSurvey<'_> {
+    /// Entries that a member lacks; as many as can be if nobody knows what it has. `None` without a leader.
+    ///
+    /// The better word of two counts, the leader's and its own: a leader has heard of nobody when it was just
+    /// elected, and may have missed the last answer before it came to rest.
+    pub fn lag_entries(&self, member: &Replica) -> Option<u64> {
+        let (node, leader) = self.leader?;
+        if node == member.node_id {
+            return Some(0);
+        }
+        let heard = leader.matched.iter().find(|(id, _)| *id == member.replica_id);
+        let own = self.replicas.get(&member.node_id);
+        let own = own.filter(|own| own.replica == member.replica_id);
+        let held = heard.and_then(|(_, at)| *at).max(own.and_then(|own| own.applied_index));
+        Some(held.map_or(u64::MAX, |held| leader.last_index.unwrap_or(0).saturating_sub(held)))
+    }
+
+    /// Whether a voter would count in a quorum now: it answers, and lacks next to nothing.
+    fn counts(&self, voter: &Replica) -> bool {
+        let answers = self.replicas.get(&voter.node_id).is_some_and(|replica| !replica.stopped);
+        answers && self.lag_entries(voter).is_none_or(|lag| lag <= VOTER_LAG_ENTRIES_MAX)
+    }
+}
+
+/// How well the cluster is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// Every shard has a leader and all its replicas.
+    Healthy,
+    /// Everything is served, but a further failure may not be survived.
+    Degraded,
+    /// Some shard has no leader.
+    Unavailable,
+}
+
+impl Core {
+    /// Asks every node how it is.
+    pub async fn survey(&self) -> Survey {
+        let catalog = self.catalog();
+        let is_other =
+            |node: &NodeRecord| node.state != NodeState::Removed && node.node_id != self.place.node;
+        self.known_reports.keep(|node_id| catalog.nodes.get(&node_id).is_some_and(is_other));
+        let others = catalog.nodes.values().filter(|node| is_other(node));
+        let others = others.map(|node| node.node_id).collect();
+        self.survey_of(catalog, others).await
+    }
+
+    /// Asks only these of the other nodes how they are.
+    pub(crate) async fn survey_of(
+        &self,
+        catalog: Arc<CatalogState>,
+        others: Vec<NodeId>,
+    ) -> Survey {
+        let asked = others.into_iter().map(|node| async move { self.ask_report(node).await });
+        let answers = join_all(asked).await;
+        let own = self.report();
+        let reports = answers.into_iter().flatten().chain([own]);
+        let reports = reports.map(|report| (report.node, report)).collect();
+        Survey { catalog, reports }
+    }
+
+    async fn ask_report(&self, node: NodeId) -> Option<NodeReport> {
+        let asked = self.known_reports.ask(node);
+        let question = NodeRequest::Status { known: asked.mark() };
+        match self.ask_node(node, &question, REPORT_TIMEOUT).await {
+            Ok(NodeReply::Status(difference)) => self.known_reports.answer(&asked, *difference),
+            Ok(_) | Err(_) => None,
+        }
+    }
+}
+
+impl Survey {
+    /// The nodes that have not left, by id.
+    pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
+        self.catalog.nodes.values().filter(|node| node.state != NodeState::Removed)
+    }
+
+    /// What was seen over time, by the node that leads the catalog: nobody else has seen anything.
+    pub fn seen(&self) -> Option<&Seen> {
+        let mut all = self.reports.values().map(|report| &report.seen);
+        all.find(|seen| !seen.shards.is_empty() || !seen.slow_disks.is_empty())
+    }
+
+    /// Whether a node answered.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.reports.contains_key(&node)
+    }
+
+    /// The catalog's own group. Its members are in no descriptor: they are what its replicas say,
+    /// and each replica's id names its node. A silent member counts as a voter as long as voters are
+    /// missing.
+    pub fn catalog_shard(&self) -> ShardSurvey<'_> {
+        let found = ShardDescriptor::found(ShardId::CATALOG, KeyRange::EMPTY, DEFAULT_CLASS, &[]);
+        let held = self.reports.iter().filter_map(|(node, report)| {
+            let replica = report.replicas.get(&ShardId::CATALOG)?;
+            Some((*node, &**replica))
+        });
+        let zones = self.zones_wanted();
+        let mut survey = self.shard(&found, held.collect(), zones);
+        let heard = survey.leader.iter().flat_map(|(_, leader)| &leader.matched);
+        let mut members: BTreeSet<NodeId> =
+            heard.map(|(id, _)| node_of_catalog_replica(*id)).collect();
+        members.extend(survey.replicas.keys());
+        let live = survey.replicas.values().filter(|replica| replica.votes).count();
+        let wanted = VOTERS.min(self.nodes().count());
+        let mut missing = wanted.saturating_sub(live);
+        for node_id in members {
+            let is_voter = match survey.replicas.get(&node_id) {
+                Some(replica) => replica.votes,
+                None => {
+                    let counts = 0 < missing;
+                    missing = missing.saturating_sub(1);
+                    counts
+                }
+            };
+            let role = if is_voter { ReplicaRole::Voter } else { ReplicaRole::Learner };
+            let found = survey.replicas.get(&node_id);
+            let replica_id = found.map_or(ReplicaId(node_id.0), |replica| replica.replica);
+            survey.descriptor.replicas.push(Replica { replica_id, node_id, role });
+        }
+        survey.degraded =
+            self.is_degraded(&survey, zones) || survey.descriptor.voters().count() < wanted;
+        survey
+    }
+
+    /// The shards by key range.
+    pub fn shards(&self) -> Vec<ShardSurvey<'_>> {
+        // One pass over the reports: to look for each shard in each of them takes seconds where there are
+        // many of both.
+        let mut held = BTreeMap::<ShardId, BTreeMap<NodeId, &ReplicaReport>>::new();
+        for (node, report) in &self.reports {
+            for (shard_id, replica) in &report.replicas {
+                held.entry(*shard_id).or_default().insert(*node, replica);
+            }
+        }
+        let zones = self.zones_wanted();
+        let shards = self.catalog.shards.values().map(|known| {
+            let replicas = held.remove(&known.shard_id).unwrap_or_default();
+            self.shard(known, replicas, zones)
+        });
+        let mut shards: Vec<_> = shards.collect();
+        shards.sort_by_key(|shard| (shard.descriptor.range.start, shard.descriptor.shard_id));
+        shards
+    }
+
+    /// A shard, put together from what the nodes say of their replicas. It should lie in so many zones.
+    fn shard<'a>(
+        &self,
+        known: &ShardDescriptor,
+        replicas: BTreeMap<NodeId, &'a ReplicaReport>,
+        zones: usize,
+    ) -> ShardSurvey<'a> {
+        let leads = replicas.iter().filter(|(_, replica)| replica.leads && !replica.stopped);
+        let leader = leads.max_by_key(|(_, replica)| replica.term);
+        let leader = leader.map(|(node, replica)| (*node, *replica));
+        // The leader knows the shard best.
+        let newest = leader.map(|(_, replica)| &replica.descriptor);
+        let newest = newest.filter(|newest| known.epoch < newest.epoch);
+        let descriptor = newest.unwrap_or(known).clone();
+        let mut survey = ShardSurvey { descriptor, leader, replicas, degraded: false };
+        survey.degraded = self.is_degraded(&survey, zones);
+        survey
+    }
+
+    /// Zones that a shard should lie in.
+    fn zones_wanted(&self) -> usize {
+        let zones: BTreeSet<_> = self.nodes().map(|node| (&node.region, &node.zone)).collect();
+        VOTERS.min(zones.len())
+    }
+
+    fn is_degraded(&self, shard: &ShardSurvey<'_>, zones: usize) -> bool {
+        let voters: Vec<Replica> = shard.descriptor.voters().collect();
+        let spread: BTreeSet<_> = voters
+            .iter()
+            .filter_map(|voter| self.catalog.nodes.get(&voter.node_id))
+            .map(|node| (&node.region, &node.zone))
+            .collect();
+        let all_count = voters.iter().all(|voter| shard.counts(voter));
+        voters.is_empty() || !all_count || spread.len() < zones
+    }
+
+    /// How well it is, and why not better, worst first.
+    pub fn health(&self) -> (Health, Vec<String>) {
+        let mut unavailable = Vec::new();
+        let mut degraded = Vec::new();
+        let catalog = self.catalog_shard();
+        if catalog.leader.is_none() {
+            unavailable.push("the catalog has no leader".to_owned());
+        } else if catalog.degraded {
+            degraded.push("the catalog misses a voter that has caught up, or a zone".to_owned());
+        }
+        let shards = self.shards();
+        for shard in &shards {
+            if shard.leader.is_none() {
+                unavailable.push(format!("shard {} has no leader", shard.descriptor.shard_id));
+            } else if shard.degraded {
+                let id = shard.descriptor.shard_id;
+                degraded.push(format!("shard {id} misses a voter that has caught up, or a zone"));
+            }
+        }
+        for (node, report) in &self.reports {
+            for replica in report.replicas.values() {
+                let shard = replica.shard;
+                let words = |problem| format!("node {node}, replica of shard {shard}: {problem}");
+                degraded.extend(replica.problem.as_ref().map(words));
+            }
+        }
+        // What is down and holds nothing endangers nothing.
+        let held: BTreeSet<NodeId> = shards
+            .iter()
+            .flat_map(|shard| shard.descriptor.replicas.iter().map(|replica| replica.node_id))
+            .collect();
+        let is_missed =
+            |node: &NodeRecord| node.state != NodeState::Down || held.contains(&node.node_id);
+        let silent = self.nodes().filter(|node| !self.is_up(node.node_id) && is_missed(node));
+        let silent: Vec<_> = silent
+            .map(|node| format!("node {} in zone {} does not answer", node.node_id, node.zone))
+            .collect();
+        for report in self.reports.values() {
+            let node = report.node;
+            let damage = report.damage.iter();
+            degraded.extend(damage.map(|found| format!("node {node} has damaged data: {found}")));
+            degraded.extend(report.troubles.iter().map(|trouble| describe(report, *trouble)));
+        }
+        let slow = self.seen().into_iter().flat_map(|seen| &seen.slow_disks);
+        degraded.extend(slow.map(|(node, micros)| {
+            let millis = micros / 1_000;
+            format!("node {node}: its disk is slow, an fsync takes {millis} ms; its leaders leave")
+        }));
+        let health = match (unavailable.is_empty(), degraded.is_empty() && silent.is_empty()) {
+            (false, _) => Health::Unavailable,
+            (true, false) => Health::Degraded,
+            (true, true) => Health::Healthy,
+        };
+        if health != Health::Healthy && self.catalog.scheduler.is_paused {
+            let words = "the scheduler is paused and mends nothing: `anchorhold scheduler resume`";
+            unavailable.push(words.to_owned());
+        }
+        unavailable.extend(silent);
+        unavailable.extend(degraded);
+        unavailable.truncate(PROBLEMS_MAX);
+        (health, unavailable)
+    }
+
+    /// Whether every shard would keep a quorum if a zone were lost now.
+    pub fn survives_without(&self, region: &str, zone: &str) -> bool {
+        self.catalog_survives_without(region, zone)
+            && self.shards().iter().all(|shard| self.keeps_quorum_without(shard, region, zone))
+    }
+
+    /// Whether the catalog would keep a quorum if a zone were lost now.
+    pub fn catalog_survives_without(&self, region: &str, zone: &str) -> bool {
+        self.keeps_quorum_without(&self.catalog_shard(), region, zone)
+    }
+
+    fn keeps_quorum_without(&self, shard: &ShardSurvey<'_>, region: &str, zone: &str) -> bool {
+        let is_lost = |voter: &Replica| {
+            let record = self.catalog.nodes.get(&voter.node_id);
+            record.is_none_or(|node| node.region == region && node.zone == zone)
+        };
+        let voters = || shard.descriptor.voters();
+        let stay = voters().filter(|voter| !is_lost(voter) && shard.counts(voter)).count();
+        voters().count() / 2 < stay
+    }
+}
+
+/// A node's trouble and what to do about it, for people.
+fn describe(report: &NodeReport, trouble: Trouble) -> String {
+    let node = report.node;
+    let free = report.disk_bytes_free >> 20;
+    match trouble {
+        Trouble::DiskAlmostFull => format!(
+            "node {node}: its disk is almost full ({free} MiB free); it takes no new data, deletes \
+             work: add space or delete anchors"
+        ),
+        Trouble::DiskFull => format!(
+            "node {node}: its disk is full ({free} MiB free): add space, or give it {} MiB by \
+             `anchorhold node release-ballast {}`",
+            report.ballast_bytes >> 20,
+            node
+        ),
+        Trouble::DiskStalled => {
+            format!("node {node}: its disk does not answer in time; look at its kernel log")
+        }
+        Trouble::ClockOff => format!(
+            "node {node}: its clock is {} ms off the median of all: is its time service running?",
+            report.clock_offset_ms.unwrap_or(0)
+        ),
+    }
+}
+
+/// Problems that are listed, at most.
+const PROBLEMS_MAX: usize = 32;
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use anchorhold_model::catalog::CatalogChange;
+    use anchorhold_model::{Key, Timestamp};
+
+    use super::*;
+
+    pub(crate) fn replica(descriptor: &ShardDescriptor, node: u64, leads: bool) -> ReplicaReport {
+        let id_on = |node: u64| {
+            let replica = descriptor.replica_on(NodeId(node));
+            replica.map_or(ReplicaId(node), |replica| replica.replica_id)
+        };
+        ReplicaReport {
+            shard: descriptor.shard_id,
+            replica: id_on(node),
+            leads,
+            votes: true,
+            stopped: false,
+            lost: false,
+            is_joint: false,
+            load: 0,
+            problem: None,
+            leader: None,
+            term: 3,
+            last_index: Some(9),
+            applied_index: Some(9),
+            matched: [1, 2, 3].map(|node| (id_on(node), Some(9))).to_vec(),
+            revision: 1,
+            anchors: 1,
+            bytes: 1,
+            descriptor: descriptor.clone(),
+        }
+    }
+
+    /// Three nodes in three zones, one shard; `up` answer, the first of them leads.
+    pub(crate) fn survey(up: &[u64]) -> Survey {
+        let mut catalog = CatalogState::default();
+        let nodes = [1, 2, 3].map(NodeId);
+        for node in nodes {
+            catalog.absorb(&CatalogChange::Node(NodeRecord {
+                node_id: node,
+                instance: u128::from(node.0),
+                region: "here".to_owned(),
+                zone: format!("z{}", node.0),
+                peer_address: String::new(),
+                client_address: String::new(),
+                version: String::new(),
+                state: NodeState::Up,
+                wish: anchorhold_model::catalog::Wish::Serve,
+                maintenance_until: None,
+            }));
+        }
+        let range = KeyRange { start: Key(5), end: None };
+        let shard = ShardDescriptor::found(ShardId(1), range, DEFAULT_CLASS, &nodes);
+        let own = ShardDescriptor::found(ShardId::CATALOG, KeyRange::EMPTY, DEFAULT_CLASS, &[]);
+        catalog.absorb(&CatalogChange::Shard(shard.clone()));
+        let has_quorum = 2 <= up.len();
+        let reports = up.iter().enumerate().map(|(position, node)| {
+            let leads = position == 0 && has_quorum;
+            let report = NodeReport {
+                node: NodeId(*node),
+                started: Timestamp(0),
+                disk_bytes: 0,
+                disk_bytes_free: 0,
+                ballast_bytes: 0,
+                disk: 0,
+                troubles: Vec::new(),
+                clock_offset_ms: Some(0),
+                damage: Vec::new(),
+                seen: Seen::default(),
+                fsyncs: 0,
+                fsync_micros: 0,
+                fsync_p99_micros: None,
+                replicas: [&own, &shard]
+                    .map(|one| (one.shard_id, Arc::new(replica(one, *node, leads))))
+                    .into(),
+            };
+            (report.node, report)
+        });
+        Survey { catalog: Arc::new(catalog), reports: reports.collect() }
+    }
+
+    #[test]
+    fn three_nodes_that_answer_are_healthy_and_any_zone_may_go() {
+        let survey = survey(&[1, 2, 3]);
+        assert_eq!(survey.health(), (Health::Healthy, Vec::new()));
+        assert!(survey.survives_without("here", "z2"));
+        assert_eq!(survey.shards()[0].leader.unwrap().0, NodeId(1));
+    }
+
+    #[test]
+    fn a_silent_node_degrades_its_shards_and_no_further_zone_may_go() {
+        let survey = survey(&[1, 2]);
+        let (health, problems) = survey.health();
+        assert_eq!(health, Health::Degraded);
+        assert!(problems.iter().any(|problem| problem.contains("node n3")), "{problems:?}");
+        assert!(survey.shards()[0].degraded);
+        assert!(!survey.survives_without("here", "z2"));
+        assert!(survey.survives_without("here", "z3"));
+        assert!(!survey.catalog_survives_without("here", "z2"));
+    }
+
+    /// Changes what each replica says, the catalog's included.
+    fn change_replicas(survey: &mut Survey, change: impl Fn(NodeId, &mut ReplicaReport)) {
+        for (node, report) in &mut survey.reports {
+            let replicas = report.replicas.values_mut();
+            replicas.for_each(|replica| change(*node, Arc::make_mut(replica)));
+        }
+    }
+
+    #[test]
+    fn a_voter_that_lacks_much_counts_no_more_than_a_silent_one() {
+        // All but node 2 have so many entries more than it.
+        let ahead_by = |entries: u64| {
+            let mut found = survey(&[1, 2, 3]);
+            change_replicas(&mut found, |node, replica| {
+                let last = Some(9 + entries);
+                for (_, matched) in replica.matched.iter_mut().filter(|(id, _)| id.counter() != 2) {
+                    *matched = last;
+                }
+                if node != NodeId(2) {
+                    (replica.last_index, replica.applied_index) = (last, last);
+                }
+            });
+            found
+        };
+        // As it may follow a busy leader.
+        assert_eq!(ahead_by(VOTER_LAG_ENTRIES_MAX).health(), (Health::Healthy, Vec::new()));
+        let found = ahead_by(VOTER_LAG_ENTRIES_MAX + 1);
+        assert_eq!(found.health().0, Health::Degraded);
+        let zones = ["z1", "z2", "z3"];
+        assert_eq!(zones.map(|zone| found.survives_without("here", zone)), [false, true, false]);
+        let catalog = zones.map(|zone| found.catalog_survives_without("here", zone));
+        assert_eq!(catalog, [false, true, false]);
+    }
+
+    #[test]
+    fn a_leader_that_was_just_elected_and_has_heard_of_nobody_degrades_nothing() {
+        let mut found = survey(&[1, 2, 3]);
+        change_replicas(&mut found, |_, replica| {
+            replica.matched.iter_mut().for_each(|(_, matched)| *matched = None);
+        });
+        assert_eq!(found.health(), (Health::Healthy, Vec::new()));
+        // One that has nothing says so itself.
+        change_replicas(&mut found, |node, replica| {
+            replica.applied_index = replica.applied_index.filter(|_| node != NodeId(3));
+        });
+        assert_eq!(found.health().0, Health::Degraded);
+    }
+
+    #[test]
+    fn a_node_that_should_not_lead_is_named_with_what_to_do() {
+        let mut survey = survey(&[1, 2, 3]);
+        let full = survey.reports.get_mut(&NodeId(2)).unwrap();
+        full.troubles = vec![Trouble::DiskFull];
+        full.ballast_bytes = 128 << 20;
+        let (health, problems) = survey.health();
+        assert_eq!((health, problems.len()), (Health::Degraded, 1));
+        assert!(problems[0].contains("128 MiB by `anchorhold node release-ballast n2`"));
+    }
+
+    #[test]
+    fn a_paused_scheduler_is_named_where_there_is_something_to_mend() {
+        let paused = |up: &[u64]| {
+            let mut survey = survey(up);
+            Arc::make_mut(&mut survey.catalog).scheduler.is_paused = true;
+            survey.health()
+        };
+        assert_eq!(paused(&[1, 2, 3]), (Health::Healthy, Vec::new()));
+        let (health, problems) = paused(&[1, 2]);
+        assert_eq!(health, Health::Degraded);
+        assert!(problems[0].contains("anchorhold scheduler resume"), "{problems:?}");
+    }
+
+    #[test]
+    fn a_slow_disk_is_named_whoever_has_seen_it() {
+        let mut survey = survey(&[1, 2, 3]);
+        let leader = survey.reports.get_mut(&NodeId(1)).unwrap();
+        leader.seen.slow_disks = [(NodeId(3), 300_000)].into();
+        let (health, problems) = survey.health();
+        assert_eq!(health, Health::Degraded);
+        assert_eq!(
+            problems,
+            ["node n3: its disk is slow, an fsync takes 300 ms; its leaders leave"]
+        );
+    }
+
+    #[test]
+    fn a_replica_that_lost_its_log_is_named_with_what_it_waits_for() {
+        let mut survey = survey(&[1, 2, 3]);
+        let report = survey.reports.get_mut(&NodeId(2)).unwrap();
+        let replica = report.replicas.get_mut(&ShardId(1)).unwrap();
+        Arc::make_mut(replica).problem = Some("it has no vote".to_owned());
+        let (health, problems) = survey.health();
+        assert_eq!(health, Health::Degraded);
+        assert_eq!(problems, ["node n2, replica of shard s1: it has no vote"]);
+    }
+
+    #[test]
+    fn a_shard_without_a_leader_is_unavailable_and_named_first() {
+        let (health, problems) = survey(&[2]).health();
+        assert_eq!(health, Health::Unavailable);
+        assert_eq!(problems[0], "the catalog has no leader");
+        assert_eq!(problems[1], "shard s1 has no leader");
+    }
+}

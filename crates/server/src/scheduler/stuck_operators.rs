@@ -1,0 +1,258 @@
+//! Which operators under way are given up, and why. Pure.
+//!
+//! While an operator is under way, nothing else is done for its shards: one that gets no further
+//! must not keep them from being repaired.
+
+use anchorhold_model::catalog::{CatalogState, NodeState, OperatorRecord, Step};
+use anchorhold_model::{NodeId, ShardDescriptor, ShardId, Timestamp};
+use anchorhold_storage::DiskState;
+
+use crate::report::NodeReport;
+use crate::scheduler::cluster_status::Survey;
+
+/// Why an operator is given up; `None` if it goes on.
+pub(super) fn why_hopeless(
+    record: &OperatorRecord,
+    survey: &Survey,
+    catalog: &CatalogState,
+    now: Timestamp,
+) -> Option<String> {
+    let operator = &record.operator;
+    let merge = operator.merges_into().and_then(|target| Merge::of(record, target, catalog));
+    if merge.as_ref().is_some_and(|merge| merge.is_decided(survey)) {
+        // The catalog hears of it in a moment, and ends the operator then.
+        return None;
+    }
+    if record.deadline <= now {
+        return Some("its time is up".to_owned());
+    }
+    let gets_nothing = |node_id: &NodeId| {
+        let state = catalog.nodes.get(node_id).map(|node| node.state);
+        !matches!(state, Some(NodeState::Up | NodeState::Joining | NodeState::Returning))
+    };
+    if let Some(node_id) = operator.newcomers().find(gets_nothing)
+        && !has_joined(catalog, record)
+    {
+        return Some(format!("{node_id}, which is to get a replica, is away"));
+    }
+    let is_refused = |node_id: &NodeId| {
+        let report = survey.reports.get(node_id);
+        report.is_some_and(|report| DiskState::from_number(report.disk) != DiskState::Normal)
+    };
+    if let Some(node_id) =
+        operator.added().filter(is_refused).find(|one| !is_made(survey, record, *one))
+    {
+        return Some(format!("{node_id}, which is to get a replica, has no room for one"));
+    }
+    let missing = merge?.missing(survey, catalog)?;
+    Some(format!("a merge needs every member, and that on {missing} is away"))
+}
+
+/// The nodes of a shard's leader and of a replica that its operator could not build in all its time: the
+/// catalog's leader hears both, and they may not hear each other.
+pub(super) fn broken_link(
+    record: &OperatorRecord,
+    survey: &Survey,
+    now: Timestamp,
+) -> Option<(NodeId, NodeId)> {
+    let operator = &record.operator;
+    let leads = |report: &&NodeReport| {
+        let replica = report.replicas.get(&operator.shard_id);
+        replica.is_some_and(|replica| replica.leads && !replica.stopped)
+    };
+    let leader = survey.reports.values().find(leads)?.node;
+    let missing = operator.added().find(|node_id| !is_made(survey, record, *node_id))?;
+    (record.deadline <= now).then_some((leader, missing))
+}
+
+/// Whether a node is a member of an operator's shard already, by what any replica of it says: the
+/// catalog hears of that later.
+fn is_made(survey: &Survey, record: &OperatorRecord, node_id: NodeId) -> bool {
+    let reports = survey.reports.values();
+    let mut held = reports.filter_map(|report| report.replicas.get(&record.operator.shard_id));
+    held.any(|replica| replica.descriptor.replica_on(node_id).is_some())
+}
+
+/// Whether the newcomers of an operator vote already: then it only cleans up.
+fn has_joined(catalog: &CatalogState, record: &OperatorRecord) -> bool {
+    let Some(shard) = catalog.shards.get(&record.operator.shard_id) else { return false };
+    let votes = |node_id: NodeId| shard.voters().any(|voter| voter.node_id == node_id);
+    record.operator.newcomers().all(votes)
+}
+
+/// The two shards of a merge under way.
+struct Merge<'a> {
+    steps: &'a [Step],
+    source: &'a ShardDescriptor,
+    target: &'a ShardDescriptor,
+}
+
+impl<'a> Merge<'a> {
+    fn of(record: &'a OperatorRecord, target: ShardId, catalog: &'a CatalogState) -> Option<Self> {
+        let source = catalog.shards.get(&record.operator.shard_id)?;
+        let target = catalog.shards.get(&target)?;
+        Some(Self { steps: &record.operator.steps, source, target })
+    }
+
+    /// Whether some replica of the target has taken the source in: nobody can undo it then. Should it
+    /// be decided just after the nodes were asked, to give the operator up does no harm: the target's
+    /// log says what holds.
+    fn is_decided(&self, survey: &Survey) -> bool {
+        let reports = survey.reports.values();
+        let mut targets = reports.filter_map(|report| report.replicas.get(&self.target.shard_id));
+        targets.any(|replica| replica.descriptor.supersedes(self.source))
+    }
+
+    /// A node without whose replicas the merge cannot be made: it is silent, or has lost one of them.
+    /// Replicas of the source that move away first are not needed.
+    fn missing(&self, survey: &Survey, catalog: &CatalogState) -> Option<NodeId> {
+        let is_silent = |node_id: NodeId| {
+            let state = catalog.nodes.get(&node_id).map(|node| node.state);
+            matches!(state, None | Some(NodeState::Suspect | NodeState::Down | NodeState::Removed))
+        };
+        let is_lost = |shard: &ShardDescriptor, node_id: NodeId| {
+            let report = survey.reports.get(&node_id);
+            let replica = report.and_then(|report| report.replicas.get(&shard.shard_id));
+            replica.is_some_and(|replica| replica.lost)
+        };
+        let goes = |node_id: NodeId| self.steps.contains(&Step::RemoveReplica(node_id));
+        let members = [self.target, self.source]
+            .into_iter()
+            .flat_map(|shard| shard.replicas.iter().map(move |replica| (shard, replica.node_id)));
+        let mut needed = members
+            .filter(|(shard, node_id)| shard.shard_id == self.target.shard_id || !goes(*node_id));
+        needed
+            .find(|(shard, node_id)| is_silent(*node_id) || is_lost(shard, *node_id))
+            .map(|(_, node_id)| node_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use anchorhold_model::catalog::{CatalogChange, DEFAULT_CLASS, Operator, Reason};
+    use anchorhold_model::{Epoch, Key, KeyRange};
+
+    use super::*;
+    use crate::scheduler::cluster_status::tests::{replica, survey};
+
+    const SOURCE: ShardId = ShardId(1);
+    const TARGET: ShardId = ShardId(2);
+
+    /// Two neighbours on the same three nodes, the right one about to become part of the left one.
+    fn merging(steps: Vec<Step>) -> (Survey, OperatorRecord) {
+        let mut found = survey(&[1, 2, 3]);
+        let range = KeyRange { start: Key(1), end: Some(Key(5)) };
+        let nodes = [1, 2, 3].map(NodeId);
+        let target = ShardDescriptor::found(TARGET, range, DEFAULT_CLASS, &nodes);
+        for (node_id, report) in &mut found.reports {
+            let held = replica(&target, node_id.0, node_id.0 == 1);
+            report.replicas.insert(TARGET, Arc::new(held));
+        }
+        Arc::make_mut(&mut found.catalog).absorb(&CatalogChange::Shard(target));
+        let operator = Operator {
+            shard_id: SOURCE,
+            epoch: Epoch::FIRST,
+            steps: steps.into_iter().chain([Step::MergeInto(TARGET)]).collect(),
+            reason: Reason::Merge,
+            live_voters: 3,
+        };
+        let (start_time, deadline) = (Timestamp(0), Timestamp(900));
+        (found, OperatorRecord { number: 1, operator, start_time, deadline })
+    }
+
+    fn set_state(found: &mut Survey, node: u64, state: NodeState) {
+        let record = found.catalog.nodes[&NodeId(node)].clone();
+        let change = CatalogChange::Node(anchorhold_model::catalog::NodeRecord { state, ..record });
+        Arc::make_mut(&mut found.catalog).absorb(&change);
+    }
+
+    fn is_given_up(found: &Survey, record: &OperatorRecord, now: u64) -> bool {
+        why_hopeless(record, found, &found.catalog, Timestamp(now)).is_some()
+    }
+
+    #[test]
+    fn a_merge_is_given_up_as_soon_as_a_member_that_it_needs_is_away() {
+        let (mut found, record) = merging(Vec::new());
+        assert!(!is_given_up(&found, &record, 10));
+        for state in [NodeState::Suspect, NodeState::Down] {
+            set_state(&mut found, 3, state);
+            assert!(is_given_up(&found, &record, 10), "{state:?}");
+        }
+        // One that is drained takes part.
+        set_state(&mut found, 3, NodeState::Draining);
+        assert!(!is_given_up(&found, &record, 10));
+        let report = found.reports.get_mut(&NodeId(2)).unwrap();
+        Arc::make_mut(report.replicas.get_mut(&TARGET).unwrap()).lost = true;
+        assert!(is_given_up(&found, &record, 10), "a replica that lost its vote");
+    }
+
+    #[test]
+    fn a_replica_that_moves_away_before_the_merge_is_not_needed_for_it() {
+        let (mut found, record) = merging(vec![Step::RemoveReplica(NodeId(3))]);
+        let mut target = found.catalog.shards[&TARGET].clone();
+        target.replicas.retain(|replica| replica.node_id != NodeId(3));
+        Arc::make_mut(&mut found.catalog).absorb(&CatalogChange::Shard(target));
+        set_state(&mut found, 3, NodeState::Suspect);
+        assert!(!is_given_up(&found, &record, 10));
+        set_state(&mut found, 2, NodeState::Suspect);
+        assert!(is_given_up(&found, &record, 10));
+    }
+
+    /// Lets node 1 lead a shard on these nodes.
+    fn lead(found: &mut Survey, nodes: &[NodeId]) -> ShardDescriptor {
+        let range = KeyRange { start: Key(1), end: Some(Key(5)) };
+        let shard = ShardDescriptor::found(TARGET, range, DEFAULT_CLASS, nodes);
+        let report = found.reports.get_mut(&NodeId(1)).unwrap();
+        report.replicas.insert(TARGET, Arc::new(replica(&shard, 1, true)));
+        shard
+    }
+
+    /// A shard on nodes 1 and 2 that is to get a replica on node 3.
+    fn growing() -> (Survey, OperatorRecord) {
+        let mut found = survey(&[1, 2, 3]);
+        let shard = lead(&mut found, &[1, 2].map(NodeId));
+        Arc::make_mut(&mut found.catalog).absorb(&CatalogChange::Shard(shard));
+        let operator = Operator {
+            shard_id: TARGET,
+            epoch: Epoch::FIRST,
+            steps: vec![Step::AddLearner(NodeId(3)), Step::WaitCaughtUp(NodeId(3))],
+            reason: Reason::MissingVoter,
+            live_voters: 2,
+        };
+        let (start_time, deadline) = (Timestamp(0), Timestamp(900));
+        (found, OperatorRecord { number: 1, operator, start_time, deadline })
+    }
+
+    #[test]
+    fn a_replica_is_not_waited_for_that_its_node_has_no_room_to_begin() {
+        let (mut found, record) = growing();
+        assert!(!is_given_up(&found, &record, 10));
+        found.reports.get_mut(&NodeId(3)).unwrap().disk = 1;
+        assert!(is_given_up(&found, &record, 10));
+        // It has begun: what it needs is on its way, and the shard counts on it.
+        lead(&mut found, &[1, 2, 3].map(NodeId));
+        assert!(!is_given_up(&found, &record, 10));
+    }
+
+    #[test]
+    fn a_leader_that_could_build_no_replica_in_time_may_not_reach_its_node() {
+        let (mut found, record) = growing();
+        assert_eq!(broken_link(&record, &found, Timestamp(899)), None);
+        let link = (NodeId(1), NodeId(3));
+        assert_eq!(broken_link(&record, &found, Timestamp(900)), Some(link));
+        lead(&mut found, &[1, 2, 3].map(NodeId));
+        assert_eq!(broken_link(&record, &found, Timestamp(900)), None);
+    }
+
+    #[test]
+    fn a_merge_that_is_decided_is_not_given_up() {
+        let (mut found, record) = merging(Vec::new());
+        set_state(&mut found, 3, NodeState::Down);
+        let merged = found.catalog.shards[&TARGET].merge(&found.catalog.shards[&SOURCE]);
+        let report = found.reports.get_mut(&NodeId(1)).unwrap();
+        report.replicas.insert(TARGET, Arc::new(replica(&merged, 1, true)));
+        assert!(!is_given_up(&found, &record, 10) && !is_given_up(&found, &record, 900));
+    }
+}

@@ -1,0 +1,483 @@
+//! Gets one request of one shard done: here if this node can, else at a node that can.
+//!
+//! The node that a client talks to tries; nodes that are asked never send a request on (but for a
+//! tick, which its leader answers by itself), so no request goes in circles. Refusals correct what
+//! is known of the shard: leaders named are followed, newer descriptors learned. Everything ends
+//! with the deadline; a node that is silent leaves time for the others (`try_time`). Repeating a
+//! write is safe because its operation id is the same.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_consensus::CallError;
+use anchorhold_model::{NodeId, ShardDescriptor};
+use anchorhold_proto::limits;
+use metrics::counter;
+
+use crate::core::Core;
+use crate::deadline::Deadline;
+use crate::protocol::{
+    self, Level, NodeReply, NodeRequest, Read, ShardCall, ShardError, ShardReply, ShardRequest,
+};
+use crate::shard::millis;
+use crate::telemetry::name;
+
+/// How long one try may take before another node is asked, at most.
+const TRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Less is no share of what is left: a healthy node could not answer in it either.
+pub(crate) const TRY_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+/// How long one try of a split may take.
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Kept of a try for the way of its answer, at most.
+const ANSWER_TIME_MAX: Duration = Duration::from_millis(50);
+/// How often a try looks whether the shard is led elsewhere by now.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// First pause between rounds, doubled up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// What is known after some tries.
+struct Tries {
+    /// A write was sent and its outcome never heard.
+    unknown: bool,
+    /// The shard's leader answers, and takes long.
+    is_slow: bool,
+    /// Nodes asked in this round without success.
+    failed: Vec<NodeId>,
+    /// The error that tells most.
+    last: Option<ShardError>,
+    pause: Duration,
+}
+
+impl Core {
+    /// Gets a request done, retrying until the deadline.
+    ///
+    /// # Errors
+    /// [`ShardError`]. `StaleEpoch` is returned at once, after it was learned: the caller routes
+    /// anew. `OutcomeUnknown` if a write may have taken effect.
+    pub async fn ask(
+        &self,
+        shard: &Arc<ShardDescriptor>,
+        request: ShardRequest,
+        deadline: &Deadline,
+    ) -> Result<ShardReply, ShardError> {
+        let mut tries = Tries::default();
+        while !deadline.has_passed() {
+            let Some(node) = self.choose(shard, &request, &tries.failed) else {
+                tries.start_round(deadline).await;
+                continue;
+            };
+            let answer = match self.see_alive(node, shard, &request, deadline).await {
+                Ok(()) => {
+                    self.try_node(node, shard, request.clone(), tries.is_slow, deadline).await
+                }
+                Err(error) => Err(error),
+            };
+            let error = match answer {
+                Ok(reply) => {
+                    if request.needs_leader() {
+                        self.routes.set_leader(shard.shard_id, Some(node));
+                    }
+                    return Ok(reply);
+                }
+                Err(error) => error,
+            };
+            match &error {
+                ShardError::StaleEpoch { descriptors, .. } => {
+                    if !self.routes.learn(descriptors.iter().cloned()) {
+                        // The node that refuses knows no more than this one: it is about to.
+                        tokio::time::sleep(PAUSE_MIN.min(deadline.remaining())).await;
+                    }
+                    let descriptors = descriptors.clone();
+                    return Err(ShardError::StaleEpoch { descriptors, maybe_done: tries.unknown });
+                }
+                // A read may find room at another replica.
+                ShardError::Busy if !request.is_write() => {}
+                // The search has used all of the time: elsewhere it would begin anew.
+                ShardError::TimeUp if may_read_all(&request) => return Err(error),
+                ShardError::Busy
+                | ShardError::DiskFull
+                | ShardError::NotSplit { .. }
+                | ShardError::NotMerged { .. }
+                | ShardError::Misunderstood { .. } => {
+                    return Err(if tries.unknown { ShardError::OutcomeUnknown } else { error });
+                }
+                ShardError::NotLeader { leader } => {
+                    let news = leader.filter(|leader| !tries.failed.contains(leader));
+                    self.routes.set_leader(shard.shard_id, news);
+                }
+                ShardError::Merging => {
+                    // It takes a few round trips: the same node knows first what comes of it.
+                    tokio::time::sleep(PAUSE_MIN.min(deadline.remaining())).await;
+                    tries.note(error);
+                    continue;
+                }
+                ShardError::OutcomeUnknown => {
+                    tries.unknown = true;
+                    // Who has answered so is slow. To propose it all again would make it slower.
+                    tries.is_slow = !self.silence.lasts(node, self.clock.monotonic());
+                    if !tries.is_slow {
+                        self.pass_over(shard, node, &request);
+                    }
+                }
+                ShardError::Unreachable => self.pass_over(shard, node, &request),
+                ShardError::NoLeader | ShardError::Behind if !deadline.has_passed() => {
+                    // It had time enough. The next read would wait there as well.
+                    self.lagging.begin(shard.shard_id, node, &request, self.clock.monotonic());
+                }
+                ShardError::NoReplica
+                | ShardError::NoLeader
+                | ShardError::Behind
+                | ShardError::Failed { .. }
+                | ShardError::TimeUp => {}
+            }
+            tries.failed.push(node);
+            tries.note(error);
+        }
+        Err(tries.into_error(request.is_write()))
+    }
+
+    /// Who did not answer is not taken for the leader any more: the next request would begin there. Nor is it
+    /// asked before those that answered that they have no leader: they may have one by now.
+    fn pass_over(&self, shard: &ShardDescriptor, node: NodeId, request: &ShardRequest) {
+        let now = self.clock.monotonic();
+        if self.silence.lasts(node, now) {
+            self.lagging.begin(shard.shard_id, node, request, now);
+        }
+        if self.routes.leader(shard.shard_id) == Some(node) {
+            self.routes.set_leader(shard.shard_id, None);
+        }
+    }
+
+    /// The next node to ask: those that could not answer such a read after the others, and last those that
+    /// were silent a moment ago. `None` if all were asked in this round.
+    fn choose(
+        &self,
+        shard: &ShardDescriptor,
+        request: &ShardRequest,
+        failed: &[NodeId],
+    ) -> Option<NodeId> {
+        let open = |node: &NodeId| !failed.contains(node);
+        let now = self.clock.monotonic();
+        let answers = |node: &NodeId| {
+            open(node) && (*node == self.place.node || !self.silence.lasts(*node, now))
+        };
+        let lags = |node: &NodeId| self.lagging.lasts(shard.shard_id, *node, request, now);
+        let first = self.first(shard, request, &|node| answers(node) && !lags(node));
+        let first = first.or_else(|| self.first(shard, request, &answers));
+        first.or_else(|| self.first(shard, request, &open))
+    }
+
+    /// The first open node in the order in which a request is tried.
+    fn first(
+        &self,
+        shard: &ShardDescriptor,
+        request: &ShardRequest,
+        open: &dyn Fn(&NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let here = self.host.replica(shard.shard_id);
+        let known = || self.routes.leader(shard.shard_id).filter(open);
+        if request.needs_leader() {
+            let heard = here.as_ref().and_then(|replica| replica.leader());
+            let heard = heard.map(|leader| leader.node_id).filter(open);
+            let voters = || shard.voters().map(|replica| replica.node_id).find(open);
+            heard.or_else(known).or_else(voters)
+        } else {
+            // Nearly every read ends at the first of these: the others are looked up only then.
+            let here = here.filter(|replica| replica.has_begun());
+            let here = here.map(|_| self.place.node).filter(open);
+            here.or_else(known).or_else(|| self.by_nearness(shard).into_iter().find(open))
+        }
+    }
+
+    /// A shard's nodes: those of this zone first, then of this region, then the others.
+    fn by_nearness(&self, shard: &ShardDescriptor) -> Vec<NodeId> {
+        let catalog = self.catalog();
+        let distance = |node: &NodeId| match catalog.nodes.get(node) {
+            Some(record) if record.region != self.place.region => 2,
+            Some(record) if record.zone != self.place.zone => 1,
+            Some(_) => 0,
+            None => 3,
+        };
+        let mut nodes: Vec<_> = shard.replicas.iter().map(|replica| replica.node_id).collect();
+        nodes.sort_by_key(|node| (distance(node), *node));
+        nodes
+    }
+
+    /// Finds out whether another node answers before it gets all of the time for a long search.
+    async fn see_alive(
+        &self,
+        node: NodeId,
+        shard: &ShardDescriptor,
+        request: &ShardRequest,
+        deadline: &Deadline,
+    ) -> Result<(), ShardError> {
+        if node == self.place.node || !may_read_all(request) {
+            return Ok(());
+        }
+        let read = Read { level: Level::Local, at_least: None };
+        let probe = ShardRequest::Get { ids: Vec::new(), read };
+        self.try_node(node, shard, probe, false, deadline).await.map(drop)
+    }
+
+    async fn try_node(
+        &self,
+        node: NodeId,
+        shard: &ShardDescriptor,
+        request: ShardRequest,
+        is_slow: bool,
+        deadline: &Deadline,
+    ) -> Result<ShardReply, ShardError> {
+        let is_here = node == self.place.node;
+        let timeout = try_time(&request, is_here || is_slow, deadline.remaining());
+        let (is_write, needs_leader) = (request.is_write(), request.needs_leader());
+        let (kind, answer_bytes) = (request.kind(), answer_bytes(&request));
+        let (shard_id, epoch) = (shard.shard_id, shard.epoch);
+        // What the other node says in the last moment is still to arrive.
+        let budget = timeout.saturating_sub(ANSWER_TIME_MAX.min(timeout / 10));
+        let (budget_ms, range) = (millis(budget), shard.range);
+        let call = ShardCall { shard: shard_id, epoch, range, budget_ms, request };
+        if is_here {
+            return self.serve(call, &self.deadline(timeout)).await;
+        }
+        counter!(name::FORWARDED_TOTAL, "kind" => kind).increment(1);
+        let content = protocol::encode(&NodeRequest::Shard(Box::new(call)))?;
+        // The other node's time begins when it has all of this.
+        let bytes = content.len() + answer_bytes;
+        let timeout = with_sending(timeout, bytes, deadline.remaining());
+        let answer = self.host.forward(node, content, timeout);
+        let answer = if needs_leader {
+            tokio::select! {
+                answer = answer => answer,
+                () = self.led_elsewhere(shard, node) => {
+                    return Err(if is_write {
+                        ShardError::OutcomeUnknown
+                    } else {
+                        ShardError::Unreachable
+                    });
+                }
+            }
+        } else {
+            answer.await
+        };
+        match &answer {
+            Ok(_) => self.silence.end(node),
+            // Hardly anybody answers in less.
+            Err(_) if timeout < TRY_TIMEOUT_MIN => {}
+            Err(_) => self.silence.begin(node, self.clock.monotonic()),
+        }
+        match answer {
+            Ok(bytes) => read_reply(&bytes, is_write),
+            Err(CallError::Unreachable { sent: true, .. }) if is_write => {
+                Err(ShardError::OutcomeUnknown)
+            }
+            Err(CallError::Unreachable { .. } | CallError::UnknownNode { .. }) => {
+                Err(ShardError::Unreachable)
+            }
+        }
+    }
+
+    /// Ends when the replica here hears of another leader than `node`: an answer from there will not
+    /// come. Never ends if there is no replica here.
+    async fn led_elsewhere(&self, shard: &ShardDescriptor, node: NodeId) {
+        let at_first = self.heard_leader(shard);
+        loop {
+            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+            if is_news(at_first, self.heard_leader(shard), node) {
+                return;
+            }
+        }
+    }
+
+    fn heard_leader(&self, shard: &ShardDescriptor) -> Option<NodeId> {
+        let replica = self.host.replica(shard.shard_id)?;
+        replica.leader().map(|leader| leader.node_id)
+    }
+}
+
+/// Whether another node than `asked` leads by now. Who was heard to lead when `asked` was chosen is
+/// none: that one was passed over for a reason.
+fn is_news(at_first: Option<NodeId>, now: Option<NodeId>, asked: NodeId) -> bool {
+    now.is_some_and(|leader| leader != asked && Some(leader) != at_first)
+}
+
+/// How long one try may take. A node that is silent must leave time to ask another one: a try has a
+/// share of what is left. It has more where another node could do nothing in the rest.
+fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
+    match request {
+        // It counts rows first.
+        ShardRequest::Split { .. } => left.min(SPLIT_TIMEOUT),
+        ShardRequest::Merge(_) => left.min(TRY_TIMEOUT),
+        // A leader here is never silent, only slow.
+        ShardRequest::Write { .. } | ShardRequest::Tick { .. } if is_slow => left.min(TRY_TIMEOUT),
+        ShardRequest::Nearest(_) if may_read_all(request) => left,
+        ShardRequest::Write { .. }
+        | ShardRequest::Tick { .. }
+        | ShardRequest::Get { .. }
+        | ShardRequest::GetFeatureMap { .. }
+        | ShardRequest::List(_)
+        | ShardRequest::Nearest(_) => share(left),
+    }
+}
+
+/// How long to wait for a node that may work for `time`, if so many bytes go there and back: elsewhere they
+/// would begin anew. Beyond `time` at most half of what is left, because the node may be silent.
+fn with_sending(time: Duration, bytes: usize, left: Duration) -> Duration {
+    time.max((time + limits::sending_time(bytes)).min(left / 2))
+}
+
+/// Bytes that an answer may have, if it may be a large one.
+fn answer_bytes(request: &ShardRequest) -> usize {
+    let is_map = matches!(request, ShardRequest::GetFeatureMap { .. });
+    if is_map { limits::FEATURE_MAP_BYTES_MAX } else { 0 }
+}
+
+/// Half of the time that is left, within bounds.
+pub(crate) fn share(left: Duration) -> Duration {
+    (left / 2).clamp(TRY_TIMEOUT_MIN, TRY_TIMEOUT).min(left)
+}
+
+/// Whether it looks at records until enough of them pass a filter. It cannot go on elsewhere.
+fn may_read_all(request: &ShardRequest) -> bool {
+    matches!(request, ShardRequest::Nearest(query) if !query.filter.is_empty())
+}
+
+/// What another node answered.
+fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
+    match protocol::decode::<NodeReply>(bytes) {
+        Ok(NodeReply::Shard(reply)) => reply,
+        Ok(
+            NodeReply::Status(_)
+            | NodeReply::BallastReleased(_)
+            | NodeReply::Operated(_)
+            | NodeReply::Digested(_)
+            | NodeReply::IsRenewing(_),
+        ) => Err(misunderstood("something else for a shard's answer")),
+        // The other node may have acted: only its words were not understood.
+        Err(_) if is_write => Err(ShardError::OutcomeUnknown),
+        Err(error) => Err(misunderstood(&error.to_string())),
+    }
+}
+
+fn misunderstood(reason: &str) -> ShardError {
+    ShardError::Misunderstood { reason: reason.to_owned() }
+}
+
+impl Default for Tries {
+    fn default() -> Self {
+        Self { unknown: false, is_slow: false, failed: Vec::new(), last: None, pause: PAUSE_MIN }
+    }
+}
+
+impl Tries {
+    /// Begins another round after a pause.
+    async fn start_round(&mut self, deadline: &Deadline) {
+        tokio::time::sleep(self.pause.min(deadline.remaining())).await;
+        self.pause = (2 * self.pause).min(PAUSE_MAX);
+        self.failed.clear();
+    }
+
+    /// Keeps the error that tells most: that of a node that answered.
+    fn note(&mut self, error: ShardError) {
+        let tells_little = matches!(error, ShardError::Unreachable | ShardError::NoReplica);
+        if self.last.is_none() || !tells_little {
+            self.last = Some(error);
+        }
+    }
+
+    fn into_error(self, is_write: bool) -> ShardError {
+        if self.unknown && is_write {
+            return ShardError::OutcomeUnknown;
+        }
+        self.last.unwrap_or(ShardError::TimeUp)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
+    use anchorhold_model::{AccountNumber, AnchorId, KeyRange, Pose, RequestId, Space};
+    use anchorhold_proto::convert::FilterSpec;
+
+    use super::*;
+    use crate::protocol::NearestQuery;
+
+    fn tries(unknown: bool) -> Tries {
+        Tries { unknown, ..Tries::default() }
+    }
+
+    #[test]
+    fn a_write_that_may_have_happened_never_ends_in_an_error_that_says_it_did_not() {
+        let mut tries = tries(true);
+        tries.note(ShardError::NoLeader);
+        assert_eq!(tries.into_error(true), ShardError::OutcomeUnknown);
+    }
+
+    #[test]
+    fn an_answer_is_not_waited_for_when_another_leader_is_heard_of() {
+        let [asked, before, other] = [1, 2, 3].map(NodeId);
+        assert!(is_news(Some(asked), Some(other), asked));
+        // A node that has just started had heard of nobody.
+        assert!(is_news(None, Some(other), asked));
+        assert!(is_news(Some(before), Some(other), asked));
+        for now in [None, Some(asked), Some(before)] {
+            assert!(!is_news(Some(before), now, asked), "{now:?}");
+        }
+    }
+
+    #[test]
+    fn a_silent_node_leaves_time_for_another_one() {
+        let secs = Duration::from_secs;
+        let tick = ShardRequest::Tick { due: anchorhold_model::Timestamp(0) };
+        let tried = |left| try_time(&tick, false, left);
+        assert_eq!([tried(secs(2)), tried(secs(60))], [secs(1), TRY_TIMEOUT]);
+        // In the end one try has the rest, instead of ever more tries having ever less.
+        assert_eq!(tried(TRY_TIMEOUT_MIN), TRY_TIMEOUT_MIN);
+        assert_eq!(tried(Duration::from_millis(9)), Duration::from_millis(9));
+        assert_eq!(try_time(&tick, true, secs(2)), secs(2));
+    }
+
+    #[test]
+    fn what_is_large_has_the_time_to_get_through() {
+        let secs = Duration::from_secs;
+        assert_eq!(with_sending(TRY_TIMEOUT, 1 << 20, secs(60)), TRY_TIMEOUT + secs(8));
+        assert_eq!(with_sending(TRY_TIMEOUT, 1 << 20, secs(10)), secs(5));
+        assert_eq!(with_sending(TRY_TIMEOUT, 1 << 20, secs(2)), TRY_TIMEOUT);
+        let point = GeoPoint::new(52.5, 13.4, 80.0).unwrap();
+        let pose = Pose::Geo { point, orientation: Orientation::IDENTITY };
+        let id = AnchorId::derive(AccountNumber(1), &pose, RequestId(1), 0, 0);
+        let read = Read { level: Level::Local, at_least: None };
+        let map = ShardRequest::GetFeatureMap { id, read };
+        assert_eq!(answer_bytes(&map), 1 << 20);
+    }
+
+    #[test]
+    fn only_a_search_that_may_read_every_record_has_all_of_the_time() {
+        let search = |tags_all: &[&str]| {
+            ShardRequest::Nearest(NearestQuery {
+                keys: KeyRange::FULL,
+                space: Space::Earth,
+                position: Ecef::new([0.0; 3]),
+                k: 1,
+                distance_m_max: f64::INFINITY,
+                filter: FilterSpec {
+                    tags_all: tags_all.iter().map(|tag| (*tag).to_owned()).collect(),
+                    ..FilterSpec::default()
+                },
+                read: Read { level: Level::Local, at_least: None },
+            })
+        };
+        let left = Duration::from_secs(30);
+        assert_eq!(try_time(&search(&["door"]), false, left), left);
+        assert_eq!(try_time(&search(&[]), false, left), TRY_TIMEOUT);
+    }
+
+    #[test]
+    fn the_error_of_a_node_that_answered_tells_more_than_silence() {
+        let mut tries = tries(false);
+        tries.note(ShardError::NoLeader);
+        tries.note(ShardError::Unreachable);
+        assert_eq!(tries.into_error(false), ShardError::NoLeader);
+        assert_eq!(self::tries(false).into_error(true), ShardError::TimeUp);
+    }
+}
