@@ -4,6 +4,9 @@
 //! is meant, with its keys: a second terminal just works. When none runs, a node on the default
 //! port of this machine.
 
+pub(crate) mod lookup;
+pub(crate) mod signal;
+
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -189,7 +189,7 @@ fn open_log(dir: &Path) -> anyhow::Result<InspectedLog> {
     open(dir)?.log()?.map_err(|damage| damaged(&damage))
 }
 
-fn no_shard(shard: u64) -> Failure {
+pub(super) fn no_shard(shard: u64) -> Failure {
     Failure::new(Exit::NotFound, format!("the log has no shard {shard}"), "`debug log ls`")
 }
 
@@ -271,7 +271,7 @@ async fn state_verify(dir: &Path, scratch: &Path, output: Format) -> anyhow::Res
     // The node cannot start meanwhile.
     let _inspection = open(dir)?;
     // Heard from now on: an end before its time would leave the copy behind.
-    let stop = crate::demo::stop_signal()?;
+    let stop = crate::context::signal::stop_signal()?;
     let scratch = Scratch::new(scratch)?;
     let own = std::env::current_exe().context("cannot find this binary")?;
     let mut check = Command::new(own)

@@ -15,6 +15,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
+use crate::context::signal::stop_signal;
 use crate::exit::{Exit, Failure};
 use crate::import::rows::FileFormat;
 use crate::import::scan::{Scan, scan};
@@ -227,25 +228,6 @@ fn describe(event: &Event) -> String {
         }
         Event::Started { node } => format!("node {node} is started"),
     }
-}
-
-/// Completes when the command shall end: at Ctrl-C, SIGTERM, or when its terminal is closed. Heard from
-/// this call on: these signals no longer end the process.
-///
-/// # Errors
-/// If they cannot be listened to.
-pub(crate) fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hang_up = signal(SignalKind::hangup())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hang_up.recv() => {}
-        }
-    })
 }
 
 /// The world's airports, which ship with this binary.

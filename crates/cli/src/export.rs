@@ -16,7 +16,7 @@ use crate::import::rows::FileFormat;
 use crate::map_dir::MapDir;
 use crate::output::thousands;
 use crate::query::{FilterArgs, ReadLevel};
-use crate::record::{AnchorRecord, Mapping};
+use crate::record::{AnchorRecord, COLUMNS, Mapping};
 
 /// `anchorhold export`.
 #[derive(Args, Debug)]
@@ -41,31 +41,6 @@ pub(crate) struct ExportArgs {
 
 /// Feature maps fetched at once.
 const MAPS_AT_ONCE: usize = 8;
-
-/// Columns of an exported CSV file.
-pub(crate) const COLUMNS: [&str; 21] = [
-    "id",
-    "latitude",
-    "longitude",
-    "height_m",
-    "space",
-    "x_m",
-    "y_m",
-    "z_m",
-    "orientation",
-    "feature_map",
-    "horizontal_accuracy_m",
-    "vertical_accuracy_m",
-    "tags",
-    "properties",
-    "quality",
-    "creator",
-    "create_time",
-    "update_time",
-    "expire_time",
-    "etag",
-    "revision",
-];
 
 /// Runs `anchorhold export`.
 ///

@@ -449,7 +449,7 @@ impl Imported {
 }
 
 /// The request id of one part of an import: the same for the same file, mapping and part.
-fn request_id(digest: &[u8; 32], part: &str, number: u64) -> RequestId {
+pub(super) fn request_id(digest: &[u8; 32], part: &str, number: u64) -> RequestId {
     let mut hasher = Sha256::new();
     hasher.update(b"anchorhold import 1\0");
     hasher.update(digest);
@@ -462,7 +462,7 @@ fn request_id(digest: &[u8; 32], part: &str, number: u64) -> RequestId {
 }
 
 /// A request id as the wire has it.
-fn uuid_text(request_id: RequestId) -> String {
+pub(super) fn uuid_text(request_id: RequestId) -> String {
     let text = format!("{:032x}", request_id.0);
     let [a, b, c, d, e] = [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &text[part]);
     format!("{a}-{b}-{c}-{d}-{e}")
@@ -471,10 +471,10 @@ fn uuid_text(request_id: RequestId) -> String {
 /// A batch of rows: what one request creates.
 #[derive(Clone, Debug)]
 pub(crate) struct Batch {
-    number: u64,
-    anchors: Vec<v1::Anchor>,
+    pub(super) number: u64,
+    pub(super) anchors: Vec<v1::Anchor>,
     /// Where each row stands in the file.
-    lines: Vec<u64>,
+    pub(super) lines: Vec<u64>,
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use anchorhold_model::NodeId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::context::{ClientArgs, Context, seconds};
+use crate::context::{ClientArgs, Context, lookup, seconds};
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Format, bytes, thousands};
 use crate::placing;
@@ -262,7 +262,7 @@ struct ReleasedView {
 }
 
 async fn release_ballast(context: &Context, node: &str) -> anyhow::Result<()> {
-    let node_id = placing::node_id(&context.admin()?, node).await?;
+    let node_id = lookup::node_id(&context.admin()?, node).await?;
     let request = admin_v1::ReleaseBallastRequest { node_id };
     let bytes_released = context.admin()?.release_ballast(request).await?.bytes_released;
     let view = ReleasedView { node_id, bytes_released };

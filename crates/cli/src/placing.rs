@@ -12,11 +12,11 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::context::lookup::{self, node_id};
 use crate::context::{ClientArgs, Context};
 use crate::exit::{Exit, Failure};
 use crate::output::{self, bytes};
 use crate::progress::Progress;
-use crate::shard;
 
 /// How often a change that is waited for is looked at.
 const CHANGE_POLL: Duration = Duration::from_millis(200);
@@ -176,29 +176,6 @@ struct HeadroomView {
     disk_permille: u64,
     shard_ids_at_risk: Vec<u64>,
     risks: Vec<String>,
-}
-
-/// The id that a node is shown by.
-///
-/// # Errors
-/// If no node has it.
-pub(crate) async fn node_id(admin: &AdminClient, node: &str) -> anyhow::Result<u64> {
-    Ok(find_node(admin, node).await?.node_id)
-}
-
-/// The node that is meant by an id.
-///
-/// # Errors
-/// If there is none, or the cluster does not answer.
-pub(crate) async fn find_node(admin: &AdminClient, node: &str) -> anyhow::Result<admin_v1::Node> {
-    let nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes;
-    let is_meant = |known: &admin_v1::Node| {
-        NodeId(known.node_id).to_string() == node || known.node_id.to_string() == node
-    };
-    nodes.into_iter().filter(is_meant).min_by_key(|known| known.node_id).ok_or_else(|| {
-        let problem = format!("there is no node {node}");
-        Failure::new(Exit::NotFound, problem, "`anchorhold node list` shows their ids").into()
-    })
 }
 
 /// Runs `node drain`; with `wait` until it leads nothing.
@@ -402,7 +379,7 @@ pub(crate) async fn transfer(
     wait: bool,
 ) -> anyhow::Result<()> {
     let admin = context.admin()?;
-    let (shard_id, node_id) = (shard::shard_id(&admin, shard).await?, node_id(&admin, to).await?);
+    let (shard_id, node_id) = (lookup::shard_id(&admin, shard).await?, node_id(&admin, to).await?);
     admin.transfer_shard(admin_v1::TransferShardRequest { shard_id, node_id }).await?;
     let (shard, node) = (ShardId(shard_id), NodeId(node_id));
     if wait {
@@ -431,7 +408,7 @@ pub(crate) async fn move_replica(
     wait: bool,
 ) -> anyhow::Result<()> {
     let admin = context.admin()?;
-    let shard_id = shard::shard_id(&admin, shard).await?;
+    let shard_id = lookup::shard_id(&admin, shard).await?;
     let (from_node_id, to_node_id) = (node_id(&admin, from).await?, node_id(&admin, to).await?);
     let request = admin_v1::MoveShardRequest { shard_id, from_node_id, to_node_id };
     admin.move_shard(request).await?;
@@ -467,7 +444,7 @@ fn given_up(what: String) -> anyhow::Error {
 /// As the cluster says; also if the change is given up while it is waited for.
 pub(crate) async fn merge(context: &Context, shard: &str, wait: bool) -> anyhow::Result<()> {
     let admin = context.admin()?;
-    let shard_id = shard::shard_id(&admin, shard).await?;
+    let shard_id = lookup::shard_id(&admin, shard).await?;
     let request = admin_v1::MergeShardRequest { shard_id };
     let into_shard_id = admin.merge_shard(request).await?.into_shard_id;
     let (shard, into) = (ShardId(shard_id), ShardId(into_shard_id));
@@ -514,7 +491,7 @@ async fn wait_for_merge(admin: &AdminClient, shard_id: u64) -> anyhow::Result<bo
         let operators = admin.list_operators(admin_v1::ListOperatorsRequest {}).await?.operators;
         let under_way = operators.iter().find(|one| one.shard_id == shard_id);
         if under_way.is_none()
-            && shard::shard_id(admin, &ShardId(shard_id).to_string()).await.is_err()
+            && lookup::shard_id(admin, &ShardId(shard_id).to_string()).await.is_err()
         {
             return Ok(true);
         }
@@ -588,7 +565,7 @@ pub(crate) async fn operator(args: OperatorArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
     let admin = context.admin()?;
     if let OperatorCommand::Cancel { shard } = args.command {
-        let shard_id = shard::shard_id(&admin, &shard).await?;
+        let shard_id = lookup::shard_id(&admin, &shard).await?;
         let request = admin_v1::CancelOperatorRequest { shard_id };
         let canceled = admin.cancel_operator(request).await?.canceled;
         let view = CancelView { shard_id, canceled };

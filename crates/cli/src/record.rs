@@ -11,6 +11,31 @@ use anchorhold_proto::{limits, v1};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// Columns of an exported CSV file.
+pub(crate) const COLUMNS: [&str; 21] = [
+    "id",
+    "latitude",
+    "longitude",
+    "height_m",
+    "space",
+    "x_m",
+    "y_m",
+    "z_m",
+    "orientation",
+    "feature_map",
+    "horizontal_accuracy_m",
+    "vertical_accuracy_m",
+    "tags",
+    "properties",
+    "quality",
+    "creator",
+    "create_time",
+    "update_time",
+    "expire_time",
+    "etag",
+    "revision",
+];
+
 /// What a named field means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Field {

@@ -1,12 +1,12 @@
 //! `anchorhold shard list|show|split`. What moves replicas and leaders: `placing`.
 
-use anchorhold_client::{AdminClient, admin_v1, v1};
+use anchorhold_client::{admin_v1, v1};
 use anchorhold_model::{Key, NodeId, ReplicaId, ShardId};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::context::lookup::{all, find};
 use crate::context::{ClientArgs, Context};
-use crate::exit::{Exit, Failure};
 use crate::output::{self, bytes, thousands};
 use crate::placing::{self, OperatorView, RefusalView};
 
@@ -188,43 +188,6 @@ fn parse_key(text: &str) -> anyhow::Result<Key> {
     key.map(Key).ok_or_else(|| {
         anyhow::anyhow!("{text:?} is no key: give an anchor's id or 32 hexadecimal digits")
     })
-}
-
-/// The shard that is shown so.
-///
-/// # Errors
-/// If there is none.
-async fn find(admin: &AdminClient, shard: &str) -> anyhow::Result<admin_v1::Shard> {
-    let shards = all(admin, 0).await?;
-    let is_meant = |known: &admin_v1::Shard| {
-        ShardId(known.shard_id).to_string() == shard || known.shard_id.to_string() == shard
-    };
-    shards.into_iter().find(is_meant).ok_or_else(|| {
-        let next = "`anchorhold shard list` shows their ids";
-        Failure::new(Exit::NotFound, format!("there is no shard {shard}"), next).into()
-    })
-}
-
-/// The id of the shard that is shown so.
-///
-/// # Errors
-/// If there is none.
-pub(crate) async fn shard_id(admin: &AdminClient, shard: &str) -> anyhow::Result<u64> {
-    Ok(find(admin, shard).await?.shard_id)
-}
-
-async fn all(admin: &AdminClient, account: u32) -> anyhow::Result<Vec<admin_v1::Shard>> {
-    let mut request =
-        admin_v1::ListShardsRequest { account, page_size: 1_000, ..Default::default() };
-    let mut shards = Vec::new();
-    loop {
-        let page = admin.list_shards(request.clone()).await?;
-        shards.extend(page.shards);
-        if page.next_page_token.is_empty() {
-            return Ok(shards);
-        }
-        request.page_token = page.next_page_token;
-    }
 }
 
 async fn list(context: &Context, account: u32) -> anyhow::Result<()> {

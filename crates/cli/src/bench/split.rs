@@ -97,7 +97,7 @@ pub(crate) async fn run(
         admin.update_scheduler(admin_v1::UpdateSchedulerRequest { scheduler }).await
     };
     // Heard from now on: an end before its time would leave the scheduler paused.
-    let stop = crate::demo::stop_signal()?;
+    let stop = crate::context::signal::stop_signal()?;
     // A shard of that size is about to be split anyway: not while it is measured.
     set(true).await?;
     let measured = tokio::select! {

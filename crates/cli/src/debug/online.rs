@@ -11,8 +11,8 @@ use super::views::{
     print_entries, print_groups, print_snapshots,
 };
 use crate::context::Context;
+use crate::context::lookup;
 use crate::output::Format;
-use crate::placing;
 use crate::progress::Progress;
 
 /// How long one call may take: as long as a node lets it.
@@ -36,7 +36,7 @@ impl Online {
         node: &str,
         bytes_per_second: u64,
     ) -> anyhow::Result<Self> {
-        let known = placing::find_node(&context.admin()?, node).await?;
+        let known = lookup::find_node(&context.admin()?, node).await?;
         let admin = context.admin_of(known.client_address)?.with_deadline(CALL_DURATION);
         Ok(Self { admin, bytes_per_second })
     }

@@ -15,8 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::export::COLUMNS;
-use crate::record::{Field, Mapping};
+use crate::record::{COLUMNS, Field, Mapping};
 
 /// A file format for anchors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -1,0 +1,66 @@
+//! Finds the shard or the node that a command-line argument names.
+
+use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_model::{NodeId, ShardId};
+
+use crate::exit::{Exit, Failure};
+
+/// The shard that is shown so.
+///
+/// # Errors
+/// If there is none.
+pub(crate) async fn find(admin: &AdminClient, shard: &str) -> anyhow::Result<admin_v1::Shard> {
+    let shards = all(admin, 0).await?;
+    let is_meant = |known: &admin_v1::Shard| {
+        ShardId(known.shard_id).to_string() == shard || known.shard_id.to_string() == shard
+    };
+    shards.into_iter().find(is_meant).ok_or_else(|| {
+        let next = "`anchorhold shard list` shows their ids";
+        Failure::new(Exit::NotFound, format!("there is no shard {shard}"), next).into()
+    })
+}
+
+/// The id of the shard that is shown so.
+///
+/// # Errors
+/// If there is none.
+pub(crate) async fn shard_id(admin: &AdminClient, shard: &str) -> anyhow::Result<u64> {
+    Ok(find(admin, shard).await?.shard_id)
+}
+
+pub(crate) async fn all(admin: &AdminClient, account: u32) -> anyhow::Result<Vec<admin_v1::Shard>> {
+    let mut request =
+        admin_v1::ListShardsRequest { account, page_size: 1_000, ..Default::default() };
+    let mut shards = Vec::new();
+    loop {
+        let page = admin.list_shards(request.clone()).await?;
+        shards.extend(page.shards);
+        if page.next_page_token.is_empty() {
+            return Ok(shards);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+/// The id that a node is shown by.
+///
+/// # Errors
+/// If no node has it.
+pub(crate) async fn node_id(admin: &AdminClient, node: &str) -> anyhow::Result<u64> {
+    Ok(find_node(admin, node).await?.node_id)
+}
+
+/// The node that is meant by an id.
+///
+/// # Errors
+/// If there is none, or the cluster does not answer.
+pub(crate) async fn find_node(admin: &AdminClient, node: &str) -> anyhow::Result<admin_v1::Node> {
+    let nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes;
+    let is_meant = |known: &admin_v1::Node| {
+        NodeId(known.node_id).to_string() == node || known.node_id.to_string() == node
+    };
+    nodes.into_iter().filter(is_meant).min_by_key(|known| known.node_id).ok_or_else(|| {
+        let problem = format!("there is no node {node}");
+        Failure::new(Exit::NotFound, problem, "`anchorhold node list` shows their ids").into()
+    })
+}
