@@ -1,16 +1,21 @@
 //! `anchorhold anchor put|get|list|rm|map`.
 
+mod feature_map;
+pub(crate) mod locate;
+pub(crate) mod query;
+pub(crate) mod record;
+
 use anchorhold_client::v1;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use self::feature_map::MapCommand;
+use self::query::{FilterArgs, Point, ReadLevel, Rectangle, pair};
+use self::record::{AnchorRecord, Mapping};
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, thousands};
 use crate::context::{ClientArgs, Context};
-use crate::exit::{Exit, Failure};
-use crate::feature_map::{self, MapCommand};
-use crate::output::{self, thousands};
-use crate::query::{FilterArgs, Point, ReadLevel, Rectangle, pair};
-use crate::record::{AnchorRecord, Mapping};
 
 /// `anchorhold anchor`.
 #[derive(Args, Debug)]

@@ -12,10 +12,10 @@ use clap::{Args, Subcommand};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use crate::anchor::query::ReadLevel;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output;
 use crate::context::{ClientArgs, Context, seconds};
-use crate::exit::{Exit, Failure};
-use crate::output;
-use crate::query::ReadLevel;
 
 mod load;
 mod node_counters;

@@ -15,8 +15,8 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 
 use self::interrupt::Interrupt;
-use crate::exit::{Exit, Failure};
-use crate::output::{self, Format};
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format};
 
 /// What the exit codes of all these commands say, for `--help`.
 const EXIT_CODES: &str = "\

@@ -4,7 +4,11 @@
 //! is meant, with its keys: a second terminal just works. When none runs, a node on the default
 //! port of this machine.
 
+pub(crate) mod demo_pointer;
+pub(crate) mod exit;
 pub(crate) mod lookup;
+pub(crate) mod output;
+pub(crate) mod progress;
 pub(crate) mod signal;
 
 use std::ffi::OsStr;
@@ -16,9 +20,8 @@ use anchorhold_cluster::{ClusterState, StateFile};
 use anyhow::Context as _;
 use clap::Args;
 
-use crate::demo::pointer;
-use crate::exit::{Exit, Failure};
-use crate::output::Format;
+use self::exit::{Exit, Failure};
+use self::output::Format;
 
 /// Flags of every command that talks to a cluster.
 #[derive(Args, Clone, Debug)]
@@ -274,7 +277,7 @@ pub(crate) fn find_demo(named: Option<&Path>) -> anyhow::Result<StateFile> {
     };
     let data_dir = match named {
         Some(data_dir) => data_dir.to_owned(),
-        None => pointer::read().ok_or_else(|| none("no demo runs here".to_owned()))?,
+        None => demo_pointer::read().ok_or_else(|| none("no demo runs here".to_owned()))?,
     };
     let file = StateFile::of(&data_dir);
     match file.read()? {

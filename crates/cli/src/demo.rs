@@ -15,18 +15,18 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
+use crate::anchor::locate::Found;
+use crate::anchor::record::Mapping;
+use crate::context::demo_pointer;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{print_text, tell, thousands};
+use crate::context::progress::Progress;
 use crate::context::signal::stop_signal;
-use crate::exit::{Exit, Failure};
-use crate::import::rows::FileFormat;
-use crate::import::scan::{Scan, scan};
-use crate::import::send::Sender;
-use crate::import::{Source, account_of};
-use crate::locate::Found;
-use crate::output::{print_text, tell, thousands};
-use crate::progress::Progress;
-use crate::record::Mapping;
+use crate::transfer::import::{Source, account_of};
+use crate::transfer::rows::FileFormat;
+use crate::transfer::send::Sender;
+use crate::transfer::validate::{Scan, scan};
 
-pub(crate) mod pointer;
 mod banner;
 mod loading;
 mod proof;
@@ -110,7 +110,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
 
 async fn start_and_show(args: DemoArgs) -> anyhow::Result<()> {
     let mut demo = start(&args).await?;
-    let pointer = pointer::Pointer::set(demo.cluster.data_dir())
+    let pointer = demo_pointer::Pointer::set(demo.cluster.data_dir())
         .inspect_err(|error| tell(&format!("a second terminal needs --demo: {error:#}")))
         .ok();
     let found = demo.first_query().await?;

@@ -10,29 +10,20 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-mod account;
+use crate::admin::{account, cluster, placement, plan, shard};
+use crate::anchor::locate;
+use crate::context::{exit, output};
+use crate::node::{debug, start};
+use crate::transfer::{export, import};
+
+mod admin;
 mod anchor;
 mod bench;
 mod chaos;
-mod compare;
 mod context;
-mod debug;
 mod demo;
-mod exit;
-mod export;
-mod feature_map;
-mod import;
-mod locate;
-mod map_dir;
-mod operate;
-mod output;
-mod placing;
-mod plan;
-mod progress;
-mod query;
-mod record;
-mod shard;
-mod start;
+mod node;
+mod transfer;
 
 /// A node makes and drops many small messages a second on all threads: with glibc's allocator a
 /// quarter of its time under a write load went into that.
@@ -60,17 +51,17 @@ enum Command {
     /// Run one node
     Start(Box<start::StartArgs>),
     /// Show how the cluster is
-    Cluster(operate::ClusterArgs),
+    Cluster(cluster::ClusterArgs),
     /// List and drain zones, and kill and start those of the demo
-    Zone(operate::ZoneArgs),
+    Zone(cluster::ZoneArgs),
     /// List nodes, let them rest or leave, ask what keeps them
-    Node(operate::NodeArgs),
+    Node(cluster::NodeArgs),
     /// List shards, move their replicas and leaders
     Shard(shard::ShardArgs),
     /// List and cancel the changes of shards that are under way
-    Operator(placing::OperatorArgs),
+    Operator(placement::OperatorArgs),
     /// Say whether the cluster moves replicas and leaders by itself
-    Scheduler(placing::SchedulerArgs),
+    Scheduler(placement::SchedulerArgs),
     /// Create and list accounts, make and revoke their keys
     Account(account::AccountArgs),
     /// Create, show, list and remove anchors
@@ -125,12 +116,12 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Demo(args) => demo::run(args).await,
         Command::Start(args) => start::run(*args).await,
-        Command::Cluster(args) => operate::cluster(args).await,
-        Command::Zone(args) => operate::zone(args).await,
-        Command::Node(args) => operate::node(args).await,
+        Command::Cluster(args) => cluster::cluster(args).await,
+        Command::Zone(args) => cluster::zone(args).await,
+        Command::Node(args) => cluster::node(args).await,
         Command::Shard(args) => shard::run(args).await,
-        Command::Operator(args) => placing::operator(args).await,
-        Command::Scheduler(args) => placing::scheduler(args).await,
+        Command::Operator(args) => placement::operator(args).await,
+        Command::Scheduler(args) => placement::scheduler(args).await,
         Command::Account(args) => account::run(args).await,
         Command::Anchor(args) => anchor::run(args).await,
         Command::Locate(args) => locate::run(args).await,

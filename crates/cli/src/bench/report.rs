@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::bench::load::Measurement;
 use crate::bench::node_counters::NodeCounters;
-use crate::output::{facts, thousands};
+use crate::context::output::{facts, thousands};
 
 /// What a benchmark found.
 #[derive(Debug, Serialize)]

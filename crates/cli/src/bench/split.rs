@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::bench::load::{self, Load};
 use crate::bench::{count_written, random_anchor, text};
 use crate::context::Context;
-use crate::output::{self, facts, thousands};
+use crate::context::output::{self, facts, thousands};
 
 /// Anchors sent together while the shard is filled.
 const FILL_BATCH: usize = 1_000;

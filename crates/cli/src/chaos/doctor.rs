@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 
-use crate::output::{self, Format};
+use crate::context::output::{self, Format};
 
 /// Flags of `chaos doctor`.
 #[derive(Args, Debug)]
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn harness_and_node_mean_the_same_by_a_control_file() {
         use anchorhold_chaos::control;
-        use anchorhold_server::chaos;
+        use anchorhold_server::node::fault_injection;
 
         let wanted = control::Wanted {
             generation: 1,
@@ -122,9 +122,9 @@ mod tests {
             ends_at: "log.durable".to_owned(),
         };
         let text = serde_json::to_string(&wanted).unwrap();
-        let read: chaos::Wanted = serde_json::from_str(&text).unwrap();
+        let read: fault_injection::Wanted = serde_json::from_str(&text).unwrap();
         assert_eq!(serde_json::to_value(&read).unwrap(), serde_json::to_value(&wanted).unwrap());
-        assert_eq!(control::CONTROL_VARIABLE, chaos::CONTROL_VARIABLE);
-        assert_eq!(control::FAILPOINT, chaos::FAILPOINT);
+        assert_eq!(control::CONTROL_VARIABLE, fault_injection::CONTROL_VARIABLE);
+        assert_eq!(control::FAILPOINT, fault_injection::FAILPOINT);
     }
 }

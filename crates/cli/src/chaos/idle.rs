@@ -5,9 +5,9 @@ use anyhow::Context as _;
 use clap::Args;
 
 use super::interrupt::Interrupt;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format};
 use crate::context::seconds;
-use crate::exit::{Exit, Failure};
-use crate::output::{self, Format};
 
 /// Flags of `chaos idle`.
 #[derive(Args, Debug)]

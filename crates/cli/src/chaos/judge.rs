@@ -8,7 +8,7 @@ use anchorhold_chaos::report::{InvariantState, Report};
 use anchorhold_chaos::run_directory::RunDirectory;
 use clap::Args;
 
-use crate::output::{self, Format};
+use crate::context::output::{self, Format};
 
 /// Flags of `chaos check`.
 #[derive(Args, Debug)]

@@ -9,8 +9,8 @@ use clap::Args;
 
 use super::interrupt::Interrupt;
 use super::run::{self, HowArgs};
-use crate::exit::{Exit, Failure};
-use crate::output;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output;
 
 /// Flags of `chaos mutants`.
 #[derive(Args, Debug)]

@@ -18,8 +18,8 @@ use clap::Args;
 
 use super::interrupt::Interrupt;
 use super::{doctor, sum};
-use crate::exit::{Exit, Failure};
-use crate::output;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output;
 
 /// Flags of `chaos run`.
 #[derive(Args, Debug)]

@@ -9,7 +9,7 @@ use anchorhold_chaos::run_directory::RunDirectory;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 
-use crate::output::{self, Format};
+use crate::context::output::{self, Format};
 
 /// Flags of `chaos sum`.
 #[derive(Args, Debug)]

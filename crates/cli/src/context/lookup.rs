@@ -3,7 +3,7 @@
 use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_model::{NodeId, ShardId};
 
-use crate::exit::{Exit, Failure};
+use crate::context::exit::{Exit, Failure};
 
 /// The shard that is shown so.
 ///

@@ -1,8 +1,8 @@
 //! What the demo says when it is ready: where everything is, an answer, and what to try.
 
 use super::Demo;
-use crate::locate::Found;
-use crate::output::{facts, print_text, table, thousands};
+use crate::anchor::locate::Found;
+use crate::context::output::{facts, print_text, table, thousands};
 
 /// Prints where everything is, and a first answer.
 ///

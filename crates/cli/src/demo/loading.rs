@@ -1,7 +1,7 @@
 //! From a running cluster to one with anchors in it.
 
 use super::*;
-use crate::import::ledger::Ledger;
+use crate::transfer::checkpoint::Ledger;
 
 /// The account's name.
 const ACCOUNT: &str = "demo";
@@ -39,7 +39,8 @@ pub(super) async fn load(cluster: ProcessCluster, args: &DemoArgs) -> anyhow::Re
     let api_key = account(&cluster, &admin).await?;
     let client = Client::connect(config(api_key)).await?;
     let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
-    let identity = crate::import::identity(info.cluster_id, account_of(&client)?, &scanned);
+    let identity =
+        crate::transfer::import::identity(info.cluster_id, account_of(&client)?, &scanned);
     // One for each file: another one adds to what is there.
     let name = format!("anchors-{}.progress", identity.digest.get(..8).unwrap_or_default());
     let mut ledger = Ledger::open(&cluster.data_dir().join(name), &identity)?;
@@ -112,7 +113,7 @@ async fn another_key(admin: &AdminClient) -> anyhow::Result<String> {
 /// Cuts the account where the anchors are, unless it holds some already.
 async fn lay_out(admin: &AdminClient, client: &Client, scanned: &Scan) -> anyhow::Result<()> {
     let account = account_of(client)?;
-    match crate::import::cut(admin, account, scanned, SHARDS).await {
+    match crate::transfer::import::cut(admin, account, scanned, SHARDS).await {
         Ok(_) => Ok(()),
         Err(error) if error.reason() == Some(Reason::AccountNotEmpty) => Ok(()),
         Err(error) => Err(error.into()),

@@ -170,7 +170,7 @@ impl Written {
 async fn missing(client: &Client, ids: &[String]) -> anyhow::Result<Vec<String>> {
     let mut missing = Vec::new();
     for batch in ids.chunks(READ_BATCH) {
-        let read = Some(crate::query::ReadLevel::Linearizable.to_wire());
+        let read = Some(crate::anchor::query::ReadLevel::Linearizable.to_wire());
         let mut left: Vec<String> = batch.to_vec();
         let deadline = Instant::now() + CALL_DEADLINE;
         while !left.is_empty() {
@@ -280,7 +280,7 @@ impl Proof {
             ),
             ("zone caught up", format!("{} after its start", milliseconds(self.caught_up))),
         ];
-        print_text(&format!("\n{}", crate::output::facts(&facts)))?;
+        print_text(&format!("\n{}", crate::context::output::facts(&facts)))?;
         for id in self.lost.iter().chain(&self.lost_loaded).take(10) {
             print_text(&format!("lost anchor {id}"))?;
         }

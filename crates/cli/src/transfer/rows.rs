@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::record::{COLUMNS, Field, Mapping};
+use crate::anchor::record::{COLUMNS, Field, Mapping};
 
 /// A file format for anchors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -309,7 +309,7 @@ mod tests {
             let row = row.unwrap();
             match row.anchor {
                 Ok(anchor) => {
-                    let record = crate::record::AnchorRecord::from(anchor);
+                    let record = crate::anchor::record::AnchorRecord::from(anchor);
                     format!("{}: {} {}", row.line, record.position(), record.title())
                 }
                 Err(problem) => format!("{}! {problem}", row.line),
@@ -378,7 +378,7 @@ mod tests {
         };
         let rows = read(FileFormat::Csv, &b"X,Y\n5,6\n"[..], &mapping).unwrap();
         let rows: Vec<Row> = rows.collect::<Result<_, _>>().unwrap();
-        let record = crate::record::AnchorRecord::from(rows[0].anchor.clone().unwrap());
+        let record = crate::anchor::record::AnchorRecord::from(rows[0].anchor.clone().unwrap());
         assert_eq!((record.latitude, record.longitude), (Some(6.0), Some(5.0)));
     }
 

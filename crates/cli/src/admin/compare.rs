@@ -5,9 +5,9 @@ use anchorhold_model::NodeId;
 use serde::Serialize;
 
 use crate::context::Context;
+use crate::context::exit::{Exit, Failure};
 use crate::context::lookup;
-use crate::exit::{Exit, Failure};
-use crate::output::{self, thousands};
+use crate::context::output::{self, thousands};
 
 /// What to do about replicas that differ.
 const NEXT: &str = "One of them is wrong. Keep a copy of its directory, then stop that node, remove \

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, admin_v1 as wire};
-use anchorhold_server::inspect::Damage;
+use anchorhold_server::maintenance::inspect::Damage;
 
-use super::no_shard;
-use super::views::{
+use super::debug::no_shard;
+use super::debug_views::{
     Checked, EntryView, GroupView, LogVerdict, ReplicaView, SnapshotView, StateVerdict, damaged,
     print_entries, print_groups, print_snapshots,
 };
 use crate::context::Context;
 use crate::context::lookup;
-use crate::output::Format;
-use crate::progress::Progress;
+use crate::context::output::Format;
+use crate::context::progress::Progress;
 
 /// How long one call may take: as long as a node lets it.
 const CALL_DURATION: Duration = Duration::from_secs(60);

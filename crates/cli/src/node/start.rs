@@ -3,8 +3,6 @@
 //! The configuration is merged from the file, then `ANCHORHOLD_*` variables, then flags; what
 //! comes later wins. All settings of the file can be given by `--set`.
 
-mod panics;
-
 use std::io::Read as _;
 use std::path::PathBuf;
 
@@ -13,8 +11,9 @@ use anyhow::Context as _;
 use clap::Args;
 use toml::{Table, Value};
 
-use crate::exit::{Exit, Failure};
-use crate::output;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output;
+use crate::node::panics;
 
 /// Flags of `start`.
 #[derive(Args, Debug)]
@@ -98,7 +97,7 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
     anchorhold_server::telemetry::start_logs(config.log_format, &config.log_filter)
         .map_err(|problem| Failure::new(Exit::Usage, problem, ""))?;
     let starting = panics::watch();
-    anchorhold_server::open_files::raise_limit();
+    anchorhold_server::node::open_files::raise_limit();
     let seams = seams()?;
     let mut stop = std::pin::pin!(stop_signal(args.exit_with_stdin)?);
     let node = tokio::select! {
@@ -121,7 +120,7 @@ fn seams() -> anyhow::Result<NodeSeams> {
 /// What the node is built from: this machine, broken on command if there is a control file.
 #[cfg(debug_assertions)]
 fn seams() -> anyhow::Result<NodeSeams> {
-    match std::env::var_os(anchorhold_server::chaos::CONTROL_VARIABLE) {
+    match std::env::var_os(anchorhold_server::node::fault_injection::CONTROL_VARIABLE) {
         Some(file) => NodeSeams::breakable(std::path::Path::new(&file))
             .context("cannot follow the harness's control file"),
         None => Ok(NodeSeams::real()),

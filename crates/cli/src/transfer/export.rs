@@ -11,12 +11,12 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
+use crate::anchor::query::{FilterArgs, ReadLevel};
+use crate::anchor::record::{AnchorRecord, COLUMNS, Mapping};
+use crate::context::output::thousands;
 use crate::context::{ClientArgs, Context};
-use crate::import::rows::FileFormat;
-use crate::map_dir::MapDir;
-use crate::output::thousands;
-use crate::query::{FilterArgs, ReadLevel};
-use crate::record::{AnchorRecord, COLUMNS, Mapping};
+use crate::transfer::map_dir::MapDir;
+use crate::transfer::rows::FileFormat;
 
 /// `anchorhold export`.
 #[derive(Args, Debug)]
@@ -307,7 +307,7 @@ fn feature(record: &AnchorRecord) -> anyhow::Result<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::rows;
+    use crate::transfer::rows;
 
     fn anchors() -> Vec<v1::Anchor> {
         let read = |fields: Value| {

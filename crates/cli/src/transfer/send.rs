@@ -16,11 +16,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::exit::{Exit, Failure};
-use crate::import::ledger::{How, Ledger};
-use crate::import::scan::{Hashed, Scan};
-use crate::import::{BATCH_ROWS, Batch, Source, account_of, request_id, rows, uuid_text};
-use crate::progress::Progress;
+use crate::context::exit::{Exit, Failure};
+use crate::context::progress::Progress;
+use crate::transfer::checkpoint::{How, Ledger};
+use crate::transfer::import::{BATCH_ROWS, Batch, Source, account_of, request_id, uuid_text};
+use crate::transfer::rows;
+use crate::transfer::validate::{Hashed, Scan};
 
 /// Sends the rows of one import.
 #[derive(Clone)]
@@ -455,9 +456,9 @@ fn read_batches(source: &Source, batches: &mpsc::Sender<Batch>) -> anyhow::Resul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::rows::FileFormat;
-    use crate::import::scan::scan;
-    use crate::record::Mapping;
+    use crate::anchor::record::Mapping;
+    use crate::transfer::rows::FileFormat;
+    use crate::transfer::validate::scan;
 
     #[tokio::test]
     async fn batches_hold_the_good_rows_in_order_with_their_lines() {

@@ -4,10 +4,10 @@ use anchorhold_client::v1;
 use clap::Args;
 use serde::Serialize;
 
+use crate::anchor::query::{FilterArgs, Point, ReadLevel, Rectangle};
+use crate::anchor::record::AnchorRecord;
+use crate::context::output;
 use crate::context::{ClientArgs, Context};
-use crate::output;
-use crate::query::{FilterArgs, Point, ReadLevel, Rectangle};
-use crate::record::AnchorRecord;
 
 /// `anchorhold locate`.
 #[derive(Args, Debug)]

@@ -15,10 +15,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::admin::placement;
 use crate::context::ClientArgs;
-use crate::exit::{Exit, Failure};
-use crate::output::{self, Format, bytes, thousands};
-use crate::placing;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format, bytes, thousands};
 
 /// Virtual time between two plans where only the bandwidth limits: long rounds are few.
 const UNLIMITED_ROUND_MS: u64 = 5_000;
@@ -144,7 +144,7 @@ struct EventView {
 /// Exit code 3 if the planner does not come to an end, or its potential rises.
 pub(crate) async fn run(args: &PlanArgs) -> anyhow::Result<()> {
     let args = match &args.command {
-        PlanCommand::Explain(client) => return placing::explain(client).await,
+        PlanCommand::Explain(client) => return placement::explain(client).await,
         PlanCommand::Simulate(args) => args,
     };
     check(args)?;

@@ -1,10 +1,10 @@
 //! What `anchorhold debug` shows, whether it has looked itself or asked a node.
 
-use anchorhold_server::inspect::Damage;
+use anchorhold_server::maintenance::inspect::Damage;
 use serde::{Deserialize, Serialize};
 
-use crate::exit::{Exit, Failure};
-use crate::output::{self, Format, bytes, thousands};
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format, bytes, thousands};
 
 #[derive(Serialize)]
 pub(super) struct GroupView {

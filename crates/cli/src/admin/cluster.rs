@@ -1,5 +1,5 @@
 //! `anchorhold cluster status`, `node list|release-ballast`, `zone list|kill|start`. What moves
-//! replicas and leaders: `placing`.
+//! replicas and leaders: `placement`.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use anchorhold_model::NodeId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::admin::placement;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format, bytes, thousands};
 use crate::context::{ClientArgs, Context, lookup, seconds};
-use crate::exit::{Exit, Failure};
-use crate::output::{self, Format, bytes, thousands};
-use crate::placing;
 
 /// `anchorhold cluster`.
 #[derive(Args, Debug)]
@@ -187,7 +187,7 @@ const ZONE_START_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
     let ClusterCommand::Status { check } = args.command else {
-        return placing::headroom(&context).await;
+        return placement::headroom(&context).await;
     };
     let request = admin_v1::GetClusterStatusRequest {};
     let status = context.admin()?.get_cluster_status(request).await?;
@@ -220,15 +220,15 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<()> {
     match args.command {
         NodeCommand::List => list_nodes(&context).await,
         NodeCommand::ReleaseBallast { node } => release_ballast(&context, &node).await,
-        NodeCommand::Drain { node, wait } => placing::drain(&context, &node, wait).await,
-        NodeCommand::Resume { node } => placing::resume(&context, &node).await,
+        NodeCommand::Drain { node, wait } => placement::drain(&context, &node, wait).await,
+        NodeCommand::Resume { node } => placement::resume(&context, &node).await,
         NodeCommand::Maintenance { node, duration } => {
-            placing::maintain(&context, &node, duration).await
+            placement::maintain(&context, &node, duration).await
         }
         NodeCommand::Decommission { node, wait } => {
-            placing::decommission(&context, &node, wait).await
+            placement::decommission(&context, &node, wait).await
         }
-        NodeCommand::WhyBlocked { node } => placing::why_blocked(&context, &node).await,
+        NodeCommand::WhyBlocked { node } => placement::why_blocked(&context, &node).await,
     }
 }
 
@@ -281,7 +281,7 @@ pub(crate) async fn zone(args: ZoneArgs) -> anyhow::Result<()> {
         ZoneCommand::List => list_zones(&Context::resolve(&args.client)?).await,
         ZoneCommand::Drain { zone, region, wait } => {
             let context = Context::resolve(&args.client)?;
-            placing::drain_zone(&context, &zone, region.as_deref(), wait).await
+            placement::drain_zone(&context, &zone, region.as_deref(), wait).await
         }
         ZoneCommand::Kill { zone } => kill_zone(&args.client, &zone),
         ZoneCommand::Start { zone } => start_zone(&args.client, &zone).await,

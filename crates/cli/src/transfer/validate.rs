@@ -8,8 +8,8 @@ use anchorhold_proto::convert::AnchorDraft;
 use anyhow::Context as _;
 use sha2::{Digest, Sha256};
 
-use crate::import::Source;
-use crate::import::rows;
+use crate::transfer::import::Source;
+use crate::transfer::rows;
 
 /// What the first pass found.
 pub(crate) struct Scan {
@@ -150,8 +150,8 @@ impl Sample {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::rows::FileFormat;
-    use crate::record::Mapping;
+    use crate::anchor::record::Mapping;
+    use crate::transfer::rows::FileFormat;
 
     fn source(text: &'static str, mapping: Mapping) -> Source {
         Source {

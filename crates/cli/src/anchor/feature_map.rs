@@ -7,10 +7,10 @@ use anchorhold_client::v1;
 use anyhow::Context as _;
 use clap::Subcommand;
 
+use crate::anchor::query::ReadLevel;
 use crate::context::Context;
-use crate::exit::{Exit, Failure};
-use crate::output::thousands;
-use crate::query::ReadLevel;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::thousands;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MapCommand {

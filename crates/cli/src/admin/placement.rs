@@ -12,11 +12,11 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::context::exit::{Exit, Failure};
 use crate::context::lookup::{self, node_id};
+use crate::context::output::{self, bytes};
+use crate::context::progress::Progress;
 use crate::context::{ClientArgs, Context};
-use crate::exit::{Exit, Failure};
-use crate::output::{self, bytes};
-use crate::progress::Progress;
 
 /// How often a change that is waited for is looked at.
 const CHANGE_POLL: Duration = Duration::from_millis(200);

@@ -5,9 +5,9 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::context::exit::{Exit, Failure};
+use crate::context::output;
 use crate::context::{ClientArgs, Context};
-use crate::exit::{Exit, Failure};
-use crate::output;
 
 /// `anchorhold account`.
 #[derive(Args, Debug)]

@@ -1,9 +1,6 @@
 //! `anchorhold debug log ls|verify|dump`, `debug state verify`, `debug snapshot verify`: looks at the
 //! data directory of a node that does not run, or asks one that does, and changes nothing.
 
-mod online;
-mod views;
-
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -12,20 +9,20 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
 use anchorhold_model::Timestamp;
-use anchorhold_server::inspect::{self, GroupReport, InspectedLog, Inspection};
+use anchorhold_server::maintenance::inspect::{self, GroupReport, InspectedLog, Inspection};
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 
-use self::online::Online;
-use self::views::{
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format};
+use crate::context::{ClientArgs, Context};
+use crate::node::debug_online::Online;
+use crate::node::debug_views::{
     Checked, EntryView, GroupView, LogVerdict, ReplicaView, SnapshotView, StateVerdict, damaged,
     print_entries, print_groups, print_snapshots,
 };
-use crate::context::{ClientArgs, Context};
-use crate::exit::{Exit, Failure};
-use crate::output::{self, Format};
 
 /// `anchorhold debug`.
 #[derive(Args, Debug)]

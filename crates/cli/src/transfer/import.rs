@@ -16,22 +16,16 @@ use clap::Args;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
+use crate::anchor::query::pair;
+use crate::anchor::record::Mapping;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, thousands};
 use crate::context::{ClientArgs, Context};
-use crate::exit::{Exit, Failure};
-use crate::map_dir::MapDir;
-use crate::output::{self, thousands};
-use crate::query::pair;
-use crate::record::Mapping;
-
-pub(crate) mod ledger;
-pub(crate) mod rows;
-pub(crate) mod scan;
-pub(crate) mod send;
-
-use ledger::{ImportIdentity, Ledger};
-use rows::FileFormat;
-use scan::{Scan, scan};
-use send::{Sender, Sent};
+use crate::transfer::checkpoint::{ImportIdentity, Ledger};
+use crate::transfer::map_dir::MapDir;
+use crate::transfer::rows::{self, FileFormat};
+use crate::transfer::send::{Sender, Sent};
+use crate::transfer::validate::{Scan, scan};
 
 /// `anchorhold import`.
 #[derive(Args, Debug)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
-use crate::output::{tell, thousands};
+use crate::context::output::{tell, thousands};
 
 /// How far something has come.
 pub(crate) struct Progress {

@@ -1,14 +1,14 @@
-//! `anchorhold shard list|show|split`. What moves replicas and leaders: `placing`.
+//! `anchorhold shard list|show|split`. What moves replicas and leaders: `placement`.
 
 use anchorhold_client::{admin_v1, v1};
 use anchorhold_model::{Key, NodeId, ReplicaId, ShardId};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::admin::placement::{self, OperatorView, RefusalView};
 use crate::context::lookup::{all, find};
+use crate::context::output::{self, bytes, thousands};
 use crate::context::{ClientArgs, Context};
-use crate::output::{self, bytes, thousands};
-use crate::placing::{self, OperatorView, RefusalView};
 
 /// `anchorhold shard`.
 #[derive(Args, Debug)]
@@ -141,14 +141,14 @@ pub(crate) async fn run(args: ShardArgs) -> anyhow::Result<()> {
     match args.command {
         ShardCommand::List { account } => list(&context, account).await,
         ShardCommand::Show { shard } => show(&context, &shard).await,
-        ShardCommand::Compare { shard } => crate::compare::compare(&context, &shard).await,
+        ShardCommand::Compare { shard } => crate::admin::compare::compare(&context, &shard).await,
         ShardCommand::Transfer { shard, to, wait } => {
-            placing::transfer(&context, &shard, &to, wait).await
+            placement::transfer(&context, &shard, &to, wait).await
         }
         ShardCommand::Move { shard, from, to, wait } => {
-            placing::move_replica(&context, &shard, &from, &to, wait).await
+            placement::move_replica(&context, &shard, &from, &to, wait).await
         }
-        ShardCommand::Merge { shard, wait } => placing::merge(&context, &shard, wait).await,
+        ShardCommand::Merge { shard, wait } => placement::merge(&context, &shard, wait).await,
         ShardCommand::Split { shard, at } => split(&context, &shard, at.as_deref()).await,
     }
 }

@@ -1,0 +1,9 @@
+//! The commands that administer a cluster: `cluster`, `node`, `zone`, `shard`, `operator`,
+//! `scheduler`, `account` and `plan`.
+
+pub(crate) mod account;
+pub(crate) mod cluster;
+mod compare;
+pub(crate) mod placement;
+pub(crate) mod plan;
+pub(crate) mod shard;

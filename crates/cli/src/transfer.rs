@@ -1,0 +1,9 @@
+//! `anchorhold import` and `anchorhold export`: anchors between files and a cluster.
+
+pub(crate) mod import;
+pub(crate) mod rows;
+pub(crate) mod validate;
+pub(crate) mod send;
+pub(crate) mod checkpoint;
+pub(crate) mod export;
+pub(crate) mod map_dir;
