@@ -7,6 +7,7 @@
 //!
 //! Not here: tests. `cargo test --workspace` runs them and `.ci/run` calls both.
 
+mod folders;
 mod layers;
 mod step;
 mod text;
@@ -54,6 +55,7 @@ fn verify(root: &Path) -> Report {
     let mut report = Report::default();
     report.run("format", || command(root, "cargo", &["fmt", "--all", "--check"], &[]));
     report.run("layers", || layers::check(root));
+    report.run("folders", || folders::check(root));
     report.run("text rules", || text::check(root));
     report.run("architecture paths", || text::check_architecture(root));
     report.run("protos", || optional_command(&root.join("proto"), "buf", &["lint"]));
