@@ -1,38 +1,51 @@
 //! What every request of one node shares.
 
+pub mod catalog;
+pub(crate) mod compaction_claim;
+pub mod disk;
+pub(crate) mod distance_bounds;
+pub mod load;
+pub mod operator_steps;
+pub mod request_limiter;
+pub mod response_budget;
+pub mod routes;
+pub mod scan_limiter;
+mod status;
+pub(crate) mod suspects;
+
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use anchorhold_consensus::seams::BoxFuture;
-use anchorhold_consensus::{CallHandler, Clock, Host, Offload};
+use anchorhold_consensus::{Clock, Host, Offload};
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, Timestamp};
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{LogStore, StateStore};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Semaphore, watch};
 
-use crate::authorize::Access;
-use crate::catalog_view::CatalogView;
-use crate::clock::Deadline;
+use self::catalog::CatalogView;
+use self::compaction_claim::Claim;
+use self::disk::Disk;
+use self::load::LoadMeter;
+use self::operator_steps::Steps;
+use self::request_limiter::Slots;
+use self::response_budget::Unsent;
+use self::routes::Routes;
+use self::scan_limiter::ScanRoom;
+use self::suspects::{Lagging, Silence};
+use crate::auth::Access;
 use crate::config::{Limits, PlacementSettings};
-use crate::disk::Disk;
-use crate::forward::{Lagging, Silence};
+use crate::deadline::Deadline;
 use crate::index::Indexes;
-use crate::load::LoadMeter;
-use crate::renew::Claim;
-use crate::report::{KnownReports, Ledger};
-use crate::request::{self, NodeReply, NodeRequest, ShardError};
-use crate::route::Routes;
-use crate::scheduler::Seen;
-use crate::scheduler::operate::Steps;
-use crate::serve::ScanRoom;
-use crate::slots::Slots;
-use crate::unsent::Unsent;
+use crate::protocol::{self, NodeReply, NodeRequest};
+use crate::report::{KnownReports, Ledger, Seen};
+
+// Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
+pub use crate::node::peer_calls::Calls;
 
 /// Feature maps that are read at once, at most.
 const MAPS_MAX: usize = 256;
@@ -210,10 +223,10 @@ impl Core {
         question: &NodeRequest,
         timeout: Duration,
     ) -> Result<NodeReply, String> {
-        let question = request::encode(question).map_err(|error| error.to_string())?;
+        let question = protocol::encode(question).map_err(|error| error.to_string())?;
         let answer = self.host.call(node, question, timeout).await;
         let answer = answer.map_err(|error| format!("it does not answer: {error}"))?;
-        request::decode(&answer).map_err(|error| error.to_string())
+        protocol::decode(&answer).map_err(|error| error.to_string())
     }
 
     /// Follows the catalog until the host is gone.
@@ -236,63 +249,5 @@ impl Core {
 
     fn take_catalog(&self, catalog: &CatalogState) {
         self.routes.set_catalog(catalog.shards.values().cloned(), &catalog.removed_shards);
-    }
-}
-
-/// Answers other nodes. Made before the core, because the host needs it at its start.
-#[derive(Clone, Default)]
-pub struct Calls {
-    /// Not owned: the core owns the host, which owns this.
-    core: Arc<OnceLock<Weak<Core>>>,
-}
-
-impl Calls {
-    /// From now on calls are answered.
-    pub fn set_core(&self, core: &Arc<Core>) {
-        // Set once, by the node that made it.
-        let _ = self.core.set(Arc::downgrade(core));
-    }
-
-    async fn answer(self, content: Bytes) -> Bytes {
-        let core = self.core.get().and_then(Weak::upgrade);
-        let reply = match (core, request::decode::<NodeRequest>(&content)) {
-            (None, _) => NodeReply::Shard(Err(ShardError::NoReplica)),
-            (_, Err(error)) => {
-                let reason = error.to_string();
-                NodeReply::Shard(Err(ShardError::Misunderstood { reason }))
-            }
-            (Some(core), Ok(NodeRequest::Status { known })) => {
-                NodeReply::Status(Box::new(core.report_since(known)))
-            }
-            (Some(core), Ok(NodeRequest::ReleaseBallast)) => {
-                NodeReply::BallastReleased(core.release_ballast())
-            }
-            (Some(core), Ok(NodeRequest::IsRenewing)) => {
-                NodeReply::IsRenewing(core.renewal_claim.is_made())
-            }
-            (Some(core), Ok(NodeRequest::Operate { shard, number })) => {
-                NodeReply::Operated(core.operate(shard, number))
-            }
-            (
-                Some(core),
-                Ok(NodeRequest::Digest { shard, index, patience_ms, bytes_per_second }),
-            ) => {
-                let patience = Duration::from_millis(patience_ms);
-                NodeReply::Digested(
-                    core.digest(shard, Some(index), patience, bytes_per_second).await,
-                )
-            }
-            (Some(core), Ok(NodeRequest::Shard(call))) => {
-                let deadline = core.deadline(Duration::from_millis(call.budget_ms));
-                NodeReply::Shard(core.serve(*call, &deadline).await)
-            }
-        };
-        request::encode(&reply).unwrap_or_default()
-    }
-}
-
-impl CallHandler for Calls {
-    fn call(&self, _from: NodeId, content: Bytes) -> BoxFuture<'static, Bytes> {
-        Box::pin(self.clone().answer(content))
     }
 }

@@ -1,0 +1,493 @@
+//! `anchorhold import`: stores the anchors of a file, each exactly once.
+//!
+//! Two passes. The first reads everything, finds bad rows before anything is written, and draws the
+//! sample that a new account is cut by. The second sends batches. A batch's request id is derived
+//! from the file's contents and the batch's number, so a batch that is sent again has one effect;
+//! the progress file says what need not be sent again.
+
+use std::io::Read;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anchorhold_client::{AdminClient, Client, ClientError, Reason, admin_v1, v1};
+use anchorhold_model::{AccountNumber, AnchorId, Pose, RequestId};
+use anyhow::Context as _;
+use clap::Args;
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+
+use crate::anchor::query::pair;
+use crate::anchor::record::Mapping;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, thousands};
+use crate::context::{ClientArgs, Context};
+use crate::transfer::checkpoint::{ImportIdentity, Ledger};
+use crate::transfer::map_dir::MapDir;
+use crate::transfer::rows::{self, FileFormat};
+use crate::transfer::send::{Sender, Sent};
+use crate::transfer::validate::{Scan, scan};
+
+/// `anchorhold import`.
+#[derive(Args, Debug)]
+#[command(after_long_help = HELP)]
+pub(crate) struct ImportArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+    /// The file
+    file: PathBuf,
+    /// Its format [default: told by the name]
+    #[arg(long, value_enum)]
+    format: Option<FileFormat>,
+    /// What a column is called in this file; may be given several times
+    #[arg(long, value_name = "FIELD=NAME", value_parser = pair)]
+    column: Vec<(String, String)>,
+    /// A property for every anchor; may be given several times
+    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    property: Vec<(String, String)>,
+    /// A tag for every anchor; may be given several times
+    #[arg(long)]
+    tag: Vec<String>,
+    /// The directory that `export --feature-maps` has filled
+    #[arg(long, value_name = "DIR")]
+    feature_maps: Option<PathBuf>,
+    /// Restore: anchors keep the ids that `export` has written, and those that are there already stay as
+    /// they are. Sends the whole file each time
+    #[arg(long)]
+    keep_ids: bool,
+    /// Leave bad rows out instead of importing nothing
+    #[arg(long)]
+    skip_bad: bool,
+    /// Read and check the file and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Shards that an account without anchors is cut into, at the quantiles of this file; needs
+    /// the admin key [default: one for each 100,000 anchors]
+    #[arg(long)]
+    shards: Option<u32>,
+    /// Batches sent at once
+    #[arg(long, default_value_t = 16)]
+    parallel: usize,
+    /// Where the progress is kept [default: beside the file]
+    #[arg(long, value_name = "FILE")]
+    progress_file: Option<PathBuf>,
+}
+
+/// How files are read, for `--help`.
+const HELP: &str = "\
+Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an anchor's parts:
+  latitude|lat, longitude|lon|lng      degrees, WGS84
+  height_m|height                      meters above the WGS84 ellipsoid, not above sea level
+  space, x_m, y_m, z_m                 instead: a position in a local space
+  orientation                          unit quaternion [x, y, z, w]
+  horizontal_accuracy_m, vertical_accuracy_m, quality, creator
+  expire_time                          such as 2027-01-31T12:00:00Z
+  tags                                 text with ';' between, or a list
+  properties                           a JSON object
+  feature_map                          as `export` writes it, for --feature-maps
+Case and blanks or brackets between the words do not count: `Height (m)` is height_m.
+Everything else becomes a property under its own name; empty values are left out. Rename by
+--column, such as --column latitude=Y --column longitude=X.
+CSV may have commas, semicolons or tabs between its columns; numbers have a decimal point.
+GeoJSON positions come from the geometry, which must be a Point.
+
+Anchors get new ids, unless --keep-ids restores those of an export. Ids begin with the account's
+number: a new cluster's account needs the same one (`account create NAME --number N`).
+
+A re-run continues where the last one stopped and never stores an anchor twice, as long as the
+progress file beside the import's is there.";
+
+/// Anchors in one batch. Part of what names an import: another number makes other request ids.
+pub(crate) const BATCH_ROWS: usize = 500;
+/// Anchors for which one more shard is made.
+const SHARD_ROWS: u64 = 100_000;
+/// Shards made without being asked for, at most.
+const SHARDS_MAX: u64 = 64;
+/// Bad rows shown, at most.
+const BAD_ROWS_SHOWN: usize = 20;
+/// How long one batch may be retried: through elections and a busy disk.
+const BATCH_DEADLINE: Duration = Duration::from_secs(60);
+/// How long a connection may be silent. What asks whether the node is still there waits behind all that was
+/// sent before: a megabyte, which takes so long at 1 Mbit/s.
+const KEEPALIVE: Duration = Duration::from_secs(8);
+
+/// Anchors to import, wherever they come from.
+pub(crate) struct Source {
+    /// For messages.
+    pub(crate) name: String,
+    pub(crate) format: FileFormat,
+    pub(crate) mapping: Mapping,
+    /// Where the anchors' feature maps are; they are left out if it is `None`.
+    pub(crate) maps: Option<MapDir>,
+    /// Reads from the beginning, each time it is called.
+    pub(crate) open: Box<dyn Fn() -> std::io::Result<Box<dyn Read + Send>> + Send + Sync>,
+}
+
+/// What an import did.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(crate) struct Imported {
+    /// Anchors of the file that are stored now.
+    pub(crate) anchors: u64,
+    /// Of these, stored by an earlier run.
+    pub(crate) stored_before: u64,
+    /// Bad rows left out.
+    pub(crate) rows_skipped: u64,
+    /// Seconds that sending took.
+    pub(crate) seconds: f64,
+    /// Anchors sent per second.
+    pub(crate) anchors_per_second: f64,
+}
+
+/// Runs `anchorhold import`.
+///
+/// # Errors
+/// If the file or a row is bad, or the cluster refuses; the message says how to go on.
+pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
+    let context = Context::resolve(&args.client)?;
+    let source = std::sync::Arc::new(args.source()?);
+    let scanned = tokio::task::spawn_blocking({
+        let source = source.clone();
+        move || scan(&source)
+    });
+    let scanned = scanned.await??;
+    report_bad(&source, &scanned, args.skip_bad)?;
+    report_missing_maps(&source, &scanned)?;
+    if scanned.lacks_heights() && !args.keep_ids {
+        eprintln!(
+            "{} gives no heights: its anchors lie at 0 m, and distances are measured in 3-D. If a \
+             column has them, name it: --column height_m=NAME",
+            source.name
+        );
+    }
+    if args.dry_run {
+        eprintln!("{} anchors can be imported; nothing was written", thousands(scanned.rows));
+        return Ok(());
+    }
+    let mut config = context.client_config(1)?;
+    config.retry.keepalive = KEEPALIVE;
+    let client = Client::connect(config).await?.with_deadline(BATCH_DEADLINE);
+    if scanned.maps_left_out != 0 {
+        eprintln!(
+            "{} anchors come without their feature maps: --feature-maps DIR says where they are",
+            thousands(scanned.maps_left_out)
+        );
+    }
+    if args.keep_ids {
+        return restore(&context, client, &args, source, &scanned).await;
+    }
+    let mut ledger = args.ledger(&context, &client, &scanned).await?;
+    // An earlier run may have stored the anchors without their maps.
+    if ledger.is_complete() && scanned.maps == 0 {
+        let path = ledger.path().display();
+        eprintln!("{} was imported before, as {path} says; nothing to do", source.name);
+        eprintln!(
+            "to store its anchors a second time, give them a --tag or --property of their own, and \
+             name another --progress-file"
+        );
+        let sent = Sent { stored_before: scanned.rows, ..Sent::default() };
+        return print(&context, &scanned, sent, Duration::ZERO);
+    }
+    if ledger.is_new() {
+        lay_out(&context, &client, &scanned, args.shards).await?;
+    }
+    let started = tokio::time::Instant::now();
+    let sender = Sender::new(client, scanned.digest, args.parallel)?;
+    let sent = sender.send(source.clone(), &scanned, Some(&mut ledger)).await;
+    let sent = sent.map_err(|error| broken_off(error, &source, "imported"))?;
+    ledger.note_complete()?;
+    report_expired(sent);
+    print(&context, &scanned, sent, started.elapsed())
+}
+
+/// Sends everything: what is there already stays as it is, so nothing need be remembered.
+async fn restore(
+    context: &Context,
+    client: Client,
+    args: &ImportArgs,
+    source: std::sync::Arc<Source>,
+    scanned: &Scan,
+) -> anyhow::Result<()> {
+    let account = account_of(&client)?;
+    let mut rows = rows::read(source.format, (source.open)()?, &source.mapping)?;
+    let id = rows.find_map(|row| row.ok()?.anchor.ok()?.id.parse::<AnchorId>().ok());
+    if let Some(owner) = id.map(AnchorId::account).filter(|owner| *owner != account) {
+        let problem = format!(
+            "the anchors of {} are of account {}, and the key is that of account {}",
+            source.name, owner.0, account.0
+        );
+        let next =
+            "use a key of that account; `anchorhold account create NAME --number N` makes one";
+        return Err(Failure::new(Exit::Usage, problem, next).into());
+    }
+    drop(rows);
+    lay_out(context, &client, scanned, args.shards).await?;
+    let started = tokio::time::Instant::now();
+    let sender = Sender::new(client, rand::random(), args.parallel)?.keeping_ids();
+    let sent = sender.send(source.clone(), scanned, None).await;
+    let sent = sent.map_err(|error| broken_off(error, &source, "restored"))?;
+    report_expired(sent);
+    if sent.without_map != 0 {
+        eprintln!(
+            "{} anchors were changed since they were stored, and stay without the feature maps \
+             that the file names: `anchorhold anchor map put` gives them",
+            thousands(sent.without_map)
+        );
+    }
+    print(context, scanned, sent, started.elapsed())?;
+    if sent.not_yet_gone != 0 {
+        let count = thousands(sent.not_yet_gone);
+        let problem = format!("{count} anchors have expired in the cluster within the last day");
+        let next = "they can be restored a day after they expired; run this again then";
+        return Err(Failure::new(Exit::Conflict, problem, next).into());
+    }
+    Ok(())
+}
+
+impl ImportArgs {
+    fn source(&self) -> anyhow::Result<Source> {
+        let path = self.file.clone();
+        let format = self.format.map_or_else(|| FileFormat::of(&path), Ok);
+        let format = format.map_err(|error| Failure::new(Exit::Usage, error.to_string(), ""))?;
+        if std::fs::metadata(&path).is_ok_and(|metadata| !metadata.is_file()) {
+            let problem = format!("{} cannot be read twice", path.display());
+            let next = "write it to a file first: every row is checked before any is sent";
+            return Err(Failure::new(Exit::Usage, problem, next).into());
+        }
+        let renames = self.column.iter().map(|(field, name)| (name.clone(), field.clone()));
+        let mapping = Mapping {
+            renames: renames.collect(),
+            properties: self.property.iter().cloned().collect(),
+            tags: self.tag.clone(),
+            keeps_ids: self.keep_ids,
+        };
+        if let Some((name, field)) =
+            mapping.renames.iter().find(|(_, field)| Mapping::default().field(field).is_none())
+        {
+            let problem = format!("--column {field}={name}: there is no field {field:?}");
+            return Err(Failure::new(Exit::Usage, problem, "see `anchorhold import --help`").into());
+        }
+        Ok(Source {
+            name: path.display().to_string(),
+            format,
+            mapping,
+            maps: self.feature_maps.as_deref().map(MapDir::open),
+            open: Box::new(move || Ok(Box::new(std::fs::File::open(&path)?))),
+        })
+    }
+
+    async fn ledger(
+        &self,
+        context: &Context,
+        client: &Client,
+        scanned: &Scan,
+    ) -> anyhow::Result<Ledger> {
+        let identity = identity(context.cluster_id().await?, account_of(client)?, scanned);
+        let path = self.progress_file.clone().unwrap_or_else(|| {
+            let mut name = self.file.clone().into_os_string();
+            let cluster: String = identity.cluster.chars().take(8).collect();
+            name.push(format!(".{cluster}-{}.progress", identity.account));
+            PathBuf::from(name)
+        });
+        Ledger::open(&path, &identity)
+    }
+}
+
+/// Says that another run goes on, unless the error says what to do.
+fn broken_off(error: anyhow::Error, source: &Source, what: &str) -> anyhow::Error {
+    if error.is::<Failure>() {
+        return error;
+    }
+    error.context(format!("{} is not {what} completely; run it again to continue", source.name))
+}
+
+fn report_expired(sent: Sent) {
+    if sent.expired != 0 {
+        eprintln!("{} anchors are left out: their expiry has passed", thousands(sent.expired));
+    }
+}
+
+/// What an import is.
+pub(crate) fn identity(cluster: String, account: AccountNumber, scanned: &Scan) -> ImportIdentity {
+    let digest = scanned.digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    ImportIdentity { cluster, account: account.0, digest, batch_rows: BATCH_ROWS }
+}
+
+/// The number of the account that a client works for.
+///
+/// # Errors
+/// If the client has learnt no routes.
+pub(crate) fn account_of(client: &Client) -> anyhow::Result<AccountNumber> {
+    client.account().map(AccountNumber).context("the node did not say whose key this is")
+}
+
+/// Shows the bad rows, and refuses them unless they may be left out.
+fn report_bad(source: &Source, scanned: &Scan, may_skip: bool) -> anyhow::Result<()> {
+    for (line, problem) in scanned.bad.iter().take(BAD_ROWS_SHOWN) {
+        eprintln!("{}:{line}: {problem}", source.name);
+    }
+    if (BAD_ROWS_SHOWN as u64) < scanned.bad_rows {
+        eprintln!("... and {} more bad rows", scanned.bad_rows - BAD_ROWS_SHOWN as u64);
+    }
+    if scanned.bad_rows == 0 || may_skip {
+        return Ok(());
+    }
+    let problem = format!(
+        "{} of {} rows are bad; nothing was imported",
+        thousands(scanned.bad_rows),
+        thousands(scanned.bad_rows + scanned.rows)
+    );
+    Err(Failure::new(Exit::Usage, problem, "mend them, or leave them out by --skip-bad").into())
+}
+
+/// Refuses a file whose feature maps are not all there.
+fn report_missing_maps(source: &Source, scanned: &Scan) -> anyhow::Result<()> {
+    if scanned.maps_missing.is_empty() {
+        return Ok(());
+    }
+    for (line, problem) in scanned.maps_missing.iter().take(BAD_ROWS_SHOWN) {
+        eprintln!("{}:{line}: {problem}", source.name);
+    }
+    let next = "complete the directory, or import without --feature-maps and give them later";
+    Err(Failure::new(Exit::Usage, "feature maps are missing; nothing was imported", next).into())
+}
+
+/// Cuts an account that holds nothing yet, if that was asked for or is worth it.
+///
+/// # Errors
+/// If it was asked for and cannot be done.
+pub(crate) async fn lay_out(
+    context: &Context,
+    client: &Client,
+    scanned: &Scan,
+    wanted: Option<u32>,
+) -> anyhow::Result<()> {
+    let fitting = scanned.rows.div_ceil(SHARD_ROWS).clamp(1, SHARDS_MAX);
+    let shards = wanted.unwrap_or(u32::try_from(fitting).unwrap_or(1));
+    if wanted.is_none() && (shards == 1 || !context.has_admin_key()) {
+        return Ok(());
+    }
+    // The sample may be large, too.
+    let admin = context.admin()?.with_deadline(BATCH_DEADLINE);
+    match cut(&admin, account_of(client)?, scanned, shards).await {
+        Ok(count) => eprintln!("laid out over {count} shards"),
+        Err(error) if error.reason() == Some(Reason::AccountNotEmpty) => {
+            if wanted.is_some() {
+                eprintln!("--shards has no effect: {}", error.message());
+            }
+        }
+        // The key may be another cluster's, and nobody asked for a layout.
+        Err(error) if wanted.is_none() && error.code() == tonic::Code::Unauthenticated => {
+            eprintln!("not laid out over {shards} shards: {}", error.message());
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+/// Cuts an account at the quantiles of a sample; returns the number of shards.
+///
+/// # Errors
+/// As the cluster says; ACCOUNT_NOT_EMPTY if it holds anchors.
+pub(crate) async fn cut(
+    admin: &AdminClient,
+    account: AccountNumber,
+    scanned: &Scan,
+    shards: u32,
+) -> Result<usize, ClientError> {
+    let keys = scanned.sample.iter().map(|pose| key(account, pose).into()).collect();
+    let sample = admin_v1::LayoutSample { keys, shards };
+    let request = admin_v1::LayOutAccountRequest {
+        account: account.0,
+        layout: Some(admin_v1::lay_out_account_request::Layout::Sample(sample)),
+        ..Default::default()
+    };
+    Ok(admin.lay_out_account(request).await?.shard_ids.len())
+}
+
+/// Where an anchor with this pose would be stored.
+fn key(account: AccountNumber, pose: &Pose) -> Vec<u8> {
+    AnchorId::derive(account, pose, RequestId(0), 0, 0).to_bytes().to_vec()
+}
+
+fn print(context: &Context, scanned: &Scan, sent: Sent, elapsed: Duration) -> anyhow::Result<()> {
+    let imported = Imported::new(scanned, sent, elapsed);
+    output::print(context.output, &imported, || {
+        let mut facts = vec![("anchors", thousands(imported.anchors))];
+        if imported.stored_before != 0 {
+            facts.push(("stored before", thousands(imported.stored_before)));
+        }
+        if imported.rows_skipped != 0 {
+            facts.push(("rows left out", thousands(imported.rows_skipped)));
+        }
+        facts.push(("time", format!("{:.2} s", imported.seconds)));
+        facts.push(("rate", format!("{:.0} anchors/s", imported.anchors_per_second)));
+        output::facts(&facts)
+    })
+}
+
+impl Imported {
+    /// What was done in this time.
+    pub(crate) fn new(scanned: &Scan, sent: Sent, elapsed: Duration) -> Self {
+        let seconds = elapsed.as_secs_f64();
+        let left_out = sent.expired + sent.not_yet_gone;
+        let anchors = scanned.rows.saturating_sub(left_out);
+        #[expect(clippy::cast_precision_loss, reason = "shown with few digits")]
+        let written = anchors.saturating_sub(sent.stored_before) as f64;
+        Self {
+            anchors,
+            stored_before: sent.stored_before,
+            rows_skipped: scanned.bad_rows + left_out,
+            seconds,
+            anchors_per_second: if seconds == 0.0 { 0.0 } else { written / seconds },
+        }
+    }
+}
+
+/// The request id of one part of an import: the same for the same file, mapping and part.
+pub(super) fn request_id(digest: &[u8; 32], part: &str, number: u64) -> RequestId {
+    let mut hasher = Sha256::new();
+    hasher.update(b"anchorhold import 1\0");
+    hasher.update(digest);
+    hasher.update(part.as_bytes());
+    hasher.update(number.to_be_bytes());
+    let hash: [u8; 32] = hasher.finalize().into();
+    let number = hash.iter().take(16).fold(0_u128, |number, byte| number << 8 | u128::from(*byte));
+    // A valid UUID of version 8, as every id of the project.
+    RequestId(number & !(0xf << 76) & !(0x3 << 62) | 0x8 << 76 | 0x2 << 62)
+}
+
+/// A request id as the wire has it.
+pub(super) fn uuid_text(request_id: RequestId) -> String {
+    let text = format!("{:032x}", request_id.0);
+    let [a, b, c, d, e] = [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &text[part]);
+    format!("{a}-{b}-{c}-{d}-{e}")
+}
+
+/// A batch of rows: what one request creates.
+#[derive(Clone, Debug)]
+pub(crate) struct Batch {
+    pub(super) number: u64,
+    pub(super) anchors: Vec<v1::Anchor>,
+    /// Where each row stands in the file.
+    pub(super) lines: Vec<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_ids_are_uuids_that_tell_file_part_and_number_apart() {
+        let ids = [
+            request_id(&[0; 32], "batch", 0),
+            request_id(&[1; 32], "batch", 0),
+            request_id(&[0; 32], "row", 0),
+            request_id(&[0; 32], "batch", 1),
+        ];
+        assert_eq!(ids.iter().collect::<std::collections::BTreeSet<_>>().len(), 4);
+        assert_eq!(ids[0], request_id(&[0; 32], "batch", 0));
+        let text = uuid_text(ids[0]);
+        assert_eq!((text.len(), &text[14..15]), (36, "8"), "{text}");
+        let read = anchorhold_proto::convert::request_id_from_wire(&text).unwrap();
+        assert_eq!(read, Some(ids[0]));
+    }
+}

@@ -1,0 +1,486 @@
+//! The second pass: sends the rows in batches, several at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anchorhold_client::v1::batch_create_anchors_result::Result as Created;
+use anchorhold_client::v1::batch_get_anchors_result::Result as Got;
+use anchorhold_client::{Client, ClientError, Reason, v1};
+use anchorhold_model::{AccountNumber, AnchorId, RequestId};
+use anchorhold_proto::{NextMove, convert};
+use anyhow::{Context as _, bail};
+use prost::Message as _;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::context::exit::{Exit, Failure};
+use crate::context::progress::Progress;
+use crate::transfer::checkpoint::{How, Ledger};
+use crate::transfer::import::{BATCH_ROWS, Batch, Source, account_of, request_id, uuid_text};
+use crate::transfer::rows;
+use crate::transfer::validate::{Hashed, Scan};
+
+/// Sends the rows of one import.
+#[derive(Clone)]
+pub(crate) struct Sender {
+    client: Client,
+    account: AccountNumber,
+    digest: [u8; 32],
+    parallel: usize,
+    keeps_ids: bool,
+}
+
+/// What was sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sent {
+    /// Anchors that were there already.
+    pub(crate) stored_before: u64,
+    /// Anchors whose expiry has passed.
+    pub(crate) expired: u64,
+    /// Anchors with kept ids that have expired in the cluster a short while ago, and still have a row
+    /// there.
+    pub(crate) not_yet_gone: u64,
+    /// Anchors with kept ids that were changed since they were stored, and have no feature map
+    /// although the file names one.
+    pub(crate) without_map: u64,
+}
+
+impl Sent {
+    fn add(&mut self, other: Self) {
+        self.stored_before += other.stored_before;
+        self.expired += other.expired;
+        self.not_yet_gone += other.not_yet_gone;
+        self.without_map += other.without_map;
+    }
+}
+
+/// What became of one batch.
+struct Delivered {
+    number: u64,
+    digest: u64,
+    rows: u64,
+    sent: Sent,
+    has_maps: bool,
+}
+
+/// Batches read ahead.
+const BATCHES_READ_AHEAD: usize = 4;
+/// How long items of a batch that failed by themselves are sent again.
+const ITEMS_DEADLINE: Duration = Duration::from_secs(60);
+/// How long one feature map may be sent: up to a megabyte each, many of them share the uplink.
+const MAP_DEADLINE: Duration = Duration::from_secs(180);
+/// Between two tries of a batch.
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl Sender {
+    /// A sender for the import with this digest.
+    ///
+    /// # Errors
+    /// If the client does not know its account.
+    pub(crate) fn new(client: Client, digest: [u8; 32], parallel: usize) -> anyhow::Result<Self> {
+        let account = account_of(&client)?;
+        Ok(Self { client, account, digest, parallel: parallel.max(1), keeps_ids: false })
+    }
+
+    /// A sender whose anchors keep their ids. Its digest must be another one each time: what was deleted
+    /// since the last run is to come back.
+    pub(crate) fn keeping_ids(self) -> Self {
+        Self { keeps_ids: true, ..self }
+    }
+
+    /// Sends every batch that is not done of a source that was found good.
+    ///
+    /// # Errors
+    /// If the source cannot be read or has changed, or a batch is refused or cannot be delivered in time.
+    pub(crate) async fn send(
+        &self,
+        source: Arc<Source>,
+        scanned: &Scan,
+        mut ledger: Option<&mut Ledger>,
+    ) -> anyhow::Result<Sent> {
+        let mut progress = Progress::new("anchors", scanned.rows);
+        let (sender, mut batches) = mpsc::channel(BATCHES_READ_AHEAD);
+        let read = Arc::clone(&source);
+        let reader = tokio::task::spawn_blocking(move || read_batches(&read, &sender));
+        let mut sent = Sent::default();
+        let mut open: JoinSet<anyhow::Result<Delivered>> = JoinSet::new();
+        let is_new = ledger.as_ref().is_some_and(|ledger| ledger.is_new());
+        let (mut is_read, mut is_patient) = (false, false);
+        while !is_read || !open.is_empty() {
+            tokio::select! {
+                batch = batches.recv(), if !is_read && open.len() < self.parallel => {
+                    let Some(batch) = batch else {
+                        is_read = true;
+                        continue;
+                    };
+                    let rows = batch.anchors.len() as u64;
+                    let digest = batch.digest();
+                    let is_done =
+                        ledger.as_ref().is_some_and(|it| it.is_done(batch.number, digest));
+                    if is_done {
+                        sent.stored_before += rows;
+                        let is_mapped = ledger.as_ref().is_some_and(|it| it.is_mapped(batch.number));
+                        if is_mapped || mapped(&source, &batch).is_empty() {
+                            progress.add(rows);
+                            continue;
+                        }
+                    }
+                    let how = match &mut ledger {
+                        _ if is_done => None,
+                        Some(ledger) => Some(ledger.note_sent(batch.number)?),
+                        None => Some(How::Whole),
+                    };
+                    let new = ledger.as_deref_mut().filter(|_| is_new && batch.number == 0);
+                    let begun = self.begin(&source, &batch, new).await?;
+                    if let Some(How::ByRow { wait }) = how && !wait.is_zero() && !is_patient {
+                        is_patient = true;
+                        let seconds = wait.as_secs();
+                        eprintln!("up to {seconds} s until the last run's requests are surely over");
+                    }
+                    let (this, source) = (self.clone(), Arc::clone(&source));
+                    open.spawn(async move {
+                        let mut sent = match begun {
+                            Some(sent) => sent,
+                            None => this.deliver_as(how, &batch).await?,
+                        };
+                        let has_maps = this.deliver_maps(&source, &batch, &mut sent).await?;
+                        Ok(Delivered { number: batch.number, digest, rows, sent, has_maps })
+                    });
+                }
+                Some(delivered) = open.join_next() => {
+                    let Delivered { number, digest, rows, sent: part, has_maps } = delivered??;
+                    sent.add(part);
+                    if let Some(ledger) = &mut ledger {
+                        ledger.note_done(number, digest)?;
+                        if has_maps {
+                            ledger.note_mapped(number)?;
+                        }
+                    }
+                    progress.add(rows);
+                }
+            }
+        }
+        if reader.await?? != scanned.digest {
+            let problem = format!("{} has changed while it was read", source.name);
+            let next = "anchors of either state may be stored: compare them with an export";
+            return Err(Failure::new(Exit::Conflict, problem, next).into());
+        }
+        Ok(sent)
+    }
+
+    /// Sends the first batch of a new import before the others. Nodes answer a repeated request with what
+    /// it did, even if all that was deleted since: that must not pass for stored.
+    async fn begin(
+        &self,
+        source: &Source,
+        first: &Batch,
+        ledger: Option<&mut Ledger>,
+    ) -> anyhow::Result<Option<Sent>> {
+        let Some(ledger) = ledger else { return Ok(None) };
+        let sent = self.deliver(first).await?;
+        let ids = self.ids(first, |item| (self.batch_id(first), item))?;
+        if sent.expired == ids.len() as u64 || !self.found(ids).await?.is_empty() {
+            return Ok(Some(sent));
+        }
+        ledger.forget()?;
+        let problem = format!("the anchors of {} were imported and deleted lately", source.name);
+        let next = "nodes take this for the same import: run it again in 15 minutes";
+        Err(Failure::new(Exit::Conflict, problem, next).into())
+    }
+
+    async fn deliver_as(&self, how: Option<How>, batch: &Batch) -> anyhow::Result<Sent> {
+        match how {
+            None => Ok(Sent::default()),
+            Some(How::Whole) => self.deliver(batch).await,
+            Some(How::ByRow { wait }) => {
+                sleep(wait).await;
+                self.deliver_missing(batch).await
+            }
+        }
+    }
+
+    /// Sends a batch under its own request id until every item is stored, or cannot be because it keeps
+    /// its id.
+    async fn deliver(&self, batch: &Batch) -> anyhow::Result<Sent> {
+        let request = v1::BatchCreateAnchorsRequest {
+            anchors: batch.anchors.clone(),
+            request_id: uuid_text(self.batch_id(batch)),
+            ids_only: true,
+            keep_ids: self.keeps_ids,
+        };
+        let deadline = Instant::now() + ITEMS_DEADLINE;
+        loop {
+            let reply = self.client.batch_create_anchors(request.clone()).await;
+            let reply = reply.with_context(|| lines(batch))?;
+            if reply.results.len() != batch.anchors.len() {
+                bail!("{}: the node answered for other anchors", lines(batch));
+            }
+            let (mut failed, mut sent, mut stored) = (None, Sent::default(), Vec::new());
+            let rows = reply.results.iter().zip(&batch.lines).zip(&batch.anchors);
+            for ((result, line), anchor) in rows {
+                let Some(Created::Error(error)) = &result.result else { continue };
+                let error = ClientError::from(error);
+                // Its request id lets it have one effect, however often it is sent.
+                let is_passing = error.reason().is_some_and(|reason| {
+                    reason == Reason::DeadlineExceeded || reason.next_move() != NextMove::Change
+                });
+                // The id is made from file and line, or kept: whatever has it, is this row.
+                if error.reason() == Some(Reason::AnchorExists) {
+                    stored.push(anchor);
+                    continue;
+                }
+                if error.reason() == Some(Reason::AlreadyExpired) {
+                    sent.expired += 1;
+                    continue;
+                }
+                if !is_passing || deadline <= Instant::now() {
+                    return Err(error).with_context(|| format!("line {line}"));
+                }
+                failed = Some(error);
+            }
+            match failed {
+                None if self.keeps_ids && !stored.is_empty() => {
+                    let ids = stored.iter().map(|anchor| anchor.id.clone()).collect();
+                    let found = self.found(ids).await?;
+                    let now = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
+                    let now = i64::try_from(now).unwrap_or(i64::MAX);
+                    for anchor in stored {
+                        let has_expired = anchor.expire_time.is_some_and(|at| at.seconds <= now);
+                        *match (found.contains_key(&anchor.id), has_expired) {
+                            (true, _) => &mut sent.stored_before,
+                            (false, true) => &mut sent.expired,
+                            (false, false) => &mut sent.not_yet_gone,
+                        } += 1;
+                    }
+                    return Ok(sent);
+                }
+                None => return Ok(sent),
+                // The items that are stored get their first answer again.
+                Some(error) => sleep(error.retry_after().unwrap_or(PAUSE)).await,
+            }
+        }
+    }
+
+    /// Stores those rows of a batch that are not there yet. An earlier run may have stored any of
+    /// them, as part of the batch or one by one.
+    async fn deliver_missing(&self, batch: &Batch) -> anyhow::Result<Sent> {
+        let by_batch = self.ids(batch, |item| (self.batch_id(batch), item))?;
+        let by_row = self.ids(batch, |item| (self.row_id(batch, item), 0))?;
+        let mut missing: Vec<bool> = vec![true; batch.anchors.len()];
+        for ids in [by_batch, by_row] {
+            let found = self.found(ids.clone()).await?;
+            for (id, is_missing) in ids.iter().zip(&mut missing) {
+                *is_missing &= !found.contains_key(id);
+            }
+        }
+        let mut sent = Sent::default();
+        for (((anchor, line), item), is_missing) in batch.rows().zip(missing) {
+            if !is_missing {
+                sent.stored_before += 1;
+                continue;
+            }
+            let request_id = uuid_text(self.row_id(batch, item));
+            let request = v1::CreateAnchorRequest { anchor: Some(anchor.clone()), request_id };
+            match self.client.create_anchor(request).await {
+                Err(error) if error.reason() == Some(Reason::AlreadyExpired) => sent.expired += 1,
+                created => drop(created.with_context(|| format!("line {line}"))?),
+            }
+        }
+        Ok(sent)
+    }
+
+    /// Gives the stored anchors of a batch their feature maps, unless they have one by now. Returns
+    /// whether there was any to give.
+    async fn deliver_maps(
+        &self,
+        source: &Source,
+        batch: &Batch,
+        sent: &mut Sent,
+    ) -> anyhow::Result<bool> {
+        let wanted = mapped(source, batch);
+        let Some(maps) = source.maps.as_ref().filter(|_| !wanted.is_empty()) else {
+            return Ok(false);
+        };
+        let by_batch = self.ids(batch, |item| (self.batch_id(batch), item))?;
+        let by_row = self.ids(batch, |item| (self.row_id(batch, item), 0))?;
+        let client = self.client.with_deadline(MAP_DEADLINE);
+        // Ids that are kept are the same either way.
+        let ways = if self.keeps_ids { 1 } else { 2 };
+        for ids in [by_batch, by_row].into_iter().take(ways) {
+            let ids: BTreeMap<String, u32> =
+                ids.into_iter().zip(0..).filter(|(_, item)| wanted.contains_key(item)).collect();
+            for (id, found) in self.found(ids.keys().cloned().collect()).await? {
+                let Some((item, (line, map))) =
+                    ids.get(&id).and_then(|at| wanted.get_key_value(at))
+                else {
+                    continue;
+                };
+                // What is restored leaves alone what was there, a map that was taken away included.
+                let is_changed = self.keeps_ids && found.update_time != found.create_time;
+                if found.feature_map.is_some() || is_changed {
+                    sent.without_map += u64::from(found.feature_map.is_none());
+                    continue;
+                }
+                let at = || format!("line {line}");
+                let request = v1::SetFeatureMapRequest {
+                    id,
+                    feature_map: Some(maps.read(map).with_context(at)?),
+                    etag: String::new(),
+                    request_id: uuid_text(request_id(&self.digest, "map", batch.row(*item))),
+                };
+                client.set_feature_map(request).await.with_context(at)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// The ids that the rows of a batch have if they were stored under these requests.
+    fn ids(
+        &self,
+        batch: &Batch,
+        request: impl Fn(u32) -> (RequestId, u32),
+    ) -> anyhow::Result<Vec<String>> {
+        let id = |((anchor, _), item): ((&v1::Anchor, u64), u32)| {
+            if self.keeps_ids {
+                return Ok(anchor.id.clone());
+            }
+            let pose = convert::pose_from_wire(anchor.pose)?;
+            let (request_id, item) = request(item);
+            Ok(AnchorId::derive(self.account, &pose, request_id, item, 0).to_string())
+        };
+        batch.rows().map(id).collect()
+    }
+
+    /// Those of these anchors that are stored.
+    async fn found(&self, ids: Vec<String>) -> anyhow::Result<BTreeMap<String, v1::Anchor>> {
+        let request = v1::BatchGetAnchorsRequest { ids, read: None };
+        let mut found = BTreeMap::new();
+        for result in self.client.batch_get_anchors(request).await?.results {
+            match result.result {
+                Some(Got::Anchor(anchor)) => {
+                    found.insert(result.id, anchor);
+                }
+                Some(Got::Error(error)) if is_missing(&error) => {}
+                Some(Got::Error(error)) => return Err(ClientError::from(&error).into()),
+                None => bail!("the node did not answer for {}", result.id),
+            }
+        }
+        Ok(found)
+    }
+
+    fn batch_id(&self, batch: &Batch) -> RequestId {
+        request_id(&self.digest, "batch", batch.number)
+    }
+
+    fn row_id(&self, batch: &Batch, item: u32) -> RequestId {
+        request_id(&self.digest, "row", batch.row(item))
+    }
+}
+
+impl Batch {
+    /// Its anchors, each with its line, for messages, and its number in the batch. Many may stand on one
+    /// line: a file of GeoJSON often has no other.
+    fn rows(&self) -> impl Iterator<Item = ((&v1::Anchor, u64), u32)> {
+        self.anchors.iter().zip(self.lines.iter().copied()).zip(0..)
+    }
+
+    /// The number of one of its rows in the whole file.
+    fn row(&self, item: u32) -> u64 {
+        self.number * BATCH_ROWS as u64 + u64::from(item)
+    }
+
+    /// Tells what it holds.
+    fn digest(&self) -> u64 {
+        let mut hasher = Sha256::new();
+        for anchor in &self.anchors {
+            hasher.update(anchor.encode_length_delimited_to_vec());
+        }
+        let hash: [u8; 32] = hasher.finalize().into();
+        hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
+    }
+}
+
+/// The feature maps that rows of a batch are to have, with their lines, by number in the batch.
+fn mapped<'a>(
+    source: &Source,
+    batch: &'a Batch,
+) -> BTreeMap<u32, (u64, &'a v1::FeatureMapSummary)> {
+    let rows = batch.rows().filter(|_| source.maps.is_some());
+    rows.filter_map(|((anchor, line), item)| Some((item, (line, anchor.feature_map.as_ref()?))))
+        .collect()
+}
+
+fn is_missing(error: &v1::ItemError) -> bool {
+    ClientError::from(error).reason() == Some(Reason::AnchorNotFound)
+}
+
+/// For messages.
+fn lines(batch: &Batch) -> String {
+    let first = batch.lines.first().copied().unwrap_or_default();
+    format!("lines {first} to {}", batch.lines.last().copied().unwrap_or(first))
+}
+
+/// Reads the good rows in batches; the digest of all that was read. Ends early if nobody wants them any
+/// more.
+fn read_batches(source: &Source, batches: &mpsc::Sender<Batch>) -> anyhow::Result<[u8; 32]> {
+    let input = Hashed::new((source.open)()?);
+    let digest = input.digest(source);
+    let mut batch = Batch { number: 0, anchors: Vec::new(), lines: Vec::new() };
+    for row in rows::read(source.format, input, &source.mapping)? {
+        let row = row?;
+        let Ok(anchor) = row.anchor else { continue };
+        // Exactly the rows that the first pass counted.
+        if convert::AnchorDraft::from_wire(anchor.clone()).is_err() {
+            continue;
+        }
+        batch.anchors.push(anchor);
+        batch.lines.push(row.line);
+        if batch.anchors.len() == BATCH_ROWS {
+            let number = batch.number + 1;
+            let next = Batch { number, anchors: Vec::new(), lines: Vec::new() };
+            if batches.blocking_send(std::mem::replace(&mut batch, next)).is_err() {
+                return Ok(digest());
+            }
+        }
+    }
+    if !batch.anchors.is_empty() {
+        // Nobody listens only after an error, which is reported there.
+        drop(batches.blocking_send(batch));
+    }
+    Ok(digest())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::anchor::record::Mapping;
+    use crate::transfer::rows::FileFormat;
+    use crate::transfer::validate::scan;
+
+    #[tokio::test]
+    async fn batches_hold_the_good_rows_in_order_with_their_lines() {
+        let mut text = String::from("lat,lon\n");
+        for row in 0..1_201 {
+            text.push_str(if row == 3 { "bad,2\n" } else { "1,2\n" });
+        }
+        let source = Source {
+            name: "t.csv".to_owned(),
+            format: FileFormat::Csv,
+            mapping: Mapping::default(),
+            maps: None,
+            open: Box::new(move || Ok(Box::new(std::io::Cursor::new(text.clone())))),
+        };
+        let scanned = scan(&source).unwrap();
+        let (sender, mut batches) = mpsc::channel(8);
+        let read = tokio::task::spawn_blocking(move || read_batches(&source, &sender));
+        assert_eq!(read.await.unwrap().unwrap(), scanned.digest);
+        let mut seen = Vec::new();
+        while let Some(batch) = batches.recv().await {
+            seen.push((batch.number, batch.lines[0], batch.lines.len()));
+        }
+        assert_eq!(seen, [(0, 2, 500), (1, 503, 500), (2, 1_003, 200)]);
+    }
+}
