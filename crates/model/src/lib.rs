@@ -18,6 +18,7 @@ pub mod feature_map;
 pub mod id;
 pub mod row;
 pub mod shard;
+pub mod stored;
 #[cfg(test)]
 mod testing;
 

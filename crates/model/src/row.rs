@@ -7,13 +7,11 @@
 //! | feature map | id (16), `0x02` | [`FeatureMapSummary`], then the map's bytes as they are |
 //!
 //! Numbers in keys are big-endian, so keys sort as ids do and dedup entries follow their anchor.
-//! A value is one byte of format version, then postcard. Values are not chunked here (`storage`).
-
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+//! A value is one byte of format version, then a [`stored`] record. Values are not chunked here (`storage`).
 
 use crate::apply::OperationRecord;
-use crate::catalog::CatalogEntry;
+use crate::catalog::{CatalogChange, CatalogEntry};
+use crate::stored::{self, Stored};
 use crate::{
     Anchor, AnchorId, Changes, Entry, FeatureMap, FeatureMapSummary, KeyRange, OperationId,
     RequestId, ShardState, id::AnchorIdError,
@@ -85,7 +83,22 @@ pub enum DecodeError {
         /// Bytes that are there.
         found: usize,
     },
+    /// A field that a later release added.
+    #[error("the value has field {tag}, which this release does not know")]
+    UnknownField {
+        /// The field's tag.
+        tag: u32,
+    },
 }
+
+impl Stored for Anchor {}
+impl Stored for OperationRecord {}
+impl Stored for ShardState {}
+impl Stored for Entry {}
+impl Stored for CatalogEntry {}
+impl Stored for CatalogChange {}
+/// Takes no added fields: the map's content follows it in the row.
+impl Stored for FeatureMapSummary {}
 
 /// The row key of an anchor.
 pub fn anchor_key(id: AnchorId) -> [u8; ANCHOR_KEY_LENGTH] {
@@ -176,7 +189,8 @@ pub fn encode_feature_map(map: &FeatureMap) -> Vec<u8> {
 /// # Errors
 /// [`DecodeError`] if the bytes are not what was written.
 pub fn decode_feature_map(value: &[u8]) -> Result<FeatureMap, DecodeError> {
-    let (summary, content): (FeatureMapSummary, _) = decode_front(value)?;
+    let (summary, content): (FeatureMapSummary, _) =
+        postcard::take_from_bytes(without_version(value)?).map_err(DecodeError::Malformed)?;
     let length = DecodeError::FeatureMapLength { expected: summary.bytes, found: content.len() };
     FeatureMap::from_parts(summary, content).ok_or(length)
 }
@@ -253,39 +267,27 @@ impl Changes {
     }
 }
 
-/// Format version, then postcard.
-pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    // Measuring first costs less than growing does, and a row that is kept has no room to spare.
-    let mut bytes = vec![FORMAT_VERSION; value_length(value)];
-    postcard::to_slice(value, &mut bytes[1..]).expect("it was measured");
-    bytes
+/// Format version, then the record.
+pub(crate) fn encode<T: Stored>(value: &T) -> Vec<u8> {
+    stored::encode(&[FORMAT_VERSION], value)
 }
 
 /// The reverse of [`encode`], for all of the bytes.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let (value, rest) = decode_front(bytes)?;
-    if !rest.is_empty() {
-        return Err(DecodeError::TrailingBytes { length: rest.len() });
-    }
-    Ok(value)
+pub(crate) fn decode<T: Stored>(bytes: &[u8]) -> Result<T, DecodeError> {
+    stored::decode(without_version(bytes)?)
 }
 
-/// The reverse of [`encode`], for as many bytes as it needs, and the rest.
-fn decode_front<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), DecodeError> {
+/// Checks the format version and returns what follows it.
+fn without_version(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     let (&found, content) = bytes.split_first().ok_or(DecodeError::Empty)?;
     if found != FORMAT_VERSION {
         return Err(DecodeError::UnknownFormat { found });
     }
-    postcard::take_from_bytes(content).map_err(DecodeError::Malformed)
+    Ok(content)
 }
 
-fn row_bytes<T: Serialize>(key_length: usize, value: &T) -> u64 {
-    (key_length + value_length(value)) as u64
-}
-
-/// Bytes that [`encode`] gives.
-fn value_length<T: Serialize>(value: &T) -> usize {
-    1 + postcard::experimental::serialized_size(value).expect("the model's types have a length")
+fn row_bytes<T: Stored>(key_length: usize, value: &T) -> u64 {
+    (key_length + 1 + stored::encoded_length(value)) as u64
 }
 
 #[cfg(test)]
