@@ -18,5 +18,5 @@ breaking:
   use:
     - FILE
   ignore:
-    # Versioned by the handshake's format_version, not by its wire names.
+    # Versioned by the handshake's protocol version, not by its wire names.
     - anchorhold/peer

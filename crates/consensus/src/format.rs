@@ -5,6 +5,7 @@
 
 pub(crate) mod header;
 pub(crate) mod keys;
+pub(crate) mod protocol;
 pub(crate) mod replica_record;
 pub(crate) mod runtime;
 pub(crate) mod types;

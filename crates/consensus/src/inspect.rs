@@ -79,7 +79,7 @@ impl Reader {
         match keys::place(key) {
             // Headers come before records: their keys are smaller.
             Some(Place::Header(shard)) => {
-                let header: Header = wire::decode("a header row", value).map_err(damaged)?;
+                let header: Header = wire::decode_stored("a header row", value).map_err(damaged)?;
                 if let Some(state) = &header.shard {
                     let range = state.descriptor.range;
                     self.ranges.insert(range.start.0, (range, shard, 0));
@@ -174,8 +174,8 @@ pub fn read_entry(group: GroupId, entry: &LogEntry) -> Result<EntrySummary, Stri
 /// # Errors
 /// Why its header means nothing.
 pub fn snapshot_anchors(header: &SnapshotHeader) -> Result<Option<u64>, String> {
-    let content: SnapshotContent =
-        wire::decode("a snapshot's header", &header.meta).map_err(|error| error.to_string())?;
+    let content: SnapshotContent = wire::decode_stored("a snapshot's header", &header.meta)
+        .map_err(|error| error.to_string())?;
     Ok(content.shard.map(|shard| shard.anchors))
 }
 
@@ -197,7 +197,7 @@ mod tests {
         use anchorhold_model::{ShardDescriptor, ShardState};
         let descriptor = ShardDescriptor::found(ShardId(4), KeyRange::FULL, DEFAULT_CLASS, &[]);
         let shard = ShardState { anchors, ..ShardState::new(descriptor) };
-        wire::encode(&Header { shard: Some(shard), ..Header::default() }).to_vec()
+        wire::encode_stored(&Header { shard: Some(shard), ..Header::default() })
     }
 
     #[test]

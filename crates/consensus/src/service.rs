@@ -10,7 +10,7 @@ use anchorhold_model::{NodeId, ShardId};
 use anchorhold_proto::peer_v1::peer_server::Peer as PeerService;
 use anchorhold_proto::peer_v1::{
     CallReply, CallRequest, InstallSnapshotReply, JoinReply, JoinRequest, LinkFrame, LinkMessage,
-    PeerHello, SnapshotChunk,
+    PeerHello, ProtocolRange, SnapshotChunk,
 };
 use anchorhold_storage::{DiskState, GroupId};
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::format::protocol;
 use crate::format::types::{AppendRequest, LogId};
 use crate::format::wire::{
     self, AppendAnswer, AppendMessage, MessageKind, ReadIndexMessage, TransferMessage, VoteAnswer,
@@ -405,6 +406,13 @@ impl PeerService for PeerEndpoint {
             .await
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Response::new(CallReply { content }))
+    }
+
+    async fn get_protocol(
+        &self,
+        _: Request<ProtocolRange>,
+    ) -> Result<Response<ProtocolRange>, Status> {
+        Ok(Response::new(protocol::SUPPORTED))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {

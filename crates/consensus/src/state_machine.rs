@@ -7,6 +7,8 @@
 //! Not here: deciding what an entry changes (`model`), snapshot files (`crate::snapshot`).
 
 pub(crate) mod digest;
+#[cfg(test)]
+mod golden;
 pub(crate) mod pending_merges;
 pub(crate) mod pending_splits;
 mod row_count;
@@ -119,7 +121,7 @@ impl MachineShared {
 
     /// Commits rows and the header in one batch.
     fn store(&self, mut rows: Vec<row::Row>, header: &Header) -> io::Result<()> {
-        rows.push((keys::header(self.shard_id), Some(wire::encode(header).to_vec())));
+        rows.push((keys::header(self.shard_id), Some(wire::encode_stored(header))));
         self.write(Batch { rows }, header).map_err(|error| self.fail(&error))
     }
 

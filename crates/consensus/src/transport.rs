@@ -14,9 +14,9 @@ pub(crate) mod call;
 pub(crate) mod rejection;
 pub(crate) mod stream;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
@@ -24,13 +24,13 @@ use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tonic::transport::Channel;
 
 use crate::config::Identity;
 use crate::error::CallError;
-use crate::format::wire;
+use crate::format::protocol;
 use crate::seams::Dial;
 use crate::transport::rejection::Belonging;
 
@@ -53,6 +53,8 @@ pub(crate) struct Peers {
     refused: Notify,
     /// What they say of this node.
     pub(crate) belonging: Belonging,
+    /// Nodes whose protocol mismatch has been logged.
+    incompatible: Mutex<BTreeSet<NodeId>>,
 }
 
 /// Who a peer is and where it can be reached now.
@@ -61,6 +63,8 @@ pub(crate) struct Place {
     address: ArcSwap<String>,
     /// Whether its host refused the last attempt to connect: its process has ended.
     refuses: AtomicBool,
+    /// The protocol version agreed in its last handshake; 0 before the first.
+    protocol: AtomicU32,
 }
 
 impl Place {
@@ -100,6 +104,7 @@ impl Peers {
             peers: RwLock::default(),
             refused: Notify::new(),
             belonging: Belonging::default(),
+            incompatible: Mutex::default(),
         })
     }
 
@@ -110,8 +115,9 @@ impl Peers {
             cluster_epoch: u32::from(self.identity.cluster_epoch),
             node_id: self.identity.node_id.0,
             target_node_id: target.0,
-            format_version: wire::FORMATS,
+            format_version: 0,
             address: self.own_address.clone(),
+            protocol: Some(protocol::SUPPORTED),
         }
     }
 
@@ -130,12 +136,13 @@ impl Peers {
                 hello.cluster_epoch, own.cluster_epoch
             ));
         }
-        if hello.format_version != own.format_version {
-            return Err(format!(
-                "the peer speaks format {}, this node {}",
-                hello.format_version, own.format_version
-            ));
-        }
+        let version = protocol::negotiate(hello.protocol).map_err(|error| {
+            let node = NodeId(hello.node_id);
+            if self.incompatible.lock().insert(node) {
+                tracing::error!(%node, address = hello.address, "refusing a peer: {error}");
+            }
+            error.to_string()
+        })?;
         if hello.target_node_id != self.identity.node_id.0 {
             return Err(format!(
                 "the peer looks for node {}, this is node {}",
@@ -149,7 +156,18 @@ impl Peers {
         if !hello.address.is_empty() {
             self.set_address(node, &hello.address);
         }
+        if let Some(peer) = self.get(node) {
+            peer.place.protocol.store(version, Ordering::Relaxed);
+        }
         Ok(node)
+    }
+
+    /// The protocol version agreed with a node; `None` if it has not been heard since this start.
+    pub(crate) fn protocol(&self, node: NodeId) -> Option<u32> {
+        if node == self.identity.node_id {
+            return Some(protocol::SUPPORTED.max);
+        }
+        Some(self.get(node)?.place.protocol.load(Ordering::Relaxed)).filter(|version| *version != 0)
     }
 
     /// Notes where a peer can be reached.
@@ -167,7 +185,7 @@ impl Peers {
         peers.entry(node).or_insert_with(|| {
             let address = ArcSwap::from_pointee(address.to_owned());
             let refuses = AtomicBool::new(false);
-            let place = Arc::new(Place { node_id: node, address, refuses });
+            let place = Arc::new(Place { node_id: node, address, refuses, protocol: 0.into() });
             let stream =
                 |class| LinkStream::start(self.clone(), place.clone(), class, self.messages_max);
             Arc::new(Peer {

@@ -1,5 +1,6 @@
 //! The header row of a replica, and conversions of log ids, memberships, entries and record rows.
 
+use anchorhold_model::stored::Stored;
 use anchorhold_model::{Anchor, AnchorId, FeatureMap, Replica, ShardDescriptor, ShardState, row};
 use anchorhold_storage::{LogPosition, StateError};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,8 @@ pub(crate) struct Header {
     /// `None` for the catalog.
     pub(crate) shard: Option<ShardState>,
 }
+
+impl Stored for Header {}
 
 /// The membership that a descriptor names, as the group's first entry.
 pub(crate) fn membership_of(descriptor: &ShardDescriptor) -> crate::format::wire::WireMembership {

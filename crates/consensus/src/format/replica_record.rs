@@ -8,6 +8,7 @@
 //! Invariant: a replica that is gone never comes back, and its id or a lower one is never taken
 //! again on this node.
 
+use anchorhold_model::stored::Stored;
 use anchorhold_model::{ReplicaId, ShardDescriptor};
 use anchorhold_storage::fs::is_no_space;
 use anchorhold_storage::snapshot::{SnapshotError, SnapshotStore};
@@ -38,6 +39,8 @@ pub(crate) struct Birthplace {
     pub(crate) index: u64,
 }
 
+impl Stored for Card {}
+
 impl Card {
     /// # Errors
     /// If the card cannot be read.
@@ -46,13 +49,15 @@ impl Card {
         group: GroupId,
     ) -> Result<Option<Self>, StateError> {
         let content = snapshots.card(group).map_err(damaged)?;
-        content.map(|bytes| wire::decode("a replica's card", &bytes).map_err(damaged)).transpose()
+        content
+            .map(|bytes| wire::decode_stored("a replica's card", &bytes).map_err(damaged))
+            .transpose()
     }
 
     /// # Errors
     /// If it cannot be stored: [`StateError::NoSpace`] on a full disk, where it stays as it was.
     pub(crate) fn write(self, snapshots: &SnapshotStore, group: GroupId) -> Result<(), StateError> {
-        snapshots.set_card(group, &wire::encode(&self)).map_err(no_space_or_damaged)
+        snapshots.set_card(group, &wire::encode_stored(&self)).map_err(no_space_or_damaged)
     }
 
     /// Whether a replica with this id may be made here.

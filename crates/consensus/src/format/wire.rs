@@ -7,7 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anchorhold_model::{ShardDescriptor, row};
+use anchorhold_model::ShardDescriptor;
+use anchorhold_model::stored::{self, Stored};
 use anchorhold_storage::{LogEntry, LogPosition};
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::StreamAppendError;
@@ -19,10 +20,8 @@ use crate::format::types::{
     StoredMembership, Vote, VoteRequest, VoteResponse, log_id,
 };
 
-/// Version of everything in this file. Nodes that disagree on it do not talk.
+/// Written into the header of snapshot files. Peers agree on [`super::protocol`] instead.
 pub(crate) const FORMAT_VERSION: u32 = 2;
-/// What peers must agree on: this file and the rows and commands that it carries.
-pub(crate) const FORMATS: u32 = FORMAT_VERSION * 1_000 + row::FORMAT_VERSION as u32;
 
 const KIND_BLANK: u8 = 0;
 /// First byte of a normal entry's content.
@@ -96,6 +95,16 @@ pub(crate) fn decode<T: DeserializeOwned>(
     postcard::from_bytes(bytes).map_err(|error| wire_error(what, error))
 }
 
+/// Encodes a record that goes to disk.
+pub(crate) fn encode_stored<T: Stored>(record: &T) -> Vec<u8> {
+    stored::encode(&[], record)
+}
+
+/// Decodes a record that comes from disk.
+pub(crate) fn decode_stored<T: Stored>(what: &'static str, bytes: &[u8]) -> Result<T, WireError> {
+    stored::decode(bytes).map_err(|error| wire_error(what, error))
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WireVote {
     term: u64,
@@ -153,6 +162,8 @@ pub(crate) struct WireMembership {
     pub(crate) nodes: BTreeMap<u64, PeerNode>,
 }
 
+impl Stored for WireMembership {}
+
 impl From<&Membership> for WireMembership {
     fn from(membership: &Membership) -> Self {
         Self {
@@ -199,9 +210,7 @@ pub(crate) fn entry_content(payload: &EntryPayload) -> Bytes {
         EntryPayload::Blank => Bytes::from_static(&[KIND_BLANK]),
         EntryPayload::Normal(Payload(bytes)) => bytes.clone(),
         EntryPayload::Membership(membership) => {
-            let mut content = vec![KIND_MEMBERSHIP];
-            content.extend_from_slice(&encode(&WireMembership::from(membership)));
-            content.into()
+            stored::encode(&[KIND_MEMBERSHIP], &WireMembership::from(membership)).into()
         }
     }
 }
@@ -214,7 +223,7 @@ pub(crate) fn entry_from_content(
         Some(&KIND_BLANK) => EntryPayload::Blank,
         Some(&KIND_NORMAL) => EntryPayload::Normal(Payload(content)),
         Some(&KIND_MEMBERSHIP) => {
-            let membership: WireMembership = decode("a membership entry", &content[1..])?;
+            let membership: WireMembership = decode_stored("a membership entry", &content[1..])?;
             EntryPayload::Membership(membership.into_membership()?)
         }
         Some(kind) => return Err(wire_error("an entry", format!("unknown kind {kind}"))),

@@ -208,6 +208,7 @@ async fn current_snapshot(
 }
 
 fn version_of(file: &SnapshotFile) -> Option<u32> {
-    let content: SnapshotContent = wire::decode("a snapshot's header", &file.header.meta).ok()?;
+    let content: SnapshotContent =
+        wire::decode_stored("a snapshot's header", &file.header.meta).ok()?;
     content.shard.map(|shard| shard.descriptor.epoch.version)
 }

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
-use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, CatalogRejection};
+use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, CatalogRejection, NodeState};
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer};
 use bytes::Bytes;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::config::Identity;
+use crate::format::protocol::{self, ProtocolError};
 use crate::host::catalog_recovery;
 use crate::host::{ANNOUNCE_TIMEOUT, Host, NodeRegistration};
 use crate::read::ReadLevel;
@@ -92,6 +93,7 @@ async fn ask(
     node: &NodeRegistration,
     seams: &Seams,
 ) -> Result<(Identity, Vec<(NodeId, String)>), String> {
+    check_protocol(address, seams).await?;
     let reply = send(address, None, instance, node, seams).await?;
     let cluster_id: [u8; 16] =
         reply.cluster_id.as_ref().try_into().map_err(|_| "the cluster id is not 16 bytes")?;
@@ -104,6 +106,18 @@ async fn ask(
     };
     let peers = reply.peers.into_iter().map(|peer| (NodeId(peer.node_id), peer.address)).collect();
     Ok((identity, peers))
+}
+
+/// Asked before the first Join, because a release without protocol versions would register this node
+/// and then refuse to talk to it.
+async fn check_protocol(address: &str, seams: &Seams) -> Result<(), String> {
+    let mut client = PeerClient::new(seams.dial.channel(NodeId(0), address)?);
+    let agreed = match client.get_protocol(protocol::SUPPORTED).await {
+        Ok(range) => protocol::negotiate(Some(range.into_inner())),
+        Err(status) if status.code() == Code::Unimplemented => Err(ProtocolError::Unversioned),
+        Err(status) => return Err(status.message().to_owned()),
+    };
+    agreed.map(drop).map_err(|error| error.to_string())
 }
 
 async fn send(
@@ -123,6 +137,7 @@ async fn send(
         peer_address: node.peer_address.clone(),
         client_address: node.client_address.clone(),
         version: node.version.clone(),
+        protocol: Some(protocol::SUPPORTED),
     };
     let reply = PeerClient::new(channel).join(request).await;
     Ok(reply.map_err(|status| status.message().to_owned())?.into_inner())
@@ -142,6 +157,14 @@ impl NodeRegistration {
 }
 
 impl Host {
+    /// The highest protocol version that every node of the cluster speaks; `None` until all have
+    /// been heard. A command or field of a later version must not be proposed.
+    pub fn cluster_protocol(&self) -> Option<u32> {
+        let catalog = self.catalog().borrow().clone();
+        let members = catalog.nodes.values().filter(|node| node.state != NodeState::Removed);
+        members.map(|node| self.peers().protocol(node.node_id)).min().flatten()
+    }
+
     /// Takes a node into the cluster.
     pub(crate) async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {
         let identity = self.identity();
@@ -149,6 +172,8 @@ impl Host {
         if request.cluster_id.as_ref().is_some_and(|expected| *expected != cluster_id) {
             return Err(Status::failed_precondition("this is another cluster"));
         }
+        protocol::negotiate(request.protocol)
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let instance: [u8; 16] = request
             .instance
             .as_ref()

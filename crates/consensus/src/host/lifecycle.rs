@@ -602,13 +602,13 @@ impl Host {
 /// The keys that a replica which is not open owned last: as its rows say, else its file.
 pub(super) fn known_range(parts: &NodeParts, group: GroupId) -> Result<KeyRange, StateError> {
     let stored = parts.seams.state.get(&keys::header(ShardId(group.shard)))?;
-    let stored = stored.and_then(|row| wire::decode::<Header>("a header row", &row).ok());
+    let stored = stored.and_then(|row| wire::decode_stored::<Header>("a header row", &row).ok());
     if let Some(shard) = stored.and_then(|header| header.shard) {
         return Ok(shard.descriptor.range);
     }
     let file = parts.seams.snapshots.latest(group).map_err(damaged)?;
     let shard = file.and_then(|file| {
-        wire::decode::<SnapshotContent>("a snapshot's header", &file.header.meta).ok()?.shard
+        wire::decode_stored::<SnapshotContent>("a snapshot's header", &file.header.meta).ok()?.shard
     });
     Ok(shard.map_or(KeyRange::EMPTY, |shard| shard.descriptor.range))
 }
@@ -644,7 +644,7 @@ pub(super) fn own_replica_id(
 ) -> Result<Option<ReplicaId>, StateError> {
     let Some(file) = parts.seams.snapshots.latest(group).map_err(damaged)? else { return Ok(None) };
     let content: SnapshotContent =
-        wire::decode("a snapshot's header", &file.header.meta).map_err(damaged)?;
+        wire::decode_stored("a snapshot's header", &file.header.meta).map_err(damaged)?;
     let descriptor = content.shard.map(|shard| shard.descriptor);
     let own = descriptor.and_then(|descriptor| descriptor.replica_on(identity.node_id));
     Ok(own.map(|replica| replica.replica_id))
@@ -661,7 +661,7 @@ pub(super) fn write_founding_file(
         format: wire::FORMAT_VERSION,
         group,
         position: None,
-        meta: wire::encode(&content).to_vec(),
+        meta: wire::encode_stored(&content),
     };
     let written = parts.seams.snapshots.create(header).and_then(|writer| writer.finish());
     written.map(drop).map_err(crate::format::replica_record::no_space_or_damaged)

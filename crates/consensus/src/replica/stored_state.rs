@@ -26,13 +26,13 @@ impl Standing {
         let shard_id = ShardId(group.shard);
         let state = &parts.seams.state;
         let stored: Option<Header> = match state.get(&keys::header(shard_id))? {
-            Some(row) => Some(wire::decode("a header row", &row).map_err(damaged)?),
+            Some(row) => Some(wire::decode_stored("a header row", &row).map_err(damaged)?),
             None => None,
         };
         let file = match parts.seams.snapshots.latest(group).map_err(damaged)? {
             Some(file) => {
-                let content =
-                    wire::decode("a snapshot's header", &file.header.meta).map_err(damaged)?;
+                let content = wire::decode_stored("a snapshot's header", &file.header.meta)
+                    .map_err(damaged)?;
                 Some((file, content))
             }
             None => None,

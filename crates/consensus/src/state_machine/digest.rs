@@ -115,8 +115,8 @@ pub(crate) fn begin(
     // As committed: what others see of the header may be a moment behind the rows.
     let stored = shared.state.get(&keys::header(shared.shard_id)).map_err(DigestError::State)?;
     let stored = stored.ok_or(DigestError::NotReached)?;
-    let header: Header =
-        wire::decode("header", &stored).map_err(|error| DigestError::State(damaged(error)))?;
+    let header: Header = wire::decode_stored("header", &stored)
+        .map_err(|error| DigestError::State(damaged(error)))?;
     let applied = header.applied.map_or(0, |(_, index)| index);
     let index = index.unwrap_or(applied);
     if index < applied {

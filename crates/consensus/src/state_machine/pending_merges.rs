@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use anchorhold_model::row::Row;
+use anchorhold_model::stored::Stored;
 use anchorhold_model::{Frozen, ShardDescriptor, ShardId};
 use anchorhold_storage::{GroupId, StateError, StateStore};
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ pub(crate) struct Remains {
     /// The target's applied index from which its file holds them.
     pub(crate) index: u64,
 }
+
+impl Stored for Remains {}
 
 impl Remains {
     pub(crate) fn source(&self) -> GroupId {
@@ -171,7 +174,7 @@ impl Merges {
         vec![
             (keys::header(shard), None),
             (keys::birth(shard), None),
-            (keys::remains(shard), Some(wire::encode(&remains).to_vec())),
+            (keys::remains(shard), Some(wire::encode_stored(&remains))),
         ]
     }
 }

@@ -16,13 +16,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use anchorhold_model::row::Row;
+use anchorhold_model::stored::Stored;
 use anchorhold_model::{ShardDescriptor, ShardId, ShardState};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile, SnapshotHeader};
 use anchorhold_storage::{
     GroupId, GroupLog, HardState, LogPosition, LogStore, LogWrite, StateError, StateStore,
 };
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -61,6 +61,8 @@ pub(crate) struct Births {
     /// Told when a parent is free again.
     pub(crate) settled: Notify,
 }
+
+impl Stored for Birth {}
 
 impl Birth {
     fn group(&self) -> GroupId {
@@ -113,8 +115,8 @@ pub(crate) fn rows(parent: ShardId, index: u64, child: &ShardState) -> (Birth, V
         Header { applied: Some(FIRST), membership: birth.membership(), shard: Some(child.clone()) };
     let shard_id = child.descriptor.shard_id;
     let rows = vec![
-        (keys::header(shard_id), Some(wire::encode(&header).to_vec())),
-        (keys::birth(shard_id), Some(wire::encode(&birth).to_vec())),
+        (keys::header(shard_id), Some(wire::encode_stored(&header))),
+        (keys::birth(shard_id), Some(wire::encode_stored(&birth))),
     ];
     (birth, rows)
 }
@@ -181,7 +183,7 @@ impl Births {
         let own = unsettled.iter_mut().filter(|(_, birth)| birth.parent == source);
         let adopted = own.map(|(shard, birth)| {
             birth.parent = target;
-            (keys::birth(*shard), Some(wire::encode(birth).to_vec()))
+            (keys::birth(*shard), Some(wire::encode_stored(birth)))
         });
         adopted.collect()
     }
@@ -207,7 +209,7 @@ impl Births {
 ///
 /// # Errors
 /// If they cannot be read.
-pub(crate) fn marks<T: DeserializeOwned>(
+pub(crate) fn marks<T: Stored>(
     state: &dyn StateStore,
     what: &'static str,
     shard_of: impl Fn(keys::Place<'_>) -> Option<ShardId>,
@@ -218,7 +220,7 @@ pub(crate) fn marks<T: DeserializeOwned>(
         let Some(shard) = keys::place(key).and_then(&shard_of) else {
             return ControlFlow::Continue(());
         };
-        match wire::decode(what, value) {
+        match wire::decode_stored(what, value) {
             Ok(mark) => {
                 marks.insert(shard, mark);
                 ControlFlow::Continue(())

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::catalog::CatalogState;
+use anchorhold_model::stored::Stored;
 use anchorhold_model::{KeyRange, ShardDescriptor, ShardId, ShardState};
 use anchorhold_storage::fs::is_no_space;
 use anchorhold_storage::snapshot::{
@@ -47,6 +48,8 @@ pub(crate) struct SnapshotContent {
     /// `None` for the catalog.
     pub(crate) shard: Option<ShardState>,
 }
+
+impl Stored for SnapshotContent {}
 
 /// Whose a cut is: the same `Arc` as the cut's own.
 pub(crate) type CutMark = Arc<()>;
@@ -265,7 +268,7 @@ fn write_file(shared: &MachineShared, mark: &CutMark) -> io::Result<SnapshotFile
             format: wire::FORMAT_VERSION,
             group: shared.group,
             position: header.applied.map(position),
-            meta: wire::encode(&content).to_vec(),
+            meta: wire::encode_stored(&content),
         })
         .map_err(keep_kind)?;
     copy_rows(shared, mark, &mut writer)?;
@@ -318,7 +321,7 @@ fn to_snapshot(file: SnapshotFile) -> io::Result<Snapshot> {
 /// openraft's meta of a snapshot file.
 pub(crate) fn meta_of(file: &SnapshotFile) -> io::Result<SnapshotMeta> {
     let content: SnapshotContent =
-        wire::decode("a snapshot's header", &file.header.meta).map_err(io::Error::other)?;
+        wire::decode_stored("a snapshot's header", &file.header.meta).map_err(io::Error::other)?;
     let last_log_id = file
         .header
         .position
@@ -357,7 +360,7 @@ pub(crate) async fn install(
     let index = meta.last_log_id.as_ref().map_or(0, |id| id.index);
     tracing::info!(shard = shared.shard_id.0, index, rows = file.rows, "loading a snapshot");
     let content: SnapshotContent =
-        wire::decode("a snapshot's header", &file.header.meta).map_err(io::Error::other)?;
+        wire::decode_stored("a snapshot's header", &file.header.meta).map_err(io::Error::other)?;
     let ended = match &content.shard {
         Some(shard) => shared.merges.give_up(&shard.descriptor, shared.stopped()).await?,
         None => Vec::new(),
@@ -471,7 +474,7 @@ pub(crate) fn load(
     mut turn: Option<&mut BulkTurn>,
 ) -> Result<Header, StateError> {
     let content: SnapshotContent =
-        wire::decode("a snapshot's header", &file.header.meta).map_err(damaged)?;
+        wire::decode_stored("a snapshot's header", &file.header.meta).map_err(damaged)?;
     // Nobody copies on from a state that is being replaced.
     *shared.cut.lock() = None;
     let mark = keys::installing(shared.shard_id);
@@ -515,7 +518,7 @@ pub(crate) fn load(
         membership: content.membership,
         shard: content.shard,
     };
-    batch.rows.push((keys::header(shared.shard_id), Some(wire::encode(&header).to_vec())));
+    batch.rows.push((keys::header(shared.shard_id), Some(wire::encode_stored(&header))));
     batch.rows.push((mark, None));
     state.commit(batch)?;
     state.checkpoint()?;

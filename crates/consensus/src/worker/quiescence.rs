@@ -1,5 +1,5 @@
 //! Lets idle shards rest: their replicas' timers stop, and nodes watch each other instead
-//! (docs/decisions/2026-11-30-idle-shards-rest.md).
+//! (docs/internals/replication.md).
 //!
 //! A leader whose shard is idle stops its own timer, asks the members, and rests when all that are
 //! alive agree and a quorum is among them. What wakes a replica: whatever is asked of its shard, any

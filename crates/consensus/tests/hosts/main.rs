@@ -15,6 +15,7 @@ mod log_bytes;
 mod members;
 mod merge;
 mod power;
+mod protocol;
 mod quiescence;
 mod reads;
 mod seeding;

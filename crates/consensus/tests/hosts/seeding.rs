@@ -221,7 +221,8 @@ fn hello(cluster: &TestCluster, from: usize, to: usize) -> bytes::Bytes {
         cluster_epoch: u32::from(from.identity.cluster_epoch),
         node_id: from.identity.node_id.0,
         target_node_id: to.identity.node_id.0,
-        format_version: 2_000 + u32::from(anchorhold_model::row::FORMAT_VERSION),
+        format_version: 0,
+        protocol: Some(anchorhold_proto::peer_v1::ProtocolRange { min: 1, max: 1 }),
         address: String::new(),
     };
     hello.encode_to_vec().into()

@@ -1,0 +1,66 @@
+//! The version of everything that nodes send each other, and how two nodes agree on one.
+//!
+//! One number covers Raft messages, peer calls, forwarded requests, and the entries and snapshots
+//! that they carry. A build supports a range of versions; two nodes use the highest one in both
+//! ranges. `docs/internals/formats.md` says when to raise it.
+
+use anchorhold_proto::peer_v1::ProtocolRange;
+
+/// The protocol versions that this build speaks.
+pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 1, max: 1 };
+
+/// Why two nodes cannot talk. The text reads the same in the logs of both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ProtocolError {
+    /// The peer sent no range.
+    #[error(
+        "a node runs a release without protocol versions (c85054f or older), which cannot be in \
+         one cluster with a newer one: stop all nodes, replace the binary, and start all nodes"
+    )]
+    Unversioned,
+    /// The ranges do not overlap.
+    #[error(
+        "the nodes have no protocol version in common (one speaks {}-{}, the other {}-{}): \
+         upgrade one release at a time",
+        own.min, own.max, peer.min, peer.max
+    )]
+    Disjoint { own: ProtocolRange, peer: ProtocolRange },
+}
+
+/// The highest version that both this build and a peer speak.
+///
+/// # Errors
+/// [`ProtocolError`] if there is none.
+pub(crate) fn negotiate(peer: Option<ProtocolRange>) -> Result<u32, ProtocolError> {
+    highest_common(SUPPORTED, peer.ok_or(ProtocolError::Unversioned)?)
+}
+
+fn highest_common(own: ProtocolRange, peer: ProtocolRange) -> Result<u32, ProtocolError> {
+    let version = own.max.min(peer.max);
+    if own.min.max(peer.min) <= version {
+        Ok(version)
+    } else {
+        Err(ProtocolError::Disjoint { own, peer })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_sides_choose_the_highest_version_in_common() {
+        let cases = [
+            ((1, 1), (1, 1), Some(1)),
+            ((1, 1), (1, 2), Some(1)),
+            ((2, 4), (1, 3), Some(3)),
+            ((1, 2), (3, 4), None),
+            ((1, 3), (3, 2), None),
+        ];
+        for (one, other, expected) in cases {
+            let [one, other] = [one, other].map(|(min, max)| ProtocolRange { min, max });
+            assert_eq!(highest_common(one, other).ok(), expected, "{one:?} {other:?}");
+            assert_eq!(highest_common(other, one).ok(), expected, "{other:?} {one:?}");
+        }
+    }
+}
