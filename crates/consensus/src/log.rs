@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_storage::{
@@ -49,6 +49,8 @@ pub(crate) struct GroupLogStorage {
     is_stalled: Arc<watch::Sender<bool>>,
     /// Whether the replica is to stop.
     stopping: watch::Receiver<bool>,
+    /// The highest term that Raft has asked to store since the replica was opened.
+    term: Arc<AtomicU64>,
 }
 
 /// What becomes of a node whose log fails. A log that has failed once is never written again: the
@@ -99,7 +101,13 @@ impl GroupLogStorage {
             lacks_room: Arc::default(),
             is_stalled: Arc::default(),
             stopping,
+            term: Arc::default(),
         }
+    }
+
+    /// Follows the term. It rises before the vote is on disk.
+    pub(crate) fn term(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.term)
     }
 
     /// Follows the durable end of this group's log.
@@ -333,6 +341,7 @@ impl RaftLogStorage<TypeConfig> for GroupLogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.term.fetch_max(vote.leader_id.term, Ordering::SeqCst);
         let hard_state = HardState {
             term: vote.leader_id.term,
             voted_for: Some(vote.leader_id.voted_for),

@@ -1,5 +1,6 @@
 //! One replica: its Raft instance, its way into the log, and the views that reads are served from.
 
+pub(crate) mod append_guard;
 mod campaign;
 mod candidacy;
 mod digest;
@@ -264,7 +265,7 @@ impl Replica {
         );
         let (machine, machine_ended) = machine.watched();
         let read_rounds = Arc::new(RoundsUnderWay::default());
-        let network = Network::of(parts, group, read_rounds.clone());
+        let network = Network::of(parts, group, read_rounds.clone()).guarded_by(log.term());
         let config = raft_config(&parts.config).validate().map_err(damaged)?;
         // Each replica, and each start of it, draws other election timeouts.
         let seed = parts.seams.seed ^ group.shard.rotate_left(32) ^ replica_id.0;

@@ -39,6 +39,7 @@ use crate::format::wire::{
 };
 use crate::health::Fitness;
 use crate::replica::NodeParts;
+use crate::replica::append_guard::{AppendGuard, AppendGuards};
 use crate::replica::read_index::RoundsUnderWay;
 use crate::seams::Offload;
 use crate::state_machine::pending_splits::{self, Births};
@@ -99,6 +100,7 @@ pub(crate) struct Network {
     pub(crate) births: Arc<Births>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) offload: Arc<dyn Offload>,
+    guards: AppendGuards,
 }
 
 /// One group's client to one replica.
@@ -115,6 +117,7 @@ pub(crate) struct ReplicaClient {
     births: Arc<Births>,
     snapshots: Arc<SnapshotStore>,
     offload: Arc<dyn Offload>,
+    guard: AppendGuard,
 }
 
 impl Network {
@@ -130,7 +133,13 @@ impl Network {
             births: parts.births.clone(),
             snapshots: parts.seams.snapshots.clone(),
             offload: parts.seams.offload.clone(),
+            guards: AppendGuards::default(),
         }
+    }
+
+    /// Sends no append of a term below `term`: see [`AppendGuards::new`].
+    pub(crate) fn guarded_by(self, term: Arc<AtomicU64>) -> Self {
+        Self { guards: AppendGuards::new(term), ..self }
     }
 
     pub(crate) fn client(&self, target: u64, node: &PeerNode, heartbeat: bool) -> ReplicaClient {
@@ -147,6 +156,7 @@ impl Network {
             births: self.births.clone(),
             snapshots: self.snapshots.clone(),
             offload: self.offload.clone(),
+            guard: self.guards.of(target),
         }
     }
 }
@@ -361,7 +371,7 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
             };
             let client: &'s ReplicaClient = self;
             let pulled = Arc::new(PulledRequests::default());
-            let input = numbered(input, Arc::clone(&pulled));
+            let input = numbered(client.guard.while_leading(input), Arc::clone(&pulled));
             let input = if self.heartbeat {
                 input.left_stream()
             } else {
@@ -386,7 +396,17 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
                 answer.map(move |answer| (number, answer))
             });
             // `buffered` keeps the order.
-            let answers = sent.buffered(PIPELINE_MAX).boxed();
+            let answers = sent.buffered(PIPELINE_MAX);
+            let check_log = client.guard.watch_log();
+            let answers = answers.map(move |(number, answer)| match answer {
+                Ok(response) if client.heartbeat => {
+                    client.guard.note_heartbeat(&response);
+                    (number, Ok(response))
+                }
+                Ok(Ok(_)) => (number, check_log().map_err(unreachable).and(answer)),
+                Ok(Err(_)) | Err(_) => (number, answer),
+            });
+            let answers = answers.boxed();
             Ok(told(answers, pulled, Arc::clone(&self.read_rounds)).boxed())
         }
         .boxed()
@@ -436,7 +456,11 @@ impl NetSnapshot<TypeConfig> for ReplicaClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let send = self.send_snapshot(vote, snapshot.snapshot);
+        let check_log = self.guard.watch_log();
+        let send = async {
+            let response = self.send_snapshot(vote, snapshot.snapshot).await?;
+            check_log().map(|()| response).map_err(str::to_owned)
+        };
         tokio::select! {
             sent = tokio::time::timeout(SNAPSHOT_TIMEOUT, send) => match sent {
                 Ok(Ok(response)) => Ok(response),
@@ -500,8 +524,9 @@ impl ReplicaClient {
             let reason = "the shard was born a moment ago and has no snapshot file yet";
             return Err(reason.to_owned().into());
         }
-        let content: SnapshotContent = wire::decode("a snapshot's header", &file.header.meta)
-            .map_err(|error| error.to_string())?;
+        let content: SnapshotContent =
+            wire::decode_stored("a snapshot's header", &file.header.meta)
+                .map_err(|error| error.to_string())?;
         let peer = self.peers.get(self.node);
         let peer = peer.ok_or_else(|| "no address of the node is known".to_owned())?;
         let held = self.held_bytes(&file).await?;
