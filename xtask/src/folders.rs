@@ -92,6 +92,7 @@ const SERVER: Table = Table {
         ("protocol", &["report"]),
         ("config", &["auth"]),
         ("error", &["config"]),
+        ("data_format", &["error"]),
         ("seams", &["config", "error"]),
         ("telemetry", &["config"]),
     ],

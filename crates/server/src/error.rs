@@ -94,6 +94,23 @@ pub enum DataDirError {
         #[source]
         source: std::io::Error,
     },
+    /// A newer release has used it.
+    #[error(
+        "{} has data format {found}, written by Anchorhold {}; this release reads formats up to \
+         {supported}. Nothing was changed. Use that release or a newer one",
+        path.display(),
+        written_by.escape_debug()
+    )]
+    NewerFormat {
+        /// The directory.
+        path: PathBuf,
+        /// Its format.
+        found: u32,
+        /// The highest format that this build reads.
+        supported: u32,
+        /// The version of the binary that stamped it.
+        written_by: String,
+    },
 }
 
 /// An error and what caused it, in one line.

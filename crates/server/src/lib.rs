@@ -22,6 +22,7 @@ pub mod index;
 
 pub mod auth;
 pub mod config;
+pub mod data_format;
 pub mod deadline;
 pub mod error;
 pub mod protocol;

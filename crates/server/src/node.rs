@@ -323,6 +323,7 @@ async fn open_stores(
 ) -> Result<(Arc<Disk>, Stores), NodeError> {
     let disk = Disk::new(Arc::clone(&seams.open), &config.data_dir, config.disk.clone());
     disk.prepare().await;
+    crate::data_format::stamp(&config.data_dir)?;
     let stores = seams.open.open(&config.data_dir, &config.disk, disk.free())?;
     Ok((Arc::new(disk), stores))
 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! One table ([`Ledger`]) serves every asker, because the asker says what it knows. See
-//! docs/decisions/2026-12-01-reports-as-differences.md.
+//! docs/internals/placement.md.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -184,8 +184,10 @@ pub mod name {
     pub const OPERATORS: &str = "anchorhold_scheduler_operators_open";
     /// Counter.
     pub const SWEPT_TOTAL: &str = "anchorhold_swept_rows_total";
-    /// Gauge, always 1.
+    /// Gauge by version.
     pub const BUILD_INFO: &str = "anchorhold_build_info";
+    /// Gauge.
+    pub const CLUSTER_PROTOCOL_VERSION: &str = "anchorhold_cluster_protocol_version";
 }
 
 fn describe() {
@@ -248,5 +250,9 @@ fn describe() {
     );
     gauge!(name::UNFIT, "Whether this node should not lead, by trouble");
     gauge!(name::CLOCK_OFFSET, "This node's clock minus the median of all");
-    gauge!(name::BUILD_INFO, "Version of the binary");
+    gauge!(name::BUILD_INFO, "Version of the binary; always 1");
+    gauge!(
+        name::CLUSTER_PROTOCOL_VERSION,
+        "Highest protocol version that all nodes speak; 0 until all are heard"
+    );
 }

@@ -176,7 +176,9 @@ fn open(dir: &Path) -> anyhow::Result<Inspection> {
             inspect::InspectError::InUse { .. } => {
                 (Exit::Conflict, "ask the node itself: --node ID; `node list` shows the ids")
             }
-            inspect::InspectError::Io { .. } => (Exit::Failed, ""),
+            inspect::InspectError::Io { .. } | inspect::InspectError::Format(_) => {
+                (Exit::Failed, "")
+            }
         };
         anyhow::Error::new(Failure::new(exit, format!("{:#}", anyhow::Error::new(error)), next))
     })

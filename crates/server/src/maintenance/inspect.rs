@@ -58,6 +58,9 @@ pub enum InspectError {
         #[source]
         source: io::Error,
     },
+    /// Its format stamp is newer than this build, or cannot be read.
+    #[error(transparent)]
+    Format(#[from] crate::error::DataDirError),
 }
 
 /// A data directory whose node does not run. The node cannot start while this exists.
@@ -138,7 +141,10 @@ impl Inspection {
         let dir = dir.to_owned();
         let lock_path = dir.join("LOCK");
         match RealLock::share(&lock_path) {
-            Ok(lock) => Ok(Self { dir, _lock: lock }),
+            Ok(lock) => {
+                crate::data_format::check(&dir)?;
+                Ok(Self { dir, _lock: lock })
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(InspectError::NoDataDir { dir, missing: "LOCK" })
             }

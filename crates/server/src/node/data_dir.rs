@@ -13,6 +13,7 @@ use anchorhold_model::NodeId;
 use anchorhold_storage::fs::RealLock;
 use sha2::{Digest, Sha256};
 
+use crate::data_format;
 use crate::error::DataDirError;
 
 /// A locked data directory.
@@ -27,12 +28,15 @@ impl DataDir {
     /// Creates the directory if needed and locks it.
     ///
     /// # Errors
-    /// [`DataDirError`] if another process holds it or the disk fails.
+    /// [`DataDirError`] if another process holds it, a newer release has used it, or the disk fails.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
         fs::create_dir_all(path).map_err(io)?;
         match RealLock::take(&path.join("LOCK")) {
-            Ok(lock) => Ok(Self { path: path.to_owned(), _lock: lock }),
+            Ok(lock) => {
+                data_format::check(path)?;
+                Ok(Self { path: path.to_owned(), _lock: lock })
+            }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 Err(DataDirError::InUse { path: path.to_owned() })
             }

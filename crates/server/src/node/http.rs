@@ -121,6 +121,7 @@ impl Core {
         gauge!(name::OPERATORS).set(self.catalog().operators.len() as f64);
         gauge!(name::CLOCK_OFFSET).set(report.clock_offset_ms.unwrap_or(0) as f64);
         gauge!(name::BUILD_INFO, "version" => crate::VERSION).set(1.0);
+        gauge!(name::CLUSTER_PROTOCOL_VERSION).set(self.host.cluster_protocol().unwrap_or(0));
         counter!(name::LOG_ENTRIES_TOTAL).absolute(log.entries);
         counter!(name::LOG_FSYNCS_TOTAL).absolute(log.fsyncs);
         counter!(name::LOG_FSYNC_MICROSECONDS_TOTAL).absolute(log.fsync_micros);

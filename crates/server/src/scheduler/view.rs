@@ -11,7 +11,7 @@ use crate::config::PlacementSettings;
 use crate::report::{NodeReport, ReplicaReport, Seen, ShardPast};
 use crate::scheduler::cluster_status::{ShardSurvey, Survey};
 
-/// Bytes that a byte of rows takes on disk: 3.5 were measured, log and state engine together
+/// Bytes that a byte of rows takes on disk: 3.4 were measured, log and state engine together
 /// (docs/measurements.md).
 const DISK_BYTES_PER_ROW_BYTE: u64 = 4;
 

@@ -1,0 +1,105 @@
+//! The format stamp of a data directory: one number for everything that is stored in it.
+//!
+//! The stamp is read before any other file. The stores discard what they cannot decode and rebuild
+//! it, so data of a newer release must never reach them. A directory without a stamp has format 1.
+//!
+//! The file is `format`, a JSON object. Its name and its two keys never change; later releases may
+//! add keys. `docs/internals/formats.md` says when to raise the number.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::DataDirError;
+
+/// The format that this build writes. It reads this one and all earlier ones.
+pub const DATA_FORMAT: u32 = 1;
+
+const STAMP_FILE: &str = "format";
+
+#[derive(Serialize, Deserialize)]
+struct Stamp {
+    data_format: u32,
+    /// Version of the binary that wrote the stamp, for messages.
+    written_by: String,
+}
+
+/// Checks that this build can read a data directory. Writes nothing.
+///
+/// # Errors
+/// [`DataDirError::NewerFormat`] if a newer release has used it; other variants if the stamp cannot
+/// be read.
+pub(crate) fn check(dir: &Path) -> Result<(), DataDirError> {
+    match read(dir)? {
+        Some(Stamp { data_format, written_by }) if DATA_FORMAT < data_format => {
+            let (path, supported) = (dir.to_owned(), DATA_FORMAT);
+            Err(DataDirError::NewerFormat { path, found: data_format, supported, written_by })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Durably raises the stamp to this build's format. Call it before the stores are opened.
+///
+/// # Errors
+/// [`DataDirError`] if the stamp cannot be read or written.
+pub(crate) fn stamp(dir: &Path) -> Result<(), DataDirError> {
+    if read(dir)?.is_some_and(|stamp| DATA_FORMAT <= stamp.data_format) {
+        return Ok(());
+    }
+    let stamp = Stamp { data_format: DATA_FORMAT, written_by: crate::VERSION.to_owned() };
+    let (path, temporary) = (dir.join(STAMP_FILE), dir.join(format!("{STAMP_FILE}.new")));
+    let write = || -> io::Result<()> {
+        let mut file = File::create(&temporary)?;
+        file.write_all(format!("{}\n", serde_json::to_string(&stamp)?).as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, &path)?;
+        File::open(dir)?.sync_all()
+    };
+    write().map_err(|source| DataDirError::Io { path: path.clone(), source })
+}
+
+fn read(dir: &Path) -> Result<Option<Stamp>, DataDirError> {
+    let path = dir.join(STAMP_FILE);
+    match fs::read(&path) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map(Some)
+            .map_err(|error| DataDirError::Damaged { path, reason: error.to_string() }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(DataDirError::Io { path, source }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_without_a_stamp_is_accepted_and_stamped() {
+        let dir = tempfile::tempdir().unwrap();
+        check(dir.path()).unwrap();
+        stamp(dir.path()).unwrap();
+        check(dir.path()).unwrap();
+        let expected = format!("{{\"data_format\":1,\"written_by\":\"{}\"}}\n", crate::VERSION);
+        assert_eq!(fs::read_to_string(dir.path().join("format")).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_newer_stamp_is_refused_and_never_lowered() {
+        let dir = tempfile::tempdir().unwrap();
+        let newer = r#"{"data_format":99,"written_by":"9.0.0","added_later":true}"#;
+        fs::write(dir.path().join("format"), newer).unwrap();
+        assert!(matches!(check(dir.path()), Err(DataDirError::NewerFormat { found: 99, .. })));
+        stamp(dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join("format")).unwrap(), newer);
+    }
+
+    #[test]
+    fn an_unreadable_stamp_is_not_taken_for_a_missing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("format"), "{\"data_for").unwrap();
+        assert!(matches!(check(dir.path()), Err(DataDirError::Damaged { .. })));
+    }
+}
