@@ -9,6 +9,7 @@
 
 mod folders;
 mod layers;
+mod releases;
 mod step;
 mod text;
 
@@ -59,6 +60,7 @@ fn verify(root: &Path) -> Report {
     report.run("text rules", || text::check(root));
     report.run("architecture paths", || text::check_architecture(root));
     report.run("protos", || optional_command(&root.join("proto"), "buf", &["lint"]));
+    report.run("protos against releases", || releases::check_protos(root));
     report.run("dependencies", || {
         optional_command(root, "cargo-deny", &["check", "bans", "licenses", "sources"])
     });

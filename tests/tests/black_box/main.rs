@@ -32,3 +32,4 @@ mod release;
 mod returning;
 mod scenario;
 mod split;
+mod upgrade;

@@ -1,0 +1,179 @@
+//! This build against what earlier releases stored and offered, as recorded in `tests/releases`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use anchorhold_cluster::{LaunchConfig, NodeExtras, ProcessCluster, Topology};
+use anchorhold_tests::binary;
+use anchorhold_tests::wait::{LIVENESS_MAX, until};
+use serde_json::Value;
+
+const NODES: [&str; 3] = ["a1", "b1", "c1"];
+
+/// The directory of every recorded release.
+fn releases() -> Vec<PathBuf> {
+    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("releases")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let releases: Vec<PathBuf> = paths.filter(|path| path.join("data.tar.gz").exists()).collect();
+    assert!(!releases.is_empty());
+    releases
+}
+
+fn unpack(release: &Path) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let packed = flate2::read::GzDecoder::new(File::open(release.join("data.tar.gz")).unwrap());
+    tar::Archive::new(packed).unpack(directory.path()).unwrap();
+    directory
+}
+
+/// Every file below a directory, by its relative path.
+fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut all = BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let name = PathBuf::from(entry.file_name());
+        if entry.file_type().unwrap().is_dir() {
+            all.extend(files(&entry.path()).into_iter().map(|(at, file)| (name.join(at), file)));
+        } else {
+            all.insert(name, fs::read(entry.path()).unwrap());
+        }
+    }
+    all
+}
+
+fn anchorhold(arguments: &[&str]) -> Command {
+    let mut command = Command::new(binary::anchorhold().unwrap());
+    command.args(arguments).env_clear();
+    command
+}
+
+fn stdout(output: Output) -> Result<String, String> {
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Whether `now` has every key of `then` with the same value. Later releases may add keys.
+fn contains(now: &Value, then: &Value) -> bool {
+    match then.as_object() {
+        Some(then) => then.iter().all(|(key, value)| contains(&now[key], value)),
+        None => now == then,
+    }
+}
+
+async fn start(directory: &Path) -> ProcessCluster {
+    let mut cluster = ProcessCluster::prepare(LaunchConfig {
+        binary: binary::anchorhold().unwrap(),
+        topology: Topology::three_zones(1),
+        data_dir: directory.to_owned(),
+        node_arguments: vec![format!("--config={}", directory.join("node.toml").display())],
+        node_environment: Vec::new(),
+        ready_timeout: LIVENESS_MAX,
+        is_temporary: false,
+    })
+    .unwrap();
+    // The recorded nodes know each other by these names. The decommissioned one is nowhere.
+    let mut config = String::from("[peer_dial]\n\"a0.invalid:6481\" = \"127.0.0.1:0\"\n");
+    for node in cluster.state().unwrap().nodes {
+        config += &format!("\"{}.invalid:6481\" = \"{}\"\n", node.name, node.peer_address);
+        cluster.set_extras(&node.name, NodeExtras { joins: true, ..NodeExtras::default() });
+    }
+    fs::write(directory.join("node.toml"), config).unwrap();
+    cluster.start_all(|_| {}).await.unwrap();
+    cluster
+}
+
+/// Starts the recorded nodes, compares each one's own copy with the release's export, and writes.
+async fn check_data(directory: &Path) {
+    let cluster = start(directory).await;
+    let api_key = fs::read_to_string(directory.join("api.key")).unwrap();
+    let (admin_key, endpoints) =
+        (cluster.admin_key().unwrap(), cluster.state().unwrap().endpoints());
+    let run = |arguments: &[&str]| {
+        let mut command = anchorhold(arguments);
+        command.current_dir(directory).env("ANCHORHOLD_ENDPOINTS", endpoints.join(","));
+        command.env("ANCHORHOLD_API_KEY", &api_key).env("ANCHORHOLD_ADMIN_KEY", &admin_key);
+        stdout(command.output().unwrap())
+    };
+    let export = ["export", "--feature-maps=maps-now"];
+    let now = until("an export", || async { run(&export) }).await;
+    let then = fs::read_to_string(directory.join("anchors.ndjson")).unwrap();
+    assert!(250 < then.lines().count());
+    assert_eq!(now.lines().count(), then.lines().count());
+    for (now, then) in now.lines().zip(then.lines()) {
+        let [now, then]: [Value; 2] = [now, then].map(|line| serde_json::from_str(line).unwrap());
+        assert!(contains(&now, &then), "{then} became {now}");
+    }
+    assert!(files(&directory.join("maps-now")) == files(&directory.join("maps")), "feature maps");
+
+    // The export reads one replica of each shard; the digests cover the others.
+    for shard in ["s1", "s2", "s3"] {
+        until("equal replicas", || async { run(&["shard", "compare", shard]) }).await;
+    }
+    run(&["anchor", "put", "--lat=47", "--lon=8"]).unwrap();
+    for node in NODES {
+        assert!(directory.join(node).join("format").exists());
+        let log = cluster.log(node).unwrap();
+        assert!(!log.contains("damaged"), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn data_of_every_release_opens_whole() {
+    for release in releases() {
+        check_data(unpack(&release).path()).await;
+    }
+}
+
+#[tokio::test]
+async fn data_of_every_release_opens_whole_from_snapshots_and_log_alone() {
+    for release in releases() {
+        let directory = unpack(&release);
+        for node in NODES {
+            fs::remove_dir_all(directory.path().join(node).join("state")).unwrap();
+        }
+        check_data(directory.path()).await;
+    }
+}
+
+#[test]
+fn data_of_a_newer_release_stops_the_node_and_is_left_untouched() {
+    let directory = unpack(&releases()[0]);
+    let data = directory.path().join("a1");
+    fs::write(data.join("format"), r#"{"data_format":99,"written_by":"9.1.0"}"#).unwrap();
+    // A node that read the state first would discard it.
+    fs::write(data.join("state/current/checkpoint"), "of another format").unwrap();
+    let before = files(&data);
+    let start =
+        ["start", "--exit-with-stdin", "--set=admin_key.plain=aha_0123456789abcdef0123456789"];
+    for command in [&start[..], &["debug", "state", "verify"]] {
+        let mut command = anchorhold(command);
+        command.arg("--data-dir").arg(&data).stdin(std::process::Stdio::piped());
+        let mut child = command.stderr(std::process::Stdio::piped()).spawn().unwrap();
+        let _stdin = child.stdin.take();
+        let error = stdout(child.wait_with_output().unwrap()).unwrap_err();
+        assert!(error.contains("has data format 99, written by Anchorhold 9.1.0"), "{error}");
+        assert!(!error.contains("damage"), "{error}");
+    }
+    assert!(files(&data) == before, "the directory has changed");
+}
+
+#[test]
+fn commands_flags_and_settings_of_every_release_are_still_accepted() {
+    for release in releases() {
+        for line in fs::read_to_string(release.join("commands.txt")).unwrap().lines() {
+            let (flags, words): (Vec<&str>, Vec<&str>) =
+                line.split(' ').partition(|word| word.starts_with("--"));
+            let help = stdout(anchorhold(&words).arg("-h").output().unwrap()).unwrap();
+            for flag in flags {
+                assert!(help.split_whitespace().any(|word| word == flag), "{words:?} {flag}");
+            }
+        }
+        let config = release.join("config.toml");
+        let mut print = anchorhold(&["start", "--print-config", "--config"]);
+        let printed = stdout(print.arg(&config).output().unwrap()).unwrap();
+        for setting in fs::read_to_string(config).unwrap().lines() {
+            assert!(printed.lines().any(|line| line == setting), "{setting}");
+        }
+    }
+}
