@@ -5,8 +5,9 @@
 //! 1. A replication stream checks that its leader still leads, and then reads the commit index. If
 //!    the replica is deposed in between, the append pairs the old term with a later term's commit,
 //!    and a follower applies an entry that was overwritten (openraft issue 2245).
-//! 2. After a heartbeat has found that a follower lost entries, a response that the follower sent
-//!    before the loss raises its matched index again.
+//! 2. After a conflict has shown that a follower lost entries, a response that the follower sent
+//!    before the loss raises its matched index again. This one is only narrowed here: a response
+//!    that has passed the check can still wait inside openraft while the follower restarts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ impl AppendGuards {
 /// Guards what is sent to one follower.
 pub(crate) struct AppendGuard {
     term: Arc<AtomicU64>,
-    /// Heartbeats that found the follower without an entry that it had acknowledged.
+    /// Conflicts: responses that found the follower without an entry that it may have acknowledged.
     log_losses: Arc<AtomicU64>,
 }
 
@@ -60,8 +61,8 @@ impl AppendGuard {
         })
     }
 
-    /// Notes the response to a heartbeat, which names the follower's matched entry.
-    pub(crate) fn note_heartbeat(&self, response: &AppendResult) {
+    /// Notes the response to an append or a heartbeat.
+    pub(crate) fn note_response(&self, response: &AppendResult) {
         if matches!(response, Err(openraft::raft::StreamAppendError::Conflict(_))) {
             self.log_losses.fetch_add(1, Ordering::SeqCst);
         }
@@ -109,9 +110,9 @@ mod tests {
     fn a_log_loss_voids_earlier_responses_of_that_follower_only() {
         let guards = AppendGuards::default();
         let (earlier, of_another) = (guards.of(2).watch_log(), guards.of(3).watch_log());
-        guards.of(2).note_heartbeat(&Ok(Some(log_id(1, 7))));
+        guards.of(2).note_response(&Ok(Some(log_id(1, 7))));
         assert_eq!(earlier(), Ok(()));
-        guards.of(2).note_heartbeat(&Err(StreamAppendError::Conflict(log_id(1, 7))));
+        guards.of(2).note_response(&Err(StreamAppendError::Conflict(log_id(1, 7))));
         assert!(earlier().is_err());
         assert_eq!((of_another(), guards.of(2).watch_log()()), (Ok(()), Ok(())));
     }

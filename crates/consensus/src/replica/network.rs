@@ -398,13 +398,15 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
             // `buffered` keeps the order.
             let answers = sent.buffered(PIPELINE_MAX);
             let check_log = client.guard.watch_log();
-            let answers = answers.map(move |(number, answer)| match answer {
-                Ok(response) if client.heartbeat => {
-                    client.guard.note_heartbeat(&response);
-                    (number, Ok(response))
-                }
-                Ok(Ok(_)) => (number, check_log().map_err(unreachable).and(answer)),
-                Ok(Err(_)) | Err(_) => (number, answer),
+            let answers = answers.map(move |(number, answer)| {
+                let checked = answer.and_then(|response| {
+                    client.guard.note_response(&response);
+                    if response.is_ok() && !client.heartbeat {
+                        check_log().map_err(unreachable)?;
+                    }
+                    Ok(response)
+                });
+                (number, checked)
             });
             let answers = answers.boxed();
             Ok(told(answers, pulled, Arc::clone(&self.read_rounds)).boxed())
