@@ -66,7 +66,7 @@ fn read(dir: &Path) -> Result<Option<Stamp>, DataDirError> {
     match fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map(Some)
-            .map_err(|error| DataDirError::Damaged { path, reason: error.to_string() }),
+            .map_err(|error| DataDirError::UnreadableStamp { path, reason: error.to_string() }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(DataDirError::Io { path, source }),
     }
@@ -100,6 +100,6 @@ mod tests {
     fn an_unreadable_stamp_is_not_taken_for_a_missing_one() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("format"), "{\"data_for").unwrap();
-        assert!(matches!(check(dir.path()), Err(DataDirError::Damaged { .. })));
+        assert!(matches!(check(dir.path()), Err(DataDirError::UnreadableStamp { .. })));
     }
 }

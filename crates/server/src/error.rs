@@ -111,6 +111,18 @@ pub enum DataDirError {
         /// The version of the binary that stamped it.
         written_by: String,
     },
+    /// Its format stamp is there and makes no sense.
+    #[error(
+        "the format stamp {} cannot be read: {reason}. If no newer release has used this \
+         directory, delete that file",
+        path.display()
+    )]
+    UnreadableStamp {
+        /// The file.
+        path: PathBuf,
+        /// What does not fit.
+        reason: String,
+    },
 }
 
 /// An error and what caused it, in one line.
