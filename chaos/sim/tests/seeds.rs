@@ -10,8 +10,14 @@ use anchorhold_sim::{Options, Summary, run};
 
 /// The first seed, unless `ANCHORHOLD_SIM_FIRST` says another.
 const FIRST: u64 = 1;
-/// Seeds of each of the parts, unless `ANCHORHOLD_SIM_SEEDS` says how many.
-const SEEDS: u64 = 100;
+/// Seeds of each of the parts, unless `ANCHORHOLD_SIM_SEEDS` says how many: in every run, and with
+/// `ANCHORHOLD_LONG=1`.
+const SEEDS: u64 = 30;
+const SEEDS_LONG: u64 = 100;
+
+fn is_long() -> bool {
+    std::env::var_os("ANCHORHOLD_LONG").is_some()
+}
 
 fn from_environment(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -19,7 +25,8 @@ fn from_environment(name: &str, default: u64) -> u64 {
 
 /// Runs the seeds of one part; the test harness runs the parts beside each other.
 fn survive(part: u64) {
-    let count = from_environment("ANCHORHOLD_SIM_SEEDS", SEEDS);
+    let count =
+        from_environment("ANCHORHOLD_SIM_SEEDS", if is_long() { SEEDS_LONG } else { SEEDS });
     let first = from_environment("ANCHORHOLD_SIM_FIRST", FIRST) + part * count;
     let mut failures = Vec::new();
     let (mut operations, mut committed, mut compared) = (0, 0, 0);
@@ -69,7 +76,7 @@ fn a_run_does_what_it_is_meant_to_do() {
 /// Exact only where tokio's own random numbers are seeded.
 #[test]
 fn a_seed_gives_the_same_run_every_time() {
-    for seed in (0..20).map(|number| number * 7) {
+    for seed in (0..if is_long() { 20 } else { 6 }).map(|number| number * 7) {
         let one = run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
         let other = run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
         assert_eq!(one, other, "seed {seed}");
