@@ -7,8 +7,6 @@
 //! Not here: deciding what an entry changes (`model`), snapshot files (`crate::snapshot`).
 
 pub(crate) mod digest;
-#[cfg(test)]
-mod golden;
 pub(crate) mod pending_merges;
 pub(crate) mod pending_splits;
 mod row_count;
@@ -556,3 +554,6 @@ impl RaftStateMachine<TypeConfig> for Machine {
         crate::state_machine::snapshot::current(&self.shared)
     }
 }
+
+#[cfg(test)]
+mod golden;

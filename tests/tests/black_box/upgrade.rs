@@ -72,9 +72,10 @@ async fn start(directory: &Path) -> ProcessCluster {
         is_temporary: false,
     })
     .unwrap();
-    // The recorded nodes know each other by these names. The decommissioned one is nowhere.
-    let mut config = String::from("[peer_dial]\n\"a0.invalid:6481\" = \"127.0.0.1:0\"\n");
-    for node in cluster.state().unwrap().nodes {
+    // The recorded nodes know each other by these names. a1 has taken the place of a0.
+    let nodes = cluster.state().unwrap().nodes;
+    let mut config = format!("[peer_dial]\n\"a0.invalid:6481\" = \"{}\"\n", nodes[0].peer_address);
+    for node in nodes {
         config += &format!("\"{}.invalid:6481\" = \"{}\"\n", node.name, node.peer_address);
         cluster.set_extras(&node.name, NodeExtras { joins: true, ..NodeExtras::default() });
     }

@@ -255,7 +255,7 @@ mod tests {
     /// The test runs itself once more, as the process that has to end.
     #[test]
     fn a_panic_that_nobody_waits_for_ends_the_process() {
-        const TEST: &str = "start::tests::a_panic_that_nobody_waits_for_ends_the_process";
+        const TEST: &str = "node::start::tests::a_panic_that_nobody_waits_for_ends_the_process";
         const IS_CHILD: &str = "ANCHORHOLD_TEST_PANICS";
         if std::env::var_os(IS_CHILD).is_some() {
             drop(panics::watch());

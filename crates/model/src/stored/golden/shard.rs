@@ -125,7 +125,10 @@ fn stored_bytes_of_a_shard_do_not_change() {
     let mut golden = Golden::default();
     golden.record("Anchor", &anchor());
     let outcome = Outcome::Ticked;
-    golden.record("OperationRecord", &OperationRecord { time: Timestamp(1), write_digest: 2, outcome });
+    golden.record(
+        "OperationRecord",
+        &OperationRecord { time: Timestamp(1), write_digest: 2, outcome },
+    );
     golden.bytes("FeatureMap", &row::encode_feature_map(&testing::feature_map(7, 3)));
     golden.record("ShardState", &state());
     let command = Command { operation: testing::operation(9), epoch: EPOCH, write: Write::Tick };
