@@ -6,10 +6,11 @@
 //! The file is `format`, a JSON object. Its name and its two keys never change; later releases may
 //! add keys. `docs/internals/formats.md` says when to raise the number.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::Path;
 
+use anchorhold_storage::replace_file;
 use serde::{Deserialize, Serialize};
 
 use crate::error::DataDirError;
@@ -50,15 +51,10 @@ pub(crate) fn stamp(dir: &Path) -> Result<(), DataDirError> {
         return Ok(());
     }
     let stamp = Stamp { data_format: DATA_FORMAT, written_by: crate::VERSION.to_owned() };
-    let (path, temporary) = (dir.join(STAMP_FILE), dir.join(format!("{STAMP_FILE}.new")));
-    let write = || -> io::Result<()> {
-        let mut file = File::create(&temporary)?;
-        file.write_all(format!("{}\n", serde_json::to_string(&stamp)?).as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(|source| DataDirError::Io { path: path.clone(), source })
+    let path = dir.join(STAMP_FILE);
+    let line = serde_json::to_string(&stamp).map_err(io::Error::from);
+    line.and_then(|line| replace_file(&path, format!("{line}\n").as_bytes()))
+        .map_err(|source| DataDirError::Io { path, source })
 }
 
 fn read(dir: &Path) -> Result<Option<Stamp>, DataDirError> {

@@ -44,8 +44,11 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     RealFs.sync_dir(dir)
 }
 
-/// [`replace`] beside sled's files.
-pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+/// Atomically and durably replaces a small file on the real file system.
+///
+/// # Errors
+/// If it cannot be written; the file then has its old content or the new one.
+pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     replace(&RealFs, path, content)
 }
 

@@ -24,6 +24,7 @@ pub mod state_store;
 mod testing;
 
 pub use disk_space::{Ballast, DiskState, SpaceRules};
+pub use durable::replace_file;
 pub use log::{
     Damage, LogConfig, LogStepper, LostGroup, MemoryLog, OpenError, OpenReport, SegmentedLog,
 };
