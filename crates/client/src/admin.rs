@@ -159,6 +159,23 @@ impl AdminClient {
         merge_shard(MergeShardRequest) -> MergeShardResponse = MERGE_SHARD;
     }
 
+    // Need no request id either.
+    reads! {
+        /// Lists the regions, with the last sync time of their copies.
+        list_regions(ListRegionsRequest) -> ListRegionsResponse = LIST_REGIONS;
+        /// Keeps a region's anchors inside the region.
+        pin_region(PinRegionRequest) -> PinRegionResponse = PIN_REGION;
+        /// Makes two regions keep a copy of each other's accounts.
+        pair_regions(PairRegionsRequest) -> PairRegionsResponse = PAIR_REGIONS;
+        /// Spreads the voters of a region's accounts over three regions.
+        span_regions(SpanRegionsRequest) -> SpanRegionsResponse = SPAN_REGIONS;
+        /// Begins to move a region's accounts to the other region of its pair, without loss.
+        switch_over_region(SwitchOverRegionRequest) -> SwitchOverRegionResponse
+            = SWITCH_OVER_REGION;
+        /// Plans or applies the takeover of a lost region by its pair.
+        fail_over_region(FailOverRegionRequest) -> FailOverRegionResponse = FAIL_OVER_REGION;
+    }
+
     /// Gives the space of a node's ballast back. Needs no request id: twice is as good as once.
     ///
     /// # Errors

@@ -111,6 +111,12 @@ methods! {
     TRANSFER_SHARD = Write "/anchorhold.admin.v1.PlacementService/TransferShard";
     MOVE_SHARD = Write "/anchorhold.admin.v1.PlacementService/MoveShard";
     MERGE_SHARD = Write "/anchorhold.admin.v1.PlacementService/MergeShard";
+    LIST_REGIONS = Read "/anchorhold.admin.v1.RegionService/ListRegions";
+    PIN_REGION = Write "/anchorhold.admin.v1.RegionService/PinRegion";
+    PAIR_REGIONS = Write "/anchorhold.admin.v1.RegionService/PairRegions";
+    SPAN_REGIONS = Write "/anchorhold.admin.v1.RegionService/SpanRegions";
+    SWITCH_OVER_REGION = Write "/anchorhold.admin.v1.RegionService/SwitchOverRegion";
+    FAIL_OVER_REGION = LongWrite "/anchorhold.admin.v1.RegionService/FailOverRegion";
 }
 
 #[cfg(test)]
@@ -173,7 +179,9 @@ mod tests {
             }
         }
         assert_eq!(alone.len(), 3);
-        alone.extend([COMPARE_REPLICAS, LAY_OUT_ACCOUNT].map(|method| method.path.to_owned()));
+        alone.extend(
+            [COMPARE_REPLICAS, LAY_OUT_ACCOUNT, FAIL_OVER_REGION].map(|one| one.path.to_owned()),
+        );
         let mut listed: Vec<_> =
             ALL.iter().filter(|one| !one.may_be_hedged()).map(|one| one.path.to_owned()).collect();
         listed.sort();

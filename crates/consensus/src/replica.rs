@@ -236,6 +236,7 @@ fn adds_data(command: &Command) -> bool {
         | Write::Retire { .. }
         | Write::Sweep { .. }
         | Write::PrepareSplit { .. }
+        | Write::Incarnate { .. }
         | Write::Split { .. }
         | Write::Merge(_) => false,
     }

@@ -16,6 +16,7 @@ mod command;
 mod node;
 mod operator;
 mod record;
+mod region;
 mod shard;
 mod state;
 
@@ -26,6 +27,7 @@ pub use record::{
     AccountRecord, AccountState, ApiKey, CatalogOperation, ClassKind, ClassRecord, ClusterRecord,
     Counters, NodeRecord, NodeState, RegionRecord, Wish, ZoneRecord,
 };
+pub use region::{Failover, RegionChange};
 pub use state::CatalogState;
 
 use self::shard::Layout;
@@ -205,6 +207,11 @@ impl Draft<'_> {
             CatalogCommand::UpdateShard { descriptor } => self.update_shard(descriptor),
             CatalogCommand::ReserveShard { .. } => Ok(self.reserve_shard(cluster_epoch)),
             CatalogCommand::UpdateShards { descriptors } => self.update_shards(descriptors),
+            CatalogCommand::SetRegion { region, change } => self.set_region(region, change),
+            CatalogCommand::FailOver { failover } => Ok(self.fail_over(failover)),
+            CatalogCommand::FoundMissing { range, voters } => {
+                self.found_missing(cluster_epoch, *range, voters)
+            }
         }
     }
 

@@ -117,6 +117,11 @@ pub enum Write {
         /// Only if this is the anchor's current version.
         if_version: Option<Version>,
     },
+    /// Begin a new incarnation: the first entry after a failover has forced the shard's members.
+    Incarnate {
+        /// The cluster epoch of the failover.
+        incarnation: u16,
+    },
 }
 
 /// A step towards one shard of two neighbours, in the log of one of them. The target's log decides

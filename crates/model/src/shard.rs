@@ -282,11 +282,12 @@ impl ShardDescriptor {
 
     /// Whether this shard owns keys that were another's, which is no more: it has that one's first
     /// key at a later version. Versions rise along the owners of a key, and a shard owns its first
-    /// key from its birth to its end.
+    /// key from its birth to its end. A later incarnation is later whatever its version: a failover
+    /// undoes splits that did not reach the surviving replicas.
     pub fn supersedes(&self, other: &Self) -> bool {
+        let age = |shard: &Self| (shard.epoch.incarnation, shard.epoch.version);
         self.shard_id != other.shard_id
-            && self.epoch.incarnation == other.epoch.incarnation
-            && other.epoch.version < self.epoch.version
+            && age(other) < age(self)
             && self.range.contains(other.range.start)
     }
 

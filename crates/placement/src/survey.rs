@@ -212,6 +212,10 @@ impl<'a> Survey<'a> {
                 want.voters = self.config.voters_regional;
                 want.voter_regions = None;
             }
+            ClassKind::Spanned { regions } => {
+                want.voters = self.config.voters_regional;
+                want.voter_regions = Some(regions.iter().filter_map(|name| place(name)).collect());
+            }
             ClassKind::Pinned { residency } => {
                 let residency: Vec<u16> = residency.iter().filter_map(|name| place(name)).collect();
                 let home = want.voter_regions.unwrap_or_else(|| residency.clone());

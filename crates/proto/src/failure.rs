@@ -55,6 +55,12 @@ pub const METADATA_SHARD: &str = "shard";
 pub const METADATA_SESSION_TOKEN: &str = "session_token";
 /// The metadata key of an anchor's etag now, in ETAG_MISMATCH.
 pub const METADATA_CURRENT_ETAG: &str = "current_etag";
+/// The metadata key of the region that serves an account, in WRONG_REGION and REGION_UNAVAILABLE.
+pub const METADATA_REGION: &str = "region";
+/// The metadata key of that region's client addresses, separated by commas, in WRONG_REGION.
+pub const METADATA_ENDPOINTS: &str = "endpoints";
+/// The metadata key of the region with a copy of the account, in REGION_UNAVAILABLE.
+pub const METADATA_PAIR: &str = "pair";
 
 impl Failure {
     /// A failure without further facts.

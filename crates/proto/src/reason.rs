@@ -120,6 +120,8 @@ reasons! {
     ShardNotFound = "SHARD_NOT_FOUND", NotFound, Change,
         "There is no such shard any more, or the node that was asked has no replica of it. `ListShards` \
          shows where each is.";
+    RegionNotFound = "REGION_NOT_FOUND", NotFound, Change,
+        "No node has joined in a region of this name. `ListRegions` shows those that there are.";
 
     RequestIdReused = "REQUEST_ID_REUSED", AlreadyExists, Change,
         "The request id was used for another write within the last 15 minutes. Make a new one for \
@@ -135,6 +137,8 @@ reasons! {
     StaleEpoch = "STALE_EPOCH", Aborted, RefreshRoutes,
         "The shard's bounds or members changed while the request was on its way. Nothing was \
          written.";
+    FailoverIncomplete = "FAILOVER_INCOMPLETE", Aborted, Reread,
+        "The failover has begun and is not complete; the message says what is left. Run it again.";
 
     DriftTooFar = "DRIFT_TOO_FAR", FailedPrecondition, Change,
         "The new pose is too far from where the anchor was created. Create a new anchor there.";
@@ -160,6 +164,12 @@ reasons! {
     SessionLost = "SESSION_LOST", FailedPrecondition, Change,
         "A shard was re-founded after the loss of its region, and what the session had seen may be \
          lost. Drop the token and read again.";
+    WrongRegion = "WRONG_REGION", FailedPrecondition, RefreshRoutes,
+        "The account is pinned to another region, whose nodes alone serve it. `region` names it, and \
+         `endpoints` the addresses of its nodes, separated by commas. Nothing was written.";
+    RegionChangeImpossible = "REGION_CHANGE_IMPOSSIBLE", FailedPrecondition, Change,
+        "The regions cannot be pinned, paired, spanned, switched over or failed over as asked: the \
+         message says why. Nothing was changed.";
 
     NotLeader = "NOT_LEADER", Unavailable, Retry,
         "The node does not lead the shard and could not forward the request. `leader` names the \
@@ -177,6 +187,9 @@ reasons! {
         "A shard did not answer, and the request asked for a complete answer.";
     ShardUnavailable = "SHARD_UNAVAILABLE", Unavailable, Retry,
         "No replica of the shard could be reached. Nothing was written.";
+    RegionUnavailable = "REGION_UNAVAILABLE", Unavailable, Retry,
+        "No node answers in the region that serves the account. `region` names it, and `pair` the \
+         region that an administrator can fail over to, if there is one. Nothing was written.";
     CatalogUnavailable = "CATALOG_UNAVAILABLE", Unavailable, Retry,
         "The catalog has no leader within reach. Anchors are not affected.";
     NodeStarting = "NODE_STARTING", Unavailable, Retry,

@@ -363,6 +363,7 @@ fn size(write: &Write) -> usize {
         | Write::Retire { .. }
         | Write::Sweep { .. }
         | Write::PrepareSplit { .. }
+        | Write::Incarnate { .. }
         | Write::Merge(_)
         | Write::Split { .. } => FIXED,
     }

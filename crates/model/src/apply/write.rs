@@ -26,6 +26,11 @@ impl<R: Records> Overlay<'_, R> {
             Write::PrepareSplit { at } => Ok(self.prepare_split(command, *at)),
             Write::Split { at, child } => self.split(command, *at, *child),
             Write::Merge(step) => Ok(self.merge(command, step)),
+            Write::Incarnate { incarnation } => {
+                let epoch = &mut self.changes.shard.descriptor.epoch;
+                epoch.incarnation = epoch.incarnation.max(u32::from(*incarnation));
+                Ok(Outcome::Ticked)
+            }
         }
     }
 
@@ -69,6 +74,7 @@ impl<R: Records> Overlay<'_, R> {
             | Write::Sweep { .. }
             | Write::PrepareSplit { .. }
             | Write::Split { .. }
+            | Write::Incarnate { .. }
             | Write::Merge(_) => Ok(Outcome::Ticked),
         };
         match effect {
@@ -288,6 +294,7 @@ fn write_digest(write: &Write) -> u64 {
         | Write::Sweep { .. }
         | Write::PrepareSplit { .. }
         | Write::Merge(_)
+        | Write::Incarnate { .. }
         | Write::Split { .. } => digest::content_digest(write),
     }
 }

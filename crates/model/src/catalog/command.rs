@@ -1,9 +1,11 @@
 use serde::{Deserialize, Serialize};
 
-use super::{AccountState, ApiKey, NodeState, Operator, SchedulerRecord, Wish};
+use super::{
+    AccountState, ApiKey, Failover, NodeState, Operator, RegionChange, SchedulerRecord, Wish,
+};
 use crate::{
-    AccountNumber, ClassId, Epoch, Key, NodeId, RequestId, ShardDescriptor, ShardId, Stamp,
-    Timestamp,
+    AccountNumber, ClassId, Epoch, Key, KeyRange, NodeId, RequestId, ShardDescriptor, ShardId,
+    Stamp, Timestamp,
 };
 
 /// One Raft entry of the catalog.
@@ -164,6 +166,25 @@ pub enum CatalogCommand {
         /// Their descriptors.
         descriptors: Vec<ShardDescriptor>,
     },
+    /// Create or change the class of a region.
+    SetRegion {
+        /// The region's name.
+        region: String,
+        /// What changes.
+        change: RegionChange,
+    },
+    /// Begin a cluster epoch in which a lost region's pair serves its accounts.
+    FailOver {
+        /// The failover.
+        failover: Failover,
+    },
+    /// Create an empty shard for keys of which no copy survived a failover.
+    FoundMissing {
+        /// The keys, all of one account.
+        range: KeyRange,
+        /// The voters' nodes; the first one is the preferred first leader.
+        voters: Vec<NodeId>,
+    },
 }
 
 /// What a command did.
@@ -222,6 +243,13 @@ pub enum CatalogOutcome {
         /// The id.
         shard_id: ShardId,
     },
+    /// The region's class is as it was asked for.
+    RegionSet {
+        /// The class.
+        class: ClassId,
+    },
+    /// The failover is recorded.
+    FailedOver,
 }
 
 /// Why a command changed nothing.
@@ -342,6 +370,18 @@ pub enum CatalogRejection {
         /// Its id.
         node_id: NodeId,
     },
+    /// No node has ever joined in this region.
+    #[error("there is no region {name:?}")]
+    RegionNotFound {
+        /// The name.
+        name: String,
+    },
+    /// The change contradicts a region's policy.
+    #[error("{reason}")]
+    RegionChangeImpossible {
+        /// What it contradicts.
+        reason: String,
+    },
 }
 
 impl CatalogCommand {
@@ -363,7 +403,10 @@ impl CatalogCommand {
             | Self::SetScheduler { .. }
             | Self::SetAccountState { .. }
             | Self::UpdateShard { .. }
-            | Self::UpdateShards { .. } => None,
+            | Self::UpdateShards { .. }
+            | Self::SetRegion { .. }
+            | Self::FailOver { .. }
+            | Self::FoundMissing { .. } => None,
         }
     }
 }

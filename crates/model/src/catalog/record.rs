@@ -115,6 +115,11 @@ pub enum ClassKind {
         /// The regions that may hold anything.
         residency: BTreeSet<String>,
     },
+    /// As regional, within three named regions.
+    Spanned {
+        /// The regions, the home among them.
+        regions: BTreeSet<String>,
+    },
 }
 
 /// A placement class, and the account numbers it hands out: a block at a time, so that a range of

@@ -2,7 +2,8 @@ use std::collections::BTreeSet;
 
 use super::{CatalogChange, CatalogOutcome, CatalogRejection, Draft, NodeState, SHARDS_MAX};
 use crate::{
-    AccountNumber, ClassId, Epoch, Key, KeyRange, NodeId, ShardDescriptor, ShardId, id::rebase_key,
+    AccountNumber, ClassId, Epoch, Key, KeyRange, NodeId, ReplicaId, ShardDescriptor, ShardId,
+    id::rebase_key,
 };
 
 /// How an account's keys become shards.
@@ -66,17 +67,55 @@ impl Draft<'_> {
         }
         let mut shards = Vec::with_capacity(ranges.len());
         for (range, voters) in ranges.into_iter().zip(placements) {
-            self.check_voters(voters)?;
-            let shard_id = ShardId::new(cluster_epoch, self.counters.next_shard);
-            self.counters.next_shard += 1;
-            let descriptor = ShardDescriptor {
-                founded_at,
-                ..ShardDescriptor::found(shard_id, range, class, voters)
-            };
-            self.changes.push(CatalogChange::Shard(descriptor));
-            shards.push(shard_id);
+            let descriptor = self.new_shard(cluster_epoch, range, class, voters)?;
+            shards.push(descriptor.shard_id);
+            self.changes.push(CatalogChange::Shard(ShardDescriptor { founded_at, ..descriptor }));
         }
         Ok(shards)
+    }
+
+    /// Creates an empty shard in place of those that begin in a range and were lost in a failover.
+    /// Rejected if a shard of this cluster epoch has keys there, so a retry creates nothing.
+    pub(super) fn found_missing(
+        &mut self,
+        cluster_epoch: u16,
+        range: KeyRange,
+        voters: &[NodeId],
+    ) -> Result<CatalogOutcome, CatalogRejection> {
+        let account = range.start.account();
+        let class = self.account(account)?.class;
+        if range.is_empty() || !KeyRange::of_account(account).contains_range(&range) {
+            let reason = "the range must lie within one account".to_owned();
+            return Err(CatalogRejection::InvalidLayout { reason });
+        }
+        let is_current =
+            |shard: &ShardDescriptor| u32::from(cluster_epoch) <= shard.epoch.incarnation;
+        if self.state.shards_overlapping(range).any(is_current) {
+            return Err(CatalogRejection::ShardsChanged);
+        }
+        let descriptor = self.new_shard(cluster_epoch, range, class, voters)?;
+        self.changes.push(CatalogChange::Shard(descriptor.clone()));
+        self.end_merged(&descriptor);
+        Ok(CatalogOutcome::LaidOut { shards: vec![descriptor.shard_id] })
+    }
+
+    /// A shard with a fresh id, whose incarnation is the cluster epoch.
+    fn new_shard(
+        &mut self,
+        cluster_epoch: u16,
+        range: KeyRange,
+        class: ClassId,
+        voters: &[NodeId],
+    ) -> Result<ShardDescriptor, CatalogRejection> {
+        self.check_voters(voters)?;
+        let shard_id = ShardId::new(cluster_epoch, self.counters.next_shard);
+        self.counters.next_shard += 1;
+        let mut descriptor = ShardDescriptor::found(shard_id, range, class, voters);
+        descriptor.epoch.incarnation = cluster_epoch.into();
+        for replica in &mut descriptor.replicas {
+            replica.replica_id = ReplicaId::new(cluster_epoch, replica.replica_id.counter());
+        }
+        Ok(descriptor)
     }
 
     fn check_voters(&self, voters: &[NodeId]) -> Result<(), CatalogRejection> {
@@ -126,7 +165,10 @@ impl Draft<'_> {
         if self.state.removed_shards.contains(&shard_id) || self.changes.iter().any(is_merged_now) {
             return Err(CatalogRejection::ShardRemoved { shard_id });
         }
-        if self.counters.next_shard <= shard_id.counter() {
+        // A catalog that was lost in a failover may have given out ids that this one never saw.
+        let epoch = self.state.cluster_epoch();
+        let is_of_lost_catalog = 1 < epoch && shard_id.cluster_epoch() < epoch;
+        if self.counters.next_shard <= shard_id.counter() && !is_of_lost_catalog {
             return Err(CatalogRejection::ShardNotFound { shard_id });
         }
         let owner = self.state.shard_of(descriptor.range.start);

@@ -3,7 +3,8 @@ use std::sync::Arc;
 
 use super::{
     AccountRecord, CatalogChange, CatalogOperation, ClassRecord, ClusterRecord, Counters,
-    NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
+    DEFAULT_CLASS, DEFAULT_CLASS_NAME, NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord,
+    ZoneRecord,
 };
 use crate::row::{DecodeError, Row};
 use crate::{
@@ -223,9 +224,10 @@ impl CatalogState {
         self.accounts_by_key_id.get(key_id).and_then(|account| self.accounts.get(account))
     }
 
-    /// The class with a name.
+    /// The class with a name. The default class keeps its first name beside that of its region.
     pub fn class_by_name(&self, name: &str) -> Option<&ClassRecord> {
-        self.classes.values().find(|class| class.name == name)
+        let default = || self.classes.get(&DEFAULT_CLASS).filter(|_| name == DEFAULT_CLASS_NAME);
+        self.classes.values().find(|class| class.name == name).or_else(default)
     }
 
     /// The node with a data directory.

@@ -222,7 +222,7 @@ fn check_classes(view: &ClusterView, config: &PlacementConfig) {
         let (voters, learners) = match &class.kind {
             ClassKind::Zonal | ClassKind::Pinned { .. } => (config.voters, 0),
             ClassKind::Paired { .. } => (config.voters, config.learners_paired),
-            ClassKind::Regional => (config.voters_regional, 0),
+            ClassKind::Regional | ClassKind::Spanned { .. } => (config.voters_regional, 0),
         };
         let of = |role| status.replicas.iter().filter(move |replica| replica.role == role);
         assert_eq!(of(ReplicaRole::Voter).count(), voters, "{status:?} of {class:?}");
@@ -403,7 +403,7 @@ fn allows(class: &ClassView, region: &str) -> bool {
     match &class.kind {
         ClassKind::Zonal => is_home,
         ClassKind::Paired { pair, witness: _ } => is_home || pair == region,
-        ClassKind::Regional => true,
+        ClassKind::Regional | ClassKind::Spanned { .. } => true,
         ClassKind::Pinned { residency } => is_home && residency.contains(region),
     }
 }

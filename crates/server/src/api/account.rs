@@ -375,6 +375,8 @@ fn refused(rejection: &CatalogRejection) -> Failure {
         | CatalogRejection::NodeMoved { .. }
         | CatalogRejection::NodeRemoved { .. } => Reason::NodeNotFound,
         CatalogRejection::NodeLeaving { .. } => Reason::NodeLeaving,
+        CatalogRejection::RegionNotFound { .. } => Reason::RegionNotFound,
+        CatalogRejection::RegionChangeImpossible { .. } => Reason::RegionChangeImpossible,
         CatalogRejection::TooManyKeys { .. } => Reason::ApiKeysFull,
         CatalogRejection::KeyNotFound => Reason::ApiKeyNotFound,
         CatalogRejection::ShardsChanged

@@ -36,6 +36,7 @@ fn route(entry: &Entry, parent: &MemoryShard, child: &MemoryShard) -> (Entry, En
             | Write::Retire { .. }
             | Write::Sweep { .. }
             | Write::PrepareSplit { .. }
+            | Write::Incarnate { .. }
             | Write::Merge(_)
             | Write::Split { .. } => true,
         };
@@ -249,6 +250,7 @@ proptest! {
             | Write::Retire { .. }
             | Write::Sweep { .. }
             | Write::PrepareSplit { .. }
+            | Write::Incarnate { .. }
             | Write::Merge(_)
             | Write::Split { .. } => return Ok(()),
         };

@@ -7,8 +7,8 @@ use super::shard::{EPOCH, descriptor};
 use crate::catalog::{
     AccountRecord, AccountState, ApiKey, CatalogChange, CatalogCommand, CatalogEntry,
     CatalogOperation, CatalogOutcome, CatalogRejection, ClassKind, ClassRecord, ClusterRecord,
-    Counters, NodeRecord, NodeState, Operator, OperatorRecord, Reason, RegionRecord,
-    SchedulerRecord, Step, Wish, ZoneRecord,
+    Counters, Failover, NodeRecord, NodeState, Operator, OperatorRecord, Reason, RegionChange,
+    RegionRecord, SchedulerRecord, Step, Wish, ZoneRecord,
 };
 use crate::{AccountNumber, ClassId, Key, NodeId, RequestId, ShardId, Stamp, Timestamp};
 
@@ -76,6 +76,16 @@ fn commands() -> Vec<CatalogCommand> {
         C::UpdateShard { descriptor: Box::new(descriptor()) },
         C::ReserveShard { request_id },
         C::UpdateShards { descriptors: vec![descriptor()] },
+        C::SetRegion { region: text("region"), change: RegionChange::Pin },
+        C::FailOver {
+            failover: Failover {
+                epoch: 2,
+                region: text("region"),
+                without: [NODE].into(),
+                last_sync_time: TIME,
+            },
+        },
+        C::FoundMissing { range: descriptor().range, voters: vec![node_id] },
     ]
 }
 
@@ -97,6 +107,8 @@ fn outcomes() -> Vec<CatalogOutcome> {
         O::SchedulerSet,
         O::Rejected(CatalogRejection::KeyNotFound),
         O::ShardReserved { shard_id: SHARD },
+        O::RegionSet { class: CLASS },
+        O::FailedOver,
     ]
 }
 
@@ -125,6 +137,8 @@ fn rejections() -> Vec<CatalogRejection> {
         R::RequestIdReused,
         R::OperationsFull,
         R::NodeLeaving { node_id: NODE },
+        R::RegionNotFound { name: text("name") },
+        R::RegionChangeImpossible { reason: text("reason") },
     ]
 }
 
@@ -251,8 +265,16 @@ fn stored_bytes_of_the_catalog_do_not_change() {
         ClassKind::Paired { pair: text("pair"), witness: Some(text("witness")) },
         ClassKind::Regional,
         ClassKind::Pinned { residency: [text("region")].into() },
+        ClassKind::Spanned { regions: [text("region")].into() },
     ]);
     golden.variants(&steps());
     golden.variants(&reasons());
+    golden.variants(&[
+        RegionChange::CreateClass,
+        RegionChange::Pin,
+        RegionChange::Pair { pair: text("pair") },
+        RegionChange::Span { others: [text("other")].into() },
+        RegionChange::SwitchOver { to: text("to") },
+    ]);
     expect_file!["catalog.txt"].assert_eq(&golden.0);
 }

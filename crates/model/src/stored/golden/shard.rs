@@ -82,6 +82,7 @@ fn writes() -> Vec<Write> {
         Write::Split { at: Key(1), child: ShardId(2) },
         Write::Merge(MergeStep::Forgo { merge: MERGE }),
         Write::SetFeatureMap { id, map: Some(testing::feature_map(7, 3)), if_version },
+        Write::Incarnate { incarnation: 2 },
     ]
 }
 
