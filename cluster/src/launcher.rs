@@ -6,6 +6,8 @@
 //!
 //! Not here: deciding when a cluster is caught up (ask it through `client`).
 
+mod waiting;
+
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::net::{IpAddr, SocketAddr};
@@ -172,14 +174,18 @@ pub enum LaunchError {
         /// The last lines of it.
         log_tail: String,
     },
+    /// A node will never become ready.
+    #[error("node {node} is fenced: its region was failed over")]
+    Fenced {
+        /// Which node.
+        node: String,
+    },
 }
 
 /// How long a node may take to end by itself once its standard input is closed.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 /// Between two looks at a process.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Lines of a log that an error shows.
-const LOG_TAIL_LINES: usize = 12;
 
 impl ProcessCluster {
     /// Starts all nodes and waits until each is ready.
@@ -421,43 +427,13 @@ impl ProcessCluster {
         Ok(state.zone_mut(zone)?.into_iter().map(|node| node.name.clone()).collect())
     }
 
-    /// Waits until all named nodes are ready, together at most the configured time.
+    /// The names of a region's nodes.
     ///
     /// # Errors
-    /// [`LaunchError::Ended`] or [`LaunchError::NotReady`], with the end of the node's log.
-    pub async fn wait_ready(
-        &mut self,
-        names: &[String],
-        progress: &mut impl FnMut(Progress),
-    ) -> Result<(), LaunchError> {
-        let timeout = self.config.ready_timeout;
-        let deadline = tokio::time::Instant::now() + timeout;
-        for (ready, name) in names.iter().enumerate() {
-            progress(Progress { ready, nodes: names.len() });
-            let (index, node) = position(&mut self.state()?, name)?;
-            loop {
-                self.check_alive(index, &node)?;
-                let left = deadline.saturating_duration_since(tokio::time::Instant::now());
-                let slice = left.min(Duration::from_millis(250));
-                match crate::wait_until_ready(node.http_address, slice).await {
-                    Ok(()) => break,
-                    Err(reason) if left.is_zero() => {
-                        let log_tail = log_tail(&node.log_file);
-                        let (node, log_file) = (node.name, node.log_file);
-                        return Err(LaunchError::NotReady {
-                            node,
-                            timeout,
-                            reason,
-                            log_file,
-                            log_tail,
-                        });
-                    }
-                    Err(_) => {}
-                }
-            }
-        }
-        progress(Progress { ready: names.len(), nodes: names.len() });
-        Ok(())
+    /// [`StateError::UnknownRegion`].
+    pub fn region_nodes(&self, region: &str) -> Result<Vec<String>, LaunchError> {
+        let mut state = self.state()?;
+        Ok(state.region_mut(region)?.into_iter().map(|node| node.name.clone()).collect())
     }
 
     /// Looks after the processes once: notes which have ended, and starts those that are wanted
@@ -562,12 +538,13 @@ impl ProcessCluster {
             .arg(&state.admin_key_file)
             .args(["--exit-with-stdin", "--log-format", "json"]);
         let extras = self.extras.get(&node.name).cloned().unwrap_or_default();
-        if index == 0 && !extras.joins {
+        if index == 0 && !extras.joins && !node.was_emptied() {
             command.arg(format!("--bootstrap={}", state.topology));
         } else {
             let others = state.nodes.iter().filter(|other| other.name != node.name);
             command.args(others.map(|other| format!("--join={}", other.peer_address)));
         }
+        command.args(node.is_salvaging().then_some("--salvage"));
         // Nodes of one machine share its cores: a runtime as wide as the machine in each of them
         // spends its time on waking threads that then wait for a core.
         if std::env::var_os(WORKER_THREADS).is_none() {
@@ -595,16 +572,6 @@ impl ProcessCluster {
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         command.spawn().map_err(|source| file_error("run", &self.config.binary, source))
-    }
-
-    fn check_alive(&mut self, index: usize, node: &NodeState) -> Result<(), LaunchError> {
-        let ended = match self.children.get_mut(index).and_then(Option::as_mut) {
-            Some(child) => child.try_wait().ok().flatten().map(|status| status.to_string()),
-            None => Some("it is stopped".to_owned()),
-        };
-        let Some(how) = ended else { return Ok(()) };
-        let (log_file, log_tail) = (node.log_file.clone(), log_tail(&node.log_file));
-        Err(LaunchError::Ended { node: node.name.clone(), how, log_file, log_tail })
     }
 
     fn is_running(&mut self, index: usize) -> bool {
@@ -734,13 +701,6 @@ fn create_dir(path: &Path) -> Result<(), LaunchError> {
 
 fn file_error(action: &'static str, path: &Path, source: std::io::Error) -> LaunchError {
     LaunchError::File { action, path: path.to_owned(), source }
-}
-
-fn log_tail(path: &Path) -> String {
-    let text = fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let text = text.unwrap_or_else(|error| format!("(cannot be read: {error})"));
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }
 
 #[cfg(test)]

@@ -17,6 +17,15 @@ pub struct HttpAnswer {
     pub body: String,
 }
 
+/// How a node's start has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Started {
+    /// It serves clients.
+    Ready,
+    /// Its region was failed over. It runs, and will never be ready.
+    Fenced,
+}
+
 /// Between two questions.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// For one question.
@@ -50,11 +59,33 @@ pub async fn http_get(address: SocketAddr, path: &str) -> io::Result<HttpAnswer>
 /// # Errors
 /// What the node said last, if it did not become ready.
 pub async fn wait_until_ready(address: SocketAddr, limit: Duration) -> Result<(), String> {
+    poll(address, limit, |answer| (answer.status == 200).then_some(())).await
+}
+
+/// As [`wait_until_ready`], but also ends when the node says that it is fenced.
+///
+/// # Errors
+/// What the node said last, if it became neither.
+pub async fn wait_until_started(address: SocketAddr, limit: Duration) -> Result<Started, String> {
+    poll(address, limit, |answer| match answer.status {
+        200 => Some(Started::Ready),
+        _ => answer.body.contains("fenced").then_some(Started::Fenced),
+    })
+    .await
+}
+
+async fn poll<T>(
+    address: SocketAddr,
+    limit: Duration,
+    outcome: impl Fn(&HttpAnswer) -> Option<T>,
+) -> Result<T, String> {
     let end = Instant::now() + limit;
     loop {
         let problem = match http_get(address, "/readyz").await {
-            Ok(answer) if answer.status == 200 => return Ok(()),
-            Ok(answer) => answer.body.trim().to_owned(),
+            Ok(answer) => match outcome(&answer) {
+                Some(outcome) => return Ok(outcome),
+                None => answer.body.trim().to_owned(),
+            },
             Err(error) => error.to_string(),
         };
         if end <= Instant::now() {
@@ -121,6 +152,15 @@ mod tests {
         let not_ready = serve("HTTP/1.1 503 Service Unavailable\r\n\r\nno leader\n").await;
         let said = wait_until_ready(not_ready, Duration::ZERO).await;
         assert_eq!(said, Err("no leader".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn a_fenced_node_has_started_and_is_not_ready() {
+        let fenced = serve("HTTP/1.1 503 Service Unavailable\r\n\r\nthis node is fenced\n").await;
+        assert_eq!(wait_until_started(fenced, Duration::ZERO).await, Ok(Started::Fenced));
+        assert!(wait_until_ready(fenced, Duration::ZERO).await.is_err());
+        let starting = serve("HTTP/1.1 503 Service Unavailable\r\n\r\nno leader\n").await;
+        assert!(wait_until_started(starting, Duration::ZERO).await.is_err());
     }
 
     #[test]

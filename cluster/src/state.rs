@@ -103,6 +103,14 @@ pub enum StateError {
         /// The zones there are.
         known: String,
     },
+    /// The cluster has no such region.
+    #[error("there is no region {region:?}; this cluster has {known}")]
+    UnknownRegion {
+        /// What was asked for.
+        region: String,
+        /// The regions there are.
+        known: String,
+    },
     /// The cluster has no such node.
     #[error("there is no node {node:?}; this cluster has {known}")]
     UnknownNode {
@@ -229,6 +237,18 @@ impl ClusterState {
         Ok(self.nodes.iter_mut().filter(|node| node.zone == zone).collect())
     }
 
+    /// The nodes of a region, at least one.
+    ///
+    /// # Errors
+    /// [`StateError::UnknownRegion`].
+    pub fn region_mut(&mut self, region: &str) -> Result<Vec<&mut NodeState>, StateError> {
+        if !self.nodes.iter().any(|node| node.region == region) {
+            let known = listed(self.nodes.iter().map(|node| node.region.as_str()));
+            return Err(StateError::UnknownRegion { region: region.to_owned(), known });
+        }
+        Ok(self.nodes.iter_mut().filter(|node| node.region == region).collect())
+    }
+
     /// A node by name.
     ///
     /// # Errors
@@ -321,6 +341,8 @@ mod tests {
     fn an_unknown_zone_is_answered_with_the_known_ones() {
         let error = state().zone_mut("z").map(|_| ()).unwrap_err();
         assert_eq!(error.to_string(), "there is no zone \"z\"; this cluster has a, b");
+        let error = state().region_mut("x").map(|_| ()).unwrap_err();
+        assert_eq!(error.to_string(), "there is no region \"x\"; this cluster has local");
         let error = state().node_mut("z9").map(|_| ()).unwrap_err();
         assert_eq!(error.to_string(), "there is no node \"z9\"; this cluster has a1, b1, b2");
     }

@@ -201,6 +201,28 @@ async fn a_node_gets_its_own_arguments_and_environment() {
 }
 
 #[test]
+fn a_node_is_started_for_salvage_and_joins_once_it_is_emptied() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster =
+        ProcessCluster::prepare(config(directory.path(), "echo $@; exec cat")).unwrap();
+    let node = cluster.state().unwrap().nodes.remove(0);
+    let mut arguments = || {
+        cluster.start_node("a1").unwrap();
+        assert!(cluster.state().unwrap().nodes[0].empty().is_err(), "it runs");
+        stop(&mut cluster, "a1");
+        cluster.log("a1").unwrap()
+    };
+    assert!(!arguments().contains("--salvage"));
+    node.set_salvaging(true).unwrap();
+    assert!(arguments().contains("--salvage"));
+    fs::write(node.data_dir.join("identity"), "old").unwrap();
+    node.empty().unwrap();
+    let told = arguments();
+    assert!(told.contains("--join=") && !told.contains("--bootstrap"), "{told}");
+    assert!(!told.contains("--salvage") && !node.data_dir.join("identity").exists(), "{told}");
+}
+
+#[test]
 fn dropping_a_cluster_ends_its_processes() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = unready(directory.path());

@@ -363,7 +363,7 @@ async fn start_zone(client: &ClientArgs, zone: &str) -> anyhow::Result<()> {
 /// A zone that does not exist is "not found" for scripts.
 fn named_zone<T>(result: Result<T, StateError>) -> anyhow::Result<T> {
     result.map_err(|error| match error {
-        StateError::UnknownZone { .. } => {
+        StateError::UnknownZone { .. } | StateError::UnknownRegion { .. } => {
             Failure::new(Exit::NotFound, error.to_string(), "").into()
         }
         StateError::Io { .. }
