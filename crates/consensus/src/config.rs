@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 pub struct Identity {
     /// The cluster's random id.
     pub cluster_id: u128,
-    /// Rises when a region is re-founded.
+    /// The cluster epoch in which the node joined. The catalog has the present one.
     pub cluster_epoch: u16,
     /// Given by the catalog.
     pub node_id: NodeId,

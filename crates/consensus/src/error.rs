@@ -107,3 +107,31 @@ pub enum CallError {
         reason: String,
     },
 }
+
+/// Why a failover is not recorded, or not yet in full effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FailoverError {
+    /// The record makes no sense. Nothing was changed.
+    #[error("a failover needs a region and an epoch from 2 to 65535")]
+    Invalid,
+    /// Another region was failed over in the same epoch. Nothing was changed.
+    #[error("failover {epoch} is already recorded for region {region}")]
+    Conflict {
+        /// The epoch of both.
+        epoch: u16,
+        /// The region of the known record.
+        region: String,
+    },
+    /// An earlier failover names this node. Nothing was changed.
+    #[error("this node is fenced and cannot take part in another failover")]
+    Fenced,
+    /// The record is in effect, but would not survive a restart.
+    #[error("the failover record cannot be saved: {reason}")]
+    NotSaved {
+        /// What the store said.
+        reason: String,
+    },
+    /// The record is durable and in effect, but a replica's log may still change.
+    #[error("a replica is still processing messages from fenced nodes; try again")]
+    Busy,
+}

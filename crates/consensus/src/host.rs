@@ -4,6 +4,7 @@
 
 mod catalog;
 pub(crate) mod catalog_recovery;
+mod fencing;
 pub(crate) mod identity_check;
 pub(crate) mod initial_snapshot;
 pub(crate) mod join;
@@ -47,10 +48,11 @@ use crate::log::stall_detector::WatchedLog;
 use crate::log::submitter::Submitter;
 use crate::replica::stored_state::Standing;
 use crate::replica::{NodeParts, Replica};
-use crate::seams::{BoxFuture, Seams};
+use crate::seams::{BoxFuture, Seams, StoredFailovers};
 use crate::state_machine::pending_merges::Merges;
 use crate::state_machine::pending_splits::Births;
 use crate::state_machine::throttle::{Bulk, Pace};
+use crate::transport::fencing::Fencing;
 use crate::transport::{CallKind, Peers};
 
 /// The cluster epoch of a cluster that never lost its home region.
@@ -150,14 +152,17 @@ impl Host {
     pub(crate) async fn new(
         start: HostStart,
         mut seams: Seams,
+        failovers: StoredFailovers,
         listener: Arc<dyn Listener>,
         calls: Arc<dyn CallHandler>,
     ) -> Result<Self, StateError> {
+        let (node_id, region) = (start.identity.node_id, start.node.region.clone());
         let peers = Peers::new(
             start.identity.clone(),
             start.node.peer_address.clone(),
             seams.dial.clone(),
             start.config.link_messages_max,
+            Fencing::new(node_id, region, failovers, seams.offload.clone()),
         );
         for (node, address) in &start.peers {
             peers.set_address(*node, address);
@@ -408,6 +413,9 @@ impl Host {
 
     fn learn_addresses(&self) {
         let catalog = self.catalog().borrow().clone();
+        for node in catalog.nodes.values() {
+            self.peers().fencing.set_region(node.node_id, &node.region);
+        }
         for node in catalog.nodes.values().filter(|node| !has_moved_out(&catalog, node)) {
             self.peers().set_address(node.node_id, &node.peer_address);
         }

@@ -495,6 +495,12 @@ impl Replica {
         }
     }
 
+    /// A node that a failover has fenced proposes nothing.
+    fn check_not_fenced(&self) -> Result<(), ProposeError> {
+        let refusal = ProposeError::NotLeader { shard: self.shard_id(), leader: None };
+        if self.peers.fencing.is_fenced() { Err(refusal) } else { Ok(()) }
+    }
+
     /// Proposes commands and waits for their outcomes, in order. Commands that wait together share
     /// one Raft entry. The epoch of each is checked here and again when applied.
     ///
@@ -521,8 +527,13 @@ impl Replica {
             return Err(ProposeError::StaleEpoch { shard, descriptor });
         }
         self.admit(&commands)?;
+        self.check_not_fenced()?;
         let receiver = self.proposer.submit(commands)?;
-        match self.while_leading(timeout, receiver).await {
+        match self
+            .while_leading(timeout, receiver)
+            .await
+            .filter(|_| !self.peers.fencing.is_fenced())
+        {
             Some(Ok(answer)) => answer,
             Some(Err(_)) => {
                 Err(ProposeError::Stopped { shard, reason: "the round was dropped".into() })
@@ -551,12 +562,14 @@ impl Replica {
         timeout: Duration,
     ) -> Result<CatalogOutcome, ProposeError> {
         let shard = self.shard_id();
+        self.check_not_fenced()?;
         let stamp = Stamp { time: self.stamper.now() };
         let payload = normal_payload(&row::encode_catalog_entry(&CatalogEntry {
             stamp,
             commands: vec![command],
         }));
-        match self.while_leading(timeout, self.raft.client_write(payload)).await {
+        let written = self.while_leading(timeout, self.raft.client_write(payload)).await;
+        match written.filter(|_| !self.peers.fencing.is_fenced()) {
             Some(Ok(response)) => match response.data {
                 Reply::Catalog(outcome) => Ok(CatalogOutcome::clone(&outcome)),
                 Reply::None | Reply::Shard(_) => Err(ProposeError::OutcomeUnknown { shard }),

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anchorhold_model::catalog::Failover;
 use anchorhold_model::{NodeId, Timestamp};
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{LogStore, StateStore};
@@ -76,4 +77,37 @@ impl dyn Offload {
 pub trait Exit: Send + Sync + 'static {
     /// Says why and ends the process. In simulation the node is marked dead and this returns.
     fn exit(&self, reason: &str);
+}
+
+/// Keeps a node's failover records, apart from the log and the state: they must outlive both.
+pub trait FailoverStore: Send + Sync + 'static {
+    /// Replaces the records, atomically and durably. May block.
+    ///
+    /// # Errors
+    /// Why they are not saved.
+    fn save(&self, records: &[Failover]) -> Result<(), String>;
+}
+
+/// The failover records that a node starts with, and where it saves them.
+#[derive(Clone)]
+pub struct StoredFailovers {
+    /// What the store holds.
+    pub records: Vec<Failover>,
+    /// The store.
+    pub store: Arc<dyn FailoverStore>,
+}
+
+impl StoredFailovers {
+    /// No records, and a store that refuses any.
+    pub(crate) fn none() -> Self {
+        Self { records: Vec::new(), store: Arc::new(NoStore) }
+    }
+}
+
+struct NoStore;
+
+impl FailoverStore for NoStore {
+    fn save(&self, _: &[Failover]) -> Result<(), String> {
+        Err("this host was started without a store for failovers".to_owned())
+    }
 }

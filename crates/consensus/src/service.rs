@@ -30,8 +30,9 @@ use crate::format::wire::{
 use crate::host::Host;
 use crate::host::initial_snapshot;
 use crate::replica::Replica;
-use crate::transport::CallKind;
 use crate::transport::call::serve;
+use crate::transport::fencing::Permit;
+use crate::transport::{CallKind, FENCED_OFF};
 use crate::worker::fast_failover::RefusedCall;
 use crate::worker::health_check::VitalsCall;
 use crate::worker::quiescence;
@@ -60,7 +61,7 @@ struct Session {
     replica: Weak<Replica>,
     requests: mpsc::Sender<(LinkMessage, AppendRequest)>,
     /// Gives the answers.
-    task: JoinHandle<()>,
+    task: JoinHandle<Option<()>>,
 }
 
 impl Session {
@@ -75,12 +76,17 @@ impl PeerEndpoint {
         Self { host }
     }
 
-    fn check_hello(&self, hello: Bytes) -> Result<NodeId, Status> {
+    fn check_hello(&self, hello: Bytes) -> Result<(NodeId, Permit), Status> {
         let hello = PeerHello::decode(hello)
             .map_err(|_| Status::invalid_argument("the handshake is damaged"))?;
         let checked = self.host.peers().check_hello(&hello);
-        checked.map_err(|reason| self.host.refuse_hello(&hello, reason))
+        let permit = checked.map_err(|reason| self.host.refuse_hello(&hello, reason))?;
+        Ok((NodeId(hello.node_id), permit))
     }
+}
+
+fn fenced_off() -> Status {
+    Status::aborted(FENCED_OFF)
 }
 
 fn answer_to(question: &LinkMessage, kind: MessageKind, content: Bytes) -> LinkMessage {
@@ -98,7 +104,13 @@ fn refusal(question: &LinkMessage, reason: &str) -> LinkMessage {
 }
 
 /// Reads one link's frames and hands their messages on, in order.
-async fn serve_link(host: Host, from: NodeId, mut frames: Streaming<LinkFrame>, answers: Answers) {
+async fn serve_link(
+    host: Host,
+    from: NodeId,
+    permit: Permit,
+    mut frames: Streaming<LinkFrame>,
+    answers: Answers,
+) {
     let mut sessions: BTreeMap<GroupId, Session> = BTreeMap::new();
     let mut look = tokio::time::interval(LOOK_INTERVAL);
     loop {
@@ -112,6 +124,9 @@ async fn serve_link(host: Host, from: NodeId, mut frames: Streaming<LinkFrame>, 
             frame = frames.next() => frame,
         };
         let Some(Ok(frame)) = frame else { return };
+        if host.check_raft_peer(from).is_err() {
+            return;
+        }
         for message in frame.messages {
             let group = GroupId { shard: message.shard_id, incarnation: message.incarnation };
             let Some(replica) = host.replica_of_group(group) else {
@@ -128,18 +143,19 @@ async fn serve_link(host: Host, from: NodeId, mut frames: Streaming<LinkFrame>, 
             }
             match MessageKind::from_number(message.kind) {
                 Some(MessageKind::Append) => {
-                    hand_on_append(&mut sessions, &replica, group, message, &answers).await;
+                    hand_on_append(&mut sessions, &replica, group, message, &answers, &permit)
+                        .await;
                 }
                 Some(kind) => {
                     let (host, answers) = (host.clone(), answers.clone());
-                    tokio::spawn(async move {
+                    tokio::spawn(permit.clone().unless_outdated(async move {
                         let answered = answer_question(&host, from, &replica, kind, &message).await;
                         let answer = match answered {
                             Ok(content) => answer_to(&message, MessageKind::Answer, content),
                             Err(reason) => refusal(&message, &reason),
                         };
                         drop(answers.send(answer).await);
-                    });
+                    }));
                 }
                 None => drop(answers.try_send(refusal(&message, "unknown kind of message"))),
             }
@@ -159,6 +175,7 @@ async fn hand_on_append(
     group: GroupId,
     question: LinkMessage,
     answers: &Answers,
+    permit: &Permit,
 ) {
     let append = match AppendMessage::decode(&question.content) {
         Ok(append) if append.to == replica.replica_id().0 => append,
@@ -187,7 +204,8 @@ async fn hand_on_append(
     if !current {
         let (requests, queue) = mpsc::channel(SESSION_MAX);
         let replica = Arc::downgrade(replica);
-        let task = tokio::spawn(run_session(replica.clone(), queue, answers.clone()));
+        let run = run_session(replica.clone(), queue, answers.clone(), permit.clone());
+        let task = tokio::spawn(permit.clone().unless_outdated(run));
         let session = Session { number: append.session, replica, requests, task };
         if let Some(earlier) = sessions.insert(group, session)
             && earlier.number < append.session
@@ -211,16 +229,21 @@ async fn run_session(
     replica: Weak<Replica>,
     queue: mpsc::Receiver<(LinkMessage, AppendRequest)>,
     answers: Answers,
+    mut permit: Permit,
 ) {
     let Some(raft) = replica.upgrade().map(|replica| replica.raft().clone()) else { return };
     // As many as openraft takes in at once, and so bounded.
     let (questions, mut asked) = mpsc::unbounded_channel::<LinkMessage>();
-    let requests = ReceiverStream::new(queue).map(move |(mut question, request)| {
-        question.content = Bytes::new();
-        // Nobody asks for it any more once the answers have ended.
-        drop(questions.send(question));
-        request
-    });
+    // openraft reads the requests in a task of its own, which holds the permit until it has handed
+    // the last one to the replica.
+    let outdated = async move { permit.outdated().await };
+    let requests =
+        ReceiverStream::new(queue).take_until(outdated).map(move |(mut question, request)| {
+            question.content = Bytes::new();
+            // Nobody asks for it any more once the answers have ended.
+            drop(questions.send(question));
+            request
+        });
     // When the sender is done, what it sent is still answered.
     let mut results = std::pin::pin!(raft.stream_append(requests));
     while let Some(result) = results.next().await {
@@ -362,11 +385,13 @@ impl PeerService for PeerEndpoint {
             .next()
             .filter(|message| MessageKind::from_number(message.kind) == Some(MessageKind::Hello))
             .ok_or_else(|| Status::invalid_argument("the link began without a handshake"))?;
-        let peer = self.check_hello(hello.content.clone())?;
+        let (peer, permit) = self.check_hello(hello.content.clone())?;
+        self.host.check_raft_peer(peer)?;
         let own = self.host.peers().hello(peer).encode_to_vec().into();
         let hello = answer_to(&hello, MessageKind::Hello, own);
         let (answers, queue) = mpsc::channel(ANSWERS_MAX);
-        tokio::spawn(serve_link(self.host.clone(), peer, frames, answers));
+        let serve = serve_link(self.host.clone(), peer, permit.clone(), frames, answers);
+        tokio::spawn(permit.unless_outdated(serve));
         Ok(Response::new(Box::pin(answer_frames(hello, queue))))
     }
 
@@ -379,7 +404,8 @@ impl PeerService for PeerEndpoint {
             .next()
             .await
             .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))??;
-        self.check_hello(first.hello.clone())?;
+        let (peer, permit) = self.check_hello(first.hello.clone())?;
+        self.host.check_raft_peer(peer)?;
         let group = GroupId { shard: first.shard_id, incarnation: first.incarnation };
         let replica = self
             .host
@@ -392,20 +418,32 @@ impl PeerService for PeerEndpoint {
         }
         replica.may_follow().map_err(Status::failed_precondition)?;
         let is_taken = |shard: &_| self.host.is_taken_for_good(shard);
-        let content = replica.receive_snapshot(&first.header, chunks, is_taken).await?;
+        let receive = replica.receive_snapshot(&first.header, chunks, is_taken);
+        let content = permit.unless_revoked(receive).await.ok_or_else(fenced_off)??;
         Ok(Response::new(InstallSnapshotReply { content }))
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallReply>, Status> {
         let call = request.into_inner();
-        let from = self.check_hello(call.hello)?;
+        let (from, permit) = self.check_hello(call.hello)?;
         self.host.check_member(from)?;
         let kind = CallKind::from_number(call.kind)
             .ok_or_else(|| Status::unimplemented("unknown kind of call"))?;
-        let content = dispatch(&self.host, from, kind, call.content)
-            .await
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        Ok(Response::new(CallReply { content }))
+        let answer = if kind == CallKind::Member {
+            // It creates or removes a replica and cannot be given up half way, so a failover waits.
+            let host = self.host.clone();
+            let change = tokio::spawn(async move {
+                let _permit = permit;
+                dispatch(&host, from, kind, call.content).await
+            });
+            change.await.map_err(|error| Status::internal(error.to_string()))?
+        } else {
+            let answer = dispatch(&self.host, from, kind, call.content);
+            permit.unless_revoked(answer).await.ok_or_else(fenced_off)?
+        };
+        let content = answer.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let hello = self.host.peers().hello_with_failovers(from).unwrap_or_default();
+        Ok(Response::new(CallReply { content, hello }))
     }
 
     async fn get_protocol(

@@ -10,7 +10,7 @@ use anchorhold_storage::StateError;
 use crate::host::{CallHandler, Host, HostStart};
 use crate::host::{catalog_recovery, merge};
 use crate::replica::listener::Listener;
-use crate::seams::{BoxFuture, Seams};
+use crate::seams::{BoxFuture, Seams, StoredFailovers};
 use crate::service::PeerEndpoint;
 use crate::transport::MESSAGE_BYTES_MAX;
 use crate::worker::{
@@ -22,6 +22,9 @@ impl Host {
     /// Opens every replica that the disk knows of and starts them. `listener` and `calls` are told
     /// from the first moment on. Serve [`Host::peer_service`] on the peer port right after.
     ///
+    /// Such a host cannot save failover records, and refuses all peers once it hears of one. A node of
+    /// a paired region needs [`Host::start_with_failovers`].
+    ///
     /// # Errors
     /// If the state or a snapshot file cannot be read.
     pub fn start(
@@ -30,34 +33,49 @@ impl Host {
         listener: Arc<dyn Listener>,
         calls: Arc<dyn CallHandler>,
     ) -> BoxFuture<'static, Result<Self, StateError>> {
+        Self::start_with_failovers(start, seams, StoredFailovers::none(), listener, calls)
+    }
+
+    /// As [`Host::start`], with failover records. They are in effect before any link is made.
+    ///
+    /// # Errors
+    /// If the state or a snapshot file cannot be read.
+    pub fn start_with_failovers(
+        start: HostStart,
+        seams: Seams,
+        failovers: StoredFailovers,
+        listener: Arc<dyn Listener>,
+        calls: Arc<dyn CallHandler>,
+    ) -> BoxFuture<'static, Result<Self, StateError>> {
         // Boxed, or each crate that awaits it compiles all that a host ever does once more.
-        Box::pin(Self::launch(start, seams, listener, calls))
+        Box::pin(Self::launch(start, seams, failovers, listener, calls))
     }
 
     async fn launch(
         mut start: HostStart,
         seams: Seams,
+        failovers: StoredFailovers,
         listener: Arc<dyn Listener>,
         calls: Arc<dyn CallHandler>,
     ) -> Result<Self, StateError> {
         let found = start.found.take();
-        let host = Self::new(start, seams, listener, calls).await?;
+        let host = Self::new(start, seams, failovers, listener, calls).await?;
         // Only now: a source that is not open yet is not missing.
         host.spawn(merge::keep);
         host.fence_those_that_wait().await?;
         host.parts().seams.log.unknown_groups_are_noted();
         host.spawn(|host| host.reconcile_forever());
-        host.spawn(catalog_voters::keep);
+        host.spawn_until_fenced(catalog_voters::keep);
         host.spawn(catalog_recovery::keep);
         host.spawn(log_compaction::keep);
         host.spawn(|host| health_check::ask_others(Arc::clone(host.registry())));
         host.spawn(|host| health_check::act(Arc::clone(host.registry())));
         host.spawn(|host| fast_failover::replace_gone(Arc::clone(host.registry())));
         host.spawn(|host| quiescence::keep(Arc::clone(host.registry())));
-        host.spawn(replica_repair::keep);
+        host.spawn_until_fenced(replica_repair::keep);
         host.spawn(|host| host.open_forever());
-        host.spawn(shard_report::keep);
-        host.spawn(move |host| host.found_and_announce(found));
+        host.spawn_until_fenced(shard_report::keep);
+        host.spawn_until_fenced(move |host| host.found_and_announce(found));
         Ok(host)
     }
 

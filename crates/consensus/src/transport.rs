@@ -3,14 +3,15 @@
 //! Per peer there are two streams, each on a connection of its own: control (heartbeats, votes,
 //! read indexes) and data (entries). Snapshots, calls and what is passed on for clients use further
 //! connections: on one of them a short answer waits until all before it has gone. The first
-//! message each way is the handshake; a peer of another cluster, another epoch or another format,
-//! or one that expected somebody else at this address, is refused.
+//! message each way is the handshake; a peer of another cluster or another format, one that
+//! expected somebody else at this address, or one behind a failover's fence, is refused.
 //!
 //! Frames carry messages of many groups: everything that waits goes out together. Idle heartbeats
 //! may wait up to `HOLD` so that those of all groups share a frame. Queues are bounded; when one
 //! is full, or the link is down, a question fails at once.
 
 pub(crate) mod call;
+pub(crate) mod fencing;
 pub(crate) mod rejection;
 pub(crate) mod stream;
 
@@ -25,14 +26,17 @@ use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use prost::Message as _;
 use tokio::sync::Notify;
+use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::config::Identity;
 use crate::error::CallError;
 use crate::format::protocol;
 use crate::seams::Dial;
-use crate::transport::rejection::Belonging;
+use crate::transport::fencing::{Fencing, Permit};
+use crate::transport::rejection::{Belonging, FAILOVERS};
 
 use stream::{LinkStream, StreamClass};
 
@@ -41,6 +45,9 @@ const HOLD: Duration = Duration::from_millis(10);
 
 /// Largest message on a link, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// Why work for a peer was given up.
+pub(crate) const FENCED_OFF: &str = "a region failover has fenced the peer off from this node";
 
 /// All peers of this node.
 pub(crate) struct Peers {
@@ -53,6 +60,8 @@ pub(crate) struct Peers {
     refused: Notify,
     /// What they say of this node.
     pub(crate) belonging: Belonging,
+    /// Which of them this node may talk to.
+    pub(crate) fencing: Fencing,
     /// Nodes whose protocol mismatch has been logged.
     incompatible: Mutex<BTreeSet<NodeId>>,
 }
@@ -95,6 +104,7 @@ impl Peers {
         own_address: String,
         dial: Arc<dyn Dial>,
         messages_max: usize,
+        fencing: Fencing,
     ) -> Arc<Self> {
         Arc::new(Self {
             identity,
@@ -104,12 +114,14 @@ impl Peers {
             peers: RwLock::default(),
             refused: Notify::new(),
             belonging: Belonging::default(),
+            fencing,
             incompatible: Mutex::default(),
         })
     }
 
     /// The handshake that this node sends to a peer.
     pub(crate) fn hello(&self, target: NodeId) -> PeerHello {
+        let (region, failovers) = self.fencing.to_wire();
         PeerHello {
             cluster_id: Bytes::copy_from_slice(&self.identity.cluster_id.to_be_bytes()),
             cluster_epoch: u32::from(self.identity.cluster_epoch),
@@ -118,23 +130,18 @@ impl Peers {
             format_version: 0,
             address: self.own_address.clone(),
             protocol: Some(protocol::SUPPORTED),
+            region,
+            failovers,
         }
     }
 
-    /// Checks a peer's handshake and notes where that peer lives.
+    /// Checks a peer's handshake, stores its failover records and notes where that peer lives.
     ///
     /// # Errors
     /// Which field does not fit.
-    pub(crate) fn check_hello(self: &Arc<Self>, hello: &PeerHello) -> Result<NodeId, String> {
-        let own = self.hello(NodeId(hello.node_id));
-        if hello.cluster_id != own.cluster_id {
+    pub(crate) fn check_hello(self: &Arc<Self>, hello: &PeerHello) -> Result<Permit, String> {
+        if hello.cluster_id != self.identity.cluster_id.to_be_bytes()[..] {
             return Err("the peer belongs to another cluster".into());
-        }
-        if hello.cluster_epoch != own.cluster_epoch {
-            return Err(format!(
-                "the peer is in cluster epoch {}, this node in {}",
-                hello.cluster_epoch, own.cluster_epoch
-            ));
         }
         let version = protocol::negotiate(hello.protocol).map_err(|error| {
             let node = NodeId(hello.node_id);
@@ -153,13 +160,46 @@ impl Peers {
         if node == self.identity.node_id {
             return Err("the peer claims this node's own id".into());
         }
+        let admitted = self.fencing.admit(node, &hello.region, &hello.failovers);
+        let permit = admitted.map_err(|refusal| refusal.to_string())?;
         if !hello.address.is_empty() {
             self.set_address(node, &hello.address);
         }
         if let Some(peer) = self.get(node) {
             peer.place.protocol.store(version, Ordering::Relaxed);
         }
-        Ok(node)
+        Ok(permit)
+    }
+
+    /// Checks the encoded handshake with which a peer answered.
+    ///
+    /// # Errors
+    /// Which field does not fit.
+    fn check_answer(self: &Arc<Self>, hello: &[u8]) -> Result<(), String> {
+        let hello = PeerHello::decode(hello).map_err(|_| "the handshake is damaged")?;
+        self.check_hello(&hello).map(drop)
+    }
+
+    /// This node's encoded handshake, if it has failover records to pass on.
+    pub(crate) fn hello_with_failovers(&self, target: NodeId) -> Option<Bytes> {
+        let has_records = !self.fencing.records().is_empty();
+        has_records.then(|| self.hello(target).encode_to_vec().into())
+    }
+
+    /// Takes in why a peer has refused this node, and the failover records that it sent along.
+    fn heed(&self, refusal: &Status) {
+        self.belonging.heed(refusal);
+        let hello = refusal.details().strip_prefix(FAILOVERS).map(PeerHello::decode);
+        if let Some(Ok(hello)) = hello {
+            self.learn_failovers(&hello);
+        }
+    }
+
+    /// Stores the records of a node of this cluster, unless this node's own records exclude it.
+    fn learn_failovers(&self, hello: &PeerHello) {
+        if hello.cluster_id == self.identity.cluster_id.to_be_bytes()[..] {
+            drop(self.fencing.admit(NodeId(hello.node_id), &hello.region, &hello.failovers));
+        }
     }
 
     /// The protocol version agreed with a node; `None` if it has not been heard since this start.
@@ -271,20 +311,30 @@ impl Peers {
         let unreachable =
             |sent, reason: String| CallError::Unreachable { node: node.0, sent, reason };
         let peer = self.get(node).ok_or(CallError::UnknownNode { node: node.0 })?;
+        let permit = self.fencing.permit(node).map_err(|e| unreachable(false, e.to_string()))?;
         let channel = peer.channel(slot(&peer), &*self.dial).map_err(|e| unreachable(false, e))?;
         let mut client = PeerClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let mut request = tonic::Request::new(CallRequest {
-            hello: prost::Message::encode_to_vec(&self.hello(node)).into(),
+            hello: self.hello(node).encode_to_vec().into(),
             kind: kind.number(),
             content,
         });
         request.set_timeout(timeout);
-        match tokio::time::timeout(timeout, client.call(request)).await {
-            Ok(Ok(reply)) => Ok(reply.into_inner().content),
+        let answer = permit.unless_revoked(tokio::time::timeout(timeout, client.call(request)));
+        match answer.await.ok_or_else(|| unreachable(true, FENCED_OFF.to_owned()))? {
+            Ok(Ok(reply)) => {
+                let reply = reply.into_inner();
+                if !reply.hello.is_empty() {
+                    let hello = PeerHello::decode(reply.hello);
+                    self.learn_failovers(&hello.map_err(|e| unreachable(true, e.to_string()))?);
+                    self.fencing.permit(node).map_err(|e| unreachable(true, e.to_string()))?;
+                }
+                Ok(reply.content)
+            }
             Ok(Err(status)) => {
-                self.belonging.heed(&status);
+                self.heed(&status);
                 // A refused connection never carried the call; anything else may have.
                 let sent = !status.message().contains("tcp connect error");
                 Err(unreachable(sent, status.message().to_owned()))

@@ -13,13 +13,15 @@ use anchorhold_model::catalog::NodeState;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver as _;
 use prost::Message as _;
 use tonic::{Code, Status};
 
 use crate::config::Identity;
 use crate::host::Host;
-use crate::seams::Seams;
-use crate::transport::rejection::HAS_LEFT;
+use crate::seams::{Seams, StoredFailovers};
+use crate::transport::fencing::Fencing;
+use crate::transport::rejection::{FAILOVERS, HAS_LEFT};
 use crate::transport::{CallKind, Peers};
 
 /// Details of a refusal: who calls has the id of the node that it calls.
@@ -52,12 +54,30 @@ impl Host {
         Ok(())
     }
 
+    /// Refuses the Raft messages and snapshots of a node that has left the cluster. A node is marked
+    /// removed before it leaves the catalog's group, and may have to hand over its vote and lead first.
+    ///
+    /// # Errors
+    /// As [`Self::check_member`].
+    pub(crate) fn check_raft_peer(&self, node: NodeId) -> Result<(), Status> {
+        self.check_member(node).or_else(|refusal| {
+            let metrics = self.catalog_replica().raft().metrics();
+            let members = metrics.borrow_watched().membership_config.clone();
+            let is_member = members.membership().nodes().any(|(_, peer)| peer.node_id == node.0);
+            if is_member { Ok(()) } else { Err(refusal) }
+        })
+    }
+
     /// The answer to a handshake that does not fit. Notes whom nodes of another cluster look for here.
     pub(crate) fn refuse_hello(&self, hello: &PeerHello, reason: String) -> Status {
         let own = self.identity();
         if hello.cluster_id == own.cluster_id.to_be_bytes()[..] {
-            let is_same = hello.node_id == own.node_id.0;
-            return refuse(reason, if is_same { SAME_NODE } else { &[] });
+            if hello.node_id == own.node_id.0 {
+                return refuse(reason, SAME_NODE);
+            }
+            let own_hello = self.peers().hello_with_failovers(NodeId(hello.node_id));
+            let details = own_hello.map(|hello| [FAILOVERS, &hello].concat()).unwrap_or_default();
+            return Status::with_details(Code::FailedPrecondition, reason, details.into());
         }
         if !hello.address.is_empty() {
             let sought = (self.parts().seams.clock.monotonic(), hello.address.clone());
@@ -93,7 +113,9 @@ impl Host {
 /// a copy of the other's directory.
 pub async fn runs_at(identity: &Identity, address: &str, seams: &Seams) -> bool {
     let Ok(channel) = seams.dial.channel(identity.node_id, address) else { return false };
-    let peers = Peers::new(identity.clone(), String::new(), seams.dial.clone(), 1);
+    let offload = seams.offload.clone();
+    let fencing = Fencing::new(identity.node_id, String::new(), StoredFailovers::none(), offload);
+    let peers = Peers::new(identity.clone(), String::new(), seams.dial.clone(), 1, fencing);
     let request = CallRequest {
         hello: peers.hello(identity.node_id).encode_to_vec().into(),
         kind: CallKind::Vitals.number(),

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
-use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, CatalogRejection, NodeState};
+use anchorhold_model::catalog::{
+    CatalogCommand, CatalogOutcome, CatalogRejection, Failover, NodeState,
+};
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer};
 use bytes::Bytes;
@@ -16,6 +18,7 @@ use crate::host::catalog_recovery;
 use crate::host::{ANNOUNCE_TIMEOUT, Host, NodeRegistration};
 use crate::read::ReadLevel;
 use crate::seams::Seams;
+use crate::transport::fencing;
 
 /// Longest wait for one node's answer.
 const ONE_ANSWER_MAX: Duration = Duration::from_secs(15);
@@ -32,6 +35,18 @@ pub struct JoinError {
     pub reasons: Vec<String>,
 }
 
+/// What a new member is told.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Joined {
+    /// Who it is.
+    pub identity: Identity,
+    /// The other nodes and their peer addresses.
+    pub peers: Vec<(NodeId, String)>,
+    /// The cluster's failovers. Save them before the identity.
+    pub failovers: Vec<Failover>,
+}
+
 /// Asks the nodes at `addresses`, one after the other, to take this one into their cluster; the
 /// same instance always gets the same node id.
 ///
@@ -43,6 +58,20 @@ pub async fn join(
     node: &NodeRegistration,
     seams: &Seams,
 ) -> Result<(Identity, Vec<(NodeId, String)>), JoinError> {
+    let joined = join_with_failovers(addresses, instance, node, seams).await?;
+    Ok((joined.identity, joined.peers))
+}
+
+/// As [`join`], and also returns the cluster's failover records.
+///
+/// # Errors
+/// What each address answered, if none took the node in.
+pub async fn join_with_failovers(
+    addresses: &[String],
+    instance: u128,
+    node: &NodeRegistration,
+    seams: &Seams,
+) -> Result<Joined, JoinError> {
     let mut reasons = Vec::new();
     for address in addresses {
         let asked = tokio::time::timeout(ONE_ANSWER_MAX, ask(address, instance, node, seams)).await;
@@ -92,7 +121,7 @@ async fn ask(
     instance: u128,
     node: &NodeRegistration,
     seams: &Seams,
-) -> Result<(Identity, Vec<(NodeId, String)>), String> {
+) -> Result<Joined, String> {
     check_protocol(address, seams).await?;
     let reply = send(address, None, instance, node, seams).await?;
     let cluster_id: [u8; 16] =
@@ -105,7 +134,8 @@ async fn ask(
         instance,
     };
     let peers = reply.peers.into_iter().map(|peer| (NodeId(peer.node_id), peer.address)).collect();
-    Ok((identity, peers))
+    let failovers = fencing::from_wire(&reply.failovers).map_err(|error| error.to_string())?;
+    Ok(Joined { identity, peers, failovers })
 }
 
 /// Asked before the first Join, because a release without protocol versions would register this node
@@ -186,6 +216,7 @@ impl Host {
             client_address: request.client_address,
             version: request.version,
         };
+        self.check_fence(&node)?;
         // The founder may be asked before it has finished founding, and is to get the first id.
         let mut catalog = self.catalog();
         let founded = catalog.wait_for(|catalog| catalog.nodes.contains_key(&identity.node_id));
@@ -199,18 +230,38 @@ impl Host {
             Some(node_id) => node_id,
             None => self.register(&node, instance).await?,
         };
+        let fencing = &self.peers().fencing;
+        let admitted = fencing.admit(node_id, &node.region, &[]);
+        admitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         self.peers().set_address(node_id, &node.peer_address);
         let known = |(id, address): (NodeId, String)| KnownPeer { node_id: id.0, address };
         let own = (identity.node_id, self.registration().peer_address.clone());
         let mut peers = self.peers().addresses();
         peers.push(own);
-        peers.retain(|(id, _)| *id != node_id);
+        peers.retain(|(id, _)| *id != node_id && fencing.permit(*id).is_ok());
         Ok(JoinReply {
             cluster_id,
-            cluster_epoch: u32::from(identity.cluster_epoch),
+            cluster_epoch: u32::from(node_id.cluster_epoch()),
             node_id: node_id.0,
             peers: peers.into_iter().map(known).collect(),
+            failovers: fencing.to_wire().1,
         })
+    }
+
+    /// Refuses a join at a fenced node, and one that would get an id which a failover names.
+    fn check_fence(&self, node: &NodeRegistration) -> Result<(), Status> {
+        if self.is_fenced() {
+            return Err(Status::failed_precondition(
+                "this node is fenced by a region failover: join at a node of the surviving region",
+            ));
+        }
+        let epoch = self.catalog().borrow().cluster_epoch();
+        let is_pending = |record: &Failover| record.region == node.region && epoch < record.epoch;
+        if self.failovers().iter().any(is_pending) {
+            let message = format!("the failover of region {} is not finished", node.region);
+            return Err(Status::unavailable(message));
+        }
+        Ok(())
     }
 
     async fn register(&self, node: &NodeRegistration, instance: u128) -> Result<NodeId, Status> {

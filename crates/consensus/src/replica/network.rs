@@ -47,7 +47,7 @@ use crate::state_machine::snapshot::SnapshotContent;
 use crate::state_machine::throttle::Pace;
 use crate::transport::call::PeerCall;
 use crate::transport::stream::{LinkStream, Question, Room};
-use crate::transport::{CallKind, MESSAGE_BYTES_MAX, Peer, Peers};
+use crate::transport::{CallKind, FENCED_OFF, MESSAGE_BYTES_MAX, Peer, Peers};
 
 /// Appends of one follower under way at once, at most.
 const PIPELINE_MAX: usize = 16;
@@ -531,6 +531,7 @@ impl ReplicaClient {
                 .map_err(|error| error.to_string())?;
         let peer = self.peers.get(self.node);
         let peer = peer.ok_or_else(|| "no address of the node is known".to_owned())?;
+        let permit = self.peers.fencing.permit(self.node).map_err(|error| error.to_string())?;
         let held = self.held_bytes(&file).await?;
         let channel = peer.bulk_channel(self.peers.dialer())?;
         let mut client = PeerClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -565,7 +566,8 @@ impl ReplicaClient {
                 blames_file: status.code() == Code::DataLoss,
             })
         };
-        let ((), reply) = tokio::try_join!(feed, install)?;
+        let sent = permit.unless_revoked(async { tokio::try_join!(feed, install) }).await;
+        let ((), reply) = sent.ok_or_else(|| FENCED_OFF.to_owned())??;
         let reply = reply.into_inner();
         let vote: wire::WireVote =
             wire::decode("a snapshot's answer", &reply.content).map_err(|e| e.to_string())?;

@@ -10,6 +10,8 @@ use tonic::Status;
 
 /// Details of a refusal: who calls has left the cluster.
 pub(crate) const HAS_LEFT: &[u8] = b"has left";
+/// Details of a refusal begin with this, and go on with the encoded handshake of the node that refuses.
+pub(crate) const FAILOVERS: &[u8] = b"failovers";
 
 /// What others have said of this node's place.
 #[derive(Default)]

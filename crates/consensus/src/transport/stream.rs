@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
-use anchorhold_proto::peer_v1::{LinkFrame, LinkMessage, PeerHello};
+use anchorhold_proto::peer_v1::{LinkFrame, LinkMessage};
 use anchorhold_storage::GroupId;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::format::wire::MessageKind;
+use crate::transport::fencing::Permit;
 use crate::transport::{HOLD, MESSAGE_BYTES_MAX, Peers, Place};
 
 /// Messages that one frame carries, at most.
@@ -160,14 +161,15 @@ async fn run(
     while !queue.is_closed() {
         let connected = connect(&peers, &place).await;
         match connected {
-            Ok((frames, answers)) => {
+            Ok((permit, frames, answers)) => {
                 backoff = BACKOFF.0;
                 if class == StreamClass::Control {
                     peers.note_refusal(&place, false);
                 }
-                let closed = exchange(&mut queue, frames, answers, &pending).await;
+                let exchange = exchange(&mut queue, frames, answers, &pending);
+                let closed = permit.unless_outdated(exchange).await;
                 pending.lock().clear();
-                if closed {
+                if closed == Some(true) {
                     return;
                 }
             }
@@ -189,7 +191,9 @@ async fn run(
 async fn connect(
     peers: &Arc<Peers>,
     place: &Place,
-) -> Result<(mpsc::Sender<LinkFrame>, tonic::Streaming<LinkFrame>), Down> {
+) -> Result<(Permit, mpsc::Sender<LinkFrame>, tonic::Streaming<LinkFrame>), Down> {
+    // Taken before the handshake is made, so that a record which it lacks ends the link.
+    let permit = peers.fencing.permit(place.node_id).map_err(|error| error.to_string())?;
     let channel = place.dial(peers.dialer())?;
     let mut client = PeerClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -209,11 +213,12 @@ async fn connect(
         let mut answers = client
             .link(ReceiverStream::new(stream))
             .await
+            .inspect_err(|status| peers.heed(status))
             .map_err(|status| Down::of_status(&status))?
             .into_inner();
         let first = answers.next().await.ok_or_else(|| "the peer closed the link".to_owned())?;
         check_answer(peers, &first.map_err(|status| status.message().to_owned())?)?;
-        Ok((frames, answers))
+        Ok((permit, frames, answers))
     };
     tokio::time::timeout(HANDSHAKE_TIMEOUT, open)
         .await
@@ -251,9 +256,7 @@ fn check_answer(peers: &Arc<Peers>, frame: &LinkFrame) -> Result<(), String> {
     if MessageKind::from_number(message.kind) != Some(MessageKind::Hello) {
         return Err("the peer did not begin with a handshake".into());
     }
-    let hello =
-        PeerHello::decode(message.content.clone()).map_err(|_| "the handshake is damaged")?;
-    peers.check_hello(&hello).map(drop)
+    peers.check_answer(&message.content)
 }
 
 /// Carries questions and answers until the stream breaks. Returns whether the queue has closed.

@@ -29,6 +29,7 @@ async fn call(cluster: &TestCluster, protocol: Option<ProtocolRange>) -> Result<
         format_version: if protocol.is_some() { 0 } else { 2_006 },
         address: String::new(),
         protocol,
+        ..PeerHello::default()
     };
     let hello = hello.encode_to_vec().into();
     let request = CallRequest { hello, kind: HEALTH_CALL, ..CallRequest::default() };

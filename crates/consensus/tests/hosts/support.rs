@@ -1,8 +1,9 @@
 //! A cluster of hosts in this process.
 
+mod disk;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_consensus::{
     CallHandler, Clock, ConsensusConfig, Exit, Host, HostStart, Identity, Listener,
-    NodeRegistration, Offload, ProposeError, Replica, Seams, founder, join,
+    NodeRegistration, Offload, ProposeError, Replica, Seams, founder, join_with_failovers,
 };
 use anchorhold_geometry::{GeoPoint, Orientation};
 use anchorhold_model::catalog::{ApiKey, CatalogCommand, CatalogOutcome, DEFAULT_CLASS};
@@ -18,17 +19,18 @@ use anchorhold_model::{
     AccountNumber, Accuracy, Anchor, AnchorId, Changes, Command, Key, NodeId, OperationId, Outcome,
     Pose, RequestId, ShardId, Timestamp, Version, Write,
 };
-use anchorhold_storage::fs::MemoryFs;
 use anchorhold_storage::snapshot::SnapshotStore;
-use anchorhold_storage::{
-    Batch, Completion, LogConfig, LogLayer, LogStore, LogWrite, MemoryLog, MemoryState,
-    SegmentedLog, SledConfig, SledState, StateError, StateLayer, StateStore,
-};
+use anchorhold_storage::{LogStore, StateStore};
 use bytes::Bytes;
 use tokio::runtime::Runtime;
 use tonic::transport::Server;
 
 use crate::wires::{WireDial, Wires};
+
+pub(crate) use self::disk::*;
+
+/// The region of nodes for which a test chooses none.
+const HOME: &str = "home";
 
 /// Longest wait for anything in these tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -152,233 +154,6 @@ impl CallHandler for Echo {
     }
 }
 
-/// A log whose disk can be told to answer nothing for a while.
-pub(crate) struct StallingLog {
-    log: Arc<dyn LogStore>,
-    stall: Arc<Stall>,
-}
-
-/// The answers that are held back; `None` while none is.
-#[derive(Default)]
-pub(crate) struct Stall(parking_lot::Mutex<Option<Vec<Answer>>>);
-
-type Answer = Box<dyn FnOnce() + Send>;
-
-impl Stall {
-    pub(crate) fn begin(&self) {
-        self.0.lock().get_or_insert_default();
-    }
-
-    pub(crate) fn end(&self) {
-        let held = self.0.lock().take();
-        held.into_iter().flatten().for_each(|answer| answer());
-    }
-}
-
-impl LogLayer for StallingLog {
-    fn inner(&self) -> &dyn LogStore {
-        &*self.log
-    }
-
-    fn submit_through(&self, write: LogWrite, done: Completion) {
-        let stall = self.stall.clone();
-        let answer = move |result| {
-            let mut held = stall.0.lock();
-            match held.as_mut() {
-                Some(held) => held.push(Box::new(move || done(result))),
-                None => {
-                    drop(held);
-                    done(result);
-                }
-            }
-        };
-        self.log.submit(write, Box::new(answer));
-    }
-}
-
-/// A state whose next commit of one shard can be held up; later ones pass, slowly from then on.
-pub(crate) struct HoldingState {
-    state: Arc<dyn StateStore>,
-    hold: Arc<Hold>,
-}
-
-#[derive(Default)]
-pub(crate) struct Hold {
-    step: parking_lot::Mutex<HoldStep>,
-    changed: parking_lot::Condvar,
-    /// Checkpoints that the other tasks of an async thread had to wait for.
-    pub(crate) blocking_checkpoints: AtomicU64,
-}
-
-#[derive(Default)]
-enum HoldStep {
-    #[default]
-    Off,
-    /// The header row of the shard is waited for.
-    Armed(Vec<u8>),
-    /// It has come.
-    Holding(Vec<u8>),
-    Slow(Vec<u8>),
-}
-
-/// Time that a commit takes after one was held up.
-const SLOW_COMMIT: Duration = Duration::from_millis(3);
-
-impl Hold {
-    pub(crate) fn arm(&self, shard: ShardId) {
-        let header = [&[1][..], &shard.0.to_be_bytes(), &[0]].concat();
-        *self.step.lock() = HoldStep::Armed(header);
-    }
-
-    pub(crate) fn is_holding(&self) -> bool {
-        matches!(*self.step.lock(), HoldStep::Holding(_))
-    }
-
-    pub(crate) fn release(&self) {
-        let mut step = self.step.lock();
-        if let HoldStep::Holding(header) = &*step {
-            *step = HoldStep::Slow(header.clone());
-        }
-        self.changed.notify_all();
-    }
-}
-
-impl StateLayer for HoldingState {
-    fn inner(&self) -> &dyn StateStore {
-        &*self.state
-    }
-
-    fn checkpoint_through(&self) -> Result<(), StateError> {
-        self.hold.blocking_checkpoints.fetch_add(u64::from(!IS_OFFLOADED.get()), Ordering::Relaxed);
-        self.state.checkpoint()
-    }
-
-    fn commit_through(&self, batch: Batch) -> Result<(), StateError> {
-        let is_of = |header: &Vec<u8>| {
-            batch.rows.iter().any(|(key, value)| key == header && value.is_some())
-        };
-        let mut step = self.hold.step.lock();
-        match &*step {
-            HoldStep::Armed(header) if is_of(header) => {
-                *step = HoldStep::Holding(header.clone());
-                let holds = |step: &mut HoldStep| matches!(step, HoldStep::Holding(_));
-                // As a node waits for a slow disk: other tasks go on.
-                tokio::task::block_in_place(|| self.hold.changed.wait_while(&mut step, holds));
-                drop(step);
-            }
-            HoldStep::Slow(header) if is_of(header) => {
-                drop(step);
-                std::thread::sleep(SLOW_COMMIT);
-            }
-            HoldStep::Off | HoldStep::Armed(_) | HoldStep::Holding(_) | HoldStep::Slow(_) => {
-                drop(step)
-            }
-        }
-        self.state.commit(batch)
-    }
-}
-
-pub(crate) const SNAPSHOT_DIR: &str = "/snapshots";
-
-/// What survives a node's crash.
-pub(crate) struct Disk {
-    pub(crate) log: Arc<MemoryLog>,
-    pub(crate) stall: Arc<Stall>,
-    pub(crate) state: Arc<MemoryState>,
-    pub(crate) hold: Arc<Hold>,
-    /// How far the machine's wall clock is ahead of the others'.
-    pub(crate) wall_ahead_ms: Arc<AtomicU64>,
-    /// Snapshot files.
-    files: MemoryFs,
-    /// Stands in for `log`, `state` and `files` if it is there.
-    pub(crate) durable: Option<DurableDisk>,
-    /// Where its node is reached, and the wires between all nodes.
-    address: String,
-    wires: Wires,
-}
-
-/// The stores of a real node: log and snapshot files on a file system that loses power, the state in
-/// sled.
-pub(crate) struct DurableDisk {
-    pub(crate) fs: MemoryFs,
-    pub(crate) log: LogConfig,
-    pub(crate) state: tempfile::TempDir,
-    /// The mistake of answering before the fsync.
-    pub(crate) answers_early: bool,
-}
-
-/// Small, so that segments are turned over and removed under a test's load.
-pub(crate) const SMALL_LOG: LogConfig = LogConfig {
-    segment_bytes: 2 << 20,
-    segment_bytes_max: 2 << 20,
-    batch_bytes_max: 1 << 20,
-    queued_bytes_max: 8 << 20,
-    recent_bytes_max: 1 << 20,
-    disk_bytes_target: 16 << 20,
-    disk_bytes_max: 1 << 30,
-    copy_bytes_max: 64 << 10,
-    idle_marker: Duration::from_millis(20),
-    makes_segments_aside: true,
-};
-
-impl DurableDisk {
-    pub(crate) fn new() -> Self {
-        let state = tempfile::tempdir().unwrap();
-        Self { fs: MemoryFs::new(), log: SMALL_LOG, state, answers_early: false }
-    }
-
-    fn open(&self) -> (Arc<dyn LogStore>, Arc<dyn StateStore>) {
-        let fs = Arc::new(self.fs.clone());
-        let log = SegmentedLog::open(fs, Path::new("/log"), self.log).unwrap();
-        let config = SledConfig { cache_bytes_max: 8 << 20 };
-        let (state, _) = SledState::open(self.state.path(), config).unwrap();
-        if self.answers_early {
-            return (Arc::new(EarlyLog(log)), Arc::new(state));
-        }
-        (Arc::new(log), Arc::new(state))
-    }
-}
-
-/// A log that says "durable" before it is.
-struct EarlyLog(SegmentedLog);
-
-impl LogLayer for EarlyLog {
-    fn inner(&self) -> &dyn LogStore {
-        &self.0
-    }
-
-    fn submit_through(&self, write: LogWrite, done: Completion) {
-        self.0.submit(write, Box::new(drop));
-        done(Ok(()));
-    }
-}
-
-impl Disk {
-    fn new() -> Self {
-        Self {
-            log: Arc::new(MemoryLog::new()),
-            stall: Arc::default(),
-            state: Arc::new(MemoryState::new()),
-            hold: Arc::default(),
-            wall_ahead_ms: Arc::default(),
-            files: MemoryFs::new(),
-            durable: None,
-            address: String::new(),
-            wires: Wires::default(),
-        }
-    }
-
-    /// Where the snapshot files lie.
-    pub(crate) fn files(&self) -> &MemoryFs {
-        self.durable.as_ref().map_or(&self.files, |durable| &durable.fs)
-    }
-
-    /// The snapshot files as a start finds them. It removes what a running node has not finished.
-    fn snapshots(&self) -> SnapshotStore {
-        SnapshotStore::open(Arc::new(self.files().clone()), Path::new(SNAPSHOT_DIR)).unwrap()
-    }
-}
-
 /// One node.
 pub(crate) struct TestNode {
     pub(crate) identity: Identity,
@@ -387,6 +162,7 @@ pub(crate) struct TestNode {
     pub(crate) ended: Arc<Ended>,
     pub(crate) address: String,
     pub(crate) running: Option<Running>,
+    pub(crate) region: String,
     pub(crate) zone: String,
 }
 
@@ -434,9 +210,9 @@ fn seams(disk: &Disk, exit: Arc<Ended>) -> Seams {
     }
 }
 
-fn registration(zone: &str, address: &str) -> NodeRegistration {
+fn registration(region: &str, zone: &str, address: &str) -> NodeRegistration {
     NodeRegistration {
-        region: "home".into(),
+        region: region.into(),
         zone: zone.into(),
         peer_address: address.into(),
         client_address: address.into(),
@@ -447,7 +223,7 @@ fn registration(zone: &str, address: &str) -> NodeRegistration {
 impl TestNode {
     /// Binds, joins where needed, and starts.
     async fn first_start(
-        zone: &str,
+        (region, zone): (&str, &str),
         join_at: Option<&str>,
         config: &ConsensusConfig,
         instance: u128,
@@ -459,13 +235,15 @@ impl TestNode {
         let wires = wires.clone();
         let disk = Disk { durable, address: address.clone(), wires, ..Disk::new() };
         let ended = Arc::new(Ended::default());
-        let node = registration(zone, &address);
+        let node = registration(region, zone, &address);
         let (identity, peers, found) = match join_at {
             None => (founder(fresh_cluster_id(), instance), Vec::new(), Some("test".to_owned())),
             Some(at) => {
                 let seams = seams(&disk, ended.clone());
-                let joined = join(&[at.to_owned()], instance, &node, &seams).await.unwrap();
-                (joined.0, joined.1, None)
+                let joined =
+                    join_with_failovers(&[at.to_owned()], instance, &node, &seams).await.unwrap();
+                *disk.failovers.records.lock() = joined.failovers;
+                (joined.identity, joined.peers, None)
             }
         };
         let mut this = Self {
@@ -475,6 +253,7 @@ impl TestNode {
             ended,
             address,
             running: None,
+            region: region.into(),
             zone: zone.into(),
         };
         this.run(listener, peers, found, config).await;
@@ -490,14 +269,14 @@ impl TestNode {
     ) {
         let start = HostStart {
             identity: self.identity.clone(),
-            node: registration(&self.zone, &self.address),
+            node: registration(&self.region, &self.zone, &self.address),
             found,
             peers,
             config: config.clone(),
         };
         let seams = seams(&self.disk, self.ended.clone());
         let snapshots = seams.snapshots.clone();
-        let heard = self.heard.clone();
+        let (heard, failovers) = (self.heard.clone(), self.disk.failovers.load());
         let listener = listener.into_std().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -505,7 +284,8 @@ impl TestNode {
             .build()
             .unwrap();
         let started = runtime.spawn(async move {
-            let host = Host::start(start, seams, heard, Arc::new(Echo)).await.unwrap();
+            let host = Host::start_with_failovers(start, seams, failovers, heard, Arc::new(Echo));
+            let host = host.await.unwrap();
             let service = host.peer_service();
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
             let incoming = tonic::transport::server::TcpIncoming::from(listener);
@@ -566,25 +346,58 @@ impl TestCluster {
         config: ConsensusConfig,
         durable: impl Fn() -> Option<DurableDisk>,
     ) -> Self {
+        Self::start_in_on(&vec![HOME; count], config, durable).await
+    }
+
+    /// One node for each entry, in that region.
+    pub(crate) async fn start_in(regions: &[&str]) -> Self {
+        Self::start_in_on(regions, ConsensusConfig::default(), || None).await
+    }
+
+    /// One node for each entry, in that region and on a disk that `durable` makes.
+    pub(crate) async fn start_in_on(
+        regions: &[&str],
+        config: ConsensusConfig,
+        durable: impl Fn() -> Option<DurableDisk>,
+    ) -> Self {
         // `RUST_LOG=debug` shows what a failing test went through.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let log = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer();
         drop(log.try_init());
         let mut nodes: Vec<TestNode> = Vec::new();
         let wires = Wires::default();
-        for number in 0..count {
+        for (number, region) in regions.iter().enumerate() {
             let zone = format!("zone-{}", number % 3);
             let join_at = nodes.first().map(|first| first.address.clone());
             let instance = 1 + number as u128;
             let (join_at, disk) = (join_at.as_deref(), durable());
-            let node = TestNode::first_start(&zone, join_at, &config, instance, disk, &wires);
+            let node =
+                TestNode::first_start((region, &zone), join_at, &config, instance, disk, &wires);
             let node = node.await;
             nodes.push(node);
         }
         let cluster = Self { nodes, config, wires };
         // Two voters survive no more than one does, so a second node only follows.
-        cluster.wait_for_voters(if count < 3 { 1 } else { 3 }).await;
+        let at_home = regions.iter().filter(|region| **region == regions[0]).count();
+        cluster.wait_for_voters(if at_home < 3 { 1 } else { 3 }).await;
         cluster
+    }
+
+    /// Adds a node in a region, which joins at node `at`. Returns its number.
+    pub(crate) async fn add_node(&mut self, region: &str, at: usize) -> usize {
+        let number = self.nodes.len();
+        let (zone, instance) = (format!("zone-{}", number % 3), 1 + number as u128);
+        let (place, at) = ((region, zone.as_str()), Some(self.nodes[at].address.as_str()));
+        let node =
+            TestNode::first_start(place, at, &self.config, instance, None, &self.wires).await;
+        self.nodes.push(node);
+        number
+    }
+
+    /// The seams of a node that is not started, for a test that asks to join by itself.
+    pub(crate) fn newcomer(&self, region: &str) -> (NodeRegistration, Seams) {
+        let disk = Disk { wires: self.wires.clone(), ..Disk::new() };
+        (registration(region, "zone-0", ""), seams(&disk, Arc::default()))
     }
 
     async fn wait_for_voters(&self, count: usize) {
@@ -723,7 +536,7 @@ pub(crate) async fn start_alone() -> (Host, Arc<Stall>) {
     let disk = Disk::new();
     let start = HostStart {
         identity: founder(fresh_cluster_id(), 1),
-        node: registration("zone-0", "nowhere"),
+        node: registration(HOME, "zone-0", "nowhere"),
         found: Some("test".to_owned()),
         peers: Vec::new(),
         config: ConsensusConfig::default(),
