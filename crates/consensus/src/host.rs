@@ -230,6 +230,11 @@ impl Host {
         self.inner.registry.identity()
     }
 
+    /// The timers and bounds that this node was started with.
+    pub fn config(&self) -> &ConsensusConfig {
+        &self.parts().config
+    }
+
     /// The catalog as applied here, and its changes.
     pub fn catalog(&self) -> watch::Receiver<Arc<CatalogState>> {
         self.inner.registry.catalog()

@@ -8,6 +8,7 @@ mod feature_map;
 pub(crate) mod leader;
 pub(crate) mod listener;
 pub(crate) mod network;
+mod progress;
 pub(crate) mod proposer;
 pub(crate) mod quiescence;
 mod read_barrier;
@@ -19,6 +20,7 @@ mod transfer_leader;
 
 use self::candidacy::Candidacy;
 pub use self::feature_map::MappedAnchor;
+pub use self::progress::AppliedMembership;
 use self::quiescence::Quiescence;
 pub use self::status::{ReplicaStatus, Role};
 pub use crate::error::LeaderHint;

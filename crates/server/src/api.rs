@@ -14,6 +14,7 @@ mod locate;
 mod multiplex;
 mod placement;
 mod presplit;
+mod region;
 mod reply;
 mod routing;
 
@@ -33,6 +34,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::auth::{self, Audience, Caller};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
+use crate::core::regions;
 use crate::core::request_limiter::Full;
 use crate::deadline::Deadline;
 use crate::telemetry::{MethodMetrics, name};
@@ -44,6 +46,7 @@ pub use self::debug::Debugging;
 pub use self::locate::Locates;
 pub use self::multiplex::Multiplexing;
 pub use self::placement::Placement;
+pub use self::region::Regions;
 pub use self::routing::Routing;
 
 /// What every service holds: the way in.
@@ -159,6 +162,15 @@ impl Door {
         caller.admit(audience)?;
         self.core.check_unread(caller.account().ok())?;
         Ok(caller)
+    }
+
+    /// Refuses a data call of an account that is pinned to another region.
+    fn check_residency(&self, caller: &Caller) -> Result<(), Failure> {
+        let Caller::Account { number, .. } = caller else { return Ok(()) };
+        let checked =
+            regions::check_residency(&self.core.catalog(), *number, &self.core.place.region);
+        checked
+            .inspect_err(|_| counter!(name::REFUSED_TOTAL, "reason" => "wrong_region").increment(1))
     }
 
     /// A caller whom the catalog here does not know may be in a newer one: nobody is turned away by an old

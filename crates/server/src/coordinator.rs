@@ -136,7 +136,7 @@ impl Core {
             Some(Err(_)) | None if unknown.contains(&item) => {
                 Err(self.failure(&ShardError::OutcomeUnknown, None))
             }
-            Some(Err(error)) => Err(self.failure(&error, None)),
+            Some(Err(error)) => Err(self.failure_at(writes[item].key, &error, None)),
             None => Err(Failure::new(Reason::StaleEpoch, "the shards keep changing; try again")),
         });
         (results.collect(), contributions)
@@ -269,15 +269,20 @@ impl Core {
         let read = read_at(shard, read)?;
         match self.ask(shard, ShardRequest::Get { ids, read }, deadline).await {
             Ok(ShardReply::Got { anchors, served }) => Ok((anchors, served)),
-            answer => Err(self.asked(answer, read)),
+            answer => Err(self.asked(shard, answer, read)),
         }
     }
 
     /// Why an answer is none.
-    fn asked(&self, answer: Result<ShardReply, ShardError>, read: Read) -> Asked {
+    fn asked(
+        &self,
+        shard: &ShardDescriptor,
+        answer: Result<ShardReply, ShardError>,
+        read: Read,
+    ) -> Asked {
         match answer {
             Err(ShardError::StaleEpoch { .. }) => Asked::Moved,
-            Err(error) => Asked::Failed(self.failure(&error, Some(read))),
+            Err(error) => Asked::Failed(self.failure_at(shard.range.start, &error, Some(read))),
             Ok(_) => Asked::Failed(self.failure(&unexpected(), Some(read))),
         }
     }

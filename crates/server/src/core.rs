@@ -6,12 +6,14 @@ pub mod disk;
 pub(crate) mod distance_bounds;
 pub mod load;
 pub mod operator_steps;
+pub(crate) mod regions;
 pub mod request_limiter;
 pub mod response_budget;
 pub mod routes;
 pub mod scan_limiter;
 mod status;
 pub(crate) mod suspects;
+pub(crate) mod sync_state;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -37,6 +39,7 @@ use self::response_budget::Unsent;
 use self::routes::Routes;
 use self::scan_limiter::ScanRoom;
 use self::suspects::{Lagging, Silence};
+use self::sync_state::SyncState;
 use crate::auth::Access;
 use crate::config::{Limits, PlacementSettings};
 use crate::deadline::Deadline;
@@ -96,6 +99,8 @@ pub struct Core {
     pub(crate) ledger: Mutex<Ledger>,
     /// What the others have said of themselves.
     pub(crate) known_reports: KnownReports,
+    /// How far the copies of paired shards here have come.
+    pub(crate) sync: SyncState,
     /// Whether this node writes its state anew, or is about to.
     pub(crate) renewal_claim: Claim,
     /// Calls of clients that are worked on.
@@ -182,6 +187,7 @@ impl Core {
             seen: Mutex::default(),
             ledger: Mutex::new(Ledger::new(parts.random.random())),
             known_reports: KnownReports::default(),
+            sync: SyncState::default(),
             renewal_claim: Claim::default(),
             slots: Slots::default(),
             unsent: Arc::default(),

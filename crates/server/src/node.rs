@@ -311,6 +311,7 @@ fn start_upkeep(
         tokio::spawn(Arc::clone(core).sweep_forever()),
         tokio::spawn(Arc::clone(core).settle_merges_forever()),
         tokio::spawn(Arc::clone(core).schedule_forever()),
+        tokio::spawn(crate::scheduler::last_sync::poll::run(Arc::clone(core))),
         tokio::spawn(scrub.run()),
         tokio::spawn(disk.watch(core.host.clone(), Arc::clone(&core.offload))),
     ]

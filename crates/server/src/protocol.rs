@@ -11,7 +11,7 @@ use std::time::Duration;
 use anchorhold_consensus::MappedAnchor;
 use anchorhold_geometry::Ecef;
 use anchorhold_model::{
-    Anchor, AnchorId, Command, Epoch, Key, KeyRange, MergeStep, Merged, NodeId, Outcome,
+    Anchor, AnchorId, Command, Epoch, Key, KeyRange, MergeStep, Merged, NodeId, Outcome, ReplicaId,
     ReplicaRole, ShardDescriptor, ShardId, Space, Timestamp,
 };
 use bytes::Bytes;
@@ -56,6 +56,18 @@ pub enum NodeRequest {
     },
     /// Whether the node writes its state anew, or is about to.
     IsRenewing,
+    /// The last log index of the node's replicas of some shards.
+    LastIndexes {
+        /// The shards.
+        shards: Vec<ShardId>,
+    },
+    /// The last sync time of each of the node's replicas.
+    SyncTimes,
+    /// Measure the round trip to another node.
+    RoundTrip {
+        /// That node.
+        to: NodeId,
+    },
 }
 
 /// The answer to a [`NodeRequest`].
@@ -73,6 +85,34 @@ pub enum NodeReply {
     Digested(Result<HeldDigest, NoDigest>),
     /// Whether it does.
     IsRenewing(bool),
+    /// One for each replica that is running and has an undamaged log.
+    LastIndexes(Vec<LastIndex>),
+    /// One for each replica that a failover could use.
+    SyncTimes(Vec<ReplicaSync>),
+    /// The round trip; `None` if the other node does not answer.
+    RoundTrip(Option<Duration>),
+}
+
+/// Where a replica's log ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastIndex {
+    /// The shard.
+    pub shard: ShardId,
+    /// The replica.
+    pub replica: ReplicaId,
+    /// It holds no entry beyond this index.
+    pub index: u64,
+}
+
+/// A replica's last sync time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaSync {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its keys as the replica knows them; empty for the catalog.
+    pub range: KeyRange,
+    /// The replica holds every write to these keys that was acknowledged before this time.
+    pub time: Timestamp,
 }
 
 /// How an operator stands, as the shard's leader says.

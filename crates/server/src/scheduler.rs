@@ -20,6 +20,8 @@ mod stuck_operators;
 pub mod executor;
 pub mod view;
 pub mod cluster_status;
+pub(crate) mod last_sync;
+pub(crate) mod round_trip;
 pub mod presplit;
 pub mod split;
 pub mod merge;

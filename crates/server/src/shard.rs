@@ -107,10 +107,11 @@ impl Core {
     /// The refusal of a node that has no replica of a shard: its keys may be another's here.
     fn absent(&self, call: &ShardCall) -> ShardError {
         let (epoch, start) = (call.epoch, call.range.start);
+        // A failover may undo a split: a later incarnation counts whatever its version.
         let has_taken = |shard: &ShardDescriptor| {
             shard.range.contains(start)
-                && shard.epoch.incarnation == epoch.incarnation
-                && epoch.version < shard.epoch.version
+                && (epoch.incarnation, epoch.version)
+                    < (shard.epoch.incarnation, shard.epoch.version)
         };
         if self.host.descriptors().iter().any(has_taken) {
             self.stale_epoch(&call.range)

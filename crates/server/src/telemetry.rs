@@ -1,7 +1,8 @@
 //! Logs and metrics of the process.
 //!
 //! Rules: no key, id, property or pose in a log line or a label. Shard ids and node ids are the
-//! cluster's own and may appear in logs; labels hold methods, codes and kinds only.
+//! cluster's own and may appear in logs; labels hold methods, codes, kinds, places and account
+//! numbers only.
 
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
@@ -49,6 +50,7 @@ pub fn metrics() -> Option<&'static PrometheusHandle> {
             match builder.map(PrometheusBuilder::install_recorder) {
                 Ok(Ok(handle)) => {
                     describe();
+                    describe_regions();
                     Some(handle)
                 }
                 Ok(Err(error)) | Err(error) => {
@@ -184,6 +186,12 @@ pub mod name {
     pub const OPERATORS: &str = "anchorhold_scheduler_operators_open";
     /// Counter.
     pub const SWEPT_TOTAL: &str = "anchorhold_swept_rows_total";
+    /// Gauge by region.
+    pub const REGION_SYNC_LAG: &str = "anchorhold_region_sync_lag_seconds";
+    /// Gauge by region and account.
+    pub const ACCOUNT_SYNC_LAG: &str = "anchorhold_account_sync_lag_seconds";
+    /// Gauge by region.
+    pub const SHARDS_WITHOUT_COPY: &str = "anchorhold_region_shards_without_copy";
     /// Gauge by version.
     pub const BUILD_INFO: &str = "anchorhold_build_info";
     /// Gauge.
@@ -254,5 +262,21 @@ fn describe() {
     gauge!(
         name::CLUSTER_PROTOCOL_VERSION,
         "Highest protocol version that all nodes speak; 0 until all are heard"
+    );
+}
+
+fn describe_regions() {
+    use metrics::describe_gauge as gauge;
+    gauge!(
+        name::REGION_SYNC_LAG,
+        "Age of the last sync time of a paired region's accounts; set in the region that keeps the copy"
+    );
+    gauge!(
+        name::ACCOUNT_SYNC_LAG,
+        "Age of the last sync time of an account, by number; set in the region that keeps the copy"
+    );
+    gauge!(
+        name::SHARDS_WITHOUT_COPY,
+        "Shards of a paired region that have no copy; set in the region that keeps the copy"
     );
 }

@@ -3,12 +3,13 @@
 //! A secret is made here, shown once, and kept as a hash by the catalog. A retry of a request that
 //! has succeeded is known by the catalog's memory of request ids; it cannot show the secret again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::{Host, ProposeError};
 use anchorhold_model::catalog::{
     AccountRecord, ApiKey, CatalogCommand, CatalogOutcome, CatalogRejection, CatalogState,
-    ClassRecord, DEFAULT_CLASS,
+    ClassRecord, DEFAULT_CLASS, RegionChange,
 };
 use anchorhold_model::{AccountNumber, RequestId, Timestamp};
 use anchorhold_proto::admin_v1 as wire;
@@ -18,7 +19,7 @@ use anchorhold_proto::limits::{ACCOUNT_SHARDS_MAX, page_size};
 use anchorhold_proto::{Failure, FieldError, PageToken, QueryHash, Reason};
 use tonic::{Request, Response, Status};
 
-use super::{Call, Door};
+use super::{Call, Door, region};
 use crate::auth::{Audience, account_digest, account_key, digest, to_hex};
 use crate::scheduler::presplit;
 
@@ -109,8 +110,7 @@ async fn create(
     if let Some(account) = created_before(&call.core.catalog(), request_id, &request.name) {
         return Ok(wire::CreateAccountResponse { account: Some(account), api_key: String::new() });
     }
-    let has_class = |catalog: &CatalogState| class_of(catalog, &request.placement_class).is_ok();
-    let catalog = call.core.catalog_with(has_class, &call.deadline).await?;
+    let catalog = catalog_with_class(&call, &request.placement_class).await?;
     let class = class_of(&catalog, &request.placement_class)?;
     let shards = usize::try_from(request.shards.max(1)).unwrap_or(1);
     // The catalog puts the number in: it is not known before.
@@ -309,13 +309,29 @@ fn make_key(call: &Call, request_id: RequestId) -> (ApiKey, String) {
     (ApiKey { key_id, hash, create_time: Timestamp(0) }, text)
 }
 
+/// A catalog that has the named class, if there is one. A region's class is created on first use.
+async fn catalog_with_class(call: &Call, name: &str) -> Result<Arc<CatalogState>, Failure> {
+    let has_class = |catalog: &CatalogState| class_of(catalog, name).is_ok();
+    let catalog = call.core.catalog_with(has_class, &call.deadline).await?;
+    if has_class(&catalog) || !catalog.regions.contains_key(name) {
+        return Ok(catalog);
+    }
+    region::change(call, name, RegionChange::CreateClass).await?;
+    call.core.catalog_with(has_class, &call.deadline).await
+}
+
 fn class_of<'a>(catalog: &'a CatalogState, name: &str) -> Result<&'a ClassRecord, Failure> {
     let class = if name.is_empty() {
         catalog.classes.get(&DEFAULT_CLASS)
     } else {
-        catalog.class_by_name(name)
+        catalog.class_of_region(name).or_else(|| catalog.class_by_name(name))
     };
-    class.ok_or_else(no_class)
+    class.ok_or_else(|| {
+        let regions = region::region_names(catalog);
+        let message =
+            format!("there is no such region or placement class; the regions are {regions}");
+        Failure::new(Reason::ClassNotFound, message)
+    })
 }
 
 pub(super) fn placements(
@@ -358,7 +374,7 @@ pub(super) async fn propose(
     }
 }
 
-fn refused(rejection: &CatalogRejection) -> Failure {
+pub(super) fn refused(rejection: &CatalogRejection) -> Failure {
     let reason = match rejection {
         CatalogRejection::NotBootstrapped | CatalogRejection::AlreadyBootstrapped { .. } => {
             Reason::CatalogUnavailable
@@ -396,12 +412,12 @@ fn refused(rejection: &CatalogRejection) -> Failure {
 pub(super) async fn shown(
     call: &Call,
     is_there: impl Fn(&CatalogState) -> bool,
-) -> std::sync::Arc<CatalogState> {
+) -> Arc<CatalogState> {
     let mut catalog = call.core.host.catalog();
     let timeout = call.deadline.remaining().min(VISIBLE_TIMEOUT);
     // Not in time is no failure: the change is made, other nodes have it.
     let _ = tokio::time::timeout(timeout, catalog.wait_for(|state| is_there(state))).await;
-    std::sync::Arc::clone(&catalog.borrow())
+    Arc::clone(&catalog.borrow())
 }
 
 /// Waits a little until the replicas here of an account's shards know a leader, so that the first

@@ -32,6 +32,11 @@ const FOR_ANY_KEY: [&str; 2] = [
     "/anchorhold.admin.v1.ClusterService/GetServerInfo",
     "/anchorhold.admin.v1.ClusterService/WhoAmI",
 ];
+/// The data API, which a node serves to a pinned account only inside the account's region.
+const DATA: &str = "/anchorhold.v1.";
+/// But for routes, which hold no anchors, and streams, whose calls are refused one by one.
+const IN_ANY_REGION: [&str; 2] =
+    ["/anchorhold.v1.RoutingService/GetRoutes", "/anchorhold.v1.MultiplexService/Multiplex"];
 const REFLECTION: &str = "/grpc.reflection.";
 /// Calls of reflection at once, at most: a stranger gets a thousand times as many bytes as it sends, and need
 /// not read them.
@@ -92,7 +97,13 @@ where
             }
             let (mut parts, body) = request.into_parts();
             let metadata = MetadataMap::from_headers(mem::take(&mut parts.headers));
-            let caller = door.let_in(&metadata, audience(parts.uri.path())).await;
+            let path = parts.uri.path();
+            let caller = door.let_in(&metadata, audience(path)).await.and_then(|caller| {
+                if path.starts_with(DATA) && !IN_ANY_REGION.contains(&path) {
+                    door.check_residency(&caller)?;
+                }
+                Ok(caller)
+            });
             parts.headers = metadata.into_headers();
             match caller {
                 Ok(caller) => {

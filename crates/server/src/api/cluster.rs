@@ -13,15 +13,18 @@ use anchorhold_proto::convert::{
 };
 use anchorhold_proto::limits::page_size;
 use anchorhold_proto::text::uuid_text;
-use anchorhold_proto::{Failure, PageToken, QueryHash, Reason};
+use anchorhold_proto::{Failure, PageToken, QueryHash, Reason, v1};
 use anchorhold_storage::DiskState;
+use futures::future::join;
 use tonic::{Request, Response, Status};
 
 use super::{Call, Door, debug};
 use crate::auth::{Audience, Caller};
+use crate::core::regions::nodes_in;
 use crate::protocol::{NoDigest, NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport};
 use crate::scheduler::cluster_status::{Health, ShardSurvey, Survey};
+use crate::scheduler::last_sync::{self, Copies};
 
 /// The service.
 #[derive(Clone)]
@@ -94,7 +97,10 @@ impl ClusterService for Cluster {
     ) -> Result<Response<wire::ListShardsResponse>, Status> {
         self.door
             .call("ListShards", Audience::Operators, request, |call, request| async move {
-                list_shards(&call.core.survey().await, &request)
+                let (survey, copies) = join(call.core.survey(), copies(&call)).await;
+                let mut listed = list_shards(&survey, &request)?;
+                listed.shards.iter_mut().for_each(|shard| add_sync_times(shard, &copies));
+                Ok(listed)
             })
             .await
     }
@@ -167,7 +173,7 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
     let identity = core.host.identity();
     wire::GetClusterStatusResponse {
         cluster_id: uuid_text(identity.cluster_id),
-        cluster_epoch: u32::from(identity.cluster_epoch),
+        cluster_epoch: u32::from(survey.catalog.cluster_epoch().max(identity.cluster_epoch)),
         health: health.into(),
         problems: misplaced.into_iter().chain(problems).collect(),
         nodes: count(survey.nodes().count()),
@@ -321,6 +327,22 @@ fn zones(survey: &Survey) -> Vec<wire::Zone> {
         }
     }
     zones.into_values().collect()
+}
+
+/// The last sync times of the replicas in paired regions.
+async fn copies(call: &Call) -> Copies {
+    let catalog = call.core.catalog();
+    let paired = catalog.regions.values().filter(|region| region.pair.is_some());
+    let nodes = paired.flat_map(|region| nodes_in(&catalog, &region.name));
+    let nodes: Vec<NodeId> = nodes.map(|node| node.node_id).collect();
+    last_sync::collect(&call.core, &nodes).await
+}
+
+fn add_sync_times(shard: &mut wire::Shard, copies: &Copies) {
+    for replica in shard.replicas.iter_mut().filter(|one| one.role() == v1::ReplicaRole::Learner) {
+        let time = copies.replica_time(ShardId(shard.shard_id), NodeId(replica.node_id));
+        replica.last_sync_time = time.filter(|time| 0 < time.0).map(time_to_wire);
+    }
 }
 
 fn list_shards(
@@ -486,7 +508,7 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
     }
 }
 
-fn count(number: usize) -> u32 {
+pub(super) fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 

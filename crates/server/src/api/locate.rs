@@ -83,6 +83,11 @@ pub(super) async fn locate(
         }
         Criterion::Region(region) => by_region(&call, account, region, spec).await,
     };
+    // No retry with this token would be complete: the client must hear that it is to drop it.
+    let is_lost = |one: &&Unanswered| one.failure.reason == Reason::SessionLost;
+    if let Some(lost) = located.unanswered.iter().find(is_lost) {
+        return Err(lost.failure.clone());
+    }
     if let Some(first) = located.unanswered.first() {
         // With no answer at all there is nothing to be incomplete.
         let nothing = located.contributions.iter().next().is_none();

@@ -154,6 +154,7 @@ impl Line {
         Work: Future<Output = Result<Answer, Failure>>,
     {
         let caller = self.door.let_in(&self.metadata, Audience::Accounts).await?;
+        self.door.check_residency(&caller)?;
         let bytes_max = MULTIPLEXED_REQUEST_BYTES_MAX.min(self.door.core.limits.message_bytes_max);
         if bytes_max < call.request.len() {
             let problem = format!("has more than {bytes_max} bytes");

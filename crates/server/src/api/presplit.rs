@@ -21,6 +21,7 @@ use anchorhold_proto::{Failure, FieldError, Reason};
 use super::Call;
 use super::account::{led, no_account, no_class, placements, propose, shown, unexpected};
 use crate::core::Core;
+use crate::core::regions::check_residency;
 use crate::protocol::{ShardReply, ShardRequest};
 use crate::scheduler::presplit;
 
@@ -67,6 +68,8 @@ async fn lay_out_now(
     let catalog = call.core.catalog_with(is_there, &call.deadline).await?;
     let record = catalog.accounts.get(&account).ok_or_else(no_account)?;
     let class = catalog.classes.get(&record.class).ok_or_else(no_class)?;
+    // The sample and the search for anchors would bring them to this node.
+    check_residency(&catalog, account, &call.core.place.region)?;
     let cuts = cuts_of(account, request.layout)?;
     let current: Vec<_> = catalog.shards_of(account).cloned().collect();
     if call.core.has_anchors(account, &call.deadline).await? {
@@ -173,7 +176,7 @@ async fn retire(call: &Call, shard: &ShardDescriptor, only_asks: bool) -> Result
     let request = ShardRequest::Write { commands: vec![command] };
     let shard = Arc::new(shard.clone());
     let reply = call.core.ask(&shard, request, &call.deadline).await;
-    match reply.map_err(|error| call.core.failure(&error, None))? {
+    match reply.map_err(|error| call.core.failure_at(shard.range.start, &error, None))? {
         ShardReply::Written { outcomes, .. } => match outcomes.first() {
             Some(Outcome::Retired { revision }) => Ok(*revision),
             Some(Outcome::Rejected(rejection)) => Err(super::refused(rejection)),

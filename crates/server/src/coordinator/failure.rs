@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use anchorhold_model::NodeId;
+use anchorhold_model::catalog::NodeRecord;
+use anchorhold_model::{Key, NodeId};
 use anchorhold_proto::failure::{METADATA_LEADER, METADATA_LEADER_NODE_ID};
 use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 
-use crate::core::Core;
+use crate::core::{Core, regions};
 use crate::protocol::{Level, Read, ShardError};
 use crate::telemetry::name;
 
@@ -15,6 +16,8 @@ use crate::telemetry::name;
 pub(crate) const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
 /// When a client may try again while a leader is elected.
 const ELECTION_PAUSE: Duration = Duration::from_millis(200);
+/// When a client may try again while a region is down.
+const REGION_PAUSE: Duration = Duration::from_millis(500);
 
 impl Core {
     /// What a client is told when a shard gave no answer. `read` is how it was read, unless it was
@@ -81,6 +84,23 @@ impl Core {
                 Failure::new(Reason::Internal, "nodes do not understand each other")
             }
         }
+    }
+
+    /// As [`Core::failure`] for the shard of a key, but REGION_UNAVAILABLE if the shard is out of
+    /// reach because its whole region is.
+    pub(crate) fn failure_at(&self, key: Key, error: &ShardError, read: Option<Read>) -> Failure {
+        let failure = self.failure(error, read);
+        // A learner names the last leader that it heard of, however long ago.
+        if !matches!(
+            failure.reason,
+            Reason::NoLeader | Reason::NotLeader | Reason::ShardUnavailable
+        ) {
+            return failure;
+        }
+        let is_heard =
+            |node: &NodeRecord| node.node_id == self.place.node || self.host.is_heard(node.node_id);
+        let unavailable = regions::home_unavailable(&self.catalog(), key.account(), is_heard);
+        unavailable.map_or(failure, |failure| failure.retry_after(REGION_PAUSE))
     }
 
     fn not_leader(&self, leader: NodeId) -> Failure {

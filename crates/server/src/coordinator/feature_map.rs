@@ -32,7 +32,7 @@ impl Core {
                     contributions.note(served);
                     return Ok((found, contributions));
                 }
-                answer => match self.asked(answer, read) {
+                answer => match self.asked(&shard, answer, read) {
                     Asked::Failed(failure) => return Err(failure),
                     Asked::Moved if deadline.has_passed() => break,
                     Asked::Moved => {}

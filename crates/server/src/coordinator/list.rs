@@ -175,7 +175,7 @@ impl Core {
         });
         let (anchors, next, served) = match self.ask(shard, request, deadline).await {
             Ok(ShardReply::Listed { anchors, next, served }) => (anchors, next, served),
-            answer => return Err(self.asked(answer, read)),
+            answer => return Err(self.asked(shard, answer, read)),
         };
         page.anchors.extend(anchors);
         page.contributions.note(served);

@@ -295,7 +295,7 @@ impl Core {
         });
         match self.ask(shard, request, deadline).await {
             Ok(ShardReply::Found { anchors, served }) => Ok((anchors, served)),
-            answer => Err(self.asked(answer, read)),
+            answer => Err(self.asked(shard, answer, read)),
         }
     }
 }

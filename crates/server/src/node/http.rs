@@ -34,6 +34,7 @@ async fn render(State(core): State<Arc<Core>>) -> Response {
     let Some(handle) = telemetry::metrics() else {
         return (StatusCode::NOT_FOUND, "no metrics in this process\n").into_response();
     };
+    crate::scheduler::last_sync::gauges::publish(&core).await;
     core.measure();
     handle.run_upkeep();
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];

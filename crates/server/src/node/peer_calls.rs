@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::core::Core;
 use crate::protocol::{self, NodeReply, NodeRequest, ShardError};
+use crate::scheduler::{last_sync, round_trip};
 
 /// Answers other nodes. Made before the core, because the host needs it at its start.
 #[derive(Clone, Default)]
@@ -42,6 +43,15 @@ impl Calls {
             }
             (Some(core), Ok(NodeRequest::IsRenewing)) => {
                 NodeReply::IsRenewing(core.renewal_claim.is_made())
+            }
+            (Some(core), Ok(NodeRequest::LastIndexes { shards })) => {
+                NodeReply::LastIndexes(last_sync::poll::last_indexes(&core, &shards))
+            }
+            (Some(core), Ok(NodeRequest::SyncTimes)) => {
+                NodeReply::SyncTimes(last_sync::report(&core))
+            }
+            (Some(core), Ok(NodeRequest::RoundTrip { to })) => {
+                NodeReply::RoundTrip(round_trip::measure(&core, to).await)
             }
             (Some(core), Ok(NodeRequest::Operate { shard, number })) => {
                 NodeReply::Operated(core.operate(shard, number))

@@ -7,6 +7,7 @@ use anchorhold_proto::admin_v1::account_service_server::AccountServiceServer;
 use anchorhold_proto::admin_v1::cluster_service_server::ClusterServiceServer;
 use anchorhold_proto::admin_v1::debug_service_server::DebugServiceServer;
 use anchorhold_proto::admin_v1::placement_service_server::PlacementServiceServer;
+use anchorhold_proto::admin_v1::region_service_server::RegionServiceServer;
 use anchorhold_proto::limits::{MESSAGE_BYTES_MAX, MULTIPLEXED_REQUEST_BYTES_MAX};
 use anchorhold_proto::v1::anchor_service_server::AnchorServiceServer;
 use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
@@ -25,7 +26,7 @@ use tower::util::option_layer;
 use super::cors;
 use crate::api::auth_layer;
 use crate::api::{
-    Accounts, Anchors, Cluster, Debugging, Door, Locates, Multiplexing, Placement, Routing,
+    Accounts, Anchors, Cluster, Debugging, Door, Locates, Multiplexing, Placement, Regions, Routing,
 };
 use crate::config::NodeConfig;
 use crate::core::Core;
@@ -45,7 +46,7 @@ const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 const READINESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the client port serves beside health and reflection.
-const SERVICES: [&str; 8] = [
+const SERVICES: [&str; 9] = [
     AnchorServiceServer::<Anchors>::NAME,
     LocateServiceServer::<Locates>::NAME,
     MultiplexServiceServer::<Multiplexing>::NAME,
@@ -54,6 +55,7 @@ const SERVICES: [&str; 8] = [
     ClusterServiceServer::<Cluster>::NAME,
     DebugServiceServer::<Debugging>::NAME,
     PlacementServiceServer::<Placement>::NAME,
+    RegionServiceServer::<Regions>::NAME,
 ];
 
 /// Serves the client and the HTTP port until `stopping` says so.
@@ -149,6 +151,7 @@ async fn serve_clients(
         .add_service(sized!(AccountServiceServer, Accounts::new(door.clone())))
         .add_service(sized!(ClusterServiceServer, Cluster::new(door.clone())))
         .add_service(sized!(PlacementServiceServer, Placement::new(door.clone())))
+        .add_service(sized!(RegionServiceServer, Regions::new(door.clone())))
         .add_service(sized!(DebugServiceServer, Debugging::new(door)))
         .serve_with_incoming_shutdown(listener.connections, stopped(stopping))
         .await;

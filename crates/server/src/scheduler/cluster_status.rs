@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::{Trouble, node_of_catalog_replica};
-use anchorhold_model::catalog::{CatalogState, DEFAULT_CLASS, NodeRecord, NodeState};
+use anchorhold_model::catalog::{
+    CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState,
+};
 use anchorhold_model::{
-    KeyRange, NodeId, Replica, ReplicaId, ReplicaRole, ShardDescriptor, ShardId,
+    ClassId, KeyRange, NodeId, Replica, ReplicaId, ReplicaRole, ShardDescriptor, ShardId,
 };
 use anchorhold_placement::headroom::VOTER_LAG_ENTRIES_MAX;
 use futures::future::join_all;
@@ -21,6 +23,8 @@ use crate::report::{NodeReport, ReplicaReport, Seen};
 
 /// Voters that a shard should have, if there are as many zones.
 const VOTERS: usize = 3;
+/// Voters that a shard of a spanned class should have.
+pub(crate) const SPANNED_VOTERS: usize = 5;
 /// How long a node may take to say how it is.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -67,6 +71,13 @@ impl ShardSurvey<'_> {
         let answers = self.replicas.get(&voter.node_id).is_some_and(|replica| !replica.stopped);
         answers && self.lag_entries(voter).is_none_or(|lag| lag <= VOTER_LAG_ENTRIES_MAX)
     }
+}
+
+/// The least that a shard's voters should be.
+#[derive(Clone, Copy)]
+struct Wanted {
+    voters: usize,
+    zones: usize,
 }
 
 /// How well the cluster is.
@@ -142,15 +153,23 @@ impl Survey {
             let replica = report.replicas.get(&ShardId::CATALOG)?;
             Some((*node, &**replica))
         });
-        let zones = self.zones_wanted();
-        let mut survey = self.shard(&found, held.collect(), zones);
+        let held: BTreeMap<NodeId, &ReplicaReport> = held.collect();
+        // Nodes of other regions are no candidates for a vote.
+        let voting = held.iter().filter(|(_, replica)| replica.votes);
+        let regions: BTreeSet<&str> =
+            voting.filter_map(|(node, _)| self.region_of(*node)).collect();
+        let is_home = |region: &str| regions.is_empty() || regions.contains(region);
+        let wanted = Wanted {
+            voters: VOTERS.min(self.nodes().filter(|node| is_home(&node.region)).count()),
+            zones: VOTERS.min(self.zones_in(is_home)),
+        };
+        let mut survey = self.shard(&found, held, wanted);
         let heard = survey.leader.iter().flat_map(|(_, leader)| &leader.matched);
         let mut members: BTreeSet<NodeId> =
             heard.map(|(id, _)| node_of_catalog_replica(*id)).collect();
         members.extend(survey.replicas.keys());
         let live = survey.replicas.values().filter(|replica| replica.votes).count();
-        let wanted = VOTERS.min(self.nodes().count());
-        let mut missing = wanted.saturating_sub(live);
+        let mut missing = wanted.voters.saturating_sub(live);
         for node_id in members {
             let is_voter = match survey.replicas.get(&node_id) {
                 Some(replica) => replica.votes,
@@ -165,8 +184,7 @@ impl Survey {
             let replica_id = found.map_or(ReplicaId(node_id.0), |replica| replica.replica);
             survey.descriptor.replicas.push(Replica { replica_id, node_id, role });
         }
-        survey.degraded =
-            self.is_degraded(&survey, zones) || survey.descriptor.voters().count() < wanted;
+        survey.degraded = self.is_degraded(&survey, wanted);
         survey
     }
 
@@ -180,22 +198,25 @@ impl Survey {
                 held.entry(*shard_id).or_default().insert(*node, replica);
             }
         }
-        let zones = self.zones_wanted();
+        let classes = self.catalog.classes.values();
+        let wanted: BTreeMap<ClassId, Wanted> =
+            classes.map(|class| (class.class_id, self.wanted(class))).collect();
+        let anywhere = Wanted { voters: 1, zones: VOTERS.min(self.zones_in(|_| true)) };
         let shards = self.catalog.shards.values().map(|known| {
             let replicas = held.remove(&known.shard_id).unwrap_or_default();
-            self.shard(known, replicas, zones)
+            self.shard(known, replicas, wanted.get(&known.class).copied().unwrap_or(anywhere))
         });
         let mut shards: Vec<_> = shards.collect();
         shards.sort_by_key(|shard| (shard.descriptor.range.start, shard.descriptor.shard_id));
         shards
     }
 
-    /// A shard, put together from what the nodes say of their replicas. It should lie in so many zones.
+    /// A shard, put together from what the nodes say of their replicas.
     fn shard<'a>(
         &self,
         known: &ShardDescriptor,
         replicas: BTreeMap<NodeId, &'a ReplicaReport>,
-        zones: usize,
+        wanted: Wanted,
     ) -> ShardSurvey<'a> {
         let leads = replicas.iter().filter(|(_, replica)| replica.leads && !replica.stopped);
         let leader = leads.max_by_key(|(_, replica)| replica.term);
@@ -205,17 +226,53 @@ impl Survey {
         let newest = newest.filter(|newest| known.epoch < newest.epoch);
         let descriptor = newest.unwrap_or(known).clone();
         let mut survey = ShardSurvey { descriptor, leader, replicas, degraded: false };
-        survey.degraded = self.is_degraded(&survey, zones);
+        survey.degraded = self.is_degraded(&survey, wanted);
         survey
     }
 
-    /// Zones that a shard should lie in.
-    fn zones_wanted(&self) -> usize {
-        let zones: BTreeSet<_> = self.nodes().map(|node| (&node.region, &node.zone)).collect();
-        VOTERS.min(zones.len())
+    /// What the shards of a class should have, given the zones of the regions that may hold voters.
+    fn wanted(&self, class: &ClassRecord) -> Wanted {
+        if let ClassKind::Spanned { regions } = &class.kind {
+            let zones =
+                |name: &String| self.zones_in(|region| region == name).min(SPANNED_VOTERS / 2);
+            let zones = SPANNED_VOTERS.min(regions.iter().map(zones).sum());
+            return Wanted { voters: SPANNED_VOTERS, zones };
+        }
+        let is_home = |region: &str| class.home.as_deref().is_none_or(|home| home == region);
+        Wanted { voters: 1, zones: VOTERS.min(self.zones_in(is_home)) }
     }
 
-    fn is_degraded(&self, shard: &ShardSurvey<'_>, zones: usize) -> bool {
+    /// How many zones have a node in some regions.
+    fn zones_in(&self, is_meant: impl Fn(&str) -> bool) -> usize {
+        let nodes = self.nodes().filter(|node| is_meant(&node.region));
+        nodes.map(|node| (&node.region, &node.zone)).collect::<BTreeSet<_>>().len()
+    }
+
+    /// The region of a node.
+    pub(crate) fn region_of(&self, node: NodeId) -> Option<&str> {
+        self.catalog.nodes.get(&node).map(|node| node.region.as_str())
+    }
+
+    /// A warning for each paired region of which some shards have no running replica in the pair.
+    fn missing_copies(&self, shards: &[ShardSurvey<'_>]) -> Vec<String> {
+        let warning = |class: &ClassRecord| {
+            let pair = class.copy_region()?;
+            let is_copy = |(node, replica): (&NodeId, &&ReplicaReport)| {
+                self.region_of(*node) == Some(pair)
+                    && !replica.stopped
+                    && replica.applied_index.is_some()
+            };
+            let own = shards.iter().filter(|shard| shard.descriptor.class == class.class_id);
+            let missing = own.clone().filter(|shard| !shard.replicas.iter().any(is_copy)).count();
+            let (name, all) = (&class.name, own.count());
+            (0 < missing).then(|| {
+                format!("region {name}: {missing} of {all} shards have no copy in {pair}; see `anchorhold region status`")
+            })
+        };
+        self.catalog.classes.values().filter_map(warning).collect()
+    }
+
+    fn is_degraded(&self, shard: &ShardSurvey<'_>, wanted: Wanted) -> bool {
         let voters: Vec<Replica> = shard.descriptor.voters().collect();
         let spread: BTreeSet<_> = voters
             .iter()
@@ -223,7 +280,7 @@ impl Survey {
             .map(|node| (&node.region, &node.zone))
             .collect();
         let all_count = voters.iter().all(|voter| shard.counts(voter));
-        voters.is_empty() || !all_count || spread.len() < zones
+        voters.len() < wanted.voters.max(1) || !all_count || spread.len() < wanted.zones
     }
 
     /// How well it is, and why not better, worst first.
@@ -237,6 +294,7 @@ impl Survey {
             degraded.push("the catalog misses a voter that has caught up, or a zone".to_owned());
         }
         let shards = self.shards();
+        degraded.extend(self.missing_copies(&shards));
         for shard in &shards {
             if shard.leader.is_none() {
                 unavailable.push(format!("shard {} has no leader", shard.descriptor.shard_id));
@@ -301,10 +359,20 @@ impl Survey {
     }
 
     fn keeps_quorum_without(&self, shard: &ShardSurvey<'_>, region: &str, zone: &str) -> bool {
-        let is_lost = |voter: &Replica| {
-            let record = self.catalog.nodes.get(&voter.node_id);
-            record.is_none_or(|node| node.region == region && node.zone == zone)
-        };
+        self.keeps_quorum(shard, |node| node.region == region && node.zone == zone)
+    }
+
+    /// Whether a shard would keep a quorum if a region were lost now.
+    pub(crate) fn keeps_quorum_without_region(
+        &self,
+        shard: &ShardSurvey<'_>,
+        region: &str,
+    ) -> bool {
+        self.keeps_quorum(shard, |node| node.region == region)
+    }
+
+    fn keeps_quorum(&self, shard: &ShardSurvey<'_>, is_lost: impl Fn(&NodeRecord) -> bool) -> bool {
+        let is_lost = |voter: &Replica| self.catalog.nodes.get(&voter.node_id).is_none_or(&is_lost);
         let voters = || shard.descriptor.voters();
         let stay = voters().filter(|voter| !is_lost(voter) && shard.counts(voter)).count();
         voters().count() / 2 < stay

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::CallError;
+use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
 use metrics::counter;
 
-use crate::core::Core;
+use crate::core::{Core, Place};
 use crate::deadline::Deadline;
 use crate::protocol::{
     self, Level, NodeReply, NodeRequest, Read, ShardCall, ShardError, ShardReply, ShardRequest,
@@ -176,32 +177,25 @@ impl Core {
         open: &dyn Fn(&NodeId) -> bool,
     ) -> Option<NodeId> {
         let here = self.host.replica(shard.shard_id);
-        let known = || self.routes.leader(shard.shard_id).filter(open);
+        // After a failover the last known leader is no member any more, and silent.
+        let may_lead =
+            |node: &NodeId| shard.replica_on(*node).is_some() || self.host.is_heard(*node);
+        let known = || self.routes.leader(shard.shard_id).filter(open).filter(may_lead);
         if request.needs_leader() {
             let heard = here.as_ref().and_then(|replica| replica.leader());
             let heard = heard.map(|leader| leader.node_id).filter(open);
             let voters = || shard.voters().map(|replica| replica.node_id).find(open);
-            heard.or_else(known).or_else(voters)
+            // A switchover or failover may have made a leader of what is known here as a learner.
+            let learners = || shard.replicas.iter().map(|replica| replica.node_id).find(open);
+            heard.or_else(known).or_else(voters).or_else(learners)
         } else {
             // Nearly every read ends at the first of these: the others are looked up only then.
             let here = here.filter(|replica| replica.has_begun());
             let here = here.map(|_| self.place.node).filter(open);
-            here.or_else(known).or_else(|| self.by_nearness(shard).into_iter().find(open))
+            here.or_else(|| {
+                read_order(&self.catalog(), &self.place, shard, known()).into_iter().find(open)
+            })
         }
-    }
-
-    /// A shard's nodes: those of this zone first, then of this region, then the others.
-    fn by_nearness(&self, shard: &ShardDescriptor) -> Vec<NodeId> {
-        let catalog = self.catalog();
-        let distance = |node: &NodeId| match catalog.nodes.get(node) {
-            Some(record) if record.region != self.place.region => 2,
-            Some(record) if record.zone != self.place.zone => 1,
-            Some(_) => 0,
-            None => 3,
-        };
-        let mut nodes: Vec<_> = shard.replicas.iter().map(|replica| replica.node_id).collect();
-        nodes.sort_by_key(|node| (distance(node), *node));
-        nodes
     }
 
     /// Finds out whether another node answers before it gets all of the time for a long search.
@@ -295,6 +289,29 @@ impl Core {
     }
 }
 
+/// The nodes to ask for a read: those of this region before all others. Within each group the
+/// leader comes first; then here this zone, and abroad the voters.
+fn read_order(
+    catalog: &CatalogState,
+    place: &Place,
+    shard: &ShardDescriptor,
+    leader: Option<NodeId>,
+) -> Vec<NodeId> {
+    let rank = |node: &NodeId| {
+        let record = catalog.nodes.get(node);
+        let near = record.filter(|record| record.region == place.region);
+        let is_preferred = match near {
+            Some(record) => record.zone == place.zone,
+            None => shard.voters().any(|voter| voter.node_id == *node),
+        };
+        (near.is_none(), Some(*node) != leader, !is_preferred, *node)
+    };
+    let mut nodes: Vec<_> = shard.replicas.iter().map(|one| one.node_id).chain(leader).collect();
+    nodes.sort_by_key(rank);
+    nodes.dedup();
+    nodes
+}
+
 /// Whether another node than `asked` leads by now. Who was heard to lead when `asked` was chosen is
 /// none: that one was passed over for a reason.
 fn is_news(at_first: Option<NodeId>, now: Option<NodeId>, asked: NodeId) -> bool {
@@ -351,7 +368,10 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::BallastReleased(_)
             | NodeReply::Operated(_)
             | NodeReply::Digested(_)
-            | NodeReply::IsRenewing(_),
+            | NodeReply::IsRenewing(_)
+            | NodeReply::LastIndexes(_)
+            | NodeReply::SyncTimes(_)
+            | NodeReply::RoundTrip(_),
         ) => Err(misunderstood("something else for a shard's answer")),
         // The other node may have acted: only its words were not understood.
         Err(_) if is_write => Err(ShardError::OutcomeUnknown),
@@ -396,11 +416,14 @@ impl Tries {
 #[cfg(test)]
 mod tests {
     use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
-    use anchorhold_model::{AccountNumber, AnchorId, KeyRange, Pose, RequestId, Space};
+    use anchorhold_model::{
+        AccountNumber, AnchorId, KeyRange, Pose, ReplicaRole, RequestId, Space,
+    };
     use anchorhold_proto::convert::FilterSpec;
 
     use super::*;
     use crate::protocol::NearestQuery;
+    use crate::scheduler::cluster_status::tests::survey;
 
     fn tries(unknown: bool) -> Tries {
         Tries { unknown, ..Tries::default() }
@@ -423,6 +446,26 @@ mod tests {
         for now in [None, Some(asked), Some(before)] {
             assert!(!is_news(Some(before), now, asked), "{now:?}");
         }
+    }
+
+    #[test]
+    fn a_read_stays_in_the_region_while_a_replica_there_can_be_asked() {
+        let mut catalog = CatalogState::clone(&survey(&[]).catalog);
+        let mut shard = catalog.shards.values().next().unwrap().clone();
+        let place = Place { node: NodeId(9), region: "here".to_owned(), zone: "z3".to_owned() };
+        let order = |catalog: &CatalogState, shard: &ShardDescriptor, leader: Option<u64>| {
+            let nodes = read_order(catalog, &place, shard, leader.map(NodeId));
+            nodes.iter().map(|node| node.0).collect::<Vec<_>>()
+        };
+        assert_eq!(order(&catalog, &shard, None), [3, 1, 2]);
+        assert_eq!(order(&catalog, &shard, Some(2)), [2, 3, 1]);
+        for node in [1, 2] {
+            catalog.nodes.get_mut(&NodeId(node)).unwrap().region = "far".to_owned();
+        }
+        shard.replicas[0].role = ReplicaRole::Learner;
+        assert_eq!(order(&catalog, &shard, None), [3, 2, 1]);
+        // The hint is older than a switchover.
+        assert_eq!(order(&catalog, &shard, Some(1)), [3, 1, 2]);
     }
 
     #[test]

@@ -1,0 +1,196 @@
+//! Whether the nodes that answer can carry a change of regions: enough zones, and a round trip that
+//! Raft's timers allow.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anchorhold_model::catalog::{NodeRecord, RegionChange, Wish};
+use anchorhold_proto::{Failure, Reason};
+use futures::future::try_join_all;
+
+use crate::core::Core;
+use crate::core::regions::nodes_in;
+use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::round_trip;
+
+/// Checks a change that the catalog would accept.
+pub(super) async fn check(core: &Core, region: &str, change: &RegionChange) -> Result<(), Failure> {
+    let config = core.placement.planning(&core.catalog().scheduler);
+    let checked = match change {
+        RegionChange::CreateClass | RegionChange::Pin => Ok(()),
+        RegionChange::Pair { pair } => {
+            check_zones(&core.survey().await, [region, pair], config.voters)
+        }
+        RegionChange::SwitchOver { to } => check_switchover(core, region, to, config.voters).await,
+        RegionChange::Span { others } => {
+            let others = others.iter().map(String::as_str);
+            let regions: Vec<&str> = std::iter::once(region).chain(others).collect();
+            let survey = core.survey().await;
+            match check_span(&survey, &regions, config.voters_regional) {
+                Ok(()) => check_round_trips(core, &survey, &regions).await,
+                refused => refused,
+            }
+        }
+    };
+    checked.map_err(|reason| Failure::new(Reason::RegionChangeImpossible, reason))
+}
+
+async fn check_switchover(
+    core: &Core,
+    region: &str,
+    to: &str,
+    voters: usize,
+) -> Result<(), String> {
+    let survey = core.survey().await;
+    let class = survey.catalog.class_of_region(region);
+    let from = class.and_then(|class| class.home.as_deref()).unwrap_or(region);
+    if live_nodes(&survey, from).next().is_none() {
+        return Err(format!(
+            "{from} does not answer, and a switchover needs both regions. If it is lost, see \
+             `anchorhold region failover {from}`"
+        ));
+    }
+    check_zones(&survey, [to, from], voters)?;
+    check_round_trips(core, &survey, &[from, to]).await
+}
+
+/// The nodes of a region that answer and are not being decommissioned.
+fn live_nodes<'a>(survey: &'a Survey, region: &'a str) -> impl Iterator<Item = &'a NodeRecord> {
+    let nodes = nodes_in(&survey.catalog, region);
+    nodes.filter(|node| survey.is_up(node.node_id) && node.wish != Wish::Leave)
+}
+
+/// Each region of a pair must be able to hold all voters of a shard, one in each zone.
+fn check_zones(survey: &Survey, regions: [&str; 2], voters: usize) -> Result<(), String> {
+    for region in regions {
+        let zones: BTreeSet<&str> =
+            live_nodes(survey, region).map(|node| node.zone.as_str()).collect();
+        if zones.is_empty() {
+            return Err(format!("{region} does not answer"));
+        }
+        if zones.len() < voters {
+            let names = zones.into_iter().collect::<Vec<_>>().join(", ");
+            return Err(format!(
+                "{region} has too few zones: each region of a pair needs a live node in {voters} \
+                 zones, and it has them only in {names}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The voters must fit into the regions so that none holds a majority.
+fn check_span(survey: &Survey, regions: &[&str], voters: usize) -> Result<(), String> {
+    let live = |region: &&str| live_nodes(survey, region).count();
+    if let Some(silent) = regions.iter().find(|region| live(region) == 0) {
+        return Err(format!("{silent} does not answer"));
+    }
+    let per_region_max = voters / 2;
+    if voters <= regions.iter().map(|region| live(region).min(per_region_max)).sum() {
+        return Ok(());
+    }
+    let counts = regions.iter().map(|region| format!("{region} has {}", live(region)));
+    Err(format!(
+        "too few live nodes: a span needs {voters}, counting at most {per_region_max} in each \
+         region; {}",
+        counts.collect::<Vec<_>>().join(", ")
+    ))
+}
+
+/// Measures the round trip between each two regions.
+async fn check_round_trips(core: &Core, survey: &Survey, regions: &[&str]) -> Result<(), String> {
+    let mut checks = Vec::new();
+    for (position, from) in regions.iter().enumerate() {
+        for to in &regions[position + 1..] {
+            checks.push(check_round_trip(core, survey, from, to));
+        }
+    }
+    try_join_all(checks).await.map(drop)
+}
+
+async fn check_round_trip(
+    core: &Core,
+    survey: &Survey,
+    from: &str,
+    to: &str,
+) -> Result<(), String> {
+    let node_in = |region| live_nodes(survey, region).next().map(|node| node.node_id);
+    let unreachable = || format!("{from} cannot reach {to}");
+    let (one, other) = node_in(from).zip(node_in(to)).ok_or_else(unreachable)?;
+    let time = round_trip::between(core, one, other).await.ok_or_else(unreachable)?;
+    check_timers(time, core.host.config().heartbeat_ms)
+        .map_err(|advice| format!("the round trip between {from} and {to} is {advice}"))
+}
+
+/// A heartbeat must be answered within `heartbeat_ms`; a third of that is kept as a margin.
+fn check_timers(round_trip: Duration, heartbeat_ms: u64) -> Result<(), String> {
+    if round_trip <= Duration::from_millis(heartbeat_ms) * 2 / 3 {
+        return Ok(());
+    }
+    let round_trip_ms = round_trip.as_millis();
+    let advised_ms = (2 * round_trip_ms).next_multiple_of(50);
+    Err(format!(
+        "{round_trip_ms} ms, more than 2/3 of consensus.heartbeat_ms ({heartbeat_ms}). Restart \
+         every node with consensus.heartbeat_ms = {advised_ms}, \
+         consensus.election_timeout_ms_min = {} and consensus.election_timeout_ms_max = {}",
+        3 * advised_ms,
+        5 * advised_ms
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use anchorhold_model::NodeId;
+
+    use super::*;
+    use crate::scheduler::cluster_status::tests::survey;
+
+    /// A cluster with a node that answers in each (region, zone).
+    fn cluster(places: &[(&str, &str)]) -> Survey {
+        let mut found = survey(&[1]);
+        let (record, report) = (&found.catalog.nodes[&NodeId(1)], &found.reports[&NodeId(1)]);
+        let (record, report) = (record.clone(), report.clone());
+        for (node_id, (region, zone)) in (10..).map(NodeId).zip(places) {
+            let (region, zone) = ((*region).to_owned(), (*zone).to_owned());
+            let node = NodeRecord { node_id, region, zone, ..record.clone() };
+            Arc::make_mut(&mut found.catalog).nodes.insert(node_id, node);
+            found.reports.insert(node_id, report.clone());
+        }
+        found
+    }
+
+    #[test]
+    fn a_pair_needs_a_live_node_in_enough_zones_of_each_region() {
+        let mut found = cluster(&[("n", "a"), ("n", "b"), ("s", "a"), ("s", "a"), ("s", "b")]);
+        assert_eq!(check_zones(&found, ["n", "s"], 2), Ok(()));
+        found.reports.remove(&NodeId(14));
+        let reason = check_zones(&found, ["n", "s"], 2).unwrap_err();
+        assert!(reason.starts_with("s has too few zones"), "{reason}");
+        found.reports.clear();
+        assert_eq!(check_zones(&found, ["n", "s"], 2).unwrap_err(), "n does not answer");
+    }
+
+    #[test]
+    fn a_span_needs_two_two_and_one_nodes() {
+        let check = |regions: &[&str]| {
+            let places: Vec<_> = regions.iter().map(|region| (*region, "a")).collect();
+            check_span(&cluster(&places), &["n", "s", "e"], 5)
+        };
+        assert_eq!(check(&["n", "n", "s", "s", "e"]), Ok(()));
+        let reason = check(&["n", "n", "n", "s", "e"]).unwrap_err();
+        assert!(reason.ends_with("n has 3, s has 1, e has 1"), "{reason}");
+        assert_eq!(check(&["n", "n", "n", "s", "s"]).unwrap_err(), "e does not answer");
+    }
+
+    #[test]
+    fn a_long_round_trip_is_refused_with_timers_that_suit_it() {
+        assert_eq!(check_timers(Duration::from_millis(100), 150), Ok(()));
+        let advice = check_timers(Duration::from_millis(140), 150).unwrap_err();
+        for setting in ["heartbeat_ms = 300", "ms_min = 900", "ms_max = 1500"] {
+            assert!(advice.contains(setting), "{advice}");
+        }
+        assert_eq!(check_timers(Duration::from_millis(140), 300), Ok(()));
+    }
+}
