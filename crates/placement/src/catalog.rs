@@ -1,14 +1,17 @@
 //! Where the catalog's replicas go: on every node, voting on a few.
 //!
-//! The catalog's voters are spread over as many zones as there are; all other nodes follow as
-//! learners, so that each has the catalog at hand. An odd number of nodes votes: a second voter
+//! The catalog's voters are spread over as many zones as its [`CatalogRegions`] have; all other nodes
+//! follow as learners, so that each has the catalog at hand. An odd number of nodes votes: a second voter
 //! alone would only add a way to fail. An even number is left as it is while another voter is on its
 //! way.
+
+mod regions;
 
 use std::collections::BTreeSet;
 
 use anchorhold_model::NodeId;
 
+pub use self::regions::CatalogRegions;
 use crate::{NodeView, PlacementConfig};
 
 /// A replica of the catalog as it is.
@@ -51,11 +54,22 @@ pub fn catalog_voters(
     lost: &BTreeSet<NodeId>,
     config: &PlacementConfig,
 ) -> Option<CatalogStep> {
+    catalog_voters_in(&CatalogRegions::Anywhere, nodes, current, lost, config)
+}
+
+/// As [`catalog_voters`], with the voters in certain regions.
+pub fn catalog_voters_in(
+    regions: &CatalogRegions,
+    nodes: &[NodeView],
+    current: &[CatalogMember],
+    lost: &BTreeSet<NodeId>,
+    config: &PlacementConfig,
+) -> Option<CatalogStep> {
     let voters: BTreeSet<NodeId> =
         current.iter().filter(|member| member.is_voter).map(|member| member.node_id).collect();
     let good: Vec<CatalogMember> =
         current.iter().filter(|member| !lost.contains(&member.node_id)).copied().collect();
-    let mut best = best_voters(nodes, &good, config);
+    let mut best = best_voters(regions, nodes, &good, config);
     let present: BTreeSet<NodeId> = voters.difference(lost).copied().collect();
     let is_ready = |node: &NodeView| {
         good.iter().any(|one| one.node_id == node.node_id && (one.is_voter || one.is_caught_up))
@@ -72,10 +86,11 @@ pub fn catalog_voters(
     let missing = nodes
         .iter()
         .filter(|node| node.accepts_replicas && !is_member(node.node_id))
-        .map(|node| node.node_id)
-        .filter(|node_id| !lost.contains(node_id))
+        .filter(|node| !lost.contains(&node.node_id))
+        // Those that may get a vote first.
+        .map(|node| (!regions.contains(node), node.node_id))
         .min();
-    if let Some(node_id) = missing {
+    if let Some((_, node_id)) = missing {
         return Some(CatalogStep::AddLearner(node_id));
     }
     let is_node = |node_id: NodeId| nodes.iter().any(|node| node.node_id == node_id);
@@ -86,6 +101,7 @@ pub fn catalog_voters(
 }
 
 fn best_voters(
+    regions: &CatalogRegions,
     nodes: &[NodeView],
     current: &[CatalogMember],
     config: &PlacementConfig,
@@ -94,10 +110,11 @@ fn best_voters(
     for member in current.iter().filter(|member| member.is_voter || member.is_caught_up) {
         let node = nodes.iter().find(|node| node.node_id == member.node_id);
         // A learner that is away is of no use; a voter that is away still counts.
-        let usable = node.filter(|node| member.is_voter || node.accepts_replicas);
+        let usable = node
+            .filter(|node| member.is_voter || (node.accepts_replicas && regions.may_promote(node)));
         free.extend(usable.map(|node| (node, member.is_voter)));
     }
-    let wanted = odd_at_most(free.len().min(config.catalog_voters_max));
+    let wanted = odd_at_most(free.len().min(regions.voters_max(config)));
     let mut chosen: Vec<&NodeView> = Vec::with_capacity(wanted);
     while chosen.len() < wanted {
         let in_zone =
@@ -106,9 +123,9 @@ fn best_voters(
             .iter()
             .enumerate()
             .min_by_key(|(_, (node, is_voter))| {
-                // One that may be away again in a moment gets a vote only if nobody else can have it.
-                let is_shaky = !is_voter && !node.is_steady;
-                (!node.accepts_replicas, is_shaky, in_zone(node), !is_voter, node.node_id)
+                let crowding = (regions.crowding(node, &chosen), in_zone(node));
+                let is_abroad = !regions.contains(node);
+                (regions.rank(node, *is_voter), crowding, is_abroad, !is_voter, node.node_id)
             })
             .map(|(index, _)| index);
         let Some(best) = best else { break };
@@ -131,16 +148,16 @@ mod tests {
     use super::*;
     use crate::testing::{any_nodes, cases, parse};
 
-    fn voter(id: u64) -> CatalogMember {
+    pub(super) fn voter(id: u64) -> CatalogMember {
         CatalogMember { node_id: NodeId(id), is_voter: true, is_caught_up: true }
     }
 
-    fn learner(id: u64) -> CatalogMember {
+    pub(super) fn learner(id: u64) -> CatalogMember {
         CatalogMember { is_voter: false, ..voter(id) }
     }
 
     /// Carries a step out; new learners catch up at once.
-    fn carry_out(members: &mut Vec<CatalogMember>, step: &CatalogStep) {
+    pub(super) fn carry_out(members: &mut Vec<CatalogMember>, step: &CatalogStep) {
         match step {
             CatalogStep::SetVoters(voters) => {
                 for member in members {
@@ -333,7 +350,7 @@ mod tests {
         check_lost(nodes, &mut vec![voter(1), behind], &[1], expect![""]);
     }
 
-    fn any_members() -> impl Strategy<Value = Vec<CatalogMember>> {
+    pub(super) fn any_members() -> impl Strategy<Value = Vec<CatalogMember>> {
         let member = (1_u64..12, any::<bool>(), any::<bool>());
         prop::collection::btree_map(1_u64..12, member, 1..8).prop_map(|members| {
             let each = members.into_iter().map(|(id, (_, is_voter, is_caught_up))| CatalogMember {

@@ -8,9 +8,10 @@ pub struct PlacementConfig {
     pub voters: usize,
     /// Voters per shard of a class that lives in three regions. Odd.
     pub voters_regional: usize,
-    /// Learners per shard in the paired region.
+    /// Learners per shard in the paired region, if it has so many nodes. As many as `voters`, so that a
+    /// switchover copies nothing.
     pub learners_paired: usize,
-    /// Voters of the catalog, at most. Odd.
+    /// Voters of the catalog, at most; `voters_regional` if it spans regions. Odd.
     pub catalog_voters_max: usize,
     /// Operators that run at the same time, at most.
     pub operators_max: usize,
@@ -88,7 +89,7 @@ impl Default for PlacementConfig {
         Self {
             voters: 3,
             voters_regional: 5,
-            learners_paired: 2,
+            learners_paired: 3,
             catalog_voters_max: 3,
             operators_max: 2_048,
             incoming_max: 4,

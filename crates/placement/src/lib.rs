@@ -27,10 +27,11 @@ pub mod target;
 mod survey;
 mod shard;
 mod rules;
+mod pair;
 mod balance;
 mod merge;
 
-pub use catalog::{CatalogMember, CatalogStep, catalog_voters};
+pub use catalog::{CatalogMember, CatalogRegions, CatalogStep, catalog_voters, catalog_voters_in};
 pub use config::PlacementConfig;
 pub use merge::merge_left;
 pub use operator::{Limit, Plan, Refusal, WhyNot};

@@ -1,4 +1,4 @@
-//! Makes one shard of two small neighbours. Off unless asked for.
+//! Makes one shard of two small neighbours. Off unless asked for, and never in a paired class.
 //!
 //! The right one moves to the nodes of the left one first: one operator does both, so that balance
 //! does not pull them apart again in between, and no other operator touches either meanwhile.
@@ -59,6 +59,9 @@ pub fn merge_left(
     let survey = Survey::new(view, config, now);
     let right = view.entries().get(&shard_id)?;
     let left = view.entries().values().find(|left| are_neighbours(left, right))?;
+    if is_paired(&survey, right) {
+        return Some(Err(WhyNot::Paired));
+    }
     let is_busy = |operator: &Operator| {
         operator.shards().any(|one| [left.status.shard_id, shard_id].contains(&one))
     };
@@ -84,6 +87,10 @@ fn are_neighbours(left: &ShardEntry, right: &ShardEntry) -> bool {
         && left.status.epoch.incarnation == right.status.epoch.incarnation
 }
 
+fn is_paired(survey: &Survey<'_>, entry: &ShardEntry) -> bool {
+    survey.wants.get(&entry.status.class).is_some_and(|want| want.is_paired)
+}
+
 /// Small enough to be merged with another one that is, and too small for both to be split again.
 fn is_small(survey: &Survey<'_>, entry: &ShardEntry) -> bool {
     let (status, config) = (&entry.status, survey.config);
@@ -92,6 +99,7 @@ fn is_small(survey: &Survey<'_>, entry: &ShardEntry) -> bool {
     status.bytes < bytes_max
         && status.load < load_max
         && status.anchors < config.split_anchors / 2
+        && !is_paired(survey, entry)
         && status.leader.is_some()
         && status.rest_until <= survey.now
         && explain(survey, entry).is_none()

@@ -60,6 +60,8 @@ pub enum WhyNot {
     Resting,
     /// Elsewhere something is mended, which comes first.
     Recovering,
+    /// Shards of a paired class do not merge: a failover could find half of a merge in the pair.
+    Paired,
 }
 
 /// Something that was not done.
@@ -114,6 +116,7 @@ impl WhyNot {
             Self::Settling => "settling",
             Self::Resting => "resting",
             Self::Recovering => "recovering",
+            Self::Paired => "paired",
         }
     }
 
@@ -139,6 +142,7 @@ impl WhyNot {
             Self::NoLeaderTarget => "bring back a node that may lead",
             Self::Hysteresis => "nothing: it is balanced well enough",
             Self::PreferredZone => "nothing, or name other zones in placement.leader_zones",
+            Self::Paired => "nothing: small shards cost little",
         }
     }
 }
@@ -160,6 +164,7 @@ impl fmt::Display for WhyNot {
                 write!(f, "limit of {limit} reached")
             }
             Self::CatchingUp(node_id) => write!(f, "{node_id} catching up"),
+            Self::Paired => f.write_str("shards of a paired region do not merge"),
             Self::QuorumLost
             | Self::NoLeader
             | Self::OperatorInFlight

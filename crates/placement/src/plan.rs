@@ -88,9 +88,9 @@ fn scan<'a>(survey: &Survey<'a>, seed: u64) -> Scan<'a> {
             Look { need, blocked: Some(why), .. } => {
                 refuse(&mut scan.plan, survey.config, *shard_id, need, why);
             }
-            Look { need: Some(reason), live_voters, leader_shed, .. } => {
+            Look { need: Some(reason), urgency, live_voters, leader_shed, .. } => {
                 let need = Need { reason, leader_shed };
-                scan.needs.entry((rank(reason), live_voters)).or_default().push((entry, need));
+                scan.needs.entry((urgency, live_voters)).or_default().push((entry, need));
             }
             Look { need: None, .. } => {
                 if let Some(why) = scan.candidates.consider(survey, entry) {
@@ -129,10 +129,31 @@ fn serve(survey: &Survey<'_>, entry: &ShardEntry, need: Need) -> Result<Operator
     }
 }
 
-/// What a shard needs beside what nothing can be done about: a pair region that stays away must not
-/// keep the home from healing itself, nor a leader that no other voter can relieve. A dead replica that
-/// only waits for its turn comes before what is less urgent. `why` is why its first need is not served.
+/// What is done for a shard whose first need is not served, because of `why`. The home and the pair do
+/// not hold each other up, except that a voter that waits for its turn comes before the learners.
 fn serve_next(
+    survey: &Survey<'_>,
+    entry: &ShardEntry,
+    need: Need,
+    why: WhyNot,
+) -> Result<Operator, WhyNot> {
+    let shard = Shard::new(survey, entry).ok_or(why)?;
+    let serve_other = |reason: Option<Reason>| {
+        let operator = shard.serve(reason?).ok()?;
+        survey.check_limits(&operator, entry).ok().map(|()| operator)
+    };
+    let learner_need = shard.learner_need();
+    if learner_need == Some(need.reason) {
+        return serve_other(shard.need_but_for(&[])).ok_or(why);
+    }
+    serve_next_at_home(survey, entry, need, why)
+        .or_else(|why| serve_other(learner_need.filter(|_| why.is_hopeless())).ok_or(why))
+}
+
+/// What a shard needs beside what nothing can be done about: a dead replica that no node can replace must
+/// not keep it from healing, nor a leader that no other voter can relieve. A dead replica that only waits
+/// for its turn comes before what is less urgent.
+fn serve_next_at_home(
     survey: &Survey<'_>,
     entry: &ShardEntry,
     need: Need,

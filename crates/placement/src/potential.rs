@@ -13,7 +13,7 @@ use crate::{ClusterView, PlacementConfig};
 /// it smaller as long as no node changes, so none undoes another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Potential {
-    /// Replicas outside their class's residency set.
+    /// Replicas outside their class's residency set, and voters where it keeps its learners.
     pub outside: u64,
     /// Unfinished joint changes.
     pub unfinished: u64,
@@ -107,6 +107,7 @@ impl Potential {
             let is_lost = site.is_dead || replica.is_lost || site.is_leaving;
             let is_good = match replica.role {
                 ReplicaRole::Voter => {
+                    self.outside += u64::from(!outside(&want.learner_regions));
                     let is_placed = !want.voter_regions.as_deref().is_some_and(outside);
                     voters += usize::from(is_placed && !is_lost);
                     is_placed && !is_lost
@@ -129,8 +130,8 @@ impl Potential {
         self.lacking += count(want.learners.saturating_sub(learners));
         self.extra += count(voters.saturating_sub(want.voters));
         self.extra += count(learners.saturating_sub(want.learners));
-        let crowding = |role, least: u64| survey.crowding(&shard.slots(role)).saturating_sub(least);
-        self.crowding += crowding(ReplicaRole::Voter, want.voters_crowding);
-        self.crowding += crowding(ReplicaRole::Learner, want.learners_crowding);
+        let crowding = |slots: &[u32], least: u64| survey.crowding(slots).saturating_sub(least);
+        self.crowding += crowding(&shard.slots(ReplicaRole::Voter), want.voters_crowding);
+        self.crowding += crowding(&shard.pair_learners(), want.learners_crowding);
     }
 }

@@ -9,6 +9,7 @@ impl Shard<'_> {
     /// The operator that serves a need, or why there is none.
     pub(crate) fn serve(&self, need: Reason) -> Result<Operator, WhyNot> {
         match need {
+            Reason::MisplacedVoter(_) if self.is_switching_over() => self.switch_over(need),
             Reason::Residency(node_id) | Reason::MisplacedVoter(node_id) => {
                 self.leave(node_id, need)
             }
@@ -20,7 +21,7 @@ impl Shard<'_> {
             }
             Reason::LeaderRegion | Reason::LeaderZone => self.return_leader(need),
             Reason::MissingVoter => self.add_voters(need),
-            Reason::MissingLearner => self.add_learner(need),
+            Reason::MissingLearner => self.add_learners(need),
             // A lost voter counts against a quorum and never for one: without it the others need
             // no more votes than before. Its place, on the same node too, is free then.
             Reason::LostReplica(node_id)
@@ -49,9 +50,13 @@ impl Shard<'_> {
         }
     }
 
-    /// Rebuilds a lost replica elsewhere, if those that live have room for all that was lost.
+    /// Rebuilds a lost replica elsewhere, if those that live have room for all that was lost. A shard
+    /// that spans regions does not depend on the room in one of them.
     fn repair(&self, node_id: NodeId, reason: Reason) -> Result<Operator, WhyNot> {
         let operator = self.leave(node_id, reason);
+        if self.want.is_spanned {
+            return operator;
+        }
         let needs_room = operator.as_ref().map_or(true, |one| one.newcomers().next().is_some());
         if let Some(slot) = self.survey.view.slot(node_id).filter(|_| needs_room) {
             self.survey.check_room_to_repair(slot)?;
@@ -161,17 +166,13 @@ impl Shard<'_> {
         Ok(self.operator(steps, reason))
     }
 
-    fn add_learner(&self, reason: Reason) -> Result<Operator, WhyNot> {
-        let target = self.choose(ReplicaRole::Learner, &self.slots(ReplicaRole::Learner))?;
-        let node_id = self.survey.sites[target as usize].node_id;
-        let steps = vec![Step::AddLearner(node_id), Step::WaitCaughtUp(node_id)];
-        Ok(self.operator(steps, reason))
-    }
-
     /// Moves a replica to where it shares less, and never to where it shares as much.
     fn spread(&self, node_id: NodeId, reason: Reason) -> Result<Operator, WhyNot> {
         let role = self.role_on(node_id).ok_or(WhyNot::OperatorInFlight)?;
-        let before = self.slots(role);
+        let before = match role {
+            ReplicaRole::Voter => self.slots(role),
+            ReplicaRole::Learner => self.pair_learners(),
+        };
         let mut keep = before.clone();
         keep.retain(|slot| self.survey.sites[*slot as usize].node_id != node_id);
         let target = self.choose(role, &keep)?;
@@ -195,17 +196,6 @@ impl Shard<'_> {
     pub(crate) fn role_on(&self, node_id: NodeId) -> Option<ReplicaRole> {
         let replicas = self.entry.status.replicas.iter();
         replicas.filter(|replica| replica.node_id == node_id).map(|replica| replica.role).next()
-    }
-
-    fn is_wanted_learner(&self, node_id: NodeId) -> bool {
-        let slot = self.survey.view.slot(node_id);
-        let region = slot.map(|slot| self.survey.sites[slot as usize].region);
-        let learners = self.slots(ReplicaRole::Learner);
-        let in_pair = learners.iter().filter(|slot| {
-            self.want.learner_regions.contains(&self.survey.sites[**slot as usize].region)
-        });
-        region.is_some_and(|region| self.want.learner_regions.contains(&region))
-            && in_pair.count() <= self.want.learners
     }
 }
 
@@ -298,6 +288,18 @@ mod tests {
             "s1 c1 n1* n2 n4 n5 n6",
             expect![[r#"
                 s1 not: n6 is dead: region lost
+            "#]],
+        );
+    }
+
+    #[test]
+    fn a_spanned_shard_is_rebuilt_in_its_other_regions_and_nowhere_else() {
+        check(
+            "n1 north/a\nn2 north/b\nn3 north/c\nn4 south/a\nn5 south/b\nn6 west/a down\nn7 east/a\n\
+             c1 spanned home=north within=north,south,west",
+            "s1 c1 n1* n2 n4 n5 n6",
+            expect![[r#"
+                s1@1.1.1 add n3, wait n3, voters +n3 -n6, remove n6: n6 is dead
             "#]],
         );
     }

@@ -2,6 +2,7 @@
 
 use anchorhold_model::{NodeId, ReplicaRole};
 
+use crate::plan::rank;
 use crate::survey::{Choice, Site, Survey, Want};
 use crate::view::{ReplicaStatus, ShardEntry};
 use crate::{Operator, Reason, Step, WhyNot};
@@ -21,6 +22,8 @@ pub(crate) struct Shard<'a> {
 pub(crate) struct Look {
     /// What it needs most; `None` if it is as it should be.
     pub(crate) need: Option<Reason>,
+    /// The need's place in the order of urgency.
+    pub(crate) urgency: u8,
     /// Why nothing can be done for it, whatever it needs.
     pub(crate) blocked: Option<WhyNot>,
     pub(crate) live_voters: usize,
@@ -33,13 +36,16 @@ pub(crate) struct Look {
 struct Count {
     voters: usize,
     live: usize,
-    learners: usize,
     slots: [u32; VOTERS_MAX],
     outside: Option<(bool, NodeId)>,
     dead: Option<NodeId>,
     lost: Option<NodeId>,
     leaving: Option<NodeId>,
     misplaced: Option<NodeId>,
+    /// A voter in the region where the class keeps its learners.
+    unswitched: Option<NodeId>,
+    /// What the learners in the pair need. They count in none of the other needs.
+    learner_need: Option<Reason>,
     stray: Option<NodeId>,
     silent: Option<NodeId>,
     /// Why the leader should leave its node.
@@ -58,7 +64,7 @@ impl<'a> Shard<'a> {
     }
 
     fn count(&self) -> Count {
-        let mut count = Count::default();
+        let mut count = Count { learner_need: self.learner_need(), ..Count::default() };
         for (replica, slot) in self.entry.status.replicas.iter().zip(&self.entry.slots) {
             let site = &self.survey.sites[*slot as usize];
             let node_id = replica.node_id;
@@ -68,7 +74,11 @@ impl<'a> Shard<'a> {
                 let key = (is_live(replica, site), node_id);
                 count.outside = Some(count.outside.map_or(key, |other| other.min(key)));
             }
-            if site.is_dead {
+            if self.is_pair_learner(replica, site) {
+                if site.is_silent {
+                    lowest(&mut count.silent, node_id);
+                }
+            } else if site.is_dead {
                 lowest(&mut count.dead, node_id);
             } else if replica.is_lost {
                 lowest(&mut count.lost, node_id);
@@ -91,6 +101,9 @@ impl<'a> Shard<'a> {
                     if self.want.voter_regions.as_deref().is_some_and(outside) {
                         lowest(&mut count.misplaced, node_id);
                     }
+                    if !outside(&self.want.learner_regions) {
+                        lowest(&mut count.unswitched, node_id);
+                    }
                     if let Some(free) = count.slots.get_mut(count.voters) {
                         *free = *slot;
                     }
@@ -100,8 +113,6 @@ impl<'a> Shard<'a> {
                 ReplicaRole::Learner => {
                     if outside(&self.want.learner_regions) {
                         lowest(&mut count.stray, node_id);
-                    } else {
-                        count.learners += 1;
                     }
                 }
             }
@@ -125,7 +136,13 @@ impl<'a> Shard<'a> {
         } else {
             None
         };
-        Look { need, blocked, live_voters: count.live, leader_shed: count.leader_shed }
+        // A dead learner must not take the turn of another shard's missing voter.
+        let urgency = match need {
+            Some(_) if need == count.learner_need => rank(Reason::MissingLearner),
+            Some(need) => rank(need),
+            None => u8::MAX,
+        };
+        Look { need, urgency, blocked, live_voters: count.live, leader_shed: count.leader_shed }
     }
 
     fn need(&self, count: &Count) -> Option<Reason> {
@@ -135,6 +152,10 @@ impl<'a> Shard<'a> {
         }
         if status.is_joint {
             return Some(Reason::UnfinishedJoint);
+        }
+        // Before repairs: they would delete the replicas that a switchover only gives another role.
+        if let Some(node_id) = count.unswitched {
+            return Some(Reason::MisplacedVoter(node_id));
         }
         if let Some(node_id) = count.dead {
             return Some(Reason::DeadReplica(node_id));
@@ -157,23 +178,15 @@ impl<'a> Shard<'a> {
         if let Some(node_id) = count.stray {
             return Some(Reason::ExtraLearner(node_id));
         }
-        if want.voters < count.voters {
-            return self.most_dispensable(ReplicaRole::Voter).map(Reason::ExtraVoter);
-        }
-        if count.learners < want.learners {
-            return Some(Reason::MissingLearner);
-        }
-        if want.learners < count.learners {
-            return self.most_dispensable(ReplicaRole::Learner).map(Reason::ExtraLearner);
-        }
         let voters = count.slots.get(..count.voters).unwrap_or_default();
-        if want.voters_crowding < self.survey.crowding(voters) {
-            return self.most_dispensable(ReplicaRole::Voter).map(Reason::Diversity);
+        if want.voters < count.voters {
+            return self.most_dispensable(voters).map(Reason::ExtraVoter);
         }
-        if 0 < want.learners
-            && want.learners_crowding < self.survey.crowding(&self.slots(ReplicaRole::Learner))
-        {
-            return self.most_dispensable(ReplicaRole::Learner).map(Reason::Diversity);
+        if let Some(reason) = count.learner_need {
+            return Some(reason);
+        }
+        if want.voters_crowding < self.survey.crowding(voters) {
+            return self.most_dispensable(voters).map(Reason::Diversity);
         }
         if let Some(reason) = self.split_need() {
             return Some(reason);
@@ -209,17 +222,21 @@ impl<'a> Shard<'a> {
     }
 
     /// What speaks against a node as the leader: the less, the better.
-    fn reluctance(&self, site: &Site) -> (usize, u64, u64) {
+    pub(crate) fn reluctance(&self, site: &Site) -> (usize, u64, u64) {
         let zone = &self.survey.zones[usize::from(site.zone)];
         (self.want.remoteness(site), zone.strain(), site.strain())
     }
 
-    /// What it needs most if its replicas on these dead nodes are left as they are.
+    /// What it needs most if its learners in the pair, and its replicas on these dead nodes, are left as
+    /// they are.
     pub(crate) fn need_but_for(&self, left: &[NodeId]) -> Option<Reason> {
         let replicas = self.entry.status.replicas.iter().zip(&self.entry.slots);
-        let dead = replicas.filter(|(_, slot)| self.survey.sites[**slot as usize].is_dead);
+        let dead = replicas.filter(|(replica, slot)| {
+            let site = &self.survey.sites[**slot as usize];
+            site.is_dead && !self.is_pair_learner(replica, site)
+        });
         let dead = dead.map(|(replica, _)| replica.node_id).filter(|node| !left.contains(node));
-        self.need(&Count { dead: dead.min(), ..self.count() })
+        self.need(&Count { dead: dead.min(), learner_need: None, ..self.count() })
     }
 
     /// What it needs most if its leader stays where it is.
@@ -253,10 +270,8 @@ impl<'a> Shard<'a> {
 
     /// The replica that can best be done without: one that is away first, then the one that leaves
     /// the others least crowded, then the one on the fullest node.
-    fn most_dispensable(&self, role: ReplicaRole) -> Option<NodeId> {
-        let slots = self.slots(role);
-        let replicas = self.entry.status.replicas.iter().zip(&self.entry.slots);
-        let best = replicas.filter(|(replica, _)| replica.role == role).min_by_key(|(_, slot)| {
+    pub(crate) fn most_dispensable(&self, slots: &[u32]) -> Option<NodeId> {
+        let best = slots.iter().min_by_key(|slot| {
             let others: Vec<u32> = slots.iter().copied().filter(|other| other != *slot).collect();
             let site = &self.survey.sites[**slot as usize];
             let fullness = std::cmp::Reverse(site.fullness());
@@ -267,7 +282,7 @@ impl<'a> Shard<'a> {
                 site.node_id,
             )
         });
-        best.map(|(replica, _)| replica.node_id)
+        best.map(|slot| self.survey.sites[*slot as usize].node_id)
     }
 
     /// The voter that should lead instead, `without` being out of the question.
@@ -485,6 +500,6 @@ impl<'a> Shard<'a> {
     }
 }
 
-fn is_live(replica: &ReplicaStatus, site: &Site) -> bool {
+pub(crate) fn is_live(replica: &ReplicaStatus, site: &Site) -> bool {
     replica.is_live && !site.is_dead && !site.is_silent
 }

@@ -135,10 +135,10 @@ struct Look<'a> {
 
 impl Look<'_> {
     fn standings(&self) -> Vec<Standing> {
-        let nodes = (0..).zip(self.shard.survey.view.nodes());
-        let nodes = nodes.filter(|(_, (node, _))| node.state != NodeState::Removed);
+        let nodes = self.shard.survey.view.node_entries().iter().map(|entry| &entry.status);
+        let nodes = (0..).zip(nodes).filter(|(_, node)| node.state != NodeState::Removed);
         let mut standings: Vec<Standing> = nodes
-            .map(|(slot, (node, _))| {
+            .map(|(slot, node)| {
                 let mut replicas = self.shard.entry.status.replicas.iter();
                 let role = replicas.find(|replica| replica.node_id == node.node_id);
                 let role = role.map(|replica| replica.role);
@@ -167,6 +167,8 @@ impl Look<'_> {
         let survey = self.shard.survey;
         let site = &survey.sites[slot as usize];
         let need = self.need.filter(|need| loser(*need) == Some(site.node_id));
+        // A switchover takes a vote away, and leaves the replica.
+        let need = need.filter(|_| !self.shard.is_switching_over());
         let is_dead = site.is_dead.then_some(Reason::DeadReplica(site.node_id));
         let is_leaving = site.is_leaving.then_some(Reason::Decommission(site.node_id));
         let news = self.news(site.node_id, true);
@@ -467,13 +469,14 @@ mod tests {
     fn learners_are_explained_in_the_pair_region() {
         check(
             "n1 north/a\nn2 north/b\nn3 north/c\nn4 south/a\nn5 south/b\nn6 south/b\n\
-             c1 paired home=north pair=south\ns1 c1 n1* n2 n3 l4 l5",
+             n7 south/c\nc1 paired home=north pair=south\ns1 c1 n1* n2 n3 l4 l5 l7",
             expect![[r#"
                 n1: holds the only one in its zone; leads
                 n2: holds the only one in its zone; does not lead: nothing would be gained
                 n3: holds the only one in its zone; does not lead: nothing would be gained
                 n4: holds the only one in its zone
                 n5: holds the only one in its zone
+                n7: holds the only one in its zone
                 n6: could stand in for n5, where nothing would be gained
             "#]],
         );

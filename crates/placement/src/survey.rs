@@ -23,6 +23,8 @@ pub(crate) struct Site {
     pub(crate) region: u16,
     /// Its replicas are lost.
     pub(crate) is_dead: bool,
+    /// It is dead and never comes back.
+    pub(crate) is_removed: bool,
     /// It is silent, but its timer runs.
     pub(crate) is_silent: bool,
     /// Its replicas must go elsewhere.
@@ -60,8 +62,13 @@ pub(crate) struct Want {
     pub(crate) voters: usize,
     /// `None`: anywhere.
     pub(crate) voter_regions: Option<Vec<u16>>,
+    /// Whether the voters of a dead region are rebuilt in the others.
+    pub(crate) is_spanned: bool,
+    pub(crate) is_paired: bool,
     pub(crate) learners: usize,
     pub(crate) learner_regions: Vec<u16>,
+    /// Open nodes in those regions.
+    pub(crate) learner_nodes_open: usize,
     pub(crate) residency: Option<Vec<u16>>,
     pub(crate) leader_region: Option<u16>,
     /// Zones of that region that should lead, the best first.
@@ -184,6 +191,23 @@ impl<'a> Survey<'a> {
         let zone = &mut self.zones[usize::from(site.zone)];
         zone.open_nodes -= u64::from(site.is_open);
         (site.is_leaving, site.is_open) = (!site.is_dead, false);
+        let mut wants = std::mem::take(&mut self.wants);
+        wants.values_mut().filter(|want| want.is_paired).for_each(|want| self.fit_learners(want));
+        self.wants = wants;
+    }
+
+    /// The nodes of some regions that are neither removed nor leaving. Dead ones count: they may return.
+    pub(crate) fn staying_nodes(&self, regions: &[u16]) -> impl Iterator<Item = &Site> {
+        let stays = |site: &&Site| !site.is_removed && !site.is_leaving;
+        self.sites.iter().filter(stays).filter(|site| regions.contains(&site.region))
+    }
+
+    /// Wants no more learners than the pair has nodes, but one at least: decommissioning must not
+    /// delete the last copy.
+    fn fit_learners(&self, want: &mut Want) {
+        let nodes = || self.staying_nodes(&want.learner_regions);
+        want.learners = nodes().count().max(1).min(self.config.learners_paired);
+        want.learner_nodes_open = nodes().filter(|site| site.is_open).count();
     }
 
     fn want(&self, class: &ClassView, regions: &[&str], zones: &[(&str, &str)]) -> Want {
@@ -194,8 +218,11 @@ impl<'a> Survey<'a> {
         let mut want = Want {
             voters: self.config.voters,
             voter_regions: home,
+            is_spanned: false,
+            is_paired: false,
             learners: 0,
             learner_regions: Vec::new(),
+            learner_nodes_open: 0,
             residency: None,
             leader_region,
             leader_zones: class.leader_zones.iter().filter_map(zone).map(small).collect(),
@@ -205,14 +232,16 @@ impl<'a> Survey<'a> {
         match &class.kind {
             ClassKind::Zonal => {}
             ClassKind::Paired { pair, witness: _ } => {
-                want.learners = self.config.learners_paired;
+                want.is_paired = true;
                 want.learner_regions = place(pair).into_iter().collect();
+                self.fit_learners(&mut want);
             }
             ClassKind::Regional => {
                 want.voters = self.config.voters_regional;
                 want.voter_regions = None;
             }
             ClassKind::Spanned { regions } => {
+                want.is_spanned = true;
                 want.voters = self.config.voters_regional;
                 want.voter_regions = Some(regions.iter().filter_map(|name| place(name)).collect());
             }
@@ -371,7 +400,7 @@ impl<'a> Survey<'a> {
         if matches!(op.reason, Reason::Diversity(_)) {
             incoming_max = incoming_max.min(self.config.spread_incoming_max);
         }
-        for (node_id, work) in influence(op, entry.status.leader) {
+        for (node_id, work) in influence(op, &entry.status) {
             let Some(slot) = self.view.slot(node_id) else { continue };
             let tally = self.sites[slot as usize].tally;
             let over = |work: usize, done: usize, max: usize| 0 < work && max <= done;
@@ -396,7 +425,7 @@ impl<'a> Survey<'a> {
         let share = Share::of(&entry.status, self.config);
         self.hold(&Goal::of(&entry.status, &[]), share, false);
         self.hold(&Goal::of(&entry.status, &operator.steps), share, true);
-        for (node_id, work) in influence(operator, entry.status.leader) {
+        for (node_id, work) in influence(operator, &entry.status) {
             let Some(slot) = self.view.slot(node_id) else { continue };
             let slot = slot as usize;
             self.close(slot);
@@ -507,6 +536,7 @@ fn site(status: &NodeStatus, tally: Tally, (zone, region): (usize, usize)) -> Si
         zone: small(zone),
         region: small(region),
         is_dead,
+        is_removed: status.state == NodeState::Removed,
         is_silent,
         is_leaving,
         sheds_leaders: sheds,

@@ -72,7 +72,7 @@ pub(crate) fn any_nodes() -> impl Strategy<Value = Vec<NodeView>> {
 
 /// Reads a view: nodes `n3 north/c down disk=almost slow capacity=100 load=500 avoids=n6`, later lines on
 /// the same node change it; classes `c1 zonal|regional home=north leaders=b,a`, `paired … pair=south`,
-/// `pinned … within=north,east`; shards `s1 c1 n1* n2 l3 size=50 anchors=9 load=7 busy=6 changed=5
+/// `pinned|spanned … within=north,east`; shards `s1 c1 n1* n2 l3 size=50 anchors=9 load=7 busy=6 changed=5
 /// led=4 joint lag2=500 range=0..5`, `*` the leader and `l` learners; `flight s1 add n6` and `flight s1 split`
 /// operators in flight.
 /// Sizes and capacities are in MiB, capacity 1,000 and 10,000 requests per second unless said.
@@ -94,7 +94,7 @@ pub(crate) fn view_of(text: &str, config: &PlacementConfig) -> ClusterView {
                     shard_id,
                     epoch: Epoch::FIRST,
                     steps: vec![step],
-                    reason: Reason::MissingLearner,
+                    reason: Reason::MissingVoter,
                     live_voters: 3,
                 };
                 view.start(operator);
@@ -164,14 +164,13 @@ fn read_class(words: &[&str]) -> ClassView {
         let found = words.iter().filter_map(|word| word.split_once('='));
         found.filter(|(name, _)| *name == key).map(|(_, value)| value.to_owned()).next()
     };
+    let within = || value("within").unwrap().split(',').map(str::to_owned).collect();
     let kind = match words[1] {
         "zonal" => ClassKind::Zonal,
         "regional" => ClassKind::Regional,
         "paired" => ClassKind::Paired { pair: value("pair").unwrap(), witness: None },
-        "pinned" => {
-            let within = value("within").unwrap();
-            ClassKind::Pinned { residency: within.split(',').map(str::to_owned).collect() }
-        }
+        "pinned" => ClassKind::Pinned { residency: within() },
+        "spanned" => ClassKind::Spanned { regions: within() },
         other => panic!("unknown class {other:?}"),
     };
     let class_id = ClassId(u32::try_from(number(words[0])).unwrap());

@@ -15,7 +15,11 @@ use anchorhold_model::{
     ClassId, Epoch, KeyRange, NodeId, ReplicaId, ReplicaRole, ShardId, Timestamp,
 };
 
-use crate::{Operator, PlacementConfig, Step};
+use crate::{Operator, PlacementConfig, Reason, Step};
+
+/// The learners of a shard with fewer bytes are built outside the nodes' limits of incoming and outgoing
+/// replicas: such a copy is over long before the next plan. 64 of them are as much as 4 full shards.
+pub(crate) const SMALL_SHARD_BYTES: u64 = 4 << 20;
 
 /// How full a node's disk is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -329,14 +333,13 @@ impl ClusterView {
             return;
         };
         let goal = Goal::of(&entry.status, &operator.steps);
-        let operator = operator.clone();
-        let source = entry.status.leader;
+        let work = influence(operator, &entry.status);
         for (node_id, _) in &goal.replicas {
             let leads = goal.leader == Some(*node_id);
             let slot = self.slot_of(*node_id);
             self.nodes[slot as usize].tally.hold(share, leads, is_in);
         }
-        for (node_id, moves) in influence(&operator, source) {
+        for (node_id, moves) in work {
             let slot = self.slot_of(node_id);
             self.nodes[slot as usize].tally.work(moves, is_in);
         }
@@ -370,7 +373,11 @@ pub(crate) struct Work {
 }
 
 /// What an operator occupies, node by node; a node may come more than once.
-pub(crate) fn influence(operator: &Operator, leader: Option<NodeId>) -> Vec<(NodeId, Work)> {
+pub(crate) fn influence(operator: &Operator, status: &ShardStatus) -> Vec<(NodeId, Work)> {
+    if operator.reason == Reason::MissingLearner && status.bytes < SMALL_SHARD_BYTES {
+        return Vec::new();
+    }
+    let leader = status.leader;
     let mut all = Vec::new();
     all.extend(operator.added().map(|to| (to, Work { incoming: 1, ..Work::default() })));
     if let Some(from) = leader.filter(|_| !all.is_empty()) {

@@ -1,5 +1,5 @@
-//! The catalog's own members: every node follows the catalog, up to three of them vote, spread over
-//! zones. Driven by the catalog's leader.
+//! The catalog's own members: every node follows the catalog, and a few vote, in the regions and zones
+//! that `placement` chooses. Driven by the catalog's leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use anchorhold_model::catalog::{CatalogState, NodeRecord, NodeState};
 use anchorhold_model::{NodeId, ReplicaId};
-use anchorhold_placement::{CatalogMember, CatalogStep, NodeView, PlacementConfig, catalog_voters};
+use anchorhold_placement::{
+    CatalogMember, CatalogRegions, CatalogStep, NodeView, PlacementConfig, catalog_voters_in,
+};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::format::types::PeerNode;
 use crate::host::Host;
+use crate::host::membership::is_close;
 use crate::replica::Replica;
 
 /// How often the members are compared with the nodes.
@@ -25,6 +28,10 @@ pub(crate) async fn keep(host: Host) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let replica = host.catalog_replica();
+        // openraft lets a leader that was demoted to a learner go on leading.
+        if replica.is_leader() && !replica.voter_nodes().contains(&host.identity().node_id) {
+            host.hand_over_catalog(|_| true).await;
+        }
         if replica.is_leader() {
             let step = tokio::time::timeout(CHANGE_TIMEOUT, one_step(&host, &replica)).await;
             if step.is_err() {
@@ -52,7 +59,16 @@ async fn one_step(host: &Host, replica: &Arc<Replica>) {
     let id_of = |node: &NodeId| ids.get(node).map(|id| id.0);
     let voting: BTreeSet<NodeId> =
         ids.iter().filter(|(_, id)| voters.contains(&id.0)).map(|(node, _)| *node).collect();
-    let nodes = members_to_be(&catalog, &voting);
+    let regions = CatalogRegions::of(&catalog, &PlacementConfig::default());
+    let mut nodes = members_to_be(&catalog, &voting);
+    if regions != CatalogRegions::Anywhere {
+        // A majority of the votes may move at once, and the catalog learns of a region's death seconds
+        // late: a joint change that needs a dead region would never end.
+        for node in nodes.iter_mut().filter(|node| node.node_id != host.identity().node_id) {
+            node.is_steady &= host.fitness().other(node.node_id).is_some()
+                && id_of(&node.node_id).is_some_and(|id| is_close(replica, id));
+        }
+    }
     // A learner that has nothing yet would hold the quorum back.
     let following: BTreeSet<u64> = metrics
         .replication
@@ -73,7 +89,20 @@ async fn one_step(host: &Host, replica: &Arc<Replica>) {
             is_caught_up: id.0 == own || following.contains(&id.0),
         })
         .collect();
-    match catalog_voters(&nodes, &members, &lost, &PlacementConfig::default()) {
+    let step = catalog_voters_in(&regions, &nodes, &members, &lost, &PlacementConfig::default());
+    take(host, replica, &ids, step).await;
+}
+
+/// Carries a step out; `ids` are the members' replicas by node.
+async fn take(
+    host: &Host,
+    replica: &Replica,
+    ids: &BTreeMap<NodeId, ReplicaId>,
+    step: Option<CatalogStep>,
+) {
+    let raft = replica.raft();
+    let id_of = |node: &NodeId| ids.get(node).map(|id| id.0);
+    match step {
         Some(CatalogStep::AddLearner(node)) => {
             let peer = PeerNode { node_id: node.0 };
             let result = raft.add_learner(host.told().id_of(node).0, peer, false).await;

@@ -65,11 +65,10 @@ fn a_cluster_that_is_as_it_should_be_gets_no_plan() {
     );
     check(
         TWO_REGIONS,
-        "s1 c2 n1* n2 n3 l4 l5",
+        "s1 c2 n1* n2 n3 l4 l5 l6",
         expect![[r#"
-        s1 not: n1 holds more than others: hysteresis
-        s1 not: n1 leads more than others: hysteresis
-    "#]],
+            s1 not: n1 leads more than others: hysteresis
+        "#]],
     );
 }
 
@@ -166,7 +165,7 @@ fn of_dead_replicas_only_those_that_nothing_can_be_done_about_are_passed_over() 
         ),
         expect![[r#"
             s2 not: operator in flight
-            s1 not: n1 is dead: limit of incoming reached
+            s1 not: n5 is dead: limit of incoming reached
         "#]],
     );
 }
@@ -487,13 +486,13 @@ fn voters_and_learners_that_nobody_wants_go() {
 }
 
 #[test]
-fn a_paired_class_has_learners_in_two_zones_of_the_pair() {
+fn a_paired_class_has_a_learner_in_each_zone_of_the_pair() {
     check(
         TWO_REGIONS,
-        "s1 c2 n1* n2 n3\ns2 c2 n1* n2 n3 l4 l5 l6",
+        "n7 south/a\ns1 c2 n1* n2 n3\ns2 c2 n1* n2 n3 l4 l5 l6 l7",
         expect![[r#"
+            s1@1.1.1 add n4, wait n4, add n5, wait n5, add n6, wait n6: too few learners
             s2@1.1.1 remove n4: learner n4 is one too many
-            s1@1.1.1 add n4, wait n4: too few learners
         "#]],
     );
 }

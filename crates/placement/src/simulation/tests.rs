@@ -9,6 +9,7 @@
 //! old epoch is dropped. P10: steps may be taken twice.
 
 mod leader_zones;
+mod regions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,11 +20,10 @@ use proptest::prelude::*;
 
 use super::{Event, Layout, Pace, Simulation};
 use crate::lifecycle::LifecycleConfig;
-use crate::plan::rank;
 use crate::shard::Shard;
 use crate::survey::Survey;
 use crate::testing::{cases, view_of};
-use crate::view::Goal;
+use crate::view::{Goal, SMALL_SHARD_BYTES};
 use crate::{
     ClassView, ClusterView, DiskState, NodeStatus, Operator, PlacementConfig, Reason, ShardNow,
     ShardStatus, Step, Wish, plan, potential, progress,
@@ -93,6 +93,7 @@ fn any_kind(home: u64) -> impl Strategy<Value = ClassKind> {
     prop_oneof![
         Just(ClassKind::Zonal),
         Just(ClassKind::Regional),
+        Just(ClassKind::Spanned { regions: (0..3).map(region_name).collect() }),
         (1_u64..4).prop_map(move |regions| {
             ClassKind::Pinned { residency: (home..home + regions).map(region_name).collect() }
         }),
@@ -132,8 +133,8 @@ struct Trouble {
     faults: Vec<(Fault, u64)>,
 }
 
-fn any_trouble() -> impl Strategy<Value = Trouble> {
-    let fault = prop::sample::select(vec![
+fn any_fault() -> impl Strategy<Value = Fault> {
+    prop::sample::select(vec![
         Fault::Dead,
         Fault::Forgetful,
         Fault::Leaving,
@@ -141,9 +142,12 @@ fn any_trouble() -> impl Strategy<Value = Trouble> {
         Fault::Slow,
         Fault::SlowDisk,
         Fault::AlmostFull,
-    ]);
+    ])
+}
+
+fn any_trouble() -> impl Strategy<Value = Trouble> {
     // The smallest layout has twelve nodes.
-    let faults = prop::collection::vec((fault, 1_u64..13), 1..6);
+    let faults = prop::collection::vec((any_fault(), 1_u64..13), 1..6);
     (any_regions(2..4), any_kinds(), any_kinds(), faults)
         .prop_map(|(layout, before, after, faults)| Trouble { layout, before, after, faults })
 }
@@ -230,7 +234,7 @@ fn check_classes(view: &ClusterView, config: &PlacementConfig) {
         check_regions(view, status);
         let leader = status.leader.and_then(|leader| view.node(leader)).unwrap();
         assert_eq!(Some(&leader.region), class.home.as_ref(), "{status:?} of {class:?}");
-        if class.kind == ClassKind::Regional {
+        if voters == config.voters_regional {
             let regions: BTreeSet<&String> =
                 status.replicas.iter().map(|one| &view.node(one.node_id).unwrap().region).collect();
             assert_eq!(regions.len(), 3, "a region's loss must leave a quorum: {status:?}");
@@ -328,6 +332,10 @@ impl Running {
         self.operators += 1;
         self.splits += usize::from(operator.steps.contains(&Step::Split));
         self.merges += usize::from(operator.merges_into().is_some());
+        let is_small = view.shard(operator.shard_id).unwrap().bytes < SMALL_SHARD_BYTES;
+        if is_small && operator.reason == Reason::MissingLearner {
+            return;
+        }
         for node_id in operator.added() {
             *self.incoming.entry(node_id).or_default() += 1;
         }
@@ -403,7 +411,8 @@ fn allows(class: &ClassView, region: &str) -> bool {
     match &class.kind {
         ClassKind::Zonal => is_home,
         ClassKind::Paired { pair, witness: _ } => is_home || pair == region,
-        ClassKind::Regional | ClassKind::Spanned { .. } => true,
+        ClassKind::Regional => true,
+        ClassKind::Spanned { regions } => regions.contains(region),
         ClassKind::Pinned { residency } => is_home && residency.contains(region),
     }
 }
@@ -615,13 +624,13 @@ proptest! {
         let operators = simulation.plan().operators;
         let needs = operators.iter().filter_map(|operator| {
             let shard = Shard::new(&survey, &view.entries()[&operator.shard_id])?;
-            Some((shard.look().need?, operator.live_voters, operator.shard_id))
+            let look = shard.look();
+            look.need.map(|_| (look.urgency, operator.live_voters, operator.shard_id))
         });
-        let needs: Vec<(Reason, usize, ShardId)> = needs.collect();
+        let needs: Vec<(u8, usize, ShardId)> = needs.collect();
         for (position, one) in needs.iter().enumerate() {
             for later in &needs[position + 1..] {
-                let order = |need: &(Reason, usize, ShardId)| (rank(need.0), need.1, need.2);
-                prop_assert!(order(one) < order(later), "P8: {one:?} {later:?}");
+                prop_assert!(one < later, "P8: {one:?} {later:?}");
             }
         }
     }
@@ -705,7 +714,7 @@ fn replicas_leave_the_regions_that_their_class_comes_to_forbid() {
     let pairs = homes.map(|home| ClassKind::Paired { pair: region_name(home + 1), witness: None });
     let regional = homes.map(|_| ClassKind::Regional);
     let pinned = homes.map(|home| ClassKind::Pinned { residency: [region_name(home)].into() });
-    for (kinds, strays_per_shard) in [(pairs, 2), (regional, 3)] {
+    for (kinds, strays_per_shard) in [(pairs, 3), (regional, 3)] {
         let mut simulation = build(&layout);
         change_kinds(&mut simulation, kinds, Event::Settle);
         set_kinds(&mut simulation, pinned.clone());

@@ -10,7 +10,8 @@ use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
 use anchorhold_placement::headroom::{Risk, ZoneHeadroom, headroom, why_blocked};
 use anchorhold_placement::standing::{Lead, Standing, whereabouts};
 use anchorhold_placement::{
-    ClusterView, PlacementConfig, Refusal, ShardNow, check_target, merge_left, plan, progress,
+    ClusterView, PlacementConfig, Refusal, ShardNow, WhyNot, check_target, merge_left, plan,
+    progress,
 };
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::placement_service_server::PlacementService;
@@ -486,6 +487,10 @@ async fn merge_shard(
         Failure::new(Reason::MergeImpossible, message)
     })?;
     let operator = planned.map_err(|why| {
+        if why == WhyNot::Paired {
+            let message = format!("{shard_id} cannot be merged: {why}");
+            return Failure::new(Reason::MergeImpossible, message);
+        }
         let message = format!("{shard_id} cannot be merged now: {why}; {}", why.remedy());
         Failure::new(Reason::ShardBusy, message)
     })?;

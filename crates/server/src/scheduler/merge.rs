@@ -18,6 +18,7 @@ use std::time::Duration;
 use anchorhold_consensus::{MergeError, Replica};
 use anchorhold_model::catalog::Step;
 use anchorhold_model::{MergeStep, Merged, Merging, RequestId, ShardDescriptor, ShardId};
+use anchorhold_placement::WhyNot;
 use metrics::counter;
 
 use crate::core::Core;
@@ -98,6 +99,12 @@ impl Core {
         let is_missing = || NotMerged::Ever(format!("there is no shard {target}"));
         let neighbour = self.routes.table().of_id(target).cloned().ok_or_else(is_missing)?;
         check_neighbours(&neighbour, &state.descriptor)?;
+        // The merge may have been planned before the region was paired.
+        let catalog = self.catalog();
+        let class = catalog.classes.get(&state.descriptor.class);
+        if class.is_some_and(|class| class.copy_region().is_some()) {
+            return Err(NotMerged::Ever(WhyNot::Paired.to_string()));
+        }
         self.host.may_merge(source).map_err(|why| NotMerged::Yet(why.to_owned()))?;
         let step = MergeStep::Await { merge, source };
         self.ask_target(&neighbour, step, &self.deadline(ATTEMPT_TIMEOUT)).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anchorhold_consensus::Clock;
 use anchorhold_model::catalog::{NodeRecord, NodeState};
-use anchorhold_model::{Epoch, NodeId, Replica, ReplicaId, ShardId, Timestamp};
+use anchorhold_model::{Epoch, NodeId, Replica, ReplicaId, ReplicaRole, ShardId, Timestamp};
 use anchorhold_placement::lifecycle::{
     LifecycleConfig, NodeLife, Observation, is_zone_event, step,
 };
@@ -18,6 +18,8 @@ use crate::scheduler::cluster_status::{ShardSurvey, Survey};
 
 /// Entries that a replica may lack and still count as caught up.
 const LAG_ENTRIES_MAX: u64 = 128;
+/// The same of a learner. No commit waits for it, so in another region it is a round trip behind for good.
+const LEARNER_LAG_ENTRIES_MAX: u64 = 1_000;
 /// A new leader of the catalog listens for this part of a dead node's timer before it counts what
 /// passed under earlier ones: after a blackout some nodes start later than others.
 const LISTENING_PART: u64 = 10;
@@ -332,7 +334,11 @@ fn held_by_node(shards: &[ShardSurvey<'_>]) -> BTreeMap<NodeId, Held> {
         for replica in &shard.descriptor.replicas {
             let held = all.entry(replica.node_id).or_default();
             held.replicas += 1;
-            held.is_behind |= shard.lag_entries(replica).is_some_and(|lag| LAG_ENTRIES_MAX < lag);
+            let lag_max = match replica.role {
+                ReplicaRole::Voter => LAG_ENTRIES_MAX,
+                ReplicaRole::Learner => LEARNER_LAG_ENTRIES_MAX,
+            };
+            held.is_behind |= shard.lag_entries(replica).is_some_and(|lag| lag_max < lag);
         }
     }
     all
@@ -393,6 +399,26 @@ mod tests {
         assert_eq!(observer.look(&found, now), [removed]);
         let seen = observer.seen(&found, &PlacementSettings::default(), 100, now);
         assert_eq!(seen.shards.len(), 20_000);
+    }
+
+    #[test]
+    fn a_learner_may_lag_further_than_a_voter_and_count_as_caught_up() {
+        let is_behind = |role, lag: u64| {
+            let mut found = survey(&[1, 2, 3]);
+            let mut shard = found.catalog.shards[&ShardId(1)].clone();
+            shard.replicas[2].role = role;
+            for (node_id, report) in &mut found.reports {
+                let at = Some(if *node_id == NodeId(3) { 5_000 - lag } else { 5_000 });
+                let held = replica(&shard, node_id.0, *node_id == NodeId(1));
+                let held = ReplicaReport { applied_index: at, last_index: at, ..held };
+                report.replicas.insert(ShardId(1), Arc::new(held));
+            }
+            Arc::make_mut(&mut found.catalog).absorb(&CatalogChange::Shard(shard));
+            held_by_node(&found.shards())[&NodeId(3)].is_behind
+        };
+        assert!(is_behind(ReplicaRole::Voter, 300));
+        assert!(!is_behind(ReplicaRole::Learner, 300));
+        assert!(is_behind(ReplicaRole::Learner, 3_000));
     }
 
     #[test]

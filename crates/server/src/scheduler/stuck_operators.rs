@@ -3,12 +3,16 @@
 //! While an operator is under way, nothing else is done for its shards: one that gets no further
 //! must not keep them from being repaired.
 
-use anchorhold_model::catalog::{CatalogState, NodeState, OperatorRecord, Step};
+use anchorhold_model::catalog::{CatalogState, NodeState, OperatorRecord, Reason, Step};
 use anchorhold_model::{NodeId, ShardDescriptor, ShardId, Timestamp};
 use anchorhold_storage::DiskState;
 
 use crate::report::NodeReport;
 use crate::scheduler::cluster_status::Survey;
+
+/// How long a switchover that copies nothing may take, in milliseconds. It is then planned anew, from the
+/// members, the nodes and the home as they are by then.
+const SWITCHOVER_MS_MAX: u64 = 20_000;
 
 /// Why an operator is given up; `None` if it goes on.
 pub(super) fn why_hopeless(
@@ -25,6 +29,10 @@ pub(super) fn why_hopeless(
     }
     if record.deadline <= now {
         return Some("its time is up".to_owned());
+    }
+    if only_changes_roles(record) && record.start_time.0.saturating_add(SWITCHOVER_MS_MAX) <= now.0
+    {
+        return Some("the switchover makes no progress".to_owned());
     }
     let gets_nothing = |node_id: &NodeId| {
         let state = catalog.nodes.get(node_id).map(|node| node.state);
@@ -46,6 +54,15 @@ pub(super) fn why_hopeless(
     }
     let missing = merge?.missing(survey, catalog)?;
     Some(format!("a merge needs every member, and that on {missing} is away"))
+}
+
+/// Whether an operator moves the votes to another region, and neither adds nor removes a replica.
+fn only_changes_roles(record: &OperatorRecord) -> bool {
+    let operator = &record.operator;
+    let changes_replicas =
+        |step: &Step| matches!(step, Step::AddLearner(_) | Step::RemoveReplica(_));
+    matches!(operator.reason, Reason::MisplacedVoter(_))
+        && !operator.steps.iter().any(changes_replicas)
 }
 
 /// The nodes of a shard's leader and of a replica that its operator could not build in all its time: the
@@ -131,7 +148,7 @@ impl<'a> Merge<'a> {
 mod tests {
     use std::sync::Arc;
 
-    use anchorhold_model::catalog::{CatalogChange, DEFAULT_CLASS, Operator, Reason};
+    use anchorhold_model::catalog::{CatalogChange, DEFAULT_CLASS, Operator};
     use anchorhold_model::{Epoch, Key, KeyRange};
 
     use super::*;
@@ -234,6 +251,18 @@ mod tests {
         // It has begun: what it needs is on its way, and the shard counts on it.
         lead(&mut found, &[1, 2, 3].map(NodeId));
         assert!(!is_given_up(&found, &record, 10));
+    }
+
+    #[test]
+    fn a_switchover_that_copies_nothing_is_given_up_early() {
+        let (found, mut record) = growing();
+        record.deadline = Timestamp(600_000);
+        record.operator.reason = Reason::MisplacedVoter(NodeId(1));
+        assert!(!is_given_up(&found, &record, SWITCHOVER_MS_MAX), "it builds a replica");
+        record.operator.steps =
+            vec![Step::ChangeVoters { add: Vec::new(), remove: vec![NodeId(1)] }];
+        assert!(!is_given_up(&found, &record, SWITCHOVER_MS_MAX - 1));
+        assert!(is_given_up(&found, &record, SWITCHOVER_MS_MAX));
     }
 
     #[test]
