@@ -126,10 +126,15 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             Mutant::VoteNotPersisted => (23, &["election safety"]),
             Mutant::SnapshotHalf => (1, &["state equality"]),
             Mutant::StalenessUnchecked => (0, &["staleness"]),
+            // The simulation has one region; the host tests of `consensus` find these.
+            Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
         }
     };
     for mutant in Mutant::ALL {
         let (first, signs) = expected(*mutant);
+        if signs.is_empty() {
+            continue;
+        }
         let said = find(*mutant, first);
         let is_meant = said.contains("panicked") || signs.iter().any(|sign| said.contains(sign));
         assert!(is_meant, "{}: {said}", mutant.name());

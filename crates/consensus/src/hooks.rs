@@ -68,6 +68,10 @@ mutants! {
     SnapshotHalf "snapshot-half";
     /// A read of bounded staleness is served however stale it is.
     StalenessUnchecked "staleness-unchecked";
+    /// A failover forces a membership in the term that the replica knows already.
+    FailoverKeepsTerm "failover-keeps-term";
+    /// A failover takes the surviving replica with the shortest log.
+    FailoverShortestLog "failover-shortest-log";
 }
 
 impl Mutant {

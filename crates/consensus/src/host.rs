@@ -5,6 +5,8 @@
 mod catalog;
 pub(crate) mod catalog_recovery;
 mod fencing;
+pub(crate) mod failover;
+mod force;
 pub(crate) mod identity_check;
 pub(crate) mod initial_snapshot;
 pub(crate) mod join;

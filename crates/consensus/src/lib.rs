@@ -50,6 +50,7 @@ pub use error::LeaderHint;
 pub use error::{CallError, FailoverError, ProposeError, ReadError};
 pub use health::{FitnessReport, Trouble};
 pub use host::catalog_recovery::node_of_catalog_replica;
+pub use host::failover::{Inspection, TakeoverError};
 pub use host::identity_check::runs_at;
 pub use host::join::{JoinError, Joined, join, join_with_failovers};
 pub use host::membership::{MemberChange, MemberError};

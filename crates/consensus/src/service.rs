@@ -28,7 +28,7 @@ use crate::format::wire::{
     VoteMessage, WireError,
 };
 use crate::host::Host;
-use crate::host::initial_snapshot;
+use crate::host::{failover, initial_snapshot};
 use crate::replica::Replica;
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
@@ -346,6 +346,7 @@ async fn dispatch(
         CallKind::SendSnapshot => {
             serve(&content, |seed| initial_snapshot::answer_send(host, seed)).await
         }
+        CallKind::Failover => serve(&content, |call| failover::answer(host, call)).await,
         CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
         CallKind::Refused => {
             serve(&content, |RefusedCall(node)| ready(host.peers().refuses(node))).await

@@ -367,10 +367,12 @@ pub(crate) enum CallKind {
     SnapshotHeld,
     /// That a replica sends its snapshot to another node.
     SendSnapshot,
+    /// A step of a region failover.
+    Failover,
 }
 
 impl CallKind {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Server,
         Self::Catalog,
         Self::Vitals,
@@ -381,6 +383,7 @@ impl CallKind {
         Self::Leads,
         Self::SnapshotHeld,
         Self::SendSnapshot,
+        Self::Failover,
     ];
 
     pub(crate) fn number(self) -> u32 {
@@ -395,6 +398,7 @@ impl CallKind {
             Self::Leads => 8,
             Self::SnapshotHeld => 9,
             Self::SendSnapshot => 10,
+            Self::Failover => 11,
         }
     }
 

@@ -231,6 +231,11 @@ impl Epoch {
     /// The epoch of a shard that was just founded.
     pub const FIRST: Self = Self { incarnation: 1, version: 1, conf_version: 1 };
 
+    /// Whether the shard has the bounds and the members that it was created with.
+    pub fn is_founding(self) -> bool {
+        Self { incarnation: Self::FIRST.incarnation, ..self } == Self::FIRST
+    }
+
     /// Whether a request routed by this epoch may act on a shard that is at `current`: the bounds
     /// must be the same, the members need not be.
     pub fn routes_to(self, current: Self) -> bool {

@@ -19,6 +19,7 @@ pub mod potential;
 pub mod progress;
 pub mod lifecycle;
 pub mod headroom;
+pub mod failover;
 pub mod standing;
 pub mod simulation;
 pub mod catalog;

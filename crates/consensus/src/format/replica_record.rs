@@ -65,11 +65,12 @@ impl Card {
         self.replica_id < replica_id.0 || (self.replica_id == replica_id.0 && !self.is_gone)
     }
 
-    /// Whether a descriptor proves that the replica is no member any more.
+    /// Whether a descriptor proves that the replica is no member any more. A failover may undo
+    /// membership changes, so a later incarnation is later whatever its conf version.
     pub(crate) fn is_left_out_by(self, group: GroupId, descriptor: &ShardDescriptor) -> bool {
+        let made = (u32::from(ReplicaId(self.replica_id).incarnation()), self.made_at);
         descriptor.shard_id.0 == group.shard
-            && descriptor.epoch.incarnation == group.incarnation
-            && self.made_at < descriptor.epoch.conf_version
+            && made < (descriptor.epoch.incarnation, descriptor.epoch.conf_version)
             && descriptor.replica(ReplicaId(self.replica_id)).is_none()
     }
 }
@@ -103,14 +104,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_descriptor_of_the_same_incarnation_proves_that_a_replica_is_gone() {
+    fn only_a_later_descriptor_proves_that_a_replica_is_gone() {
         let newcomer = card(ReplicaId::new(1, 16), 5);
         for (conf_version, is_proof) in [(4, false), (5, false), (6, true), (9, true)] {
             assert_eq!(newcomer.is_left_out_by(GROUP, &descriptor(conf_version)), is_proof);
         }
-        let mut refounded = descriptor(9);
-        refounded.epoch.incarnation = 2;
-        assert!(!newcomer.is_left_out_by(GROUP, &refounded), "its tail is still to be exported");
+        let mut failed_over = descriptor(3);
+        failed_over.epoch.incarnation = 2;
+        assert!(newcomer.is_left_out_by(GROUP, &failed_over));
+        assert!(!card(ReplicaId::new(2, 16), 3).is_left_out_by(GROUP, &descriptor(9)));
         assert!(!card(ReplicaId::new(1, 2), 1).is_left_out_by(GROUP, &descriptor(9)));
         let other = GroupId { shard: 8, ..GROUP };
         assert!(!newcomer.is_left_out_by(other, &descriptor(9)));

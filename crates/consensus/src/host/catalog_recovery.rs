@@ -47,7 +47,7 @@ const GENERATION_SHIFT: u32 = 32;
 
 /// A node's first replica of the catalog. A node's id is never reused, and so neither is this.
 pub(crate) fn first_id(node: NodeId) -> ReplicaId {
-    ReplicaId::new(1, node.counter())
+    ReplicaId::new(node.cluster_epoch(), node.counter())
 }
 
 /// The one that comes after.
@@ -278,6 +278,8 @@ mod tests {
         assert_eq!(first, ReplicaId(NODE.0));
         assert!(first < second && is_first(first) && !is_first(second));
         assert_eq!([first, second, next_id(second)].map(node_of_catalog_replica), [NODE; 3]);
+        let joined_after_failover = NodeId::new(2, 3);
+        assert_eq!(node_of_catalog_replica(first_id(joined_after_failover)), joined_after_failover);
     }
 
     #[test]

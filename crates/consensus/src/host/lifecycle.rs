@@ -157,7 +157,7 @@ impl Host {
             let here = descriptor.replica_on(self.identity().node_id);
             let Some(own) = here else { continue };
             let is_missing = || self.replica(descriptor.shard_id).is_none();
-            if descriptor.epoch == Epoch::FIRST && is_missing() {
+            if descriptor.epoch.is_founding() && is_missing() {
                 // Thousands take a while: whoever else changes replicas does not wait for them all.
                 self.wait_for_leaders(&mut looks_left).await;
                 let _changing = self.inner.changing.lock().await;
@@ -302,8 +302,8 @@ impl Host {
             let (replica_id, state) = (replica.replica_id(), replica.state());
             let own = &state.descriptor;
             let is_behind_and_unknown = catalog.shards.get(&own.shard_id).is_some_and(|known| {
-                known.epoch.incarnation == own.epoch.incarnation
-                    && own.epoch.version < known.epoch.version
+                (own.epoch.incarnation, own.epoch.version)
+                    < (known.epoch.incarnation, known.epoch.version)
                     && known.replica(replica_id).is_none()
             });
             own.shard_id != descriptor.shard_id

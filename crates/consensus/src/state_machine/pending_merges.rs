@@ -165,7 +165,7 @@ impl Merges {
         let shard = source.shard_id;
         let remains = Remains {
             shard: shard.0,
-            incarnation: source.epoch.incarnation,
+            incarnation: super::pending_splits::group_of(source).incarnation,
             target: target.shard,
             target_incarnation: target.incarnation,
             index,

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use anchorhold_model::row::Row;
 use anchorhold_model::stored::Stored;
-use anchorhold_model::{ShardDescriptor, ShardId, ShardState};
+use anchorhold_model::{Epoch, ShardDescriptor, ShardId, ShardState};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile, SnapshotHeader};
 use anchorhold_storage::{
     GroupId, GroupLog, HardState, LogPosition, LogStore, LogWrite, StateError, StateStore,
@@ -102,9 +102,10 @@ pub(crate) fn is_handle(file: &SnapshotFile) -> bool {
     file.path.as_os_str().is_empty()
 }
 
-/// The group of a shard.
+/// The group of a shard. A failover raises the shard's incarnation and keeps its group: the log,
+/// the snapshot files and the replica record are all named by it.
 pub(crate) fn group_of(descriptor: &ShardDescriptor) -> GroupId {
-    GroupId { shard: descriptor.shard_id.0, incarnation: descriptor.epoch.incarnation }
+    GroupId { shard: descriptor.shard_id.0, incarnation: Epoch::FIRST.incarnation }
 }
 
 /// The birth that a split's batch tells of, and the rows that it adds to its parent's.

@@ -9,6 +9,7 @@ mod catalog;
 mod cuts;
 mod damage;
 mod digests;
+mod failover;
 mod faults;
 mod fitness;
 mod log_bytes;

@@ -206,7 +206,7 @@ fn seams(disk: &Disk, exit: Arc<Ended>) -> Seams {
         snapshots: Arc::new(disk.snapshots()),
         exit,
         #[cfg(debug_assertions)]
-        hooks: anchorhold_consensus::hooks::Hooks::default(),
+        hooks: disk.hooks.clone(),
     }
 }
 

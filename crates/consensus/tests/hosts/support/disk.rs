@@ -157,6 +157,9 @@ pub(crate) struct Disk {
     /// Snapshot files.
     pub(super) files: MemoryFs,
     pub(crate) failovers: Arc<FailoverFile>,
+    /// The node's mutants.
+    #[cfg(debug_assertions)]
+    pub(crate) hooks: anchorhold_consensus::hooks::Hooks,
     /// Stands in for `log`, `state` and `files` if it is there.
     pub(crate) durable: Option<DurableDisk>,
     /// Where its node is reached, and the wires between all nodes.
@@ -230,6 +233,8 @@ impl Disk {
             wall_ahead_ms: Arc::default(),
             files: MemoryFs::new(),
             failovers: Arc::default(),
+            #[cfg(debug_assertions)]
+            hooks: anchorhold_consensus::hooks::Hooks::default(),
             durable: None,
             address: String::new(),
             wires: Wires::default(),

@@ -1,0 +1,364 @@
+//! Runs a failover: the paired region takes over the catalog and the shards of a lost region.
+//!
+//! ```text
+//! fence on every node of the pair ──▶ catalog ──▶ rounds: report, force, wait ──▶ fill gaps
+//! ```
+//!
+//! Any node of the pair can run it. It stores no progress: each step is decided from fresh
+//! reports, so a failover that was interrupted anywhere is finished by running it again.
+//!
+//! Invariant: nothing is forced unless every node of the pair that the failover does not name has
+//! stored the fence, and has reported in the same round.
+//!
+//! Not here: what is forced (`placement::failover`) and how (`force`); whether a failover is
+//! allowed, and what it loses (`server`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anchorhold_model::catalog::{
+    CatalogCommand, CatalogOutcome, CatalogState, Failover, NodeRecord, NodeState,
+};
+use anchorhold_model::{KeyRange, NodeId, ShardDescriptor, ShardId};
+use anchorhold_placement::failover::{Action, FailoverView, Force, ShardsPlan, Survivor};
+use anchorhold_placement::{NodeView, PlacementConfig, place_shards};
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+
+use super::Host;
+use crate::format::wire::WireError;
+use crate::transport::CallKind;
+use crate::transport::call::PeerCall;
+
+/// Longest wait for a node to store the fence and report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for a node to force its share of a round.
+const FORCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for one catalog command.
+const PROPOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time between two rounds.
+const ROUND_PAUSE: Duration = Duration::from_millis(50);
+/// How long a shard waits for members that have no replica yet, so that they become voters. The
+/// children of a split appear on each node when that node applies the split.
+const MEMBERS_WAIT: Duration = Duration::from_secs(1);
+/// Replicas that one node forces at once.
+const FORCES_MAX: usize = 32;
+
+/// Why a failover is not complete. Running it again goes on from where it stands.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TakeoverError {
+    /// A node of the pair did not store the fence, or did not report.
+    #[error("node {node} does not take part: {reason}")]
+    Node {
+        /// The node.
+        node: NodeId,
+        /// Its error, or that of the connection.
+        reason: String,
+    },
+    /// Keys have no surviving copy, and may not start empty.
+    #[error("{ranges} key ranges have no surviving copy")]
+    Missing {
+        /// How many.
+        ranges: usize,
+    },
+    /// Time ran out.
+    #[error("{left}")]
+    Timeout {
+        /// What is left to do.
+        left: String,
+    },
+}
+
+/// What the nodes of a pair hold.
+#[derive(Clone, Debug, Default)]
+pub struct Inspection {
+    /// The replicas of each node that answered.
+    pub reports: BTreeMap<NodeId, Vec<Survivor>>,
+    /// The failovers that any of them has stored, by epoch.
+    pub failovers: BTreeMap<u16, Failover>,
+    /// The nodes that did not answer, and why.
+    pub silent: BTreeMap<NodeId, String>,
+}
+
+/// What the node that runs a failover asks of another one, in this order.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FailoverCall {
+    /// Store this fence.
+    failover: Option<Failover>,
+    /// Force these memberships.
+    forces: Vec<Force>,
+}
+
+/// The answer to a [`FailoverCall`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FailoverReply {
+    survivors: Vec<Survivor>,
+    failovers: Vec<Failover>,
+    /// Why a membership was not forced; the first one if there are several.
+    refusal: Option<String>,
+}
+
+impl PeerCall for FailoverCall {
+    const KIND: CallKind = CallKind::Failover;
+    const REQUEST_NAME: &'static str = "a failover request";
+    const RESPONSE_NAME: &'static str = "a failover response";
+    type Response = Result<FailoverReply, String>;
+
+    fn on_bad_request(error: WireError) -> Result<Self::Response, WireError> {
+        Ok(Err(error.to_string()))
+    }
+}
+
+/// Serves a [`FailoverCall`]. It runs to its end if the caller goes away: a replica that is stopped
+/// to be forced must be opened again.
+pub(crate) async fn answer(host: &Host, call: FailoverCall) -> Result<FailoverReply, String> {
+    let host = host.clone();
+    let work = async move {
+        let mut refusal = None;
+        if let Some(failover) = call.failover {
+            host.record_failover(failover.clone()).await.map_err(|error| error.to_string())?;
+            let forced = stream::iter(call.forces).map(|force| {
+                let (host, failover) = (host.clone(), failover.clone());
+                async move {
+                    let forced = host.force(&force, &failover).await;
+                    forced.err().map(|reason| format!("{}: {reason}", force.shard_id))
+                }
+            });
+            let refusals: Vec<_> = forced.buffer_unordered(FORCES_MAX).collect().await;
+            refusal = refusals.into_iter().flatten().next();
+        }
+        Ok(FailoverReply { survivors: host.survivors(), failovers: host.failovers(), refusal })
+    };
+    tokio::spawn(work).await.map_err(|error| error.to_string())?
+}
+
+impl Host {
+    /// Asks nodes, of which this may be one, for their replicas. Changes nothing.
+    pub async fn inspect_survivors(&self, nodes: &[NodeId]) -> Inspection {
+        self.inspect_fenced(nodes, None).await
+    }
+
+    /// Carries a failover out, or finishes it. Returns the shards of both regions' accounts, which
+    /// all have a leader in the pair and are in this node's catalog.
+    ///
+    /// # Errors
+    /// [`TakeoverError`].
+    pub async fn fail_over(
+        &self,
+        failover: Failover,
+        allow_missing: bool,
+        timeout: Duration,
+    ) -> Result<Vec<ShardDescriptor>, TakeoverError> {
+        let mut run = Run {
+            host: self,
+            failover,
+            allow_missing,
+            first_planned: BTreeMap::new(),
+            left: "the lost region is not fenced yet".to_owned(),
+            refusal: None,
+        };
+        match tokio::time::timeout(timeout, Box::pin(run.all())).await {
+            Ok(done) => done,
+            Err(_) => {
+                let cause = run.refusal.map(|refusal| format!(" (last error: {refusal})"));
+                Err(TakeoverError::Timeout { left: run.left + &cause.unwrap_or_default() })
+            }
+        }
+    }
+
+    async fn inspect_fenced(&self, nodes: &[NodeId], failover: Option<&Failover>) -> Inspection {
+        let call = FailoverCall { failover: failover.cloned(), forces: Vec::new() };
+        let asked = nodes.iter().map(|node| self.ask_failover(*node, call.clone(), REPORT_TIMEOUT));
+        let mut inspection = Inspection::default();
+        for (node, answer) in nodes.iter().zip(join_all(asked).await) {
+            match answer {
+                Ok(reply) => {
+                    inspection.reports.insert(*node, reply.survivors);
+                    inspection.failovers.extend(reply.failovers.into_iter().map(|f| (f.epoch, f)));
+                }
+                Err(reason) => drop(inspection.silent.insert(*node, reason)),
+            }
+        }
+        inspection
+    }
+
+    async fn ask_failover(
+        &self,
+        node: NodeId,
+        call: FailoverCall,
+        timeout: Duration,
+    ) -> Result<FailoverReply, String> {
+        if node == self.identity().node_id {
+            return answer(self, call).await;
+        }
+        self.peers().ask(node, &call, timeout).await.map_err(|error| error.to_string())?
+    }
+}
+
+/// The nodes that take over: those of the lost region's pair that the failover does not name.
+fn pair_nodes<'a>(
+    catalog: &'a CatalogState,
+    failover: &'a Failover,
+) -> impl Iterator<Item = &'a NodeRecord> {
+    let pair = catalog.regions.get(&failover.region).and_then(|region| region.pair.as_ref());
+    catalog.nodes.values().filter(move |node| {
+        Some(&node.region) == pair
+            && node.state != NodeState::Removed
+            && !failover.names(node.node_id, &node.region)
+    })
+}
+
+/// One attempt at a failover.
+struct Run<'a> {
+    host: &'a Host,
+    failover: Failover,
+    allow_missing: bool,
+    /// When each shard was first planned to be forced, on the monotonic clock.
+    first_planned: BTreeMap<ShardId, Duration>,
+    /// What is left to do, for the error if time runs out.
+    left: String,
+    refusal: Option<String>,
+}
+
+type Reports = BTreeMap<NodeId, Vec<Survivor>>;
+
+impl Run<'_> {
+    async fn all(&mut self) -> Result<Vec<ShardDescriptor>, TakeoverError> {
+        // These reports are not used: a node that had no fence yet could still extend other logs.
+        self.reports().await?;
+        tracing::info!(
+            region = self.failover.region,
+            epoch = self.failover.epoch,
+            "the lost region is fenced"
+        );
+        self.left = "the catalog has no leader outside the lost region".to_owned();
+        while self.host.catalog().borrow().cluster_epoch() < self.failover.epoch {
+            self.catalog_round().await?;
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+        loop {
+            if let Some(shards) = self.shards_round().await? {
+                tracing::info!(shards = shards.len(), "the failover is complete");
+                return Ok(shards);
+            }
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// Has every node of the pair store the fence and report.
+    async fn reports(&self) -> Result<Reports, TakeoverError> {
+        let catalog = self.host.catalog().borrow().clone();
+        let nodes: Vec<NodeId> =
+            pair_nodes(&catalog, &self.failover).map(|node| node.node_id).collect();
+        let mut inspection = self.host.inspect_fenced(&nodes, Some(&self.failover)).await;
+        match inspection.silent.pop_first() {
+            Some((node, reason)) => Err(TakeoverError::Node { node, reason }),
+            None => Ok(inspection.reports),
+        }
+    }
+
+    async fn catalog_round(&mut self) -> Result<(), TakeoverError> {
+        let reports = self.reports().await?;
+        let catalog = self.host.catalog().borrow().clone();
+        let view = FailoverView { catalog: &catalog, failover: &self.failover, reports: &reports };
+        match view.plan_catalog() {
+            Action::Force(force) => self.force(vec![force]).await,
+            Action::Serving | Action::Wait => {
+                self.propose(CatalogCommand::FailOver { failover: self.failover.clone() }).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the next steps. Returns the shards if none is left.
+    async fn shards_round(&mut self) -> Result<Option<Vec<ShardDescriptor>>, TakeoverError> {
+        let reports = self.reports().await?;
+        let catalog = self.host.catalog().borrow().clone();
+        let view = FailoverView { catalog: &catalog, failover: &self.failover, reports: &reports };
+        let ShardsPlan { owners, missing } = view.plan_shards();
+        let is_indexed = |shard: &ShardDescriptor| {
+            let known = catalog.shard_of(shard.range.start);
+            known.is_some_and(|known| {
+                known.shard_id == shard.shard_id && known.epoch.routes_to(shard.epoch)
+            })
+        };
+        let mut left = owners
+            .iter()
+            .filter(|(shard, action)| *action != Action::Serving || !is_indexed(shard));
+        if let Some((first, _)) = left.next() {
+            let (count, first) = (1 + left.count(), first.shard_id);
+            self.left =
+                format!("{count} of {} shards do not serve yet, {first} first", owners.len());
+            let forces = self.due_forces(owners);
+            self.force(forces).await;
+            return Ok(None);
+        }
+        if missing.is_empty() {
+            return Ok(Some(owners.into_iter().map(|(shard, _)| shard).collect()));
+        }
+        if !self.allow_missing {
+            return Err(TakeoverError::Missing { ranges: missing.len() });
+        }
+        self.left = format!("{} key ranges without a copy have no shard yet", missing.len());
+        self.found_missing(&catalog, missing).await;
+        Ok(None)
+    }
+
+    fn due_forces(&mut self, owners: Vec<(ShardDescriptor, Action)>) -> Vec<Force> {
+        let now = self.host.parts().seams.clock.monotonic();
+        let due = owners.into_iter().filter_map(|(_, action)| {
+            let Action::Force(force) = action else { return None };
+            let since = *self.first_planned.entry(force.shard_id).or_insert(now);
+            let has_all_members = force.voters.len() == force.members.len();
+            (has_all_members || since + MEMBERS_WAIT <= now).then_some(force)
+        });
+        due.collect()
+    }
+
+    /// Sends each force to its node. What fails is planned again in the next round.
+    async fn force(&mut self, forces: Vec<Force>) {
+        let mut by_node: BTreeMap<NodeId, Vec<Force>> = BTreeMap::new();
+        for force in forces {
+            by_node.entry(force.node_id).or_default().push(force);
+        }
+        let (host, failover) = (self.host, &self.failover);
+        let asked = by_node.into_iter().map(|(node, forces)| async move {
+            let call = FailoverCall { failover: Some(failover.clone()), forces };
+            let answer = host.ask_failover(node, call, FORCE_TIMEOUT).await;
+            let refusal = answer.map_or_else(Some, |reply| reply.refusal);
+            refusal.map(|reason| format!("node {node}, {reason}"))
+        });
+        if let Some(refusal) = join_all(asked).await.into_iter().flatten().next() {
+            tracing::warn!(refusal, "a membership was not forced; trying again");
+            self.refusal = Some(refusal);
+        }
+    }
+
+    async fn found_missing(&mut self, catalog: &CatalogState, missing: Vec<KeyRange>) {
+        let nodes = pair_nodes(catalog, &self.failover).map(|node| NodeView {
+            node_id: node.node_id,
+            region: node.region.clone(),
+            zone: node.zone.clone(),
+            accepts_replicas: true,
+            is_steady: true,
+            replicas: 0,
+            leaders: 0,
+        });
+        let nodes: Vec<NodeView> = nodes.collect();
+        let placements = place_shards(&nodes, None, &PlacementConfig::default(), missing.len());
+        for (range, voters) in missing.into_iter().zip(placements) {
+            tracing::warn!(%range, "no copy of these keys survived: they start empty");
+            self.propose(CatalogCommand::FoundMissing { range, voters }).await;
+        }
+    }
+
+    /// Proposes a command that may be repeated. The next round shows whether it took effect.
+    async fn propose(&mut self, command: CatalogCommand) {
+        match self.host.propose_catalog(command, PROPOSE_TIMEOUT).await {
+            Ok(CatalogOutcome::Rejected(rejection)) => self.refusal = Some(rejection.to_string()),
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "the catalog did not take a failover's command"),
+        }
+    }
+}
