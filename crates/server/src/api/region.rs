@@ -1,9 +1,10 @@
-//! `RegionService`: lists regions, and pins, pairs, spans and switches them over.
+//! `RegionService`: lists regions, and pins, pairs, spans, switches and fails them over.
 //!
 //! A change is one catalog command; the planner moves the replicas. Before it is proposed it is
 //! tried on the catalog here and checked against the nodes that answer, so a refusal changes nothing.
 
 mod checks;
+mod failover;
 mod status;
 
 use anchorhold_model::Stamp;
@@ -69,9 +70,9 @@ impl RegionService for Regions {
 
     async fn fail_over_region(
         &self,
-        _request: Request<wire::FailOverRegionRequest>,
+        request: Request<wire::FailOverRegionRequest>,
     ) -> Result<Response<wire::FailOverRegionResponse>, Status> {
-        Err(Status::unimplemented("this node cannot fail a region over"))
+        self.door.call("FailOverRegion", Audience::Operators, request, failover::fail_over).await
     }
 }
 

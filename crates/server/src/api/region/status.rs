@@ -36,7 +36,7 @@ pub(super) async fn list(
         regions: survey.catalog.regions.keys().map(|name| view.region(name)).collect(),
         accounts: accounts.map(|account| view.account(account)).collect(),
         time: Some(time_to_wire(core.host.common_wall())),
-        failovers: Vec::new(),
+        failovers: core.host.failovers().iter().map(super::failover::to_wire).collect(),
         catalog_regions: view.catalog_regions(core.host.catalog_replica().applied_membership()),
     })
 }
