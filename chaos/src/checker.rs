@@ -10,6 +10,7 @@
 //! | [`Presence`] | anchors that are created and deleted: reads, lists, nearest neighbours | O(n log n + queries · anchors) |
 //! | [`expiry`] | anchors that expire | O(n log n) |
 //! | [`sessions`] | reads of sessions | O(n) |
+//! | [`failover`] | what a failover may lose, and what it lost | O(n log n) |
 //! | [`convergence`] | the cluster after the heal | – |
 //!
 //! A verdict is one of three: kept, broken with evidence, or unknown. Unknown is never a pass.
@@ -20,6 +21,7 @@ mod version_order;
 
 pub mod convergence;
 pub mod expiry;
+pub mod failover;
 pub mod sessions;
 pub mod wgl;
 

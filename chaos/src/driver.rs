@@ -12,6 +12,7 @@ mod fabric;
 mod files;
 mod guard;
 mod namespaces;
+mod regions;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,6 +112,8 @@ pub struct ProcessDriver {
     excused: Mutex<BTreeMap<String, u32>>,
     /// Nodes that were killed or told to stop, and not started since.
     taken_down: Mutex<BTreeSet<String>>,
+    /// Nodes that a failover removed, and that have not joined anew.
+    removed: Mutex<BTreeSet<String>>,
     /// Who has died since the last [`Self::look`].
     deaths: Mutex<Vec<Death>>,
     /// The names of all ids that nodes were seen to have.
@@ -118,6 +121,7 @@ pub struct ProcessDriver {
     admins: BTreeMap<String, AdminClient>,
     admin_key: String,
     extras: BTreeMap<String, NodeExtras>,
+    binary: PathBuf,
 }
 
 /// How long all nodes together may take to become ready.
@@ -187,10 +191,12 @@ impl ProcessDriver {
             guards: Mutex::default(),
             excused: Mutex::default(),
             taken_down: Mutex::default(),
+            removed: Mutex::default(),
             deaths: Mutex::default(),
             seen_ids: Mutex::default(),
             admin_key,
             extras,
+            binary: config.binary,
             nodes,
         })
     }

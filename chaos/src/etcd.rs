@@ -132,6 +132,8 @@ fn check(scenario: &Scenario) -> anyhow::Result<()> {
     );
     for phase in &scenario.phases {
         ensure!(phase.swarm.is_none(), "phase {}: etcd is not put through swarms", phase.name);
+        let has_regions = !phase.commands.is_empty() || !phase.region_waits.is_empty();
+        ensure!(!has_regions, "phase {}: etcd takes no commands and has no regions", phase.name);
         for fault in &phase.faults {
             let is_known =
                 matches!(fault.kind, FaultKind::Kill | FaultKind::Pause | FaultKind::Isolate);

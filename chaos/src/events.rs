@@ -3,6 +3,8 @@
 //! `events.jsonl` holds one JSON object a line, in the order in which things happened, written as
 //! they happen: a run that was cut off is readable up to its last whole line.
 
+mod region;
+
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,6 +14,9 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub use self::region::{
+    AccountPromise, CanarySearch, FailoverEvent, FenceCheck, RegionEvent, SwitchoverEvent,
+};
 use crate::clock::RunClock;
 use crate::control::Promise;
 
@@ -87,6 +92,13 @@ pub enum EventKind {
         merges: u64,
         /// Replicas that moved to another node.
         moves: u64,
+    },
+    /// Something happened to regions.
+    Region(RegionEvent),
+    /// Optional phases are not run, because the node binary has no hooks.
+    PhasesLeftOut {
+        /// Their names.
+        names: Vec<String>,
     },
     /// A node's process ended by itself. Whether a fault explains it is the judge's to say.
     NodeDied {
@@ -287,6 +299,8 @@ mod tests {
         let kinds = [
             EventKind::PhaseBegin { name: "warm".to_owned() },
             fault(),
+            EventKind::Region(RegionEvent::InSync),
+            EventKind::Region(RegionEvent::Failover(FailoverEvent::default())),
             EventKind::Sample(Sample { nodes_up: 3, answered: true, ..Sample::default() }),
             EventKind::Lateness { p50_us: 1, p99_us: 2, max_us: 3 },
             EventKind::HarnessError { text: "a \"quoted\"\nline".to_owned() },

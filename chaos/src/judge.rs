@@ -13,6 +13,7 @@ mod gaps;
 mod matrix;
 mod names;
 mod promises;
+mod regions;
 mod sums;
 mod timeline;
 mod traffic;

@@ -1,8 +1,8 @@
 //! Bugs that are put into nodes on purpose, and the scenario that must find each.
 //!
 //! A harness that never saw a violation proves little. Each [`Mutant`] breaks one promise of a node
-//! built with debug assertions; every one is found by the simulation (`cargo xtask sim test`),
-//! and among real processes (`anchorhold chaos mutants`).
+//! built with debug assertions; every one is found among real processes (`anchorhold chaos mutants`),
+//! and those that need no second region by the simulation too (`cargo xtask sim test`).
 //!
 //! Not here: what a mutant does (`consensus::hooks`).
 
@@ -98,6 +98,13 @@ pub const MUTANTS: &[Mutant] = &[
         scenario: "old-leader",
         node: None,
         breaks: &[Invariant::StalenessBounded],
+    },
+    Mutant {
+        name: "failover_shortest_log",
+        text: "a failover continues from the surviving replica with the shortest log",
+        scenario: "lagging-copy",
+        node: None,
+        breaks: &[Invariant::NothingLost, Invariant::Linearizable, Invariant::ReplicasEqual],
     },
 ];
 

@@ -8,6 +8,7 @@
 mod chart;
 mod html;
 mod junit;
+mod regions;
 mod style;
 mod text;
 
@@ -18,6 +19,7 @@ use crate::judge::{Invariant, Statistic};
 
 pub use self::html::html;
 pub use self::junit::junit;
+pub use self::regions::{FailoverResult, RegionReport, SwitchoverResult, Table};
 
 /// Version of `report.json`.
 pub const REPORT_FORMAT: u32 = 1;
@@ -59,6 +61,12 @@ pub struct Report {
     /// have none.
     #[serde(default)]
     pub failpoints: Vec<(String, u64)>,
+    /// Leaders by region, failovers and switchovers; `None` if the cluster had one region.
+    #[serde(default)]
+    pub regions: Option<RegionReport>,
+    /// Optional phases that were not run, because the node binary has no hooks.
+    #[serde(default)]
+    pub phases_left_out: Vec<String>,
     /// The scenario and the topology as they were run.
     pub texts: Texts,
 }

@@ -10,16 +10,18 @@
 //!
 //! Not here: judging (`judge`), doing a fault (`fault`).
 
+mod commands;
 mod lateness;
 mod phase;
 mod reshape;
-
+mod waits;
 mod watch;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use anchorhold_cluster::Topology;
 use anyhow::Context as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -35,8 +37,8 @@ use crate::events::{EventKind, EventLog};
 use crate::judge;
 use crate::mutants::NodeMutant;
 use crate::run_directory::{AskedOfRun, RUN_FORMAT, RunDescription, RunDirectory};
-use crate::scenario::{Fault, Phase, Scenario, SwarmConfig};
-use crate::workload::{self, RunningWorkload};
+use crate::scenario::{CommandKind, Fault, Phase, Scenario, SwarmConfig};
+use crate::workload::{self, ClusterAccess, RunningWorkload};
 
 /// What to run.
 #[derive(Clone, Debug)]
@@ -107,6 +109,8 @@ struct Run {
     events: Arc<EventLog>,
     clock: RunClock,
     workloads: Vec<RunningWorkload>,
+    topology: Topology,
+    directory: RunDirectory,
     /// Goes after the nodes, also if the run is broken off.
     data: Data,
 }
@@ -121,9 +125,10 @@ const READ_BACK_MAX: Duration = Duration::from_secs(300);
 /// # Errors
 /// If the run could not be made: what went wrong within it is part of the outcome.
 pub async fn run(
-    config: RunConfig,
+    mut config: RunConfig,
     progress: impl Fn(&RunProgress) + Send + Sync + 'static,
 ) -> anyhow::Result<RunOutcome> {
+    let left_out = if config.has_hooks { Vec::new() } else { config.scenario.leave_out_hooks() };
     let scenario = &config.scenario;
     anyhow::ensure!(
         config.has_hooks || (config.mutants.is_empty() && !scenario.needs_hooks()),
@@ -139,10 +144,15 @@ pub async fn run(
     directory.describe(&description(&config))?;
     let clock = RunClock::start();
     let events = Arc::new(EventLog::open(&directory.events_file(), clock)?);
+    if !left_out.is_empty() {
+        events.append(EventKind::PhasesLeftOut { names: left_out })?;
+    }
     // A run that is bounded by time may take that long, whatever the scenario expects of its rounds, and
     // the phase that is on then as long as any.
-    let waits =
-        |phase: &Phase| phase.wait_max * u32::try_from(phase.waits.len()).unwrap_or(u32::MAX);
+    let waits = |phase: &Phase| {
+        let count = phase.conditions().count() + phase.commands.len();
+        phase.wait_max * u32::try_from(count).unwrap_or(u32::MAX)
+    };
     let phases = scenario.phases.iter().map(|phase| phase.lasts + waits(phase));
     let closing = phases.max().unwrap_or_default() + RECOVERY_MAX + READ_BACK_MAX;
     let longest = config.time_max.map_or(Duration::ZERO, |time_max| time_max + closing);
@@ -193,15 +203,12 @@ async fn go(
         .await?,
     );
     let access = driver.access().await?;
-    let mut workloads = Vec::new();
-    for workload in &scenario.workloads {
-        let seed = rng.random();
-        let started =
-            workload::start(workload.clone(), access.clone(), clock, directory, seed).await;
-        workloads.push(started.with_context(|| format!("workload {}", workload.kind()))?);
-    }
-    let run = Arc::new(Run { driver, events: events.clone(), clock, workloads, data });
-    let watch = Watch::start(&run, progress);
+    let workloads = start_workloads(scenario, &access, clock, directory, &mut rng).await?;
+    let (topology, directory) = (scenario.topology.clone(), directory.clone());
+    let run = Run { driver, events: events.clone(), clock, workloads, topology, directory, data };
+    let run = Arc::new(run);
+    let pairs = scenario.commands().any(|kind| matches!(kind, CommandKind::Pair { .. }));
+    let watch = Watch::start(&run, pairs, progress);
     let mut phases = Phases::new(run.clone(), watch.board(), config.seed, rng);
     let went = phases.all(scenario, config.time_max).await;
     // Whatever happened: heal, and see whether the cluster is whole again.
@@ -215,7 +222,7 @@ async fn go(
         findings.waits_missed.push(missed);
     }
     // What comes first here goes last.
-    let Run { data: _data, driver, workloads, .. } =
+    let Run { data: _data, driver, workloads, directory, .. } =
         Arc::into_inner(run).context("something of the run still goes on")?;
     let acknowledged = workloads.iter().map(|one| one.progress().acknowledged).sum();
     for workload in workloads {
@@ -223,7 +230,7 @@ async fn go(
     }
     // Asked anew: a node that was wiped is another one now.
     let access = driver.access().await?;
-    let collected = judge::collect(&access, directory).await;
+    let collected = judge::collect(&access, &directory).await;
     // Nobody watches any more: who ended over the last questions is found here.
     note_deaths(driver.look()?, events, &mut deaths)?;
     collected.context("reading everything back")?;
@@ -231,13 +238,30 @@ async fn go(
     // To stop in order is a promise, too.
     note_deaths(driver.stop().await, events, &mut deaths)?;
     Ok(RunOutcome {
-        directory: directory.clone(),
+        directory,
         faults: findings.faults,
         harness_errors: findings.harness_errors,
         waits_missed: findings.waits_missed,
         deaths,
         acknowledged,
     })
+}
+
+async fn start_workloads(
+    scenario: &Scenario,
+    access: &ClusterAccess,
+    clock: RunClock,
+    directory: &RunDirectory,
+    rng: &mut StdRng,
+) -> anyhow::Result<Vec<RunningWorkload>> {
+    let mut workloads = Vec::new();
+    for (index, workload) in scenario.workloads.iter().enumerate() {
+        let region = scenario.workload_regions.get(&index).map(String::as_str);
+        let (config, seed) = (workload.clone(), rng.random());
+        let started = workload::start_in(region, config, access.clone(), clock, directory, seed);
+        workloads.push(started.await.with_context(|| format!("workload {}", workload.kind()))?);
+    }
+    Ok(workloads)
 }
 
 fn note_deaths(

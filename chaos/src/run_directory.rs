@@ -121,6 +121,11 @@ impl RunDirectory {
         self.path.join("final")
     }
 
+    /// What was exported of a workload from the nodes that the failover of an epoch removed.
+    pub fn salvage_file(&self, workload: &str, epoch: u32) -> PathBuf {
+        self.path.join("salvage").join(format!("{workload}-epoch-{epoch}.ndjson"))
+    }
+
     /// Logs of the nodes, and their data if it was kept.
     pub fn cluster(&self) -> PathBuf {
         self.path.join("cluster")

@@ -6,6 +6,7 @@
 //! Not here: running it (`run`), what its faults do (`fault`).
 
 mod catalogue;
+mod command;
 mod failpoint;
 mod selector;
 mod swarm;
@@ -19,6 +20,7 @@ use anchorhold_cluster::{NodeSpec, Topology};
 use anyhow::Context as _;
 
 pub use self::catalogue::{DamagedFile, FaultKind, FaultSettings, ROWS, Row, coverage};
+pub use self::command::{Command, CommandKind, Condition, RegionWait};
 pub use self::failpoint::{FAILPOINTS, failpoint};
 pub use self::selector::{Pick, Place, Selector, View};
 pub use self::swarm::{SwarmConfig, plan as plan_swarm};
@@ -44,6 +46,8 @@ pub struct Scenario {
     pub timeout: Duration,
     /// What clients do meanwhile.
     pub workloads: Vec<WorkloadConfig>,
+    /// The region of a workload's account, by the workload's index, if it is not the default one.
+    pub workload_regions: BTreeMap<usize, String>,
     /// What happens, one after the other.
     pub phases: Vec<Phase>,
     /// Settings of all nodes, `key=value` each: what `start --set` takes.
@@ -76,7 +80,8 @@ impl Reshape {
     }
 }
 
-/// One phase. Its faults are healed at its end; then its waits begin.
+/// One phase. It ends when its time is up and its commands are done. Its faults are healed then, and
+/// its waits begin.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Phase {
     /// Its name.
@@ -85,14 +90,34 @@ pub struct Phase {
     pub lasts: Duration,
     /// What goes wrong meanwhile.
     pub faults: Vec<Fault>,
+    /// What an administrator does meanwhile, in this order.
+    pub commands: Vec<Command>,
     /// How shards are changed meanwhile.
     pub reshape: Reshape,
     /// Random faults beside them.
     pub swarm: Option<SwarmConfig>,
     /// What must be reached before the next phase begins.
     pub waits: Vec<Wait>,
-    /// How long that may take.
+    /// What regions must reach before that.
+    pub region_waits: Vec<RegionWait>,
+    /// How long each wait and each command may take.
     pub wait_max: Duration,
+    /// Whether it is left out if it needs hooks and the node binary has none.
+    pub is_optional: bool,
+}
+
+impl Phase {
+    /// Whether it needs nodes that can be broken on command.
+    pub fn needs_hooks(&self) -> bool {
+        let needs = |fault: &Fault| fault.kind.row().needs_hooks || fault.tears_log();
+        self.faults.iter().any(needs) || self.swarm.as_ref().is_some_and(SwarmConfig::needs_hooks)
+    }
+
+    /// All that it waits for after the heal, in order.
+    pub fn conditions(&self) -> impl Iterator<Item = Condition> {
+        let regions = self.region_waits.iter().cloned().map(Condition::Regions);
+        regions.chain(self.waits.iter().copied().map(Condition::Cluster))
+    }
 }
 
 /// One fault of a phase.
@@ -137,6 +162,14 @@ pub enum Wait {
 const SHIPPED: &[(&str, &str)] = &[
     ("zone-loss", include_str!("../scenarios/zone-loss.toml")),
     ("region-loss", include_str!("../scenarios/region-loss.toml")),
+    ("region-loss-moves", include_str!("../scenarios/region-loss-moves.toml")),
+    ("region-loss-200", include_str!("../scenarios/region-loss-200.toml")),
+    ("failback-under-load", include_str!("../scenarios/failback-under-load.toml")),
+    ("two-regions-split-brain", include_str!("../scenarios/two-regions-split-brain.toml")),
+    ("stale-region-returns", include_str!("../scenarios/stale-region-returns.toml")),
+    ("lagging-copy", include_str!("../scenarios/lagging-copy.toml")),
+    ("pinned-region-loss", include_str!("../scenarios/pinned-region-loss.toml")),
+    ("region-heal", include_str!("../scenarios/region-heal.toml")),
     ("idle-shards", include_str!("../scenarios/idle-shards.toml")),
     ("zone-heal", include_str!("../scenarios/zone-heal.toml")),
     ("zone-heal-heavy", include_str!("../scenarios/zone-heal-heavy.toml")),
@@ -176,6 +209,8 @@ const TOPOLOGIES: &[(&str, &str)] = &[
     ("nine-nodes", include_str!("../../cluster/nine-nodes.toml")),
     ("one-node", include_str!("../../cluster/one-node.toml")),
     ("two-regions", include_str!("../../cluster/two-regions.toml")),
+    ("two-regions-spare", include_str!("../../cluster/two-regions-spare.toml")),
+    ("three-regions", include_str!("../../cluster/three-regions.toml")),
 ];
 
 /// Why a scenario cannot be used.
@@ -282,13 +317,20 @@ impl Scenario {
         self.phases.iter().flat_map(of).collect()
     }
 
-    /// Whether it needs nodes that can be broken on command.
+    /// Whether it cannot run without nodes that can be broken on command.
     pub fn needs_hooks(&self) -> bool {
-        self.phases.iter().any(|phase| {
-            let needs = |fault: &Fault| fault.kind.row().needs_hooks || fault.tears_log();
-            phase.faults.iter().any(needs)
-                || phase.swarm.as_ref().is_some_and(SwarmConfig::needs_hooks)
-        })
+        self.phases.iter().any(|phase| phase.needs_hooks() && !phase.is_optional)
+    }
+
+    /// Removes the optional phases that need hooks. Returns their names.
+    pub fn leave_out_hooks(&mut self) -> Vec<String> {
+        let left_out = self.phases.extract_if(.., |phase| phase.is_optional && phase.needs_hooks());
+        left_out.map(|phase| phase.name).collect()
+    }
+
+    /// The commands of all phases.
+    pub fn commands(&self) -> impl Iterator<Item = &CommandKind> {
+        self.phases.iter().flat_map(|phase| &phase.commands).map(|command| &command.kind)
     }
 }
 

@@ -34,5 +34,6 @@ pub use self::config::{
     WorkloadConfig,
 };
 pub(crate) use self::pace::Pace;
-pub use self::running::{Progress, RunningWorkload, start};
+pub(crate) use self::running::make_account;
+pub use self::running::{Progress, RunningWorkload, start, start_in};
 pub(crate) use self::wire::rows_of_page;

@@ -290,7 +290,7 @@ mod tests {
         let micros = |one: usize, other: usize| {
             topology.latency.between(&nodes[one], &nodes[other]).least.as_micros()
         };
-        assert_eq!((micros(0, 1), micros(0, 3), micros(3, 0)), (300, 5_000, 5_000));
+        assert_eq!((micros(0, 1), micros(0, 3), micros(3, 0)), (300, 40_000, 40_000));
     }
 
     #[test]

@@ -111,6 +111,17 @@ impl Presence {
         }
     }
 
+    /// Takes an operation whose answer a failover may have undone. A write may have taken effect or
+    /// not, whatever it was told; a read proves nothing.
+    pub fn add_in_doubt(&mut self, operation: &Operation) {
+        if let Action::Create { value, .. } = operation.action {
+            self.lives.create(operation, &mut self.findings);
+            self.lives.doubt_create(value);
+        } else if let Action::Delete { id, .. } = operation.action {
+            self.lives.doubt_delete(id, operation);
+        }
+    }
+
     /// Takes what a source held after the heal.
     pub fn add_read_back(&mut self, back: ReadBack) {
         self.back.push(back);

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 
 use anchorhold_model::Version;
 
+use super::failover::is_session_lost;
 use super::version_order::{id_text, version_text};
 use super::{Evidence, Findings};
 use crate::history::{Action, Level, Operation, Outcome};
@@ -34,6 +35,9 @@ impl Sessions {
         if operation.resolved {
             return;
         }
+        if is_session_lost(&operation.outcome) {
+            return self.forget(operation);
+        }
         let Operation { client, start_ns, end_ns, .. } = *operation;
         let (id, version, is_written) = match (&operation.action, &operation.outcome) {
             (Action::Update { id, .. }, Outcome::Written { version: Some(version), .. }) => {
@@ -58,6 +62,14 @@ impl Sessions {
             && known.is_none_or(|known| known.version <= version)
         {
             self.newest.insert((client, id), Known { version, is_written, start_ns, end_ns });
+        }
+    }
+
+    /// Takes an operation after which the client's token for the anchor proves nothing: a failover
+    /// has lost it, or it came from the lost region.
+    pub fn forget(&mut self, operation: &Operation) {
+        if let Action::Update { id, .. } | Action::Get { id, .. } = operation.action {
+            self.newest.remove(&(operation.client, id));
         }
     }
 

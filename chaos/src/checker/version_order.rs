@@ -125,6 +125,23 @@ impl VersionOrder {
         }
     }
 
+    /// Takes an operation whose answer a failover may have undone. A write may have taken effect or
+    /// not, whatever it was told; a read proves nothing.
+    pub fn add_in_doubt(&mut self, operation: &Operation) {
+        let (id, value) = match (&operation.action, &operation.outcome) {
+            (Action::Create { value, .. }, Outcome::Written { id, .. })
+            | (Action::Update { id, value, .. }, _) => (*id, *value),
+            _ => return,
+        };
+        if let Some(request) = operation.action.request() {
+            self.open.remove(&request);
+        }
+        self.creates.remove(&value);
+        let Operation { client, start_ns, end_ns, .. } = *operation;
+        let seen = Seen { client, start_ns, end_ns, id, what: What::Open { value } };
+        self.keys.entry(id).or_default().push(seen);
+    }
+
     /// Says what was found.
     pub fn finish(mut self) -> Findings {
         let mut findings = Findings::default();

@@ -48,9 +48,9 @@ impl ProcessDriver {
         self.merge(&answers)
     }
 
-    /// A node that does not run, or is frozen, only costs time.
-    fn is_running_freely(&self, name: &str) -> bool {
-        matches!(self.process(name), Ok(Some(_))) && !self.is_frozen(name)
+    /// A node that does not run, or is frozen, only costs time. One that a failover removed is not asked.
+    pub(super) fn is_running_freely(&self, name: &str) -> bool {
+        matches!(self.process(name), Ok(Some(_))) && !self.is_frozen(name) && !self.is_removed(name)
     }
 
     async fn ask(&self, name: &str) -> Option<Answer> {
@@ -87,7 +87,7 @@ impl ProcessDriver {
     /// # Errors
     /// If no node answers.
     pub async fn node_ids(&self) -> anyhow::Result<BTreeMap<u64, String>> {
-        for admin in self.admins.values() {
+        for (_, admin) in self.admins.iter().filter(|(name, _)| !self.is_removed(name)) {
             if let Ok(reply) = admin.list_nodes(admin_v1::ListNodesRequest {}).await {
                 return Ok(self.names_of(&reply.nodes));
             }

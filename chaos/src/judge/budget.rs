@@ -167,9 +167,10 @@ pub(super) fn measure_of(fault: &FaultResult, name: &str) -> Option<f64> {
     fault.measures.iter().find(|(measure, _)| measure == name).map(|(_, value)| *value)
 }
 
-/// Whether a measure has one value a fault; the others are of all operations.
+/// Whether a measure has one value a fault; the others are of all operations, or of regions.
 fn is_per_fault(budget: &Budget) -> bool {
-    !matches!(budget.name, "write_ms" | "read_ms")
+    let of_regions = ["sync_lag_ms", "failover_ms", "switchover_pause_ms", "region_gap_ms"];
+    !matches!(budget.name, "write_ms" | "read_ms") && !of_regions.contains(&budget.name)
 }
 
 /// Holds the measures against the budgets that were asked for.
@@ -178,6 +179,7 @@ pub(super) fn budgets(
     faults: &[FaultResult],
     writes_ms: Vec<f64>,
     reads_ms: Vec<f64>,
+    of_regions: &BTreeMap<String, Spread>,
 ) -> Vec<BudgetResult> {
     let (writes, reads) = (Spread::of(writes_ms), Spread::of(reads_ms));
     let mut results = Vec::new();
@@ -186,6 +188,7 @@ pub(super) fn budgets(
         let spread = match budget.name {
             "write_ms" => writes,
             "read_ms" => reads,
+            name if !is_per_fault(budget) => of_regions.get(name).copied(),
             name => Spread::of(faults.iter().filter_map(|fault| measure_of(fault, name)).collect()),
         };
         results.push(BudgetResult {

@@ -395,6 +395,10 @@ async fn read_all(
             Ok(client) => list(&client, read).await.map(|(pages, _)| pages),
             Err(error) => Err(error),
         };
+        // Other regions do not serve a pinned account.
+        if listed.as_ref().is_err_and(|error| error.reason() == Some(Reason::WrongRegion)) {
+            continue;
+        }
         let served = Served { node: node.node_id, ..Served::default() };
         record(recorder, clock, number, served, Level::Session, listed)?;
     }

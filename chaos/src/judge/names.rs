@@ -48,6 +48,11 @@ invariants! {
     ZonesDistinct "zones_distinct" "After the heal the voters of a shard stand in different zones.";
     PromisesKept "promises_kept" "After a power cut a node's log reaches the last term in which it voted and the last entry that it applied.";
     NodesRunOn "nodes_run_on" "No node ends by itself, unless a fault gives it a reason: an error of its disk, damage to its files, a failpoint.";
+    EtagsKept "etags_kept" "An anchor that survives a failover keeps its etag.";
+    FencedNodesSilent "fenced_nodes_silent" "A node that a failover removed answers no client after its first contact with the other side, also after a restart.";
+    SalvageComplete "salvage_complete" "Every anchor that a lost region created is in its pair or in the salvage export.";
+    SwitchoverCopiesNothing "switchover_copies_nothing" "A switchover without faults sends no snapshot.";
+    PinnedStaysHome "pinned_stays_home" "No other region serves a pinned anchor, or has any field of it in a file or log.";
 }
 
 impl Invariant {
@@ -173,6 +178,16 @@ pub const BUDGETS: &[Budget] = &[
     Budget { name: "spreading_p99_percent", text: "the one in percent of the other" },
     Budget { name: "write_ms", text: "time that one acknowledged write took, of the whole run" },
     Budget { name: "read_ms", text: "time that one answered read took, of the whole run" },
+    Budget { name: "sync_lag_ms", text: "lag of the last sync time under load, without faults" },
+    Budget { name: "failover_ms", text: "from applying a failover until every shard took a write" },
+    Budget {
+        name: "switchover_pause_ms",
+        text: "longest pause of a shard in a switchover without faults",
+    },
+    Budget {
+        name: "region_gap_ms",
+        text: "until writes resumed after the death of a spanned region",
+    },
 ];
 
 impl Statistic {

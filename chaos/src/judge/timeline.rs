@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::deaths::Death;
 use crate::events::{
-    Canary, Event, EventKind, FaultEvent, FaultStage, LogRecovery, Sample, UnreadLog,
+    Canary, Event, EventKind, FaultEvent, FaultStage, LogRecovery, RegionEvent, Sample, UnreadLog,
 };
 use crate::report::{PhaseSpan, Second};
 
@@ -33,6 +33,10 @@ pub(super) struct Story {
     pub(super) spared_logs: BTreeMap<u32, Vec<String>>,
     /// Splits, merges and moves, each from when it was asked for until it was seen through.
     shard_changes: Vec<(Range<u64>, [u64; 3])>,
+    /// What happened to regions, by time.
+    pub(super) regions: Vec<(u64, RegionEvent)>,
+    /// Phases that the node binary could not run.
+    pub(super) phases_left_out: Vec<String>,
     pub(super) end_ns: u64,
 }
 
@@ -79,6 +83,8 @@ impl Story {
             EventKind::LogsSpared { fault, nodes } => {
                 self.spared_logs.insert(*fault, nodes.clone());
             }
+            EventKind::Region(event) => self.regions.push((t_ns, event.clone())),
+            EventKind::PhasesLeftOut { names } => self.phases_left_out.clone_from(names),
             EventKind::Failpoints { hits } => self.failpoints.clone_from(hits),
             EventKind::NodeDied { node, how } => {
                 let (node, how) = (node.clone(), how.clone());

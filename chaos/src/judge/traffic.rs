@@ -1,8 +1,9 @@
 //! What all workloads together did, moment by moment.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use crate::history::{Action, Operation, Outcome};
+use crate::history::{Action, Level, Operation, Outcome};
 use crate::report::{PhaseSpan, Second, Spread, Totals};
 
 /// The traffic of a run.
@@ -10,6 +11,8 @@ use crate::report::{PhaseSpan, Second, Spread, Totals};
 pub(super) struct Traffic {
     /// Acknowledged writes, those included whose outcome was found out later.
     pub(super) writes: Vec<AckedWrite>,
+    /// When the writes and linearizable reads ran that ended with an error. Other reads go to one node only.
+    pub(super) errors: Vec<Range<u64>>,
     seconds: BTreeMap<u64, Bucket>,
     /// When the last operation ended.
     pub(super) end_ns: u64,
@@ -65,6 +68,10 @@ impl Traffic {
         let bucket = self.seconds.entry(end_ns / 1_000_000_000).or_default();
         if !operation.outcome.is_answer() {
             bucket.errors += 1;
+            if !matches!(operation.action, Action::Get { level, .. } if level != Level::Linearizable)
+            {
+                self.errors.push(start_ns..end_ns);
+            }
             return;
         }
         let took_ms = milliseconds(end_ns.saturating_sub(start_ns));

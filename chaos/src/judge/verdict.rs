@@ -8,10 +8,10 @@ use super::collect::{FinalState, histories, read_back_file, read_final_state};
 use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
-use super::{Invariant, budget, deaths, matrix, promises};
+use super::{Invariant, budget, deaths, matrix, promises, regions};
 use crate::checker::{Findings, Violation, convergence};
 use crate::events::read_events;
-use crate::history::End;
+use crate::history::{End, HistoryReader};
 use crate::report::{
     self, BudgetResult, FaultResult, InvariantResult, InvariantState, REPORT_FORMAT, Report,
     RunFacts, Texts, Totals, Verdict, WorkloadSummary,
@@ -42,8 +42,9 @@ pub fn check(directory: &RunDirectory) -> anyhow::Result<Report> {
     for (number, path) in (0..).zip(histories(directory)?) {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let back = read_back_file(directory, &name);
+        let failovers = regions::checker(&story, directory, HistoryReader::open(&path)?.header())?;
         judged.push(
-            judge(number, &path, &back, &state.nodes, shards_merge, &mut traffic)
+            judge(number, &path, &back, &state.nodes, shards_merge, failovers, &mut traffic)
                 .with_context(|| format!("judging {}", path.display()))?,
         );
     }
@@ -95,6 +96,9 @@ fn assemble(
     let faults = budget::faults(story, &traffic, state);
     let (mut totals, mut workloads) = (Totals::default(), Vec::new());
     let (mut writes_ms, mut reads_ms) = (Vec::new(), Vec::new());
+    let losses: Vec<_> = judged.iter().flat_map(|one| one.losses.clone()).collect();
+    let mut regions = regions::report(&description.topology_text, story, &traffic, &losses);
+    let figures = regions::figures(regions.as_ref());
     for one in judged {
         totals.extend(&one.share.totals);
         workloads.push(summary(&one));
@@ -106,15 +110,18 @@ fn assemble(
     [totals.splits, totals.merges, totals.moves] = story.shard_changes(0..u64::MAX);
     totals.faults = faults.iter().filter(|fault| fault.took != Some(false)).count() as u64;
     promises::judge(story, &mut findings);
+    regions::judge(story, &mut findings);
     let mut notes = deaths::judge(story, state, &mut findings);
+    notes.extend(left_out(story));
     notes.append(&mut findings.notes);
     let asked: BTreeSet<Invariant> =
         description.invariants.iter().filter_map(|name| Invariant::named(name)).collect();
     let invariants = Invariant::ALL.iter().map(|one| invariant(*one, &asked, &findings)).collect();
     let duration_ns = traffic.end_ns.max(story.end_ns);
-    let phases = story.phases.iter().map(|phase| traffic.time_in(phase.clone())).collect();
+    let phases: Vec<_> = story.phases.iter().map(|phase| traffic.time_in(phase.clone())).collect();
     let mut timeline = traffic.seconds(duration_ns / 1_000_000_000 + 1);
     story.fill(&mut timeline);
+    regions.iter_mut().for_each(|regions| regions::add_leaders(regions, &phases, &timeline));
     let mut report = Report {
         format: REPORT_FORMAT,
         run: facts(description, state, duration_ns),
@@ -124,7 +131,7 @@ fn assemble(
         totals,
         workloads,
         invariants,
-        budgets: budget::budgets(&description.budgets, &faults, writes_ms, reads_ms),
+        budgets: budget::budgets(&description.budgets, &faults, writes_ms, reads_ms, &figures),
         recovery: budget::recovery(&faults),
         matrix: matrix::matrix(story, &faults, &findings.violations),
         violations: findings.violations,
@@ -132,6 +139,8 @@ fn assemble(
         timeline,
         phases,
         failpoints: failpoints(story),
+        regions,
+        phases_left_out: story.phases_left_out.clone(),
         texts: Texts {
             scenario: description.scenario_text.clone(),
             topology: description.topology_text.clone(),
@@ -141,6 +150,11 @@ fn assemble(
     let missed = [story.missed.clone(), never].concat();
     decide(&mut report, problems, missed, promises::is_testable(story));
     report
+}
+
+fn left_out(story: &Story) -> Option<String> {
+    let names = story.phases_left_out.join(", ");
+    (!names.is_empty()).then(|| format!("left out, because the node binary has no hooks: {names}"))
 }
 
 /// All failpoints, with how often each was reached.
@@ -378,6 +392,8 @@ mod tests {
             timeline,
             phases: Vec::new(),
             failpoints: Vec::new(),
+            regions: None,
+            phases_left_out: Vec::new(),
             texts: Texts::default(),
         }
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::collect::FinalNode;
 use super::traffic::{Share, Traffic};
 use crate::checker::expiry::Expiry;
+use crate::checker::failover::{Failovers, Loss};
 use crate::checker::sessions::Sessions;
 use crate::checker::wgl::{Limits, Sampler};
 use crate::checker::{Findings, Presence, ReadBack, VersionOrder};
@@ -20,6 +21,8 @@ pub(super) struct Judged {
     pub(super) findings: Findings,
     pub(super) share: Share,
     pub(super) end: End,
+    /// What each failover lost, by epoch.
+    pub(super) losses: BTreeMap<u32, Loss>,
 }
 
 /// The checkers that a workload needs.
@@ -73,6 +76,21 @@ impl Checkers {
         }
     }
 
+    fn add_in_doubt(&mut self, operation: &Operation) {
+        if let Some(order) = &mut self.order {
+            order.add_in_doubt(operation);
+        }
+        if let Some(sampler) = &mut self.sampler {
+            sampler.add_in_doubt(operation);
+        }
+        if let Some(sessions) = &mut self.sessions {
+            sessions.forget(operation);
+        }
+        if let Some(presence) = &mut self.presence {
+            presence.add_in_doubt(operation);
+        }
+    }
+
     fn finish(self) -> Findings {
         let mut findings = Findings::default();
         let all = [
@@ -97,6 +115,7 @@ pub(super) fn judge(
     back: &Path,
     nodes: &[FinalNode],
     shards_merge: bool,
+    mut failovers: Failovers,
     traffic: &mut Traffic,
 ) -> anyhow::Result<Judged> {
     let mut reader = HistoryReader::open(history)?;
@@ -115,16 +134,25 @@ pub(super) fn judge(
         {
             keys.insert(*id);
         }
-        checkers.add(&operation);
+        if failovers.add(&operation) {
+            checkers.add_in_doubt(&operation);
+        } else {
+            checkers.add(&operation);
+        }
     }
     let end = reader.end().unwrap_or(End::Torn);
-    let mut findings = Findings::default();
-    if back.exists() {
-        let sources = read_back(back, nodes, last_ns)?;
-        add_back(&mut checkers, &keys, sources, &mut findings);
-    }
+    let sources = if back.exists() { read_back(back, nodes, last_ns)? } else { Vec::new() };
+    let api = sources.iter().find(|source| source.node.is_none());
+    let (mut findings, losses) = failovers.finish(api.and_then(|api| api.rows.as_deref().ok()));
+    add_back(&mut checkers, &keys, sources, &mut findings);
     findings.extend(checkers.finish());
-    Ok(Judged { findings: findings.of_workload(&header.name), name: header.name, share, end })
+    Ok(Judged {
+        findings: findings.of_workload(&header.name),
+        name: header.name,
+        share,
+        end,
+        losses,
+    })
 }
 
 /// What one source held in the end, or why it said nothing.
@@ -284,9 +312,21 @@ mod tests {
         for (back, is_whole) in [(whole, true), (cut, false)] {
             let nothing = Outcome::Rows { rows: Vec::new(), complete: true };
             record(&back, Action::List { level: Level::Linearizable }, nothing, is_whole);
-            let judged = judge(0, &history, &back, &[], false, &mut Traffic::default()).unwrap();
+            let judged = judge(
+                0,
+                &history,
+                &back,
+                &[],
+                false,
+                Failovers::default(),
+                &mut Traffic::default(),
+            )
+            .unwrap();
             assert_eq!(judged.findings.count(Invariant::NothingLost), u64::from(is_whole));
             assert_eq!(judged.findings.open.is_empty(), is_whole, "{:?}", judged.findings.open);
         }
     }
 }
+
+#[cfg(test)]
+mod failover_tests;

@@ -20,13 +20,13 @@ pub(super) const COLOURS: [&str; 6] = ["c", "d", "e", "a", "f", "b"];
 
 /// The run second by second, with bands where faults were.
 pub(super) fn timeline(report: &Report) -> String {
-    let zones = zones(report);
+    let by = if report.regions.is_some() { "leaders by region" } else { "leaders by zone" };
     let plot = Plot::new(report);
     let rows: [(&str, String); 5] = [
         ("operations per second", plot.throughput()),
         ("time of an operation (log)", plot.latency()),
         ("failed or unanswered per second", plot.bars(|second| f64::from(second.errors), "f-bad")),
-        ("leaders by zone", plot.leaders(&zones)),
+        (by, plot.leaders(report)),
         ("replicas missing; shards without a leader", plot.missing()),
     ];
     let height = TOP + rows.len() as f64 * (ROW + ROW_GAP) + 8.0;
@@ -57,8 +57,11 @@ pub(super) fn timeline(report: &Report) -> String {
     svg
 }
 
-/// The zones that ever led a shard.
-pub(super) fn zones(report: &Report) -> Vec<String> {
+/// What leaders are counted by: the regions if there are several, else the zones that ever led a shard.
+pub(super) fn places(report: &Report) -> Vec<String> {
+    if let Some(regions) = &report.regions {
+        return regions.regions.clone();
+    }
     let mut zones: Vec<String> = Vec::new();
     for second in &report.timeline {
         for (zone, _) in &second.leaders {
@@ -171,12 +174,15 @@ impl Plot {
             + &self.stack(&[(class.to_owned(), values)], most)
     }
 
-    fn leaders(&self, zones: &[String]) -> String {
+    fn leaders(&self, report: &Report) -> String {
         let of = |point: &Second, zone: &str| {
+            if let Some(regions) = &report.regions {
+                return f64::from(regions.leaders_in(zone, point));
+            }
             let found = point.leaders.iter().find(|(name, _)| name == zone);
             found.map_or(0.0, |(_, count)| f64::from(*count))
         };
-        let layers: Vec<(String, Vec<f64>)> = zones
+        let layers: Vec<(String, Vec<f64>)> = places(report)
             .iter()
             .enumerate()
             .map(|(index, zone)| {

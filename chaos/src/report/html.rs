@@ -20,6 +20,7 @@ pub fn html(report: &Report) -> String {
         verdict(report),
         tiles(report),
         timeline(report),
+        regions(report),
         recovery(report),
         invariants(report),
         violations(report),
@@ -92,9 +93,17 @@ fn tiles(report: &Report) -> String {
         let of = values.filter(|(measure, _)| measure == name).map(|(_, value)| *value);
         of.max_by(f64::total_cmp).map_or("–".to_owned(), duration)
     };
+    let has_failover = report.regions.as_ref().is_some_and(|it| !it.failovers.is_empty());
     let tiles = [
         (grouped(totals.acknowledged), "operations acknowledged"),
-        (grouped(lost), "acknowledged writes lost"),
+        (
+            grouped(lost),
+            if has_failover {
+                "writes lost before the last sync time"
+            } else {
+                "acknowledged writes lost"
+            },
+        ),
         (grouped(broken), "violations"),
         (grouped(totals.faults), "faults that took hold"),
         (worst("client_gap_ms"), "longest wait of a client"),
@@ -114,7 +123,7 @@ fn tiles(report: &Report) -> String {
 }
 
 fn timeline(report: &Report) -> String {
-    let zones = chart::zones(report);
+    let places = chart::places(report);
     let key = |class: &str, text: &str| {
         format!("<span><i style=\"background:var(--{class})\"></i>{}</span>", escaped(text))
     };
@@ -125,14 +134,32 @@ fn timeline(report: &Report) -> String {
         key("bad", "failed; shards without a leader"),
         key("band", "fault"),
     ];
-    for (index, zone) in zones.iter().enumerate() {
-        keys.push(key(COLOURS[index % COLOURS.len()], &format!("leaders in {zone}")));
+    for (index, place) in places.iter().enumerate() {
+        keys.push(key(COLOURS[index % COLOURS.len()], &format!("leaders in {place}")));
     }
     format!(
         "<h2>Timeline</h2><div class=\"card\"><div class=\"key\">{}</div>{}</div>",
         keys.concat(),
         chart::timeline(report)
     )
+}
+
+fn regions(report: &Report) -> String {
+    let Some(regions) = &report.regions else { return String::new() };
+    let mut html = String::from("<h2>Regions</h2>");
+    for table in regions.tables() {
+        let _ = write!(html, "<div class=\"card scroll\"><b>{}</b><table>", table.title);
+        for (number, row) in table.rows.iter().enumerate() {
+            let tag = if number == 0 { "th" } else { "td" };
+            let cells = row.iter().map(|cell| format!("<{tag}>{}</{tag}>", escaped(cell)));
+            let _ = write!(html, "<tr>{}</tr>", cells.collect::<String>());
+        }
+        html.push_str("</table></div>");
+    }
+    if !regions.failovers.is_empty() {
+        html.push_str("<p class=\"soft\">The promised loss is every write that the lost region acknowledged after the last sync time. The true loss is the creates and deletes among them that the pair does not have.</p>");
+    }
+    html
 }
 
 fn text_of(name: &str) -> &str {

@@ -8,14 +8,15 @@ use anchorhold_cluster::ProcessIdentity;
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
-use super::Run;
+use super::commands::Commands;
 use super::reshape::Reshaping;
 use super::watch::Board;
+use super::{Run, waits};
 use crate::events::{Canary, EventKind, FaultEvent, FaultStage};
 use crate::fault::{self, ActiveFault, Seen};
-use crate::scenario::{Fault, Phase, Reshape, Scenario, Wait};
+use crate::scenario::{Condition, Fault, Phase, Reshape, Scenario, Wait};
 
 /// What was found on the way.
 #[derive(Clone, Debug, Default)]
@@ -57,8 +58,6 @@ pub(crate) enum Step {
     End(usize),
 }
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-
 impl Phases {
     pub(super) fn new(run: Arc<Run>, board: Arc<Mutex<Board>>, seed: u64, rng: StdRng) -> Self {
         let (active, findings) = (BTreeMap::new(), Findings::default());
@@ -76,6 +75,7 @@ impl Phases {
         time_max: Option<Duration>,
     ) -> anyhow::Result<()> {
         let begun = Instant::now();
+        let mut commands = Commands::new(self.run.clone(), self.seed);
         'rounds: for round in 0..scenario.rounds {
             for phase in &scenario.phases {
                 if time_max.is_some_and(|max| max <= begun.elapsed()) {
@@ -86,26 +86,33 @@ impl Phases {
                     _ => format!("{}#{}", phase.name, round + 1),
                 };
                 let faults = scenario.faults(phase, round, self.seed);
-                self.phase(&name, phase, faults, round)
-                    .await
-                    .with_context(|| format!("phase {name}"))?;
+                let went = self.phase(&name, phase, faults, round, &mut commands).await;
+                // Later phases build on this one's commands. What happened so far is still checked.
+                if let Err(error) = went.with_context(|| format!("phase {name}"))? {
+                    return self.harness_error(format!("phase {name}: {error:#}"));
+                }
             }
         }
-        for (change, _) in self.changes.iter().filter(|(_, made)| **made == 0) {
-            let text = format!("no shard was {change}, though that was asked for");
-            self.findings.harness_errors.push(text.clone());
-            self.run.events.append(EventKind::HarnessError { text })?;
+        for (change, _) in self.changes.clone().into_iter().filter(|(_, made)| *made == 0) {
+            self.harness_error(format!("no shard was {change}, though that was asked for"))?;
         }
         Ok(())
     }
 
+    fn harness_error(&mut self, text: String) -> anyhow::Result<()> {
+        self.findings.harness_errors.push(text.clone());
+        self.run.events.append(EventKind::HarnessError { text }).map(drop)
+    }
+
+    /// Runs one phase. The inner result is that of its commands.
     async fn phase(
         &mut self,
         name: &str,
         phase: &Phase,
         faults: Vec<Fault>,
         round: usize,
-    ) -> anyhow::Result<()> {
+        commands: &mut Commands,
+    ) -> anyhow::Result<anyhow::Result<()>> {
         let events = self.run.events.clone();
         events.append(EventKind::PhaseBegin { name: name.to_owned() })?;
         self.board.lock().phase = name.to_owned();
@@ -116,26 +123,32 @@ impl Phases {
             let (access, seed) = (self.run.driver.access().await?, self.seed ^ round as u64);
             Some(Reshaping::start(&self.run, &access, phase.reshape, seed)?)
         };
-        self.go_through(&faults, phase.lasts, round).await?;
+        let (struck, commanded) = tokio::join!(
+            self.go_through(&faults, phase.lasts, round),
+            commands.all(&phase.commands, phase.wait_max),
+        );
+        struck?;
+        self.heal_all().await?;
         if let Some(reshaping) = reshaping {
             for (change, made) in reshaping.made() {
                 *self.changes.entry(change).or_default() += made;
             }
         }
         let healed_ns = self.run.clock.now_ns();
-        for wait in &phase.waits {
-            if let Err(missed) = self.wait(*wait, phase.wait_max, healed_ns).await {
+        for condition in phase.conditions().filter(|_| commanded.is_ok()) {
+            if let Err(missed) = waits::wait(&self.run, &condition, phase.wait_max, healed_ns).await
+            {
                 self.findings.waits_missed.push(format!("{name}: {missed}"));
                 let text = format!("after {name}: {missed}");
                 events.append(EventKind::WaitMissed { text })?;
             }
         }
         events.append(EventKind::PhaseEnd { name: name.to_owned() })?;
-        Ok(())
+        Ok(commanded)
     }
 
-    /// Begins and heals the faults of a phase. One that began late, because the heal of another took
-    /// long, lasts as long as it was meant to all the same: else it might hit nobody.
+    /// Begins the faults of a phase, and heals those that end before it. One that began late, because the
+    /// heal of another took long, lasts as long as it was meant to all the same: else it might hit nobody.
     async fn go_through(
         &mut self,
         faults: &[Fault],
@@ -164,7 +177,7 @@ impl Phases {
         for (index, (_, since)) in on {
             sleep_until(heals_at(&faults[index], since, lasts)).await;
         }
-        self.heal_all().await
+        Ok(())
     }
 
     /// Begins a fault. Returns its id, or nothing if there was nobody to hit.
@@ -223,8 +236,7 @@ impl Phases {
                 "fault {} ({} of {}) did not take: {}",
                 event.id, event.fault, event.target, seen.detail
             );
-            self.findings.harness_errors.push(text.clone());
-            self.run.events.append(EventKind::HarnessError { text })?;
+            self.harness_error(text)?;
         }
         Ok(())
     }
@@ -290,38 +302,10 @@ impl Phases {
     pub(super) async fn wait_recovered(&mut self, longest: Duration) -> Result<(), String> {
         self.board.lock().phase = "recovery".to_owned();
         let healed_ns = self.run.clock.now_ns();
-        self.wait(Wait::Healthy, longest, healed_ns).await?;
-        self.wait(Wait::Writes, longest, healed_ns).await
-    }
-
-    async fn wait(&self, wait: Wait, longest: Duration, since_ns: u64) -> Result<(), String> {
-        let give_up = Instant::now() + longest;
-        let mut turn = 0;
-        loop {
-            turn += 1;
-            let missing = match wait {
-                Wait::Writes => self.silent_workloads(since_ns),
-                Wait::Healthy | Wait::Leaders => {
-                    let survey = self.run.driver.survey(turn).await;
-                    let is_led = survey.sample.answered && survey.sample.shards_without_leader == 0;
-                    let is_done = if wait == Wait::Healthy { survey.is_healthy } else { is_led };
-                    (!is_done).then(|| survey.problems.join("; "))
-                }
-            };
-            let Some(missing) = missing else { return Ok(()) };
-            if give_up <= Instant::now() {
-                return Err(format!("{wait:?} not reached within {longest:?}: {missing}"));
-            }
-            sleep(LOOK_INTERVAL).await;
+        for wait in [Wait::Healthy, Wait::Writes] {
+            waits::wait(&self.run, &Condition::Cluster(wait), longest, healed_ns).await?;
         }
-    }
-
-    /// Workloads that were not acknowledged any write since then.
-    fn silent_workloads(&self, since_ns: u64) -> Option<String> {
-        let silent = self.run.workloads.iter().enumerate();
-        let silent = silent.filter(|(_, one)| one.progress().last_write_ns < since_ns);
-        let numbers: Vec<String> = silent.map(|(number, _)| (number + 1).to_string()).collect();
-        (!numbers.is_empty()).then(|| format!("workload {} is silent", numbers.join(", ")))
+        Ok(())
     }
 }
 

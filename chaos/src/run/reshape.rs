@@ -171,7 +171,8 @@ async fn merge_some(admin: &AdminClient, random: &mut StdRng) -> Option<()> {
 /// Moves a replica to another node of its zone.
 async fn move_some(admin: &AdminClient, random: &mut StdRng) -> Option<()> {
     let shards = shards(admin).await?;
-    let nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await.ok()?.nodes;
+    let mut nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await.ok()?.nodes;
+    nodes.retain(|node| node.state() != admin_v1::NodeState::Removed);
     let zones: BTreeMap<u64, (&str, &str)> = nodes
         .iter()
         .map(|node| (node.node_id, (node.region.as_str(), node.zone.as_str())))

@@ -11,9 +11,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::lateness::Lateness;
-use super::{Run, RunProgress};
-use crate::driver::Death;
-use crate::events::{EventKind, Sample};
+use super::{Run, RunProgress, waits};
+use crate::driver::{Death, Survey};
+use crate::events::{EventKind, RegionEvent, Sample};
 
 /// What the runner shows of itself.
 #[derive(Debug, Default)]
@@ -39,13 +39,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const RESTARTS_MAX: usize = 50;
 
 impl Watch {
+    /// `has_pairs`: whether last sync times are sampled too.
     pub(super) fn start(
         run: &Arc<Run>,
+        has_pairs: bool,
         progress: impl Fn(&RunProgress) + Send + Sync + 'static,
     ) -> Self {
         let board = Arc::<Mutex<Board>>::default();
         let (stop, stopped) = watch::channel(false);
-        let sampler = sample(run.clone(), board.clone(), progress, stopped.clone());
+        let sampler = sample(run.clone(), board.clone(), has_pairs, progress, stopped.clone());
         Self {
             sampler: tokio::spawn(sampler),
             supervisor: tokio::spawn(supervise(run.clone(), stopped)),
@@ -79,6 +81,7 @@ async fn tick(stopped: &mut watch::Receiver<bool>, at: Instant) -> bool {
 async fn sample(
     run: Arc<Run>,
     board: Arc<Mutex<Board>>,
+    has_pairs: bool,
     progress: impl Fn(&RunProgress),
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
@@ -89,7 +92,11 @@ async fn sample(
         next = (next + SAMPLE_EVERY).max(Instant::now());
         turn += 1;
         hits.extend(run.driver.failpoint_hits());
-        let sample = run.driver.survey(turn).await.sample;
+        let lag = async { if has_pairs { sync_lag_ms(&run, turn).await } else { None } };
+        let (Survey { sample, .. }, lag_ms) = tokio::join!(run.driver.survey(turn), lag);
+        if let Some(lag_ms) = lag_ms {
+            run.events.append(EventKind::Region(RegionEvent::SyncLag { lag_ms }))?;
+        }
         run.events.append(EventKind::Sample(sample.clone()))?;
         let all = run.workloads.iter().map(crate::workload::RunningWorkload::progress);
         let operations = all.fold([0; 3], |sum: [u64; 3], one| {
@@ -113,6 +120,12 @@ async fn sample(
         run.events.append(EventKind::Failpoints { hits: sums })?;
     }
     Ok(())
+}
+
+/// The largest lag of a region's copy, as one node reports it.
+async fn sync_lag_ms(run: &Run, turn: usize) -> Option<u64> {
+    let listed = run.driver.regions(turn).await?;
+    listed.regions.iter().filter_map(|region| waits::lag_ms(&listed, region)).max()
 }
 
 fn words(sample: &Sample) -> String {

@@ -201,3 +201,50 @@ fn scenarios_of_power_cuts_ask_for_promises() {
         assert!(scenario.invariants.contains(&crate::judge::Invariant::PromisesKept), "{name}");
     }
 }
+
+#[test]
+fn a_phase_gives_commands_and_waits_for_regions() {
+    let text = "name = \"s\"\nabout = \"t\"\ntopology = \"two-regions\"\n\
+        [[workload]]\nkind = \"set\"\n[[workload]]\nkind = \"set\"\nregion = \"south\"\n\
+        [[phase]]\nname = \"p\"\nfor_s = 1\nwait = [\"writes\", \"north served by south\"]\n\
+        command = [{ kind = \"failover\", region = \"north\", after_s = 2 }, { kind = \"rejoin\" }]\n";
+    let scenario = Scenario::parse("s.toml", text).unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(scenario.workload_regions, [(1, "south".to_owned())].into());
+    let phase = &scenario.phases[0];
+    let commands = phase.commands.iter().map(|it| (it.kind.to_string(), it.after.as_secs()));
+    let expected = [("failover north".to_owned(), 2), ("rejoin".to_owned(), 0)];
+    assert_eq!(commands.collect::<Vec<_>>(), expected);
+    let waits: Vec<String> = phase.conditions().map(|it| it.to_string()).collect();
+    assert_eq!(waits, ["north served by south", "Writes"]);
+    let expiring = Scenario::parse("s.toml", &text.replace("\"set\"", "\"expiry\""));
+    assert!(expiring.unwrap_err().problem.contains("across a failover"));
+}
+
+#[test]
+fn mistakes_in_commands_and_regions_are_pointed_at() {
+    let phase = "[[phase]]\nname = \"p\"\nfor_s = 9\n";
+    let command = |inner: &str| format!("{phase}command = [{{ {inner} }}]\n");
+    check_error(&command("kind = \"pim\""), "7:12", "expected one of `pin`, `pair`");
+    check_error(&command("kind = \"pin\""), "7:12", "missing field `region`");
+    check_error(&command("kind = \"pin\", region = \"x\""), "7:12", "no region \"x\"");
+    check_error(&command("kind = \"rejoin\", to = 1"), "7:31", "unknown field `to`");
+    check_error(&command("kind = \"rejoin\", after_s = -1"), "7:31", "seconds from 0");
+    check_error(&command("kind = \"wait\", until = \"sun\""), "7:12", "in_sync, spread");
+    check_error(&format!("{phase}wait = [\"x served by y\"]\n"), "7:9", "no region \"x\"");
+    let workload = format!("{phase}[[workload]]\nkind = \"set\"\nregion = \"x\"\n");
+    check_error(&workload, "9:1", "no region \"x\"");
+}
+
+#[test]
+fn zones_and_regions_are_lost_without_hooks_too() {
+    for name in Scenario::shipped() {
+        let (mut scenario, _) = Scenario::load(name).unwrap();
+        if name == "zone-loss" || 1 < scenario.topology.regions.len() {
+            assert!(!scenario.needs_hooks(), "{name}");
+            let left_out = scenario.leave_out_hooks();
+            assert!(!scenario.phases.iter().any(Phase::needs_hooks), "{name}");
+            assert!(name != "zone-loss" || left_out == ["power"], "{left_out:?}");
+        }
+    }
+    assert!(Scenario::load("lights-out").unwrap().0.needs_hooks());
+}

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use anchorhold_cluster::Topology;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use toml::Spanned;
 
 use super::{
-    DamagedFile, FAILPOINTS, Fault, FaultKind, FaultSettings, Phase, Place, ROWS, Reshape, Row,
-    Scenario, ScenarioError, Selector, SwarmConfig, Wait, failpoint, swarm,
+    Command, CommandKind, Condition, DamagedFile, FAILPOINTS, Fault, FaultKind, FaultSettings,
+    Phase, Pick, Place, ROWS, Reshape, Row, Scenario, ScenarioError, Selector, SwarmConfig,
+    failpoint, swarm,
 };
 use crate::judge::{BUDGETS, Budget, Invariant, Statistic};
 use crate::workload::WorkloadConfig;
@@ -48,6 +50,10 @@ struct PhaseText {
     for_s: Spanned<f64>,
     #[serde(default, rename = "fault")]
     faults: Vec<Spanned<FaultText>>,
+    #[serde(default, rename = "command")]
+    commands: Vec<Spanned<toml::Table>>,
+    #[serde(default)]
+    optional: bool,
     split_every_s: Option<Spanned<f64>>,
     merge_every_s: Option<Spanned<f64>>,
     move_every_s: Option<Spanned<f64>>,
@@ -130,7 +136,7 @@ fn build(
     let topology = Topology::parse(&topology_file, &topology_text)
         .map_err(|error| wrong_topology(error.to_string()))?;
     let places = super::places(&topology);
-    let workloads = parsed.workloads.iter().map(|table| workload(text, table));
+    let (workloads, workload_regions) = workloads(text, &parsed.workloads, &places)?;
     let phases = parsed.phases.into_iter().map(|phase| build_phase(text, phase, &places));
     let rounds = parsed.rounds.as_ref().map_or(1, |rounds| *rounds.get_ref());
     if rounds == 0 {
@@ -150,7 +156,8 @@ fn build(
         seed: parsed.seed,
         rounds: rounds as usize,
         timeout: seconds("timeout_s", parsed.timeout_s.as_ref(), TIMEOUT_S)?,
-        workloads: workloads.collect::<Result<_, _>>()?,
+        workloads,
+        workload_regions,
         phases: phases.collect::<Result<_, _>>()?,
         node_settings: parsed.node_settings,
         invariants: invariants(&parsed.invariants)?,
@@ -160,14 +167,30 @@ fn build(
         complete(&mut scenario, like.get_ref(), &places)
             .map_err(|problem| (like.span(), problem))?;
     }
-    if scenario.phases.is_empty() {
-        let problem = "there is no phase: add a [[phase]] with a name and for_s";
-        return Err((parsed.name.span(), problem.to_owned()));
-    }
+    check_whole(&scenario).map_err(|problem| (parsed.name.span(), problem.to_owned()))?;
     for phase in &mut scenario.phases {
         phase.reshape = phase.reshape.or(usual);
     }
     Ok(scenario)
+}
+
+fn check_whole(scenario: &Scenario) -> Result<(), &'static str> {
+    if scenario.phases.is_empty() {
+        return Err("there is no phase: add a [[phase]] with a name and for_s");
+    }
+    let expires = scenario.workloads.iter().any(|one| matches!(one, WorkloadConfig::Expiry(_)));
+    if expires && scenario.commands().any(|kind| matches!(kind, CommandKind::Failover { .. })) {
+        return Err("the workload `expiry` cannot be checked across a failover: drop one of them");
+    }
+    Ok(())
+}
+
+fn check_regions<'a>(
+    regions: impl IntoIterator<Item = &'a String>,
+    places: &BTreeMap<String, Place>,
+) -> Result<(), String> {
+    let check = |region: &String| Selector::Region(Pick::Named(region.clone())).check(places);
+    regions.into_iter().try_for_each(check)
 }
 
 /// Takes workloads, invariants and phases from a shipped scenario where this one has none.
@@ -182,15 +205,18 @@ fn complete(
     })?;
     let other = Scenario::parse(like, text).map_err(|error| error.to_string())?;
     if scenario.workloads.is_empty() {
-        scenario.workloads = other.workloads;
+        check_regions(other.workload_regions.values(), places)?;
+        scenario.workloads.clone_from(&other.workloads);
+        scenario.workload_regions.clone_from(&other.workload_regions);
     }
     if scenario.invariants.is_empty() {
-        scenario.invariants = other.invariants;
+        scenario.invariants.clone_from(&other.invariants);
     }
     if scenario.phases.is_empty() {
         for fault in other.phases.iter().flat_map(|phase| &phase.faults) {
             fault.target.check(places)?;
         }
+        check_regions(other.commands().flat_map(CommandKind::regions), places)?;
         scenario.phases = other.phases;
     }
     Ok(())
@@ -215,14 +241,54 @@ fn seconds(name: &str, value: Option<&Spanned<f64>>, default: f64) -> Result<Dur
     Ok(Duration::from_secs_f64(number))
 }
 
-fn workload(text: &str, table: &Spanned<toml::Table>) -> Result<WorkloadConfig, Wrong> {
-    let span = table.span();
-    let config: WorkloadConfig = table.get_ref().clone().try_into().map_err(|error| {
+/// The workloads, and the regions of those that name one.
+fn workloads(
+    text: &str,
+    tables: &[Spanned<toml::Table>],
+    places: &BTreeMap<String, Place>,
+) -> Result<(Vec<WorkloadConfig>, BTreeMap<usize, String>), Wrong> {
+    let (mut configs, mut regions) = (Vec::new(), BTreeMap::new());
+    for (index, table) in tables.iter().enumerate() {
+        let (span, mut table) = (table.span(), table.get_ref().clone());
+        if let Some(region) = table.remove("region") {
+            let wrong = |problem| (named_in(text, span.clone(), "`region`"), problem);
+            let name = region.as_str().map(str::to_owned);
+            let name = name.ok_or_else(|| wrong("region must be a name".to_owned()))?;
+            check_regions([&name], places).map_err(wrong)?;
+            regions.insert(index, name);
+        }
+        let config: WorkloadConfig = from_table(text, &span, table)?;
+        config.validate().map_err(|problem| (named_in(text, span, &problem), problem))?;
+        configs.push(config);
+    }
+    Ok((configs, regions))
+}
+
+fn from_table<T: DeserializeOwned>(
+    text: &str,
+    span: &Range<usize>,
+    table: toml::Table,
+) -> Result<T, Wrong> {
+    table.try_into().map_err(|error| {
         let problem = toml::de::Error::message(&error).trim().to_owned();
         (named_in(text, span.clone(), &problem), problem)
-    })?;
-    config.validate().map_err(|problem| (named_in(text, span, &problem), problem))?;
-    Ok(config)
+    })
+}
+
+fn build_command(
+    text: &str,
+    table: &Spanned<toml::Table>,
+    places: &BTreeMap<String, Place>,
+) -> Result<Command, Wrong> {
+    let (span, mut table) = (table.span(), table.get_ref().clone());
+    let after = table.remove("after_s").map(|value| {
+        let number = value.as_float().or_else(|| value.as_integer().map(|whole| whole as f64));
+        Spanned::new(named_in(text, span.clone(), "`after_s`"), number.unwrap_or(f64::NAN))
+    });
+    let after = seconds("after_s", after.as_ref(), 0.0)?;
+    let kind: CommandKind = from_table(text, &span, table)?;
+    check_regions(kind.regions(), places).map_err(|problem| (span, problem))?;
+    Ok(Command { kind, after })
 }
 
 /// The place within a span of what a message names first, in backticks or as its first word; the
@@ -256,7 +322,18 @@ fn build_phase(
     let lasts = seconds("for_s", Some(&phase.for_s), 0.0)?;
     let faults = phase.faults.iter().map(|fault| build_fault(text, fault, lasts, places));
     let faults = faults.collect::<Result<_, _>>()?;
-    let waits = phase.wait.iter().map(wait).collect::<Result<_, _>>()?;
+    let commands = phase.commands.iter().map(|table| build_command(text, table, places));
+    let commands = commands.collect::<Result<_, _>>()?;
+    let (mut waits, mut region_waits) = (Vec::new(), Vec::new());
+    for name in &phase.wait {
+        let wrong = |problem| (name.span(), problem);
+        let condition = Condition::try_from(name.get_ref().clone()).map_err(wrong)?;
+        check_regions(condition.regions(), places).map_err(wrong)?;
+        match condition {
+            Condition::Cluster(wait) => waits.push(wait),
+            Condition::Regions(wait) => region_waits.push(wait),
+        }
+    }
     let swarm = phase.swarm.map(|swarm| build_swarm(swarm.into_inner())).transpose()?;
     let wait_max = seconds("wait_max_s", phase.wait_max_s.as_ref(), WAIT_MAX_S)?;
     let reshape = Reshape {
@@ -264,8 +341,19 @@ fn build_phase(
         merge_every: every("merge_every_s", phase.merge_every_s.as_ref())?,
         move_every: every("move_every_s", phase.move_every_s.as_ref())?,
     };
-    let name = phase.name.into_inner();
-    Ok(Phase { name, lasts, faults, reshape, swarm, waits, wait_max })
+    let (name, is_optional) = (phase.name.into_inner(), phase.optional);
+    Ok(Phase {
+        name,
+        lasts,
+        faults,
+        commands,
+        reshape,
+        swarm,
+        waits,
+        region_waits,
+        wait_max,
+        is_optional,
+    })
 }
 
 fn every(name: &str, value: Option<&Spanned<f64>>) -> Result<Option<Duration>, Wrong> {
@@ -273,19 +361,6 @@ fn every(name: &str, value: Option<&Spanned<f64>>) -> Result<Option<Duration>, W
     match seconds(name, Some(value), 0.0)? {
         Duration::ZERO => Err((value.span(), format!("{name} must be more than 0"))),
         every => Ok(Some(every)),
-    }
-}
-
-fn wait(name: &Spanned<String>) -> Result<Wait, Wrong> {
-    match name.get_ref().as_str() {
-        "healthy" => Ok(Wait::Healthy),
-        "leaders" => Ok(Wait::Leaders),
-        "writes" => Ok(Wait::Writes),
-        other => {
-            let problem =
-                format!("{other:?} cannot be waited for: write healthy, leaders or writes");
-            Err((name.span(), problem))
-        }
     }
 }
 

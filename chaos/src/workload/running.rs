@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anchorhold_client::admin_v1;
+use anchorhold_client::{AdminClient, admin_v1};
 use anyhow::Context as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -24,6 +24,8 @@ use crate::run_directory::RunDirectory;
 /// A workload whose clients are at work.
 pub struct RunningWorkload {
     name: String,
+    account: u32,
+    api_key: String,
     stage: Arc<Stage>,
     clients: Vec<JoinHandle<anyhow::Result<()>>>,
     resolver: JoinHandle<anyhow::Result<()>>,
@@ -71,11 +73,27 @@ pub async fn start(
     directory: &RunDirectory,
     seed: u64,
 ) -> anyhow::Result<RunningWorkload> {
+    start_in(None, config, access, clock, directory, seed).await
+}
+
+/// As [`start`], with the account in a region; `None` is the default one.
+///
+/// # Errors
+/// As [`start`].
+pub async fn start_in(
+    region: Option<&str>,
+    config: WorkloadConfig,
+    access: ClusterAccess,
+    clock: RunClock,
+    directory: &RunDirectory,
+    seed: u64,
+) -> anyhow::Result<RunningWorkload> {
     config.validate().map_err(anyhow::Error::msg)?;
     let common = config.common();
     let mut rng = StdRng::seed_from_u64(seed);
     let (name, path) = free_file(directory, config.kind())?;
-    let (account, api_key) = make_account(&access, &name, common.shards, &mut rng).await?;
+    let admin = access.admin(PREPARE_DEADLINE)?;
+    let (account, api_key) = make_account(&admin, &name, common.shards, region, &mut rng).await?;
     let client = access.client(&api_key, PREPARE_DEADLINE).await.context("connecting")?;
     let mut nodes = Vec::new();
     for node in &access.nodes {
@@ -95,7 +113,7 @@ pub async fn start(
     });
     let resolver = tokio::spawn(resolver::run(stage.clone(), receiver));
     let clients = start_clients(&config, common, &stage, seed).await.context("preparing")?;
-    Ok(RunningWorkload { name, stage, clients, resolver })
+    Ok(RunningWorkload { name, account, api_key, stage, clients, resolver })
 }
 
 /// The first free name and file of a kind.
@@ -110,25 +128,28 @@ fn free_file(directory: &RunDirectory, kind: &str) -> anyhow::Result<(String, Pa
     anyhow::bail!("a run has at most 1,000 workloads of a kind")
 }
 
-async fn make_account(
-    access: &ClusterAccess,
+/// Creates an account. Returns its number and its key.
+pub(crate) async fn make_account(
+    admin: &AdminClient,
     name: &str,
     shards: u32,
+    region: Option<&str>,
     rng: &mut StdRng,
 ) -> anyhow::Result<(u32, String)> {
-    let admin = access.admin(PREPARE_DEADLINE)?;
     // Runs against one cluster must not meet each other's accounts.
     let name = format!("chaos-{name}-{:08x}", rng.random::<u32>());
-    let request = admin_v1::CreateAccountRequest { name, shards, ..Default::default() };
+    let placement_class = region.unwrap_or_default().to_owned();
+    let request =
+        admin_v1::CreateAccountRequest { name, shards, placement_class, ..Default::default() };
     let created = admin.create_account(request).await.context("creating an account")?;
     let account = created.account.context("a created account is returned")?;
     if created.api_key.is_empty() {
         // The first try was not answered, and a retry does not show the key. An account has two at
         // most, and reading back needs one of its own.
         for key in account.api_keys {
-            revoke_key(&admin, account.number, key.key_id).await?;
+            revoke_key(admin, account.number, key.key_id).await?;
         }
-        let (_, api_key) = make_key(&admin, account.number).await?;
+        let (_, api_key) = make_key(admin, account.number).await?;
         return Ok((account.number, api_key));
     }
     Ok((account.number, created.api_key))
@@ -190,6 +211,14 @@ impl RunningWorkload {
     /// Its name in the run, `register-1`.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn account(&self) -> u32 {
+        self.account
+    }
+
+    pub(crate) fn api_key(&self) -> &str {
+        &self.api_key
     }
 
     /// How it is doing.

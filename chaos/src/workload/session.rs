@@ -12,6 +12,7 @@ use super::SessionConfig;
 use super::register::any_node;
 use super::running::ClientTask;
 use super::wire::Write;
+use crate::checker::failover::is_session_lost;
 use crate::history::Level;
 
 /// One session.
@@ -26,7 +27,11 @@ pub(super) async fn run(
         let token = if task.rng.random_bool(config.read_share) {
             let token = tokens.get(&id).cloned().unwrap_or_default();
             let node = any_node(&mut task);
-            task.stage.get(task.number, &node, id, Level::Session, token).await?.token
+            let read = task.stage.get(task.number, &node, id, Level::Session, token).await?;
+            if is_session_lost(&read.outcome) {
+                tokens.remove(&id);
+            }
+            read.token
         } else {
             let value = task.next_value();
             let write = Write::update(&mut task.rng, id, value, None);

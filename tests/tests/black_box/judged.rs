@@ -182,8 +182,16 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
     judge::write(&report, &directory).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{:#?} {:#?}", report.reasons, report.violations);
     for invariant in Invariant::ALL {
-        // Only a power cut tests that one.
-        let is_tested = *invariant != Invariant::PromisesKept;
+        // These need a power cut, or several regions.
+        let is_tested = !matches!(
+            invariant,
+            Invariant::PromisesKept
+                | Invariant::EtagsKept
+                | Invariant::FencedNodesSilent
+                | Invariant::SalvageComplete
+                | Invariant::SwitchoverCopiesNothing
+                | Invariant::PinnedStaysHome
+        );
         let expected = if is_tested { InvariantState::Kept } else { InvariantState::Untested };
         assert_eq!(state(&report, *invariant), expected, "{invariant}");
     }

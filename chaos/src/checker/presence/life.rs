@@ -41,6 +41,8 @@ enum How {
     Acknowledged,
     /// May have been done.
     Open,
+    /// Was answered, and a failover may have undone it. Nobody can find out.
+    InDoubt,
     /// Was not done.
     Refused,
 }
@@ -95,6 +97,20 @@ impl Lives {
         }
     }
 
+    /// Notes that a failover may have undone a creation. The anchor keeps its id if it is there.
+    pub(super) fn doubt_create(&mut self, value: u64) {
+        if let Some(index) = self.of_value.get(&value) {
+            self.lives[*index].created.how = How::InDoubt;
+        }
+    }
+
+    /// Notes a deletion that a failover may have undone.
+    pub(super) fn doubt_delete(&mut self, id: u128, operation: &Operation) {
+        if let Some(index) = self.of_id.get(&id) {
+            self.lives[*index].deleted = Some(Change::of(operation, How::InDoubt));
+        }
+    }
+
     /// Notes a deletion.
     pub(super) fn delete(&mut self, id: u128, operation: &Operation, findings: &mut Findings) {
         let Some(life) = self.of_id.get(&id).and_then(|index| self.lives.get_mut(*index)) else {
@@ -106,7 +122,9 @@ impl Lives {
             Outcome::Absent => {
                 findings.check(Invariant::NothingLost, 1);
                 // Only its creator deletes an anchor, once: a retry is told that it is deleted.
-                if life.deleted.is_none_or(|deleted| deleted.how == How::Open) {
+                if life.created.how != How::InDoubt
+                    && life.deleted.is_none_or(|deleted| deleted.how == How::Open)
+                {
                     let mut evidence = life.evidence();
                     evidence.push(Evidence::of(
                         operation,
@@ -211,6 +229,7 @@ impl How {
         match self {
             Self::Acknowledged => "acknowledged",
             Self::Open => "outcome unknown",
+            Self::InDoubt => "answered after the last sync time",
             Self::Refused => "refused",
         }
     }

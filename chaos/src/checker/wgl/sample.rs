@@ -1,6 +1,6 @@
 //! Windows of histories for the search.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::{Effect, Step, Verdict, check};
 use crate::checker::version_order::id_text;
@@ -41,6 +41,36 @@ impl Default for Limits {
 #[derive(Debug, Default)]
 struct Key {
     operations: Vec<Kept>,
+    /// Writes whose answers a failover may have undone.
+    in_doubt: Vec<Kept>,
+}
+
+impl Key {
+    /// Decides the writes in doubt, because the search is exponential in the number of open writes.
+    ///
+    /// One whose value was seen took effect before that, and the others are left out. A refusal may
+    /// be the only trace of such a write, so later refusals are left out too.
+    fn decide_doubts(&mut self) {
+        let Some(first_ns) = self.in_doubt.iter().map(|kept| kept.step.start_ns).min() else {
+            return;
+        };
+        let values: HashSet<u64> =
+            self.in_doubt.iter().filter_map(|kept| value_written(kept.step.what)).collect();
+        self.operations.retain(|kept| match value_written(kept.step.what) {
+            Some(value) => !values.contains(&value),
+            None => matches!(kept.step.what, Effect::Read(_)) || kept.step.end_ns < first_ns,
+        });
+        for write in std::mem::take(&mut self.in_doubt) {
+            let shows_it =
+                |kept: &&Kept| value_found(kept.step.what) == value_written(write.step.what);
+            let seen_ns =
+                self.operations.iter().filter(shows_it).map(|kept| kept.step.end_ns).min();
+            if let Some(seen_ns) = seen_ns {
+                let step = Step { end_ns: seen_ns.max(write.step.start_ns), ..write.step };
+                self.operations.push(Kept { step, ..write });
+            }
+        }
+    }
 }
 
 /// An operation in short.
@@ -66,6 +96,18 @@ impl Sampler {
         self.keys.entry(id).or_default().operations.push(kept);
     }
 
+    /// Takes an operation whose answer a failover may have undone.
+    pub fn add_in_doubt(&mut self, operation: &Operation) {
+        let (id, value) = match (&operation.action, &operation.outcome) {
+            (Action::Create { value, .. }, Outcome::Written { id, .. })
+            | (Action::Update { id, value, .. }, _) => (*id, *value),
+            _ => return,
+        };
+        let Operation { client, start_ns, end_ns, .. } = *operation;
+        let kept = Kept { client, step: Step { start_ns, end_ns, what: Effect::Write(value) } };
+        self.keys.entry(id).or_default().in_doubt.push(kept);
+    }
+
     /// Searches all windows.
     pub fn finish(self) -> Findings {
         let mut findings = Findings::default();
@@ -73,6 +115,7 @@ impl Sampler {
         keys.sort_unstable_by_key(|(id, _)| *id);
         for (id, mut key) in keys {
             settle(&mut key.operations);
+            key.decide_doubts();
             // Longest first among those that end together, so that a window's begin is well defined.
             key.operations.sort_by_key(|kept| (kept.step.end_ns, kept.step.start_ns));
             let count = key.operations.len();

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anchorhold_chaos::judge;
-use anchorhold_chaos::report::{InvariantState, Report};
+use anchorhold_chaos::report::{InvariantState, RegionReport, Report};
 use anchorhold_chaos::run_directory::RunDirectory;
 use clap::Args;
 
@@ -101,5 +101,12 @@ pub(super) fn summary(report: &Report) -> String {
     } else {
         format!("\n\n{}", output::table(["BUDGET", "FOUND", "AT MOST", ""], budgets.into_iter()))
     };
-    format!("{}{budgets}\n\n{}", output::table(header, rows), output::facts(&facts))
+    let (invariants, regions) = (output::table(header, rows), regions(report));
+    format!("{invariants}{budgets}{regions}\n\n{}", output::facts(&facts))
+}
+
+/// The tables on regions, each after an empty line; nothing for a cluster of one region.
+pub(super) fn regions(report: &Report) -> String {
+    let tables = report.regions.iter().flat_map(RegionReport::tables);
+    tables.map(|table| format!("\n\n{}", table.text())).collect()
 }

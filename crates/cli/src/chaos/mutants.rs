@@ -64,7 +64,14 @@ pub(super) async fn run(args: MutantsArgs) -> anyhow::Result<()> {
 
 fn list() -> String {
     let rows = MUTANTS.iter().map(|mutant| {
-        let simulated = format!("cargo xtask sim --count 600 --mutant {}", mutant.name);
+        // The simulation has one region.
+        let has_regions = Scenario::load(mutant.scenario)
+            .is_ok_and(|(scenario, _)| 1 < scenario.topology.regions.len());
+        let simulated = if has_regions {
+            "-".to_owned()
+        } else {
+            format!("cargo xtask sim --count 600 --mutant {}", mutant.name)
+        };
         [mutant.name.to_owned(), mutant.scenario.to_owned(), simulated, mutant.text.to_owned()]
     });
     output::table(["MUTANT", "SCENARIO", "SIMULATION", "WHAT IT DOES"], rows)

@@ -412,6 +412,13 @@ fn finish(outcome: anyhow::Result<RunOutcome>, directory: &Path) -> anyhow::Resu
         Ok((report, run))
     });
     let (report, run) = judged?;
+    if report.regions.is_some() {
+        println!("\n{}", super::judge::regions(&report).trim_start());
+    }
+    if !report.phases_left_out.is_empty() {
+        let names = report.phases_left_out.join(", ");
+        println!("\nphases left out, because the node binary has no hooks: {names}");
+    }
     let reasons = report.reasons.iter().map(|reason| format!("\n  {reason}")).collect::<String>();
     println!("\n{}{reasons}\n\nreport: {}", report.verdict.text(), run.report_html().display());
     Ok(report)

@@ -1,0 +1,156 @@
+//! Gives a phase's commands to the cluster, as an administrator does.
+//!
+//! Commands go past the proxies, straight to nodes that run. Whatever the checker needs of them is
+//! written to the run's events.
+//!
+//! Not here: what a command means (`scenario::command`), judging (`judge::regions`).
+
+mod canary;
+mod failover;
+mod old_nodes;
+mod probe;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_client::{AdminClient, Client, ClientConfig, admin_v1, v1};
+use anyhow::Context as _;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tokio::time::{Instant, sleep_until};
+
+use self::canary::Canary;
+use super::{Run, waits};
+use crate::events::{EventKind, FailoverEvent, RegionEvent, SwitchoverEvent};
+use crate::scenario::{Command, CommandKind, Condition, RegionWait};
+use crate::workload::make_account;
+
+/// Runs commands, and remembers what later ones refer to.
+pub(super) struct Commands {
+    run: Arc<Run>,
+    rng: StdRng,
+    last_failover: Option<FailoverEvent>,
+    canaries: Vec<Canary>,
+}
+
+/// How long one call of an administrator may take, retries included.
+const CALL_DEADLINE: Duration = Duration::from_secs(30);
+
+impl Commands {
+    pub(super) fn new(run: Arc<Run>, seed: u64) -> Self {
+        Self { run, rng: StdRng::seed_from_u64(seed), last_failover: None, canaries: Vec::new() }
+    }
+
+    /// Runs commands in order, until one fails. Each may take `longest`.
+    pub(super) async fn all(
+        &mut self,
+        commands: &[Command],
+        longest: Duration,
+    ) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        for Command { kind, after } in commands {
+            sleep_until(begun + *after).await;
+            note(&self.run, RegionEvent::Command { text: kind.to_string() })?;
+            self.one(kind, longest).await.with_context(|| format!("the command `{kind}`"))?;
+        }
+        Ok(())
+    }
+
+    async fn one(&mut self, kind: &CommandKind, longest: Duration) -> anyhow::Result<()> {
+        let run = &*self.run;
+        let lost = || self.last_failover.as_ref().context("there was no failover before it");
+        match kind.clone() {
+            CommandKind::Pin { region } => {
+                admin(run)?.pin_region(admin_v1::PinRegionRequest { region }).await?;
+            }
+            CommandKind::Pair { region, pair } => {
+                admin(run)?.pair_regions(admin_v1::PairRegionsRequest { region, pair }).await?;
+            }
+            CommandKind::Span { region, others } => {
+                let request = admin_v1::SpanRegionsRequest { region, others: others.into() };
+                admin(run)?.span_regions(request).await?;
+                note(run, RegionEvent::Spanned)?;
+            }
+            CommandKind::Switchover { region, to, detach } => {
+                switch_over(run, region, to, (!detach).then_some(longest)).await?;
+            }
+            CommandKind::Failover { region, kill_within_ms } => {
+                let kill_after = kill_within_ms.map(|ms| self.rng.random_range(ms / 4..=ms));
+                let kill_after = kill_after.map(Duration::from_millis);
+                let first = self.rng.random::<u8>().into();
+                let done = failover::run(run, &region, first, kill_after, longest).await?;
+                self.last_failover = Some(done);
+            }
+            CommandKind::RefusedFailover { region } => failover::refused(run, &region).await?,
+            CommandKind::CreateAccount { region } => {
+                let client = new_account(run, &region, &mut self.rng).await?.0;
+                let pose = Some(v1::Pose::on_earth(0.0, 0.0, 0.0));
+                let anchor = Some(v1::Anchor { pose, ..Default::default() });
+                client
+                    .create_anchor(v1::CreateAnchorRequest { anchor, ..Default::default() })
+                    .await?;
+            }
+            CommandKind::CheckFenced {} => old_nodes::check_fenced(run, lost()?).await?,
+            CommandKind::Salvage {} => old_nodes::salvage(run, lost()?).await?,
+            CommandKind::Rejoin {} => old_nodes::rejoin(run, lost()?).await?,
+            CommandKind::PlantCanary { region } => {
+                self.canaries.push(Canary::plant(run, &region, &mut self.rng).await?);
+            }
+            CommandKind::SearchCanaries {} => {
+                anyhow::ensure!(!self.canaries.is_empty(), "no canary was planted before it");
+                canary::search(run, &self.canaries).await?;
+            }
+            CommandKind::Wait { until } => {
+                let waited = waits::wait(run, &until, longest, run.clock.now_ns()).await;
+                waited.map_err(anyhow::Error::msg)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn note(run: &Run, event: RegionEvent) -> anyhow::Result<()> {
+    run.events.append(EventKind::Region(event)).map(drop)
+}
+
+/// A client of all nodes that run and belong to the cluster.
+fn admin(run: &Run) -> anyhow::Result<AdminClient> {
+    run.driver.admin_of(&run.driver.members(), CALL_DEADLINE)
+}
+
+/// Begins a switchover, and waits for its end if `longest` says how long.
+async fn switch_over(
+    run: &Run,
+    region: String,
+    to: String,
+    longest: Option<Duration>,
+) -> anyhow::Result<()> {
+    let snapshots_before = run.driver.snapshots_received()?;
+    let asked_ns = run.clock.now_ns();
+    let request = admin_v1::SwitchOverRegionRequest { region: region.clone(), to: to.clone() };
+    admin(run)?.switch_over_region(request).await?;
+    let Some(longest) = longest else { return Ok(()) };
+    let served = Condition::Regions(RegionWait::Served { region: region.clone(), by: to.clone() });
+    waits::wait(run, &served, longest, asked_ns).await.map_err(anyhow::Error::msg)?;
+    let done_ns = run.clock.now_ns();
+    let snapshots = run.driver.snapshots_received()?.saturating_sub(snapshots_before);
+    note(run, RegionEvent::Switchover(SwitchoverEvent { region, to, asked_ns, done_ns, snapshots }))
+}
+
+/// Creates an account of one shard. Returns a client of the region's nodes, and the account's key.
+async fn new_account(
+    run: &Run,
+    region: &str,
+    rng: &mut StdRng,
+) -> anyhow::Result<(Client, String)> {
+    let (_, api_key) = make_account(&admin(run)?, region, 1, Some(region), rng).await?;
+    let at_home = run.driver.members().into_iter().filter(|node| node.region == region);
+    let config = ClientConfig {
+        endpoints: at_home.map(|node| node.client_address.to_string()).collect(),
+        api_key: api_key.clone(),
+        deadline: CALL_DEADLINE,
+        direct: false,
+        ..ClientConfig::default()
+    };
+    Ok((Client::connect(config).await?, api_key))
+}

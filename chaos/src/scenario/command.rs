@@ -1,0 +1,203 @@
+//! Administrators' commands that a phase gives, and the states of regions that it waits for.
+//!
+//! Not here: running them (`run::commands`).
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use super::Wait;
+
+/// One command of a phase. Commands run one after the other, beside the phase's faults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Command {
+    /// What is done.
+    pub kind: CommandKind,
+    /// The earliest time at which it begins, from the phase's beginning.
+    pub after: Duration,
+}
+
+/// What a command does.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
+pub enum CommandKind {
+    /// `region pin`.
+    Pin {
+        /// The region.
+        region: String,
+    },
+    /// `region pair`.
+    Pair {
+        /// One region.
+        region: String,
+        /// The other one.
+        pair: String,
+    },
+    /// `region span`.
+    Span {
+        /// The region whose accounts are spread.
+        region: String,
+        /// The two others.
+        others: [String; 2],
+    },
+    /// `region switchover`.
+    Switchover {
+        /// The region whose accounts move.
+        region: String,
+        /// The region that is to serve them.
+        to: String,
+        /// Whether the command returns once the move has begun, and not when it is complete.
+        #[serde(default)]
+        detach: bool,
+    },
+    /// `region failover`: the plan, then `--apply` until it is complete.
+    Failover {
+        /// The region that is lost.
+        region: String,
+        /// Kills and restarts the node that runs it, at a random time up to this many milliseconds.
+        kill_within_ms: Option<u64>,
+    },
+    /// A failover that the cluster must refuse.
+    RefusedFailover {
+        /// The region that is named.
+        region: String,
+    },
+    /// `account create --region`, and a write to the new account.
+    CreateAccount {
+        /// The account's region.
+        region: String,
+    },
+    /// Waits until the nodes of the last failover report that they are fenced, then calls them.
+    CheckFenced {},
+    /// Restarts the nodes of the last failover with `--salvage`, and exports every workload's account.
+    Salvage {},
+    /// Empties the nodes of the last failover, and lets them join as new ones.
+    Rejoin {},
+    /// Creates an anchor with a unique marker in every field, and asks the other regions for it.
+    PlantCanary {
+        /// The pinned region that holds it.
+        region: String,
+    },
+    /// Searches the files and logs of all nodes for the markers planted so far.
+    SearchCanaries {},
+    /// Waits while the phase's faults are still on.
+    Wait {
+        /// What for.
+        until: Condition,
+    },
+}
+
+/// Anything that can be waited for.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub enum Condition {
+    /// A state of the whole cluster.
+    Cluster(Wait),
+    /// A state of regions.
+    Regions(RegionWait),
+}
+
+/// A state of regions that can be waited for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RegionWait {
+    /// Every paired shard has all its learners in the pair, and the last sync time is recent.
+    InSync,
+    /// All shards of a region's accounts have their leader and voters in one region.
+    Served {
+        /// The region that the accounts were created in.
+        region: String,
+        /// The region that serves them.
+        by: String,
+    },
+    /// Every spanned shard has five voters in three regions, and its leader at home.
+    Spread,
+    /// No shard has a replica on a node that is down.
+    Rebuilt,
+}
+
+impl CommandKind {
+    /// The regions that it names.
+    pub(super) fn regions(&self) -> Vec<&String> {
+        match self {
+            Self::Pin { region }
+            | Self::Failover { region, .. }
+            | Self::RefusedFailover { region }
+            | Self::CreateAccount { region }
+            | Self::PlantCanary { region } => vec![region],
+            Self::Pair { region, pair: other } | Self::Switchover { region, to: other, .. } => {
+                vec![region, other]
+            }
+            Self::Span { region, others } => [region].into_iter().chain(others).collect(),
+            Self::Wait { until } => until.regions(),
+            Self::CheckFenced {} | Self::Salvage {} | Self::Rejoin {} | Self::SearchCanaries {} => {
+                Vec::new()
+            }
+        }
+    }
+}
+
+impl Condition {
+    /// The regions that it names.
+    pub(super) fn regions(&self) -> Vec<&String> {
+        let Self::Regions(RegionWait::Served { region, by }) = self else { return Vec::new() };
+        vec![region, by]
+    }
+}
+
+impl TryFrom<String> for Condition {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        if let Some((region, by)) = text.split_once(" served by ") {
+            let (region, by) = (region.to_owned(), by.to_owned());
+            return Ok(Self::Regions(RegionWait::Served { region, by }));
+        }
+        match text.as_str() {
+            "healthy" => Ok(Self::Cluster(Wait::Healthy)),
+            "leaders" => Ok(Self::Cluster(Wait::Leaders)),
+            "writes" => Ok(Self::Cluster(Wait::Writes)),
+            "in_sync" => Ok(Self::Regions(RegionWait::InSync)),
+            "spread" => Ok(Self::Regions(RegionWait::Spread)),
+            "rebuilt" => Ok(Self::Regions(RegionWait::Rebuilt)),
+            other => Err(format!(
+                "{other:?} cannot be waited for: write healthy, leaders or writes; for regions \
+                 in_sync, spread, rebuilt or \"REGION served by REGION\""
+            )),
+        }
+    }
+}
+
+impl fmt::Display for CommandKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Pin { region } => write!(f, "pin {region}"),
+            Self::Pair { region, pair } => write!(f, "pair {region} {pair}"),
+            Self::Span { region, others } => write!(f, "span {region} {}", others.join(" ")),
+            Self::Switchover { region, to, .. } => write!(f, "switchover {region} to {to}"),
+            Self::Failover { region, .. } => write!(f, "failover {region}"),
+            Self::RefusedFailover { region } => write!(f, "refused_failover {region}"),
+            Self::CreateAccount { region } => write!(f, "create_account in {region}"),
+            Self::CheckFenced {} => f.write_str("check_fenced"),
+            Self::Salvage {} => f.write_str("salvage"),
+            Self::Rejoin {} => f.write_str("rejoin"),
+            Self::PlantCanary { region } => write!(f, "plant_canary in {region}"),
+            Self::SearchCanaries {} => f.write_str("search_canaries"),
+            Self::Wait { until } => write!(f, "wait until {until}"),
+        }
+    }
+}
+
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster(wait) => write!(f, "{wait:?}"),
+            Self::Regions(RegionWait::InSync) => f.write_str("in_sync"),
+            Self::Regions(RegionWait::Served { region, by }) => {
+                write!(f, "{region} served by {by}")
+            }
+            Self::Regions(RegionWait::Spread) => f.write_str("spread"),
+            Self::Regions(RegionWait::Rebuilt) => f.write_str("rebuilt"),
+        }
+    }
+}
