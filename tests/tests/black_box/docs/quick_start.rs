@@ -34,6 +34,7 @@ fn the_commands_of_the_readme_work() {
             // That is what runs this test.
             ["cargo", "test", "--workspace"] => {}
             ["cargo", "run", "--release", "--", arguments @ ..] => {
+                drop(demo.take());
                 let (started, printed) = Demo::start(anchorhold(directory.path(), arguments));
                 demo = Some(started);
                 step.check(&printed);
