@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::DataDirError;
 
 /// The format that this build writes. It reads this one and all earlier ones.
-pub const DATA_FORMAT: u32 = 1;
+pub const DATA_FORMAT: u32 = 2;
 
 const STAMP_FILE: &str = "format";
 
@@ -78,7 +78,7 @@ mod tests {
         check(dir.path()).unwrap();
         stamp(dir.path()).unwrap();
         check(dir.path()).unwrap();
-        let expected = format!("{{\"data_format\":1,\"written_by\":\"{}\"}}\n", crate::VERSION);
+        let expected = format!("{{\"data_format\":2,\"written_by\":\"{}\"}}\n", crate::VERSION);
         assert_eq!(fs::read_to_string(dir.path().join("format")).unwrap(), expected);
     }
 

@@ -6,8 +6,9 @@
 
 use anchorhold_proto::peer_v1::ProtocolRange;
 
-/// The protocol versions that this build speaks.
-pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 1, max: 1 };
+/// The protocol versions that this build speaks. Version 1 has no fence, so a node that speaks it
+/// would let a failed-over region back in.
+pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: 2 };
 
 /// Why two nodes cannot talk. The text reads the same in the logs of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -10,7 +10,7 @@ use crate::support::{TestCluster, eventually};
 
 /// The call that asks for a node's health.
 const HEALTH_CALL: u32 = 3;
-const NEXT_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 1, max: 2 });
+const NEXT_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 3 });
 const FAR_AHEAD: Option<ProtocolRange> = Some(ProtocolRange { min: 90, max: 99 });
 
 async fn connect(cluster: &TestCluster) -> PeerClient<Channel> {
@@ -54,11 +54,11 @@ async fn join(cluster: &TestCluster, protocol: Option<ProtocolRange>) -> Result<
 async fn a_handshake_needs_a_protocol_version_in_common() {
     let cluster = TestCluster::start(2).await;
     let host = cluster.nodes[0].host();
-    assert_eq!(eventually("both are heard", || host.cluster_protocol()).await, 1);
+    assert_eq!(eventually("both are heard", || host.cluster_protocol()).await, 2);
     call(&cluster, NEXT_RELEASE).await.unwrap();
-    assert_eq!(host.cluster_protocol(), Some(1));
+    assert_eq!(host.cluster_protocol(), Some(2));
     let refused = call(&cluster, FAR_AHEAD).await.unwrap_err();
-    assert!(refused.message().contains("one speaks 1-1, the other 90-99"), "{refused}");
+    assert!(refused.message().contains("one speaks 2-2, the other 90-99"), "{refused}");
     let refused = call(&cluster, None).await.unwrap_err();
     assert!(refused.message().contains("stop all nodes, replace the binary"), "{refused}");
 }

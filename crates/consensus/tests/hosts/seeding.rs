@@ -222,7 +222,7 @@ fn hello(cluster: &TestCluster, from: usize, to: usize) -> bytes::Bytes {
         node_id: from.identity.node_id.0,
         target_node_id: to.identity.node_id.0,
         format_version: 0,
-        protocol: Some(anchorhold_proto::peer_v1::ProtocolRange { min: 1, max: 1 }),
+        protocol: Some(anchorhold_proto::peer_v1::ProtocolRange { min: 2, max: 2 }),
         ..PeerHello::default()
     };
     hello.encode_to_vec().into()

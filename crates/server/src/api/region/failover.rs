@@ -211,7 +211,7 @@ impl Found<'_> {
         Ok(())
     }
 
-    /// The nodes outside the lost region that are given up. Every silent node of the pair must be one.
+    /// The nodes of the pair that are given up. Every silent one must be among them.
     fn without(
         &self,
         request: &wire::FailOverRegionRequest,
@@ -229,9 +229,10 @@ impl Found<'_> {
                 let message = format!("{node_id} answers: only a silent node can be left out");
                 return Err(impossible(message));
             }
-            if node.region != request.region {
-                without.insert(node_id);
+            if node.region != self.pair {
+                return Err(impossible(format!("{node_id} is not a node of {}", self.pair)));
             }
+            without.insert(node_id);
         }
         let silent = self.inspection.silent.keys().filter(|node| !without.contains(node));
         let silent: Vec<String> = silent.map(NodeId::to_string).collect();
