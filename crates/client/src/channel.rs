@@ -33,8 +33,9 @@ pub(crate) struct Pool {
     connections_per_node: usize,
     start: Instant,
     nodes: RwLock<BTreeMap<String, Arc<Node>>>,
-    /// The given endpoints, in the order given.
-    seeds: Vec<Arc<Node>>,
+    /// The given endpoints in the order given, or those of the region that the account is pinned to.
+    /// Never empty.
+    seeds: RwLock<Vec<Arc<Node>>>,
     next: AtomicUsize,
 }
 
@@ -53,18 +54,18 @@ impl Node {
 impl Pool {
     /// Knows the given endpoints. Connects to nobody yet. `turn` is where taking turns begins.
     pub(crate) fn new(config: &ClientConfig, turn: usize) -> Result<Self, ClientError> {
-        let mut pool = Self {
+        let pool = Self {
             config: config.retry,
             connections_per_node: config.connections_per_node,
             start: Instant::now(),
             nodes: RwLock::default(),
-            seeds: Vec::new(),
+            seeds: RwLock::default(),
             next: AtomicUsize::new(turn),
         };
         for endpoint in &config.endpoints {
             let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
             let node = pool.node(address.trim_end_matches('/'))?;
-            pool.seeds.push(node);
+            pool.seeds.write().push(node);
         }
         Ok(pool)
     }
@@ -80,9 +81,27 @@ impl Pool {
 
     /// Forgets all nodes but the given endpoints and these: they have left, or have other addresses.
     pub(crate) fn keep(&self, nodes: &[Arc<Node>]) {
-        let kept = self.seeds.iter().chain(nodes);
+        let seeds = self.seeds.read();
+        let kept = seeds.iter().chain(nodes);
         let kept: BTreeSet<&str> = kept.map(|node| node.address.as_str()).collect();
         self.nodes.write().retain(|address, _| kept.contains(address.as_str()));
+    }
+
+    /// Puts the nodes of a pinned account's region, at least one, in place of the given endpoints.
+    pub(crate) fn confine_to(&self, nodes: Vec<Arc<Node>>) {
+        *self.seeds.write() = nodes;
+        self.keep(&[]);
+    }
+
+    /// Gives up an endpoint outside a pinned account's region. `false` if it is the only one left.
+    pub(crate) fn exclude(&self, node: &Node) -> bool {
+        let mut seeds = self.seeds.write();
+        if seeds.iter().all(|seed| seed.address == node.address) {
+            return false;
+        }
+        seeds.retain(|seed| seed.address != node.address);
+        self.nodes.write().remove(&node.address);
+        true
     }
 
     fn open(&self, address: &str) -> Result<Node, ClientError> {
@@ -124,17 +143,19 @@ impl Pool {
         self.now_ms() < node.rests_until_ms.load(Ordering::Relaxed)
     }
 
-    /// The first node of the lists that is neither resting nor tried; those of one list take turns. If
-    /// there is none, one that is not tried; else any. The given endpoints come before the last list: they
-    /// are there, while others may have gone since they were learnt.
+    /// The first node of the tiers that is neither resting nor tried; those of one tier take turns. If
+    /// there is none, one that is not tried; else any. The given endpoints come between the tiers and
+    /// `rest`: they are there, while others may have gone since they were learnt.
     pub(crate) fn pick(
         &self,
-        [best, good, all]: [&[Arc<Node>]; 3],
+        tiers: &[Vec<Arc<Node>>],
+        rest: &[Arc<Node>],
         is_tried: impl Fn(&Node) -> bool,
     ) -> Arc<Node> {
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
-        let lists = [best, good, &self.seeds[..], all];
-        let candidates = || lists.into_iter().flat_map(move |nodes| in_turn(nodes, turn));
+        let seeds = self.seeds.read();
+        let lists = || tiers.iter().map(Vec::as_slice).chain([&seeds[..], rest]);
+        let candidates = || lists().flat_map(move |nodes| in_turn(nodes, turn));
         let fresh = candidates().find(|node| !is_tried(node) && !self.is_resting(node));
         let untried = || candidates().find(|node| !is_tried(node));
         let node = fresh.or_else(untried).or_else(|| candidates().next());

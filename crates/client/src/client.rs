@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::{AnchorId, Key};
+use anchorhold_proto::v1::batch_get_anchors_result::Result as Got;
 use anchorhold_proto::v1::locate_request::Criterion;
-use anchorhold_proto::{convert, v1};
+use anchorhold_proto::{Reason, convert, v1};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -69,6 +70,8 @@ impl Client {
 
     /// A handle whose reads see its own writes and never go back in time, on any replica. Handles
     /// cloned from it belong to the same session.
+    ///
+    /// After a failover one read reports SESSION_LOST, and the session begins anew.
     #[must_use]
     pub fn session(&self) -> Self {
         Self { session: Some(Arc::default()), ..self.clone() }
@@ -124,7 +127,7 @@ impl Client {
         request: impl Into<v1::GetAnchorRequest>,
     ) -> Result<v1::GetAnchorResponse, ClientError> {
         let mut request = request.into();
-        self.demand(&mut request.read);
+        self.demand(&mut request.read)?;
         let target = read_target(key_of_id(&request.id), request.read.as_ref());
         self.read(method::GET_ANCHOR, target, &request).await
     }
@@ -138,10 +141,16 @@ impl Client {
         request: impl Into<v1::BatchGetAnchorsRequest>,
     ) -> Result<v1::BatchGetAnchorsResponse, ClientError> {
         let mut request = request.into();
-        self.demand(&mut request.read);
+        self.demand(&mut request.read)?;
         let key = request.ids.first().and_then(|id| key_of_id(id));
         let target = read_target(key, request.read.as_ref());
-        self.read(method::BATCH_GET_ANCHORS, target, &request).await
+        let reply: v1::BatchGetAnchorsResponse =
+            self.read(method::BATCH_GET_ANCHORS, target, &request).await?;
+        let is_lost = |item: &v1::BatchGetAnchorsResult| matches!(&item.result, Some(Got::Error(it)) if it.reason == Reason::SessionLost.as_str());
+        if let Some(session) = self.session.as_ref().filter(|_| reply.results.iter().any(is_lost)) {
+            session.reset();
+        }
+        Ok(reply)
     }
 
     /// Changes parts of an anchor.
@@ -195,7 +204,7 @@ impl Client {
         request: impl Into<v1::GetFeatureMapRequest>,
     ) -> Result<v1::GetFeatureMapResponse, ClientError> {
         let mut request = request.into();
-        self.demand(&mut request.read);
+        self.demand(&mut request.read)?;
         let target = read_target(key_of_id(&request.id), request.read.as_ref());
         self.read(method::GET_FEATURE_MAP, target, &request).await
     }
@@ -222,8 +231,8 @@ impl Client {
         &self,
         mut request: v1::ListAnchorsRequest,
     ) -> Result<v1::ListAnchorsResponse, ClientError> {
-        self.demand(&mut request.read);
-        self.read(method::LIST_ANCHORS, Target::Any, &request).await
+        self.demand(&mut request.read)?;
+        self.read(method::LIST_ANCHORS, read_target(None, request.read.as_ref()), &request).await
     }
 
     /// Lists all anchors, page by page.
@@ -240,7 +249,7 @@ impl Client {
         request: impl Into<v1::LocateRequest>,
     ) -> Result<v1::LocateResponse, ClientError> {
         let mut request = request.into();
-        self.demand(&mut request.read);
+        self.demand(&mut request.read)?;
         let key = self.key_of_criterion(request.criterion.as_ref());
         let target = read_target(key, request.read.as_ref());
         let multiplexed = method::LOCATE.multiplexed.filter(|_| is_short(&request));
@@ -259,10 +268,8 @@ impl Client {
         }
     }
 
-    fn demand(&self, read: &mut Option<v1::ReadOptions>) {
-        if let Some(session) = &self.session {
-            session.demand(read);
-        }
+    fn demand(&self, read: &mut Option<v1::ReadOptions>) -> Result<(), ClientError> {
+        self.session.as_ref().map_or(Ok(()), |session| session.demand(read))
     }
 
     /// The leader of the shard that a new anchor will lie in.
@@ -334,8 +341,11 @@ impl Client {
         let deadline = self.deadline;
         let call = Call { method, target, body, request_id, deadline };
         let reply: Reply = self.transport.call(call).await.inspect_err(|error| {
-            // "There is none" shows as much as an anchor does.
-            if let (Some(session), Some(token)) = (&self.session, error.session_token()) {
+            let Some(session) = &self.session else { return };
+            if error.reason() == Some(Reason::SessionLost) {
+                session.reset();
+            } else if let Some(token) = error.session_token() {
+                // "There is none" shows as much as an anchor does.
                 session.note(&token);
             }
         })?;
@@ -373,9 +383,12 @@ fn key_of_id(id: &str) -> Option<Key> {
 
 /// A read goes to a replica that can serve it without asking others, if it can.
 fn read_target(key: Option<Key>, read: Option<&v1::ReadOptions>) -> Target {
-    let Some(key) = key else { return Target::Any };
     match read.map_or(v1::Consistency::Linearizable, v1::ReadOptions::consistency) {
-        v1::Consistency::Unspecified | v1::Consistency::Linearizable => Target::Leader(key),
-        v1::Consistency::BoundedStaleness | v1::Consistency::Local => Target::Replica(key),
+        v1::Consistency::Unspecified | v1::Consistency::Linearizable => {
+            key.map_or(Target::Any, Target::Leader)
+        }
+        v1::Consistency::BoundedStaleness | v1::Consistency::Local => {
+            key.map_or(Target::Near, Target::Replica)
+        }
     }
 }

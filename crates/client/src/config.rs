@@ -21,7 +21,8 @@ pub struct ClientConfig {
     pub retry: RetryConfig,
     /// HTTP/2 connections to each node. One carries about a thousand callers.
     pub connections_per_node: usize,
-    /// The zone that the caller stands in: reads that any replica may serve go there first.
+    /// Where the caller stands: `ZONE`, `REGION/ZONE` or `REGION/`. Reads that any replica may serve
+    /// go to that zone first, then to the rest of its region.
     pub zone: Option<String>,
     /// Whether to learn routes and send requests where they are served. Without it the given
     /// endpoints are used in turn, and nodes forward.

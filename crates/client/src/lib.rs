@@ -10,6 +10,8 @@
 //! * Small calls to a node share one stream, which costs both sides much less than a stream each.
 //! * A call is retried until its deadline whenever that is safe: reads always, writes under one
 //!   request id, so that they have one effect. What no retry can mend is returned at once.
+//! * A client follows its account through a switchover or failover between regions, and keeps to
+//!   the region of a pinned account once a node has named it.
 //! * A [`ClientError`] says by a stable [`Reason`] what happened, and of a write whether it may have
 //!   been done.
 //!
@@ -57,6 +59,7 @@ mod method;
 mod multiplex;
 mod pages;
 mod patience;
+mod preference;
 mod retry;
 mod routes;
 mod session;

@@ -40,6 +40,16 @@ impl Method {
         matches!(self.effect, Effect::Read | Effect::Write)
     }
 
+    /// Whether it needs the admin key.
+    pub(crate) fn is_admin(self) -> bool {
+        self.path.starts_with("/anchorhold.admin.")
+    }
+
+    /// Whether fresh routes can help it. GetRoutes must not wait for itself.
+    pub(crate) fn is_routed(self) -> bool {
+        !self.is_admin() && self.path != GET_ROUTES.path
+    }
+
     /// Whether a try may need more than the usual time: it looks at many records, or its answer is large.
     pub(crate) fn may_take_long(self) -> bool {
         matches!(self.effect, Effect::LongRead | Effect::LongWrite)

@@ -3,6 +3,7 @@
 //! Only an optimisation: a wrong route costs a hop. It is learnt by GetRoutes and corrected by what
 //! replies say about who served them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::channel::{Node, Pool};
+use crate::preference::{Distance, Locality, Preference};
 
 /// Where the shards of an account are.
 pub(crate) struct Routes {
@@ -23,9 +25,11 @@ pub(crate) struct Routes {
     /// Shard ids and the places of their routes, ordered by id.
     by_shard: Vec<(u64, usize)>,
     /// Every node that a route names, ordered by id.
-    nodes: Vec<(u64, Arc<Node>, String)>,
+    nodes: Vec<(u64, Arc<Node>, Distance)>,
     /// The same nodes, for those who do not care which.
     pub(crate) all: Vec<Arc<Node>>,
+    /// The same nodes, for requests without a key. A node that votes in any shard is a voter.
+    preference: Preference,
     learnt: Instant,
 }
 
@@ -40,9 +44,7 @@ struct Route {
     incarnation: u32,
     /// Node id, 0 if unknown.
     leader: AtomicU64,
-    /// Those in the caller's zone first, and how many they are.
-    replicas: Vec<Arc<Node>>,
-    near: usize,
+    replicas: Preference,
 }
 
 /// Who is to be asked.
@@ -50,6 +52,8 @@ struct Route {
 pub(crate) enum Target {
     /// Any node.
     Any,
+    /// Any node, a near one if there is one.
+    Near,
     /// The leader of the shard that owns a key.
     Leader(Key),
     /// Any replica of the shard that owns a key.
@@ -63,33 +67,39 @@ impl Routes {
         pool: &Pool,
         zone: Option<&str>,
     ) -> Result<Self, ClientError> {
+        let locality = Locality::new(zone, &reply.nodes);
         let mut nodes = Vec::with_capacity(reply.nodes.len());
         for node in &reply.nodes {
-            nodes.push((node.node_id, pool.node(&node.address)?, node.zone.clone()));
+            nodes.push((node.node_id, pool.node(&node.address)?, locality.distance(node)));
         }
         nodes.sort_by_key(|(node_id, ..)| *node_id);
         let all = nodes.iter().map(|(_, node, _)| node.clone()).collect();
+        let is_learner = |replica: &v1::RouteReplica| replica.role() == v1::ReplicaRole::Learner;
+        let replicas = reply.routes.iter().flat_map(|route| &route.replicas);
+        let voters: BTreeSet<u64> =
+            replicas.filter(|replica| !is_learner(replica)).map(|voter| voter.node_id).collect();
+        let mut preference = Preference::default();
+        for (node_id, node, distance) in &nodes {
+            preference.add(node, *distance, !voters.contains(node_id));
+        }
         let account = AccountNumber(reply.account);
         let (routes, by_shard, learnt) = (Vec::new(), Vec::new(), Instant::now());
-        let mut map = Self { account, routes, by_shard, nodes, all, learnt };
+        let mut map = Self { account, routes, by_shard, nodes, all, preference, learnt };
         for route in &reply.routes {
             let range = route.range.as_ref().map(convert::range_from_wire);
             let Some(Ok(range)) = range else { continue };
-            let mut replicas: Vec<_> = route
-                .replicas
-                .iter()
-                .filter_map(|replica| map.named(replica.node_id))
-                .map(|(_, node, in_zone)| (zone != Some(in_zone.as_str()), node.clone()))
-                .collect();
-            replicas.sort_by_key(|(is_far, _)| *is_far);
-            let near = replicas.iter().filter(|(is_far, _)| !is_far).count();
+            let mut replicas = Preference::default();
+            for replica in &route.replicas {
+                if let Some((_, node, distance)) = map.named(replica.node_id) {
+                    replicas.add(node, *distance, is_learner(replica));
+                }
+            }
             map.routes.push(Route {
                 range,
                 shard_id: route.shard_id,
                 incarnation: route.epoch.unwrap_or_default().incarnation,
                 leader: AtomicU64::new(route.leader_node_id),
-                replicas: replicas.into_iter().map(|(_, node)| node).collect(),
-                near,
+                replicas,
             });
         }
         map.routes.sort_by_key(|route| route.range.start);
@@ -99,19 +109,24 @@ impl Routes {
         Ok(map)
     }
 
-    /// The nodes to ask, best first as far as that is known: those that suit the target best, those that
-    /// suit it too, and all. The first two may be empty.
-    pub(crate) fn candidates(&self, target: Target) -> [&[Arc<Node>]; 3] {
-        let replicas = match target {
-            Target::Any => None,
-            // All alike: the leader itself is asked before any of them.
-            Target::Leader(key) => self.route(key).map(|route| route.replicas.split_at(0)),
-            Target::Replica(key) => {
-                self.route(key).map(|route| route.replicas.split_at(route.near))
-            }
-        };
-        let (near, far) = replicas.unwrap_or((&self.all, &[]));
-        [near, far, &self.all]
+    /// The nodes to ask in tiers, best first. A tier may be empty.
+    pub(crate) fn candidates(&self, target: Target) -> &[Vec<Arc<Node>>] {
+        let of_key = |key| self.route(key).map_or(&self.preference, |route| &route.replicas);
+        match target {
+            Target::Any => &self.preference.by_role,
+            Target::Near => &self.preference.by_distance,
+            // The leader itself is asked before any of them.
+            Target::Leader(key) => &of_key(key).by_role,
+            Target::Replica(key) => &of_key(key).by_distance,
+        }
+    }
+
+    /// Whether these routes are from before a failover that `known` has seen. Versions are not
+    /// compared: a failover can undo splits.
+    pub(crate) fn predates(&self, known: &Self) -> bool {
+        self.routes.iter().any(|route| {
+            known.route(route.range.start).is_some_and(|it| route.incarnation < it.incarnation)
+        })
     }
 
     /// The node that leads the shard of a key, if that is known.
@@ -138,7 +153,9 @@ impl Routes {
                     route.leader.store(shard.node_id, Ordering::Relaxed);
                 }
                 // Each time: the routes that were learnt since may not have known it yet.
-                self.named(shard.node_id).is_some()
+                // A learner that leads means a switchover: the voters are others now.
+                let leader = self.named(shard.node_id);
+                leader.is_some_and(|(_, node, _)| !route.replicas.is_learner(node))
             })
     }
 
@@ -155,7 +172,7 @@ impl Routes {
         route.range.contains(key).then_some(route)
     }
 
-    fn named(&self, node_id: u64) -> Option<&(u64, Arc<Node>, String)> {
+    fn named(&self, node_id: u64) -> Option<&(u64, Arc<Node>, Distance)> {
         let place = self.nodes.binary_search_by_key(&node_id, |(node_id, ..)| *node_id).ok()?;
         self.nodes.get(place)
     }

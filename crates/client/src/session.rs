@@ -1,8 +1,10 @@
 //! What a session has seen, so that its reads see no less.
 
-use anchorhold_proto::{SessionToken, v1};
+use anchorhold_proto::{Failure, Reason, ReceivedFailure, SessionToken, v1};
 use bytes::Bytes;
 use parking_lot::Mutex;
+
+use crate::ClientError;
 
 /// A session shared by any number of tasks.
 #[derive(Default)]
@@ -16,6 +18,9 @@ struct State {
     is_fresh: bool,
     /// A reply named more ranges than a token can: only LINEARIZABLE reads are safe from then on.
     has_overflowed: bool,
+    /// A reply came from a later incarnation of a shard than the token had seen. The merged token does
+    /// not show that to a node, so the next read reports it here.
+    is_lost: bool,
 }
 
 impl Session {
@@ -26,6 +31,7 @@ impl Session {
         match received {
             // The reply has seen some shard: no token means that it would have been too large.
             Ok(received) if !received.is_empty() => {
+                state.is_lost |= state.token.predates(&received);
                 state.token.merge(&received);
                 state.is_fresh = false;
             }
@@ -33,11 +39,22 @@ impl Session {
         }
     }
 
+    /// Begins anew, once the caller has been told that a failover may have lost what the session saw.
+    pub(crate) fn reset(&self) {
+        *self.0.lock() = State::default();
+    }
+
     /// Makes a read see no less than the session has seen. A token that the caller has set is kept
-    /// beside the session's own.
-    pub(crate) fn demand(&self, read: &mut Option<v1::ReadOptions>) {
+    /// beside the session's own. Fails once with SESSION_LOST if a write has met a failover.
+    pub(crate) fn demand(&self, read: &mut Option<v1::ReadOptions>) -> Result<(), ClientError> {
         let token = {
             let mut state = self.0.lock();
+            if state.is_lost {
+                *state = State::default();
+                let message = "a shard was failed over since the session saw it";
+                let status = Failure::new(Reason::SessionLost, message).into();
+                return Err(ClientError::of(ReceivedFailure::of_status(&status), 0));
+            }
             if !state.is_fresh {
                 state.encoded = state.token.encode();
                 state.is_fresh = true;
@@ -53,6 +70,7 @@ impl Session {
             Some(token) if read.session_token.is_empty() => read.session_token = token,
             Some(token) => read.session_token = [&read.session_token[..], &token].concat().into(),
         }
+        Ok(())
     }
 }
 
@@ -71,7 +89,7 @@ mod tests {
 
     fn demanded(session: &Session, read: v1::ReadOptions) -> v1::ReadOptions {
         let mut read = Some(read);
-        session.demand(&mut read);
+        session.demand(&mut read).unwrap();
         read.unwrap()
     }
 

@@ -2,6 +2,7 @@
 
 mod fake;
 mod multiplex;
+mod regions;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

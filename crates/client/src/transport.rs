@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use anchorhold_proto::failure::METADATA_ENDPOINTS;
 use anchorhold_proto::limits::{MULTIPLEXED_REQUEST_BYTES_MAX, RETRY_WINDOW};
 use anchorhold_proto::{Reason, ReceivedFailure, text, v1};
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -67,7 +69,7 @@ struct Progress {
     silent: Vec<Arc<Node>>,
     /// Whether the routes must be learnt again before the next try.
     is_refresh_due: bool,
-    /// How the last try that failed did.
+    /// The failure to report if time runs out.
     last: Option<ReceivedFailure>,
 }
 
@@ -140,7 +142,7 @@ impl Transport {
         loop {
             if send_at.is_some_and(|at| at <= Instant::now()) {
                 let routes = self.routes();
-                let node = self.choose(call.target, routes.as_deref(), &mut progress);
+                let node = self.choose(call.target, routes.as_deref(), &mut progress, open.len());
                 progress.tries.sent += 1;
                 progress.silent.push(node.clone());
                 send_at = self.hedge_at(call.method, &node, &upload, open.len() + 1);
@@ -175,7 +177,7 @@ impl Transport {
                 progress.is_maybe_written |= !open.is_empty();
                 return Err(progress.given_up(&call, failure));
             };
-            progress.last = Some(failure);
+            progress.remember(origin, failure);
             if progress.is_refresh_due
                 && timeout_at(end, self.refresh(Instant::now())).await.is_err()
             {
@@ -208,15 +210,35 @@ impl Transport {
         };
         if is_node_at_fault {
             self.pool.rest(&node);
-            progress.tried.push(node);
+            progress.tried.push(node.clone());
         }
         self.follow(progress, call.target, self.routes().as_deref(), leader, failure);
         // Through a balancer the nodes' own addresses may lead nowhere, and are never asked for.
-        progress.is_refresh_due = refresh && self.config.direct;
+        progress.is_refresh_due = refresh && self.config.direct && call.method.is_routed();
+        if failure.reason == Some(Reason::WrongRegion) {
+            progress.redirect = self.go_to_region(call.method, failure);
+            if progress.redirect.is_none() && (call.method.is_admin() || !self.pool.exclude(&node))
+            {
+                return None;
+            }
+        }
         if !pause.is_zero() {
             progress.tries.pauses += 1;
         }
         Some(pause)
+    }
+
+    /// Follows WRONG_REGION: returns one of the nodes that it names, if they can be asked directly. An
+    /// account's client keeps to these nodes from then on; an administrator's serves other accounts too.
+    fn go_to_region(&self, method: Method, failure: &ReceivedFailure) -> Option<Arc<Node>> {
+        let named = failure.metadata.get(METADATA_ENDPOINTS).filter(|_| self.config.direct)?;
+        let addresses = named.split(',').map(str::trim).filter(|address| !address.is_empty());
+        let nodes: Vec<_> = addresses.filter_map(|address| self.pool.node(address).ok()).collect();
+        let next = nodes.choose(&mut *self.random.lock())?.clone();
+        if !method.is_admin() {
+            self.pool.confine_to(nodes);
+        }
+        Some(next)
     }
 
     /// When another node is to be asked as well, if `open` tries, the last at `node`, are not answered by then.
@@ -288,12 +310,13 @@ impl Transport {
         self.patience.lock().entry(method.path).or_default().note(took);
     }
 
-    /// The node to ask next.
+    /// The node to ask next, while `open` tries are not answered.
     fn choose(
         &self,
         target: Target,
         routes: Option<&Routes>,
         progress: &mut Progress,
+        open: usize,
     ) -> Arc<Node> {
         if let Some(node) = progress.redirect.take() {
             return node;
@@ -309,8 +332,13 @@ impl Transport {
         {
             return leader.clone();
         }
-        let candidates = routes.map(|routes| routes.candidates(target)).unwrap_or_default();
-        self.pool.pick(candidates, is_tried)
+        let Some(routes) = routes else { return self.pool.pick(&[], &[], is_tried) };
+        let mut tiers = routes.candidates(target);
+        if OPEN_MAX <= open + 1 && tiers.last().is_some_and(|learners| !learners.is_empty()) {
+            // The voters' whole region may be silent: the last try that may be open goes to the pair.
+            tiers = &tiers[tiers.len() - 1..];
+        }
+        self.pool.pick(tiers, &routes.all, is_tried)
     }
 
     /// Learns from a failure who leads.
@@ -393,8 +421,10 @@ impl Transport {
                 })
                 .await?;
             let routes = Routes::new(&reply, &self.pool, self.config.zone.as_deref())?;
-            self.pool.keep(&routes.all);
-            *self.routes.write() = Some(Arc::new(routes));
+            if !self.routes().is_some_and(|known| routes.predates(&known)) {
+                self.pool.keep(&routes.all);
+                *self.routes.write() = Some(Arc::new(routes));
+            }
             *refreshed = Some(Instant::now());
             Ok(())
         })
@@ -441,6 +471,20 @@ impl Progress {
             failure.code == Code::DeadlineExceeded || failure.reason == Some(Reason::Incomplete);
         if origin != Origin::NotSent && is_late {
             self.timeouts += 1;
+        }
+    }
+
+    /// Keeps a failure for the report. That the nodes of an unavailable region do not answer, or that
+    /// the last try had too little time, says less than REGION_UNAVAILABLE did.
+    fn remember(&mut self, origin: Origin, failure: ReceivedFailure) {
+        let says_little = origin != Origin::Answered
+            || matches!(
+                failure.reason,
+                None | Some(Reason::DeadlineExceeded | Reason::NodeStarting | Reason::NodeStopping)
+            );
+        let last = self.last.as_ref().and_then(|last| last.reason);
+        if !(says_little && last == Some(Reason::RegionUnavailable)) {
+            self.last = Some(failure);
         }
     }
 

@@ -100,6 +100,16 @@ impl SessionToken {
         }
     }
 
+    /// Whether it saw an earlier incarnation of some keys than `other` did.
+    pub fn predates(&self, other: &Self) -> bool {
+        other.spans.iter().any(|later| {
+            let first = self.spans.partition_point(|span| span.last < later.start);
+            let mut overlapping =
+                self.spans[first..].iter().take_while(|it| it.start <= later.last);
+            overlapping.any(|it| it.moment.version.incarnation < later.moment.version.incarnation)
+        })
+    }
+
     /// What it demands of a replica of a shard with this range and incarnation.
     pub fn demand(&self, range: &KeyRange, incarnation: u32) -> Demand {
         let (mut revision, mut shard_time, mut is_earlier) = (0, Timestamp(0), false);

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anchorhold_model::{AccountNumber, KeyRange, Version};
@@ -12,7 +12,7 @@ use anchorhold_proto::v1::locate_service_server::{LocateService, LocateServiceSe
 use anchorhold_proto::v1::multiplex_response::Result as CallResult;
 use anchorhold_proto::v1::multiplex_service_server::{MultiplexService, MultiplexServiceServer};
 use anchorhold_proto::v1::routing_service_server::{RoutingService, RoutingServiceServer};
-use anchorhold_proto::{Failure, SessionToken, convert, v1};
+use anchorhold_proto::{Failure, ReceivedFailure, SessionToken, convert, v1};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -57,6 +57,10 @@ pub(super) struct State {
     pub(super) routes: Mutex<v1::GetRoutesResponse>,
     pub(super) routes_asked: AtomicUsize,
     revision: AtomicUsize,
+    /// Of the shard, as replies report it.
+    pub(super) incarnation: AtomicU32,
+    /// How every request is answered that the script does not cover, GetRoutes included.
+    pub(super) always: Mutex<Option<Answer>>,
     /// Who is said to have led when a write was served.
     pub(super) serving_leader: Mutex<u64>,
 }
@@ -87,6 +91,8 @@ pub(super) async fn start(count: u64) -> Vec<Node> {
             routes: Mutex::default(),
             routes_asked: AtomicUsize::new(0),
             revision: AtomicUsize::new(0),
+            incarnation: AtomicU32::new(0),
+            always: Mutex::default(),
             serving_leader: Mutex::new(1),
         })));
         listeners.push(listener);
@@ -158,6 +164,11 @@ impl Node {
         self.received.lock().push(name.to_owned());
         *self.metadata.lock() = Some(request.metadata().clone());
         let answer = self.0.script.lock().pop_front();
+        self.give(answer).await
+    }
+
+    async fn give(&self, scripted: Option<Answer>) -> Result<(), Status> {
+        let answer = scripted.or_else(|| self.always.lock().clone());
         match answer {
             None => Ok(()),
             Some(Answer::Fail(failure) | Answer::Break(failure)) => Err(failure.into()),
@@ -170,6 +181,7 @@ impl Node {
             shard_id: SHARD,
             node_id: *self.serving_leader.lock(),
             leader: true,
+            incarnation: self.incarnation.load(Ordering::Relaxed),
             ..v1::ShardServing::default()
         };
         Some(v1::ServingInfo { shards: vec![shard], ..v1::ServingInfo::default() })
@@ -179,7 +191,8 @@ impl Node {
         let revision = self.revision.fetch_add(1, Ordering::Relaxed) as u64 + 1;
         let mut token = SessionToken::default();
         let range = KeyRange::of_account(AccountNumber(ACCOUNT));
-        token.note(&range, Version { incarnation: 0, revision });
+        let incarnation = self.incarnation.load(Ordering::Relaxed);
+        token.note(&range, Version { incarnation, revision });
         token.encode().unwrap()
     }
 
@@ -252,6 +265,7 @@ impl RoutingService for Node {
         _: Request<v1::GetRoutesRequest>,
     ) -> Result<Response<v1::GetRoutesResponse>, Status> {
         self.routes_asked.fetch_add(1, Ordering::Relaxed);
+        self.give(None).await?;
         Ok(Response::new(self.routes.lock().clone()))
     }
 }
@@ -319,9 +333,20 @@ impl AnchorService for Node {
 
     async fn batch_get_anchors(
         &self,
-        _: Request<v1::BatchGetAnchorsRequest>,
+        request: Request<v1::BatchGetAnchorsRequest>,
     ) -> Result<Response<v1::BatchGetAnchorsResponse>, Status> {
-        Err(Status::unimplemented("no test needs it"))
+        // A scripted failure is that of the one item.
+        let failed = self.take(&request, "").await.err().map(|status| {
+            let reason = ReceivedFailure::of_status(&status).reason_text;
+            let error = v1::ItemError { reason, ..v1::ItemError::default() };
+            let result = Some(v1::batch_get_anchors_result::Result::Error(error));
+            v1::BatchGetAnchorsResult { result, ..Default::default() }
+        });
+        Ok(Response::new(v1::BatchGetAnchorsResponse {
+            results: failed.into_iter().collect(),
+            session_token: self.session_token(),
+            ..Default::default()
+        }))
     }
 
     async fn update_anchor(
