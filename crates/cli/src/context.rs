@@ -9,6 +9,7 @@ pub(crate) mod exit;
 pub(crate) mod lookup;
 pub(crate) mod output;
 pub(crate) mod progress;
+pub(crate) mod regions;
 pub(crate) mod signal;
 
 use std::ffi::OsStr;
@@ -32,7 +33,7 @@ pub(crate) struct ClientArgs {
         long,
         global = true,
         value_name = "HOST:PORT",
-        env = "ANCHORHOLD_ENDPOINTS",
+        env = ENDPOINTS_VARIABLE,
         value_delimiter = ',',
         help_heading = "Cluster"
     )]
@@ -98,6 +99,7 @@ pub(crate) struct ClientArgs {
     pub(crate) output: Format,
 }
 
+const ENDPOINTS_VARIABLE: &str = "ANCHORHOLD_ENDPOINTS";
 const DEMO_VARIABLE: &str = "ANCHORHOLD_DEMO";
 const KEY_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY";
 const KEY_FILE_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY_FILE";
@@ -161,7 +163,10 @@ impl Context {
     /// The cluster of a demo, with its keys unless others are given. A cluster has one admin key: what a
     /// variable says is another cluster's.
     fn use_demo(&mut self, state: ClusterState) -> anyhow::Result<()> {
-        self.endpoints = state.endpoints();
+        // Nodes that run for salvage would answer with the data of before the failover.
+        let serving =
+            state.nodes.iter().zip(state.endpoints()).filter(|(it, _)| !it.is_salvaging());
+        self.endpoints = serving.map(|(_, endpoint)| endpoint).collect();
         let is_other = is_from(KEY_VARIABLE, &self.admin_key)
             && is_from(KEY_FILE_VARIABLE, &self.admin_key_file);
         if is_other {
@@ -172,6 +177,11 @@ impl Context {
         }
         self.demo = Some(state);
         Ok(())
+    }
+
+    /// The client addresses that are asked.
+    pub(crate) fn endpoints(&self) -> &[String] {
+        &self.endpoints
     }
 
     /// Whether the admin key is known.
@@ -288,6 +298,22 @@ pub(crate) fn find_demo(named: Option<&Path>) -> anyhow::Result<StateFile> {
 }
 
 impl ClientArgs {
+    /// The flags that lead another administrative command to the same cluster. A key is not shown.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let endpoints = Some(self.endpoint.join(",")).filter(|joined| !joined.is_empty());
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+        let given = [
+            ("--endpoint", ENDPOINTS_VARIABLE, endpoints),
+            ("--admin-key-file", KEY_FILE_VARIABLE, path(&self.admin_key_file)),
+            ("--demo", DEMO_VARIABLE, path(&self.demo)),
+        ];
+        let flags = given.into_iter().filter(|(_, variable, value)| !is_from(variable, value));
+        let flags =
+            flags.filter_map(|(flag, _, value)| Some(format!("{flag} {}", quoted(&value?))));
+        let key = (!is_from(KEY_VARIABLE, &self.admin_key)).then(|| "--admin-key KEY".to_owned());
+        flags.chain(key).collect()
+    }
+
     /// The demo whose processes are meant.
     ///
     /// # Errors
@@ -318,6 +344,14 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// A word as a shell takes it.
+pub(crate) fn quoted(word: &str) -> String {
+    if word.chars().all(|it| it.is_ascii_alphanumeric() || "/.,:_-".contains(it)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 /// Whether a value is not given, or by this variable only.
 fn is_from<T: AsRef<OsStr>>(variable: &str, value: &Option<T>) -> bool {
     value.as_ref().is_none_or(|value| {
@@ -341,6 +375,12 @@ mod tests {
         for wrong in ["0", "-1", "NaN", "inf", "soon"] {
             assert!(seconds(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_word_is_quoted_only_if_a_shell_would_change_it() {
+        assert_eq!(quoted("http://a.example:1,b:2"), "http://a.example:1,b:2");
+        assert_eq!(quoted("Ann's key"), r"'Ann'\''s key'");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
+use self::regions::Regions;
 use crate::anchor::locate::Found;
 use crate::anchor::record::Mapping;
 use crate::context::demo_pointer;
@@ -30,6 +31,7 @@ use crate::transfer::validate::{Scan, scan};
 mod banner;
 mod loading;
 mod proof;
+mod regions;
 
 /// `anchorhold demo`.
 #[derive(Args, Debug)]
@@ -37,6 +39,9 @@ pub(crate) struct DemoArgs {
     /// Nodes in each of the three zones
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=21))]
     nodes_per_zone: u32,
+    /// Start 2 regions (north and south, paired) or 3 (with east, spanned), each with three zones
+    #[arg(long, value_name = "N", conflicts_with = "topology", value_parser = Regions::parse)]
+    regions: Option<Regions>,
     /// Another shape: a topology file, see cluster/ in the source
     #[arg(long, value_name = "FILE", conflicts_with = "nodes_per_zone")]
     topology: Option<PathBuf>,
@@ -46,7 +51,8 @@ pub(crate) struct DemoArgs {
     /// Load these anchors instead of the world's airports: CSV, GeoJSON or NDJSON
     #[arg(long, value_name = "FILE")]
     anchors: Option<PathBuf>,
-    /// Start, load, query, kill a zone, prove that nothing was lost, and exit
+    /// Start, load, query, kill a zone, prove that nothing was lost, and exit. With --regions: kill a
+    /// region, recover, and compare the loss with the promise
     #[arg(long)]
     once: bool,
     /// More settings for every node, such as consensus.heartbeat_ms=50
@@ -57,6 +63,8 @@ pub(crate) struct DemoArgs {
 /// A cluster with anchors in it.
 struct Demo {
     cluster: ProcessCluster,
+    /// Nodes that a failover had fenced before this start.
+    fenced: Vec<String>,
     admin: AdminClient,
     client: Client,
     /// Of the anchors that were loaded.
@@ -113,16 +121,29 @@ async fn start_and_show(args: DemoArgs) -> anyhow::Result<()> {
     let pointer = demo_pointer::Pointer::set(demo.cluster.data_dir())
         .inspect_err(|error| tell(&format!("a second terminal needs --demo: {error:#}")))
         .ok();
+    if let Some(regions) = args.regions.filter(|_| demo.fenced.is_empty()) {
+        regions.set_up(&demo.admin).await?;
+    }
     let found = demo.first_query().await?;
     banner::print(&demo, &found, args.data_dir.is_none())?;
     if args.once {
-        let proof = proof::run(&mut demo).await?;
-        proof.print()?;
+        let verdict = match args.regions {
+            Some(regions) => {
+                let proof = proof::region::run(&mut demo, regions).await?;
+                proof.print()?;
+                proof.verdict()
+            }
+            None => {
+                let proof = proof::run(&mut demo).await?;
+                proof.print()?;
+                proof.verdict()
+            }
+        };
         drop(pointer);
         demo.cluster.stop().await;
-        return proof.verdict();
+        return verdict;
     }
-    banner::invite()?;
+    args.regions.map_or_else(banner::invite, Regions::invite)?;
     loop {
         for event in demo.cluster.reconcile()? {
             tell(&describe(&event));
@@ -136,7 +157,10 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
         Some(path) => Topology::load(path).map_err(|error| {
             Failure::new(Exit::Usage, format!("{:#}", anyhow::Error::new(error)), "")
         })?,
-        None => Topology::three_zones(args.nodes_per_zone),
+        None => match args.regions {
+            Some(regions) => regions.topology(args.nodes_per_zone)?,
+            None => Topology::three_zones(args.nodes_per_zone),
+        },
     };
     if !topology.latency.is_none() {
         tell(&format!("the latencies of {} are kept by `chaos run` only", topology.name));
@@ -162,17 +186,35 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
         is_temporary: args.data_dir.is_none(),
         topology,
     };
-    let nodes = config.topology.nodes().len();
-    tell(&format!("starting {nodes} nodes"));
-    let mut progress = Progress::new("nodes", nodes as u64);
+    let (cluster, fenced) = launch(config).await?;
+    if !fenced.is_empty() {
+        let problem = format!("a failover has fenced {}", fenced.join(", "));
+        let next = "`anchorhold region start REGION` in a running demo shows the ways back";
+        if args.once {
+            return Err(Failure::new(Exit::Conflict, problem, next).into());
+        }
+        tell(&format!("{problem}; {next}"));
+    }
+    loading::load(cluster, fenced, args).await
+}
+
+/// Starts all nodes. Also returns those that a failover has fenced in an earlier run.
+async fn launch(config: LaunchConfig) -> anyhow::Result<(ProcessCluster, Vec<String>)> {
+    let names: Vec<String> = config.topology.nodes().into_iter().map(|node| node.name).collect();
+    tell(&format!("starting {} nodes", names.len()));
+    let mut progress = Progress::new("nodes", names.len() as u64);
+    let mut cluster = ProcessCluster::prepare(config)?;
+    for node in cluster.state()?.nodes {
+        node.set_salvaging(false)?;
+        cluster.start_node(&node.name)?;
+    }
     let mut ready = 0;
-    let cluster = ProcessCluster::start(config, |now| {
+    let mut count = |now: anchorhold_cluster::Progress| {
         progress.add((now.ready - ready) as u64);
         ready = now.ready;
-    });
-    let cluster = cluster.await?;
-    drop(progress);
-    loading::load(cluster, args).await
+    };
+    let fenced = cluster.wait_started(&names, &mut count).await?;
+    Ok((cluster, fenced))
 }
 
 impl Demo {

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::admin::{account, cluster, placement, plan, shard};
+use crate::admin::{account, cluster, placement, plan, region, shard};
 use crate::anchor::locate;
 use crate::context::{exit, output};
 use crate::node::{debug, start};
@@ -54,6 +54,8 @@ enum Command {
     Cluster(cluster::ClusterArgs),
     /// List and drain zones, and kill and start those of the demo
     Zone(cluster::ZoneArgs),
+    /// Pin, pair and span regions, switch and fail over, and kill and start those of the demo
+    Region(region::RegionArgs),
     /// List nodes, let them rest or leave, ask what keeps them
     Node(cluster::NodeArgs),
     /// List shards, move their replicas and leaders
@@ -118,6 +120,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Start(args) => start::run(*args).await,
         Command::Cluster(args) => cluster::cluster(args).await,
         Command::Zone(args) => cluster::zone(args).await,
+        Command::Region(args) => region::run(args).await,
         Command::Node(args) => cluster::node(args).await,
         Command::Shard(args) => shard::run(args).await,
         Command::Operator(args) => placement::operator(args).await,

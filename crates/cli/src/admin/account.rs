@@ -2,6 +2,7 @@
 
 use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
 use anyhow::Context as _;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -33,6 +34,9 @@ enum AccountCommand {
         /// Placement class [default: the cluster's]
         #[arg(long, value_name = "CLASS", default_value = "", hide_default_value = true)]
         class: String,
+        /// The region that it lives in [default: that of the cluster's first node]
+        #[arg(long, conflicts_with = "class", value_parser = NonEmptyStringValueParser::new())]
+        region: Option<String>,
     },
     /// List the accounts
     List,
@@ -95,12 +99,13 @@ pub(crate) async fn run(args: AccountArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
     let admin = context.admin()?;
     match args.command {
-        AccountCommand::Create { name, shards, number, class } => {
+        AccountCommand::Create { name, shards, number, class, region } => {
             let request = admin_v1::CreateAccountRequest {
                 name,
                 shards,
                 number,
-                placement_class: class,
+                // A region's class has its name.
+                placement_class: region.unwrap_or(class),
                 ..Default::default()
             };
             let reply = admin.create_account(request).await?;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anchorhold_client::admin_v1;
-use anchorhold_cluster::{StateError, Wanted, wait_until_ready};
+use anchorhold_cluster::{Started, StateError, Wanted, wait_until_started};
 use anchorhold_model::NodeId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -309,12 +309,12 @@ async fn list_zones(context: &Context) -> anyhow::Result<()> {
 
 /// What became of a node of the demo.
 #[derive(Serialize)]
-struct NodeChange {
-    node: String,
-    change: &'static str,
+pub(super) struct NodeChange {
+    pub(super) node: String,
+    pub(super) change: &'static str,
 }
 
-fn print_changes(format: Format, changes: &[NodeChange]) -> anyhow::Result<()> {
+pub(super) fn print_changes(format: Format, changes: &[NodeChange]) -> anyhow::Result<()> {
     let line = |one: &NodeChange| format!("{}: {}", one.node, one.change);
     output::print(format, &changes, || changes.iter().map(line).collect::<Vec<_>>().join("\n"))
 }
@@ -324,8 +324,17 @@ fn kill_zone(client: &ClientArgs, zone: &str) -> anyhow::Result<()> {
         let nodes = state.zone_mut(zone)?.into_iter();
         Ok(nodes.map(|node| (node.name.clone(), node.kill())).collect::<Vec<_>>())
     });
+    print_kills(client.output, or_not_found(outcomes)?)?;
+    eprintln!("bring it back: anchorhold zone start {zone}");
+    Ok(())
+}
+
+pub(super) fn print_kills(
+    format: Format,
+    outcomes: Vec<(String, std::io::Result<bool>)>,
+) -> anyhow::Result<()> {
     let mut changes = Vec::new();
-    for (node, outcome) in named_zone(outcomes)? {
+    for (node, outcome) in outcomes {
         let change = match outcome {
             Ok(true) => "killed",
             Ok(false) => "was down already",
@@ -333,9 +342,7 @@ fn kill_zone(client: &ClientArgs, zone: &str) -> anyhow::Result<()> {
         };
         changes.push(NodeChange { node, change });
     }
-    print_changes(client.output, &changes)?;
-    eprintln!("bring it back: anchorhold zone start {zone}");
-    Ok(())
+    print_changes(format, &changes)
 }
 
 async fn start_zone(client: &ClientArgs, zone: &str) -> anyhow::Result<()> {
@@ -343,25 +350,33 @@ async fn start_zone(client: &ClientArgs, zone: &str) -> anyhow::Result<()> {
         let nodes = state.zone_mut(zone)?.into_iter();
         let started = nodes.map(|node| {
             node.wanted = Wanted::Running;
-            (node.name.clone(), node.http_address)
+            (node.name.clone(), node.region.clone(), node.http_address)
         });
         Ok(started.collect::<Vec<_>>())
     });
     let mut changes = Vec::new();
-    for (node, address) in named_zone(nodes)? {
-        if let Err(reason) = wait_until_ready(address, ZONE_START_TIMEOUT).await {
-            let limit = ZONE_START_TIMEOUT.as_secs();
-            let problem = format!("{node} was not ready after {limit} s: {reason}");
-            let next = "its log is in the demo's data directory";
-            return Err(Failure::new(Exit::Unavailable, problem, next).into());
+    for (node, region, address) in or_not_found(nodes)? {
+        match wait_until_started(address, ZONE_START_TIMEOUT).await {
+            Ok(Started::Ready) => {}
+            Ok(Started::Fenced) => {
+                let problem = format!("a failover has fenced {node}");
+                let next = format!("`anchorhold region start {region}` shows the ways back");
+                return Err(Failure::new(Exit::Conflict, problem, next).into());
+            }
+            Err(reason) => {
+                let limit = ZONE_START_TIMEOUT.as_secs();
+                let problem = format!("{node} was not ready after {limit} s: {reason}");
+                let next = "its log is in the demo's data directory";
+                return Err(Failure::new(Exit::Unavailable, problem, next).into());
+            }
         }
         changes.push(NodeChange { node, change: "ready" });
     }
     print_changes(client.output, &changes)
 }
 
-/// A zone that does not exist is "not found" for scripts.
-fn named_zone<T>(result: Result<T, StateError>) -> anyhow::Result<T> {
+/// A zone or region that does not exist is "not found" for scripts.
+pub(super) fn or_not_found<T>(result: Result<T, StateError>) -> anyhow::Result<T> {
     result.map_err(|error| match error {
         StateError::UnknownZone { .. } | StateError::UnknownRegion { .. } => {
             Failure::new(Exit::NotFound, error.to_string(), "").into()

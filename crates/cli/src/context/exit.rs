@@ -3,7 +3,8 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use anchorhold_client::ClientError;
+use anchorhold_client::{ClientError, Reason};
+use anchorhold_proto::failure::METADATA_PAIR;
 use tonic::Code;
 
 /// What an exit code says; documented in `--help`.
@@ -31,7 +32,7 @@ Exit codes:
   0  done
   1  failed
   2  wrong usage
-  3  the cluster is not healthy, or could not lose a zone (`cluster status --check`)
+  3  the cluster is not healthy, or could not lose a zone or region (`status --check`)
   4  not found
   5  conflict: it exists already, or has changed since
   6  unavailable: nobody answered in time
@@ -100,6 +101,12 @@ pub(crate) fn of_client(error: &ClientError) -> Exit {
 /// What to do about a failed call, if its own message does not say enough.
 pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
     let call = error.chain().find_map(|link| link.downcast_ref::<ClientError>())?;
+    if call.metadata().contains_key(METADATA_PAIR) {
+        return Some("`anchorhold region failover REGION` shows what a failover would lose");
+    }
+    if call.reason() == Some(Reason::RegionUnavailable) {
+        return Some("`anchorhold region status` shows which regions answer");
+    }
     Some(match call.code() {
         Code::Unavailable | Code::DeadlineExceeded => {
             "is the cluster running? `anchorhold demo` starts one; --endpoint names another"

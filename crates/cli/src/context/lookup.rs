@@ -64,3 +64,47 @@ pub(crate) async fn find_node(admin: &AdminClient, node: &str) -> anyhow::Result
         Failure::new(Exit::NotFound, problem, "`anchorhold node list` shows their ids").into()
     })
 }
+
+/// Reads a node's id without asking the cluster: `n7`, `n7.2`, or the number that JSON shows.
+///
+/// # Errors
+/// What would be right.
+pub(crate) fn parse_node(text: &str) -> Result<u64, String> {
+    parse_id(text, 'n').ok_or_else(|| "a node's id looks like n7 or n7.2".to_owned())
+}
+
+/// Reads a shard's id likewise.
+///
+/// # Errors
+/// What would be right.
+pub(crate) fn parse_shard(text: &str) -> Result<u64, String> {
+    let id = if text == "s0" { Some(ShardId::CATALOG.0) } else { parse_id(text, 's') };
+    id.ok_or_else(|| "a shard's id looks like s12 or s12.2".to_owned())
+}
+
+/// Nodes and shards put the cluster epoch and their counter together in the same way.
+fn parse_id(text: &str, letter: char) -> Option<u64> {
+    let Some(id) = text.strip_prefix(letter) else { return text.parse().ok() };
+    let (counter, epoch) = id.split_once('.').unwrap_or((id, "1"));
+    let (counter, epoch) = (counter.parse().ok()?, epoch.parse().ok().filter(|it| 0 < *it)?);
+    Some(NodeId::new(epoch, counter)).filter(|id| id.counter() == counter).map(|id| id.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_of_every_epoch_are_read_as_they_are_printed() {
+        for epoch in [1, 2, u16::MAX] {
+            let (node, shard) = (NodeId::new(epoch, 7), ShardId::new(epoch, 12));
+            assert_eq!(parse_node(&node.to_string()), Ok(node.0));
+            assert_eq!(parse_node(&node.0.to_string()), Ok(node.0));
+            assert_eq!(parse_shard(&shard.to_string()), Ok(shard.0));
+        }
+        assert_eq!(parse_shard("s0"), Ok(0));
+        for wrong in ["", "n", "s7", "n7.", "n7.0", "n7.65536", "n281474976710656", "a1"] {
+            assert!(parse_node(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -10,9 +10,11 @@ use crate::context::output::{facts, print_text, table, thousands};
 /// If the cluster's state cannot be read, or standard output cannot be written.
 pub(super) fn print(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Result<()> {
     let state = demo.cluster.state()?;
+    let has_regions = state.nodes.iter().any(|node| node.region != state.nodes[0].region);
     let nodes = state.nodes.iter().map(|node| {
         let [client, http] = [node.client_address, node.http_address];
-        let name = format!("{} (zone {})", node.name, node.zone);
+        let region = if has_regions { format!("{}, ", node.region) } else { String::new() };
+        let name = format!("{} ({region}zone {})", node.name, node.zone);
         [name, client.to_string(), format!("http://{http}/metrics")]
     });
     let (count, nodes) = (state.nodes.len(), table(["NODE", "CLIENTS", "METRICS"], nodes));

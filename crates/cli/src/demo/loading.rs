@@ -16,7 +16,11 @@ const BATCH_DEADLINE: Duration = Duration::from_secs(180);
 ///
 /// # Errors
 /// If the cluster does not become whole, or the anchors are bad.
-pub(super) async fn load(cluster: ProcessCluster, args: &DemoArgs) -> anyhow::Result<Demo> {
+pub(super) async fn load(
+    cluster: ProcessCluster,
+    fenced: Vec<String>,
+    args: &DemoArgs,
+) -> anyhow::Result<Demo> {
     let state = cluster.state()?;
     let config = |api_key: String| ClientConfig {
         endpoints: state.endpoints(),
@@ -25,7 +29,9 @@ pub(super) async fn load(cluster: ProcessCluster, args: &DemoArgs) -> anyhow::Re
         ..ClientConfig::default()
     };
     let admin = AdminClient::new(config(cluster.admin_key()?))?;
-    wait_until_whole(&admin, state.nodes.len()).await?;
+    if fenced.is_empty() {
+        wait_until_whole(&admin, state.nodes.len()).await?;
+    }
     let source = Arc::new(source(args)?);
     let scanned = tokio::task::spawn_blocking({
         let source = source.clone();
@@ -60,7 +66,7 @@ pub(super) async fn load(cluster: ProcessCluster, args: &DemoArgs) -> anyhow::Re
         None => v1::GeoPoint { latitude_deg: 47.3779, longitude_deg: 8.5403, height_m: 408.0 },
         Some(_) => first_point(&client).await?,
     };
-    Ok(Demo { cluster, admin, client, scanned, stored: usize::try_from(stored)?, near })
+    Ok(Demo { cluster, fenced, admin, client, scanned, stored: usize::try_from(stored)?, near })
 }
 
 fn source(args: &DemoArgs) -> anyhow::Result<Source> {

@@ -4,6 +4,8 @@
 //! is killed with SIGKILL, the one that leads most shards. Then every anchor that was acknowledged,
 //! and every one that was loaded before, is read back, LINEARIZABLE, while the zone is still down.
 
+pub(super) mod region;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,56 +71,101 @@ pub(super) async fn run(demo: &mut Demo) -> anyhow::Result<Proof> {
     let zone = leading_zone(&demo.admin).await?;
     let nodes_killed = demo.cluster.zone_nodes(&zone)?.len();
     let nodes = demo.cluster.state()?.nodes.len();
-    let mut loaded = list_loaded(&demo.client).await?;
-    if let Some(missing) = missing_at_first(&loaded, demo.stored) {
-        bail!("{missing} of {} loaded anchors are gone before any node was killed", demo.stored);
-    }
-    let is_over = Arc::new(AtomicBool::new(false));
-    let places: Arc<[Pose]> = demo.scanned.sample.clone().into();
-    let writers = (0..WRITERS).map(|writer| {
-        let (client, places, is_over) = (demo.client.clone(), places.clone(), is_over.clone());
-        tokio::spawn(write(client, writer, places, is_over))
-    });
-    let writers: Vec<_> = writers.collect();
-    tell(&format!("{WRITERS} writers are at work"));
+    let load = Load::start(demo).await?;
     sleep(BEFORE).await;
     tell(&format!("killing zone {zone} ({nodes_killed} of {nodes} nodes) with SIGKILL"));
     let killed = Instant::now();
     demo.cluster.kill_zone(&zone)?;
     sleep(AFTER).await;
-    is_over.store(true, Ordering::Relaxed);
-    let mut written = Vec::with_capacity(WRITERS);
-    for writer in writers {
-        written.push(writer.await?);
-    }
-    tell(&format!("reading every acknowledged anchor back, zone {zone} still down"));
-    let ids: Vec<String> = written.iter().flat_map(Written::ids).collect();
-    let lost = missing(&demo.client, &ids).await?;
-    let ids: Vec<String> = loaded.keys().cloned().collect();
-    let gone = missing(&demo.client, &ids).await?;
-    let lost_loaded = lost_of(&mut loaded, gone, UNIX_EPOCH.elapsed()?);
+    let seen = load.read_back(&demo.client, &format!("zone {zone}")).await?;
     tell(&format!("starting zone {zone} again"));
     let started = Instant::now();
     demo.cluster.start_zone(&zone).await?;
     wait_until_whole(&demo.admin, nodes).await?;
     let caught_up = started.elapsed();
-    let times = |written: &Written| -> Vec<Instant> {
-        written.acknowledged.iter().map(|(_, time)| *time).collect()
-    };
-    let all: Vec<Instant> = written.iter().flat_map(times).collect();
+    let before = seen.acknowledged().filter(|(_, time)| *time <= killed).count();
     Ok(Proof {
         zone,
         nodes_killed,
-        loaded: loaded.len(),
-        lost_loaded,
-        before: all.iter().filter(|time| **time <= killed).count(),
-        after: all.iter().filter(|time| killed < **time).count(),
-        lost,
-        failed: written.iter().flat_map(|written| written.failed.clone()).collect(),
-        writer_gap_max: written.iter().map(times).map(gap_max).max().unwrap_or_default(),
-        gap_max: gap_max(all),
+        before,
+        after: seen.acknowledged().count() - before,
+        failed: seen.failed().cloned().collect(),
+        writer_gap_max: seen.writer_gap_max(),
+        gap_max: gap_max(seen.acknowledged().map(|(_, time)| *time).collect()),
         caught_up,
+        loaded: seen.loaded,
+        lost_loaded: seen.lost_loaded,
+        lost: seen.lost,
     })
+}
+
+/// Writers at work, and the anchors that were there before them.
+struct Load {
+    loaded: Loaded,
+    writers: Vec<tokio::task::JoinHandle<Written>>,
+    is_over: Arc<AtomicBool>,
+}
+
+/// What the writers were told, and what of it is there.
+struct Seen {
+    written: Vec<Written>,
+    /// As in [`Proof`].
+    loaded: usize,
+    lost_loaded: Vec<String>,
+    lost: Vec<String>,
+}
+
+impl Load {
+    async fn start(demo: &Demo) -> anyhow::Result<Self> {
+        let loaded = list_loaded(&demo.client).await?;
+        if let Some(missing) = missing_at_first(&loaded, demo.stored) {
+            bail!(
+                "{missing} of {} loaded anchors are gone before any node was killed",
+                demo.stored
+            );
+        }
+        let is_over = Arc::new(AtomicBool::new(false));
+        let places: Arc<[Pose]> = demo.scanned.sample.clone().into();
+        let writers = (0..WRITERS).map(|writer| {
+            let (client, places, is_over) = (demo.client.clone(), places.clone(), is_over.clone());
+            tokio::spawn(write(client, writer, places, is_over))
+        });
+        let writers = writers.collect();
+        tell(&format!("{WRITERS} writers are at work"));
+        Ok(Self { loaded, writers, is_over })
+    }
+
+    /// Stops the writers and reads everything back. `down` names what was killed.
+    async fn read_back(mut self, client: &Client, down: &str) -> anyhow::Result<Seen> {
+        self.is_over.store(true, Ordering::Relaxed);
+        let mut written = Vec::with_capacity(WRITERS);
+        for writer in self.writers {
+            written.push(writer.await?);
+        }
+        tell(&format!("reading every acknowledged anchor back, {down} still down"));
+        let ids: Vec<String> = written.iter().flat_map(Written::ids).collect();
+        let lost = missing(client, &ids).await?;
+        let ids: Vec<String> = self.loaded.keys().cloned().collect();
+        let gone = missing(client, &ids).await?;
+        let lost_loaded = lost_of(&mut self.loaded, gone, UNIX_EPOCH.elapsed()?);
+        Ok(Seen { written, loaded: self.loaded.len(), lost_loaded, lost })
+    }
+}
+
+impl Seen {
+    fn acknowledged(&self) -> impl Iterator<Item = &(String, Instant)> {
+        self.written.iter().flat_map(|written| &written.acknowledged)
+    }
+
+    fn failed(&self) -> impl Iterator<Item = &String> {
+        self.written.iter().flat_map(|written| &written.failed)
+    }
+
+    /// The longest time between two acknowledged writes of one writer.
+    fn writer_gap_max(&self) -> Duration {
+        let times = |it: &Written| it.acknowledged.iter().map(|(_, time)| *time).collect();
+        self.written.iter().map(times).map(gap_max).max().unwrap_or_default()
+    }
 }
 
 /// The zone that leads most shards; the first by name among equals.

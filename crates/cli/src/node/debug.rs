@@ -8,7 +8,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
-use anchorhold_model::Timestamp;
+use anchorhold_model::{ShardId, Timestamp};
 use anchorhold_server::maintenance::inspect::{self, GroupReport, InspectedLog, Inspection};
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
@@ -78,8 +78,8 @@ enum LogCommand {
     Dump {
         #[command(flatten)]
         subject: Subject,
-        /// The group's shard; 0 is the catalog
-        #[arg(long)]
+        /// The group's shard, such as s12; 0 is the catalog
+        #[arg(long, value_parser = crate::context::lookup::parse_shard)]
         shard: u64,
         /// First index
         #[arg(long, default_value_t = 0)]
@@ -189,7 +189,10 @@ fn open_log(dir: &Path) -> anyhow::Result<InspectedLog> {
 }
 
 pub(super) fn no_shard(shard: u64) -> Failure {
-    Failure::new(Exit::NotFound, format!("the log has no shard {shard}"), "`debug log ls`")
+    // A number without an epoch is no id, and would be shown as that of another shard.
+    let id = ShardId(shard);
+    let shown = if id.cluster_epoch() == 0 { shard.to_string() } else { id.to_string() };
+    Failure::new(Exit::NotFound, format!("the log has no shard {shown}"), "`debug log ls`")
 }
 
 fn log_ls(dir: &Path, output: Format) -> anyhow::Result<()> {

@@ -1,5 +1,6 @@
 //! What `anchorhold debug` shows, whether it has looked itself or asked a node.
 
+use anchorhold_model::ShardId;
 use anchorhold_server::maintenance::inspect::Damage;
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +108,7 @@ pub(super) fn print_groups(output: Format, views: &[GroupView]) -> anyhow::Resul
             ["SHARD", "INCARNATION", "TERM", "VOTE", "PURGED", "FIRST", "LAST", "ENTRIES", "SIZE"];
         let rows = views.iter().map(|view| {
             [
-                view.shard.to_string(),
+                ShardId(view.shard).to_string(),
                 view.incarnation.to_string(),
                 shown(view.term),
                 shown(view.voted_for),
@@ -120,7 +121,7 @@ pub(super) fn print_groups(output: Format, views: &[GroupView]) -> anyhow::Resul
         });
         let lost = views.iter().filter_map(|view| {
             let lost = view.lost.as_ref()?;
-            Some(format!("\nthe replica of shard {} {lost}", view.shard))
+            Some(format!("\nthe replica of shard {} {lost}", ShardId(view.shard)))
         });
         output::table(header, rows) + &lost.collect::<String>()
     })
@@ -193,7 +194,7 @@ impl StateVerdict {
         }
         let rows = self.replicas.iter().map(|replica| {
             [
-                replica.shard.to_string(),
+                ShardId(replica.shard).to_string(),
                 shown(replica.applied_index),
                 thousands(replica.anchors),
                 if replica.is_installing { "loading a snapshot" } else { "ok" }.to_owned(),
@@ -227,7 +228,7 @@ impl SnapshotView {
         [
             self.file.clone(),
             if self.intact { "intact" } else { "DAMAGED" }.to_owned(),
-            shown(self.shard),
+            self.shard.map_or("-".to_owned(), |shard| ShardId(shard).to_string()),
             shown(self.index),
             thousands(self.rows),
             shown(self.anchors),

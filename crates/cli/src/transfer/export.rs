@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anchorhold_client::{Client, Reason, v1};
 use anyhow::{Context as _, bail};
 use clap::Args;
+use prost_types::Timestamp;
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
@@ -34,6 +35,9 @@ pub(crate) struct ExportArgs {
     feature_maps: Option<PathBuf>,
     #[command(flatten)]
     filter: FilterArgs,
+    /// Only anchors created or changed at this time or later (RFC 3339)
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    changed_since: Option<Timestamp>,
     /// How fresh: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
@@ -72,6 +76,9 @@ pub(crate) async fn run(args: ExportArgs) -> anyhow::Result<()> {
     let mut mapped = 0;
     while !pages.is_at_end() {
         let mut page = pages.next_page().await?;
+        if let Some(since) = args.changed_since {
+            page.retain(|anchor| has_changed_since(anchor, since));
+        }
         if let Some(maps) = &maps {
             fetch_maps(&client, maps, args.consistency, &mut page).await?;
         }
@@ -94,6 +101,14 @@ pub(crate) async fn run(args: ExportArgs) -> anyhow::Result<()> {
         ),
     }
     Ok(())
+}
+
+fn time(text: &str) -> Result<Timestamp, &'static str> {
+    text.parse().map_err(|_| "not a time such as 2027-01-31T12:00:00Z")
+}
+
+fn has_changed_since(anchor: &v1::Anchor, since: Timestamp) -> bool {
+    anchor.update_time.is_none_or(|at| (since.seconds, since.nanos) <= (at.seconds, at.nanos))
 }
 
 /// A file that takes its name only when it is whole: what was there before stays until then.
@@ -327,6 +342,16 @@ mod tests {
             read(json!({"lat": 1, "lon": 2, "tags": [" a", "b"], "creator": " "})),
             read(json!({"lat": 1, "lon": 2, "tags": [" "]})),
         ]
+    }
+
+    #[test]
+    fn an_anchor_has_changed_since_its_update_time_and_any_earlier_one() {
+        let update_time = time("2027-01-09T10:00:03.5Z").ok();
+        let anchor = v1::Anchor { update_time, ..v1::Anchor::default() };
+        let has_changed = |since| has_changed_since(&anchor, time(since).unwrap());
+        assert!(has_changed("2027-01-09T10:00:03Z") && has_changed("2027-01-09T11:00:03.5+01:00"));
+        assert!(!has_changed("2027-01-09T10:00:03.501Z"));
+        assert!(time("yesterday").is_err() && time("2027-02-30T00:00:00Z").is_err());
     }
 
     #[test]

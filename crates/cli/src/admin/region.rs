@@ -1,0 +1,192 @@
+//! `anchorhold region`: the flags of all its commands, and `pin`, `pair`, `span` and `switchover`.
+
+mod status;
+mod failover;
+mod demo;
+
+use anchorhold_client::admin_v1;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::context::output::{self, tell};
+use crate::context::regions::Goal;
+use crate::context::{ClientArgs, Context};
+
+/// `anchorhold region`.
+#[derive(Args, Debug)]
+pub(crate) struct RegionArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(subcommand)]
+    command: RegionCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum RegionCommand {
+    /// Show who serves each region's accounts, where their copy is, and how recent it is
+    Status {
+        /// End with exit code 3 if a shard of a paired or spanned region has no copy, or a copy lags
+        /// by more than 10 s
+        #[arg(long)]
+        check: bool,
+        /// Show a line for each account too
+        #[arg(long)]
+        accounts: bool,
+    },
+    /// Keep a region's anchors inside it: no other region stores, forwards or returns them. Cannot be
+    /// undone
+    Pin {
+        /// The region
+        region: String,
+    },
+    /// Let two regions keep a copy of each other's accounts, present and future. Cannot be undone
+    Pair {
+        /// One region
+        region: String,
+        /// The other one
+        pair: String,
+        /// Wait until every shard has its copy
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Spread a region's accounts over three regions, so that the loss of any one loses nothing and
+    /// needs no action. Cannot be undone
+    Span {
+        /// The region whose accounts are spread; their leaders stay there
+        region: String,
+        /// The two other regions
+        #[arg(num_args = 2, required = true, value_name = "OTHER")]
+        others: Vec<String>,
+        /// Wait until every shard is spread
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Let the other region of a pair serve a region's accounts: planned, without loss
+    Switchover {
+        /// The region that the accounts were created in
+        region: String,
+        /// The region that is to serve them: the pair, or the region itself for the way back
+        #[arg(long, value_name = "REGION")]
+        to: String,
+        /// Wait until it serves every shard
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Let the pair take over from a lost region. Without --apply this only prints the plan
+    Failover(failover::FailoverArgs),
+    /// Kill a region of the demo that runs here: SIGKILL to each of its nodes
+    Kill {
+        /// The region, such as north
+        region: String,
+    },
+    /// Start a region of the demo again and wait until its nodes are ready
+    Start(demo::StartArgs),
+}
+
+/// What a change has led to.
+#[derive(Serialize)]
+struct ChangeView<'a> {
+    region: &'a str,
+    change: &'static str,
+    /// The pair, the rest of the span, or the region that serves.
+    others: &'a [String],
+    /// False while the cluster may still be moving replicas.
+    complete: bool,
+    /// How many shards were waited for.
+    shards: Option<u32>,
+}
+
+/// Runs `anchorhold region`.
+///
+/// # Errors
+/// As the cluster says; exit code 3 from `status --check`.
+pub(crate) async fn run(args: RegionArgs) -> anyhow::Result<()> {
+    let context = || Context::resolve(&args.client);
+    match args.command {
+        RegionCommand::Status { check, accounts } => {
+            status::run(&context()?, check, accounts).await
+        }
+        RegionCommand::Pin { region } => pin(&context()?, &region).await,
+        RegionCommand::Pair { region, pair: other, wait } => {
+            pair(&context()?, &region, other, wait).await
+        }
+        RegionCommand::Span { region, others, wait } => {
+            span(&context()?, &region, &others, wait).await
+        }
+        RegionCommand::Switchover { region, to, wait } => {
+            switch_over(&context()?, &region, to, wait).await
+        }
+        RegionCommand::Failover(failover) => failover::run(&args.client, &failover).await,
+        RegionCommand::Kill { region } => demo::kill(&args.client, &region),
+        RegionCommand::Start(start) => demo::start(&args.client, &start).await,
+    }
+}
+
+async fn pin(context: &Context, region: &str) -> anyhow::Result<()> {
+    context.admin()?.pin_region(admin_v1::PinRegionRequest { region: region.to_owned() }).await?;
+    let view = ChangeView { region, change: "pinned", others: &[], complete: true, shards: None };
+    output::print(context.output, &view, || {
+        format!("{region} is pinned: its anchors never leave it.")
+    })
+}
+
+async fn pair(context: &Context, region: &str, pair: String, wait: bool) -> anyhow::Result<()> {
+    let request = admin_v1::PairRegionsRequest { region: region.to_owned(), pair: pair.clone() };
+    context.admin()?.pair_regions(request).await?;
+    let shards = wait_if(wait, context, Goal::Paired(region, &pair)).await?;
+    let others = std::slice::from_ref(&pair);
+    let view = ChangeView { region, change: "paired", others, complete: wait, shards };
+    view.print(context, || match shards {
+        Some(all) => format!("{region} and {pair} are paired. {all} of {all} shards have a copy."),
+        None => format!("{region} and {pair} are paired. The copies are being made."),
+    })
+}
+
+async fn span(
+    context: &Context,
+    region: &str,
+    others: &[String],
+    wait: bool,
+) -> anyhow::Result<()> {
+    let request =
+        admin_v1::SpanRegionsRequest { region: region.to_owned(), others: others.to_vec() };
+    context.admin()?.span_regions(request).await?;
+    let shards = wait_if(wait, context, Goal::Spanned(region)).await?;
+    let regions = format!("{region}, {}", others.join(" and "));
+    let view = ChangeView { region, change: "spanned", others, complete: wait, shards };
+    view.print(context, || match shards {
+        Some(all) => format!("{all} of {all} shards span {regions}. Any one of these can be lost."),
+        None => format!("The accounts of {region} are being spread over {regions}."),
+    })
+}
+
+async fn switch_over(
+    context: &Context,
+    region: &str,
+    to: String,
+    wait: bool,
+) -> anyhow::Result<()> {
+    let request = admin_v1::SwitchOverRegionRequest { region: region.to_owned(), to: to.clone() };
+    context.admin()?.switch_over_region(request).await?;
+    let shards = wait_if(wait, context, Goal::Served { region, to: &to }).await?;
+    let others = std::slice::from_ref(&to);
+    let view = ChangeView { region, change: "switched over", others, complete: wait, shards };
+    view.print(context, || match shards {
+        Some(all) => format!("{all} of {all} shards are served by {to}. Nothing was lost."),
+        None => format!("The accounts of {region} are moving to {to}."),
+    })
+}
+
+async fn wait_if(wait: bool, context: &Context, goal: Goal<'_>) -> anyhow::Result<Option<u32>> {
+    Ok(if wait { Some(goal.wait(&context.admin()?).await?) } else { None })
+}
+
+impl ChangeView<'_> {
+    fn print(&self, context: &Context, text: impl FnOnce() -> String) -> anyhow::Result<()> {
+        output::print(context.output, self, text)?;
+        if !self.complete {
+            tell("follow it with `anchorhold region status`, or repeat the command with --wait");
+        }
+        Ok(())
+    }
+}
