@@ -27,6 +27,14 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Breakable clusters alive at once.
 static BREAKABLE: Semaphore = Semaphore::const_new(1);
 
+/// The right to run a cluster of one's own, for a test that does not use [`TestCluster`].
+///
+/// # Errors
+/// None in practice: nobody closes the semaphore.
+pub async fn own_turn() -> anyhow::Result<SemaphorePermit<'static>> {
+    Ok(BREAKABLE.acquire().await?)
+}
+
 /// A cluster of processes that a test may break.
 #[derive(Debug)]
 pub struct TestCluster {
@@ -302,7 +310,11 @@ fn shared_directory() -> anyhow::Result<PathBuf> {
     Ok(directory)
 }
 
-fn channel(address: SocketAddr) -> Channel {
+/// A connection to a node that is made at its first use.
+///
+/// # Panics
+/// Never: an address makes a URL.
+pub fn channel(address: SocketAddr) -> Channel {
     let uri = format!("http://{address}");
     let endpoint = Endpoint::from_shared(uri).expect("an address makes a URL");
     endpoint.connect_timeout(Duration::from_secs(5)).connect_lazy()

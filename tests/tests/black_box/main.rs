@@ -28,6 +28,7 @@ mod oracle;
 mod overlap;
 mod pages;
 mod reads;
+mod regions;
 mod release;
 mod returning;
 mod scenario;

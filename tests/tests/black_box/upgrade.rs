@@ -13,7 +13,7 @@ use serde_json::Value;
 const NODES: [&str; 3] = ["a1", "b1", "c1"];
 
 /// The directory of every recorded release.
-fn releases() -> Vec<PathBuf> {
+pub(crate) fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("releases")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.join("data.tar.gz").exists()).collect();
@@ -21,7 +21,7 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-fn unpack(release: &Path) -> tempfile::TempDir {
+pub(crate) fn unpack(release: &Path) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let packed = flate2::read::GzDecoder::new(File::open(release.join("data.tar.gz")).unwrap());
     tar::Archive::new(packed).unpack(directory.path()).unwrap();
@@ -61,10 +61,11 @@ fn contains(now: &Value, then: &Value) -> bool {
     }
 }
 
-async fn start(directory: &Path) -> ProcessCluster {
+/// A cluster on unpacked data, not started. The topology begins with the recorded nodes.
+pub(crate) fn prepare(directory: &Path, topology: Topology, settings: &str) -> ProcessCluster {
     let mut cluster = ProcessCluster::prepare(LaunchConfig {
         binary: binary::anchorhold().unwrap(),
-        topology: Topology::three_zones(1),
+        topology,
         data_dir: directory.to_owned(),
         node_arguments: vec![format!("--config={}", directory.join("node.toml").display())],
         node_environment: Vec::new(),
@@ -79,14 +80,14 @@ async fn start(directory: &Path) -> ProcessCluster {
         config += &format!("\"{}.invalid:6481\" = \"{}\"\n", node.name, node.peer_address);
         cluster.set_extras(&node.name, NodeExtras { joins: true, ..NodeExtras::default() });
     }
-    fs::write(directory.join("node.toml"), config).unwrap();
-    cluster.start_all(|_| {}).await.unwrap();
+    fs::write(directory.join("node.toml"), config + settings).unwrap();
     cluster
 }
 
 /// Starts the recorded nodes, compares each one's own copy with the release's export, and writes.
 async fn check_data(directory: &Path) {
-    let cluster = start(directory).await;
+    let mut cluster = prepare(directory, Topology::three_zones(1), "");
+    cluster.start_all(|_| {}).await.unwrap();
     let api_key = fs::read_to_string(directory.join("api.key")).unwrap();
     let (admin_key, endpoints) =
         (cluster.admin_key().unwrap(), cluster.state().unwrap().endpoints());
