@@ -276,7 +276,7 @@ impl Host {
     }
 
     /// The addresses, locality and version that this node was started with.
-    pub(crate) fn registration(&self) -> &NodeRegistration {
+    pub fn registration(&self) -> &NodeRegistration {
         &self.inner.node
     }
 

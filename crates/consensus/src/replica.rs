@@ -497,12 +497,6 @@ impl Replica {
         }
     }
 
-    /// A node that a failover has fenced proposes nothing.
-    fn check_not_fenced(&self) -> Result<(), ProposeError> {
-        let refusal = ProposeError::NotLeader { shard: self.shard_id(), leader: None };
-        if self.peers.fencing.is_fenced() { Err(refusal) } else { Ok(()) }
-    }
-
     /// Proposes commands and waits for their outcomes, in order. Commands that wait together share
     /// one Raft entry. The epoch of each is checked here and again when applied.
     ///
@@ -529,13 +523,14 @@ impl Replica {
             return Err(ProposeError::StaleEpoch { shard, descriptor });
         }
         self.admit(&commands)?;
-        self.check_not_fenced()?;
+        // Reads need ticks to judge expiry, during salvage too.
+        let is_tick = commands.iter().all(|command| matches!(command.write, Write::Tick));
+        let is_allowed = || is_tick || !self.peers.fencing.is_fenced();
+        if !is_allowed() {
+            return Err(ProposeError::NotLeader { shard, leader: None });
+        }
         let receiver = self.proposer.submit(commands)?;
-        match self
-            .while_leading(timeout, receiver)
-            .await
-            .filter(|_| !self.peers.fencing.is_fenced())
-        {
+        match self.while_leading(timeout, receiver).await.filter(|_| is_allowed()) {
             Some(Ok(answer)) => answer,
             Some(Err(_)) => {
                 Err(ProposeError::Stopped { shard, reason: "the round was dropped".into() })
@@ -564,7 +559,9 @@ impl Replica {
         timeout: Duration,
     ) -> Result<CatalogOutcome, ProposeError> {
         let shard = self.shard_id();
-        self.check_not_fenced()?;
+        if self.peers.fencing.is_fenced() {
+            return Err(ProposeError::NotLeader { shard, leader: None });
+        }
         let stamp = Stamp { time: self.stamper.now() };
         let payload = normal_payload(&row::encode_catalog_entry(&CatalogEntry {
             stamp,

@@ -17,6 +17,7 @@ mod presplit;
 mod region;
 mod reply;
 mod routing;
+mod salvage;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -115,7 +116,8 @@ impl Door {
         let core = &self.core;
         let begun = core.clock.monotonic();
         let admitted = core.slots.take(caller.account().ok(), core.limits.requests_max);
-        let result = match (admitted.map_err(full), caller.admit(audience)) {
+        let allowed = caller.admit(audience).and_then(|()| salvage::check_method(core, method));
+        let result = match (admitted.map_err(full), allowed) {
             (Ok(_slot), Ok(())) => {
                 let deadline = core.deadline(budget(timeout, &core.limits));
                 work(Call { core: Arc::clone(core), caller, deadline }).await

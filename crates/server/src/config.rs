@@ -44,6 +44,9 @@ pub struct NodeConfig {
     pub join: Vec<String>,
     /// Found a new cluster with this name, if the data directory belongs to none yet.
     pub bootstrap: Option<String>,
+    /// Answer reads on a node that a region failover has fenced, to export the writes that the failover
+    /// lost. A node that is not fenced refuses to start with it.
+    pub salvage: bool,
     /// Listen beyond loopback although nothing is encrypted yet. For test networks only.
     pub insecure: bool,
     /// Origins of web pages that may call the client port from a browser (gRPC-web), such as
@@ -163,6 +166,7 @@ impl Default for NodeConfig {
             peer_dial: BTreeMap::new(),
             join: Vec::new(),
             bootstrap: None,
+            salvage: false,
             insecure: false,
             cors_origins: Vec::new(),
             admin_key: AdminKey::default(),

@@ -60,6 +60,13 @@ pub enum NodeError {
         /// Where peers reach it.
         address: String,
     },
+    /// It was started for salvage, and no failover is known to name it.
+    #[error(
+        "`salvage` is only for a node that a region failover has fenced, and neither this data \
+         directory nor a node within reach knows of such a failover. If there was one, let this \
+         node reach the surviving region once; otherwise start it without `salvage`"
+    )]
+    NotFenced,
     /// The replicas could not be opened.
     #[error("the replicas could not be opened")]
     Replicas(#[from] StateError),

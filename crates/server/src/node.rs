@@ -1,14 +1,16 @@
 //! Builds a node from its configuration and its seams, serves its ports, stops it.
 //!
 //! Order at the start: lock the directory, open the stores, bind the ports (so that the addresses
-//! are known), find out who this node is (restart, bootstrap or join), start consensus, serve. Order
-//! at the end: say NOT_SERVING, let open calls finish, hand leaderships over, checkpoint.
+//! are known), find out who this node is (restart, bootstrap or join), start consensus, ask
+//! whether it was failed over, serve. Order at the end:
+//! say NOT_SERVING, let open calls finish, hand leaderships over, checkpoint.
 
 mod cors;
 pub mod data_dir;
 mod dial_map;
 #[cfg(debug_assertions)]
 pub mod fault_injection;
+mod fencing;
 pub mod http;
 pub mod listen;
 pub mod open_files;
@@ -22,12 +24,13 @@ use std::time::Duration;
 
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_consensus::{
-    Clock, Dial, Exit, Host, HostStart, Identity, NodeRegistration, Offload, Seams, founder, join,
-    runs_at,
+    Clock, Dial, Exit, Host, HostStart, Identity, Joined, NodeRegistration, Offload, Seams,
+    founder, join_with_failovers, runs_at,
 };
 use anchorhold_localization::ForestConfig;
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::CatalogState;
+use anchorhold_storage::RenewableState;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -128,10 +131,12 @@ impl Node {
         let seams = seams.with_peer_dial(&config);
         let mut random = StdRng::from_seed(seams.seed);
         let data_dir = Arc::new(DataDir::open(&config.data_dir)?);
+        if config.salvage && data_dir.identity()?.is_none() {
+            return Err(NodeError::NotFenced);
+        }
         let (disk, stores) = open_stores(&config, &seams).await?;
         let bound = bind(&config, &*seams.listen).await?;
-        let addresses = bound.addresses(&config)?;
-        let registration = registration(&config, &addresses);
+        let registration = registration(&config, &bound.addresses(&config)?);
         let consensus_seams = seams.consensus(&stores, random.random());
         let (snapshots, exit) = (Arc::clone(&stores.snapshots), Arc::clone(&seams.exit));
         let (identity, peers) =
@@ -146,7 +151,9 @@ impl Node {
             config: config.consensus.clone(),
         };
         let listener = Arc::clone(&indexes) as Arc<dyn anchorhold_consensus::Listener>;
-        let host = Host::start(start, consensus_seams, listener, Arc::new(calls.clone())).await?;
+        let (failovers, handler) = (fencing::load(&data_dir)?, Arc::new(calls.clone()));
+        let host = Host::start_with_failovers(start, consensus_seams, failovers, listener, handler)
+            .await?;
         disk.tell(&host);
         host.search_peers(config.join.clone());
         let core = Arc::new(Core::new(CoreParts {
@@ -165,25 +172,49 @@ impl Node {
                 region: config.region.clone(),
                 zone: config.zone.clone(),
             },
-            disk: Arc::clone(&disk),
+            disk,
             random,
         }));
         calls.set_core(&core);
-        let (stop, stopping) = watch::channel(false);
+        Self::serve(&config, core, bound, data_dir, exit, stores.renewable).await
+    }
+
+    /// Serves the ports and starts the background workers.
+    async fn serve(
+        config: &NodeConfig,
+        core: Arc<Core>,
+        bound: Bound,
+        data_dir: Arc<DataDir>,
+        exit: Arc<dyn Exit>,
+        renewable: Option<Arc<RenewableState>>,
+    ) -> Result<Self, NodeError> {
+        let addresses = bound.addresses(config)?;
         let Bound { client, peer, http } = bound;
-        let ports = ports::serve(&core, client, http, &config, &stopping);
+        // First, because nodes that start together ask each other.
+        let peer_port = tokio::spawn(ports::serve_peers(Arc::clone(&core), peer));
+        if let Err(error) = fencing::check_at_start(&core.host, config.salvage).await {
+            core.host.shutdown().await;
+            peer_port.abort();
+            drop(peer_port.await);
+            return Err(error);
+        }
+        let (stop, stopping) = watch::channel(false);
+        let ports = ports::serve(&core, client, http, config, &stopping);
         let scrub = Scrub::new(Arc::clone(&core), Arc::clone(&exit), &config.disk);
-        let mut upkeep = start_upkeep(&core, peer, &data_dir, disk, scrub);
-        upkeep.extend(stores.renewable.map(|state| {
+        let mut upkeep = start_upkeep(&core, &data_dir, scrub);
+        upkeep.extend([peer_port, fencing::log_when_fenced(&core.host, config.salvage)]);
+        upkeep.extend(renewable.map(|state| {
             tokio::spawn(Renewal::new(Arc::clone(&core), state, exit, config.disk.clone()).run())
         }));
-        tracing::info!(
-            node = %identity.node_id,
-            client = %addresses.client,
-            peer = %addresses.peer,
-            version = crate::VERSION,
-            "this node serves"
-        );
+        if !core.host.is_fenced() {
+            tracing::info!(
+                node = %core.place.node,
+                client = %addresses.client,
+                peer = %addresses.peer,
+                version = crate::VERSION,
+                "this node serves"
+            );
+        }
         Ok(Self {
             core,
             addresses,
@@ -294,26 +325,19 @@ async fn bind(config: &NodeConfig, listen: &dyn Listen) -> Result<Bound, NodeErr
     })
 }
 
-/// Starts the peer port and what runs in the background.
-fn start_upkeep(
-    core: &Arc<Core>,
-    peer: Listening,
-    data_dir: &Arc<DataDir>,
-    disk: Arc<Disk>,
-    scrub: Scrub,
-) -> Vec<JoinHandle<()>> {
+/// Starts what runs in the background.
+fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<JoinHandle<()>> {
     let (catalog, offload) = (core.host.catalog(), Arc::clone(&core.offload));
     vec![
-        tokio::spawn(ports::serve_peers(Arc::clone(core), peer)),
         tokio::spawn(Arc::clone(core).follow_catalog()),
         tokio::spawn(Arc::clone(core).confirm_catalog_first()),
         tokio::spawn(remember_peers(catalog, Arc::downgrade(data_dir), offload)),
-        tokio::spawn(Arc::clone(core).sweep_forever()),
-        tokio::spawn(Arc::clone(core).settle_merges_forever()),
-        tokio::spawn(Arc::clone(core).schedule_forever()),
+        fencing::spawn_until_fenced(&core.host, Arc::clone(core).sweep_forever()),
+        fencing::spawn_until_fenced(&core.host, Arc::clone(core).settle_merges_forever()),
+        fencing::spawn_until_fenced(&core.host, Arc::clone(core).schedule_forever()),
         tokio::spawn(crate::scheduler::last_sync::poll::run(Arc::clone(core))),
-        tokio::spawn(scrub.run()),
-        tokio::spawn(disk.watch(core.host.clone(), Arc::clone(&core.offload))),
+        fencing::spawn_until_fenced(&core.host, scrub.run()),
+        tokio::spawn(Arc::clone(&core.disk).watch(core.host.clone(), Arc::clone(&core.offload))),
     ]
 }
 
@@ -361,18 +385,22 @@ async fn identify(
     } else if config.join.is_empty() {
         return Err(NodeError::Homeless { data_dir: config.data_dir.display().to_string() });
     } else {
-        let joined = join_cluster(config, instance, registration, seams).await?;
-        if let Some(former) = former_at(&joined.1, joined.0.node_id, &registration.peer_address) {
+        let Joined { identity, peers, failovers, .. } =
+            join_cluster(config, instance, registration, seams).await?;
+        if !failovers.is_empty() {
+            data_dir.set_failovers(&failovers)?;
+        }
+        if let Some(former) = former_at(&peers, identity.node_id, &registration.peer_address) {
             tracing::warn!(
                 "this data directory was empty, and the cluster knows node {former} at this \
                  address: this is a new node, {}, and what {former} held is built again from its \
                  other replicas. If {former}'s directory still exists, stop this node, start that \
                  one instead, and decommission {}",
-                joined.0.node_id,
-                joined.0.node_id
+                identity.node_id,
+                identity.node_id
             );
         }
-        joined
+        (identity, peers)
     };
     data_dir.set_identity(&identity)?;
     Ok((identity, peers))
@@ -435,10 +463,10 @@ async fn join_cluster(
     instance: u128,
     registration: &NodeRegistration,
     seams: &Seams,
-) -> Result<(Identity, Vec<(NodeId, String)>), NodeError> {
+) -> Result<Joined, NodeError> {
     let begun = seams.clock.monotonic();
     loop {
-        match join(&config.join, instance, registration, seams).await {
+        match join_with_failovers(&config.join, instance, registration, seams).await {
             Ok(member) => return Ok(member),
             Err(error) if JOIN_TIMEOUT < seams.clock.monotonic().saturating_sub(begun) => {
                 return Err(error.into());

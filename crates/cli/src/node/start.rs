@@ -51,6 +51,9 @@ pub(crate) struct StartArgs {
     /// Found a new cluster with this name, if the data directory belongs to none yet
     #[arg(long, value_name = "NAME", env = "ANCHORHOLD_BOOTSTRAP", conflicts_with = "join")]
     bootstrap: Option<String>,
+    /// Answer reads on a node that a region failover has fenced, to export the writes that were lost
+    #[arg(long)]
+    salvage: bool,
     /// Listen beyond loopback although nothing is encrypted yet; for test networks only
     #[arg(long)]
     insecure: bool,
@@ -200,8 +203,10 @@ fn merged(args: &StartArgs) -> anyhow::Result<NodeConfig> {
             table.insert(key.to_owned(), Value::Array(list));
         }
     }
-    if args.insecure {
-        table.insert("insecure".to_owned(), Value::Boolean(true));
+    for (key, is_given) in [("salvage", args.salvage), ("insecure", args.insecure)] {
+        if is_given {
+            table.insert(key.to_owned(), Value::Boolean(true));
+        }
     }
     if let Some(file) = &args.admin_key_file {
         let key = Table::from_iter([("file".to_owned(), Value::String(path(file)))]);
@@ -281,6 +286,13 @@ mod tests {
         assert_eq!((config.region.as_str(), config.zone.as_str()), ("r", "c"));
         assert_eq!((config.consensus.heartbeat_ms, config.limits.requests_max), (60, 7));
         assert_eq!(config.log_filter, NodeConfig::default().log_filter);
+    }
+
+    #[test]
+    fn salvage_is_a_flag_and_a_setting() {
+        assert!(!config(&[]).unwrap().salvage);
+        assert!(config(&["--salvage"]).unwrap().salvage);
+        assert!(config(&["--set=salvage=true"]).unwrap().salvage);
     }
 
     #[test]

@@ -127,6 +127,9 @@ impl Host {
         expected: Epoch,
         change: &MemberChange,
     ) -> Result<Epoch, MemberError> {
+        if self.is_fenced() {
+            return Err(refused("this node is fenced"));
+        }
         let replica = self.replica(shard).ok_or(MemberError::NotLeader { leader: None })?;
         let base = Base::of(&replica, expected)?;
         let is_transfer = matches!(change, MemberChange::TransferLeader { .. });

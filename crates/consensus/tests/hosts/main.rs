@@ -11,6 +11,7 @@ mod damage;
 mod digests;
 mod failover;
 mod faults;
+mod fencing;
 mod fitness;
 mod log_bytes;
 mod members;

@@ -17,6 +17,7 @@ use serde::Serialize;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
+use crate::fencing::failover;
 use crate::support::{PATIENCE, TestCluster, anchor, eventually};
 
 const NEW_ID: ReplicaId = ReplicaId(1 << 48 | 16);
@@ -124,6 +125,26 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_ended() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_aborts_a_transfer_from_a_named_node() {
+    let slow =
+        ConsensusConfig { snapshot_bytes_per_second_max: 128 << 10, ..ConsensusConfig::default() };
+    let (cluster, shard) = with_a_large_shard(slow).await;
+    let [old @ .., new] = [0, 1, 2, 3].map(|number| cluster.nodes[number].identity.node_id);
+    let add = MemberChange::AddLearner { node: new, replica_id: NEW_ID };
+    let record = async {
+        eventually("a chunk is sent", || (PAYLOAD / 8 < sent(&cluster, 0, 3)).then_some(())).await;
+        cluster.nodes[3].host().record_failover(failover(2, "lost", &old)).await.unwrap();
+    };
+    tokio::select! {
+        () = change(&cluster, shard, &add) => panic!("the transfer was finished"),
+        () = record => {}
+    }
+    // The record waits for transfers to end, so this one cannot still be installed.
+    assert_eq!(replica(&cluster, 3, shard).state().anchors, 0);
+    assert!(sent(&cluster, 0, 3) < PAYLOAD);
+}
+
 /// A shard's newest snapshot file on a running node.
 fn latest_file(cluster: &TestCluster, number: usize, shard: ShardId) -> Option<SnapshotFile> {
     let group = GroupId { shard: shard.0, incarnation: 1 };
@@ -209,12 +230,15 @@ pub(crate) async fn create_empty(
     connect(cluster, to).await.call(call).await.unwrap();
 }
 
-async fn connect(cluster: &TestCluster, to: usize) -> PeerClient<tonic::transport::Channel> {
+pub(crate) async fn connect(
+    cluster: &TestCluster,
+    to: usize,
+) -> PeerClient<tonic::transport::Channel> {
     let address = Endpoint::from_shared(format!("http://{}", cluster.nodes[to].address)).unwrap();
     PeerClient::new(address.connect().await.unwrap())
 }
 
-fn hello(cluster: &TestCluster, from: usize, to: usize) -> bytes::Bytes {
+pub(crate) fn hello(cluster: &TestCluster, from: usize, to: usize) -> bytes::Bytes {
     let (from, to) = (&cluster.nodes[from], &cluster.nodes[to]);
     let hello = PeerHello {
         cluster_id: from.identity.cluster_id.to_be_bytes().to_vec().into(),

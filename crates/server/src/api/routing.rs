@@ -8,7 +8,7 @@ use anchorhold_proto::v1::routing_service_server::RoutingService;
 use anchorhold_proto::{Failure, v1};
 use tonic::{Request, Response, Status};
 
-use super::{Call, Door};
+use super::{Call, Door, salvage};
 use crate::auth::Audience;
 
 /// The service.
@@ -67,10 +67,11 @@ fn routes(call: &Call) -> Result<v1::GetRoutesResponse, Failure> {
         region: node.region.clone(),
         zone: node.zone.clone(),
     });
-    Ok(v1::GetRoutesResponse {
+    let reply = v1::GetRoutesResponse {
         account: account.0,
         routes,
         nodes: nodes.collect(),
         node_id: core.place.node.0,
-    })
+    };
+    Ok(salvage::confine_routes(core, reply))
 }

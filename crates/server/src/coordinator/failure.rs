@@ -107,7 +107,8 @@ impl Core {
         let failure = Failure::new(Reason::NotLeader, "another node leads the shard")
             .retry_after(ELECTION_PAUSE)
             .with(METADATA_LEADER_NODE_ID, leader.0);
-        match self.catalog().nodes.get(&leader) {
+        // The addresses that a fenced node knows may belong to the live cluster.
+        match self.catalog().nodes.get(&leader).filter(|_| !self.host.is_fenced()) {
             Some(node) => failure.with(METADATA_LEADER, &node.client_address),
             None => failure,
         }

@@ -2,7 +2,8 @@
 //!
 //! The identity is one line of JSON and its checksum, replaced atomically: written beside, synced,
 //! renamed, directory synced. A damaged one is an error, never a fresh start: a node that forgets
-//! who it was could vote twice.
+//! who it was could vote twice. The failover records are kept the same way: a node that forgets them
+//! could serve again after its region was replaced.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anchorhold_consensus::Identity;
 use anchorhold_model::NodeId;
+use anchorhold_model::catalog::Failover;
 use anchorhold_storage::fs::RealLock;
 use sha2::{Digest, Sha256};
 
@@ -96,6 +98,22 @@ impl DataDir {
         self.write(PEERS_FILE, &peers)
     }
 
+    /// The region failovers that this node knows of; none if there is no such file.
+    ///
+    /// # Errors
+    /// [`DataDirError::Damaged`] if the file is not what was written.
+    pub fn failovers(&self) -> Result<Vec<Failover>, DataDirError> {
+        Ok(self.read(FAILOVERS_FILE)?.unwrap_or_default())
+    }
+
+    /// Replaces the failover records.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`] if the disk fails; the old records are then still there.
+    pub fn set_failovers(&self, failovers: &[Failover]) -> Result<(), DataDirError> {
+        self.write(FAILOVERS_FILE, &failovers)
+    }
+
     fn read<T: serde::de::DeserializeOwned>(&self, name: &str) -> Result<Option<T>, DataDirError> {
         let path = self.path.join(name);
         let text = match fs::read_to_string(&path) {
@@ -131,6 +149,7 @@ impl DataDir {
 
 const IDENTITY_FILE: &str = "identity";
 const INSTANCE_FILE: &str = "instance";
+const FAILOVERS_FILE: &str = "failovers";
 const PEERS_FILE: &str = "peers";
 
 fn checksum(content: &str) -> String {
@@ -157,6 +176,29 @@ mod tests {
         drop(data);
         let data = DataDir::open(dir.path()).unwrap();
         assert_eq!(data.identity().unwrap(), Some(identity()));
+    }
+
+    #[test]
+    fn failover_records_keep_their_format_and_damage_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::open(dir.path()).unwrap();
+        assert_eq!(data.failovers().unwrap(), []);
+        let records = [Failover {
+            epoch: 2,
+            region: "north".to_owned(),
+            without: [NodeId(5)].into(),
+            last_sync_time: anchorhold_model::Timestamp(7),
+        }];
+        data.set_failovers(&records).unwrap();
+        assert_eq!(data.failovers().unwrap(), records);
+        let path = dir.path().join("failovers");
+        let whole = fs::read_to_string(&path).unwrap();
+        let json = r#"[{"epoch":2,"region":"north","without":[5],"last_sync_time":7}]"#;
+        assert_eq!(whole.lines().next(), Some(json));
+        for damaged in [whole.replace("north", "south"), String::new()] {
+            fs::write(&path, damaged).unwrap();
+            assert!(matches!(data.failovers(), Err(DataDirError::Damaged { .. })));
+        }
     }
 
     #[test]

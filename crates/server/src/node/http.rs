@@ -54,6 +54,9 @@ impl Core {
     /// stops or turns out to be in the wrong cluster, or in none: that a shard has no leader or gets a
     /// new index says nothing of the node, and all that hold the shard would be turned away at once.
     pub fn unready(&self) -> Option<String> {
+        if let Some(failover) = self.host.fenced_by() {
+            return Some(super::fencing::explain(&failover));
+        }
         if self.host.has_left() {
             return Some("this node has left the cluster".to_owned());
         }

@@ -21,6 +21,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::transport::server::{Connected, TcpIncoming};
 
+use crate::node::fencing::Cutoff;
 use crate::node::open_files;
 use crate::telemetry::name;
 
@@ -64,12 +65,25 @@ pub struct Connection {
     stream: BufWriter<Box<dyn Duplex>>,
     /// Its place among those that a port may have open, if they are counted.
     _place: Option<OwnedSemaphorePermit>,
+    cutoff: Option<Cutoff>,
 }
 
 impl Connection {
     /// Wraps what carries it.
     pub fn new(stream: impl Duplex + 'static) -> Self {
-        Self { stream: BufWriter::with_capacity(WRITE_BYTES, Box::new(stream)), _place: None }
+        Self {
+            stream: BufWriter::with_capacity(WRITE_BYTES, Box::new(stream)),
+            _place: None,
+            cutoff: None,
+        }
+    }
+
+    pub(super) fn with_cutoff(self, cutoff: Cutoff) -> Self {
+        Self { cutoff: Some(cutoff), ..self }
+    }
+
+    fn check_cutoff(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        self.cutoff.as_mut().map_or(Ok(()), |cutoff| cutoff.check(context))
     }
 }
 
@@ -85,6 +99,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_cutoff(context)?;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
@@ -95,6 +110,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.check_cutoff(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 

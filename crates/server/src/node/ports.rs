@@ -30,8 +30,8 @@ use crate::api::{
 };
 use crate::config::NodeConfig;
 use crate::core::Core;
-use crate::node::http;
 use crate::node::listen::Listening;
+use crate::node::{fencing, http};
 
 /// Pings on an idle connection, and how long an answer may take.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -66,6 +66,8 @@ pub(super) fn serve(
     config: &NodeConfig,
     stopping: &watch::Receiver<bool>,
 ) -> Vec<JoinHandle<()>> {
+    let client =
+        if config.salvage { client } else { fencing::close_when_fenced(client, &core.host) };
     let mut tasks = vec![tokio::spawn(serve_clients(
         Arc::clone(core),
         client,

@@ -310,6 +310,15 @@ impl Cluster {
     /// Starts a stopped node on its old directory, at its old addresses: nodes that change theirs
     /// all at once do not find each other.
     pub(crate) async fn restart(&mut self, node: usize) {
+        self.try_restart(node, |_| {}).await.unwrap();
+    }
+
+    /// As [`Self::restart`], with other settings for this start, which may be refused.
+    pub(crate) async fn try_restart(
+        &mut self,
+        node: usize,
+        change: impl Fn(&mut NodeConfig),
+    ) -> Result<(), NodeError> {
         // The last tasks of the old node may still hold the log or the state for a moment.
         let node_again = eventually("the node starts again", || {
             let mut config = config(&self.dirs[node], self.zones[node]);
@@ -318,18 +327,20 @@ impl Cluster {
             config.peer_address = self.addresses[node].peer;
             // As whoever wrote down once how it is started.
             config.bootstrap = (node == 0).then(|| "test".to_owned());
+            change(&mut config);
             let (ahead_ms, slow) = (Arc::clone(&self.ahead_ms[node]), Arc::clone(&self.slow_disk));
             async move {
                 match Running::build(config, &ahead_ms, &slow).await {
-                    Ok(node) => Some(node),
+                    Ok(node) => Some(Ok(node)),
                     Err(NodeError::Listen { .. }) => None,
                     Err(NodeError::Store { reason, .. }) if reason.contains("in use") => None,
-                    Err(error) => panic!("{error:?}"),
+                    Err(error) => Some(Err(error)),
                 }
             }
         })
         .await;
-        self.nodes[node] = Some(node_again);
+        self.nodes[node] = Some(node_again?);
+        Ok(())
     }
 
     /// Starts a node at other addresses on a directory that says that it is one of these nodes.

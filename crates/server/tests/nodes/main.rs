@@ -6,6 +6,7 @@ mod cluster;
 mod access;
 mod belonging;
 mod deadlines;
+mod fencing;
 mod healing;
 mod layouts;
 mod anchors;
