@@ -509,6 +509,61 @@ pub(crate) mod tests {
         assert!(!survey.catalog_survives_without("here", "z2"));
     }
 
+    /// Three nodes at home and a fourth in the region "far", whose learner is `lag` entries behind.
+    fn with_far_node(kind: ClassKind, lag: Option<u64>) -> Survey {
+        let mut found = survey(&[1, 2, 3]);
+        let (far, catalog) = (NodeId(4), Arc::make_mut(&mut found.catalog));
+        let node = catalog.nodes[&NodeId(1)].clone();
+        catalog.nodes.insert(far, NodeRecord { node_id: far, region: "far".to_owned(), ..node });
+        catalog.absorb(&CatalogChange::Class(ClassRecord {
+            class_id: DEFAULT_CLASS,
+            name: "here".to_owned(),
+            kind,
+            home: Some("here".to_owned()),
+            account_next: 0,
+            account_end: 0,
+        }));
+        let mut shard = catalog.shards[&ShardId(1)].clone();
+        let learner =
+            Replica { replica_id: ReplicaId(4), node_id: far, role: ReplicaRole::Learner };
+        shard.replicas.extend(lag.map(|_| learner));
+        catalog.absorb(&CatalogChange::Shard(shard.clone()));
+        let copy = lag.map(|lag| ReplicaReport {
+            votes: false,
+            applied_index: Some(9 - lag),
+            ..replica(&shard, 4, false)
+        });
+        let replicas = copy.into_iter().map(|copy| (ShardId(1), Arc::new(copy))).collect();
+        let report = NodeReport { node: far, replicas, ..found.reports[&NodeId(1)].clone() };
+        found.reports.insert(far, report);
+        found
+    }
+
+    #[test]
+    fn zones_of_other_regions_are_not_missed() {
+        let mut found = with_far_node(ClassKind::Zonal, None);
+        Arc::make_mut(&mut found.catalog).nodes.get_mut(&NodeId(3)).unwrap().zone = "z2".to_owned();
+        assert_eq!(found.health(), (Health::Healthy, Vec::new()));
+    }
+
+    #[test]
+    fn a_paired_shard_is_healthy_with_a_learner_and_a_warning_without() {
+        let paired = || ClassKind::Paired { pair: "far".to_owned(), witness: None };
+        assert_eq!(with_far_node(paired(), Some(8)).health(), (Health::Healthy, Vec::new()));
+        let (health, problems) = with_far_node(paired(), None).health();
+        assert_eq!((health, problems.len()), (Health::Degraded, 1));
+        assert!(problems[0].starts_with("region here: 1 of 1 shards have no copy in far"));
+    }
+
+    #[test]
+    fn a_spanned_shard_with_three_voters_is_degraded() {
+        let regions = ["here", "far", "further"].map(str::to_owned).into();
+        let found = with_far_node(ClassKind::Spanned { regions }, None);
+        let shard = &found.shards()[0];
+        assert!(shard.degraded && !found.keeps_quorum_without_region(shard, "here"));
+        assert!(found.keeps_quorum_without_region(shard, "far"));
+    }
+
     /// Changes what each replica says, the catalog's included.
     fn change_replicas(survey: &mut Survey, change: impl Fn(NodeId, &mut ReplicaReport)) {
         for (node, report) in &mut survey.reports {

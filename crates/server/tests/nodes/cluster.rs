@@ -12,6 +12,7 @@ use anchorhold_model::Timestamp;
 use anchorhold_proto::admin_v1::account_service_client::AccountServiceClient;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::admin_v1::placement_service_client::PlacementServiceClient;
+use anchorhold_proto::admin_v1::region_service_client::RegionServiceClient;
 use anchorhold_proto::admin_v1::{CreateAccountRequest, GetClusterStatusRequest};
 use anchorhold_proto::v1::anchor_service_client::AnchorServiceClient;
 use anchorhold_proto::v1::locate_service_client::LocateServiceClient;
@@ -263,6 +264,14 @@ impl Cluster {
     pub(crate) fn placement(&self, node: usize) -> PlacementServiceClient<Authorized> {
         let key = Key(ADMIN_KEY.to_owned());
         PlacementServiceClient::with_interceptor(self.channel(node), key)
+    }
+
+    pub(crate) fn regions(&self, node: usize) -> RegionServiceClient<Authorized> {
+        RegionServiceClient::new(self.authorized(node, ADMIN_KEY))
+    }
+
+    pub(crate) fn authorized(&self, node: usize, key: &str) -> Authorized {
+        InterceptedService::new(self.channel(node), Key(key.to_owned()))
     }
 
     pub(crate) fn anchors(&self, node: usize, key: &str) -> AnchorServiceClient<Authorized> {

@@ -49,7 +49,10 @@ async fn load(
     (anchors.collect(), created.session_token)
 }
 
-fn near([latitude_deg, longitude_deg, height_m]: [f64; 3], k: usize) -> v1::LocateRequest {
+pub(crate) fn near(
+    [latitude_deg, longitude_deg, height_m]: [f64; 3],
+    k: usize,
+) -> v1::LocateRequest {
     let point = v1::GeoPoint { latitude_deg, longitude_deg, height_m };
     v1::LocateRequest {
         criterion: Some(v1::locate_request::Criterion::NearPoint(v1::NearPoint {

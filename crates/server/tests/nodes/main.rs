@@ -14,6 +14,7 @@ mod locate;
 mod merging;
 mod multiplex;
 mod readiness;
+mod regions;
 mod renewing;
 mod reports;
 mod scrub;

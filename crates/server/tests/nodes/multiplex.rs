@@ -13,13 +13,13 @@ use tonic::{Request, Streaming};
 
 use crate::cluster::{Cluster, eventually, geo, request_id};
 
-struct Line {
+pub(crate) struct Line {
     calls: mpsc::UnboundedSender<v1::MultiplexRequest>,
     answers: Streaming<v1::MultiplexResponse>,
 }
 
 impl Line {
-    async fn open(channel: Channel, key: &str) -> Self {
+    pub(crate) async fn open(channel: Channel, key: &str) -> Self {
         Self::open_with(channel, key, Vec::new()).await
     }
 
@@ -36,7 +36,7 @@ impl Line {
         self.calls.unbounded_send(call(call_id, method, request)).unwrap();
     }
 
-    async fn call(&mut self, method: Method, request: Vec<u8>) -> Result<Bytes, Reason> {
+    pub(crate) async fn call(&mut self, method: Method, request: Vec<u8>) -> Result<Bytes, Reason> {
         self.send(7, method, request);
         let answer = self.answers.message().await.unwrap().unwrap();
         assert_eq!(answer.call_id, 7);
