@@ -10,6 +10,7 @@
 //! The design is in `docs/internals/fencing.md`.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use anchorhold_model::catalog::Failover;
@@ -146,9 +147,9 @@ impl Fencing {
     ) -> Result<Permit, Refusal> {
         {
             let mut state = self.state.lock();
-            if !state.regions.contains_key(&peer) {
+            if let Entry::Vacant(unknown) = state.regions.entry(peer) {
                 if !region.is_empty() {
-                    state.regions.insert(peer, region.to_owned());
+                    unknown.insert(region.to_owned());
                     self.publish(&state);
                 } else if !state.records.is_empty() {
                     // A release without failovers, in an unknown region: it may be named.
