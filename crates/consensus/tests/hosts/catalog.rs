@@ -238,3 +238,19 @@ async fn another_node_votes_in_the_catalog_while_one_is_away_for_its_maintenance
     }
     eventually("the fourth node votes", || votes(&cluster.nodes[3]).then_some(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_catalog_leader_that_loses_its_vote_hands_over() {
+    let cluster = TestCluster::start(4).await;
+    let leader = || cluster.nodes.iter().find(|node| node.host().catalog_replica().is_leader());
+    let old = eventually("a node leads", leader).await.host();
+    let node_id = old.identity().node_id;
+    let from = old.catalog().borrow().nodes[&node_id].state;
+    let leave = CatalogCommand::SetNodeState { node_id, from, state: NodeState::Decommissioning };
+    old.propose_catalog(leave, PATIENCE).await.unwrap();
+    eventually("it is a learner, and another node leads", || {
+        let is_learner = old.catalog_replica().status().role == Role::Learner;
+        leader().filter(|node| is_learner && node.identity.node_id != node_id).map(drop)
+    })
+    .await;
+}

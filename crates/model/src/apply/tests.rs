@@ -123,6 +123,27 @@ fn epoch_must_match_in_incarnation_and_version_only() {
 }
 
 #[test]
+fn a_new_incarnation_keeps_old_versions_and_gives_others_from_then_on() {
+    let mut shard = MemoryShard::new();
+    shard.run(1, 1, create(1));
+    let (old, before) = (shard.state.descriptor.epoch, shard.anchors.clone());
+    for (number, incarnation) in [(2, 3), (3, 3), (4, 2)] {
+        assert_eq!(shard.run(1, number, Write::Incarnate { incarnation }), Outcome::Ticked);
+        assert_eq!(shard.state.descriptor.epoch, crate::Epoch { incarnation: 3, ..old });
+    }
+    assert_eq!(shard.anchors, before);
+    let late = Command { operation: operation(5), epoch: old, write: create(2) };
+    let entry = Entry { stamp: Stamp { time: Timestamp(1) }, commands: vec![late] };
+    assert!(matches!(rejection(shard.apply(&entry).remove(0)), Rejection::StaleEpoch { .. }));
+    let kept = Version { incarnation: 1, revision: 1 };
+    let Outcome::Written { version, .. } = shard.run(2, 6, update(1, expiry(None), Some(kept)))
+    else {
+        panic!()
+    };
+    assert_eq!(version, Version { incarnation: 3, revision: 2 });
+}
+
+#[test]
 fn key_of_another_shard_is_refused() {
     let mut shard = MemoryShard::new();
     shard.state.descriptor.range.end = Some(anchor(1).id.key());

@@ -1,4 +1,5 @@
 mod layout;
+mod regions;
 mod requests;
 mod sharing;
 mod wishes;

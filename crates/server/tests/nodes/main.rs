@@ -21,4 +21,5 @@ mod scrub;
 mod slow_disk;
 mod splitting;
 mod stalled_clients;
+mod switchover;
 mod taking_over;
