@@ -241,7 +241,15 @@ impl Context {
     /// # Errors
     /// If there is no admin key.
     pub(crate) fn admin_of(&self, address: String) -> anyhow::Result<AdminClient> {
-        Self { endpoints: vec![address], ..self.clone() }.admin()
+        self.admin_at(vec![address])
+    }
+
+    /// Connects as the operators to these nodes only.
+    ///
+    /// # Errors
+    /// If there is no admin key.
+    pub(crate) fn admin_at(&self, endpoints: Vec<String>) -> anyhow::Result<AdminClient> {
+        Self { endpoints, ..self.clone() }.admin()
     }
 
     /// The cluster's id.

@@ -9,6 +9,7 @@ use anchorhold_model::NodeId;
 use clap::Args;
 use serde::Serialize;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use super::status::{AccountView, FailoverView};
@@ -42,6 +43,8 @@ const PLAN_DEADLINE: Duration = Duration::from_secs(60);
 const APPLY_DEADLINE: Duration = Duration::from_secs(600);
 /// How long an endpoint has to say which region it stands in.
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
+/// How long the others are waited for once an endpoint of the pair has answered.
+const PROBE_GRACE: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
@@ -85,7 +88,8 @@ pub(super) async fn run(client: &ClientArgs, args: &FailoverArgs) -> anyhow::Res
         let plan = admin.with_deadline(PLAN_DEADLINE).fail_over_region(request).await?;
         let command = args.command(client, 0 < plan.ranges_missing);
         let view = OutcomeView::new(plan, Some(command));
-        return output::print(context.output, &view, || view.plan_text());
+        let answers = regions.iter().any(|it| it.name == *region && 0 < it.nodes_answering);
+        return output::print(context.output, &view, || view.plan_text(answers));
     }
     let patient = admin.with_deadline(APPLY_DEADLINE);
     let outcome = tokio::select! {
@@ -112,14 +116,16 @@ async fn admin_in_pair(
         let admin = context.admin_of(endpoint.clone())?.with_deadline(PROBE_DEADLINE);
         probes.spawn(async move { (admin.get_server_info(Default::default()).await, endpoint) });
     }
-    while let Some(probed) = probes.join_next().await {
+    let (mut in_pair, mut end) = (Vec::new(), Instant::now() + PROBE_DEADLINE);
+    while let Ok(Some(probed)) = timeout_at(end, probes.join_next()).await {
         if let (Ok(info), endpoint) = probed?
             && info.region == *pair
         {
-            return context.admin_of(endpoint);
+            in_pair.push(endpoint);
+            end = end.min(Instant::now() + PROBE_GRACE);
         }
     }
-    context.admin()
+    if in_pair.is_empty() { context.admin() } else { context.admin_at(in_pair) }
 }
 
 /// Counts the shards that the pair serves, of those that the lost region served `before`.
@@ -136,8 +142,15 @@ async fn show_progress(
     let mut done = 0_u64;
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
-        // The failover's own call reports what goes wrong.
-        let now = admin.list_regions(Default::default()).await.unwrap_or_default().regions;
+        let now = match admin.list_regions(Default::default()).await {
+            Ok(list) => list.regions,
+            Err(error) => {
+                tell(&format!(
+                    "  {error}; still trying. It is safe to interrupt this and run it again."
+                ));
+                continue;
+            }
+        };
         let moved = now.iter().filter(|region| {
             region.served_by != lost && moving.iter().any(|it| it.name == region.name)
         });
@@ -189,7 +202,9 @@ impl OutcomeView {
         }
     }
 
-    fn plan_text(&self) -> String {
+    /// `answers` says whether some node of the lost region does.
+    fn plan_text(&self, answers: bool) -> String {
+        let state = if answers { "answers only in part" } else { "does not answer" };
         let region = &self.failover.region;
         let none = || "-".to_owned();
         let accounts = self.accounts.iter().map(|account| {
@@ -208,7 +223,7 @@ impl OutcomeView {
         let header = ["ACCOUNT", "SHARDS", "WITHOUT COPY", "LAST SYNC", ""];
         let mut lines = vec![
             format!(
-                "{region} does not answer. Writes acknowledged before these times are kept, later \
+                "{region} {state}. Writes acknowledged before these times are kept, later \
                  ones may be lost:"
             ),
             output::table(header, accounts.chain(catalog)),
