@@ -477,7 +477,9 @@ impl Progress {
     /// Keeps a failure for the report. That the nodes of an unavailable region do not answer, or that
     /// the last try had too little time, says less than REGION_UNAVAILABLE did.
     fn remember(&mut self, origin: Origin, failure: ReceivedFailure) {
+        // `is_maybe_written` keeps what COMMIT_UNKNOWN says.
         let says_little = origin != Origin::Answered
+            || failure.reason == Some(Reason::CommitUnknown)
             || matches!(
                 failure.reason,
                 None | Some(Reason::DeadlineExceeded | Reason::NodeStarting | Reason::NodeStopping)

@@ -268,7 +268,8 @@ impl ShardView {
     fn row(&self) -> [String; 9] {
         let replicas = self.replicas.iter().map(|replica| {
             let mark = if replica.live { "" } else { " down" };
-            format!("{}{mark}", NodeId(replica.node_id))
+            let role = if replica.role == "learner" { " learner" } else { "" };
+            format!("{}{role}{mark}", NodeId(replica.node_id))
         });
         let is_catalog = self.shard_id == 0;
         [

@@ -161,10 +161,16 @@ async fn an_unavailable_region_is_retried_and_then_reported() {
 
     // The tries after the first say less, and the last one is not answered at all.
     always(&nodes, &Answer::Hang);
-    nodes[0].script([Answer::Fail(dark), fail(Reason::NodeStopping)]);
+    nodes[0].script([Answer::Fail(dark.clone()), fail(Reason::NodeStopping)]);
     let hasty = client.with_deadline(Duration::from_secs(2));
     let error = hasty.get_anchor(anchor_id().as_str()).await.unwrap_err();
     assert_eq!(error.reason(), Some(Reason::RegionUnavailable), "{error:?}");
+    assert_eq!(error.metadata()[METADATA_PAIR], "south");
+
+    // A write with an unknown outcome says so, and still names the region's pair.
+    nodes[0].script([Answer::Fail(dark), fail(Reason::CommitUnknown)]);
+    let error = hasty.create_anchor(anchor()).await.unwrap_err();
+    assert_eq!(error.reason(), Some(Reason::CommitUnknown), "{error:?}");
     assert_eq!(error.metadata()[METADATA_PAIR], "south");
 }
 
