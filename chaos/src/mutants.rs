@@ -100,7 +100,7 @@ pub const MUTANTS: &[Mutant] = &[
         breaks: &[Invariant::StalenessBounded],
     },
     Mutant {
-        name: "failover_shortest_log",
+        name: "failover-shortest-log",
         text: "a failover continues from the surviving replica with the shortest log",
         scenario: "lagging-copy",
         node: None,
