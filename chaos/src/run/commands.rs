@@ -13,11 +13,11 @@ mod probe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, Client, ClientConfig, admin_v1, v1};
+use anchorhold_client::{AdminClient, Client, ClientConfig, ClientError, admin_v1, v1};
 use anyhow::Context as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::canary::Canary;
 use super::{Run, waits};
@@ -68,11 +68,12 @@ impl Commands {
             }
             CommandKind::Span { region, others } => {
                 let request = admin_v1::SpanRegionsRequest { region, others: others.into() };
-                admin(run)?.span_regions(request).await?;
+                let admin = admin(run)?;
+                despite_spikes(run, longest, || admin.span_regions(request.clone())).await?;
                 note(run, RegionEvent::Spanned)?;
             }
             CommandKind::Switchover { region, to, detach } => {
-                switch_over(run, region, to, (!detach).then_some(longest)).await?;
+                switch_over(run, region, to, detach, longest).await?;
             }
             CommandKind::Failover { region, kill_within_ms } => {
                 let kill_after = kill_within_ms.map(|ms| self.rng.random_range(ms / 4..=ms));
@@ -98,7 +99,8 @@ impl Commands {
             }
             CommandKind::SearchCanaries {} => {
                 anyhow::ensure!(!self.canaries.is_empty(), "no canary was planted before it");
-                canary::search(run, &self.canaries).await?;
+                let search = timeout(longest, canary::search(run, &self.canaries));
+                search.await.with_context(|| format!("not done within {longest:?}"))??;
             }
             CommandKind::Wait { until } => {
                 let waited = waits::wait(run, &until, longest, run.clock.now_ns()).await;
@@ -118,18 +120,40 @@ fn admin(run: &Run) -> anyhow::Result<AdminClient> {
     run.driver.admin_of(&run.driver.members(), CALL_DEADLINE)
 }
 
-/// Begins a switchover, and waits for its end if `longest` says how long.
+/// Repeats a call while it is refused for the round trip between regions. The nodes measure that
+/// once, and a busy machine can double it for a moment. Returns when the accepted call was made.
+async fn despite_spikes<T, Call: Future<Output = Result<T, ClientError>>>(
+    run: &Run,
+    longest: Duration,
+    call: impl Fn() -> Call,
+) -> anyhow::Result<u64> {
+    let give_up = Instant::now() + longest;
+    loop {
+        let asked_ns = run.clock.now_ns();
+        let Err(error) = call().await else { return Ok(asked_ns) };
+        if !error.message().contains("the round trip between") || give_up <= Instant::now() {
+            return Err(error.into());
+        }
+        note(run, RegionEvent::Command { text: format!("again after {error}") })?;
+    }
+}
+
+/// Begins a switchover, and waits for its end unless `detach` is set.
 async fn switch_over(
     run: &Run,
     region: String,
     to: String,
-    longest: Option<Duration>,
+    detach: bool,
+    longest: Duration,
 ) -> anyhow::Result<()> {
     let snapshots_before = run.driver.snapshots_received()?;
-    let asked_ns = run.clock.now_ns();
     let request = admin_v1::SwitchOverRegionRequest { region: region.clone(), to: to.clone() };
-    admin(run)?.switch_over_region(request).await?;
-    let Some(longest) = longest else { return Ok(()) };
+    let admin = admin(run)?;
+    let asked_ns =
+        despite_spikes(run, longest, || admin.switch_over_region(request.clone())).await?;
+    if detach {
+        return Ok(());
+    }
     let served = Condition::Regions(RegionWait::Served { region: region.clone(), by: to.clone() });
     waits::wait(run, &served, longest, asked_ns).await.map_err(anyhow::Error::msg)?;
     let done_ns = run.clock.now_ns();

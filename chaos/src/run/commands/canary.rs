@@ -95,13 +95,15 @@ impl Canary {
 
     /// The fields of which a marker is in these bytes.
     fn fields_in(&self, bytes: &[u8]) -> BTreeSet<&'static str> {
-        // Most of a node's files are preallocated zeros, so test the first two bytes by a table.
-        let prefix = |bytes: &[u8]| usize::from(bytes[0]) << 8 | usize::from(bytes[1]);
-        let mut is_prefix = vec![false; 1 << 16];
-        self.markers.iter().for_each(|(_, marker)| is_prefix[prefix(marker)] = true);
-        let starts = bytes.windows(2).enumerate().filter(|(_, pair)| is_prefix[prefix(pair)]);
-        let found = starts.flat_map(|(at, _)| {
-            self.markers.iter().filter(move |(_, marker)| bytes[at..].starts_with(marker))
+        // Filter by a marker's last two bytes: an id begins with zeros, of which files are full.
+        let pair = |pair: &[u8]| usize::from(pair[0]) << 8 | usize::from(pair[1]);
+        let mut is_end = vec![false; 1 << 16];
+        self.markers
+            .iter()
+            .for_each(|(_, marker)| is_end[pair(&marker[marker.len() - 2..])] = true);
+        let ends = bytes.windows(2).enumerate().filter(|(_, two)| is_end[pair(two)]);
+        let found = ends.flat_map(|(at, _)| {
+            self.markers.iter().filter(move |(_, marker)| bytes[..at + 2].ends_with(marker))
         });
         found.map(|(field, _)| *field).collect()
     }
