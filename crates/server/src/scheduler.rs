@@ -81,6 +81,8 @@ struct Scheduler {
     tasks: BTreeMap<(ShardId, u64), JoinHandle<()>>,
     /// The operators that were under way at the last look, by shard and number.
     known: BTreeSet<(ShardId, u64)>,
+    /// The cluster epoch at the last look.
+    cluster_epoch: u16,
     /// How operators ended since then.
     ends: Arc<Ends>,
     /// From which node no replica came to which other one, and until when that counts.
@@ -112,6 +114,7 @@ impl Scheduler {
             observer,
             tasks: BTreeMap::new(),
             known: BTreeSet::new(),
+            cluster_epoch: 0,
             ends: Arc::default(),
             broken_links: BTreeMap::new(),
             rounds: 0,
@@ -265,7 +268,11 @@ impl Scheduler {
     /// What somebody has canceled is not planned again at once.
     fn leave_alone_what_was_canceled(&mut self, catalog: &CatalogState, now: Timestamp) {
         let under_way = numbers(catalog);
-        for shard_id in canceled(&self.known, &under_way, &mut self.ends.ended.lock()) {
+        let has_failed_over = self.cluster_epoch != catalog.cluster_epoch();
+        self.cluster_epoch = catalog.cluster_epoch();
+        let canceled =
+            canceled(&self.known, &under_way, &mut self.ends.ended.lock(), has_failed_over);
+        for shard_id in canceled {
             let until = Timestamp(now.0.saturating_add(CANCELED_REST_MS));
             self.observer.rest(shard_id, until);
         }
@@ -348,12 +355,15 @@ fn numbers(catalog: &CatalogState) -> BTreeSet<(ShardId, u64)> {
 
 /// Shards whose operator is gone since the last look, ended by nobody who saw to it. Of those that
 /// were ended, the ones that are in the catalog still are kept.
+///
+/// A failover drops all operators. That cancels nothing: its shards need new learners at once.
 fn canceled(
     known: &BTreeSet<(ShardId, u64)>,
     under_way: &BTreeSet<(ShardId, u64)>,
     ended: &mut BTreeSet<(ShardId, u64)>,
+    has_failed_over: bool,
 ) -> BTreeSet<ShardId> {
-    let gone = known.difference(under_way).filter(|key| !ended.contains(*key));
+    let gone = known.difference(under_way).filter(|key| !has_failed_over && !ended.contains(*key));
     let canceled = gone.map(|(shard_id, _)| *shard_id).collect();
     ended.retain(|key| under_way.contains(key));
     canceled
@@ -382,9 +392,15 @@ mod tests {
         let mut ended = of(&[(2, 2), (3, 3)]);
         // 1 was canceled, 2 was ended, 3 is being ended; 1 has another one by now.
         let under_way = of(&[(1, 4), (3, 3)]);
-        let rested = canceled(&known, &under_way, &mut ended);
+        let rested = canceled(&known, &under_way, &mut ended, false);
         assert_eq!(rested, BTreeSet::from([ShardId(1)]));
         assert_eq!(ended, of(&[(3, 3)]));
-        assert!(canceled(&under_way, &of(&[(1, 4)]), &mut ended).is_empty());
+        assert!(canceled(&under_way, &of(&[(1, 4)]), &mut ended, false).is_empty());
+    }
+
+    #[test]
+    fn an_operator_that_a_failover_dropped_was_not_canceled() {
+        let (known, none) = (BTreeSet::from([(ShardId(1), 1)]), BTreeSet::new());
+        assert!(canceled(&known, &none, &mut BTreeSet::new(), true).is_empty());
     }
 }
