@@ -104,7 +104,7 @@ pub const MUTANTS: &[Mutant] = &[
         text: "a failover continues from the surviving replica with the shortest log",
         scenario: "lagging-copy",
         node: None,
-        breaks: &[Invariant::NothingLost, Invariant::Linearizable, Invariant::ReplicasEqual],
+        breaks: &[Invariant::FailoverCompletes, Invariant::NothingLost, Invariant::Linearizable],
     },
 ];
 

@@ -48,6 +48,7 @@ invariants! {
     ZonesDistinct "zones_distinct" "After the heal the voters of a shard stand in different zones.";
     PromisesKept "promises_kept" "After a power cut a node's log reaches the last term in which it voted and the last entry that it applied.";
     NodesRunOn "nodes_run_on" "No node ends by itself, unless a fault gives it a reason: an error of its disk, damage to its files, a failpoint.";
+    FailoverCompletes "failover_completes" "A failover that is applied while its pair is up comes to an end: every shard takes writes.";
     EtagsKept "etags_kept" "An anchor that survives a failover keeps its etag.";
     FencedNodesSilent "fenced_nodes_silent" "A node that a failover removed answers no client after its first contact with the other side, also after a restart.";
     SalvageComplete "salvage_complete" "Every anchor that a lost region created is in its pair or in the salvage export.";

@@ -121,8 +121,15 @@ fn exported_ids(path: &Path) -> anyhow::Result<BTreeSet<u128>> {
     ids.with_context(|| format!("{} has a line that is no anchor", path.display()))
 }
 
-/// Judges what the harness saw by itself: fenced nodes, canaries, and snapshots in switchovers.
+/// Judges what the harness saw by itself: failovers, fenced nodes and canaries.
 pub(super) fn judge(story: &Story, findings: &mut Findings) {
+    for FailoverEvent { epoch, region, writable_ns, .. } in story.failovers() {
+        findings.check(Invariant::FailoverCompletes, 1);
+        if writable_ns.is_none() {
+            let text = || format!("after failover {epoch} of {region}, some shards take no writes");
+            findings.violate(Invariant::FailoverCompletes, text, Vec::new);
+        }
+    }
     for FenceCheck { node, fenced_ns, answered, .. } in story.fence_checks() {
         findings.check(Invariant::FencedNodesSilent, 1);
         let unfenced = fenced_ns.is_none().then(|| "does not report that it is fenced".to_owned());
@@ -144,6 +151,11 @@ pub(super) fn judge(story: &Story, findings: &mut Findings) {
             findings.leave_open(Invariant::PinnedStaysHome, text);
         }
     }
+}
+
+/// Judges the snapshots in switchovers. Only a scenario that asks for it knows that no replica moves
+/// for another reason.
+pub(super) fn judge_snapshots(story: &Story, findings: &mut Findings) {
     for switchover in story.switchovers().filter(|one| is_undisturbed(story, one)) {
         findings.check(Invariant::SwitchoverCopiesNothing, 1);
         let SwitchoverEvent { region, to, snapshots, .. } = switchover;
@@ -309,6 +321,7 @@ mod tests {
     fn judged(events: &[Event]) -> Findings {
         let mut findings = Findings::default();
         judge(&Story::of(events), &mut findings);
+        judge_snapshots(&Story::of(events), &mut findings);
         findings
     }
 
@@ -320,6 +333,15 @@ mod tests {
         assert_eq!(since(&[kill.clone(), checked(Some(90), &[])]), Some(50));
         assert_eq!(since(&[kill.clone(), cut.clone(), checked(Some(90), &[])]), Some(90));
         assert_eq!(since(&[kill, cut]), None);
+    }
+
+    #[test]
+    fn a_failover_after_which_a_shard_takes_no_writes_is_caught() {
+        let broken = |writable_ns| {
+            let failover = FailoverEvent { writable_ns, ..FailoverEvent::default() };
+            judged(&[at(9, RegionEvent::Failover(failover))]).count(Invariant::FailoverCompletes)
+        };
+        assert_eq!([Some(9), None].map(broken), [0, 1]);
     }
 
     #[test]

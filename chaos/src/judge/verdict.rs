@@ -116,6 +116,9 @@ fn assemble(
     notes.append(&mut findings.notes);
     let asked: BTreeSet<Invariant> =
         description.invariants.iter().filter_map(|name| Invariant::named(name)).collect();
+    if asked.contains(&Invariant::SwitchoverCopiesNothing) {
+        regions::judge_snapshots(story, &mut findings);
+    }
     let invariants = Invariant::ALL.iter().map(|one| invariant(*one, &asked, &findings)).collect();
     let duration_ns = traffic.end_ns.max(story.end_ns);
     let phases: Vec<_> = story.phases.iter().map(|phase| traffic.time_in(phase.clone())).collect();

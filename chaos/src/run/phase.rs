@@ -58,6 +58,9 @@ pub(crate) enum Step {
     End(usize),
 }
 
+/// How long the cluster may take to serve again after a command has failed.
+const SERVES_MAX: Duration = Duration::from_secs(15);
+
 impl Phases {
     pub(super) fn new(run: Arc<Run>, board: Arc<Mutex<Board>>, seed: u64, rng: StdRng) -> Self {
         let (active, findings) = (BTreeMap::new(), Findings::default());
@@ -89,12 +92,23 @@ impl Phases {
                 let went = self.phase(&name, phase, faults, round, &mut commands).await;
                 // Later phases build on this one's commands. What happened so far is still checked.
                 if let Err(error) = went.with_context(|| format!("phase {name}"))? {
-                    return self.harness_error(format!("phase {name}: {error:#}"));
+                    self.harness_error(format!("phase {name}: {error:#}"))?;
+                    return self.ensure_it_serves().await;
                 }
             }
         }
         for (change, _) in self.changes.clone().into_iter().filter(|(_, made)| *made == 0) {
             self.harness_error(format!("no shard was {change}, though that was asked for"))?;
+        }
+        Ok(())
+    }
+
+    /// Ends the run if the cluster does not serve after a failed command: nothing could be read back.
+    async fn ensure_it_serves(&self) -> anyhow::Result<()> {
+        for wait in [Wait::Leaders, Wait::Writes] {
+            let (condition, now_ns) = (Condition::Cluster(wait), self.run.clock.now_ns());
+            let waited = waits::wait(&self.run, &condition, SERVES_MAX, now_ns).await;
+            waited.map_err(anyhow::Error::msg).context("after the failed command")?;
         }
         Ok(())
     }

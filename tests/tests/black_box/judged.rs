@@ -186,6 +186,7 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
         let is_tested = !matches!(
             invariant,
             Invariant::PromisesKept
+                | Invariant::FailoverCompletes
                 | Invariant::EtagsKept
                 | Invariant::FencedNodesSilent
                 | Invariant::SalvageComplete
