@@ -149,6 +149,8 @@ mod tests {
             timeline: Vec::new(),
             phases: Vec::new(),
             failpoints: vec![("log.durable".to_owned(), 3)],
+            regions: None,
+            phases_left_out: Vec::new(),
             texts: Texts::default(),
         }
     }
