@@ -30,6 +30,8 @@ pub(super) struct Commands {
     run: Arc<Run>,
     rng: StdRng,
     last_failover: Option<FailoverEvent>,
+    /// Whether a failover has begun and is not complete.
+    pub(super) is_failing_over: bool,
     canaries: Vec<Canary>,
 }
 
@@ -38,7 +40,13 @@ const CALL_DEADLINE: Duration = Duration::from_secs(30);
 
 impl Commands {
     pub(super) fn new(run: Arc<Run>, seed: u64) -> Self {
-        Self { run, rng: StdRng::seed_from_u64(seed), last_failover: None, canaries: Vec::new() }
+        Self {
+            run,
+            rng: StdRng::seed_from_u64(seed),
+            last_failover: None,
+            is_failing_over: false,
+            canaries: Vec::new(),
+        }
     }
 
     /// Runs commands in order, until one fails. Each may take `longest`.
@@ -79,8 +87,9 @@ impl Commands {
                 let kill_after = kill_within_ms.map(|ms| self.rng.random_range(ms / 4..=ms));
                 let kill_after = kill_after.map(Duration::from_millis);
                 let first = self.rng.random::<u8>().into();
+                self.is_failing_over = true;
                 let done = failover::run(run, &region, first, kill_after, longest).await?;
-                self.last_failover = Some(done);
+                (self.last_failover, self.is_failing_over) = (Some(done), false);
             }
             CommandKind::RefusedFailover { region } => failover::refused(run, &region).await?,
             CommandKind::CreateAccount { region } => {

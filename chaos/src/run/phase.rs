@@ -58,9 +58,6 @@ pub(crate) enum Step {
     End(usize),
 }
 
-/// How long the cluster may take to serve again after a command has failed.
-const SERVES_MAX: Duration = Duration::from_secs(15);
-
 impl Phases {
     pub(super) fn new(run: Arc<Run>, board: Arc<Mutex<Board>>, seed: u64, rng: StdRng) -> Self {
         let (active, findings) = (BTreeMap::new(), Findings::default());
@@ -93,22 +90,14 @@ impl Phases {
                 // Later phases build on this one's commands. What happened so far is still checked.
                 if let Err(error) = went.with_context(|| format!("phase {name}"))? {
                     self.harness_error(format!("phase {name}: {error:#}"))?;
-                    return self.ensure_it_serves().await;
+                    let problem = "nothing can be read back after a failover that is not complete";
+                    anyhow::ensure!(!commands.is_failing_over, problem);
+                    return Ok(());
                 }
             }
         }
         for (change, _) in self.changes.clone().into_iter().filter(|(_, made)| *made == 0) {
             self.harness_error(format!("no shard was {change}, though that was asked for"))?;
-        }
-        Ok(())
-    }
-
-    /// Ends the run if the cluster does not serve after a failed command: nothing could be read back.
-    async fn ensure_it_serves(&self) -> anyhow::Result<()> {
-        for wait in [Wait::Leaders, Wait::Writes] {
-            let (condition, now_ns) = (Condition::Cluster(wait), self.run.clock.now_ns());
-            let waited = waits::wait(&self.run, &condition, SERVES_MAX, now_ns).await;
-            waited.map_err(anyhow::Error::msg).context("after the failed command")?;
         }
         Ok(())
     }

@@ -43,7 +43,7 @@ pub(super) async fn check_fenced(run: &Run, failover: &FailoverEvent) -> anyhow:
         let check = FenceCheck { epoch, node, node_id, fenced_ns, answered };
         note(run, RegionEvent::FenceChecked(check))
     };
-    let checks: Vec<_> = nodes(run, failover).into_iter().map(|node| check(node)).collect();
+    let checks: Vec<_> = nodes(run, failover).into_iter().map(check).collect();
     futures::future::try_join_all(checks).await.map(drop)
 }
 
