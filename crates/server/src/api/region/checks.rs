@@ -50,7 +50,8 @@ async fn check_switchover(
              `anchorhold region failover {from}`"
         ));
     }
-    check_zones(&survey, [to, from], voters)?;
+    // Only the target needs all its zones: a region that has lost one can still be evacuated.
+    check_zones(&survey, [to], voters)?;
     check_round_trips(core, &survey, &[from, to]).await
 }
 
@@ -61,7 +62,11 @@ fn live_nodes<'a>(survey: &'a Survey, region: &'a str) -> impl Iterator<Item = &
 }
 
 /// Each region of a pair must be able to hold all voters of a shard, one in each zone.
-fn check_zones(survey: &Survey, regions: [&str; 2], voters: usize) -> Result<(), String> {
+fn check_zones<const N: usize>(
+    survey: &Survey,
+    regions: [&str; N],
+    voters: usize,
+) -> Result<(), String> {
     for region in regions {
         let zones: BTreeSet<&str> =
             live_nodes(survey, region).map(|node| node.zone.as_str()).collect();
