@@ -20,8 +20,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anchorhold_consensus::{Clock, Host, Offload};
-use anchorhold_model::catalog::CatalogState;
-use anchorhold_model::{NodeId, Timestamp};
+use anchorhold_model::catalog::{CatalogState, NodeRecord};
+use anchorhold_model::{Key, NodeId, Timestamp};
+use anchorhold_proto::Failure;
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{LogStore, StateStore};
 use parking_lot::Mutex;
@@ -204,6 +205,13 @@ impl Core {
     /// The catalog as applied here.
     pub fn catalog(&self) -> Arc<CatalogState> {
         Arc::clone(&self.catalog.borrow())
+    }
+
+    /// REGION_UNAVAILABLE if no node is heard in the region that serves a key.
+    pub(crate) fn home_unavailable(&self, key: Key) -> Option<Failure> {
+        let is_heard =
+            |node: &NodeRecord| node.node_id == self.place.node || self.host.is_heard(node.node_id);
+        regions::home_unavailable(&self.catalog(), key.account(), is_heard)
     }
 
     /// A random number.

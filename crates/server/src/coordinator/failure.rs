@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use anchorhold_model::catalog::NodeRecord;
 use anchorhold_model::{Key, NodeId};
 use anchorhold_proto::failure::{METADATA_LEADER, METADATA_LEADER_NODE_ID};
 use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 
-use crate::core::{Core, regions};
+use crate::core::Core;
 use crate::protocol::{Level, Read, ShardError};
 use crate::telemetry::name;
 
@@ -97,10 +96,7 @@ impl Core {
         ) {
             return failure;
         }
-        let is_heard =
-            |node: &NodeRecord| node.node_id == self.place.node || self.host.is_heard(node.node_id);
-        let unavailable = regions::home_unavailable(&self.catalog(), key.account(), is_heard);
-        unavailable.map_or(failure, |failure| failure.retry_after(REGION_PAUSE))
+        self.home_unavailable(key).map_or(failure, |failure| failure.retry_after(REGION_PAUSE))
     }
 
     fn not_leader(&self, leader: NodeId) -> Failure {

@@ -43,6 +43,8 @@ struct Tries {
     unknown: bool,
     /// The shard's leader answers, and takes long.
     is_slow: bool,
+    /// No node of the shard's region is heard.
+    is_region_down: bool,
     /// Nodes asked in this round without success.
     failed: Vec<NodeId>,
     /// The error that tells most.
@@ -63,9 +65,9 @@ impl Core {
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
         let mut tries = Tries::default();
-        while !deadline.has_passed() {
+        while !deadline.has_passed() && !tries.is_region_down {
             let Some(node) = self.choose(shard, &request, &tries.failed) else {
-                tries.start_round(deadline).await;
+                self.end_round(shard, &mut tries, deadline).await;
                 continue;
             };
             let answer = match self.see_alive(node, shard, &request, deadline).await {
@@ -136,6 +138,15 @@ impl Core {
             tries.note(error);
         }
         Err(tries.into_error(request.is_write()))
+    }
+
+    /// Pauses before the next round, unless the shard's region is down: waiting for that would use up
+    /// the client's time, and leave the outcome of its write unknown.
+    async fn end_round(&self, shard: &ShardDescriptor, tries: &mut Tries, deadline: &Deadline) {
+        tries.is_region_down = self.home_unavailable(shard.range.start).is_some();
+        if !tries.is_region_down {
+            tries.start_round(deadline).await;
+        }
     }
 
     /// Who did not answer is not taken for the leader any more: the next request would begin there. Nor is it
@@ -385,7 +396,14 @@ fn misunderstood(reason: &str) -> ShardError {
 
 impl Default for Tries {
     fn default() -> Self {
-        Self { unknown: false, is_slow: false, failed: Vec::new(), last: None, pause: PAUSE_MIN }
+        Self {
+            unknown: false,
+            is_slow: false,
+            is_region_down: false,
+            failed: Vec::new(),
+            last: None,
+            pause: PAUSE_MIN,
+        }
     }
 }
 

@@ -267,6 +267,13 @@ async fn check_home_is_unavailable(cluster: &Cluster, key: &str, ids: &[String])
         let failure = assert_refused(Err::<(), _>(status), Reason::RegionUnavailable, "failover");
         assert_eq!([&failure.metadata["region"], &failure.metadata["pair"]], ["north", "south"]);
     }
+    // The node answers after one round, however long the client would wait.
+    let mut patient = Request::new(v1::CreateAnchorRequest::from(geo(1.0, 2.0, 3.0)));
+    patient.set_timeout(Duration::from_secs(60));
+    let mut anchors = cluster.anchors(3, key);
+    let answer =
+        tokio::time::timeout(Duration::from_secs(50), anchors.create_anchor(patient)).await;
+    assert!(is_unavailable(&answer.expect("it waits for the deadline").unwrap_err()));
     let local =
         v1::ReadOptions { consistency: v1::Consistency::Local.into(), ..Default::default() };
     for id in ids {
