@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anchorhold_consensus::{Inspection, TakeoverError};
 use anchorhold_model::catalog::{AccountRecord, CatalogState, Failover, NodeRecord, NodeState};
-use anchorhold_model::{AccountNumber, NodeId, ShardDescriptor, Timestamp};
+use anchorhold_model::{AccountNumber, KeyRange, NodeId, ShardDescriptor, Timestamp};
 use anchorhold_placement::failover::{Action, FailoverView, ShardsPlan};
 use anchorhold_proto::convert::time_to_wire;
 use anchorhold_proto::{Failure, FieldError, Reason, admin_v1 as wire};
@@ -19,7 +19,7 @@ use crate::api::Call;
 use crate::api::cluster::count;
 use crate::core::regions::nodes_in;
 use crate::scheduler::cluster_status::Survey;
-use crate::scheduler::last_sync::{self, Copies};
+use crate::scheduler::last_sync::{self, Copies, Summary};
 
 /// Kept of the call's time, so that the caller hears what is left to do.
 const REPLY_TIME: Duration = Duration::from_millis(200);
@@ -136,24 +136,30 @@ impl Found<'_> {
             // Giving up a further node may lose writes again, so it takes a new incarnation.
             Some(_) | None => self.next_epoch()?,
         };
-        // Once a failover has begun, the copies' times are those of the new history.
-        let last_sync_time = begun.map_or(now, |begun| begun.last_sync_time);
-        let mut failover = Failover { epoch, region: region.to_owned(), without, last_sync_time };
+        let mut failover =
+            Failover { epoch, region: region.to_owned(), without, last_sync_time: now };
         let reports = &self.inspection.reports;
         let view = FailoverView { catalog: self.catalog, failover: &failover, reports };
         let (catalog_action, shards) = (view.plan_catalog(), view.plan_shards());
-        let taken = self.taken_over(&failover, &shards);
-        let mut catalog_time = matches!(catalog_action, Action::Force(_))
-            .then(|| self.copies.catalog_time().unwrap_or_default());
-        let mut accounts = self.rows(&taken, &shards);
-        if begun.is_some() {
-            let time = Some(time_to_wire(last_sync_time));
-            accounts.iter_mut().for_each(|row| row.last_sync_time = time);
-            catalog_time = Some(last_sync_time);
-        } else {
-            let oldest = self.copies.summary(self.catalog, taken).time;
-            failover.last_sync_time = oldest.into_iter().chain(catalog_time).min().unwrap_or(now);
+        // Shards that were forced already have the times of the new history, and a node that is given
+        // up now may have backed the recorded time alone: the earlier of the two holds.
+        let recorded = begun.map(|begun| begun.last_sync_time);
+        let promised = |time: Option<Timestamp>| match begun {
+            Some(begun) if begun.epoch == epoch => recorded,
+            Some(_) | None => time.into_iter().chain(recorded).min(),
+        };
+        let is_catalog_forced = matches!(catalog_action, Action::Force(_));
+        let catalog_time =
+            promised(is_catalog_forced.then(|| self.copies.catalog_time().unwrap_or_default()));
+        let first_epoch = begun.map_or(epoch, |begun| begun.epoch);
+        let (mut accounts, mut oldest) = (Vec::new(), catalog_time);
+        for account in self.taken_over(region, first_epoch, &shards) {
+            let mut summary = self.summary(account, &shards);
+            summary.time = promised(summary.time);
+            oldest = oldest.into_iter().chain(summary.time).min();
+            accounts.push(summary.to_wire(self.catalog, account));
         }
+        failover.last_sync_time = oldest.unwrap_or(now);
         let named =
             self.catalog.nodes.values().filter(|node| is_removed_by(&failover, node, begun));
         let response = wire::FailOverRegionResponse {
@@ -174,17 +180,23 @@ impl Found<'_> {
         nodes_in(self.catalog, region).any(|node| self.survey.is_up(node.node_id))
     }
 
-    fn is_home(&self, region: &str) -> bool {
-        self.catalog.classes.values().any(|class| class.home.as_deref() == Some(region))
-    }
-
-    /// The failover that this call repeats: one that has named the region's nodes already, or after
-    /// which only empty nodes have joined there.
+    /// The failover that this call repeats: one that has named the region's nodes already, or that
+    /// has shards left to take over although empty nodes have joined there.
     fn begun(&self, region: &str) -> Option<&Failover> {
         let last = self.inspection.failovers.values().next_back()?;
-        let names_all = nodes_in(self.catalog, region).all(|node| last.names(node.node_id, region));
-        let is_rebuilt = self.answers(region) && !self.is_home(region);
-        (last.region == region && (names_all || is_rebuilt)).then_some(last)
+        let is_named = |node_id: NodeId| {
+            self.catalog.nodes.get(&node_id).is_some_and(|node| last.names(node_id, &node.region))
+        };
+        let names_all = nodes_in(self.catalog, region).all(|node| is_named(node.node_id));
+        let paired = self.catalog.shards.values().filter(|shard| {
+            self.catalog
+                .classes
+                .get(&shard.class)
+                .is_some_and(|class| class.copy_region().is_some())
+        });
+        let is_unfinished = self.answers(region)
+            && paired.flat_map(ShardDescriptor::voters).any(|voter| is_named(voter.node_id));
+        (last.region == region && (names_all || is_unfinished)).then_some(last)
     }
 
     fn next_epoch(&self) -> Result<u16, Failure> {
@@ -195,12 +207,11 @@ impl Found<'_> {
 
     /// Refuses to give up a region that answers and serves all that it should.
     fn check_is_lost(&self, region: &str) -> Result<(), Failure> {
-        let is_homed = |shard: &ShardDescriptor| {
-            let class = self.catalog.classes.get(&shard.class);
-            class.is_some_and(|class| class.home.as_deref() == Some(region))
+        let votes_there = |shard: &ShardDescriptor| {
+            shard.voters().any(|voter| self.survey.region_of(voter.node_id) == Some(region))
         };
         let shards = self.survey.shards();
-        let is_led = shards.iter().all(|one| one.leader.is_some() || !is_homed(&one.descriptor));
+        let is_led = shards.iter().all(|one| one.leader.is_some() || !votes_there(&one.descriptor));
         if self.answers(region) && is_led && self.survey.catalog_shard().leader.is_some() {
             let pair = self.pair;
             return Err(impossible(format!(
@@ -248,11 +259,10 @@ impl Found<'_> {
         )))
     }
 
-    /// The accounts that the lost region served, wholly or in part.
-    fn taken_over(&self, failover: &Failover, plan: &ShardsPlan) -> Vec<&AccountRecord> {
+    /// The accounts that the lost region served, wholly or in part, before the failover of `epoch`.
+    fn taken_over(&self, region: &str, epoch: u16, plan: &ShardsPlan) -> Vec<&AccountRecord> {
         let is_forced = |(shard, action): &&(ShardDescriptor, Action)| {
-            matches!(action, Action::Force(_))
-                || u32::from(failover.epoch) <= shard.epoch.incarnation
+            matches!(action, Action::Force(_)) || u32::from(epoch) <= shard.epoch.incarnation
         };
         let forced = plan.owners.iter().filter(is_forced).map(|(shard, _)| &shard.range);
         let touched: BTreeSet<AccountNumber> =
@@ -260,19 +270,25 @@ impl Found<'_> {
         let is_taken = |account: &&AccountRecord| {
             let class = self.catalog.classes.get(&account.class);
             touched.contains(&account.account)
-                || class.is_some_and(|class| class.home.as_ref() == Some(&failover.region))
+                || class.is_some_and(|class| class.home.as_deref() == Some(region))
         };
         self.catalog.accounts.values().filter(is_taken).collect()
     }
 
-    fn rows(&self, accounts: &[&AccountRecord], plan: &ShardsPlan) -> Vec<wire::AccountSync> {
-        let row = |account: &&AccountRecord| {
-            let mut row = self.copies.account(self.catalog, account);
-            let missing = plan.missing.iter().filter(|gap| gap.start.account() == account.account);
-            row.shards_without_copy = row.shards_without_copy.max(count(missing.count()));
-            row
-        };
-        accounts.iter().map(row).collect()
+    /// What an account's copy is known to hold.
+    fn summary(&self, account: &AccountRecord, plan: &ShardsPlan) -> Summary {
+        let whole = KeyRange::of_account(account.account);
+        let mut summary = self.copies.summary(self.catalog, [account]);
+        let missing = plan.missing.iter().filter(|gap| gap.overlaps(&whole)).count();
+        summary.shards_without_copy = summary.shards_without_copy.max(count(missing));
+        // A damaged or unopened replica can take over and reports no time: it promises nothing.
+        let first = plan.owners.partition_point(|(owner, _)| owner.range.start < whole.start);
+        let owned = plan.owners[first..].iter().map(|(owner, _)| owner.range);
+        if owned.take_while(|range| range.overlaps(&whole)).any(|range| !self.copies.covers(range))
+        {
+            summary.time = Some(self.copies.before_first_write(account));
+        }
+        summary
     }
 }
 
@@ -297,3 +313,6 @@ impl Plan {
         (response.shards_served, response.applied) = (response.shards, true);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -31,7 +31,7 @@ pub(crate) struct Summary {
 
 impl Copies {
     /// Combines the answers of nodes. Replicas of removed shards do not count.
-    pub(super) fn new(
+    pub(crate) fn new(
         answers: Vec<(NodeId, Vec<ReplicaSync>)>,
         catalog: &CatalogState,
         clock_offset_ms_max: u64,
@@ -82,16 +82,25 @@ impl Copies {
         let mut summary = Summary::default();
         for account in accounts {
             for shard in catalog.shards_of(account.account) {
-                let has_gap = self.times(shard.range).any(|time| time.is_none());
-                summary.shards_without_copy += u32::from(has_gap);
+                summary.shards_without_copy += u32::from(!self.covers(shard.range));
             }
             // A shard that was never written has no shard time, but no write precedes the account.
-            let created = Timestamp(account.create_time.0.saturating_sub(self.clock_offset_ms_max));
+            let created = self.before_first_write(account);
             let worst = self.times(KeyRange::of_account(account.account)).flatten().min();
             summary.time =
                 worst.map(|time| time.max(created)).into_iter().chain(summary.time).min();
         }
         summary
+    }
+
+    /// Whether every key of a range that is not empty has a replica with a time.
+    pub(crate) fn covers(&self, range: KeyRange) -> bool {
+        self.times(range).all(|time| time.is_some())
+    }
+
+    /// A time before which no write to an account was acknowledged.
+    pub(crate) fn before_first_write(&self, account: &AccountRecord) -> Timestamp {
+        Timestamp(account.create_time.0.saturating_sub(self.clock_offset_ms_max))
     }
 
     /// The times of the parts of a range that is not empty.
