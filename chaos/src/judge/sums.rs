@@ -152,8 +152,6 @@ mod tests {
             regions: None,
             phases_left_out: Vec::new(),
             texts: Texts::default(),
-            regions: None,
-            phases_left_out: Vec::new(),
         }
     }
 
