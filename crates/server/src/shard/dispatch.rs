@@ -143,7 +143,10 @@ impl Core {
     /// Pauses before the next round, unless the shard's region is down: waiting for that would use up
     /// the client's time, and leave the outcome of its write unknown.
     async fn end_round(&self, shard: &ShardDescriptor, tries: &mut Tries, deadline: &Deadline) {
-        tries.is_region_down = self.home_unavailable(shard.range.start).is_some();
+        // A node that has just started has not heard any region yet, so the voters must be silent too.
+        let now = self.clock.monotonic();
+        tries.is_region_down = shard.voters().all(|voter| self.silence.lasts(voter.node_id, now))
+            && self.home_unavailable(shard.range.start).is_some();
         if !tries.is_region_down {
             tries.start_round(deadline).await;
         }
