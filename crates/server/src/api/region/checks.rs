@@ -127,9 +127,9 @@ async fn check_round_trip(
         .map_err(|advice| format!("the round trip between {from} and {to} is {advice}"))
 }
 
-/// A heartbeat must be answered within `heartbeat_ms`; a third of that is kept as a margin.
+/// Refuses a round trip that is too long, naming timers that suit it.
 fn check_timers(round_trip: Duration, heartbeat_ms: u64) -> Result<(), String> {
-    if round_trip <= Duration::from_millis(heartbeat_ms) * 2 / 3 {
+    if round_trip <= round_trip::limit(heartbeat_ms) {
         return Ok(());
     }
     let round_trip_ms = round_trip.as_millis();
