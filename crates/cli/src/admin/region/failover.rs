@@ -137,7 +137,7 @@ async fn show_progress(
     // A failover that is run again finds the accounts assigned to the pair already.
     let moving = before.iter().filter(|region| region.served_by == lost || region.name == lost);
     let moving: Vec<_> = moving.collect();
-    tell(&format!("fencing {lost} and promoting its copy"));
+    tell(&format!("asking the pair of {lost} to take over"));
     let mut progress = Progress::new("shards", moving.iter().map(|it| u64::from(it.shards)).sum());
     let mut done = 0_u64;
     loop {

@@ -159,7 +159,11 @@ impl Found<'_> {
             oldest = oldest.into_iter().chain(summary.time).min();
             accounts.push(summary.to_wire(self.catalog, account));
         }
-        failover.last_sync_time = oldest.unwrap_or(now);
+        // Keys without a copy lose all their writes, and a salvage export begins at this time.
+        let emptied = shards.missing.iter().map(|gap| gap.start.account());
+        let emptied = emptied.filter_map(|account| self.catalog.accounts.get(&account));
+        let emptied = emptied.map(|account| self.copies.before_first_write(account));
+        failover.last_sync_time = emptied.chain(oldest).min().unwrap_or(now);
         let named =
             self.catalog.nodes.values().filter(|node| is_removed_by(&failover, node, begun));
         let response = wire::FailOverRegionResponse {

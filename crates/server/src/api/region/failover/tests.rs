@@ -141,6 +141,14 @@ fn the_promise_is_the_best_copy_of_the_worst_shard() {
 }
 
 #[test]
+fn keys_without_a_copy_move_the_recorded_time_before_their_first_write() {
+    let mut cluster = Cluster::new();
+    cluster.copy(cluster.shard(1), 4, Some(9_000));
+    let Plan { failover, response } = cluster.plan(&[]).unwrap();
+    assert_eq!((response.ranges_missing, failover.last_sync_time), (1, CREATED));
+}
+
+#[test]
 fn a_survivor_that_reports_no_time_promises_nothing() {
     let mut cluster = Cluster::new();
     cluster.copy(cluster.shard(1), 4, Some(9_000));
