@@ -8,9 +8,10 @@ use anchorhold_proto::admin_v1::account_service_client::AccountServiceClient;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::admin_v1::placement_service_client::PlacementServiceClient;
 use anchorhold_proto::admin_v1::{CreateAccountRequest, GetClusterStatusRequest};
+use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::v1::anchor_service_client::AnchorServiceClient;
 use anchorhold_proto::v1::locate_service_client::LocateServiceClient;
-use anchorhold_proto::{Reason, admin_v1, reason_of, text, v1};
+use anchorhold_proto::{Reason, ReceivedFailure, admin_v1, reason_of, text, v1};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -167,6 +168,14 @@ fn seen(anchor: Option<&v1::Anchor>) -> (u64, u64) {
         map.or(anchor.properties.get(VALUE))?.parse().ok()
     };
     anchor.and_then(|anchor| Some((anchor.revision, value(anchor)?))).unwrap_or((ABSENT, 0))
+}
+
+/// A create that is answered ANCHOR_DELETED has succeeded, with an anchor of which only the id is left.
+fn deleted_since(status: Status) -> Result<v1::Anchor, Status> {
+    let mut failure = ReceivedFailure::of_status(&status);
+    let id = failure.metadata.remove(METADATA_ANCHOR_ID);
+    let id = id.filter(|_| failure.reason == Some(Reason::AnchorDeleted)).ok_or(status)?;
+    Ok(v1::Anchor { id, ..v1::Anchor::default() })
 }
 
 /// The feature map that a write gives an anchor.
@@ -363,8 +372,8 @@ impl Clients {
                 let anchor = v1::Anchor { pose, properties, ..v1::Anchor::default() };
                 let request = v1::CreateAnchorRequest { anchor: Some(anchor), request_id };
                 let answer = client.create_anchor(request).await;
-                answer.map(|answer| {
-                    let anchor = answer.into_inner().anchor.unwrap_or_default();
+                let answer = answer.map(|answer| answer.into_inner().anchor.unwrap_or_default());
+                answer.or_else(deleted_since).map(|anchor| {
                     (self.world.history.lock().anchor(&anchor.id, *place), seen(Some(&anchor)))
                 })
             }

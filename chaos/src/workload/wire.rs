@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anchorhold_client::{ClientError, Reason, v1};
 use anchorhold_model::Version;
 use anchorhold_proto::etag;
+use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use rand::Rng;
 
 use crate::history::{Action, Level, Outcome, Position, Row, Served, UNWRITTEN_REASONS, value_of};
@@ -124,6 +125,10 @@ pub(super) fn write_failure(error: &ClientError) -> Outcome {
             Outcome::Mismatch { current }
         }
         Some(Reason::AnchorNotFound) => Outcome::Absent,
+        Some(Reason::AnchorDeleted) => {
+            let id = error.metadata().get(METADATA_ANCHOR_ID).and_then(|id| id_of_text(id));
+            id.map_or(Outcome::Unknown { reason }, |id| Outcome::Written { id, version: None })
+        }
         Some(known) if UNWRITTEN_REASONS.contains(&known) => Outcome::Failed { reason },
         // Sent once and refused: an earlier try cannot be under way still.
         Some(known)

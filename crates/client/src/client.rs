@@ -294,10 +294,19 @@ impl Client {
                     v1::near_point::Point::Local(point) => {
                         v1::Pose::in_space(point.space, [point.x_m, point.y_m, point.z_m])
                     }
+                    v1::near_point::Point::Horizontal(point) => match point.position? {
+                        v1::horizontal_point::Position::Geo(point) => {
+                            v1::Pose::on_earth(point.latitude_deg, point.longitude_deg, 0.0)
+                        }
+                        v1::horizontal_point::Position::Local(point) => {
+                            v1::Pose::in_space(point.space, [point.x_m, point.y_m, 0.0])
+                        }
+                    },
                 };
                 let pose = convert::pose_from_wire(Some(pose)).ok()?;
                 Some(routes::key_of_pose(self.transport.routes()?.account, &pose))
             }
+            Criterion::NearAnchor(near) => key_of_id(&near.id),
             Criterion::Region(_) => None,
         }
     }
@@ -372,7 +381,11 @@ impl std::fmt::Debug for Client {
 /// holds up the answers behind it.
 fn is_short(request: &v1::LocateRequest) -> bool {
     const NEIGHBOURS_MAX: u32 = 32;
-    let is_few = |near: &v1::NearPoint| near.k <= NEIGHBOURS_MAX;
+    let is_few = |near: &v1::NearPoint| {
+        let is_selective = matches!(near.point, Some(v1::near_point::Point::Horizontal(point))
+            if point.heights.is_some() || point.widening.is_some());
+        near.k <= NEIGHBOURS_MAX && !is_selective
+    };
     let is_few = matches!(&request.criterion, Some(Criterion::NearPoint(near)) if is_few(near));
     is_few && request.filter.is_none()
 }

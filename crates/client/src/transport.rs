@@ -390,6 +390,12 @@ impl Transport {
             Err(_) => Err(no_answer()),
             // How tonic says, on either side, that `grpc-timeout` has run out.
             Ok(Err((_, failure))) if failure.code == Code::Cancelled => Err(no_answer()),
+            // How a node says it when it cannot tell whether the request was worked on.
+            Ok(Err((_, failure)))
+                if failure.code == Code::DeadlineExceeded && failure.reason.is_none() =>
+            {
+                Err(no_answer())
+            }
             Ok(Err((origin, mut failure))) => {
                 if origin != Origin::Answered {
                     // What the transport says does not name whom it failed to reach.

@@ -231,7 +231,10 @@ fn had_a_leader(log: &dyn LogStore, group: GroupId) -> bool {
 /// Whether a command makes the shard larger. Everything else is how a full disk gets room.
 fn adds_data(command: &Command) -> bool {
     match command.write {
-        Write::Create(_) | Write::Update { .. } | Write::SetFeatureMap { map: Some(_), .. } => true,
+        Write::Create(_)
+        | Write::Update { .. }
+        | Write::Edit { .. }
+        | Write::SetFeatureMap { map: Some(_), .. } => true,
         Write::SetFeatureMap { map: None, .. }
         | Write::Delete { .. }
         | Write::Tick

@@ -253,7 +253,10 @@ impl Hooks {
         entry: &anchorhold_model::Entry,
     ) -> Result<(Vec<Outcome>, Changes), StateError> {
         let is_of_anchor = |write: &Write| {
-            matches!(write, Write::Create(_) | Write::Update { .. } | Write::Delete { .. })
+            matches!(
+                write,
+                Write::Create(_) | Write::Update { .. } | Write::Edit { .. } | Write::Delete { .. }
+            )
         };
         if !self.has(Mutant::EpochUnchecked)
             || !entry.commands.iter().all(|command| is_of_anchor(&command.write))

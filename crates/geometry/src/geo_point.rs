@@ -77,6 +77,11 @@ impl GeoPoint {
         self.height_m
     }
 
+    /// The point's projection onto the ellipsoid: the same latitude and longitude at height 0.
+    pub fn on_ellipsoid(self) -> Self {
+        Self { height_m: 0.0, ..self }
+    }
+
     /// The same point in ECEF meters.
     ///
     /// Source: Hofmann-Wellenhof et al., "GNSS", 2008, eq. 8.4.

@@ -22,7 +22,8 @@ impl Orientation {
     /// No rotation.
     pub const IDENTITY: Self = Self([0.0, 0.0, 0.0, 1.0]);
 
-    /// A rotation from quaternion components x, y, z, w; normalized exactly.
+    /// A rotation from quaternion components x, y, z, w; normalized exactly. One whose norm is 1
+    /// within rounding keeps its bits, so normalizing twice changes nothing.
     ///
     /// # Errors
     /// [`OrientationError`] if the norm is farther than [`NORM_TOLERANCE`] from 1, NaN included.
@@ -32,6 +33,9 @@ impl Orientation {
         let is_unit = (norm - 1.0).abs() <= NORM_TOLERANCE;
         if !is_unit {
             return Err(OrientationError { norm });
+        }
+        if (norm - 1.0).abs() <= 4.0 * f64::EPSILON {
+            return Ok(Self(xyzw));
         }
         Ok(Self(xyzw.map(|c| c / norm)))
     }
@@ -51,6 +55,16 @@ mod tests {
         let half = f64::from(0.5_f32.sqrt());
         let [x, y, z, w] = Orientation::new([half * 1.000_5, 0.0, 0.0, half]).unwrap().xyzw();
         assert!(((x * x + y * y + z * z + w * w).sqrt() - 1.0).abs() < 1e-15);
+    }
+
+    #[test]
+    fn a_normalized_quaternion_keeps_its_bits() {
+        for step in 0..10_000 {
+            let (a, b) = (f64::from(step) * 0.37, f64::from(step) * 0.011);
+            let single = [a.sin() * b.sin(), a.sin() * b.cos(), a.cos() * 0.6, a.cos() * 0.8];
+            let once = Orientation::new(single.map(|c| (c * 1e5).round() / 1e5)).unwrap();
+            assert_eq!(Orientation::new(once.xyzw()), Ok(once));
+        }
     }
 
     #[test]

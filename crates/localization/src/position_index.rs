@@ -194,6 +194,11 @@ impl<Item: Copy + Ord> PositionIndex<Item> {
         Some(job)
     }
 
+    /// Whether a tree is the result of the merge under way.
+    pub fn awaits(&self, merged: &MergedTree<Item>) -> bool {
+        self.running.as_ref().is_some_and(|running| running.ticket == merged.ticket)
+    }
+
     /// Puts a merged tree in the place of its sources. Items that moved or went since the merge
     /// started are dead in it. False, and nothing changes, if this is not the merge under way.
     pub fn install(&mut self, merged: MergedTree<Item>) -> bool {

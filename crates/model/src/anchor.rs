@@ -132,6 +132,31 @@ impl Pose {
             Self::Local { position, .. } => Ecef::new(position.xyz_m()),
         }
     }
+
+    /// The same pose at height 0: on the ellipsoid, or in the x-y plane of a local space.
+    pub fn at_height_zero(&self) -> Self {
+        match *self {
+            Self::Geo { point, orientation } => {
+                Self::Geo { point: point.on_ellipsoid(), orientation }
+            }
+            Self::Local { space, position: LocalPosition([x_m, y_m, _]), orientation } => {
+                Self::Local { space, position: LocalPosition([x_m, y_m, 0.0]), orientation }
+            }
+        }
+    }
+
+    /// The position at height 0. Horizontal distances are those between projections.
+    pub fn projection(&self) -> Ecef {
+        self.at_height_zero().position()
+    }
+
+    /// Ellipsoidal height on Earth, z in a local space, in meters.
+    pub fn height_m(&self) -> f64 {
+        match self {
+            Self::Geo { point, .. } => point.height_m(),
+            Self::Local { position, .. } => position.0[2],
+        }
+    }
 }
 
 impl Anchor {

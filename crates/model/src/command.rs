@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Anchor, AnchorId, AnchorPatch, Epoch, FeatureMap, Key, ShardDescriptor, ShardId, ShardState,
-    Version,
+    Anchor, AnchorId, AnchorPatch, Epoch, FeatureMap, FieldEdit, Key, ShardDescriptor, ShardId,
+    ShardState, Version,
 };
 
 /// Milliseconds since the Unix epoch.
@@ -121,6 +121,17 @@ pub enum Write {
     Incarnate {
         /// The cluster epoch of the failover.
         incarnation: u16,
+    },
+    /// As `Update`, and change single fields of the parts that the patch keeps.
+    Edit {
+        /// Which anchor.
+        id: AnchorId,
+        /// The parts that are replaced.
+        patch: Box<AnchorPatch>,
+        /// The fields that change.
+        edits: Vec<FieldEdit>,
+        /// Only if this is the anchor's current version.
+        if_version: Option<Version>,
     },
 }
 
@@ -285,4 +296,11 @@ pub enum Rejection {
     InvalidMerge,
     /// The anchor has no feature map that could be taken away.
     FeatureMapNotFound,
+    /// With the edits, the anchor would have more properties than allowed.
+    PropertiesTooLarge {
+        /// How many it would have.
+        entries: u64,
+        /// Bytes of their keys and values.
+        bytes: u64,
+    },
 }

@@ -14,6 +14,7 @@ mod cell;
 pub mod command;
 pub mod cover;
 pub mod digest;
+pub mod edit;
 pub mod feature_map;
 pub mod id;
 pub mod row;
@@ -29,6 +30,7 @@ pub use command::{
     Command, Entry, Frozen, MergeStep, Merged, OperationId, Outcome, Rejection, RequestId, Stamp,
     Timestamp, Write,
 };
+pub use edit::FieldEdit;
 pub use feature_map::{FEATURE_MAP_BYTES_MAX, FeatureMap, FeatureMapSummary};
 pub use id::{AccountNumber, AnchorId, AnchorIdError, HomeCell, Key, KeyRange};
 pub use shard::{

@@ -7,6 +7,8 @@
 
 mod anchor;
 mod feature_map;
+mod horizontal;
+mod mask;
 mod query;
 mod region;
 mod shard;
@@ -17,9 +19,10 @@ pub use anchor::{
     pose_from_wire, pose_to_wire, request_id_from_wire, time_from_wire, time_to_wire,
 };
 pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
+pub use horizontal::HorizontalSpec;
 pub use query::{
-    Criterion, FilterSpec, ListSpec, LocateSpec, NearSpec, Place, ReadLevel, ReadSpec,
-    duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,
+    Criterion, FilterSpec, ListSpec, LocateSpec, NearAnchorSpec, NearSpec, Place, ReadLevel,
+    ReadSpec, duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,
 };
 pub use region::{RegionSpec, region_from_wire, space_from_wire, space_to_wire};
 pub use shard::{

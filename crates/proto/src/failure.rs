@@ -55,6 +55,8 @@ pub const METADATA_SHARD: &str = "shard";
 pub const METADATA_SESSION_TOKEN: &str = "session_token";
 /// The metadata key of an anchor's etag now, in ETAG_MISMATCH.
 pub const METADATA_CURRENT_ETAG: &str = "current_etag";
+/// The id of the anchor that the error is about.
+pub const METADATA_ANCHOR_ID: &str = "anchor_id";
 /// The metadata key of the region that serves an account, in WRONG_REGION and REGION_UNAVAILABLE.
 pub const METADATA_REGION: &str = "region";
 /// The metadata key of that region's client addresses, separated by commas, in WRONG_REGION.

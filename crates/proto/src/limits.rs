@@ -9,6 +9,7 @@ use std::time::Duration;
 pub use anchorhold_model::catalog::{
     ACCOUNT_KEYS_MAX as API_KEYS_MAX, NAME_LENGTH_MAX as ACCOUNT_NAME_BYTES_MAX,
 };
+pub use anchorhold_model::edit::{PROPERTIES_BYTES_MAX, PROPERTIES_MAX};
 pub use anchorhold_model::{FEATURE_MAP_BYTES_MAX, SPACE_NUMBER_MAX};
 use anchorhold_model::{apply, catalog};
 
@@ -19,10 +20,6 @@ pub const PAGE_SIZE_DEFAULT: u32 = 100;
 /// Items per page, at most; more is not refused but means this many.
 pub const PAGE_SIZE_MAX: u32 = 1_000;
 
-/// Bytes of all property keys and values of an anchor, at most.
-pub const PROPERTIES_BYTES_MAX: usize = 4_096;
-/// Properties of an anchor, at most.
-pub const PROPERTIES_MAX: usize = 64;
 /// Bytes of a property's key, at most.
 pub const PROPERTY_KEY_BYTES_MAX: usize = 128;
 /// Tags of an anchor, at most.
@@ -35,6 +32,10 @@ pub const CREATOR_BYTES_MAX: usize = 128;
 pub const FEATURE_MAP_FORMAT_BYTES_MAX: usize = 64;
 /// Largest accuracy that can be stated, in meters.
 pub const ACCURACY_M_MAX: f64 = 1_000_000.0;
+/// How much of an anchor's accuracy widens a search if the client does not say, in meters.
+pub const ANCHOR_ACCURACY_M_DEFAULT: f64 = 1_000.0;
+/// Paths of an update mask, at most: enough to replace every property by another.
+pub const UPDATE_MASK_PATHS_MAX: usize = 256;
 /// Latest expiry, in milliseconds since the Unix epoch: the end of the year 9999.
 pub const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
@@ -68,6 +69,13 @@ pub const LAYOUT_SAMPLE_MAX: usize = 100_000;
 
 /// Bytes of one request or response message, at most. A batch of the largest anchors fits.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1_024 * 1_024;
+
+/// Bytes of a message that gRPC libraries accept unless they are configured otherwise.
+pub const STOCK_CLIENT_MESSAGE_BYTES_MAX: usize = 4 * 1_024 * 1_024;
+/// The metadata key by which a request names the largest response that it accepts, in bytes.
+pub const RESPONSE_BYTES_METADATA: &str = "anchorhold-response-bytes-max";
+/// Smallest such size: the ids and errors of a whole batch fit.
+pub const RESPONSE_BYTES_MIN: usize = 256 * 1_024;
 
 /// Bytes of the request of one call over a stream, at most.
 pub const MULTIPLEXED_REQUEST_BYTES_MAX: usize = 8_192;

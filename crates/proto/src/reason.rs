@@ -80,7 +80,8 @@ reasons! {
     PoseNotRigid = "POSE_NOT_RIGID", InvalidArgument, Change,
         "The orientation is not a unit quaternion within 0.001. Scale is not supported.";
     PropertiesTooLarge = "PROPERTIES_TOO_LARGE", InvalidArgument, Change,
-        "Keys and values of the properties take more than 4,096 bytes together.";
+        "Keys and values of the properties take more than 4,096 bytes together, or an update of single \
+         properties would leave more than 64.";
     FeatureMapTooLarge = "FEATURE_MAP_TOO_LARGE", InvalidArgument, Change,
         "The feature map has more than 1,048,576 bytes. Keep fewer points, or smaller descriptors.";
     BatchTooLarge = "BATCH_TOO_LARGE", InvalidArgument, Change,
@@ -107,6 +108,9 @@ reasons! {
     AnchorNotFound = "ANCHOR_NOT_FOUND", NotFound, Change,
         "There is no anchor with this id, or it has expired: forget the id. A read that may be stale can \
          also miss one that was just made.";
+    AnchorDeleted = "ANCHOR_DELETED", NotFound, Change,
+        "An earlier try of this create succeeded, and the anchor was deleted or has expired since. \
+         `anchor_id` names it. Nothing was created again.";
     FeatureMapNotFound = "FEATURE_MAP_NOT_FOUND", NotFound, Change,
         "The anchor has no feature map. `SetFeatureMap` gives it one.";
     AccountNotFound = "ACCOUNT_NOT_FOUND", NotFound, Change,
@@ -124,8 +128,8 @@ reasons! {
         "No node has joined in a region of this name. `ListRegions` shows those that there are.";
 
     RequestIdReused = "REQUEST_ID_REUSED", AlreadyExists, Change,
-        "The request id was used for another write within the last 15 minutes. Make a new one for \
-         each write.";
+        "The request id was used for another write to the same anchor, or for another create within a few \
+         meters, in the last 15 minutes. Other reuse is not detected. Make a new id for each write.";
     AnchorExists = "ANCHOR_EXISTS", AlreadyExists, Change,
         "Another request made an anchor with the id that this one would get: send it again with a new \
          request id. Or the request keeps ids, and the anchor is there already.";
@@ -206,6 +210,11 @@ reasons! {
     OperationsFull = "OPERATIONS_FULL", ResourceExhausted, Retry,
         "The shard, or the catalog, remembers as many request ids as it may. It forgets them after 15 \
          minutes. Nothing was written.";
+    MessageTooLarge = "MESSAGE_TOO_LARGE", ResourceExhausted, Change,
+        "The request is larger than the node accepts, 16 MiB by default. Send several smaller ones.";
+    ResponseTooLarge = "RESPONSE_TOO_LARGE", ResourceExhausted, Change,
+        "The item did not fit the response size that the request named. Ask for the remaining ids in \
+         another request.";
     DiskFull = "DISK_FULL", ResourceExhausted, Change,
         "The disks of the shard's nodes are full. Deletes still work. New data is taken again as soon \
          as there is room, without a restart.";

@@ -62,6 +62,13 @@ impl From<v1::NearPoint> for v1::LocateRequest {
     }
 }
 
+impl From<v1::NearAnchor> for v1::LocateRequest {
+    fn from(near: v1::NearAnchor) -> Self {
+        let criterion = Some(v1::locate_request::Criterion::NearAnchor(near));
+        Self { criterion, ..Self::default() }
+    }
+}
+
 impl From<v1::Region> for v1::LocateRequest {
     fn from(region: v1::Region) -> Self {
         Self { criterion: Some(v1::locate_request::Criterion::Region(region)), ..Self::default() }
@@ -82,7 +89,26 @@ impl v1::Pose {
     }
 }
 
+impl v1::HorizontalPoint {
+    /// On Earth, at any height: WGS84 latitude and longitude in degrees.
+    pub fn on_earth(latitude_deg: f64, longitude_deg: f64) -> Self {
+        let geo = v1::horizontal_point::Position::Geo(v1::LatLon { latitude_deg, longitude_deg });
+        Self { position: Some(geo), ..Self::default() }
+    }
+
+    /// In a local space, at any z: x and y in meters.
+    pub fn in_space(space: u32, [x_m, y_m]: [f64; 2]) -> Self {
+        let local = v1::horizontal_point::Position::Local(v1::LocalXy { space, x_m, y_m });
+        Self { position: Some(local), ..Self::default() }
+    }
+}
+
 impl v1::NearPoint {
+    /// The `k` nearest to a point by horizontal distance.
+    pub fn horizontal(point: v1::HorizontalPoint, k: u32) -> Self {
+        Self { point: Some(v1::near_point::Point::Horizontal(point)), k, radius_m: None }
+    }
+
     /// The `k` nearest to a point on Earth: degrees, and ellipsoidal height in meters.
     pub fn on_earth(latitude_deg: f64, longitude_deg: f64, height_m: f64, k: u32) -> Self {
         let point = v1::GeoPoint { latitude_deg, longitude_deg, height_m };

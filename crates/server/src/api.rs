@@ -16,8 +16,10 @@ mod placement;
 mod presplit;
 mod region;
 mod reply;
+mod response_limit;
 mod routing;
 mod salvage;
+pub(crate) mod status_layer;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -26,6 +28,7 @@ use std::time::Duration;
 
 use anchorhold_model::{AccountNumber, Rejection, RequestId};
 use anchorhold_proto::failure::METADATA_CURRENT_ETAG;
+use anchorhold_proto::limits::{PROPERTIES_BYTES_MAX, PROPERTIES_MAX};
 use anchorhold_proto::{Failure, Reason, etag};
 use metrics::counter;
 use parking_lot::RwLock;
@@ -65,9 +68,20 @@ pub struct Call {
     pub caller: Caller,
     /// When the answer is of no use any more.
     pub deadline: Deadline,
+    /// Bytes of the largest response that the client accepts, if it has said so.
+    pub(crate) response_bytes_max: Option<usize>,
 }
 
-/// Kept open for the reply to travel before the client gives up.
+/// What a client has said about a call beside its message.
+#[derive(Clone, Copy)]
+struct CallOptions {
+    timeout: Option<Duration>,
+    /// The part of the timeout that the upload has taken.
+    elapsed: Duration,
+    response_bytes_max: Option<usize>,
+}
+
+/// Kept open for the reply to travel before the client gives up, at most.
 const REPLY_MARGIN: Duration = Duration::from_millis(20);
 
 impl Door {
@@ -95,19 +109,27 @@ impl Door {
     where
         Work: Future<Output = Result<Answer, Failure>>,
     {
-        let (caller, timeout) = (caller_of(&request)?, timeout_of(request.metadata()));
+        let caller = caller_of(&request)?;
+        let arrival = request.extensions().get::<status_layer::Arrival>();
+        let now = self.core.clock.monotonic();
+        let options = CallOptions {
+            timeout: timeout_of(request.metadata()),
+            elapsed: arrival.map_or(Duration::ZERO, |arrival| now.saturating_sub(arrival.0)),
+            response_bytes_max: response_limit::from_metadata(request.metadata())
+                .map_err(|failure| count_failure(method, failure))?,
+        };
         let question = request.into_inner();
-        let answer = self.answer(method, audience, caller, timeout, |call| work(call, question));
+        let answer = self.answer(method, audience, caller, options, |call| work(call, question));
         answer.await.map(Response::new)
     }
 
-    /// Admits a call of somebody who was let in, lets it work and counts it. `timeout` is the client's.
+    /// Admits a call of somebody who was let in, lets it work and counts it.
     async fn answer<Answer, Work>(
         &self,
         method: &'static str,
         audience: Audience,
         caller: Caller,
-        timeout: Option<Duration>,
+        options: CallOptions,
         work: impl FnOnce(Call) -> Work,
     ) -> Result<Answer, Status>
     where
@@ -119,20 +141,15 @@ impl Door {
         let allowed = caller.admit(audience).and_then(|()| salvage::check_method(core, method));
         let result = match (admitted.map_err(full), allowed) {
             (Ok(_slot), Ok(())) => {
-                let deadline = core.deadline(budget(timeout, &core.limits));
-                work(Call { core: Arc::clone(core), caller, deadline }).await
+                let CallOptions { timeout, elapsed, response_bytes_max } = options;
+                let deadline = core.deadline(budget(timeout, elapsed, &core.limits));
+                work(Call { core: Arc::clone(core), caller, deadline, response_bytes_max }).await
             }
             (Err(failure), _) | (_, Err(failure)) => Err(failure),
         };
         let took = self.core.clock.monotonic().saturating_sub(begun);
         self.count(method, result.is_ok(), took);
-        result.map_err(|failure| {
-            let code = code_text(failure.reason.code());
-            counter!(name::RPC_TOTAL, "method" => method, "code" => code).increment(1);
-            // Codes only: a message may name what a log must not.
-            tracing::debug!(method, reason = failure.reason.as_str(), "a call failed");
-            Status::from(failure)
-        })
+        result.map_err(|failure| count_failure(method, failure))
     }
 
     /// Counts a call by handles that are looked up once per method: looking one up by its labels
@@ -181,7 +198,8 @@ impl Door {
         let core = &self.core;
         let caller = match core.access.identify(&core.catalog(), metadata) {
             Err(failure) if auth::is_matter_of_catalog(&failure, metadata) => {
-                let deadline = core.deadline(budget(timeout_of(metadata), &core.limits));
+                let deadline =
+                    core.deadline(budget(timeout_of(metadata), Duration::ZERO, &core.limits));
                 Box::pin(core.catch_up_with_catalog(&deadline)).await?;
                 core.access.identify(&core.catalog(), metadata)
             }
@@ -191,6 +209,15 @@ impl Door {
             counter!(name::REFUSED_TOTAL, "reason" => "credential").increment(1);
         })
     }
+}
+
+/// Counts a call that has failed, and makes its status.
+fn count_failure(method: &'static str, failure: Failure) -> Status {
+    let code = code_text(failure.reason.code());
+    counter!(name::RPC_TOTAL, "method" => method, "code" => code).increment(1);
+    // Codes only: a message may name what a log must not.
+    tracing::debug!(method, reason = failure.reason.as_str(), "a call failed");
+    Status::from(failure)
 }
 
 /// Whoever came past the gate is known.
@@ -243,12 +270,17 @@ impl Call {
 }
 
 /// How long a request may take: what the client says, within the node's bounds.
-fn budget(client: Option<Duration>, limits: &crate::config::Limits) -> Duration {
+fn budget(client: Option<Duration>, elapsed: Duration, limits: &crate::config::Limits) -> Duration {
     let most = Duration::from_millis(limits.deadline_ms_max);
     match client {
-        Some(client) => client.saturating_sub(REPLY_MARGIN).min(most),
+        Some(client) => client.saturating_sub(reply_margin(client) + elapsed).min(most),
         None => Duration::from_millis(limits.deadline_ms_default),
     }
+}
+
+/// The part of a client's timeout that is left for the reply to travel.
+fn reply_margin(timeout: Duration) -> Duration {
+    (timeout / 10).min(REPLY_MARGIN)
 }
 
 fn timeout_of(metadata: &MetadataMap) -> Option<Duration> {
@@ -372,6 +404,14 @@ pub fn refused(rejection: &Rejection) -> Failure {
             Reason::SpaceChanged,
             "the new pose lies in another space; create a new anchor",
         ),
+        // Remove some first.
+        Rejection::PropertiesTooLarge { entries, bytes } => Failure::new(
+            Reason::PropertiesTooLarge,
+            format!(
+                "the anchor would have {entries} properties of {bytes} bytes; at most \
+                 {PROPERTIES_MAX} of {PROPERTIES_BYTES_MAX} bytes are allowed"
+            ),
+        ),
         // Change the expiry.
         Rejection::AlreadyExpired => {
             Failure::new(Reason::AlreadyExpired, "the expiry lies in the past")
@@ -399,11 +439,14 @@ mod tests {
         let with = |text: &str| {
             let mut metadata = MetadataMap::new();
             metadata.insert("grpc-timeout", text.parse().unwrap());
-            budget(timeout_of(&metadata), &limits)
+            budget(timeout_of(&metadata), Duration::ZERO, &limits)
         };
-        assert_eq!(budget(None, &limits), Duration::from_secs(5));
+        assert_eq!(budget(None, Duration::from_secs(9), &limits), Duration::from_secs(5));
+        let uploaded = budget(Some(Duration::from_secs(1)), Duration::from_millis(300), &limits);
+        assert_eq!(uploaded, Duration::from_millis(680));
         assert_eq!(with("1S"), Duration::from_millis(980));
         assert_eq!(with("5H"), Duration::from_secs(60));
-        assert_eq!(with("1m"), Duration::ZERO);
+        assert_eq!(with("16m"), Duration::from_micros(14_400));
+        assert_eq!(with("1m"), Duration::from_micros(900));
     }
 }

@@ -360,6 +360,8 @@ fn size(write: &Write) -> usize {
             let properties = properties.map(|(key, value)| key.len() + value.len());
             FIXED + properties.sum::<usize>()
         }
+        // Its properties take no more, and the names of those that it removes rarely do.
+        Write::Edit { .. } => FIXED + anchorhold_model::edit::PROPERTIES_BYTES_MAX,
         Write::SetFeatureMap { map, .. } => {
             FIXED + map.as_ref().map_or(0, |map| map.content().len())
         }

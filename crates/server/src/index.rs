@@ -11,6 +11,7 @@
 //! Not here: records, filters by content (`shard`), which shards to ask (`locate`).
 
 pub mod contents;
+mod forest;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -367,6 +368,11 @@ impl ShardIndex {
         // A view is a pointer per tree: the search itself holds no lock.
         let view = self.contents.lock().view(frame);
         view.nearest(position, k, distance_m_max, filter)
+    }
+
+    /// What can be found in a frame now. Searching it holds no lock.
+    pub fn view(&self, frame: Frame) -> contents::View {
+        self.contents.lock().view(frame)
     }
 
     /// Whether what is searched may show anchors that have expired since the shard was split.

@@ -16,6 +16,7 @@ pub mod listen;
 pub mod open_files;
 pub(crate) mod peer_calls;
 mod ports;
+mod health;
 pub mod system;
 
 use std::net::SocketAddr;

@@ -17,12 +17,12 @@ use anchorhold_model::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use anchorhold_proto::convert::{FilterSpec, RegionSpec};
+use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, RegionSpec};
 
 use crate::report::{ReportDifference, ReportMark};
 
 /// Version of this module's encoding.
-pub const FORMAT_VERSION: u8 = 11;
+pub const FORMAT_VERSION: u8 = 12;
 
 /// A question to another node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -256,6 +256,28 @@ pub struct NearestQuery {
     pub filter: FilterSpec,
     /// How to read.
     pub read: Read,
+    /// Set if distances are horizontal; `position` is then at height 0.
+    pub horizontal: Option<HorizontalSpec>,
+}
+
+impl NearestQuery {
+    /// Whether it may refuse near anchors, and so may have to look at all of them.
+    pub fn is_selective(&self) -> bool {
+        !self.filter.is_empty() || self.horizontal.is_some_and(|spec| spec.is_selective())
+    }
+
+    /// Whether an anchor passes the filter, the band of heights and the widened radius.
+    pub fn accepts(&self, anchor: &Anchor) -> bool {
+        self.filter.passes(anchor)
+            && self.horizontal.is_none_or(|spec| spec.accepts(self.position, anchor))
+    }
+
+    /// How far away an anchor is, in meters.
+    pub fn distance_m(&self, anchor: &Anchor) -> f64 {
+        let pose = &anchor.pose;
+        let at = if self.horizontal.is_some() { pose.projection() } else { pose.position() };
+        at.distance_m(self.position)
+    }
 }
 
 /// How to read one shard.

@@ -79,7 +79,7 @@ async fn of_a_stranger_no_more_is_read_than_a_name() {
     // A text is written as a message is that has nothing else.
     let service = "x".repeat(1 << 16).encode_to_vec();
     let asked = cluster.rpc(0).raw("/grpc.health.v1.Health/Check", service.into()).await;
-    assert_eq!(asked.unwrap_err().code(), Code::OutOfRange);
+    assert_eq!(asked.unwrap_err().code(), Code::ResourceExhausted);
 }
 
 #[tokio::test(flavor = "multi_thread")]

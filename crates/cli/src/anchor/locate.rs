@@ -1,44 +1,50 @@
 //! `anchorhold locate`: finds anchors by place.
 
 use anchorhold_client::v1;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use serde::Serialize;
 
-use crate::anchor::query::{FilterArgs, Point, ReadLevel, Rectangle};
+use crate::anchor::query::{DistanceArgs, FilterArgs, Point, ReadLevel, Rectangle};
 use crate::anchor::record::AnchorRecord;
 use crate::context::output;
 use crate::context::{ClientArgs, Context};
 
 /// `anchorhold locate`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("criterion").required(true))]
 pub(crate) struct LocateArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The nearest anchors to this point, by distance in true 3-D meters; the height above the WGS84
-    /// ellipsoid counts, and is 0 unless given
+    /// The nearest anchors to this point: by horizontal distance, or in true 3-D meters if the height
+    /// above the WGS84 ellipsoid is given
     #[arg(
         long,
         value_name = "LAT,LON[,HEIGHT]",
         value_parser = Point::parse,
         allow_hyphen_values = true,
-        required_unless_present = "within"
+        group = "criterion"
     )]
     near: Option<Point>,
-    /// All anchors in this rectangle
+    /// The nearest anchors to this anchor, in true 3-D meters unless --horizontal
+    #[arg(long, value_name = "ID", group = "criterion", conflicts_with = "space")]
+    near_anchor: Option<String>,
+    /// All anchors in this rectangle; with --space, X_MIN,Y_MIN,X_MAX,Y_MAX
     #[arg(
         long,
         value_name = "SOUTH,WEST,NORTH,EAST",
         value_parser = Rectangle::parse,
         allow_hyphen_values = true,
-        conflicts_with = "near"
+        group = "criterion"
     )]
     within: Option<Rectangle>,
     /// How many
     #[arg(short, long = "count", value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     k: u32,
-    /// With --near: only anchors within this distance in meters
-    #[arg(long, value_name = "METERS", requires = "near")]
+    /// With --near or --near-anchor: only anchors within this distance in meters
+    #[arg(long, value_name = "METERS", conflicts_with = "within")]
     radius_m: Option<f64>,
+    #[command(flatten)]
+    distance: DistanceArgs,
     #[command(flatten)]
     filter: FilterArgs,
     /// How fresh: linearizable, bounded:SECONDS or local
@@ -58,7 +64,7 @@ pub(crate) struct Found {
     pub(crate) complete: bool,
     /// Shards that answered, and shards that had to be asked.
     pub(crate) shards: [u32; 2],
-    /// Whether a region held more.
+    /// Whether the rectangle or the radius holds more.
     pub(crate) truncated: bool,
 }
 
@@ -78,8 +84,8 @@ pub(crate) struct FoundAnchor {
 /// As the cluster says.
 pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
-    let request = args.request();
-    let found = Found::from(context.client().await?.locate(request).await?);
+    let client = context.client().await?;
+    let found = Found::from(client.locate(args.request()).await?);
     output::print(context.output, &found, || found.table())?;
     if !found.complete {
         let [answered, asked] = found.shards;
@@ -88,7 +94,29 @@ pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
         );
     }
     if found.truncated {
-        eprintln!("there are more; raise -k");
+        let list = if args.near_anchor.is_some() {
+            ""
+        } else {
+            ", or get all with `anchorhold anchor list`"
+        };
+        output::tell(&format!(
+            "there are more than {}; raise -k (at most 1,000){list}",
+            found.anchors.len()
+        ));
+    }
+    let is_spatial = args.near.is_some_and(|point| !args.distance.is_horizontal(point));
+    if is_spatial && args.radius_m.is_some() && found.anchors.is_empty() {
+        let flat = LocateArgs { distance: args.distance.horizontally(), k: 1, ..args };
+        // Only a hint: the search itself has succeeded.
+        let nearest = client.locate(flat.request()).await.ok().map(Found::from);
+        if let Some(nearest) = nearest.and_then(|found| found.anchors.into_iter().next()) {
+            output::tell(&format!(
+                "nothing is within the radius in 3-D, but an anchor at {} is {} away horizontally; \
+                 leave the height out of --near to ignore heights",
+                nearest.anchor.position(),
+                distance(nearest.distance_m.unwrap_or_default()),
+            ));
+        }
     }
     Ok(())
 }
@@ -97,14 +125,19 @@ impl LocateArgs {
     fn request(&self) -> v1::LocateRequest {
         let near = self.near.map(|point| {
             v1::locate_request::Criterion::NearPoint(v1::NearPoint {
-                point: Some(v1::near_point::Point::Geo(point.to_wire())),
+                point: Some(self.distance.point(point)),
                 k: self.k,
                 radius_m: self.radius_m,
             })
         });
-        let within = self.within.map(Rectangle::to_wire).map(v1::locate_request::Criterion::Region);
+        let near_anchor = self.near_anchor.clone().map(|id| {
+            let near = self.distance.near_anchor(id, self.k, self.radius_m);
+            v1::locate_request::Criterion::NearAnchor(near)
+        });
+        let within = self.within.map(|rectangle| self.distance.rectangle(rectangle));
+        let within = within.map(v1::locate_request::Criterion::Region);
         v1::LocateRequest {
-            criterion: near.or(within),
+            criterion: near.or(near_anchor).or(within),
             filter: Some(self.filter.to_wire()),
             limit: self.k,
             read: Some(self.consistency.to_wire()),

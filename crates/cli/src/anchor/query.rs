@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anchorhold_client::v1;
+use anchorhold_model::anchor::COORDINATE_M_MAX;
 use clap::Args;
 
 /// Which anchors count.
@@ -75,7 +76,9 @@ impl ReadLevel {
 pub(crate) struct Point {
     pub(crate) latitude_deg: f64,
     pub(crate) longitude_deg: f64,
+    /// 0 unless `has_height`.
     pub(crate) height_m: f64,
+    pub(crate) has_height: bool,
 }
 
 impl Point {
@@ -86,10 +89,10 @@ impl Point {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         match *numbers(text)?.as_slice() {
             [latitude_deg, longitude_deg] => {
-                Ok(Self { latitude_deg, longitude_deg, height_m: 0.0 })
+                Ok(Self { latitude_deg, longitude_deg, height_m: 0.0, has_height: false })
             }
             [latitude_deg, longitude_deg, height_m] => {
-                Ok(Self { latitude_deg, longitude_deg, height_m })
+                Ok(Self { latitude_deg, longitude_deg, height_m, has_height: true })
             }
             _ => Err("use LAT,LON or LAT,LON,HEIGHT, such as 47.4647,8.5492".to_owned()),
         }
@@ -97,8 +100,107 @@ impl Point {
 
     /// The point on the wire.
     pub(crate) fn to_wire(self) -> v1::GeoPoint {
-        let Self { latitude_deg, longitude_deg, height_m } = self;
+        let Self { latitude_deg, longitude_deg, height_m, .. } = self;
         v1::GeoPoint { latitude_deg, longitude_deg, height_m }
+    }
+}
+
+/// How a search measures, and which heights count.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct DistanceArgs {
+    /// Search this local space instead of the Earth: points are X,Y[,Z] in meters
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) space: Option<u32>,
+    /// Measure horizontally, also from a point that has a height
+    #[arg(long)]
+    horizontal: bool,
+    /// Only anchors at these heights in meters, such as one floor; an end may be left empty. Measures
+    /// horizontally
+    #[arg(long, value_name = "MIN,MAX", value_parser = height_band, allow_hyphen_values = true)]
+    pub(crate) heights: Option<v1::HeightBand>,
+    /// The accuracy of your position in meters: widens --radius-m by it, and by each anchor's own
+    /// accuracy up to 1,000 m. Measures horizontally
+    #[arg(long, value_name = "METERS", requires = "radius_m")]
+    accuracy_m: Option<f64>,
+}
+
+impl DistanceArgs {
+    /// Whether a flag asks for horizontal distances.
+    fn asks_for_horizontal(self) -> bool {
+        self.horizontal || self.heights.is_some() || self.accuracy_m.is_some()
+    }
+
+    /// Whether distances from a point are horizontal.
+    pub(crate) fn is_horizontal(self, point: Point) -> bool {
+        self.asks_for_horizontal() || !point.has_height
+    }
+
+    fn widening(self) -> Option<v1::AccuracyWidening> {
+        let widening = |device_accuracy_m| v1::AccuracyWidening {
+            device_accuracy_m,
+            anchor_accuracy_m_max: None,
+        };
+        self.accuracy_m.map(widening)
+    }
+
+    /// The point of a search on the wire.
+    pub(crate) fn point(self, point: Point) -> v1::near_point::Point {
+        use v1::near_point::Point::{Geo, Horizontal, Local};
+        let Point { latitude_deg: x_m, longitude_deg: y_m, height_m: z_m, .. } = point;
+        let flat = match (self.is_horizontal(point), self.space) {
+            (false, None) => return Geo(point.to_wire()),
+            (false, Some(space)) => return Local(v1::LocalPoint { space, x_m, y_m, z_m }),
+            (true, None) => v1::HorizontalPoint::on_earth(point.latitude_deg, point.longitude_deg),
+            (true, Some(space)) => v1::HorizontalPoint::in_space(space, [x_m, y_m]),
+        };
+        Horizontal(v1::HorizontalPoint { heights: self.heights, widening: self.widening(), ..flat })
+    }
+
+    /// Everything within a distance of a point.
+    pub(crate) fn sphere(self, point: Point, radius_m: f64) -> v1::Region {
+        let center = match self.point(point) {
+            v1::near_point::Point::Geo(point) => v1::sphere::Center::Geo(point),
+            v1::near_point::Point::Local(point) => v1::sphere::Center::Local(point),
+            v1::near_point::Point::Horizontal(point) => v1::sphere::Center::Horizontal(point),
+        };
+        let sphere = v1::Sphere { center: Some(center), radius_m };
+        v1::Region { shape: Some(v1::region::Shape::Sphere(sphere)) }
+    }
+
+    /// A search around an anchor on the wire.
+    pub(crate) fn near_anchor(self, id: String, k: u32, radius_m: Option<f64>) -> v1::NearAnchor {
+        let (horizontal, heights) = (self.asks_for_horizontal(), self.heights);
+        v1::NearAnchor { id, k, radius_m, horizontal, heights, widening: self.widening() }
+    }
+
+    /// A rectangle on the wire: of degrees on Earth, of meters in a local space.
+    pub(crate) fn rectangle(self, rectangle: Rectangle) -> v1::Region {
+        let v1::HeightBand { min_m, max_m } = self.heights.unwrap_or_default();
+        let [south_deg, west_deg, north_deg, east_deg] = rectangle.edges_deg;
+        let shape = match self.space {
+            None => v1::region::Shape::GeoRectangle(v1::GeoRectangle {
+                south_deg,
+                west_deg,
+                north_deg,
+                east_deg,
+                height_m_min: min_m,
+                height_m_max: max_m,
+            }),
+            Some(space) => {
+                let corner = |x_m, y_m, z_m| Some(v1::LocalPoint { space, x_m, y_m, z_m });
+                let [x_min, y_min, x_max, y_max] = rectangle.edges_deg;
+                v1::region::Shape::LocalBox(v1::LocalBox {
+                    min: corner(x_min, y_min, min_m.unwrap_or(-COORDINATE_M_MAX)),
+                    max: corner(x_max, y_max, max_m.unwrap_or(COORDINATE_M_MAX)),
+                })
+            }
+        };
+        v1::Region { shape: Some(shape) }
+    }
+
+    /// The same, measuring horizontally.
+    pub(crate) fn horizontally(self) -> Self {
+        Self { horizontal: true, ..self }
     }
 }
 
@@ -144,6 +246,19 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// `MIN,MAX`; either may be empty.
+fn height_band(text: &str) -> Result<v1::HeightBand, String> {
+    let (min, max) = text.split_once(',').ok_or("use MIN,MAX in meters, such as 412,415")?;
+    let end = |text: &str| match text.trim() {
+        "" => Ok(None),
+        text => match *numbers(text)?.as_slice() {
+            [meters] => Ok(Some(meters)),
+            _ => Err("use MIN,MAX in meters, with a decimal point".to_owned()),
+        },
+    };
+    Ok(v1::HeightBand { min_m: end(min)?, max_m: end(max)? })
+}
+
 fn numbers(text: &str) -> Result<Vec<f64>, String> {
     let number = |part: &str| {
         let number = part.trim().parse::<f64>().ok().filter(|number| number.is_finite());
@@ -158,12 +273,30 @@ mod tests {
 
     #[test]
     fn points_and_rectangles_are_read() {
-        let point = Point { latitude_deg: -1.5, longitude_deg: 2.0, height_m: 3.0 };
+        let point =
+            Point { latitude_deg: -1.5, longitude_deg: 2.0, height_m: 3.0, has_height: true };
         assert_eq!(Point::parse("-1.5, 2,3"), Ok(point));
         assert!(Point::parse("1").is_err());
         assert_eq!(Point::parse("1,x").unwrap_err(), "\"x\" is not a number");
         assert!(Rectangle::parse("1,2,3").is_err());
         assert!(Rectangle::parse("1,170,3,-170").is_ok());
+    }
+
+    #[test]
+    fn a_point_without_a_height_is_searched_horizontally() {
+        use v1::near_point::Point::{Geo, Horizontal, Local};
+        let on = |args: DistanceArgs, text| args.point(Point::parse(text).unwrap());
+        let (earth, room) =
+            (DistanceArgs::default(), DistanceArgs { space: Some(7), ..Default::default() });
+        assert_eq!(on(earth, "1,2"), Horizontal(v1::HorizontalPoint::on_earth(1.0, 2.0)));
+        assert!(matches!(on(earth, "1,2,0"), Geo(_)));
+        assert_eq!(on(room, "1,2"), Horizontal(v1::HorizontalPoint::in_space(7, [1.0, 2.0])));
+        assert_eq!(
+            on(room, "1,2,3"),
+            Local(v1::LocalPoint { space: 7, x_m: 1.0, y_m: 2.0, z_m: 3.0 })
+        );
+        assert_eq!(height_band("-3,"), Ok(v1::HeightBand { min_m: Some(-3.0), max_m: None }));
+        assert!(height_band("1,5,2,5").is_err() && height_band("4").is_err());
     }
 
     #[test]

@@ -134,6 +134,8 @@ fn weight(command: &Command) -> usize {
                 + properties.map(|(key, value)| key.len() + value.len()).sum::<usize>()
                 + patch.tags.iter().flatten().map(|tag| tag.len() + 1).sum::<usize>()
         }
+        // Its properties take no more, and the names of those that it removes rarely do.
+        Write::Edit { .. } => FIXED + anchorhold_model::edit::PROPERTIES_BYTES_MAX,
         Write::SetFeatureMap { map, .. } => {
             FIXED + map.as_ref().map_or(0, |map| map.content().len())
         }

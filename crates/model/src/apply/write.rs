@@ -4,8 +4,8 @@ use super::overlay::Overlay;
 use super::{OperationRecord, Records, is_anchor_due, is_operation_due};
 use crate::cover::DRIFT_M_MAX;
 use crate::{
-    Anchor, AnchorId, AnchorPatch, Command, FeatureMap, OperationId, Outcome, Pose, Rejection,
-    Timestamp, Version, Write, digest,
+    Anchor, AnchorId, AnchorPatch, Command, FeatureMap, FieldEdit, OperationId, Outcome, Pose,
+    Rejection, Timestamp, Version, Write, digest, edit,
 };
 
 /// What a write does unless the store fails: it takes effect, or it is rejected.
@@ -17,6 +17,7 @@ impl<R: Records> Overlay<'_, R> {
         match &command.write {
             Write::Create(anchor) => self.run_keyed(command, anchor.id),
             Write::Update { id, .. }
+            | Write::Edit { id, .. }
             | Write::Delete { id, .. }
             | Write::SetFeatureMap { id, .. } => self.run_keyed(command, *id),
             // Time has moved on already, whoever asked for it.
@@ -65,6 +66,9 @@ impl<R: Records> Overlay<'_, R> {
         let effect = match &command.write {
             Write::Create(anchor) => self.create(stored, command.operation, anchor),
             Write::Update { patch, if_version, .. } => self.update(stored, patch, *if_version),
+            Write::Edit { patch, edits, if_version, .. } => {
+                self.edit(stored, patch, edits, *if_version)
+            }
             Write::Delete { if_version, .. } => self.delete(stored, *if_version),
             Write::SetFeatureMap { map, if_version, .. } => {
                 self.set_feature_map(stored, map.as_ref(), *if_version)
@@ -199,6 +203,19 @@ impl<R: Records> Overlay<'_, R> {
         Ok(self.write(Some(&old), anchor))
     }
 
+    fn edit(
+        &mut self,
+        stored: Option<Arc<Anchor>>,
+        patch: &AnchorPatch,
+        edits: &[FieldEdit],
+        if_version: Option<Version>,
+    ) -> Effect {
+        let old = self.visible(stored).ok_or(Rejection::AnchorNotFound)?;
+        check_version(&old, if_version)?;
+        let patch = edit::resolve(&old, patch, edits)?;
+        self.update(Some(old), &patch, None)
+    }
+
     fn set_feature_map(
         &mut self,
         stored: Option<Arc<Anchor>>,
@@ -288,6 +305,7 @@ fn write_digest(write: &Write) -> u64 {
             digest::content_digest(&(id, map.as_ref().map(FeatureMap::summary), if_version))
         }
         Write::Update { .. }
+        | Write::Edit { .. }
         | Write::Delete { .. }
         | Write::Tick
         | Write::Retire { .. }

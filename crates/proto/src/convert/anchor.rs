@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_geometry::{GeoPoint, GeoPointError, Orientation};
 use anchorhold_model::{
-    Accuracy, Anchor, AnchorId, AnchorPatch, LocalPosition, Pose, RequestId, Timestamp, Version,
+    Accuracy, Anchor, AnchorId, AnchorPatch, FieldEdit, LocalPosition, Pose, RequestId, Timestamp,
+    Version,
 };
-use prost_types::FieldMask;
 
 use super::feature_map::{summary_from_wire, summary_to_wire};
+use super::mask::Mask;
 use crate::field::{Within, check_length};
 use crate::limits::{
     ACCURACY_M_MAX, BATCH_ITEMS_MAX, CREATOR_BYTES_MAX, PROPERTIES_BYTES_MAX, PROPERTIES_MAX,
@@ -42,6 +43,10 @@ pub struct AnchorUpdate {
     pub id: AnchorId,
     /// What changes.
     pub patch: AnchorPatch,
+    /// The single fields that change beside that.
+    pub edits: Vec<FieldEdit>,
+    /// The creator, if the mask names it. It cannot change, so it must be the stored one.
+    pub creator: Option<String>,
     /// Only if this is its current version.
     pub if_version: Option<Version>,
     /// The client's name for the request; `None` if it gave none.
@@ -161,66 +166,41 @@ pub fn anchor_update_from_wire(
     let if_version = etag::to_version(&anchor.etag).within("anchor")?;
     let request_id = request_id_from_wire(&request.request_id)?;
     let mask = Mask::from_wire(request.update_mask, &anchor)?;
+    let edits = edits_from_wire(&mask, &anchor).within("anchor")?;
+    let creator = mask.creator.then(|| anchor.creator.clone());
     let patch = patch_from_wire(&mask, anchor).within("anchor")?;
-    Ok(AnchorUpdate { id, patch, if_version, request_id })
+    Ok(AnchorUpdate { id, patch, edits, creator, if_version, request_id })
 }
 
-/// Which parts of an anchor an update names.
-#[derive(Clone, Copy, Default)]
-struct Mask {
-    pose: bool,
-    accuracy: bool,
-    properties: bool,
-    tags: bool,
-    expire_time: bool,
-    quality: bool,
-}
-
-impl Mask {
-    fn from_wire(mask: Option<FieldMask>, anchor: &v1::Anchor) -> Result<Self, FieldError> {
-        let Some(mask) = mask.filter(|mask| !mask.paths.is_empty()) else {
-            return Ok(Self::of_set_parts(anchor));
-        };
-        check_length("update_mask", mask.paths.len(), 16, "paths")?;
-        let mut parts = Self::default();
-        for path in &mask.paths {
-            match path.as_str() {
-                "pose" => parts.pose = true,
-                "accuracy" => parts.accuracy = true,
-                "properties" => parts.properties = true,
-                "tags" => parts.tags = true,
-                "expire_time" => parts.expire_time = true,
-                "quality" => parts.quality = true,
-                "*" => parts = Self::ALL,
-                _ => {
-                    let problem = "allowed are pose, accuracy, properties, tags, expire_time, \
-                                   quality and *";
-                    return Err(FieldError::invalid("update_mask", problem));
-                }
-            }
-        }
-        Ok(parts)
+/// The single fields that a mask names, but for those whose whole part it names too.
+fn edits_from_wire(mask: &Mask, anchor: &v1::Anchor) -> Result<Vec<FieldEdit>, FieldError> {
+    let mut edits = Vec::new();
+    if !mask.properties {
+        let value = |key: &String| anchor.properties.get(key).cloned();
+        let set = mask.property_keys.iter().filter_map(|key| Some((key.clone(), value(key)?)));
+        properties_from_wire(set.collect())?;
+        let keys = mask.property_keys.iter();
+        edits.extend(keys.map(|key| FieldEdit::Property { key: key.clone(), value: value(key) }));
     }
-
-    const ALL: Self = Self {
-        pose: true,
-        accuracy: true,
-        properties: true,
-        tags: true,
-        expire_time: true,
-        quality: true,
-    };
-
-    fn of_set_parts(anchor: &v1::Anchor) -> Self {
-        Self {
-            pose: anchor.pose.is_some(),
-            accuracy: anchor.accuracy.is_some(),
-            properties: !anchor.properties.is_empty(),
-            tags: !anchor.tags.is_empty(),
-            expire_time: anchor.expire_time.is_some(),
-            quality: anchor.quality.is_some(),
-        }
+    if !mask.accuracy {
+        let given = anchor.accuracy.unwrap_or_default();
+        let horizontal_m = given.horizontal_m.filter(|_| mask.horizontal_accuracy);
+        let vertical_m = given.vertical_m.filter(|_| mask.vertical_accuracy);
+        accuracy_from_wire(Some(v1::Accuracy { horizontal_m, vertical_m })).within("accuracy")?;
+        edits.extend(
+            mask.horizontal_accuracy.then_some(FieldEdit::HorizontalAccuracy(horizontal_m)),
+        );
+        edits.extend(mask.vertical_accuracy.then_some(FieldEdit::VerticalAccuracy(vertical_m)));
     }
+    if let Some(fields) = mask.pose_fields.filter(|_| !mask.pose) {
+        let from = pose_from_wire(anchor.pose).within("pose")?;
+        if matches!(from, Pose::Geo { .. }) != fields.is_geo {
+            return Err(FieldError::invalid("pose", "must be in the frame that the mask names"));
+        }
+        let (axes, orientation, names_space) = (fields.axes, fields.orientation, fields.space);
+        edits.push(FieldEdit::Pose { from, axes, orientation, names_space });
+    }
+    Ok(edits)
 }
 
 fn patch_from_wire(mask: &Mask, anchor: v1::Anchor) -> Result<AnchorPatch, FieldError> {

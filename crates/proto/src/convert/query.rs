@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_geometry::{Ecef, GeoPoint, Meters};
-use anchorhold_model::{Anchor, AnchorId, LocalPosition, Space};
+use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space};
 use serde::{Deserialize, Serialize};
 
-use super::anchor::{anchor_ids_from_wire, check_tags, geo_point, local_position, space_number};
+use super::anchor::{
+    anchor_id_from_wire, anchor_ids_from_wire, check_tags, geo_point, local_position, space_number,
+};
+use super::horizontal::{HorizontalSpec, horizontal_from_wire};
 use super::region::{RegionSpec, region_from_wire, space_from_wire};
 use crate::field::{Within, check_length};
 use crate::limits::{
@@ -70,6 +73,8 @@ pub enum Criterion {
     Near(NearSpec),
     /// All in a region.
     Region(RegionSpec),
+    /// The nearest ones to an anchor.
+    NearAnchor(NearAnchorSpec),
 }
 
 /// The nearest anchors to a place.
@@ -81,6 +86,36 @@ pub struct NearSpec {
     pub k: usize,
     /// Only within this distance; `None` for no bound.
     pub radius: Option<Meters>,
+    /// Set if distances are horizontal. The place is then at height 0, and `radius` is the widest.
+    pub horizontal: Option<HorizontalSpec>,
+}
+
+/// The nearest anchors to an anchor.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct NearAnchorSpec {
+    /// The anchor.
+    pub id: AnchorId,
+    k: usize,
+    radius: Option<Meters>,
+    horizontal: Option<HorizontalSpec>,
+}
+
+impl NearAnchorSpec {
+    /// The search, once the anchor is read.
+    pub fn around(&self, anchor: &Anchor) -> NearSpec {
+        let Some(mut horizontal) = self.horizontal else {
+            let place = Place::of_pose(&anchor.pose);
+            return NearSpec { place, k: self.k, radius: self.radius, horizontal: None };
+        };
+        horizontal.radius_m += horizontal.widening_m(anchor);
+        NearSpec::horizontal(Place::of_pose(&anchor.pose.at_height_zero()), self.k, horizontal)
+    }
+}
+
+impl NearSpec {
+    fn horizontal(place: Place, k: usize, horizontal: HorizontalSpec) -> Self {
+        Self { place, k, radius: Meters::new(horizontal.reach_m()), horizontal: Some(horizontal) }
+    }
 }
 
 /// A checked request to locate.
@@ -126,6 +161,13 @@ impl Place {
         let space = space_number(point.space)?;
         let position = local_position([point.x_m, point.y_m, point.z_m])?;
         Ok(Self::Local { space, position })
+    }
+
+    fn of_pose(pose: &Pose) -> Self {
+        match *pose {
+            Pose::Geo { point, .. } => Self::Geo(point),
+            Pose::Local { space, position, .. } => Self::Local { space, position },
+        }
     }
 
     /// The space that it lies in.
@@ -240,7 +282,7 @@ pub fn list_from_wire(
 pub fn locate_from_wire(request: v1::LocateRequest) -> Result<LocateSpec, FieldError> {
     let criterion = match request.criterion {
         None => {
-            let problem = "must be set, one of `ids`, `near_point`, `region`";
+            let problem = "must be set, one of `ids`, `near_point`, `near_anchor`, `region`";
             return Err(FieldError::invalid("criterion", problem));
         }
         Some(v1::locate_request::Criterion::Ids(ids)) => {
@@ -248,6 +290,9 @@ pub fn locate_from_wire(request: v1::LocateRequest) -> Result<LocateSpec, FieldE
         }
         Some(v1::locate_request::Criterion::NearPoint(near)) => {
             Criterion::Near(near_from_wire(near).within("near_point")?)
+        }
+        Some(v1::locate_request::Criterion::NearAnchor(near)) => {
+            Criterion::NearAnchor(near_anchor_from_wire(&near).within("near_anchor")?)
         }
         Some(v1::locate_request::Criterion::Region(region)) => {
             Criterion::Region(region_from_wire(region).within("region")?)
@@ -263,23 +308,44 @@ pub fn locate_from_wire(request: v1::LocateRequest) -> Result<LocateSpec, FieldE
 }
 
 fn near_from_wire(near: v1::NearPoint) -> Result<NearSpec, FieldError> {
+    let (k, radius) = extent_from_wire(near.k, near.radius_m)?;
     let place = match near.point {
         None => {
-            return Err(FieldError::invalid("point", "must be set, either `geo` or `local`"));
+            let problem = "must be set, one of `geo`, `local`, `horizontal`";
+            return Err(FieldError::invalid("point", problem));
         }
         Some(v1::near_point::Point::Geo(point)) => Place::of_geo(point).within("geo")?,
         Some(v1::near_point::Point::Local(point)) => Place::of_local(point).within("local")?,
+        Some(v1::near_point::Point::Horizontal(point)) => {
+            let (place, spec) = horizontal_from_wire(point, near.radius_m).within("horizontal")?;
+            return Ok(NearSpec::horizontal(place, k, spec));
+        }
     };
-    let k = if near.k == 0 { NEIGHBOURS_DEFAULT } else { near.k };
+    Ok(NearSpec { place, k, radius, horizontal: None })
+}
+
+fn near_anchor_from_wire(near: &v1::NearAnchor) -> Result<NearAnchorSpec, FieldError> {
+    let id = anchor_id_from_wire(&near.id).within("id")?;
+    let (k, radius) = extent_from_wire(near.k, near.radius_m)?;
+    if !near.horizontal && (near.heights.is_some() || near.widening.is_some()) {
+        return Err(FieldError::invalid("horizontal", "must be set for `heights` and `widening`"));
+    }
+    let spec = || HorizontalSpec::from_wire(near.radius_m, near.heights, near.widening);
+    Ok(NearAnchorSpec { id, k, radius, horizontal: near.horizontal.then(spec).transpose()? })
+}
+
+/// Checks how many neighbors are wanted, and how far away.
+fn extent_from_wire(k: u32, radius_m: Option<f64>) -> Result<(usize, Option<Meters>), FieldError> {
+    let k = if k == 0 { NEIGHBOURS_DEFAULT } else { k };
     if NEIGHBOURS_MAX < k {
         return Err(FieldError::invalid("k", format_args!("must be at most {NEIGHBOURS_MAX}")));
     }
-    let radius = near.radius_m.map(|radius_m| {
+    let radius = radius_m.map(|radius_m| {
         Meters::new(radius_m)
             .filter(|radius| 0.0 < radius.get() && radius.get() <= NEIGHBOUR_RADIUS_M_MAX)
             .ok_or_else(|| FieldError::invalid("radius_m", "must be in (0, 30,000,000] meters"))
     });
-    Ok(NearSpec { place, k: k as usize, radius: radius.transpose()? })
+    Ok((k as usize, radius.transpose()?))
 }
 
 /// A duration as the wire carries it; the longest that fits if it is longer.

@@ -1,10 +1,11 @@
 //! Spaces and regions.
 
 use anchorhold_geometry::{Ecef, GeoPoint, Meters};
-use anchorhold_model::{LocalPosition, Pose, Space};
+use anchorhold_model::{Anchor, LocalPosition, Pose, Space};
 use serde::{Deserialize, Serialize};
 
 use super::anchor::{geo_point, local_position, space_number};
+use super::horizontal::{HorizontalSpec, horizontal_from_wire};
 use super::query::Place;
 use crate::field::Within;
 use crate::limits::REGION_RADIUS_M_MAX;
@@ -43,24 +44,31 @@ pub enum RegionSpec {
         /// The corner with the largest coordinates.
         max: LocalPosition,
     },
+    /// Everything within a horizontal distance of a place.
+    Cylinder {
+        /// The center, at height 0.
+        center: Place,
+        /// The radius and the heights.
+        extent: HorizontalSpec,
+    },
 }
 
 impl RegionSpec {
     /// The space that the region is a part of.
     pub fn space(&self) -> Space {
         match self {
-            Self::Sphere { center, .. } => center.space(),
+            Self::Sphere { center, .. } | Self::Cylinder { center, .. } => center.space(),
             Self::GeoRectangle { .. } => Space::Earth,
             Self::LocalBox { space, .. } => Space::Local(*space),
         }
     }
 
-    /// A sphere around the region, its radius in meters; `None` for rectangles, which have no end
-    /// above and below.
+    /// A sphere around the region, its radius in meters; `None` for rectangles and cylinders, which
+    /// have no end above and below.
     pub fn bounding_sphere(&self) -> Option<(Ecef, f64)> {
         match self {
             Self::Sphere { center, radius } => Some((center.position(), radius.get())),
-            Self::GeoRectangle { .. } => None,
+            Self::GeoRectangle { .. } | Self::Cylinder { .. } => None,
             Self::LocalBox { min, max, .. } => {
                 let (min, max) = (min.xyz_m(), max.xyz_m());
                 let center: [f64; 3] =
@@ -68,6 +76,21 @@ impl RegionSpec {
                 let center = Ecef::new(center);
                 Some((center, center.distance_m(Ecef::new(max))))
             }
+        }
+    }
+
+    /// Whether an anchor lies in the region, widened by the anchor's accuracy if that was asked for.
+    pub fn holds(&self, anchor: &Anchor) -> bool {
+        let Self::Cylinder { center, extent } = self else { return self.contains(&anchor.pose) };
+        center.space() == anchor.pose.space() && extent.accepts(center.position(), anchor)
+    }
+
+    /// The distance of a pose from the center in meters; `None` if the region has no center.
+    pub fn distance_m(&self, pose: &Pose) -> Option<f64> {
+        match self {
+            Self::Sphere { center, .. } => Some(pose.position().distance_m(center.position())),
+            Self::Cylinder { center, .. } => Some(pose.projection().distance_m(center.position())),
+            Self::GeoRectangle { .. } | Self::LocalBox { .. } => None,
         }
     }
 
@@ -79,6 +102,9 @@ impl RegionSpec {
         match (self, pose) {
             (Self::Sphere { center, radius }, _) => {
                 center.position().distance_m(pose.position()) <= radius.get()
+            }
+            (Self::Cylinder { center, extent }, _) => {
+                extent.accepts_pose(center.position(), pose, 0.0)
             }
             (
                 Self::GeoRectangle {
@@ -135,14 +161,19 @@ pub fn region_from_wire(region: v1::Region) -> Result<RegionSpec, FieldError> {
 }
 
 fn sphere_from_wire(sphere: v1::Sphere) -> Result<RegionSpec, FieldError> {
+    let radius = Meters::new(sphere.radius_m)
+        .filter(|radius| 0.0 < radius.get() && radius.get() <= REGION_RADIUS_M_MAX)
+        .ok_or_else(|| FieldError::invalid("radius_m", "must be in (0, 1,000,000] meters"))?;
     let center = match sphere.center {
         None => return Err(FieldError::missing("center")),
         Some(v1::sphere::Center::Geo(point)) => Place::of_geo(point).within("geo")?,
         Some(v1::sphere::Center::Local(point)) => Place::of_local(point).within("local")?,
+        Some(v1::sphere::Center::Horizontal(point)) => {
+            let checked = horizontal_from_wire(point, Some(radius.get()));
+            let (center, extent) = checked.within("horizontal")?;
+            return Ok(RegionSpec::Cylinder { center, extent });
+        }
     };
-    let radius = Meters::new(sphere.radius_m)
-        .filter(|radius| 0.0 < radius.get() && radius.get() <= REGION_RADIUS_M_MAX)
-        .ok_or_else(|| FieldError::invalid("radius_m", "must be in (0, 1,000,000] meters"))?;
     Ok(RegionSpec::Sphere { center, radius })
 }
 

@@ -6,16 +6,17 @@ use anchorhold_model::{
     AccountNumber, Anchor, AnchorId, Key, OperationId, Outcome, Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
-    AnchorDraft, anchor_id_from_wire, anchor_ids_from_wire, anchor_to_wire,
+    AnchorDraft, ReadSpec, anchor_id_from_wire, anchor_ids_from_wire, anchor_to_wire,
     anchor_update_from_wire, check_batch, drafts_from_wire, list_from_wire, read_from_wire,
     request_id_from_wire,
 };
+use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::v1::anchor_service_server::AnchorService;
 use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
 use tonic::{Request, Response, Status};
 
 use super::reply::{serving, session_token, session_token_of_read};
-use super::{Call, Door, feature_map, refused};
+use super::{Call, Door, feature_map, refused, response_limit};
 use crate::auth::{Audience, own};
 use crate::coordinator::{Contributions, PageQuery, RoutedWrite};
 
@@ -143,22 +144,20 @@ async fn batch_create(
     let (results, contributions) = create_all(&call, account, request_id, items).await;
     let results = results.into_iter().map(|result| {
         let item = match result {
-            Ok(anchor) if request.ids_only => Item::Anchor(v1::Anchor {
-                id: anchor.id,
-                etag: anchor.etag,
-                revision: anchor.revision,
-                ..v1::Anchor::default()
-            }),
+            Ok(anchor) if request.ids_only => Item::Anchor(response_limit::id_only(anchor)),
             Ok(anchor) => Item::Anchor(anchor),
             Err(failure) => Item::Error(failure.into()),
         };
         v1::BatchCreateAnchorsResult { result: Some(item) }
     });
-    Ok(v1::BatchCreateAnchorsResponse {
+    let mut response = v1::BatchCreateAnchorsResponse {
         results: results.collect(),
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token(&contributions),
-    })
+        ids_only_from: None,
+    };
+    response_limit::fit_created(&mut response, call.response_bytes_max);
+    Ok(response)
 }
 
 /// An anchor that is to be created.
@@ -233,16 +232,16 @@ async fn create_all(
     (results, all)
 }
 
-/// The anchor that a create left. One that is gone again is told by its id and version alone.
+/// The anchor that a create left. One that is gone again is an error, which no client takes for an anchor.
 fn created(id: Key, outcome: Result<Outcome, Failure>) -> Result<v1::Anchor, Failure> {
     match outcome? {
         Outcome::Written { anchor: Some(anchor), .. } => Ok(anchor_to_wire(&anchor)),
-        Outcome::Written { version, anchor: None, .. } => Ok(v1::Anchor {
-            id: anchorhold_proto::text::uuid_text(id.0),
-            etag: etag::of_version(version),
-            revision: version.revision,
-            ..v1::Anchor::default()
-        }),
+        Outcome::Written { anchor: None, .. } => {
+            let message =
+                "an earlier try created the anchor, and it was deleted or has expired since";
+            let id = anchorhold_proto::text::uuid_text(id.0);
+            Err(Failure::new(Reason::AnchorDeleted, message).with(METADATA_ANCHOR_ID, id))
+        }
         Outcome::Rejected(rejection) => Err(refused(&rejection)),
         Outcome::Deleted { .. }
         | Outcome::Ticked
@@ -262,14 +261,24 @@ pub(super) async fn get(
     let id = anchor_id_from_wire(&request.id).map_err(|error| error.within("id"))?;
     let id = own(account, id)?;
     let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
-    let (mut results, contributions) = call.core.get_all(&[id], &read, &call.deadline).await;
-    let missing = || not_found().having_seen(&session_token(&contributions));
-    let anchor = results.pop().ok_or_else(lost)??.ok_or_else(missing)?;
+    let (anchor, contributions) = read_one(&call, id, &read).await?;
     Ok(v1::GetAnchorResponse {
         anchor: Some(anchor_to_wire(&anchor)),
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token_of_read(&read.session, &contributions),
     })
+}
+
+/// Reads an anchor that must be there.
+pub(super) async fn read_one(
+    call: &Call,
+    id: AnchorId,
+    read: &ReadSpec,
+) -> Result<(Arc<Anchor>, Contributions), Failure> {
+    let (mut results, contributions) = call.core.get_all(&[id], read, &call.deadline).await;
+    let missing = || not_found().having_seen(&session_token(&contributions));
+    let anchor = results.pop().ok_or_else(lost)??.ok_or_else(missing)?;
+    Ok((anchor, contributions))
 }
 
 async fn batch_get(
@@ -293,11 +302,13 @@ async fn batch_get(
         };
         v1::BatchGetAnchorsResult { id: id.to_string(), result: Some(item) }
     });
-    Ok(v1::BatchGetAnchorsResponse {
+    let mut response = v1::BatchGetAnchorsResponse {
         results: items.collect(),
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token_of_read(&read.session, &contributions),
-    })
+    };
+    response_limit::fit_got(&mut response, call.response_bytes_max);
+    Ok(response)
 }
 
 pub(super) async fn update(
@@ -307,7 +318,19 @@ pub(super) async fn update(
     let account = call.account()?;
     let update = anchor_update_from_wire(request)?;
     let id = own(account, update.id)?;
-    let write = Write::Update { id, patch: Box::new(update.patch), if_version: update.if_version };
+    if let Some(creator) = update.creator {
+        // It never changes, so the check need not be atomic with the write. If the anchor is gone,
+        // the write says so, or repeats its first outcome.
+        let (mut found, _) = call.core.get_all(&[id], &read_from_wire(None)?, &call.deadline).await;
+        if found.pop().ok_or_else(lost)??.is_some_and(|stored| stored.creator != creator) {
+            return Err(FieldError::invalid("anchor.creator", "cannot be changed").into());
+        }
+    }
+    let (patch, if_version) = (Box::new(update.patch), update.if_version);
+    let write = match update.edits {
+        edits if edits.is_empty() => Write::Update { id, patch, if_version },
+        edits => Write::Edit { id, patch, edits, if_version },
+    };
     let (anchor, contributions) = change_one(&call, id, update.request_id, write).await?;
     Ok(v1::UpdateAnchorResponse {
         anchor,
@@ -407,14 +430,17 @@ async fn list(
         }
         (_, Some((_, failure))) => return Err(failure),
     };
-    let token = next.map(|next| PageToken { after: next.0 }.encode(spec.query));
-    let anchors: Vec<Arc<Anchor>> = page.anchors;
-    Ok(v1::ListAnchorsResponse {
-        anchors: anchors.iter().map(|anchor| anchor_to_wire(anchor)).collect(),
-        next_page_token: token.unwrap_or_default(),
+    let mut response = v1::ListAnchorsResponse {
+        anchors: page.anchors.iter().map(|anchor| anchor_to_wire(anchor)).collect(),
+        next_page_token: String::new(),
         serving: Some(serving(&call.core, &page.contributions)),
         session_token: session_token_of_read(&query.read.session, &page.contributions),
-    })
+    };
+    let kept = response_limit::fit_page(&mut response, call.response_bytes_max);
+    let next = if kept < page.anchors.len() { Some(page.anchors[kept - 1].id.key()) } else { next };
+    let token = next.map(|next| PageToken { after: next.0 }.encode(spec.query));
+    response.next_page_token = token.unwrap_or_default();
+    Ok(response)
 }
 
 pub(super) fn not_found() -> Failure {

@@ -5,21 +5,25 @@
 //! bytes of it and hundreds of memory: a stranger's request of a few megabytes would take gigabytes, and so
 //! would an account's to a method for operators, whose requests may hold more.
 
+use std::collections::BTreeSet;
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_proto::{Failure, Reason};
 use axum::http::{Request, Response};
-use tokio::sync::Semaphore;
+use futures::StreamExt as _;
+use http_body_util::{BodyStream, StreamBody};
+use prost::Message as _;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tower::layer::layer_fn;
 use tower::{Layer, Service};
 
-use crate::api::Door;
+use crate::api::{Door, count_failure};
 use crate::auth::Audience;
 use crate::core::response_budget::until_sent;
 
@@ -48,14 +52,38 @@ pub(crate) struct Gate<Inner> {
     door: Door,
     /// Places for calls of reflection.
     reflections: Arc<Semaphore>,
+    stopping: watch::Receiver<bool>,
     inner: Inner,
 }
 
 pub(crate) fn layer<Inner>(
     door: Door,
+    stopping: watch::Receiver<bool>,
 ) -> impl Layer<Inner, Service = Gate<Inner>> + Clone + use<Inner> {
     let reflections = Arc::new(Semaphore::new(REFLECTIONS_MAX));
-    layer_fn(move |inner| Gate { door: door.clone(), reflections: Arc::clone(&reflections), inner })
+    layer_fn(move |inner| Gate {
+        door: door.clone(),
+        reflections: Arc::clone(&reflections),
+        stopping: stopping.clone(),
+        inner,
+    })
+}
+
+/// The method of a path as a metric's label. Strangers must not be able to make new labels.
+fn method_label(path: &str) -> &'static str {
+    static METHODS: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
+        let set = prost_types::FileDescriptorSet::decode(anchorhold_proto::FILE_DESCRIPTOR_SET);
+        let services = set.unwrap_or_default().file.into_iter().flat_map(|file| file.service);
+        services.flat_map(|service| service.method).filter_map(|method| method.name).collect()
+    });
+    let known = path.rsplit('/').next().and_then(|method| METHODS.get(method));
+    known.map_or("unknown", String::as_str)
+}
+
+/// The same stream of requests, which ends when the node stops: an idle one would hold up the shutdown.
+fn until_stopped(requests: Body, mut stopping: watch::Receiver<bool>) -> Body {
+    let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
+    Body::new(StreamBody::new(BodyStream::new(requests).take_until(stopped)))
 }
 
 /// Whose requests to a method are read at all.
@@ -82,8 +110,11 @@ where
         let next = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, next);
         let (door, reflections) = (self.door.clone(), Arc::clone(&self.reflections));
+        let is_reflection = request.uri().path().starts_with(REFLECTION);
+        let stopping = is_reflection.then(|| self.stopping.clone());
         Box::pin(async move {
-            if request.uri().path().starts_with(REFLECTION) {
+            if let Some(stopping) = stopping {
+                let request = request.map(|body| until_stopped(body, stopping));
                 let Ok(place) = reflections.try_acquire_owned() else {
                     let message = "the node describes its services to as many as it may at once";
                     return Ok(Status::from(Failure::new(Reason::Overloaded, message)).into_http());
@@ -112,7 +143,9 @@ where
                     let answer = inner.call(Request::from_parts(parts, body)).await?;
                     Ok(answer.map(|body| door.core().unsent.count(account, body)))
                 }
-                Err(failure) => Ok(Status::from(failure).into_http()),
+                Err(failure) => {
+                    Ok(count_failure(method_label(parts.uri.path()), failure).into_http())
+                }
             }
         })
     }

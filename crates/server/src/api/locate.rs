@@ -3,18 +3,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anchorhold_geometry::Ecef;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardId, cover};
 use anchorhold_proto::convert::{
-    Criterion, LocateSpec, Place, RegionSpec, anchor_into_wire, locate_from_wire, range_to_wire,
+    Criterion, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, anchor_into_wire,
+    locate_from_wire, range_to_wire,
 };
 use anchorhold_proto::limits::COMPLETENESS_CELLS_MAX;
 use anchorhold_proto::v1::locate_service_server::LocateService;
 use anchorhold_proto::{Failure, Reason, SessionToken, v1};
 use tonic::{Request, Response, Status};
 
+use super::anchor::read_one;
 use super::reply::{serving, session_token_of_read};
-use super::{Call, Door};
+use super::{Call, Door, response_limit};
 use crate::auth::{Audience, own};
 use crate::coordinator::{Contributions, Near, PageQuery, Unanswered};
 
@@ -62,25 +63,8 @@ pub(super) async fn locate(
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());
     let located = match spec.criterion.clone() {
         Criterion::Ids(ids) => by_ids(&call, account, ids, &spec).await?,
-        Criterion::Near(near) => {
-            let near = Near {
-                account,
-                place: near.place,
-                k: near.k,
-                radius: near.radius,
-                filter: spec.filter,
-                read: spec.read,
-            };
-            let found = call.core.find_near(&near, &call.deadline).await;
-            let ranges = found.ranges(&near);
-            Located {
-                ranges,
-                anchors: found.anchors.into_iter().map(|(m, anchor)| (Some(m), anchor)).collect(),
-                contributions: found.contributions,
-                unanswered: found.unanswered,
-                ..Located::default()
-            }
-        }
+        Criterion::Near(near) => by_distance(&call, account, near, None, spec).await,
+        Criterion::NearAnchor(near) => by_anchor(&call, account, near, spec).await?,
         Criterion::Region(region) => by_region(&call, account, region, spec).await,
     };
     // No retry with this token would be complete: the client must hear that it is to drop it.
@@ -96,7 +80,48 @@ pub(super) async fn locate(
         }
     }
     call.core.check_unread(Some(account))?;
-    Ok(reply(&call, account, &demanded, located))
+    let mut response = reply(&call, account, &demanded, located);
+    response_limit::fit_located(&mut response, call.response_bytes_max);
+    Ok(response)
+}
+
+/// The nearest anchors, without the one that `except` names.
+async fn by_distance(
+    call: &Call,
+    account: AccountNumber,
+    near: NearSpec,
+    except: Option<AnchorId>,
+    spec: LocateSpec,
+) -> Located {
+    let NearSpec { place, k, radius, horizontal } = near;
+    // One more than asked for tells whether the radius holds more.
+    let asked = k + usize::from(radius.is_some()) + usize::from(except.is_some());
+    let (filter, read) = (spec.filter, spec.read);
+    let near = Near { account, place, k: asked, radius, filter, read, horizontal };
+    let found = call.core.find_near(&near, &call.deadline).await;
+    let ranges = found.ranges(&near);
+    let others = found.anchors.into_iter().filter(|(_, anchor)| Some(anchor.id) != except);
+    let mut anchors: Vec<_> = others.map(|(meters, anchor)| (Some(meters), anchor)).collect();
+    let truncated = radius.is_some() && k < anchors.len();
+    anchors.truncate(k);
+    let (contributions, unanswered) = (found.contributions, found.unanswered);
+    Located { anchors, contributions, unanswered, truncated, ids_not_found: Vec::new(), ranges }
+}
+
+async fn by_anchor(
+    call: &Call,
+    account: AccountNumber,
+    near: NearAnchorSpec,
+    spec: LocateSpec,
+) -> Result<Located, Failure> {
+    let id = own(account, near.id)?;
+    let (anchor, read_from) = read_one(call, id, &spec.read).await?;
+    let mut located = by_distance(call, account, near.around(&anchor), Some(id), spec).await;
+    // Having read the anchor does not make a search that no shard answered a partial one.
+    if located.contributions.iter().next().is_some() {
+        read_from.iter().for_each(|served| located.contributions.note(*served));
+    }
+    Ok(located)
 }
 
 async fn by_ids(
@@ -139,10 +164,6 @@ async fn by_region(
     region: RegionSpec,
     spec: LocateSpec,
 ) -> Located {
-    let center: Option<Ecef> = match &region {
-        RegionSpec::Sphere { center, .. } => Some(Place::position(center)),
-        RegionSpec::GeoRectangle { .. } | RegionSpec::LocalBox { .. } => None,
-    };
     let query = PageQuery {
         account,
         space: Some(region.space()),
@@ -156,12 +177,9 @@ async fn by_region(
     };
     let ranges = query.ranges();
     let mut page = call.core.page(&query, &call.deadline).await;
-    let truncated = spec.limit < page.anchors.len() || page.next.is_some();
+    let truncated = spec.limit < page.anchors.len();
     page.anchors.truncate(spec.limit);
-    let measured = page.anchors.into_iter().map(|anchor| {
-        let distance_m = center.map(|center| anchor.pose.position().distance_m(center));
-        (distance_m, anchor)
-    });
+    let measured = page.anchors.into_iter().map(|anchor| (region.distance_m(&anchor.pose), anchor));
     let unanswered = page.passed_over.into_iter().chain(page.failure);
     let unanswered = unanswered.map(|(range, failure)| {
         let table = call.core.routes.table();
@@ -224,6 +242,7 @@ fn reply(
         completeness: Some(completeness),
         truncated: located.truncated,
         ids_not_found: located.ids_not_found.iter().map(AnchorId::to_string).collect(),
+        ids_omitted: Vec::new(),
         serving: Some(serving(&call.core, &located.contributions)),
         session_token: session_token_of_read(demanded, &located.contributions),
     }

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Call, Door, anchor, caller_of, locate};
+use super::{Call, CallOptions, Door, anchor, caller_of, count_failure, locate, response_limit};
 use crate::auth::{Audience, Caller};
 use crate::core::response_budget::Share;
 
@@ -153,8 +153,10 @@ impl Line {
         Answer: Message,
         Work: Future<Output = Result<Answer, Failure>>,
     {
-        let caller = self.door.let_in(&self.metadata, Audience::Accounts).await?;
-        self.door.check_residency(&caller)?;
+        let refuse = |failure| count_failure(method, failure);
+        let caller = self.door.let_in(&self.metadata, Audience::Accounts).await.map_err(refuse)?;
+        self.door.check_residency(&caller).map_err(refuse)?;
+        let response_bytes_max = response_limit::from_metadata(&self.metadata).map_err(refuse)?;
         let bytes_max = MULTIPLEXED_REQUEST_BYTES_MAX.min(self.door.core.limits.message_bytes_max);
         if bytes_max < call.request.len() {
             let problem = format!("has more than {bytes_max} bytes");
@@ -164,8 +166,9 @@ impl Line {
             FieldError::invalid("request", format!("is no request message of {method}"))
         })?;
         let timeout = (call.timeout_ms != 0).then(|| Duration::from_millis(call.timeout_ms.into()));
+        let options = CallOptions { timeout, elapsed: Duration::ZERO, response_bytes_max };
         let work = |call| work(call, question);
-        let answer = self.door.answer(method, Audience::Accounts, caller, timeout, work).await?;
+        let answer = self.door.answer(method, Audience::Accounts, caller, options, work).await?;
         Ok(answer.encode_to_vec().into())
     }
 }

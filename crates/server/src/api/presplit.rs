@@ -123,7 +123,8 @@ async fn reopen(
         for (shard, voters) in closed {
             let deadline = call.core.deadline(REOPEN_TRY_TIMEOUT.min(end.remaining()));
             let core = Arc::clone(&call.core);
-            let call = Call { core, caller: call.caller.clone(), deadline };
+            let call =
+                Call { core, caller: call.caller.clone(), deadline, response_bytes_max: None };
             if let Err(failure) = reopen_one(&call, account, shard, voters).await
                 && !is_settled(failure.reason)
             {

@@ -70,6 +70,9 @@ pub(super) fn ranges_of_region(account: AccountNumber, region: &RegionSpec) -> V
         RegionSpec::Sphere { center, radius } => {
             cover::cover_near(account, &super::nearest::pose(center), radius.get())
         }
+        RegionSpec::Cylinder { center, extent } => {
+            cover::cover_near(account, &super::nearest::pose(center), extent.reach_m())
+        }
         RegionSpec::GeoRectangle { south_west, north_east, is_full_circle, .. } => {
             let (west_deg, east_deg) = if *is_full_circle {
                 (-180.0, 180.0)
@@ -111,7 +114,9 @@ impl Core {
                 return page;
             }
             let bytes: usize = page.anchors.iter().map(|anchor| size(anchor)).sum();
-            if query.limit <= page.anchors.len() || LIST_BYTES_MAX <= bytes {
+            // Only a listing by page can go on later.
+            let is_large = !query.passes_over && LIST_BYTES_MAX <= bytes;
+            if query.limit <= page.anchors.len() || is_large {
                 page.next = page.anchors.last().map(|anchor| anchor.id.key());
                 return page;
             }

@@ -15,7 +15,7 @@ use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::cover;
 use anchorhold_model::{AccountNumber, Anchor, Key, KeyRange, Pose, ShardDescriptor, ShardId};
 use anchorhold_proto::Failure;
-use anchorhold_proto::convert::{FilterSpec, Place, ReadSpec};
+use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, Place, ReadSpec};
 use futures::StreamExt;
 use futures::stream;
 use metrics::histogram;
@@ -43,6 +43,8 @@ pub struct Near {
     pub filter: FilterSpec,
     /// How to read.
     pub read: ReadSpec,
+    /// Set if distances are horizontal; the place is then at height 0, where the bounds of shards hold too.
+    pub horizontal: Option<HorizontalSpec>,
 }
 
 /// The nearest anchors that were found.
@@ -292,6 +294,7 @@ impl Core {
             distance_m_max,
             filter: near.filter.clone(),
             read,
+            horizontal: near.horizontal,
         });
         match self.ask(shard, request, deadline).await {
             Ok(ShardReply::Found { anchors, served }) => Ok((anchors, served)),

@@ -8,21 +8,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use anchorhold_geometry::Ecef;
-use anchorhold_localization::{
-    ForestConfig, MergeJob, MergedTree, Neighbor, PositionError, PositionIndex, PositionSnapshot,
-};
+use anchorhold_localization::{ForestConfig, MergeJob, MergedTree, Neighbor, PositionError};
 use anchorhold_model::apply::OPERATION_KEEP_MS;
 use anchorhold_model::{
-    Anchor, AnchorId, Changes, Key, KeyRange, OperationId, RequestId, Timestamp,
+    Anchor, AnchorId, Changes, Key, KeyRange, OperationId, RequestId, Space, Timestamp,
 };
+use anchorhold_proto::convert::HorizontalSpec;
 use anchorhold_storage::StateError;
 
+use super::forest::{Forest, Point, Snapshot};
 use super::{Frame, Source};
 
 /// Positions, expiries and dedup entries of one shard.
 pub struct Contents {
     config: ForestConfig,
-    forests: BTreeMap<Frame, PositionIndex<AnchorId>>,
+    forests: BTreeMap<Frame, Forest>,
     expiries: Expiries,
     operations: VecDeque<KeptOperation>,
     /// Dedup entries erased while the records are scanned: the scan may have met them before.
@@ -41,11 +41,11 @@ pub type Inheritance = Arc<BTreeMap<Frame, Vec<Inherited>>>;
 #[derive(Clone)]
 pub struct Inherited {
     range: KeyRange,
-    snapshot: PositionSnapshot<AnchorId>,
+    snapshot: Snapshot,
 }
 
 impl Inherited {
-    fn whole(snapshot: PositionSnapshot<AnchorId>) -> Self {
+    fn whole(snapshot: Snapshot) -> Self {
         Self { range: KeyRange::FULL, snapshot }
     }
 
@@ -57,9 +57,10 @@ impl Inherited {
 
 /// What can be found in one frame at one moment.
 pub struct View {
+    space: Space,
     snapshots: Vec<Inherited>,
     /// Anchors that the snapshots are wrong about, and where they are now.
-    changed: BTreeMap<AnchorId, Option<Ecef>>,
+    changed: BTreeMap<AnchorId, Option<Point>>,
 }
 
 impl View {
@@ -74,18 +75,45 @@ impl View {
         distance_m_max: f64,
         filter: &mut dyn FnMut(AnchorId) -> bool,
     ) -> Result<Vec<Neighbor<AnchorId>>, PositionError> {
+        self.search(position, None, k, distance_m_max, filter)
+    }
+
+    /// As [`Self::nearest`]; with `horizontal`, by the distance of projections from `center`, which is one.
+    /// Anchors that are well outside its band of heights do not reach the filter.
+    ///
+    /// # Errors
+    /// [`PositionError`] if the position or the distance is none.
+    pub fn search(
+        &self,
+        center: Ecef,
+        horizontal: Option<&HorizontalSpec>,
+        k: usize,
+        distance_m_max: f64,
+        filter: &mut dyn FnMut(AnchorId) -> bool,
+    ) -> Result<Vec<Neighbor<AnchorId>>, PositionError> {
+        let band = horizontal.filter(|horizontal| horizontal.has_band());
         let mut found = Vec::new();
         for Inherited { range, snapshot } in &self.snapshots {
-            let mut unchanged = |id: AnchorId| {
-                range.contains_id(id) && !self.changed.contains_key(&id) && filter(id)
+            let Snapshot { positions, projections } = snapshot;
+            let mut passes = |id: AnchorId| {
+                let is_in = |band: &HorizontalSpec| {
+                    positions.position(id).is_some_and(|at| band.may_be_in_band(self.space, at))
+                };
+                let is_current = range.contains_id(id) && !self.changed.contains_key(&id);
+                is_current && band.is_none_or(is_in) && filter(id)
             };
-            found.extend(snapshot.nearest(position, k, Some(distance_m_max), &mut unchanged)?);
+            let searched = if horizontal.is_some() { projections } else { positions };
+            found.extend(searched.nearest(center, k, Some(distance_m_max), &mut passes)?);
         }
         if self.changed.is_empty() && self.snapshots.len() <= 1 {
             return Ok(found);
         }
-        let moved = self.changed.iter().filter_map(|(id, at)| Some((*id, (*at)?)));
-        let moved = moved.map(|(item, at)| Neighbor { item, distance_m: at.distance_m(position) });
+        let moved = self.changed.iter().filter_map(|(id, point)| {
+            let point = (*point)?;
+            let at = if horizontal.is_some() { point.projection } else { point.position };
+            let is_in = band.is_none_or(|band| band.may_be_in_band(self.space, point.position));
+            is_in.then(|| Neighbor { item: *id, distance_m: at.distance_m(center) })
+        });
         let moved = moved.filter(|moved| moved.distance_m <= distance_m_max);
         found.extend(moved.filter(|moved| filter(moved.item)));
         found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m).then(a.item.cmp(&b.item)));
@@ -124,14 +152,14 @@ pub struct SweepRules {
 
 /// What a scan of the records found.
 pub struct Loaded {
-    forests: BTreeMap<Frame, PositionIndex<AnchorId>>,
+    forests: BTreeMap<Frame, Forest>,
     expiries: Expiries,
     operations: Vec<KeptOperation>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Place {
-    position: Ecef,
+    point: Point,
     expire_time: Option<Timestamp>,
 }
 
@@ -190,24 +218,24 @@ impl Contents {
         if pending.is_empty() {
             return Arc::clone(&self.inherited);
         }
-        let mut points: BTreeMap<Frame, BTreeMap<AnchorId, Ecef>> = BTreeMap::new();
+        let mut points: BTreeMap<Frame, BTreeMap<AnchorId, Point>> = BTreeMap::new();
         for (frame, snapshots) in self.inherited.iter() {
             let own = snapshots
                 .iter()
-                .flat_map(|one| one.snapshot.iter().filter(|(id, _)| one.range.contains_id(*id)));
+                .flat_map(|one| one.snapshot.points().filter(|(id, _)| one.range.contains_id(*id)));
             points.entry(*frame).or_default().extend(own);
         }
         for (id, place) in pending {
             let Some(frame) = Frame::of(*id) else { continue };
             let points = points.entry(frame).or_default();
             match place {
-                Some(place) => points.insert(*id, place.position),
+                Some(place) => points.insert(*id, place.point),
                 None => points.remove(id),
             };
         }
-        let forest = |(frame, points): (Frame, BTreeMap<AnchorId, Ecef>)| {
+        let forest = |(frame, points): (Frame, BTreeMap<AnchorId, Point>)| {
             // Positions are checked before they are stored.
-            let forest = PositionIndex::from_points(self.config, points.into_iter().collect());
+            let forest = Forest::from_points(self.config, points.into_iter().collect());
             forest.ok().map(|forest| (frame, vec![Inherited::whole(forest.snapshot())]))
         };
         Arc::new(points.into_iter().filter_map(forest).collect())
@@ -261,19 +289,19 @@ impl Contents {
     /// What can be found in a frame now.
     pub fn view(&self, frame: Frame) -> View {
         let Some(pending) = &self.pending else {
-            let snapshot = self.forests.get(&frame).map(PositionIndex::snapshot);
+            let snapshot = self.forests.get(&frame).map(Forest::snapshot);
             let snapshots = snapshot.into_iter().map(Inherited::whole).collect();
-            return View { snapshots, changed: BTreeMap::new() };
+            return View { space: frame.space, snapshots, changed: BTreeMap::new() };
         };
         let changed = pending.iter().filter(|(id, _)| Frame::of(**id) == Some(frame));
-        let changed = changed.map(|(id, place)| (*id, place.map(|place| place.position)));
+        let changed = changed.map(|(id, place)| (*id, place.map(|place| place.point)));
         let snapshots = self.inherited.get(&frame).cloned().unwrap_or_default();
-        View { snapshots, changed: changed.collect() }
+        View { space: frame.space, snapshots, changed: changed.collect() }
     }
 
     /// Points in all forests.
     pub fn points(&self) -> usize {
-        self.forests.values().map(PositionIndex::len).sum()
+        self.forests.values().map(Forest::len).sum()
     }
 
     /// What may be erased at a shard time, the longest due first.
@@ -356,8 +384,8 @@ impl Contents {
         match place {
             Some(place) if visible => {
                 let forests = self.forests.entry(frame);
-                let forest = forests.or_insert_with(|| PositionIndex::new(self.config));
-                if let Err(error) = forest.upsert(id, place.position) {
+                let forest = forests.or_insert_with(|| Forest::new(self.config));
+                if let Err(error) = forest.upsert(id, place.point) {
                     // Positions are checked before they are stored: only a bug gets here.
                     tracing::error!(%error, "a stored position cannot be indexed");
                 }
@@ -399,13 +427,13 @@ impl Loaded {
     /// # Errors
     /// If they cannot be read.
     pub fn scan(source: &dyn Source, config: ForestConfig) -> Result<Self, StateError> {
-        let mut points: BTreeMap<Frame, Vec<(AnchorId, Ecef)>> = BTreeMap::new();
+        let mut points: BTreeMap<Frame, Vec<(AnchorId, Point)>> = BTreeMap::new();
         let mut expiries = Expiries::default();
         let mut operations = Vec::new();
         source.scan(
             &mut |anchor| {
                 if let Some(frame) = Frame::of(anchor.id) {
-                    points.entry(frame).or_default().push((anchor.id, anchor.pose.position()));
+                    points.entry(frame).or_default().push((anchor.id, Point::of(&anchor.pose)));
                     expiries.set(anchor.id, anchor.expire_time);
                 }
             },
@@ -413,7 +441,7 @@ impl Loaded {
         )?;
         let mut forests = BTreeMap::new();
         for (frame, points) in points {
-            let forest = PositionIndex::from_points(config, points)
+            let forest = Forest::from_points(config, points)
                 .map_err(|error| StateError::Damaged { reason: error.to_string() })?;
             forests.insert(frame, forest);
         }
@@ -423,7 +451,7 @@ impl Loaded {
 
 impl Place {
     fn of(anchor: &Anchor) -> Self {
-        Self { position: anchor.pose.position(), expire_time: anchor.expire_time }
+        Self { point: Point::of(&anchor.pose), expire_time: anchor.expire_time }
     }
 }
 

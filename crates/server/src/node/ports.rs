@@ -16,18 +16,19 @@ use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::server::NamedService;
 use tonic::transport::Server;
-use tonic_health::ServingStatus;
-use tonic_health::server::{HealthReporter, health_reporter};
+use tonic_health::pb::health_server::HealthServer;
 use tonic_web::GrpcWebLayer;
 use tower::util::option_layer;
 
 use super::cors;
-use crate::api::auth_layer;
+use super::health::Health;
 use crate::api::{
     Accounts, Anchors, Cluster, Debugging, Door, Locates, Multiplexing, Placement, Regions, Routing,
 };
+use crate::api::{auth_layer, status_layer};
 use crate::config::NodeConfig;
 use crate::core::Core;
 use crate::node::listen::Listening;
@@ -42,8 +43,6 @@ const PEER_WINDOW_BYTES: u32 = 4 << 20;
 const PEER_STREAMS_MAX: u32 = 65_536;
 /// Bytes of a message to what is open to strangers, at most: the name of a service or a file.
 const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
-/// Time between two looks at whether the node is ready.
-const READINESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the client port serves beside health and reflection.
 const SERVICES: [&str; 9] = [
@@ -96,15 +95,19 @@ async fn serve_clients(
     config: NodeConfig,
     stopping: watch::Receiver<bool>,
 ) {
-    let (reporter, health) = health_reporter();
-    let watching = tokio::spawn(watch_readiness(Arc::clone(&core), reporter, stopping.clone()));
+    let (health, poll) = Health::new(Arc::clone(&core), &SERVICES, stopping.clone());
+    let watching = tokio::spawn(poll);
+    let health = HealthServer::new(health).accept_compressed(Gzip);
+    let clock = Arc::clone(&core.clock);
     let door = Door::new(core);
     let bytes_max = config.limits.message_bytes_max;
     // Who takes small requests only has answers as large as anybody's.
     let answer_bytes_max = bytes_max.max(MESSAGE_BYTES_MAX);
     macro_rules! sized {
         ($server:ident, $service:expr) => {
+            // Responses are not compressed: most libraries offer gzip whether or not it pays.
             $server::new($service)
+                .accept_compressed(Gzip)
                 .max_decoding_message_size(bytes_max)
                 .max_encoding_message_size(answer_bytes_max)
         };
@@ -112,6 +115,7 @@ async fn serve_clients(
     // A call that is somewhat too large is refused by itself, and the stream goes on.
     let multiplexing =
         MultiplexServiceServer::new(Multiplexing::new(door.clone(), stopping.clone()))
+            .accept_compressed(Gzip)
             .max_decoding_message_size(2 * MULTIPLEXED_REQUEST_BYTES_MAX);
     let streams_max = u32::try_from(config.limits.connection_requests_max).unwrap_or(u32::MAX);
     // Named one by one: the descriptors hold the peer service too, which is not served here.
@@ -119,13 +123,14 @@ async fn serve_clients(
         let described = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(anchorhold_proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
             .with_service_name("grpc.health.v1.Health");
         SERVICES.into_iter().fold(described, |described, name| described.with_service_name(name))
     };
     let (v1, v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => (
-            Some(v1.max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX)),
-            Some(v1alpha.max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX)),
+            Some(v1.accept_compressed(Gzip).max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX)),
+            Some(v1alpha.accept_compressed(Gzip).max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX)),
         ),
         (Err(error), _) | (_, Err(error)) => {
             tracing::error!(%error, "no reflection: the descriptors cannot be read");
@@ -135,14 +140,14 @@ async fn serve_clients(
     // As long on its way here as it may be worked on. Streams go on: only their beginning is waited for.
     let request_time_max = Duration::from_millis(config.limits.deadline_ms_max.saturating_mul(2));
     let served = Server::builder()
-        .timeout(request_time_max)
         .accept_http1(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .max_concurrent_streams(streams_max)
         .layer(option_layer(cors::layer(&config.cors_origins)))
         .layer(GrpcWebLayer::new())
-        .layer(auth_layer::layer(door.clone()))
+        .layer(status_layer::layer(clock, request_time_max))
+        .layer(auth_layer::layer(door.clone(), stopping.clone()))
         .add_service(health.max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX))
         .add_optional_service(v1)
         .add_optional_service(v1alpha)
@@ -183,30 +188,5 @@ async fn stopped(mut stopping: watch::Receiver<bool>) {
 fn report<E: std::fmt::Display>(port: &str, served: Result<(), E>) {
     if let Err(error) = served {
         tracing::error!(%error, port, "a port is not served any more");
-    }
-}
-
-/// Tells health checks whether the node is ready, per service and as a whole.
-async fn watch_readiness(
-    core: Arc<Core>,
-    reporter: HealthReporter,
-    mut stopping: watch::Receiver<bool>,
-) {
-    let mut told = None;
-    loop {
-        let is_stopping = *stopping.borrow();
-        let ready = !is_stopping && core.unready().is_none();
-        if told != Some(ready) {
-            let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-            for service in [""].into_iter().chain(SERVICES) {
-                reporter.set_service_status(service, status).await;
-            }
-            told = Some(ready);
-        }
-        if is_stopping {
-            return;
-        }
-        // Ends early when the node stops.
-        let _ = tokio::time::timeout(READINESS_INTERVAL, stopping.changed()).await;
     }
 }

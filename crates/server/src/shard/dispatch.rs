@@ -370,7 +370,7 @@ pub(crate) fn share(left: Duration) -> Duration {
 
 /// Whether it looks at records until enough of them pass a filter. It cannot go on elsewhere.
 fn may_read_all(request: &ShardRequest) -> bool {
-    matches!(request, ShardRequest::Nearest(query) if !query.filter.is_empty())
+    matches!(request, ShardRequest::Nearest(query) if query.is_selective())
 }
 
 /// What another node answered.
@@ -519,6 +519,7 @@ mod tests {
     fn only_a_search_that_may_read_every_record_has_all_of_the_time() {
         let search = |tags_all: &[&str]| {
             ShardRequest::Nearest(NearestQuery {
+                horizontal: None,
                 keys: KeyRange::FULL,
                 space: Space::Earth,
                 position: Ecef::new([0.0; 3]),

@@ -18,7 +18,6 @@ use crate::protocol::{
     Level, ListQuery, NearestQuery, Read, ShardCall, ShardError, ShardReply, ShardRequest,
 };
 use crate::shard::dispatch;
-use anchorhold_proto::convert::FilterSpec;
 
 /// How far a leader's clock may be ahead of the common one: an expiry that is that near is shown to the leader.
 const CLOCK_SKEW_MS_MAX: u64 = 500;
@@ -147,10 +146,10 @@ impl Core {
         loop {
             // A search by a filter may take all of the time, but must begin soon: what keeps it
             // waiting here may be well elsewhere.
-            let begin_by = if query.filter.is_empty() {
-                deadline.clone()
-            } else {
+            let begin_by = if query.is_selective() {
                 self.deadline(dispatch::share(deadline.remaining()))
+            } else {
+                deadline.clone()
             };
             let view = self.view(replica, &query.read, routed, &begin_by).await?;
             let viewed = self.clock.monotonic();
@@ -164,7 +163,7 @@ impl Core {
                 return Err(ShardError::Behind);
             }
             // A filter may have to look at every record.
-            if !query.filter.is_empty() && room.is_none() {
+            if query.is_selective() && room.is_none() {
                 let account = query.keys.start.account();
                 room = self.scan_room.try_take(account);
                 if room.is_none() {
@@ -182,7 +181,7 @@ impl Core {
                 return Err(ShardError::Behind);
             }
             let mut sight = self.sight(&view.shard, query.read.level);
-            let reads_few = query.filter.is_empty() && !index.is_inheriting();
+            let reads_few = !query.is_selective() && !index.is_inheriting();
             let mut found = Err(ShardError::Behind);
             self.read_records(if reads_few { wanted } else { usize::MAX }, &mut || {
                 found = search(replica, &index, query, wanted, &mut sight, deadline);
@@ -380,28 +379,35 @@ fn search(
     let looks_at_all = index.is_inheriting();
     let shard_time = sight.shard_time;
     let neighbors = index
-        .nearest(frame, query.position, wanted, query.distance_m_max, &mut |id| {
-            if !query.keys.contains_id(id) {
-                return false;
-            }
-            if query.filter.is_empty() && !looks_at_all {
-                return true;
-            }
-            if failure.is_some() || deadline.remaining().is_zero() {
-                // Nobody waits for the rest.
-                failure.get_or_insert(ShardError::TimeUp);
-                return false;
-            }
-            let found = passing(replica, id, &query.filter);
-            match found.map(|found| found.filter(|anchor| anchor.is_visible(shard_time))) {
-                Ok(Some(anchor)) => loaded.insert(id, anchor).is_none(),
-                Ok(None) => false,
-                Err(error) => {
-                    failure = Some(failed(error));
-                    false
+        .view(frame)
+        .search(
+            query.position,
+            query.horizontal.as_ref(),
+            wanted,
+            query.distance_m_max,
+            &mut |id| {
+                if !query.keys.contains_id(id) {
+                    return false;
                 }
-            }
-        })
+                if !query.is_selective() && !looks_at_all {
+                    return true;
+                }
+                if failure.is_some() || deadline.remaining().is_zero() {
+                    // Nobody waits for the rest.
+                    failure.get_or_insert(ShardError::TimeUp);
+                    return false;
+                }
+                let found = passing(replica, id, query);
+                match found.map(|found| found.filter(|anchor| anchor.is_visible(shard_time))) {
+                    Ok(Some(anchor)) => loaded.insert(id, anchor).is_none(),
+                    Ok(None) => false,
+                    Err(error) => {
+                        failure = Some(failed(error));
+                        false
+                    }
+                }
+            },
+        )
         .map_err(|error| ShardError::Misunderstood { reason: error.to_string() })?;
     if let Some(error) = failure {
         return Err(error);
@@ -419,7 +425,7 @@ fn search(
             has_moved = true;
             continue;
         };
-        let distance_m = anchor.pose.position().distance_m(query.position);
+        let distance_m = query.distance_m(&anchor);
         // The same arithmetic, so another distance means another position.
         has_moved |= ROUNDING_M < (distance_m - neighbor.distance_m).abs();
         if distance_m <= query.distance_m_max + ROUNDING_M {
@@ -450,9 +456,9 @@ fn rank(mut found: Ranked, k: usize, horizon_m: Option<f64>) -> Option<Ranked> {
 fn passing(
     replica: &Replica,
     id: AnchorId,
-    filter: &FilterSpec,
+    query: &NearestQuery,
 ) -> Result<Option<Arc<Anchor>>, StateError> {
-    Ok(replica.anchor(id)?.filter(|anchor| filter.passes(anchor)))
+    Ok(replica.anchor(id)?.filter(|anchor| query.accepts(anchor)))
 }
 
 /// Anchors in id order, and where the next page begins.
@@ -475,7 +481,7 @@ fn scan(
             }
             rows += 1;
             let is_meant = query.space.is_none_or(|space| space == anchor.pose.space())
-                && query.region.is_none_or(|region| region.contains(&anchor.pose))
+                && query.region.is_none_or(|region| region.holds(&anchor))
                 && query.filter.passes(&anchor);
             if is_meant && sight.sees(&anchor) {
                 bytes += size(&anchor);

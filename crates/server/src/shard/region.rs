@@ -34,7 +34,7 @@ pub(super) fn pick(
             return Ok(Some((anchors, Some(id.key()))));
         }
         let Some(anchor) = replica.anchor(id).map_err(failed)? else { continue };
-        let is_meant = region.contains(&anchor.pose) && query.filter.passes(&anchor);
+        let is_meant = region.holds(&anchor) && query.filter.passes(&anchor);
         if is_meant && sight.sees(&anchor) {
             bytes += size(&anchor);
             anchors.push(anchor);
@@ -43,18 +43,25 @@ pub(super) fn pick(
     Ok(Some((anchors, None)))
 }
 
-/// Ids of the asked ranges whose positions lie in the sphere around a region; `None` if there is no
-/// such sphere, or too much in it.
+/// Ids of the asked ranges whose positions lie in the sphere or cylinder around a region; `None` if
+/// there is none, or too much in it.
 fn candidates(
     index: &ShardIndex,
     query: &ListQuery,
     region: &RegionSpec,
 ) -> Result<Option<Vec<AnchorId>>, ShardError> {
-    let Some((center, radius_m)) = region.bounding_sphere() else { return Ok(None) };
+    let (center, radius_m, horizontal) = match (region, region.bounding_sphere()) {
+        (RegionSpec::Cylinder { center, extent }, _) => {
+            (center.position(), extent.reach_m(), Some(extent))
+        }
+        (_, Some((center, radius_m))) => (center, radius_m, None),
+        (_, None) => return Ok(None),
+    };
     let Some(first) = query.ranges.first() else { return Ok(Some(Vec::new())) };
     let frame = Frame { account: first.start.account(), space: region.space() };
     let found = index
-        .nearest(frame, center, CANDIDATES_MAX + 1, radius_m + ROUNDING_M, &mut |id| {
+        .view(frame)
+        .search(center, horizontal, CANDIDATES_MAX + 1, radius_m + ROUNDING_M, &mut |id| {
             query.ranges.iter().any(|range| range.contains_id(id))
         })
         .map_err(|error| ShardError::Misunderstood { reason: error.to_string() })?;

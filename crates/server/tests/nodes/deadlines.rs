@@ -173,6 +173,7 @@ async fn a_search_that_runs_out_of_time_is_not_taken_for_a_replica_that_is_behin
     let core = core(&cluster, 0);
     let account = ids[0].parse::<AnchorId>().unwrap().account();
     let search = ShardRequest::Nearest(NearestQuery {
+        horizontal: None,
         keys: KeyRange::of_account(account),
         space: Space::Earth,
         position: GeoPoint::new(48.1, 11.5, 0.0).unwrap().to_ecef(),

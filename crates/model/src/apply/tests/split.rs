@@ -30,6 +30,7 @@ fn route(entry: &Entry, parent: &MemoryShard, child: &MemoryShard) -> (Entry, En
         let is_mine = |write: &Write| match write {
             Write::Create(anchor) => shard.state.descriptor.range.contains_id(anchor.id),
             Write::Update { id, .. }
+            | Write::Edit { id, .. }
             | Write::Delete { id, .. }
             | Write::SetFeatureMap { id, .. } => shard.state.descriptor.range.contains_id(*id),
             Write::Tick
@@ -243,7 +244,7 @@ proptest! {
         let version = *version;
         let id = match &write {
             Write::Create(anchor) => anchor.id,
-            Write::Update { id, .. }
+            Write::Update { id, .. } | Write::Edit { id, .. }
             | Write::Delete { id, .. }
             | Write::SetFeatureMap { id, .. } => *id,
             Write::Tick

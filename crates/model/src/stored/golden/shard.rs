@@ -83,6 +83,18 @@ fn writes() -> Vec<Write> {
         Write::Merge(MergeStep::Forgo { merge: MERGE }),
         Write::SetFeatureMap { id, map: Some(testing::feature_map(7, 3)), if_version },
         Write::Incarnate { incarnation: 2 },
+        Write::Edit { id, patch: Box::default(), edits: edits(), if_version },
+    ]
+}
+
+fn edits() -> Vec<crate::FieldEdit> {
+    use crate::FieldEdit;
+    let from = testing::local(3, 1.0, 2.0);
+    vec![
+        FieldEdit::Property { key: "name".to_owned(), value: Some("door".to_owned()) },
+        FieldEdit::HorizontalAccuracy(Some(1.5)),
+        FieldEdit::VerticalAccuracy(None),
+        FieldEdit::Pose { from, axes: [true, false, true], orientation: false, names_space: true },
     ]
 }
 
@@ -118,6 +130,7 @@ fn rejections() -> Vec<Rejection> {
         Rejection::Merging,
         Rejection::InvalidMerge,
         Rejection::FeatureMapNotFound,
+        Rejection::PropertiesTooLarge { entries: 65, bytes: 2 },
     ]
 }
 
@@ -153,5 +166,6 @@ fn stored_bytes_of_a_shard_do_not_change() {
     let absorbed = Merged::Absorbed { descriptor: Box::new(descriptor()) };
     golden.variants(&[Merged::Ready, absorbed, Merged::Forgone]);
     golden.variants(&rejections());
+    golden.variants(&edits());
     expect_file!["shard.txt"].assert_eq(&golden.0);
 }
