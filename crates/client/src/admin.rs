@@ -8,6 +8,7 @@ use prost::Message;
 
 use crate::method::{self, Method};
 use crate::routes::Target;
+use crate::transfer::Deadline;
 use crate::transport::{Call, Transport};
 use crate::{ClientConfig, ClientError};
 
@@ -18,7 +19,7 @@ use crate::{ClientConfig, ClientError};
 #[derive(Clone)]
 pub struct AdminClient {
     transport: Arc<Transport>,
-    deadline: Duration,
+    deadline: Deadline,
 }
 
 macro_rules! reads {
@@ -60,14 +61,14 @@ impl AdminClient {
     /// # Errors
     /// If the configuration cannot work.
     pub fn new(config: ClientConfig) -> Result<Self, ClientError> {
-        let deadline = config.deadline;
+        let deadline = Deadline::of(&config);
         Ok(Self { transport: Transport::new(config)?, deadline })
     }
 
     /// A handle whose calls may take this long, retries included; at most 10 minutes.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        Self { deadline, ..self.clone() }
+        Self { deadline: Deadline::strict(deadline), ..self.clone() }
     }
 
     writes! {

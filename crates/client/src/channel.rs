@@ -15,6 +15,8 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::connection::Connection;
+use crate::download::Downloads;
+use crate::link::Link;
 use crate::{ClientConfig, ClientError, RetryConfig};
 
 /// A node as this process sees it.
@@ -32,6 +34,7 @@ pub(crate) struct Pool {
     config: RetryConfig,
     connections_per_node: usize,
     start: Instant,
+    pub(crate) downloads: Arc<Downloads>,
     nodes: RwLock<BTreeMap<String, Arc<Node>>>,
     /// The given endpoints in the order given, or those of the region that the account is pinned to.
     /// Never empty.
@@ -58,6 +61,7 @@ impl Pool {
             config: config.retry,
             connections_per_node: config.connections_per_node,
             start: Instant::now(),
+            downloads: Arc::new(Downloads::new(&config.retry)),
             nodes: RwLock::default(),
             seeds: RwLock::default(),
             next: AtomicUsize::new(turn),
@@ -117,9 +121,10 @@ impl Pool {
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20);
         let connections = (0..self.connections_per_node).map(|_| endpoint.connect_lazy());
+        let link = || Link::new(&self.config, Arc::clone(&self.downloads));
         Ok(Node {
             address: address.to_owned(),
-            connections: connections.map(Connection::new).collect(),
+            connections: connections.map(|it| Connection::new(it, link())).collect(),
             next: AtomicUsize::new(0),
             rests_until_ms: AtomicU64::new(0),
         })

@@ -11,8 +11,10 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::method::{self, Method};
+use crate::request_ids::{RequestIds, Subject};
 use crate::routes::{self, Target};
 use crate::session::Session;
+use crate::transfer::Deadline;
 use crate::transport::{Call, Transport};
 use crate::{AnchorPages, ClientConfig, ClientError};
 
@@ -21,11 +23,35 @@ use crate::{AnchorPages, ClientConfig, ClientError};
 /// Every method takes the RPC's request message, or something shorter that turns into it. A write
 /// without a request id gets one, so that its retries have one effect. Methods return a
 /// [`ClientError`] when the node refuses, or when the deadline is over.
+///
+/// # Request ids
+/// A request id names one write. Sending the same request again with its id, within 10 minutes and
+/// from any process, has no second effect. Using the id for anything else fails with
+/// REQUEST_ID_REUSED:
+///
+/// * Other content for the same pose or the same anchor is refused by the cluster.
+/// * Another pose or another anchor is refused by this client and its clones, before anything is
+///   sent. They remember the last 100,000 ids that the caller gave or that
+///   [`ClientError::unknown_request_id`] returned, for 15 minutes. An id whose write was certainly
+///   rejected is free again.
+///
+/// The cluster cannot detect the second kind: another process that sends the id with a pose even a
+/// few meters away may create a second anchor. Store the whole request with its id, and do not
+/// measure the pose again for a retry.
 #[derive(Clone)]
 pub struct Client {
     transport: Arc<Transport>,
     session: Option<Arc<Session>>,
-    deadline: Duration,
+    request_ids: Arc<RequestIds>,
+    deadline: Deadline,
+}
+
+/// The request id of a write, and what it is used for.
+struct Naming<'a> {
+    request_id: &'a str,
+    /// Whether the caller chose it.
+    is_given: bool,
+    subject: Subject<'a>,
 }
 
 /// What replies say about themselves.
@@ -60,12 +86,12 @@ impl Client {
     /// # Errors
     /// If the configuration cannot work, no endpoint answers in time, or the key is refused.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
-        let (deadline, is_direct) = (config.deadline, config.direct);
+        let (deadline, is_direct) = (Deadline::of(&config), config.direct);
         let transport = Transport::new(config)?;
         if is_direct {
             transport.refresh(Instant::now()).await?;
         }
-        Ok(Self { transport, session: None, deadline })
+        Ok(Self { transport, session: None, request_ids: Arc::default(), deadline })
     }
 
     /// A handle whose reads see its own writes and never go back in time, on any replica. Handles
@@ -77,10 +103,11 @@ impl Client {
         Self { session: Some(Arc::default()), ..self.clone() }
     }
 
-    /// A handle whose calls may take this long, retries included; at most 10 minutes.
+    /// A handle whose calls may take this long, retries and slow transfers included; at most 10
+    /// minutes.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        Self { deadline, ..self.clone() }
+        Self { deadline: Deadline::strict(deadline), ..self.clone() }
     }
 
     /// The account's number; `None` if routes are not learnt, see [`ClientConfig::direct`].
@@ -97,9 +124,11 @@ impl Client {
         request: impl Into<v1::CreateAnchorRequest>,
     ) -> Result<v1::CreateAnchorResponse, ClientError> {
         let mut request = request.into();
-        self.name(&mut request.request_id);
+        let is_given = self.name(&mut request.request_id);
         let target = self.target_of_new(request.anchor.as_ref());
-        self.write(method::CREATE_ANCHOR, target, &request, &request.request_id).await
+        let subject = Subject::Places(request.anchor.as_slice());
+        let naming = Naming { request_id: &request.request_id, is_given, subject };
+        self.write(method::CREATE_ANCHOR, target, &request, naming).await
     }
 
     /// Creates up to 1,000 anchors; each succeeds or fails by itself. An item that failed with
@@ -113,9 +142,15 @@ impl Client {
         request: impl Into<v1::BatchCreateAnchorsRequest>,
     ) -> Result<v1::BatchCreateAnchorsResponse, ClientError> {
         let mut request = request.into();
-        self.name(&mut request.request_id);
+        let is_given = self.name(&mut request.request_id);
         let target = self.target_of_new(request.anchors.first());
-        self.write(method::BATCH_CREATE_ANCHORS, target, &request, &request.request_id).await
+        let subject = if request.keep_ids {
+            Subject::Restored(&request.anchors)
+        } else {
+            Subject::Places(&request.anchors)
+        };
+        let naming = Naming { request_id: &request.request_id, is_given, subject };
+        self.write(method::BATCH_CREATE_ANCHORS, target, &request, naming).await
     }
 
     /// Reads an anchor.
@@ -162,10 +197,12 @@ impl Client {
         request: impl Into<v1::UpdateAnchorRequest>,
     ) -> Result<v1::UpdateAnchorResponse, ClientError> {
         let mut request = request.into();
-        self.name(&mut request.request_id);
+        let is_given = self.name(&mut request.request_id);
         let key = request.anchor.as_ref().and_then(|anchor| key_of_id(&anchor.id));
         let target = key.map_or(Target::Any, Target::Leader);
-        self.write(method::UPDATE_ANCHOR, target, &request, &request.request_id).await
+        let subject = Subject::Anchor(request.anchor.as_ref().map_or("", |anchor| &anchor.id));
+        let naming = Naming { request_id: &request.request_id, is_given, subject };
+        self.write(method::UPDATE_ANCHOR, target, &request, naming).await
     }
 
     /// Removes an anchor.
@@ -177,9 +214,11 @@ impl Client {
         request: impl Into<v1::DeleteAnchorRequest>,
     ) -> Result<v1::DeleteAnchorResponse, ClientError> {
         let mut request = request.into();
-        self.name(&mut request.request_id);
+        let is_given = self.name(&mut request.request_id);
         let target = key_of_id(&request.id).map_or(Target::Any, Target::Leader);
-        self.write(method::DELETE_ANCHOR, target, &request, &request.request_id).await
+        let subject = Subject::Anchor(&request.id);
+        let naming = Naming { request_id: &request.request_id, is_given, subject };
+        self.write(method::DELETE_ANCHOR, target, &request, naming).await
     }
 
     /// Gives an anchor a feature map, in place of the one that it has.
@@ -190,9 +229,11 @@ impl Client {
         &self,
         mut request: v1::SetFeatureMapRequest,
     ) -> Result<v1::SetFeatureMapResponse, ClientError> {
-        self.name(&mut request.request_id);
+        let is_given = self.name(&mut request.request_id);
         let target = key_of_id(&request.id).map_or(Target::Any, Target::Leader);
-        self.write(method::SET_FEATURE_MAP, target, &request, &request.request_id).await
+        let subject = Subject::Anchor(&request.id);
+        let naming = Naming { request_id: &request.request_id, is_given, subject };
+        self.write(method::SET_FEATURE_MAP, target, &request, naming).await
     }
 
     /// Reads an anchor's feature map.
@@ -218,9 +259,11 @@ impl Client {
         request: impl Into<v1::DeleteFeatureMapRequest>,
     ) -> Result<v1::DeleteFeatureMapResponse, ClientError> {
         let mut request = request.into();
-        self.name(&mut request.request_id);
+        let is_given = self.name(&mut request.request_id);
         let target = key_of_id(&request.id).map_or(Target::Any, Target::Leader);
-        self.write(method::DELETE_FEATURE_MAP, target, &request, &request.request_id).await
+        let subject = Subject::Anchor(&request.id);
+        let naming = Naming { request_id: &request.request_id, is_given, subject };
+        self.write(method::DELETE_FEATURE_MAP, target, &request, naming).await
     }
 
     /// Lists one page of anchors.
@@ -261,11 +304,13 @@ impl Client {
         &self.transport
     }
 
-    /// Gives a write a request id if it has none.
-    fn name(&self, request_id: &mut String) {
-        if request_id.is_empty() {
+    /// Gives a write a request id if it has none. Returns whether the caller gave one.
+    fn name(&self, request_id: &mut String) -> bool {
+        let is_given = !request_id.is_empty();
+        if !is_given {
             *request_id = self.transport.new_request_id();
         }
+        is_given
     }
 
     fn demand(&self, read: &mut Option<v1::ReadOptions>) -> Result<(), ClientError> {
@@ -307,12 +352,22 @@ impl Client {
         method: Method,
         target: Target,
         request: &impl Message,
-        request_id: &str,
+        Naming { request_id, is_given, subject }: Naming<'_>,
     ) -> Result<Reply, ClientError>
     where
         Reply: Served + Message + Default + 'static,
     {
-        self.call(method, target, request, Some(request_id)).await
+        if is_given {
+            self.request_ids.claim(request_id, subject)?;
+        }
+        let reply = self.call(method, target, request, Some(request_id)).await;
+        match reply.as_ref().map_err(|error| error.unknown_request_id().is_some()) {
+            Err(false) if is_given => self.request_ids.release(request_id),
+            // The error tells the caller the id. It is new, so the claim cannot fail.
+            Err(true) if !is_given => drop(self.request_ids.claim(request_id, subject)),
+            Ok(_) | Err(_) => {}
+        }
+        reply
     }
 
     async fn read<Reply>(

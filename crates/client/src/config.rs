@@ -17,6 +17,10 @@ pub struct ClientConfig {
     pub api_key: String,
     /// How long a call may take, retries included. At most 10 minutes.
     pub deadline: Duration,
+    /// How much longer than `deadline` a call may take while a large request or response is crossing
+    /// a slow link. Only progress extends a call: one to a silent node ends at `deadline`. Zero makes
+    /// `deadline` strict, as `with_deadline` does.
+    pub transfer_time_max: Duration,
     /// When and how calls are retried.
     pub retry: RetryConfig,
     /// HTTP/2 connections to each node. One carries about a thousand callers.
@@ -56,7 +60,8 @@ pub struct RetryConfig {
     /// How long connecting may take.
     pub connect_timeout: Duration,
     /// A connection with requests in flight that is silent for this long is probed, and given up if
-    /// it stays silent as long again.
+    /// it stays silent as long again. Large requests leave in pieces that take half of it each, so
+    /// that a probe never waits long behind them.
     pub keepalive: Duration,
 }
 
@@ -67,6 +72,7 @@ impl Default for ClientConfig {
             endpoints: Vec::new(),
             api_key: String::new(),
             deadline: Duration::from_secs(10),
+            transfer_time_max: Duration::from_secs(300),
             retry: RetryConfig::default(),
             connections_per_node: 1,
             zone: None,
@@ -120,6 +126,7 @@ impl std::fmt::Debug for ClientConfig {
         f.debug_struct("ClientConfig")
             .field("endpoints", &self.endpoints)
             .field("deadline", &self.deadline)
+            .field("transfer_time_max", &self.transfer_time_max)
             .field("retry", &self.retry)
             .field("connections_per_node", &self.connections_per_node)
             .field("zone", &self.zone)

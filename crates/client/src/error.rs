@@ -7,6 +7,8 @@ use std::time::Duration;
 use anchorhold_proto::{Reason, ReceivedFailure};
 use tonic::Code;
 
+use crate::escape_controls;
+
 /// Why a call failed, after all retries that were safe.
 #[derive(Clone)]
 pub struct ClientError(Box<Inner>);
@@ -101,10 +103,12 @@ impl ClientError {
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let failure = &self.0.failure;
+        // A node may quote what any user has stored.
+        let message = escape_controls(&failure.message);
         if failure.reason_text.is_empty() {
-            write!(f, "{:?}: {}", failure.code, failure.message)?;
+            write!(f, "{:?}: {message}", failure.code)?;
         } else {
-            write!(f, "{}: {}", failure.reason_text, failure.message)?;
+            write!(f, "{}: {message}", escape_controls(&failure.reason_text))?;
         }
         if let Some(request_id) = &self.0.unknown_request_id {
             write!(f, " (may have been written; send it again with request id {request_id})")?;

@@ -10,6 +10,8 @@
 //! * Small calls to a node share one stream, which costs both sides much less than a stream each.
 //! * A call is retried until its deadline whenever that is safe: reads always, writes under one
 //!   request id, so that they have one effect. What no retry can mend is returned at once.
+//! * Feature maps and large batches get through slow links: a transfer that makes progress is not
+//!   timed out (see [`ClientConfig::transfer_time_max`]).
 //! * A client follows its account through a switchover or failover between regions, and keeps to
 //!   the region of a pinned account once a node has named it.
 //! * A [`ClientError`] says by a stable [`Reason`] what happened, and of a write whether it may have
@@ -54,15 +56,20 @@ mod client;
 mod codec;
 mod config;
 mod connection;
+mod download;
 mod error;
+mod escape;
+mod link;
 mod method;
 mod multiplex;
 mod pages;
 mod patience;
 mod preference;
+mod request_ids;
 mod retry;
 mod routes;
 mod session;
+mod transfer;
 mod transport;
 mod upload;
 
@@ -70,6 +77,7 @@ pub use admin::AdminClient;
 pub use client::Client;
 pub use config::{ClientConfig, RetryConfig};
 pub use error::ClientError;
+pub use escape::{escape_controls, is_display_control};
 pub use pages::AnchorPages;
 
 pub use anchorhold_proto::{Reason, admin_v1, v1};

@@ -50,6 +50,11 @@ impl Method {
         !self.is_admin() && self.path != GET_ROUTES.path
     }
 
+    /// Whether its response is a feature map.
+    pub(crate) fn fetches_map(self) -> bool {
+        self.path == GET_FEATURE_MAP.path
+    }
+
     /// Whether a try may need more than the usual time: it looks at many records, or its answer is large.
     pub(crate) fn may_take_long(self) -> bool {
         matches!(self.effect, Effect::LongRead | Effect::LongWrite)

@@ -3,6 +3,8 @@
 mod fake;
 mod multiplex;
 mod regions;
+mod request_ids;
+mod slow_link;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

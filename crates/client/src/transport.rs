@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anchorhold_proto::failure::METADATA_ENDPOINTS;
-use anchorhold_proto::limits::{MULTIPLEXED_REQUEST_BYTES_MAX, RETRY_WINDOW};
+use anchorhold_proto::limits::MULTIPLEXED_REQUEST_BYTES_MAX;
 use anchorhold_proto::{Reason, ReceivedFailure, text, v1};
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -28,6 +29,7 @@ use crate::method::{self, Method};
 use crate::patience::Patience;
 use crate::retry::{self, Origin, Tries, Verdict};
 use crate::routes::{Routes, Target};
+use crate::transfer::{Deadline, Stop, Transfer};
 use crate::upload::{Upload, Uploads};
 use crate::{ClientConfig, ClientError, RetryConfig};
 
@@ -54,7 +56,7 @@ pub(crate) struct Call<'a> {
     /// Of a write.
     pub(crate) request_id: Option<&'a str>,
     /// From now on.
-    pub(crate) deadline: Duration,
+    pub(crate) deadline: Deadline,
 }
 
 /// What happened to a call so far.
@@ -134,19 +136,22 @@ impl Transport {
     where
         Reply: Message + Default + Send + 'static,
     {
-        let end = Instant::now() + call.deadline.min(RETRY_WINDOW);
+        let transfer = call.deadline.start();
+        let turn = call.method.fetches_map().then(|| self.pool.downloads.turn(&transfer));
+        let _turn = OptionFuture::from(turn).await;
         let upload = self.uploads.begin(call.body.len());
         let mut progress = Progress::new(self.config.direct);
         let mut open = FuturesUnordered::new();
         let mut send_at = Some(Instant::now());
         loop {
+            send_at = send_at.map(|at| transfer.busy_until().map_or(at, |until| until.max(at)));
             if send_at.is_some_and(|at| at <= Instant::now()) {
                 let routes = self.routes();
                 let node = self.choose(call.target, routes.as_deref(), &mut progress, open.len());
                 progress.tries.sent += 1;
                 progress.silent.push(node.clone());
                 send_at = self.hedge_at(call.method, &node, &upload, open.len() + 1);
-                open.push(self.try_once(node, &call, &upload, progress.timeouts, end));
+                open.push(self.try_once(node, &call, &upload, progress.timeouts, &transfer));
             }
             let (node, sent) = match (send_at, open.is_empty()) {
                 (Some(at), true) => {
@@ -156,6 +161,7 @@ impl Transport {
                 (Some(at), false) => match timeout_at(at, open.next()).await {
                     Ok(Some(done)) => done,
                     Ok(None) => continue,
+                    Err(_) if transfer.busy_until().is_some() => continue,
                     Err(_) => {
                         self.pass_over_silent(&mut progress);
                         continue;
@@ -179,7 +185,7 @@ impl Transport {
             };
             progress.remember(origin, failure);
             if progress.is_refresh_due
-                && timeout_at(end, self.refresh(Instant::now())).await.is_err()
+                && timeout_at(transfer.end(), self.refresh(Instant::now())).await.is_err()
             {
                 progress.is_maybe_written |= !open.is_empty();
                 return Err(progress.time_is_over(&call));
@@ -187,7 +193,7 @@ impl Transport {
             progress.is_refresh_due = false;
             let again = Instant::now() + pause;
             // With time for no other try, those that are open may still be answered.
-            send_at = (again < end && open.len() < OPEN_MAX).then_some(again);
+            send_at = (again < transfer.end() && open.len() < OPEN_MAX).then_some(again);
         }
     }
 
@@ -249,7 +255,8 @@ impl Transport {
         upload: &Upload<'_>,
         open: usize,
     ) -> Option<Instant> {
-        if !method.may_be_hedged() || self.pool.len() < 2 || OPEN_MAX <= open {
+        let would_hinder = method.fetches_map() && self.pool.downloads.is_slow();
+        if !method.may_be_hedged() || would_hinder || self.pool.len() < 2 || OPEN_MAX <= open {
             return None;
         }
         let RetryConfig { hedge_after, attempt_timeout, .. } = self.config.retry;
@@ -280,29 +287,47 @@ impl Transport {
         call: &Call<'_>,
         upload: &Upload<'_>,
         timeouts: u32,
-        end: Instant,
+        transfer: &Transfer,
     ) -> (Arc<Node>, Result<Reply, (Origin, ReceivedFailure)>)
     where
         Reply: Message + Default + Send + 'static,
     {
         let begun = Instant::now();
-        let patience = 1 << timeouts.min(8);
-        // What an answer that comes too late shows is lost: nodes wait for each other before they give it.
-        let patience = if call.method.may_be_hedged() { patience } else { patience.max(4) };
-        let attempt_timeout = self.config.retry.attempt_timeout.saturating_mul(patience);
-        // Another try would begin anew; but there must be time for one if this node is silent.
-        let half = end.saturating_duration_since(begun) / 2;
-        let needed = attempt_timeout.saturating_add(upload.time());
-        let more = if call.method.may_take_long() { half } else { needed.min(half) };
-        let attempt_timeout = attempt_timeout.max(more);
-        let attempt_end = begun.checked_add(attempt_timeout).map_or(end, |at| at.min(end));
-        let sent = self.attempt(&node, call.method, call.body.clone(), attempt_end).await;
+        let sent = loop {
+            let end = self.try_end(call.method, upload, timeouts, transfer);
+            match self.attempt(&node, call, end, transfer).await {
+                Ok(sent) => break named(&node, Some(sent)),
+                Err(Stop::TimedOut) => break named(&node, None),
+                Err(Stop::TooSlow(needed)) => transfer.allow(needed),
+            }
+        };
         let took = sent.as_ref().map(|_| begun.elapsed()).map_err(|(origin, _)| *origin);
         upload.note(took);
         if let Ok(took) = took {
             self.note_answer(call.method, took);
         }
         (node, sent)
+    }
+
+    /// When a try that begins now ends if nothing moves.
+    fn try_end(
+        &self,
+        method: Method,
+        upload: &Upload<'_>,
+        timeouts: u32,
+        transfer: &Transfer,
+    ) -> Instant {
+        let (now, end) = (Instant::now(), transfer.end());
+        let patience = 1 << timeouts.min(8);
+        // What an answer that comes too late shows is lost: nodes wait for each other before they give it.
+        let patience = if method.may_be_hedged() { patience } else { patience.max(4) };
+        let attempt_timeout = self.config.retry.attempt_timeout.saturating_mul(patience);
+        // Another try would begin anew; but there must be time for one if this node is silent.
+        let half = end.saturating_duration_since(now) / 2;
+        let needed = attempt_timeout.saturating_add(upload.time());
+        let more = if method.may_take_long() { half } else { needed.min(half) };
+        let time = attempt_timeout.saturating_add(transfer.sending_time()).max(more);
+        now.checked_add(time).map_or(end, |at| at.min(end))
     }
 
     /// Takes in how long an answer took.
@@ -365,39 +390,31 @@ impl Transport {
     async fn attempt<Reply>(
         &self,
         node: &Node,
-        method: Method,
-        body: Bytes,
+        call: &Call<'_>,
         end: Instant,
-    ) -> Result<Reply, (Origin, ReceivedFailure)>
+        transfer: &Transfer,
+    ) -> Result<Result<Reply, (Origin, ReceivedFailure)>, Stop>
     where
         Reply: Message + Default + Send + 'static,
     {
-        let (connection, key) = (node.connection(), &self.authorization);
+        let (connection, key, body) = (node.connection(), &self.authorization, call.body.clone());
         let is_small = self.config.multiplexed && body.len() <= MULTIPLEXED_REQUEST_BYTES_MAX;
-        let answer = timeout_at(end, async {
-            match method.multiplexed.filter(|_| is_small) {
-                Some(method) => connection.multiplexed(method, key, body, end).await,
-                // Boxed, or every call would carry its kilobytes about.
-                None => Box::pin(connection.unary(method.path, key, body, end)).await,
-            }
-        });
-        let no_answer = || {
-            let status = Status::deadline_exceeded(format!("{} did not answer", node.address));
-            (Origin::NoAnswer, ReceivedFailure::of_status(&status))
-        };
-        match answer.await {
-            Ok(Ok(reply)) => Ok(reply),
-            Err(_) => Err(no_answer()),
-            // How tonic says, on either side, that `grpc-timeout` has run out.
-            Ok(Err((_, failure))) if failure.code == Code::Cancelled => Err(no_answer()),
-            Ok(Err((origin, mut failure))) => {
-                if origin != Origin::Answered {
-                    // What the transport says does not name whom it failed to reach.
-                    failure.message = format!("{}: {}", node.address, failure.message);
-                }
-                Err((origin, failure))
-            }
+        if let Some(method) = call.method.multiplexed.filter(|_| is_small) {
+            let answer = timeout_at(end, connection.multiplexed(method, key, body, end));
+            return answer.await.map_err(|_| Stop::TimedOut);
         }
+        let flow = transfer.begin(&connection.link, end);
+        // Boxed, or every call would carry its kilobytes about.
+        let sent = Box::pin(flow.run(connection.unary(call.method, key, body, &flow))).await;
+        let is_lost = match &sent {
+            Ok(Err((origin, it))) => *origin == Origin::NoAnswer || it.code == Code::Cancelled,
+            Err(Stop::TimedOut) => true,
+            Ok(Ok(_)) | Err(Stop::TooSlow(_)) => false,
+        };
+        if is_lost {
+            transfer.note_lost(&flow);
+        }
+        sent
     }
 
     /// Learns the routes, unless that was done after `asked`. A failure leaves the old ones: they
@@ -417,7 +434,7 @@ impl Transport {
                     target: Target::Any,
                     body: Bytes::new(),
                     request_id: None,
-                    deadline: self.config.deadline,
+                    deadline: Deadline::of(&self.config),
                 })
                 .await?;
             let routes = Routes::new(&reply, &self.pool, self.config.zone.as_deref())?;
@@ -443,6 +460,29 @@ impl Transport {
             sleep(REFRESH_PAUSE).await;
             transport.is_refresh_due.store(false, Ordering::Relaxed);
         });
+    }
+}
+
+/// How a try went, with the node's address in a failure. `None` is a try that timed out.
+#[expect(clippy::result_large_err, reason = "the result of every try, which is not boxed")]
+fn named<Reply>(
+    node: &Node,
+    sent: Option<Result<Reply, (Origin, ReceivedFailure)>>,
+) -> Result<Reply, (Origin, ReceivedFailure)> {
+    match sent {
+        Some(Ok(reply)) => Ok(reply),
+        // Cancelled is how tonic says, on either side, that `grpc-timeout` has run out.
+        Some(Err((origin, mut failure))) if failure.code != Code::Cancelled => {
+            if origin != Origin::Answered {
+                // What the transport says does not name whom it failed to reach.
+                failure.message = format!("{}: {}", node.address, failure.message);
+            }
+            Err((origin, failure))
+        }
+        Some(Err(_)) | None => {
+            let status = Status::deadline_exceeded(format!("{} did not answer", node.address));
+            Err((Origin::NoAnswer, ReceivedFailure::of_status(&status)))
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use anchorhold_proto::limits::sending_time;
 use crate::retry::Origin;
 
 /// Smaller requests leave within half a second: a silent node is not to be waited for longer because of them.
-const LARGE_BYTES: usize = 64 << 10;
+pub(crate) const LARGE_BYTES: usize = 64 << 10;
 
 /// All large requests under way.
 #[derive(Default)]

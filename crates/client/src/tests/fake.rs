@@ -27,6 +27,8 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 pub(super) const ACCOUNT: u32 = 7;
 /// The one shard of every fake cluster.
 pub(super) const SHARD: u64 = 3;
+/// The size of every feature map.
+pub(super) const MAP_BYTES: usize = 1 << 20;
 
 /// How a node answers one request; without a script it succeeds.
 #[derive(Clone)]
@@ -364,9 +366,12 @@ impl AnchorService for Node {
     }
     async fn set_feature_map(
         &self,
-        _: Request<v1::SetFeatureMapRequest>,
+        request: Request<v1::SetFeatureMapRequest>,
     ) -> Result<Response<v1::SetFeatureMapResponse>, Status> {
-        Err(Status::unimplemented("no test needs it"))
+        self.take(&request, &request.get_ref().request_id).await?;
+        let map = request.into_inner().feature_map.unwrap_or_default();
+        assert_eq!(map.content, vec![7; MAP_BYTES], "its pieces arrive whole and in order");
+        Ok(Response::new(v1::SetFeatureMapResponse::default()))
     }
 
     async fn get_feature_map(
@@ -374,7 +379,11 @@ impl AnchorService for Node {
         request: Request<v1::GetFeatureMapRequest>,
     ) -> Result<Response<v1::GetFeatureMapResponse>, Status> {
         self.take(&request, &request.get_ref().id).await?;
-        Ok(Response::new(v1::GetFeatureMapResponse::default()))
+        let map = v1::FeatureMap { format: "orb/1".into(), content: vec![7; MAP_BYTES].into() };
+        Ok(Response::new(v1::GetFeatureMapResponse {
+            feature_map: Some(map),
+            ..Default::default()
+        }))
     }
 
     async fn delete_feature_map(
