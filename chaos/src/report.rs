@@ -6,6 +6,7 @@
 //! Not here: deciding (`judge`).
 
 mod chart;
+mod errors;
 mod html;
 mod junit;
 mod regions;
@@ -17,9 +18,11 @@ use serde::{Deserialize, Serialize};
 use crate::checker::Violation;
 use crate::judge::{Invariant, Statistic};
 
+pub use self::errors::{ErrorCount, ErrorKind};
 pub use self::html::html;
 pub use self::junit::junit;
 pub use self::regions::{FailoverResult, RegionReport, SwitchoverResult, Table};
+pub(crate) use self::text::grouped;
 
 /// Version of `report.json`.
 pub const REPORT_FORMAT: u32 = 1;
@@ -156,6 +159,9 @@ pub struct WorkloadSummary {
     pub reads: Spread,
     /// Whether its record is whole.
     pub is_whole: bool,
+    /// Its failed and unanswered operations, by kind and reason.
+    #[serde(default)]
+    pub errors: Vec<ErrorCount>,
 }
 
 /// Median, 99th percentile and maximum, in milliseconds.

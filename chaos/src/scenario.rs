@@ -27,6 +27,9 @@ pub use self::swarm::{SwarmConfig, plan as plan_swarm};
 use crate::judge::Invariant;
 use crate::workload::WorkloadConfig;
 
+/// Rounds that a scenario may be asked for, at most.
+pub const ROUNDS_MAX: u32 = 100_000;
+
 /// A scenario, checked.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scenario {

@@ -29,8 +29,9 @@ mod wire;
 
 pub use self::access::{ClusterAccess, NodeAccess};
 pub(crate) use self::access::{make_key, revoke_key};
+pub(crate) use self::config::at_most;
 pub use self::config::{
-    ExpiryConfig, ListConfig, NearestConfig, RegisterConfig, SessionConfig, SetConfig,
+    CLIENTS_MAX, ExpiryConfig, ListConfig, NearestConfig, RegisterConfig, SessionConfig, SetConfig,
     WorkloadConfig,
 };
 pub(crate) use self::pace::Pace;

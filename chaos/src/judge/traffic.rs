@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::history::{Action, Level, Operation, Outcome};
-use crate::report::{PhaseSpan, Second, Spread, Totals};
+use crate::report::{ErrorKind, PhaseSpan, Second, Spread, Totals};
 
 /// The traffic of a run.
 #[derive(Debug, Default)]
@@ -37,6 +37,8 @@ pub(super) struct AckedWrite {
 #[derive(Debug, Default)]
 pub(super) struct Share {
     pub(super) totals: Totals,
+    /// Failed and unanswered operations, by kind and reason.
+    pub(super) errors: BTreeMap<(ErrorKind, String), u64>,
     writes_ms: Vec<f32>,
     reads_ms: Vec<f32>,
 }
@@ -68,8 +70,7 @@ impl Traffic {
         let bucket = self.seconds.entry(end_ns / 1_000_000_000).or_default();
         if !operation.outcome.is_answer() {
             bucket.errors += 1;
-            if !matches!(operation.action, Action::Get { level, .. } if level != Level::Linearizable)
-            {
+            if error_kind(operation) != ErrorKind::SingleNodeRead {
                 self.errors.push(start_ns..end_ns);
             }
             return;
@@ -133,6 +134,9 @@ impl Share {
             return;
         }
         totals.operations += 1;
+        if let Outcome::Failed { reason } | Outcome::Unknown { reason } = &operation.outcome {
+            *self.errors.entry((error_kind(operation), reason.clone())).or_default() += 1;
+        }
         match &operation.outcome {
             Outcome::Failed { .. } => totals.failed += 1,
             Outcome::Unknown { .. } => totals.unknown += 1,
@@ -174,6 +178,19 @@ impl Totals {
         self.splits += other.splits;
         self.merges += other.merges;
         self.moves += other.moves;
+    }
+}
+
+/// What kind of error an operation without an answer is.
+fn error_kind(operation: &Operation) -> ErrorKind {
+    if matches!(operation.action, Action::Get { level, .. } if level != Level::Linearizable) {
+        ErrorKind::SingleNodeRead
+    } else if !operation.action.is_write() {
+        ErrorKind::Read
+    } else if matches!(operation.outcome, Outcome::Unknown { .. }) {
+        ErrorKind::UnansweredWrite
+    } else {
+        ErrorKind::RejectedWrite
     }
 }
 

@@ -13,8 +13,8 @@ use crate::checker::{Findings, Violation, convergence};
 use crate::events::read_events;
 use crate::history::{End, HistoryReader};
 use crate::report::{
-    self, BudgetResult, FaultResult, InvariantResult, InvariantState, REPORT_FORMAT, Report,
-    RunFacts, Texts, Totals, Verdict, WorkloadSummary,
+    self, BudgetResult, ErrorCount, FaultResult, InvariantResult, InvariantState, REPORT_FORMAT,
+    Report, RunFacts, Texts, Totals, Verdict, WorkloadSummary,
 };
 use crate::run_directory::{RunDescription, RunDirectory};
 use crate::scenario::FAILPOINTS;
@@ -177,6 +177,7 @@ fn summary(judged: &Judged) -> WorkloadSummary {
         writes,
         reads,
         is_whole: judged.end == End::Whole,
+        errors: ErrorCount::listed(&judged.share.errors),
     }
 }
 
@@ -349,7 +350,9 @@ fn decide(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::{Action, Level, Operation, Outcome, Served};
     use crate::judge::Statistic;
+    use crate::judge::traffic::{Share, Traffic};
     use crate::report::{Second, Spread};
 
     const SECOND_NS: u64 = 1_000_000_000;
@@ -438,8 +441,14 @@ mod tests {
         let with = |unknown, resolved| {
             let totals = Totals { unknown, resolved, ..Totals::default() };
             let (name, spread) = ("set-1".to_owned(), Spread::default());
-            let workload =
-                WorkloadSummary { name, totals, writes: spread, reads: spread, is_whole: true };
+            let workload = WorkloadSummary {
+                name,
+                totals,
+                writes: spread,
+                reads: spread,
+                is_whole: true,
+                errors: Vec::new(),
+            };
             Report { workloads: vec![workload], ..report(600.0, None) }
         };
         check(with(3, 3), &[], &[], 0);
@@ -447,10 +456,40 @@ mod tests {
     }
 
     #[test]
+    fn a_passing_page_says_which_operations_failed_and_why_that_is_allowed() {
+        let mut share = Share::default();
+        let failed = Operation {
+            client: 0,
+            start_ns: 0,
+            end_ns: 1,
+            action: Action::Get { id: 1, level: Level::Local },
+            outcome: Outcome::Failed { reason: "Unavailable".to_owned() },
+            served: Served::default(),
+            resolved: false,
+        };
+        let mut traffic = Traffic::default();
+        (0..2).for_each(|_| traffic.add(0, &failed, &mut share));
+        let (totals, name, losses) = (share.totals, "session-1".to_owned(), Default::default());
+        let judged = Judged { name, findings: Default::default(), share, end: End::Whole, losses };
+        let report = Report { totals, workloads: vec![summary(&judged)], ..report(600.0, None) };
+        let page = crate::report::html(&report);
+        for words in ["2 × <code>Unavailable</code>", "to one node on purpose", "passed with them"]
+        {
+            assert!(page.contains(words), "{words}");
+        }
+    }
+
+    #[test]
     fn a_record_that_was_cut_off_proves_nothing_broken() {
         let (name, totals, spread) = ("set-1".to_owned(), Totals::default(), Spread::default());
-        let workload =
-            WorkloadSummary { name, totals, writes: spread, reads: spread, is_whole: false };
+        let workload = WorkloadSummary {
+            name,
+            totals,
+            writes: spread,
+            reads: spread,
+            is_whole: false,
+            errors: Vec::new(),
+        };
         let found = |workload: &str| Violation {
             invariant: Invariant::OneLeader,
             workload: workload.to_owned(),

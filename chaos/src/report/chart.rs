@@ -15,8 +15,32 @@ const ROW_GAP: f64 = 30.0;
 const TOP: f64 = 44.0;
 /// Points that a curve has, at most: longer runs are drawn more coarsely.
 const POINTS_MAX: usize = 600;
-/// Classes of colours for zones, in turn: first those that no other curve has.
-pub(super) const COLOURS: [&str; 6] = ["c", "d", "e", "a", "f", "b"];
+/// The colours of the style sheet, and the one thing that each means in the timeline.
+const SERIES: [(&str, &str); 8] = [
+    ("a", "writes"),
+    ("f", "reads"),
+    ("ink", "median time"),
+    ("b", "99th percentile"),
+    ("error", "failed or unanswered"),
+    ("missing", "replicas missing"),
+    ("bad", "shards without a leader"),
+    ("band", "fault"),
+];
+/// Colours for the leaders in the first zones or regions.
+const PLACE_COLOURS: [&str; 6] = ["c", "d", "e", "g", "h", "i"];
+/// The colour that all further ones share.
+const OTHER_PLACES: &str = "soft";
+
+/// Each colour of the timeline with its meaning.
+pub(super) fn legend(places: &[String]) -> Vec<(&'static str, String)> {
+    let mut keys: Vec<_> = SERIES.map(|(colour, text)| (colour, text.to_owned())).into();
+    let named = PLACE_COLOURS.into_iter().zip(places);
+    keys.extend(named.map(|(colour, place)| (colour, format!("leaders in {place}"))));
+    if PLACE_COLOURS.len() < places.len() {
+        keys.push((OTHER_PLACES, "leaders elsewhere".to_owned()));
+    }
+    keys
+}
 
 /// The run second by second, with bands where faults were.
 pub(super) fn timeline(report: &Report) -> String {
@@ -25,7 +49,10 @@ pub(super) fn timeline(report: &Report) -> String {
     let rows: [(&str, String); 5] = [
         ("operations per second", plot.throughput()),
         ("time of an operation (log)", plot.latency()),
-        ("failed or unanswered per second", plot.bars(|second| f64::from(second.errors), "f-bad")),
+        (
+            "failed or unanswered per second",
+            plot.bars(|second| f64::from(second.errors), "f-error"),
+        ),
         (by, plot.leaders(report)),
         ("replicas missing; shards without a leader", plot.missing()),
     ];
@@ -163,7 +190,7 @@ impl Plot {
             decade += 1.0;
         }
         grid(&lines, |share| duration(10_f64.powf(share * (top + 1.0) - 1.0)))
-            + &self.steps("l-a", value(|point| point.p50_ms), scale)
+            + &self.steps("l-ink", value(|point| point.p50_ms), scale)
             + &self.steps("l-b", value(|point| point.p99_ms), scale)
     }
 
@@ -186,7 +213,7 @@ impl Plot {
             .iter()
             .enumerate()
             .map(|(index, zone)| {
-                let class = format!("f-{}", COLOURS[index % COLOURS.len()]);
+                let class = format!("f-{}", PLACE_COLOURS.get(index).unwrap_or(&OTHER_PLACES));
                 (class, self.points.iter().map(|point| of(point, zone)).collect())
             })
             .collect();
@@ -202,7 +229,7 @@ impl Plot {
         let most = nice(values.fold(1.0, f64::max));
         let layer: Vec<f64> = self.points.iter().map(missing).collect();
         grid(&[0.0, 1.0], |share| count(share * most))
-            + &self.stack(&[("f-b".to_owned(), layer)], most)
+            + &self.stack(&[("f-missing".to_owned(), layer)], most)
             + &self
                 .stack(&[("f-bad".to_owned(), self.points.iter().map(leaderless).collect())], most)
     }
@@ -374,4 +401,23 @@ pub(super) fn operations(evidence: &[Evidence]) -> String {
 /// How a client is called: the one that prepares and the one that reads back have no number.
 pub(super) fn client_name(client: u32) -> String {
     if client == u32::MAX { "harness".to_owned() } else { format!("client {client}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::report::style::STYLE;
+
+    #[test]
+    fn each_colour_has_one_meaning_and_is_in_the_style_sheet() {
+        let places: Vec<String> = (0..9).map(|zone| format!("z{zone}")).collect();
+        let keys = legend(&places);
+        let values = keys.iter().map(|(colour, _)| {
+            let (_, value) = STYLE.split_once(&format!("--{colour}:")).unwrap();
+            &value[..7]
+        });
+        assert_eq!(values.collect::<BTreeSet<_>>().len(), keys.len());
+    }
 }

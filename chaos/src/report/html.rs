@@ -2,9 +2,12 @@
 
 use std::fmt::Write as _;
 
-use super::chart::{self, COLOURS, client_name};
+use super::chart::{self, client_name};
+use super::errors;
 use super::style::STYLE;
-use super::text::{duration, escaped, grouped, long_duration, measured, moment, wall_time};
+use super::text::{
+    counted, duration, escaped, grouped, long_duration, measured, moment, wall_time,
+};
 use super::{FaultResult, InvariantState, RecoveryRow, Report, Spread, Verdict};
 use crate::checker::Violation;
 use crate::judge::{BUDGETS, Invariant, Statistic};
@@ -20,6 +23,7 @@ pub fn html(report: &Report) -> String {
         verdict(report),
         tiles(report),
         timeline(report),
+        errors::section(report),
         regions(report),
         recovery(report),
         invariants(report),
@@ -46,8 +50,8 @@ fn tone(verdict: Verdict) -> &'static str {
 fn verdict(report: &Report) -> String {
     let run = &report.run;
     let mut facts = vec![
-        format!("{} nodes in {} zones", run.nodes, run.zones),
-        if run.shards == 0 { String::new() } else { format!("{} shards", run.shards) },
+        format!("{} in {}", counted(run.nodes as u64, "node"), counted(run.zones as u64, "zone")),
+        if run.shards == 0 { String::new() } else { counted(run.shards as u64, "shard") },
         format!("{} driver", run.driver),
         format!("seed {}", run.seed),
         long_duration(run.duration_ns),
@@ -123,20 +127,10 @@ fn tiles(report: &Report) -> String {
 }
 
 fn timeline(report: &Report) -> String {
-    let places = chart::places(report);
-    let key = |class: &str, text: &str| {
-        format!("<span><i style=\"background:var(--{class})\"></i>{}</span>", escaped(text))
+    let key = |(colour, text): (&str, String)| {
+        format!("<span><i style=\"background:var(--{colour})\"></i>{}</span>", escaped(&text))
     };
-    let mut keys = vec![
-        key("a", "writes; median time"),
-        key("f", "reads"),
-        key("b", "99th percentile; replicas missing"),
-        key("bad", "failed; shards without a leader"),
-        key("band", "fault"),
-    ];
-    for (index, place) in places.iter().enumerate() {
-        keys.push(key(COLOURS[index % COLOURS.len()], &format!("leaders in {place}")));
-    }
+    let keys: Vec<String> = chart::legend(&chart::places(report)).into_iter().map(key).collect();
     format!(
         "<h2>Timeline</h2><div class=\"card\"><div class=\"key\">{}</div>{}</div>",
         keys.concat(),
@@ -401,8 +395,9 @@ fn faults(report: &Report) -> String {
     };
     let count = report.faults.len();
     format!(
-        "<h2>Faults</h2><div class=\"card\"><details{}><summary>{count} faults, one by one</summary><div class=\"scroll\"><table><tr><th class=\"n\">at</th><th>fault</th><th>took</th><th class=\"n\">lasted</th><th class=\"n\">no write</th><th class=\"n\">a client</th><th class=\"n\">a shard</th><th class=\"n\">an unhit shard</th></tr>{rows}</table>{more}</div></details></div>",
-        if count <= 30 { " open" } else { "" }
+        "<h2>Faults</h2><div class=\"card\"><details{}><summary>{}, one by one</summary><div class=\"scroll\"><table><tr><th class=\"n\">at</th><th>fault</th><th>took</th><th class=\"n\">lasted</th><th class=\"n\">no write</th><th class=\"n\">a client</th><th class=\"n\">a shard</th><th class=\"n\">an unhit shard</th></tr>{rows}</table>{more}</div></details></div>",
+        if count <= 30 { " open" } else { "" },
+        counted(count as u64, "fault")
     )
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::text::escaped;
+use super::text::{counted, escaped};
 use super::{InvariantState, Report, Verdict};
 
 /// JUnit XML: one case for each invariant, each budget, and the run as a whole.
@@ -14,7 +14,11 @@ pub fn junit(report: &Report) -> String {
             InvariantState::Broken => {
                 let of = report.violations.iter().filter(|v| v.invariant == one.invariant);
                 let texts: Vec<&str> = of.map(|violation| violation.text.as_str()).collect();
-                Outcome::Failed(format!("broken {} times\n{}", one.broken, texts.join("\n")))
+                Outcome::Failed(format!(
+                    "broken {}\n{}",
+                    counted(one.broken, "time"),
+                    texts.join("\n")
+                ))
             }
             InvariantState::Undecided => Outcome::Error(one.open.join("\n")),
             InvariantState::Untested => Outcome::Skipped,

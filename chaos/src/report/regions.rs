@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use anchorhold_client::escape_controls;
 use serde::{Deserialize, Serialize};
 
-use super::text::{duration, grouped, moment};
+use super::text::{counted, duration, grouped, moment};
 use super::{Second, Spread};
 use crate::judge::BUDGETS;
 
@@ -148,7 +149,7 @@ fn or_dash(text: Option<String>) -> String {
 
 impl FailoverResult {
     fn row(&self) -> Vec<String> {
-        let loss = |writes, ms| format!("{} writes in {}", grouped(writes), duration(ms));
+        let loss = |writes, ms| format!("{} in {}", counted(writes, "write"), duration(ms));
         let killed = self.killed.as_ref().map(|node| format!(" ({node} killed)"));
         vec![
             format!("{}: {} to {}", self.epoch, self.region, self.served_by),
@@ -186,7 +187,8 @@ impl Table {
         };
         let line = |row: &Vec<String>| {
             let cells = row.iter().enumerate();
-            let cells = cells.map(|(column, cell)| format!("{cell:0$}  ", width(column)));
+            let cells = cells
+                .map(|(column, cell)| format!("{:1$}  ", escape_controls(cell), width(column)));
             format!("\n  {}", cells.collect::<String>().trim_end())
         };
         format!("{}{}", self.title, self.rows.iter().map(line).collect::<String>())

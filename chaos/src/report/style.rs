@@ -4,11 +4,12 @@
 pub(super) const STYLE: &str = "
 :root{color-scheme:light dark;--bg:#f6f7f9;--card:#fff;--ink:#1a2230;--soft:#5b6676;--line:#dfe4ea;
 --good:#0f7b4f;--good-bg:#e2f4ea;--bad:#b3261e;--bad-bg:#fbe6e4;--warn:#8a5a00;--warn-bg:#fdf1d7;
---a:#2563a8;--b:#c2571a;--c:#4b8f3a;--d:#7d4fa8;--e:#a83a63;--f:#3a8f93;--band:#d9480f;--grid:#e6eaef}
+--a:#2563a8;--b:#c026d3;--c:#4b8f3a;--d:#7d4fa8;--e:#e58fb1;--f:#3a8f93;--band:#d9480f;--grid:#e6eaef;
+--g:#a3c43a;--h:#7a4a2b;--i:#7cc4f0;--error:#d9a400;--missing:#b4bfce}
 @media (prefers-color-scheme:dark){:root{--bg:#11151b;--card:#1a2029;--ink:#e6eaf0;--soft:#97a3b4;
 --line:#2c3542;--good:#5fd39a;--good-bg:#12352a;--bad:#ff8a80;--bad-bg:#43201e;--warn:#f1c668;
---warn-bg:#3b2f14;--a:#6fa8e8;--b:#f0935a;--c:#8ccf78;--d:#bb94e6;--e:#e887ab;--f:#74cfd3;
---band:#ff922b;--grid:#29313d}}
+--warn-bg:#3b2f14;--a:#6fa8e8;--b:#f05ce8;--c:#8ccf78;--d:#bb94e6;--e:#f5c2d6;--f:#74cfd3;
+--band:#ff922b;--grid:#29313d;--g:#6f8a1c;--h:#a8714a;--i:#3d5fd9;--error:#f2d03b;--missing:#56647a}}
 *{box-sizing:border-box}
 body{margin:0;background:var(--bg);color:var(--ink);font:15px/1.5 system-ui,-apple-system,Segoe UI,Roboto,sans-serif}
 main{max-width:1180px;margin:0 auto;padding:28px 20px 64px}
@@ -41,9 +42,10 @@ svg .name{fill:var(--ink);font-weight:600;font-size:12px}
 .band{fill:var(--band);opacity:.13}.band-edge{stroke:var(--band);stroke-width:1;opacity:.65}
 .band-name{fill:var(--band)!important;font-weight:600}
 .phase{stroke:var(--soft);stroke-dasharray:2 4;opacity:.5}
-.l-a{stroke:var(--a);fill:none;stroke-width:1.6}.l-b{stroke:var(--b);fill:none;stroke-width:1.6}
-.f-a{fill:var(--a);opacity:.85}.f-b{fill:var(--b);opacity:.85}.f-c{fill:var(--c);opacity:.85}
+.l-ink{stroke:var(--ink);fill:none;stroke-width:1.6}.l-b{stroke:var(--b);fill:none;stroke-width:1.6}
+.f-a{fill:var(--a);opacity:.85}.f-c{fill:var(--c);opacity:.85}
 .f-d{fill:var(--d);opacity:.85}.f-e{fill:var(--e);opacity:.85}.f-f{fill:var(--f);opacity:.85}
+.f-g{fill:var(--g)}.f-h{fill:var(--h)}.f-i{fill:var(--i)}.f-error{fill:var(--error)}.f-missing{fill:var(--missing)}
 .f-bad{fill:var(--bad)}.f-soft{fill:var(--soft)}
 .key{display:flex;flex-wrap:wrap;gap:4px 16px;color:var(--soft);font-size:13px;margin:0 0 6px}
 .key i{display:inline-block;width:11px;height:11px;border-radius:3px;margin-right:6px;vertical-align:-1px}

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use anchorhold_client::{escape_controls, is_display_control};
+
 /// Text that may stand between tags or in an attribute.
 pub(super) fn escaped(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
@@ -12,8 +14,10 @@ pub(super) fn escaped(text: &str) -> String {
             '>' => safe.push_str("&gt;"),
             '"' => safe.push_str("&quot;"),
             '\'' => safe.push_str("&#39;"),
-            // XML has no other control characters, not even escaped.
-            c if c.is_control() && c != '\n' && c != '\t' => safe.push('\u{fffd}'),
+            // XML has no other C0 characters, not even as references.
+            c if is_display_control(c) && c != '\n' && c != '\t' => {
+                safe.push_str(&escape_controls(c.encode_utf8(&mut [0; 4])));
+            }
             c => safe.push(c),
         }
     }
@@ -21,7 +25,7 @@ pub(super) fn escaped(text: &str) -> String {
 }
 
 /// `1234567` as `1,234,567`.
-pub(super) fn grouped(number: u64) -> String {
+pub(crate) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -31,6 +35,11 @@ pub(super) fn grouped(number: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// A number with its noun: `1 zone`, `3 zones`.
+pub(super) fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
 }
 
 /// Milliseconds with as many digits as matter: `0.42 ms`, `17 ms`, `1.34 s`.
@@ -117,6 +126,6 @@ mod tests {
             escaped("<a href=\"x\">&'</a>"),
             "&lt;a href=&quot;x&quot;&gt;&amp;&#39;&lt;/a&gt;"
         );
-        assert_eq!(escaped("a\u{0}b"), "a\u{fffd}b");
+        assert_eq!(escaped("a\u{0}\u{202e}\u{ffff}\n"), "a\\u0000\\u202e\\uffff\n");
     }
 }

@@ -12,11 +12,11 @@ use toml::Spanned;
 
 use super::{
     Command, CommandKind, Condition, DamagedFile, FAILPOINTS, Fault, FaultKind, FaultSettings,
-    Phase, Pick, Place, ROWS, Reshape, Row, Scenario, ScenarioError, Selector, SwarmConfig,
-    failpoint, swarm,
+    Phase, Pick, Place, ROUNDS_MAX, ROWS, Reshape, Row, Scenario, ScenarioError, Selector,
+    SwarmConfig, failpoint, swarm,
 };
 use crate::judge::{BUDGETS, Budget, Invariant, Statistic};
-use crate::workload::WorkloadConfig;
+use crate::workload::{WorkloadConfig, at_most};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -96,6 +96,12 @@ const TIMEOUT_S: f64 = 1_800.0;
 const WAIT_MAX_S: f64 = 60.0;
 /// The longest time that a scenario can name: a week.
 const SECONDS_MAX: f64 = 604_800.0;
+/// Workloads of a scenario, at most.
+const WORKLOADS_MAX: usize = 32;
+/// Faults that a swarm draws for one phase on average, or has on at once, at most.
+const SWARM_FAULTS_MAX: u32 = 100_000;
+/// The longest wait before a node is killed during a failover: 10 minutes.
+const KILL_WITHIN_MS_MAX: u64 = 600_000;
 
 pub(super) fn parse(
     file: &str,
@@ -139,9 +145,9 @@ fn build(
     let (workloads, workload_regions) = workloads(text, &parsed.workloads, &places)?;
     let phases = parsed.phases.into_iter().map(|phase| build_phase(text, phase, &places));
     let rounds = parsed.rounds.as_ref().map_or(1, |rounds| *rounds.get_ref());
-    if rounds == 0 {
+    if !(1..=ROUNDS_MAX).contains(&rounds) {
         let span = parsed.rounds.map_or(0..0, |rounds| rounds.span());
-        return Err((span, "rounds must be at least 1".to_owned()));
+        return Err((span, format!("rounds must be at least 1 and at most {ROUNDS_MAX}")));
     }
     let usual = Reshape {
         split_every: every("split_every_s", parsed.split_every_s.as_ref())?,
@@ -247,6 +253,9 @@ fn workloads(
     tables: &[Spanned<toml::Table>],
     places: &BTreeMap<String, Place>,
 ) -> Result<(Vec<WorkloadConfig>, BTreeMap<usize, String>), Wrong> {
+    if let Some(table) = tables.get(WORKLOADS_MAX) {
+        return Err((table.span(), format!("a scenario has at most {WORKLOADS_MAX} workloads")));
+    }
     let (mut configs, mut regions) = (Vec::new(), BTreeMap::new());
     for (index, table) in tables.iter().enumerate() {
         let (span, mut table) = (table.span(), table.get_ref().clone());
@@ -287,6 +296,10 @@ fn build_command(
     });
     let after = seconds("after_s", after.as_ref(), 0.0)?;
     let kind: CommandKind = from_table(text, &span, table)?;
+    if let CommandKind::Failover { kill_within_ms: Some(ms), .. } = kind {
+        at_most("kill_within_ms", ms, KILL_WITHIN_MS_MAX)
+            .map_err(|problem| (named_in(text, span.clone(), &problem), problem))?;
+    }
     check_regions(kind.regions(), places).map_err(|problem| (span, problem))?;
     Ok(Command { kind, after })
 }
@@ -334,7 +347,7 @@ fn build_phase(
             Condition::Regions(wait) => region_waits.push(wait),
         }
     }
-    let swarm = phase.swarm.map(|swarm| build_swarm(swarm.into_inner())).transpose()?;
+    let swarm = phase.swarm.map(|swarm| build_swarm(swarm.into_inner(), lasts)).transpose()?;
     let wait_max = seconds("wait_max_s", phase.wait_max_s.as_ref(), WAIT_MAX_S)?;
     let reshape = Reshape {
         split_every: every("split_every_s", phase.split_every_s.as_ref())?,
@@ -446,7 +459,7 @@ fn set(
     settings.set(name, number.ok_or_else(|| format!("{name} must be a number"))?)
 }
 
-fn build_swarm(swarm: SwarmText) -> Result<SwarmConfig, Wrong> {
+fn build_swarm(swarm: SwarmText, phase_lasts: Duration) -> Result<SwarmConfig, Wrong> {
     let list = |names: &Vec<Spanned<String>>| {
         names.iter().map(|name| row(name).map(|row| row.kind)).collect::<Result<Vec<_>, _>>()
     };
@@ -482,6 +495,14 @@ fn build_swarm(swarm: SwarmText) -> Result<SwarmConfig, Wrong> {
     if mean_between < Duration::from_millis(10) {
         let problem = "mean_between_s must be at least 0.01".to_owned();
         return Err((swarm.mean_between_s.span(), problem));
+    }
+    if mean_between * SWARM_FAULTS_MAX < phase_lasts {
+        let problem = format!("for_s / mean_between_s must be at most {SWARM_FAULTS_MAX} faults");
+        return Err((swarm.mean_between_s.span(), problem));
+    }
+    if let Some(max) = &swarm.concurrent_max {
+        at_most("concurrent_max", *max.get_ref(), SWARM_FAULTS_MAX)
+            .map_err(|problem| (max.span(), problem))?;
     }
     let concurrent_max = swarm.concurrent_max.as_ref().map_or(1, |max| *max.get_ref()) as usize;
     let quorum_guard = swarm.quorum_guard;

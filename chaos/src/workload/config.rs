@@ -1,6 +1,18 @@
 //! What a scenario can say of a workload. Each default is written once, here.
 
+use anchorhold_proto::limits::{ACCOUNT_SHARDS_MAX, NEIGHBOURS_MAX, PAGE_SIZE_MAX};
 use serde::{Deserialize, Serialize};
+
+use crate::report::grouped;
+
+/// Clients of a workload, at most; and as many weak readers.
+pub const CLIENTS_MAX: u32 = 1_000;
+/// Keys, or anchors that are created before the run, at most.
+const ANCHORS_MAX: u32 = 100_000;
+/// The longest time to live or clock offset: 30 days.
+const TIME_MS_MAX: u64 = 30 * 86_400_000;
+/// The staleness that the API allows, at most.
+const STALENESS_MS_MAX: u64 = anchorhold_proto::limits::STALENESS_MAX.as_secs() * 1_000;
 
 /// One workload of a scenario: `{ kind = "register", clients = 8, rate = 400 }`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -158,17 +170,22 @@ impl WorkloadConfig {
     /// The first problem.
     pub fn validate(&self) -> Result<(), String> {
         let Common { clients, rate, deadline_ms, shards } = self.common();
-        positive("clients", clients)?;
-        positive("shards", shards)?;
+        count("clients", clients, CLIENTS_MAX)?;
+        count("shards", shards, ACCOUNT_SHARDS_MAX)?;
         if !rate.is_finite() || rate < 0.0 {
             return Err("rate must be 0 or more".to_owned());
+        }
+        if rate != 0.0 && !(1e-3..=1e7).contains(&rate) {
+            return Err("rate must be in [0.001, 10,000,000], or 0 for no bound".to_owned());
         }
         if deadline_ms == 0 || 600_000 < deadline_ms {
             return Err("deadline_ms must be in [1, 600,000]".to_owned());
         }
         match self {
             Self::Register(c) => {
-                positive("keys", c.keys)?;
+                count("keys", c.keys, ANCHORS_MAX)?;
+                at_most("weak_readers", c.weak_readers, CLIENTS_MAX)?;
+                at_most("staleness_max_ms", c.staleness_max_ms, STALENESS_MS_MAX)?;
                 let sum = c.read_share + c.compare_and_set_share;
                 in_unit(&[
                     ("read_share", c.read_share),
@@ -188,27 +205,41 @@ impl WorkloadConfig {
                 ])
             }
             Self::Nearest(c) => {
-                positive("k", c.k)?;
+                count("k", c.k, NEIGHBOURS_MAX)?;
+                at_most("anchors", c.anchors, ANCHORS_MAX)?;
                 in_unit(&[("ask_share", c.ask_share)])
             }
             Self::Expiry(c) if c.live_ms_max < c.live_ms_min || c.live_ms_min == 0 => {
                 Err("live_ms_min must be in [1, live_ms_max]".to_owned())
             }
-            Self::Expiry(_) => Ok(()),
+            Self::Expiry(c) => {
+                at_most("live_ms_max", c.live_ms_max, TIME_MS_MAX)?;
+                at_most("clock_off_ms_max", c.clock_off_ms_max, TIME_MS_MAX)
+            }
             Self::Session(c) => {
-                positive("keys", c.keys)?;
+                count("keys", c.keys, ANCHORS_MAX)?;
                 in_unit(&[("read_share", c.read_share)])
             }
             Self::List(c) => {
-                positive("page_size", c.page_size)?;
+                count("page_size", c.page_size, PAGE_SIZE_MAX)?;
+                at_most("anchors", c.anchors, ANCHORS_MAX)?;
                 in_unit(&[("list_share", c.list_share)])
             }
         }
     }
 }
 
-fn positive(name: &str, value: u32) -> Result<(), String> {
-    if value == 0 { Err(format!("{name} must be at least 1")) } else { Ok(()) }
+fn count(name: &str, value: u32, max: u32) -> Result<(), String> {
+    if value == 0 { Err(format!("{name} must be at least 1")) } else { at_most(name, value, max) }
+}
+
+/// Refuses a setting above its bound, with both numbers.
+pub(crate) fn at_most<N: Into<u64>>(name: &str, value: N, max: N) -> Result<(), String> {
+    let (value, max) = (value.into(), max.into());
+    if max < value {
+        return Err(format!("{name} is {}; it must be at most {}", grouped(value), grouped(max)));
+    }
+    Ok(())
 }
 
 fn in_unit(shares: &[(&str, f64)]) -> Result<(), String> {
@@ -241,6 +272,20 @@ mod tests {
     fn a_field_that_no_workload_has_is_refused() {
         assert!(parse(r#"{"kind": "register", "key": 3}"#).is_err());
         assert!(parse(r#"{"kind": "regster"}"#).is_err());
+    }
+
+    #[test]
+    fn every_whole_number_of_every_workload_has_a_bound() {
+        for kind in ["register", "set", "nearest", "expiry", "session", "list"] {
+            let usual = parse(&format!(r#"{{"kind": "{kind}"}}"#)).unwrap();
+            let usual = serde_json::to_value(usual).unwrap();
+            for (name, _) in usual.as_object().unwrap().iter().filter(|(_, it)| it.is_u64()) {
+                let huge = parse(&format!(r#"{{"kind": "{kind}", "{name}": {}}}"#, u32::MAX));
+                let problem = huge.unwrap().validate().unwrap_err();
+                assert!(problem.starts_with(name), "{kind}: {problem}");
+            }
+        }
+        assert!(parse(r#"{"kind": "set", "rate": 1e-300}"#).unwrap().validate().is_err());
     }
 
     #[test]
