@@ -7,15 +7,18 @@ use std::time::Duration;
 
 use anchorhold_client::{Client, ClientConfig, ClientError, v1};
 use anchorhold_cluster::ProcessIdentity;
+use anchorhold_proto::limits::{NEIGHBOURS_MAX, PROPERTIES_BYTES_MAX};
 use anyhow::bail;
-use clap::{Args, Subcommand};
+use clap::builder::RangedU64ValueParser;
+use clap::{Args, Subcommand, value_parser};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::anchor::query::ReadLevel;
+use crate::context::duration::run_time;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output;
-use crate::context::{ClientArgs, Context, seconds};
+use crate::context::{ClientArgs, Context};
 
 mod load;
 mod node_counters;
@@ -38,22 +41,22 @@ pub(crate) struct BenchArgs {
 
 #[derive(Args, Debug)]
 struct LoadArgs {
-    /// Requests open at once, at most
-    #[arg(long, global = true, default_value_t = 64)]
+    /// Requests open at once, at most: 1 to 10,000
+    #[arg(long, global = true, default_value_t = 64, value_parser = value_parser!(u32).range(1..=10_000))]
     clients: u32,
-    /// Requests per second in all (open loop): latencies count from the time that each was due
-    /// [default: each client sends when its last request was answered]
-    #[arg(long, global = true, value_name = "PER_SECOND")]
+    /// Requests per second in all (open loop), 0.001 to 10,000,000: latencies count from the time that
+    /// each was due [default: each client sends when its last request was answered]
+    #[arg(long, global = true, value_name = "PER_SECOND", value_parser = rate)]
     rate: Option<f64>,
-    /// Seconds that are measured
-    #[arg(long, global = true, default_value = "10", value_name = "SECONDS", value_parser = seconds)]
+    /// How long to measure: seconds, or a duration such as 5m; at most 7d
+    #[arg(long, global = true, default_value = "10", value_name = "SECONDS", value_parser = run_time)]
     duration: Duration,
-    /// Seconds before that
-    #[arg(long, global = true, default_value = "2", value_name = "SECONDS", value_parser = seconds)]
+    /// How long to run before that
+    #[arg(long, global = true, default_value = "2", value_name = "SECONDS", value_parser = run_time)]
     warm_up: Duration,
-    /// HTTP/2 connections to each node
-    #[arg(long, global = true, default_value_t = 1)]
-    connections: usize,
+    /// HTTP/2 connections to each node: 1 to 1,000
+    #[arg(long, global = true, default_value_t = 1, value_parser = value_parser!(u16).range(1..=1_000))]
+    connections: u16,
     /// Make each request a gRPC call of its own, as clients in other languages do [default: small ones
     /// share a stream]
     #[arg(long, global = true)]
@@ -71,17 +74,17 @@ struct LoadArgs {
 enum BenchCommand {
     /// Create anchors all over the Earth
     Write {
-        /// Bytes of properties in each anchor
-        #[arg(long, default_value_t = 256)]
+        /// Bytes of properties in each anchor: at most 4,096
+        #[arg(long, default_value_t = 256, value_parser = RangedU64ValueParser::<usize>::new().range(..=PROPERTIES_BYTES_MAX as u64))]
         bytes: usize,
-        /// Anchors in each request
-        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+        /// Anchors in each request: 1 to 1,000
+        #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=1_000))]
         batch: u32,
     },
     /// Read anchors by id
     Read {
-        /// Anchors in each request
-        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+        /// Anchors in each request: 1 to 1,000
+        #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=1_000))]
         batch: u32,
         /// How fresh: linearizable, bounded:SECONDS or local
         #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
@@ -89,8 +92,8 @@ enum BenchCommand {
     },
     /// Find the nearest anchors to points near stored ones
     Locate {
-        /// How many
-        #[arg(short, long = "count", value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+        /// How many: 1 to 1,000
+        #[arg(short, long = "count", value_name = "COUNT", default_value_t = 10, value_parser = value_parser!(u32).range(1..=i64::from(NEIGHBOURS_MAX)))]
         k: u32,
         /// How fresh: linearizable, bounded:SECONDS or local
         #[arg(long, default_value = "bounded:1", value_parser = ReadLevel::parse)]
@@ -99,8 +102,8 @@ enum BenchCommand {
     /// Split the largest shard under writes all over the Earth, and say for how long the keys of
     /// each side took none; needs the operators' key as well
     Split {
-        /// Anchors that the shard holds at least: missing ones are written first
-        #[arg(long, default_value_t = 200_000)]
+        /// Anchors that the shard holds at least, up to 100,000,000: missing ones are written first
+        #[arg(long, default_value_t = 200_000, value_parser = value_parser!(u64).range(..=100_000_000))]
         anchors: u64,
         /// Merge both sides again afterwards, under the same writes
         #[arg(long)]
@@ -124,11 +127,11 @@ const JITTER_DEG: f64 = 0.05;
 /// Runs `anchorhold bench`.
 ///
 /// # Errors
-/// If the load makes no sense, or the cluster cannot be reached or holds nothing to read.
+/// If the cluster cannot be reached or holds nothing to read.
 pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
-    let load = args.load.load()?;
-    let config = context.client_config(args.load.connections)?;
+    let load = args.load.load();
+    let config = context.client_config(args.load.connections.into())?;
     let client = Client::connect(ClientConfig { multiplexed: !args.load.unary, ..config }).await?;
     let (kind, batch, work) = match args.command {
         BenchCommand::Write { bytes, batch } => ("write", batch, Work::Write { bytes, batch }),
@@ -137,7 +140,12 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
             ("read", batch, Work::Read { ids, batch, level })
         }
         BenchCommand::Locate { k, consistency: level } => {
-            let points = stored(&client).await?.iter().filter_map(point).collect();
+            let points: Arc<[_]> = stored(&client).await?.iter().filter_map(point).collect();
+            if points.is_empty() {
+                let problem = "the account's anchors are all in local spaces";
+                let next = "write some on Earth: anchorhold bench write";
+                return Err(Failure::new(Exit::NotFound, problem, next).into());
+            }
             ("locate", 1, Work::Locate { points, k, level })
         }
         BenchCommand::Split { anchors, merge } => {
@@ -170,21 +178,21 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
     let report = Report::new(kind, load, batch, done, measured, counters);
     output::print(context.output, &report, || report.table())?;
     if report.requests == 0 {
-        bail!("no request succeeded");
+        bail!("no request succeeded in the measured time; the report lists the errors, if any");
     }
     Ok(())
 }
 
 impl LoadArgs {
-    fn load(&self) -> anyhow::Result<Load> {
-        let is_sensible = self.rate.is_none_or(|rate| rate.is_finite() && 0.0 < rate);
-        if self.clients == 0 || !is_sensible {
-            let problem = "--clients and --rate must be more than 0";
-            return Err(Failure::new(Exit::Usage, problem, "").into());
-        }
-        let (clients, rate) = (self.clients, self.rate);
-        Ok(Load { clients, rate, warm_up: self.warm_up, duration: self.duration })
+    fn load(&self) -> Load {
+        let Self { clients, rate, warm_up, duration, .. } = *self;
+        Load { clients, rate, warm_up, duration }
     }
+}
+
+fn rate(text: &str) -> Result<f64, &'static str> {
+    let rate = text.parse().ok().filter(|rate| (1e-3..=1e7).contains(rate));
+    rate.ok_or("must be a number from 0.001 to 10,000,000")
 }
 
 impl Work {

@@ -4,6 +4,7 @@ mod doctor;
 mod idle;
 mod interrupt;
 mod judge;
+mod list;
 mod mutants;
 mod run;
 mod sum;
@@ -11,8 +12,11 @@ mod sum;
 use std::process::ExitCode;
 
 use anchorhold_chaos::failover::{self, FailoverConfig, FailoverReport, Round};
+use anchorhold_chaos::scenario::ROUNDS_MAX;
+use anchorhold_chaos::workload::CLIENTS_MAX;
+use anchorhold_proto::limits::ACCOUNT_SHARDS_MAX;
 use anyhow::Context as _;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, value_parser};
 
 use self::interrupt::Interrupt;
 use crate::context::exit::{Exit, Failure};
@@ -43,7 +47,8 @@ enum Command {
     /// the harness could not do what it was asked, or was asked for what there is not.
     Run(run::RunArgs),
     /// List the scenarios that come with this binary, the catalogue of faults, or the failpoints
-    List(run::ListArgs),
+    #[command(visible_alias = "ls")]
+    List(list::ListArgs),
     /// Put bugs into nodes, one after the other, and see that each is found
     ///
     /// Takes a node that can be broken from inside: a dev build, or one of `--profile chaos`. Fails if one is not found.
@@ -77,14 +82,14 @@ enum Command {
 /// Flags of `chaos failover`.
 #[derive(Args, Debug)]
 struct FailoverArgs {
-    /// Kills
-    #[arg(long, default_value_t = 20)]
+    /// Kills: 1 to 100,000
+    #[arg(long, default_value_t = 20, value_parser = value_parser!(u32).range(1..=i64::from(ROUNDS_MAX)))]
     rounds: u32,
-    /// Clients that write at the same time
-    #[arg(long, default_value_t = 6)]
+    /// Clients that write at the same time: 1 to 1,000
+    #[arg(long, default_value_t = 6, value_parser = value_parser!(u32).range(1..=i64::from(CLIENTS_MAX)))]
     clients: u32,
-    /// Shards that they write to
-    #[arg(long, default_value_t = 6)]
+    /// Shards that they write to: at most 4,096
+    #[arg(long, default_value_t = 6, value_parser = value_parser!(u32).range(..=i64::from(ACCOUNT_SHARDS_MAX)))]
     shards: u32,
     /// Everything random follows from it
     #[arg(long, default_value_t = 1)]
@@ -106,7 +111,7 @@ pub(crate) async fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
         Command::Sum(args) => return sum::run(&args),
         Command::Check(args) => return judge::check(&args),
         Command::Mutants(args) => mutants::run(args).await,
-        Command::List(args) => run::list(&args),
+        Command::List(args) => list::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Failover(args) => failover(args).await,
         Command::Idle(args) => idle::run(args).await,
@@ -126,13 +131,15 @@ async fn failover(args: FailoverArgs) -> anyhow::Result<()> {
     };
     let progress = |round: &Round| {
         let Round { number, killed, worst_client_gap_ms, .. } = round;
-        eprintln!("round {number}: killed {killed}, longest wait {worst_client_gap_ms} ms");
+        output::tell(&format!(
+            "round {number}: killed {killed}, longest wait {worst_client_gap_ms} ms"
+        ));
     };
     let running = failover::run(&config, progress);
     let report = Interrupt::listen().unless_come(running).await?;
     output::print(args.output, &report, || render(&report))?;
     if report.lost != 0 {
-        let problem = format!("{} acknowledged writes were lost", report.lost);
+        let problem = format!("lost {}", output::counted(report.lost as u64, "acknowledged write"));
         return Err(Failure::new(Exit::Failed, problem, "").into());
     }
     Ok(())

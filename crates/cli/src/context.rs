@@ -5,6 +5,7 @@
 //! port of this machine.
 
 pub(crate) mod demo_pointer;
+pub(crate) mod duration;
 pub(crate) mod exit;
 pub(crate) mod lookup;
 pub(crate) mod output;
@@ -21,6 +22,7 @@ use anchorhold_cluster::{ClusterState, StateFile};
 use anyhow::Context as _;
 use clap::Args;
 
+pub(crate) use self::duration::seconds;
 use self::exit::{Exit, Failure};
 use self::output::Format;
 
@@ -76,16 +78,16 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     demo: Option<PathBuf>,
-    /// Seconds that one call may take, retries included
+    /// How long one call may take, retries included: seconds, or a duration such as 500ms or 2m [default:
+    /// 10, and up to 5m more while data is moving over a slow link]
     #[arg(
         long,
         global = true,
         value_name = "SECONDS",
-        default_value = "10",
         value_parser = seconds,
         help_heading = "Cluster"
     )]
-    timeout: Duration,
+    timeout: Option<Duration>,
     /// The form of results
     #[arg(
         short,
@@ -115,7 +117,7 @@ pub(crate) struct Context {
     admin_key: Option<String>,
     /// Where it is instead: read when it is needed.
     admin_key_file: Option<PathBuf>,
-    timeout: Duration,
+    timeout: Option<Duration>,
     /// Whether neither a flag nor a demo names the cluster.
     is_guessed: bool,
     /// The demo's state, if its cluster is the one that is talked to.
@@ -276,11 +278,14 @@ impl Context {
     }
 
     fn config(&self, api_key: String) -> ClientConfig {
-        ClientConfig {
-            endpoints: self.endpoints.clone(),
-            api_key,
-            deadline: self.timeout,
-            ..ClientConfig::default()
+        let config =
+            ClientConfig { endpoints: self.endpoints.clone(), api_key, ..ClientConfig::default() };
+        match self.timeout {
+            // A limit that was asked for holds on a slow link too.
+            Some(deadline) => {
+                ClientConfig { deadline, transfer_time_max: Duration::ZERO, ..config }
+            }
+            None => config,
         }
     }
 }
@@ -343,15 +348,6 @@ impl ClientArgs {
     }
 }
 
-/// A positive number of seconds.
-pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of seconds"))?;
-    match Duration::try_from_secs_f64(seconds) {
-        Ok(duration) if !duration.is_zero() => Ok(duration),
-        Ok(_) | Err(_) => Err("must be more than 0 seconds".to_owned()),
-    }
-}
-
 /// A word as a shell takes it.
 pub(crate) fn quoted(word: &str) -> String {
     if word.chars().all(|it| it.is_ascii_alphanumeric() || "/.,:_-".contains(it)) {
@@ -376,14 +372,6 @@ fn first_line(path: &Path) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_timeout_is_a_positive_number_of_seconds() {
-        assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
-        for wrong in ["0", "-1", "NaN", "inf", "soon"] {
-            assert!(seconds(wrong).is_err(), "{wrong}");
-        }
-    }
 
     #[test]
     fn a_word_is_quoted_only_if_a_shell_would_change_it() {

@@ -20,7 +20,7 @@ use crate::anchor::locate::Found;
 use crate::anchor::record::Mapping;
 use crate::context::demo_pointer;
 use crate::context::exit::{Exit, Failure};
-use crate::context::output::{print_text, tell, thousands};
+use crate::context::output::{self, Format, counted, narrate, tell, tell_lines, thousands};
 use crate::context::progress::Progress;
 use crate::context::signal::stop_signal;
 use crate::transfer::import::{Source, account_of};
@@ -58,6 +58,9 @@ pub(crate) struct DemoArgs {
     /// More settings for every node, such as consensus.heartbeat_ms=50
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
+    /// Form of the result: where the cluster is, and with --once the figures of the proof
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
 }
 
 /// A cluster with anchors in it.
@@ -110,7 +113,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
         result = start_and_show(args) => result,
         () = stop => {
             // Dropping the cluster has ended its processes.
-            tell("\nstopped");
+            tell_lines("\nstopped");
             if is_once { bail!("interrupted") } else { Ok(()) }
         }
     }
@@ -125,25 +128,30 @@ async fn start_and_show(args: DemoArgs) -> anyhow::Result<()> {
         regions.set_up(&demo.admin).await?;
     }
     let found = demo.first_query().await?;
-    banner::print(&demo, &found, args.data_dir.is_none())?;
+    narrate(args.output, &banner::text(&demo, &found, args.data_dir.is_none())?)?;
+    let mut view = banner::View::new(&demo, found)?;
     if args.once {
-        let verdict = match args.regions {
+        let (text, figures, verdict) = match args.regions {
             Some(regions) => {
                 let proof = proof::region::run(&mut demo, regions).await?;
-                proof.print()?;
-                proof.verdict()
+                (proof.text(), proof.figures(), proof.verdict())
             }
             None => {
                 let proof = proof::run(&mut demo).await?;
-                proof.print()?;
-                proof.verdict()
+                (proof.text(), proof.figures(), proof.verdict())
             }
         };
+        let line: Vec<_> = figures.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        narrate(args.output, &format!("\n{text}\n\nproof: {}", line.join(" ")))?;
+        view.proof = Some(figures.into_iter().collect());
+        output::print_data(args.output, &view)?;
         drop(pointer);
         demo.cluster.stop().await;
         return verdict;
     }
-    args.regions.map_or_else(banner::invite, Regions::invite)?;
+    output::print_data(args.output, &view)?;
+    let commands = args.regions.map_or(banner::COMMANDS, Regions::commands);
+    narrate(args.output, &banner::invitation(commands))?;
     loop {
         for event in demo.cluster.reconcile()? {
             tell(&describe(&event));
@@ -163,7 +171,10 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
         },
     };
     if !topology.latency.is_none() {
-        tell(&format!("the latencies of {} are kept by `chaos run` only", topology.name));
+        tell(&format!(
+            "the demo ignores the latencies of {}: only `chaos run` applies them",
+            topology.name
+        ));
     }
     let data_dir = match &args.data_dir {
         Some(data_dir) => data_dir.clone(),
@@ -201,7 +212,7 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
 /// Starts all nodes. Also returns those that a failover has fenced in an earlier run.
 async fn launch(config: LaunchConfig) -> anyhow::Result<(ProcessCluster, Vec<String>)> {
     let names: Vec<String> = config.topology.nodes().into_iter().map(|node| node.name).collect();
-    tell(&format!("starting {} nodes", names.len()));
+    tell(&format!("starting {}", counted(names.len() as u64, "node")));
     let mut progress = Progress::new("nodes", names.len() as u64);
     let mut cluster = ProcessCluster::prepare(config)?;
     for node in cluster.state()?.nodes {
@@ -255,7 +266,7 @@ async fn wait_until_whole(admin: &AdminClient, nodes: usize) -> anyhow::Result<(
         };
         if deadline < Instant::now() {
             let limit = WHOLE_TIMEOUT.as_secs();
-            let problem = format!("the cluster is not whole after {limit} s: {missing}");
+            let problem = format!("the cluster is not healthy after {limit} s: {missing}");
             return Err(Failure::new(Exit::Unavailable, problem, "see the nodes' logs").into());
         }
         sleep(LOOK_INTERVAL).await;

@@ -7,6 +7,8 @@
 
 use std::process::ExitCode;
 
+use anchorhold_client::{escape_controls, is_display_control};
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
@@ -66,7 +68,7 @@ enum Command {
     Scheduler(placement::SchedulerArgs),
     /// Create and list accounts, make and revoke their keys
     Account(account::AccountArgs),
-    /// Create, show, list and remove anchors
+    /// Create, show, list, change and remove anchors
     Anchor(anchor::AnchorArgs),
     /// Find anchors by place
     Locate(locate::LocateArgs),
@@ -96,21 +98,40 @@ async fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            // Nobody is left to be told if that fails.
-            drop(error.print());
-            return exit::of_usage(&error, is_chaos);
+            let code = exit::of_usage(&error, is_chaos);
+            print_usage(error);
+            return code;
         }
     };
     match run(cli.command).await {
         Ok(code) => code,
         Err(error) => {
-            output::tell(&format!("error: {error:#}"));
+            output::tell_lines(&format!("error: {}", output::error_text(&error)));
             if let Some(next) = exit::next_move(&error) {
                 output::tell(&format!("  next: {next}"));
             }
             if is_chaos { exit::of_chaos(&error) } else { exit::of(&error) }
         }
     }
+}
+
+/// Prints help, or what is wrong with the command line, whose words may hold control characters.
+fn print_usage(mut error: clap::Error) {
+    let hostile = error.context().filter_map(|(kind, value)| {
+        let ContextValue::String(word) = value else { return None };
+        word.contains(is_display_control).then(|| (kind, escape_controls(word).into_owned()))
+    });
+    let hostile: Vec<_> = hostile.collect();
+    if hostile.is_empty() {
+        // Nobody is left to be told if that fails.
+        return drop(error.print());
+    }
+    for (kind, word) in hostile {
+        error.insert(kind, ContextValue::String(word));
+    }
+    // The tips quote the word again.
+    error.remove(ContextKind::Suggested);
+    output::tell_lines(error.render().to_string().trim_end());
 }
 
 /// Runs a command. Returns what the process shall exit with.
@@ -158,6 +179,61 @@ mod tests {
         assert!(Cli::try_parse_from(line).is_ok());
         let line = ["anchorhold", "locate", "--near", "-33.9,18.4", "-k", "3", "--tag", "iata"];
         assert!(Cli::try_parse_from(line).is_ok());
+    }
+
+    /// Every command that does something itself, with its path.
+    fn leaves(path: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
+        let below = command.get_subcommands().filter(|it| it.get_name() != "help");
+        let below = below.flat_map(|it| leaves(&format!("{path} {}", it.get_name()), it));
+        if command.has_subcommands() {
+            below.collect()
+        } else {
+            vec![(path.into(), command.clone())]
+        }
+    }
+
+    #[test]
+    fn every_command_with_a_result_has_output_forms_and_every_list_is_also_ls() {
+        let mut cli = Cli::command();
+        cli.build();
+        for (path, command) in leaves("", &cli) {
+            let has_forms = command.get_arguments().any(|flag| flag.get_short() == Some('o'));
+            assert!(has_forms || [" start", " completions"].contains(&path.as_str()), "{path}");
+            let names: Vec<_> = command.get_all_aliases().chain([command.get_name()]).collect();
+            assert_eq!(names.contains(&"list"), names.contains(&"ls"), "{path}");
+        }
+    }
+
+    #[test]
+    fn times_take_units_and_sizes_have_bounds() {
+        let parse = |line: &str| Cli::try_parse_from(format!("anchorhold {line}").split(' '));
+        for line in [
+            "anchor ls --timeout 500ms --consistency bounded:2s",
+            "node maintenance n1 --for 1h30m",
+            "bench write --duration 5m --warm-up 90s --clients 10000 --bytes 4096",
+            "plan simulate --round-s 1m",
+            "chaos run calm --minutes 2h",
+            "chaos idle --quiesce-after 500ms --duration 1m",
+        ] {
+            assert!(parse(line).is_ok(), "{line}");
+        }
+        for line in [
+            "bench write --clients 4000000000",
+            "bench write --connections 4000000000",
+            "bench write --bytes 4000000000",
+            "bench write --duration 1e18",
+            "bench write --rate 1e-300",
+            "bench locate -k 1001",
+            "bench split --anchors 4000000000",
+            "chaos run calm --rounds 4000000000",
+            "chaos run calm --minutes 1e300",
+            "chaos failover --clients 4000000000",
+            "chaos failover --shards 4097",
+            "chaos mutants --tries 4000000000",
+        ] {
+            let kind = parse(line).unwrap_err().kind();
+            assert_eq!(kind, clap::error::ErrorKind::ValueValidation, "{line}");
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The command line against a real cluster: what it prints for programs, and how it ends.
 
+mod anchors;
+
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

@@ -39,6 +39,7 @@ enum AccountCommand {
         region: Option<String>,
     },
     /// List the accounts
+    #[command(visible_alias = "ls")]
     List,
     /// Make and revoke API keys
     Key {
@@ -113,9 +114,9 @@ pub(crate) async fn run(args: AccountArgs) -> anyhow::Result<()> {
             view.api_key = Some(reply.api_key).filter(|key| !key.is_empty());
             output::print(context.output, &view, || view.facts())?;
             match &view.api_key {
-                Some(_) => eprintln!("keep the key: it is shown this once"),
-                None => eprintln!(
-                    "the answer that showed the key was lost: make another by `anchorhold account key create`"
+                Some(_) => output::tell("keep the key: it is shown this once"),
+                None => output::tell(
+                    "the answer that showed the key was lost: make another with `anchorhold account key create ACCOUNT`",
                 ),
             }
             Ok(())

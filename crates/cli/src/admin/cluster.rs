@@ -47,6 +47,7 @@ pub(crate) struct NodeArgs {
 #[derive(Subcommand, Debug)]
 enum NodeCommand {
     /// List the nodes
+    #[command(visible_alias = "ls")]
     List,
     /// Give the space of a node's ballast back, so that deletes can be written on its full disk
     ReleaseBallast {
@@ -70,7 +71,7 @@ enum NodeCommand {
     Maintenance {
         /// The node's id, as `node list` shows it
         node: String,
-        /// For how many seconds
+        /// For how long: seconds, or a duration such as 30m
         #[arg(long = "for", value_name = "SECONDS", value_parser = seconds)]
         duration: Duration,
     },
@@ -101,6 +102,7 @@ pub(crate) struct ZoneArgs {
 #[derive(Subcommand, Debug)]
 enum ZoneCommand {
     /// List the zones
+    #[command(visible_alias = "ls")]
     List,
     /// Let all nodes of a zone give their leaderships away
     Drain {

@@ -35,6 +35,7 @@ pub(crate) struct OperatorArgs {
 #[derive(Subcommand, Debug)]
 enum OperatorCommand {
     /// List the changes of shards that are under way
+    #[command(visible_alias = "ls")]
     List,
     /// Give the change of a shard up; what of it is done stays done
     Cancel {

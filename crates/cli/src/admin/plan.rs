@@ -75,7 +75,7 @@ struct SimulateArgs {
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     bandwidth_mib: u64,
     /// Virtual seconds between two plans [default: as on a node; 5 with --unlimited]
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    #[arg(long, value_parser = crate::context::duration::whole_seconds::<3_600>)]
     round_s: Option<u64>,
     /// Changes at the same time, at most [default: placement.operators_max of a node]
     #[arg(long)]

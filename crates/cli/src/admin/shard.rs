@@ -22,6 +22,7 @@ pub(crate) struct ShardArgs {
 #[derive(Subcommand, Debug)]
 enum ShardCommand {
     /// List the shards in the order of their keys
+    #[command(visible_alias = "ls")]
     List {
         /// Only shards that hold anchors of the account with this number
         #[arg(long, default_value_t = 0)]

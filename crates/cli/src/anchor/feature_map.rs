@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use anchorhold_client::v1;
 use anyhow::Context as _;
 use clap::Subcommand;
+use serde::Serialize;
 
 use crate::anchor::query::ReadLevel;
 use crate::context::Context;
 use crate::context::exit::{Exit, Failure};
-use crate::context::output::thousands;
+use crate::context::output::{self, counted};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MapCommand {
@@ -41,6 +42,7 @@ pub(crate) enum MapCommand {
         consistency: ReadLevel,
     },
     /// Take an anchor's feature map away
+    #[command(visible_alias = "delete")]
     Rm {
         /// The anchor's id
         id: String,
@@ -48,6 +50,15 @@ pub(crate) enum MapCommand {
         #[arg(long)]
         etag: Option<String>,
     },
+}
+
+/// The result of `anchor map get` into a file.
+#[derive(Serialize)]
+struct Fetched {
+    id: String,
+    file: String,
+    format: String,
+    size_bytes: u64,
 }
 
 /// Runs `anchorhold anchor map`. Gives the anchor if it was changed.
@@ -75,7 +86,7 @@ pub(crate) async fn run(
         }
         MapCommand::Rm { id, etag } => {
             let etag = etag.unwrap_or_default();
-            let request = v1::DeleteFeatureMapRequest { id, etag, request_id: String::new() };
+            let request = v1::DeleteFeatureMapRequest { id, etag, ..Default::default() };
             Ok(context.client().await?.delete_feature_map(request).await?.anchor)
         }
     }
@@ -88,10 +99,11 @@ async fn get(
     consistency: ReadLevel,
 ) -> anyhow::Result<()> {
     if file.is_none() && std::io::stdout().is_terminal() {
-        let problem = "a feature map is no text for a terminal";
+        let problem = "a feature map is binary, and standard output is a terminal";
         return Err(Failure::new(Exit::Usage, problem, "name a file, or use a pipe").into());
     }
-    let request = v1::GetFeatureMapRequest { id, read: Some(consistency.to_wire()) };
+    let request =
+        v1::GetFeatureMapRequest { read: Some(consistency.to_wire()), ..id.as_str().into() };
     let reply = context.client().await?.get_feature_map(request).await?;
     let v1::FeatureMap { format, content } = reply.feature_map.unwrap_or_default();
     match file {
@@ -99,8 +111,11 @@ async fn get(
             .with_context(|| format!("cannot write {}", path.display()))?,
         None => std::io::stdout().lock().write_all(&content)?,
     }
-    eprintln!("{} bytes of {format}", thousands(content.len() as u64));
-    Ok(())
+    let size_bytes = content.len() as u64;
+    output::tell(&format!("{} of {format}", counted(size_bytes, "byte")));
+    // Without a file, the map itself is the output.
+    let Some(file) = file.map(|path| path.display().to_string()) else { return Ok(()) };
+    output::print_data(context.output, &Fetched { id, file, format, size_bytes })
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::bench::load::Measurement;
 use crate::bench::node_counters::NodeCounters;
-use crate::context::output::{facts, thousands};
+use crate::context::output::{counted, facts, thousands};
 
 /// What a benchmark found.
 #[derive(Debug, Serialize)]
@@ -106,7 +106,15 @@ impl Report {
     pub(crate) fn table(&self) -> String {
         let per_second = |value: f64| format!("{value:.0} /s");
         let mut lines = vec![
-            ("benchmark", format!("{}, {} loop, {} clients", self.kind, self.mode, self.clients)),
+            (
+                "benchmark",
+                format!(
+                    "{}, {} loop, {}",
+                    self.kind,
+                    self.mode,
+                    counted(self.clients.into(), "client")
+                ),
+            ),
             ("requests", format!("{} in {:.1} s", thousands(self.requests), self.seconds)),
             ("throughput", per_second(self.requests_per_second)),
             ("anchors", per_second(self.anchors_per_second)),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::bench::load::{self, Load};
 use crate::bench::{count_written, random_anchor, text};
 use crate::context::Context;
-use crate::context::output::{self, facts, thousands};
+use crate::context::output::{self, counted, facts, thousands};
 
 /// Anchors sent together while the shard is filled.
 const FILL_BATCH: usize = 1_000;
@@ -194,7 +194,7 @@ impl SplitReport {
             )
         };
         let mut lines = vec![
-            ("shard", format!("{} anchors", thousands(self.anchors))),
+            ("shard", counted(self.anchors, "anchor")),
             ("writes", thousands(self.writes)),
             ("split", format!("{:.0} ms from asking to the answer", self.split_ms)),
             ("longest write gap before", gaps(&self.before)),

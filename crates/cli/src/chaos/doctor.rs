@@ -27,6 +27,8 @@ pub(crate) struct DoctorArgs {
 struct Ability {
     name: &'static str,
     is_there: bool,
+    /// For people: `yes`, `not here`, or how much of it there is.
+    status: String,
     detail: String,
 }
 
@@ -39,14 +41,22 @@ pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<()> {
         Some(binary) => binary.clone(),
         None => std::env::current_exe().context("cannot find this binary")?,
     };
-    let abilities = abilities(&binary)?;
-    output::print(args.output, &abilities, || {
-        let rows = abilities.iter().map(|ability| {
-            let mark = if ability.is_there { "yes" } else { "no" };
-            [ability.name.to_owned(), mark.to_owned(), ability.detail.clone()]
-        });
-        output::table(["WHAT", "HERE", "WHY"], rows)
-    })
+    let hooks = has_hooks(&binary)?;
+    let abilities = abilities(hooks, namespaces_available())?;
+    output::print(args.output, &abilities, || render(&abilities, hooks))
+}
+
+fn render(abilities: &[Ability], hooks: bool) -> String {
+    let rows =
+        abilities.iter().map(|it| [it.name.to_owned(), it.status.clone(), it.detail.clone()]);
+    let build = if hooks {
+        "This is a chaos build, so it runs every scenario."
+    } else {
+        "This is a release build, which has no fault injection inside the node, on purpose. For \
+         the rest:\n  cargo build --profile chaos\n  target/chaos/anchorhold chaos run SCENARIO"
+    };
+    let table = output::table(["WHAT", "HERE", "DETAILS"], rows);
+    format!("{table}\n\nReady: try `anchorhold chaos run calm`.\n{build}")
 }
 
 /// Whether a node binary can be broken on command: its version says so.
@@ -59,49 +69,70 @@ pub(super) fn has_hooks(binary: &Path) -> anyhow::Result<bool> {
     Ok(String::from_utf8_lossy(&told.stdout).trim().ends_with("+chaos"))
 }
 
-fn abilities(binary: &Path) -> anyhow::Result<Vec<Ability>> {
-    let hooks = has_hooks(binary)?;
-    let rows = ROWS.iter().filter(|row| hooks || !row.needs_hooks).count();
-    let mut skipped = Vec::new();
+fn abilities(hooks: bool, namespaces: Result<String, String>) -> anyhow::Result<Vec<Ability>> {
+    let mut scenarios = Vec::new();
     for name in Scenario::shipped() {
-        let (scenario, _) = Scenario::load(name)?;
-        if scenario.needs_hooks() && !hooks {
-            skipped.push(name);
-        }
+        scenarios.push((name, Scenario::load(name)?.0.needs_hooks()));
     }
-    let build = "build one with `cargo build --profile chaos`";
-    let hooks_detail = if hooks { "disk and clock faults, power loss" } else { build };
-    let scenarios = match skipped.as_slice() {
-        [] => "all of them".to_owned(),
-        skipped => format!("not {}", skipped.join(", ")),
-    };
+    let faults: Vec<_> = ROWS.iter().map(|row| (row.name, row.needs_hooks)).collect();
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let enough = 4 <= cores;
-    let cores_detail = format!(
-        "{cores} cores; with fewer than 4 the harness slows the cluster down, which the lateness \
-         figures of a run show"
-    );
-    let namespaces = namespaces_available();
+    let has_namespaces = namespaces.is_ok();
+    let namespaces =
+        namespaces.unwrap_or_else(|why| format!("only `--driver netns` needs it: {why}"));
     Ok(vec![
         ability(
             "process driver",
             true,
             "real processes on loopback behind proxies, no root needed",
         ),
-        ability("node that can be broken", hooks, hooks_detail),
-        ability("fault catalogue", rows == ROWS.len(), format!("{rows} of {} rows", ROWS.len())),
-        ability("scenarios", skipped.is_empty(), scenarios),
-        ability("processor", enough, cores_detail),
-        ability("netns driver", namespaces.is_ok(), namespaces.unwrap_or_else(|why| why)),
+        ability(
+            "node that can be broken",
+            hooks,
+            "disk and clock faults, power loss and failpoints: a dev build or `--profile chaos`",
+        ),
+        share("fault catalogue", &faults, hooks),
+        share("scenarios", &scenarios, hooks),
+        Ability {
+            status: output::counted(cores as u64, "core"),
+            ..ability(
+                "processor",
+                4 <= cores,
+                "with fewer than 4 cores a run may miss time budgets",
+            )
+        },
+        ability("netns driver", has_namespaces, namespaces),
     ])
 }
 
+/// How many of these can be run; each says whether it needs a chaos build.
+fn share(name: &'static str, all: &[(&str, bool)], hooks: bool) -> Ability {
+    let missing: Vec<&str> = all.iter().filter(|it| it.1 && !hooks).map(|it| it.0).collect();
+    let detail = match missing.as_slice() {
+        [] => "all of them".to_owned(),
+        missing => format!("a chaos build adds {}", missing.join(", ")),
+    };
+    let status = format!("{} of {}", all.len() - missing.len(), all.len());
+    Ability { name, is_there: missing.is_empty(), status, detail }
+}
+
 fn ability(name: &'static str, is_there: bool, detail: impl Into<String>) -> Ability {
-    Ability { name, is_there, detail: detail.into() }
+    let status = if is_there { "yes" } else { "not here" }.to_owned();
+    Ability { name, is_there, status, detail: detail.into() }
 }
 
 #[cfg(all(test, debug_assertions))]
 mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_build_is_told_what_it_runs_and_how_to_get_the_rest() {
+        let text = render(&abilities(false, Err("no `nft`".to_owned())).unwrap(), false);
+        let scenarios = text.lines().find(|line| line.starts_with("scenarios")).unwrap();
+        let of_all = format!(" of {} ", Scenario::shipped().count());
+        assert!(scenarios.contains(&of_all) && scenarios.contains("full-disk"), "{scenarios}");
+        assert!(text.contains("Ready") && text.contains("cargo build --profile chaos"), "{text}");
+    }
+
     /// The harness does not link the server, so both describe the control file by themselves.
     #[test]
     fn harness_and_node_mean_the_same_by_a_control_file() {

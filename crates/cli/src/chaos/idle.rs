@@ -5,24 +5,24 @@ use anyhow::Context as _;
 use clap::Args;
 
 use super::interrupt::Interrupt;
+use crate::context::duration::run_time;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format};
-use crate::context::seconds;
 
 /// Flags of `chaos idle`.
 #[derive(Args, Debug)]
 pub(crate) struct IdleArgs {
-    /// Shards that nothing is asked of
+    /// Shards that nothing is asked of: 1 to 4,096
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=4_096))]
     shards: u32,
-    /// Seconds without a read or a write after which a shard rests
-    #[arg(long, default_value = "5", value_name = "SECONDS", value_parser = seconds)]
+    /// Time without a read or a write after which a shard is quiesced: seconds, or a duration such as 500ms
+    #[arg(long, default_value = "5", value_name = "SECONDS", value_parser = run_time)]
     quiesce_after: Duration,
     /// No shard ever rests: for comparison
     #[arg(long, conflicts_with = "quiesce_after")]
     awake: bool,
-    /// Seconds over which processor time is measured
-    #[arg(long, default_value = "20", value_name = "SECONDS", value_parser = seconds)]
+    /// How long CPU time is measured: seconds, or a duration such as 5m; at most 7d
+    #[arg(long, default_value = "20", value_name = "SECONDS", value_parser = run_time)]
     duration: Duration,
     /// Everything random follows from it
     #[arg(long, default_value_t = 1)]
@@ -38,7 +38,7 @@ pub(crate) struct IdleArgs {
 /// If it cannot be run to its end.
 pub(crate) async fn run(args: IdleArgs) -> anyhow::Result<()> {
     if args.quiesce_after < Duration::from_millis(1) {
-        let problem = "--quiesce-after must be at least 0.001: --awake lets no shard rest";
+        let problem = "--quiesce-after must be at least 1ms; --awake turns quiescence off";
         return Err(Failure::new(Exit::Usage, problem, "").into());
     }
     let config = IdleConfig {
@@ -48,7 +48,7 @@ pub(crate) async fn run(args: IdleArgs) -> anyhow::Result<()> {
         measured: args.duration,
         seed: args.seed,
     };
-    let running = idle::run(&config, |what| eprintln!("{what}"));
+    let running = idle::run(&config, output::tell);
     let report = Interrupt::listen().unless_come(running).await?;
     output::print(args.output, &report, || render(&report))
 }

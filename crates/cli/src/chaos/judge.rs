@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anchorhold_chaos::judge;
-use anchorhold_chaos::report::{InvariantState, RegionReport, Report};
+use anchorhold_chaos::report::{ErrorCount, InvariantState, RegionReport, Report};
 use anchorhold_chaos::run_directory::RunDirectory;
 use clap::Args;
 
@@ -25,6 +25,9 @@ pub(super) struct CheckArgs {
 pub(super) struct ReportArgs {
     /// The run's directory
     directory: PathBuf,
+    /// Form of what is printed
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
 }
 
 /// Judges a run again, from its record alone. Returns the verdict's exit code.
@@ -36,7 +39,7 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     let report = judge::check(&directory)?;
     judge::write(&report, &directory)?;
     output::print(args.output, &report, || summary(&report))?;
-    eprintln!("{}", directory.report_html().display());
+    output::tell(&directory.report_html().display().to_string());
     Ok(ExitCode::from(report.verdict.exit_code()))
 }
 
@@ -48,8 +51,8 @@ pub(super) fn report(args: &ReportArgs) -> anyhow::Result<()> {
     let directory = RunDirectory::open(&args.directory)?;
     let report = super::sum::read(&directory)?;
     judge::write(&report, &directory)?;
-    println!("{}", directory.report_html().display());
-    Ok(())
+    let page = directory.report_html().display().to_string();
+    output::print(args.output, &serde_json::json!({ "page": page }), || page.clone())
 }
 
 /// The verdict for a terminal: what was found, and why.
@@ -72,9 +75,9 @@ pub(super) fn summary(report: &Report) -> String {
         (
             "operations",
             format!(
-                "{} acknowledged ({} writes), {} failed, {} unanswered, {} of them found out",
+                "{} acknowledged ({}), {} failed, {} unanswered, {} of them found out",
                 totals.acknowledged,
-                totals.acknowledged_writes,
+                output::counted(totals.acknowledged_writes, "write"),
                 totals.failed,
                 totals.unknown,
                 totals.resolved
@@ -83,6 +86,7 @@ pub(super) fn summary(report: &Report) -> String {
         ("faults", totals.faults.to_string()),
         ("seed", report.run.seed.to_string()),
     ];
+    facts.extend(errors(report).map(|line| ("errors", line)));
     facts.extend(report.reasons.iter().map(|reason| ("because", reason.clone())));
     facts.extend(report.notes.iter().map(|note| ("note", note.clone())));
     let budgets = report.budgets.iter().map(|budget| {
@@ -103,6 +107,17 @@ pub(super) fn summary(report: &Report) -> String {
     };
     let (invariants, regions) = (output::table(header, rows), regions(report));
     format!("{invariants}{budgets}{regions}\n\n{}", output::facts(&facts))
+}
+
+/// A line for each kind of operation that failed: how often, why, and why that is allowed.
+pub(super) fn errors(report: &Report) -> impl Iterator<Item = String> {
+    let errors = ErrorCount::of_all(&report.workloads);
+    let lines = errors.chunk_by(|one, other| one.kind == other.kind).map(|of_kind| {
+        let reason = |it: &ErrorCount| format!("{} {}", output::thousands(it.count), it.reason);
+        let (kind, reasons) = (of_kind[0].kind, of_kind.iter().map(reason).collect::<Vec<_>>());
+        format!("{}: {}. {}", kind.name(), reasons.join(", "), kind.explanation())
+    });
+    lines.collect::<Vec<_>>().into_iter()
 }
 
 /// The tables on regions, each after an empty line; nothing for a cluster of one region.

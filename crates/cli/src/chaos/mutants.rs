@@ -6,11 +6,12 @@ use anchorhold_chaos::mutants::{MUTANTS, Mutant, NodeMutant};
 use anchorhold_chaos::scenario::Scenario;
 use anyhow::Context as _;
 use clap::Args;
+use serde::Serialize;
 
 use super::interrupt::Interrupt;
 use super::run::{self, HowArgs};
 use crate::context::exit::{Exit, Failure};
-use crate::context::output;
+use crate::context::output::{self, Format};
 
 /// Flags of `chaos mutants`.
 #[derive(Args, Debug)]
@@ -23,8 +24,8 @@ pub(super) struct MutantsArgs {
     /// Everything random follows from it
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Runs of one mutant until it is given up: threads have their own timing
-    #[arg(long, default_value_t = 3)]
+    /// Runs of one mutant until it is given up, at most 1,000: threads have their own timing
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(..=1_000))]
     tries: u32,
     /// The node binary [default: this one]
     #[arg(long, value_name = "FILE")]
@@ -32,7 +33,31 @@ pub(super) struct MutantsArgs {
     /// Where to keep the runs
     #[arg(long, value_name = "DIR", default_value = "chaos-runs/mutants")]
     out: PathBuf,
+    /// Form of the result
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
 }
+
+/// A mutant in the list.
+#[derive(Serialize)]
+struct Listed {
+    name: &'static str,
+    scenario: &'static str,
+    /// The command that looks for it in the simulation, if that can find it.
+    simulation: Option<String>,
+    about: &'static str,
+}
+
+/// A mutant that was run.
+#[derive(Serialize)]
+struct Tried {
+    name: &'static str,
+    scenario: &'static str,
+    /// `None` if it was not found.
+    evidence: Option<String>,
+}
+
+const NOT_FOUND: &str = "NOT FOUND";
 
 /// Runs mutants until each is found.
 ///
@@ -40,41 +65,48 @@ pub(super) struct MutantsArgs {
 /// If one is not found, or a run cannot be made.
 pub(super) async fn run(args: MutantsArgs) -> anyhow::Result<()> {
     if args.list {
-        println!("{}", list());
-        return Ok(());
+        return list(args.output);
     }
     let chosen = chosen(&args.names)?;
-    let (mut rows, mut missed) = (Vec::new(), Vec::new());
+    let (mut tried, mut missed) = (Vec::new(), Vec::new());
     let interrupt = Interrupt::listen();
     for mutant in chosen {
         let found = find(mutant, &args, &interrupt).await?;
         if found.is_none() {
             missed.push(mutant.name);
         }
-        let evidence = found.unwrap_or_else(|| "NOT FOUND".to_owned());
-        eprintln!("{}: {evidence}", mutant.name);
-        rows.push([mutant.name.to_owned(), mutant.scenario.to_owned(), evidence]);
+        output::tell(&format!("{}: {}", mutant.name, found.as_deref().unwrap_or(NOT_FOUND)));
+        tried.push(Tried { name: mutant.name, scenario: mutant.scenario, evidence: found });
     }
-    println!("{}", output::table(["MUTANT", "SCENARIO", "EVIDENCE"], rows.into_iter()));
+    output::print(args.output, &tried, || {
+        let rows = tried.iter().map(|it| {
+            [it.name, it.scenario, it.evidence.as_deref().unwrap_or(NOT_FOUND)].map(str::to_owned)
+        });
+        output::table(["MUTANT", "SCENARIO", "EVIDENCE"], rows)
+    })?;
     if missed.is_empty() {
         return Ok(());
     }
     Err(Failure::new(Exit::Failed, format!("not found: {}", missed.join(", ")), "").into())
 }
 
-fn list() -> String {
-    let rows = MUTANTS.iter().map(|mutant| {
+fn list(format: Format) -> anyhow::Result<()> {
+    let listed = MUTANTS.iter().map(|mutant| {
         // The simulation has one region.
         let has_regions = Scenario::load(mutant.scenario)
             .is_ok_and(|(scenario, _)| 1 < scenario.topology.regions.len());
-        let simulated = if has_regions {
-            "-".to_owned()
-        } else {
-            format!("cargo xtask sim --count 600 --mutant {}", mutant.name)
-        };
-        [mutant.name.to_owned(), mutant.scenario.to_owned(), simulated, mutant.text.to_owned()]
+        let simulation =
+            (!has_regions).then(|| format!("cargo xtask sim --count 600 --mutant {}", mutant.name));
+        Listed { name: mutant.name, scenario: mutant.scenario, simulation, about: mutant.text }
     });
-    output::table(["MUTANT", "SCENARIO", "SIMULATION", "WHAT IT DOES"], rows)
+    let listed: Vec<Listed> = listed.collect();
+    output::print(format, &listed, || {
+        let rows = listed.iter().map(|it| {
+            [it.name, it.scenario, it.simulation.as_deref().unwrap_or("-"), it.about]
+                .map(str::to_owned)
+        });
+        output::table(["MUTANT", "SCENARIO", "SIMULATION", "WHAT IT DOES"], rows)
+    })
 }
 
 /// The mutants of these names, or all.
@@ -104,9 +136,10 @@ async fn find(
                 mutant: mutant.name.to_owned(),
                 node: mutant.node.map(str::to_owned),
             }],
+            output: args.output,
             ..HowArgs::default()
         };
-        let seed = args.seed + u64::from(attempt);
+        let seed = args.seed.wrapping_add(attempt.into());
         let report = run::one(scenario, text, seed, mutant.scenario, how, interrupt).await;
         // What an interrupted run did not show says nothing of the mutant.
         anyhow::ensure!(!interrupt.has_come(), "interrupted at {}", mutant.name);

@@ -1,4 +1,4 @@
-//! `anchorhold chaos run`, `list` and `replay`.
+//! `anchorhold chaos run` and `replay`.
 
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -12,14 +12,18 @@ use anchorhold_chaos::mutants::NodeMutant;
 use anchorhold_chaos::report::Report;
 use anchorhold_chaos::run::{self, RunConfig, RunOutcome, RunProgress};
 use anchorhold_chaos::run_directory::{AskedOfRun, RunDirectory};
-use anchorhold_chaos::scenario::{FAILPOINTS, ROWS, Scenario};
+use anchorhold_chaos::scenario::{ROUNDS_MAX, Scenario};
+use anchorhold_client::escape_controls;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
+use clap::builder::RangedU64ValueParser;
+use serde::Serialize;
 
 use super::interrupt::Interrupt;
 use super::{doctor, sum};
+use crate::context::duration::run_minutes;
 use crate::context::exit::{Exit, Failure};
-use crate::context::output;
+use crate::context::output::{self, Format, error_text, narrate, tell, tell_lines};
 
 /// Flags of `chaos run`.
 #[derive(Args, Debug)]
@@ -50,11 +54,11 @@ pub(crate) struct ReplayArgs {
 /// How to run, whatever is run.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct HowArgs {
-    /// Rounds, instead of the scenario's
-    #[arg(long)]
+    /// Rounds, instead of the scenario's: at most 100,000
+    #[arg(long, value_parser = RangedU64ValueParser::<usize>::new().range(..=u64::from(ROUNDS_MAX)))]
     pub(super) rounds: Option<usize>,
-    /// Go through the phases over and over until so many minutes have passed
-    #[arg(long, value_name = "MINUTES", conflicts_with = "rounds")]
+    /// Go through the phases over and over for this long: minutes, or a duration such as 2h; at most 7d
+    #[arg(long, value_name = "MINUTES", conflicts_with = "rounds", value_parser = run_minutes)]
     pub(super) minutes: Option<f64>,
     /// What runs the nodes
     #[arg(long, default_value = "process", value_parser = ["process", NETNS])]
@@ -77,6 +81,19 @@ pub(super) struct HowArgs {
     /// A bug to put in, to see that it is found: NAME, or NAME@NODE; see `chaos mutants --list`
     #[arg(long = "mutant", value_name = "NAME[@NODE]")]
     pub(super) mutants: Vec<NodeMutant>,
+    /// Form of the report
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(super) output: Format,
+}
+
+/// The result of `chaos run --all`.
+#[derive(Serialize)]
+struct AllView<'a> {
+    #[serde(flatten)]
+    sums: &'a Sums,
+    not_judged: &'a [&'static str],
+    /// For lack of a chaos build.
+    skipped: &'a [&'static str],
 }
 
 impl HowArgs {
@@ -108,54 +125,6 @@ impl HowArgs {
     }
 }
 
-/// Flags of `chaos list`.
-#[derive(Args, Debug)]
-pub(crate) struct ListArgs {
-    /// List the faults instead
-    #[arg(long)]
-    faults: bool,
-    /// List the failpoints instead: the places at which `crash_at` ends a node
-    #[arg(long, conflicts_with = "faults")]
-    failpoints: bool,
-}
-
-/// Lists scenarios or faults.
-///
-/// # Errors
-/// If a scenario that comes with this binary is not valid.
-pub(crate) fn list(args: &ListArgs) -> anyhow::Result<()> {
-    if args.faults {
-        let rows = ROWS.iter().map(|row| {
-            let needs = needs(row.needs_hooks);
-            [row.name.to_owned(), row.settings.join(" "), needs, row.text.to_owned()]
-        });
-        println!("{}", output::table(["FAULT", "SETTINGS", "NEEDS", "WHAT IT DOES"], rows));
-        return Ok(());
-    }
-    if args.failpoints {
-        let rows = FAILPOINTS.iter().map(|(name, text)| [(*name).to_owned(), (*text).to_owned()]);
-        println!("{}", output::table(["FAILPOINT", "WHAT THE CODE DOES THERE"], rows));
-        return Ok(());
-    }
-    let mut rows = Vec::new();
-    for name in Scenario::shipped() {
-        let (scenario, _) = Scenario::load(name)?;
-        let lasts: f64 = scenario.phases.iter().map(|phase| phase.lasts.as_secs_f64()).sum();
-        #[expect(clippy::cast_precision_loss, reason = "rounds are few")]
-        let lasts = lasts * scenario.rounds as f64;
-        let (lasts, needs) = (format!("{lasts:.0} s and more"), needs(scenario.needs_hooks()));
-        rows.push([name.to_owned(), lasts, needs, scenario.about]);
-    }
-    let header = ["SCENARIO", "TAKES", "NEEDS", "WHAT IT SHOWS"];
-    println!("{}", output::table(header, rows.into_iter()));
-    Ok(())
-}
-
-/// What a fault or a scenario needs, for the lists.
-fn needs(hooks: bool) -> String {
-    if hooks { "a dev build, or --profile chaos".to_owned() } else { String::new() }
-}
-
 /// Runs a scenario, or all. Returns the exit code that says what it showed.
 ///
 /// # Errors
@@ -164,7 +133,20 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     let Some(named) = args.scenario else { return run_all(args.seed, args.how).await };
     let (scenario, text) = Scenario::load(&named)?;
     let seed = args.seed.or(scenario.seed).unwrap_or_else(rand::random);
-    let report = one(scenario, text, seed, &named, args.how, &Interrupt::listen()).await?;
+    alone(scenario, text, seed, &named, args.how).await
+}
+
+/// Runs a scenario as the whole of a command.
+async fn alone(
+    scenario: Scenario,
+    text: String,
+    seed: u64,
+    named: &str,
+    how: HowArgs,
+) -> anyhow::Result<ExitCode> {
+    let format = how.output;
+    let report = one(scenario, text, seed, named, how, &Interrupt::listen()).await?;
+    output::print_data(format, &report)?;
     Ok(ExitCode::from(report.verdict.exit_code()))
 }
 
@@ -188,16 +170,15 @@ async fn run_all(seed: Option<u64>, how: HowArgs) -> anyhow::Result<ExitCode> {
     .await;
     let mut sums = Sums::of(&reports);
     sums.add_unjudged(unjudged.len());
-    println!("\n{}", sum::render(&sums));
+    narrate(how.output, &format!("\n{}", sum::render(&sums)))?;
     if !unjudged.is_empty() {
-        println!("\nnot run, or not judged: {}", unjudged.join(", "));
+        narrate(how.output, &format!("\nnot run, or not judged: {}", unjudged.join(", ")))?;
     }
     if !skipped.is_empty() {
-        println!(
-            "\nskipped, because this node cannot be broken from inside: {}",
-            skipped.join(", ")
-        );
+        narrate(how.output, &format!("\nskipped, because {NEEDS_BUILD}: {}", skipped.join(", ")))?;
     }
+    let view = AllView { sums: &sums, not_judged: &unjudged, skipped: &skipped };
+    output::print_data(how.output, &view)?;
     // What was skipped proves nothing.
     let code = match sums.exit_code {
         PASSED | BUDGET_MISSED if !skipped.is_empty() => INCONCLUSIVE,
@@ -222,7 +203,7 @@ async fn in_turn<T, R>(
         match run(name, scenario).await {
             Ok(report) => reports.push(report),
             Err(error) => {
-                eprintln!("error: {name}: {error:#}");
+                tell_lines(&format!("error: {name}: {}", error_text(&error)));
                 unjudged.push(name);
             }
         }
@@ -246,8 +227,7 @@ pub(crate) async fn replay(args: ReplayArgs) -> anyhow::Result<ExitCode> {
     }
     let name = scenario.name.clone();
     let (text, seed) = (described.scenario_text, described.seed);
-    let report = one(scenario, text, seed, &name, how, &Interrupt::listen()).await?;
-    Ok(ExitCode::from(report.verdict.exit_code()))
+    alone(scenario, text, seed, &name, how).await
 }
 
 fn binary(how: &HowArgs) -> anyhow::Result<PathBuf> {
@@ -302,7 +282,7 @@ pub(super) async fn one(
         mutants: how.mutants,
         asked,
     };
-    eprintln!("{name}, seed {seed}, everything is kept in {}", directory.display());
+    tell(&format!("{name}, seed {seed}, everything is kept in {}", directory.display()));
     let is_live = std::io::stderr().is_terminal();
     let running = run::run(config, move |progress| show(progress, is_live));
     let outcome = tokio::select! {
@@ -311,9 +291,9 @@ pub(super) async fn one(
         () = interrupt.come() => Err(anyhow!("interrupted: the cluster was ended")),
     };
     if is_live {
-        eprintln!();
+        tell("");
     }
-    finish(outcome, &directory)
+    finish(outcome, &directory, how.output)
 }
 
 /// Runs one scenario on etcd.
@@ -339,7 +319,7 @@ async fn on_etcd(
             "anchorhold chaos run {named} --system {ETCD} --seed {seed} --rounds {rounds}"
         ),
     };
-    eprintln!("{name}, seed {seed}, everything is kept in {}", directory.display());
+    tell(&format!("{name}, seed {seed}, everything is kept in {}", directory.display()));
     let is_live = std::io::stderr().is_terminal();
     let running = etcd::run(config, move |progress| show(progress, is_live));
     let outcome = tokio::select! {
@@ -347,7 +327,7 @@ async fn on_etcd(
         // etcd ends when its parent does.
         () = interrupt.come() => Err(anyhow!("interrupted: the cluster was ended")),
     };
-    finish(outcome, &directory)
+    finish(outcome, &directory, how.output)
 }
 
 fn replay_command(named: &str, seed: u64, how: &HowArgs, rounds: usize) -> String {
@@ -394,17 +374,21 @@ fn show(progress: &RunProgress, is_live: bool) {
         progress.cluster
     );
     if is_live {
-        eprint!("\r\x1b[2K{line}");
+        eprint!("\r\x1b[2K{}", escape_controls(&line));
     } else if seconds.is_multiple_of(10) {
-        eprintln!("{line}");
+        tell(&line);
     }
 }
 
 /// Judges what came of it and prints it.
-fn finish(outcome: anyhow::Result<RunOutcome>, directory: &Path) -> anyhow::Result<Report> {
+fn finish(
+    outcome: anyhow::Result<RunOutcome>,
+    directory: &Path,
+    format: Format,
+) -> anyhow::Result<Report> {
     match outcome {
-        Ok(outcome) => println!("{}", render(&outcome)),
-        Err(error) => eprintln!("error: {error:#}"),
+        Ok(outcome) => narrate(format, &render(&outcome))?,
+        Err(error) => tell_lines(&format!("error: {}", error_text(&error))),
     }
     let judged = RunDirectory::open(directory).and_then(|run| {
         let report = judge::check(&run)?;
@@ -413,14 +397,19 @@ fn finish(outcome: anyhow::Result<RunOutcome>, directory: &Path) -> anyhow::Resu
     });
     let (report, run) = judged?;
     if report.regions.is_some() {
-        println!("\n{}", super::judge::regions(&report).trim_start());
+        narrate(format, &format!("\n{}", super::judge::regions(&report).trim_start()))?;
     }
     if !report.phases_left_out.is_empty() {
         let names = report.phases_left_out.join(", ");
-        println!("\nphases left out, because the node binary has no hooks: {names}");
+        narrate(format, &format!("\nphases left out, because {NEEDS_BUILD}: {names}"))?;
     }
-    let reasons = report.reasons.iter().map(|reason| format!("\n  {reason}")).collect::<String>();
-    println!("\n{}{reasons}\n\nreport: {}", report.verdict.text(), run.report_html().display());
+    let errors: Vec<_> = super::judge::errors(&report).map(|line| ("errors", line)).collect();
+    if !errors.is_empty() {
+        narrate(format, &format!("\n{}", output::facts(&errors)))?;
+    }
+    let reasons = report.reasons.iter().map(|reason| format!("\n  {}", escape_controls(reason)));
+    let (verdict, reasons) = (report.verdict.text(), reasons.collect::<String>());
+    narrate(format, &format!("\n{verdict}{reasons}\n\nreport: {}", run.report_html().display()))?;
     Ok(report)
 }
 
@@ -443,6 +432,9 @@ fn within_a_network_of_its_own() -> anyhow::Error {
     command.arg(binary).args(arguments).env(INSIDE_VARIABLE, "1").exec().into()
 }
 
+/// Why something is left out.
+const NEEDS_BUILD: &str = "they need a chaos build (`cargo build --profile chaos`)";
+
 /// The driver with a network of packets.
 const NETNS: &str = "netns";
 
@@ -459,7 +451,7 @@ const INCONCLUSIVE: u8 = 3;
 fn render(outcome: &RunOutcome) -> String {
     let listed = |items: &[String]| match items {
         [] => "none".to_owned(),
-        items => items.join("\n"),
+        items => items.join("; "),
     };
     output::facts(&[
         ("faults", outcome.faults.to_string()),

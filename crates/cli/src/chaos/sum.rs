@@ -43,7 +43,7 @@ fn runs(directories: &[PathBuf]) -> anyhow::Result<Vec<RunDirectory>> {
     for path in directories {
         match RunDirectory::open(path) {
             Ok(run) => runs.push(run),
-            Err(error) if path.is_dir() => eprintln!("passed over: {error}"),
+            Err(error) if path.is_dir() => output::tell(&format!("skipped: {error}")),
             Err(error) => return Err(error),
         }
     }

@@ -1,7 +1,12 @@
 //! Results on standard output, as a table for people or as data for programs; words on standard error.
+//!
+//! Invariant: no control character of a value reaches the terminal. A table cell, a fact and a message
+//! of [`tell`] are one line each, whatever they hold. Text of several lines keeps its line breaks only,
+//! so values go into it through those, or through [`escape_controls`].
 
 use std::io::{self, Write};
 
+use anchorhold_client::{escape_controls, is_display_control};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
@@ -30,22 +35,64 @@ pub(crate) fn print<T: Serialize>(
     print_text(&render(format, value, table)?)
 }
 
+/// Prints the result of a command that has told people everything through [`narrate`].
+///
+/// # Errors
+/// If standard output cannot be written.
+pub(crate) fn print_data<T: Serialize>(format: Format, value: &T) -> anyhow::Result<()> {
+    if format == Format::Table { Ok(()) } else { print(format, value, String::new) }
+}
+
+/// Prints a part of a long command's result for people: on standard error if data was asked for.
+///
+/// # Errors
+/// If standard output cannot be written.
+pub(crate) fn narrate(format: Format, text: &str) -> anyhow::Result<()> {
+    if format == Format::Table {
+        return print_text(text);
+    }
+    tell_lines(text);
+    Ok(())
+}
+
 /// Prints text, where `println!` would panic once nobody reads any more.
 ///
 /// # Errors
 /// If standard output cannot be written.
 pub(crate) fn print_text(text: &str) -> anyhow::Result<()> {
-    match write_line(text) {
+    match write_line(&escape_lines(text)) {
         // `| head` has seen enough.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => Ok(result?),
     }
 }
 
-/// Says something on standard error, where `eprintln!` would panic: a terminal that was closed takes no
-/// words.
+/// Says one line on standard error, where `eprintln!` would panic: a terminal that was closed takes no
+/// words. A line break in it is shown escaped.
 pub(crate) fn tell(words: &str) {
-    drop(writeln!(io::stderr(), "{words}"));
+    drop(writeln!(io::stderr(), "{}", escape_controls(words)));
+}
+
+/// As [`tell`], for a text whose line breaks are the program's own.
+pub(crate) fn tell_lines(text: &str) {
+    drop(writeln!(io::stderr(), "{}", escape_lines(text)));
+}
+
+/// An error with its causes. Only a cause can have several lines, such as the quoted line of a file or
+/// the next step, and these are indented: none can pass for a message of its own.
+pub(crate) fn error_text(error: &anyhow::Error) -> String {
+    let link = |link: &(dyn std::error::Error + 'static)| match link.source() {
+        Some(_) => escape_controls(&link.to_string()).into_owned(),
+        None => escape_lines(link.to_string().trim_end()),
+    };
+    let text = error.chain().map(link).collect::<Vec<_>>().join(": ");
+    // All by the same amount, so that a marker stays below its column.
+    let is_indented = text.lines().skip(1).all(|line| line.starts_with("  "));
+    if is_indented { text } else { text.replace('\n', "\n  ") }
+}
+
+fn escape_lines(text: &str) -> String {
+    text.split('\n').map(escape_controls).collect::<Vec<_>>().join("\n")
 }
 
 fn render<T: Serialize>(
@@ -55,9 +102,19 @@ fn render<T: Serialize>(
 ) -> anyhow::Result<String> {
     Ok(match format {
         Format::Table => table(),
-        Format::Json => serde_json::to_string_pretty(value)?,
-        Format::Yaml => serde_saphyr::to_string(value)?,
+        Format::Json => json(value)?,
+        Format::Yaml => {
+            let yaml = serde_saphyr::to_string(value)?;
+            // The emitter leaves some controls in scalars that know no escapes. JSON is YAML too.
+            let has_controls = yaml.contains(|it| it != '\n' && is_display_control(it));
+            if has_controls { json(value)? } else { yaml }
+        }
     })
+}
+
+/// serde_json escapes C0 only. The other controls occur within strings, where our escapes are JSON's.
+fn json<T: Serialize>(value: &T) -> serde_json::Result<String> {
+    Ok(escape_lines(&serde_json::to_string_pretty(value)?))
 }
 
 fn write_line(text: &str) -> io::Result<()> {
@@ -77,7 +134,7 @@ pub(crate) fn table<const N: usize>(
     table.set_header(header);
     let mut is_empty = true;
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.map(|cell| escape_controls(&cell).into_owned()));
         is_empty = false;
     }
     if is_empty { "(none)".to_owned() } else { trimmed(&table.to_string()) }
@@ -85,8 +142,9 @@ pub(crate) fn table<const N: usize>(
 
 /// Lines of `name  value`, names padded.
 pub(crate) fn facts(facts: &[(&str, String)]) -> String {
-    let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let lines = facts.iter().map(|(name, value)| format!("{name:width$}  {value}"));
+    let facts = facts.iter().map(|(name, value)| (escape_controls(name), escape_controls(value)));
+    let width = facts.clone().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
+    let lines = facts.map(|(name, value)| format!("{name:width$}  {value}"));
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -107,6 +165,15 @@ pub(crate) fn thousands(number: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// A number with its noun: `1 anchor`, `1,024 anchors`, `2 entries`.
+pub(crate) fn counted(number: u64, noun: &str) -> String {
+    match (number, noun.strip_suffix("ry")) {
+        (1, _) => format!("1 {noun}"),
+        (_, Some(stem)) => format!("{} {stem}ries", thousands(number)),
+        (_, None) => format!("{} {noun}s", thousands(number)),
+    }
 }
 
 /// A number of bytes with a binary unit.
@@ -159,12 +226,42 @@ mod tests {
         assert_eq!(table(["NODE"], std::iter::empty()), "(none)");
     }
 
+    /// One of each kind of control: C0, DEL, C1, separators and bidirectional overrides.
+    const HOSTILE: &str = "a\n\r\t\x1b[2J\x7f\u{9b}\u{2028}\u{202e}\u{2066}é";
+    const SHOWN: &str = r"a\n\r\t\u001b[2J\u007f\u009b\u2028\u202e\u2066é";
+
+    #[test]
+    fn a_value_cannot_forge_a_row_or_control_the_terminal() {
+        assert_eq!(table(["A"], [[HOSTILE.to_owned()]].into_iter()), format!("A\n{SHOWN}"));
+        assert_eq!(facts(&[(HOSTILE, HOSTILE.to_owned())]), format!("{SHOWN}  {SHOWN}"));
+        let error = anyhow::anyhow!("line 1\nerror: \x07").context(HOSTILE);
+        assert_eq!(error_text(&error), format!("{SHOWN}: line 1\n  error: \\u0007"));
+    }
+
+    #[test]
+    fn json_and_yaml_send_no_controls_and_come_back_the_same() {
+        let singles = HOSTILE.chars().map(|control| format!("x{control}y"));
+        for text in singles.chain([HOSTILE.to_owned(), "it's \\\u{202e}\n\tz\n".to_owned()]) {
+            let value = serde_json::json!({ text.clone(): [text] });
+            let printed = |format| {
+                let printed = render(format, &value, String::new).unwrap();
+                assert_eq!(printed, escape_lines(&printed));
+                printed
+            };
+            let json: serde_json::Value = serde_json::from_str(&printed(Format::Json)).unwrap();
+            let yaml: serde_json::Value = serde_saphyr::from_str(&printed(Format::Yaml)).unwrap();
+            assert_eq!((&json, &yaml), (&value, &value));
+        }
+    }
+
     #[test]
     fn numbers_are_grouped() {
         let cases = [(0, "0"), (999, "999"), (1_000, "1,000"), (12_345_678, "12,345,678")];
         for (number, expected) in cases {
             assert_eq!(thousands(number), expected);
         }
+        let nouns = [counted(1, "entry"), counted(0, "entry"), counted(1_000, "key")];
+        assert_eq!(nouns, ["1 entry", "0 entries", "1,000 keys"]);
         assert_eq!(bytes(1_023), "1023 B");
         assert_eq!(bytes(1_536), "1.5 KiB");
     }

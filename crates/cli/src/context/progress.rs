@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use anchorhold_client::escape_controls;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
@@ -35,7 +36,7 @@ impl Progress {
                 "  {bar:32} {human_pos}/{human_len} {msg}  {per_sec}  {eta} left",
             );
             bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-            bar.set_message(what.to_owned());
+            bar.set_message(escape_controls(what).into_owned());
             Form::Bar(bar)
         } else {
             Form::Lines { last: start }

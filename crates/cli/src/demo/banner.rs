@@ -1,14 +1,69 @@
 //! What the demo says when it is ready: where everything is, an answer, and what to try.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use serde::Serialize;
+
 use super::Demo;
 use crate::anchor::locate::Found;
-use crate::context::output::{facts, print_text, table, thousands};
+use crate::context::output::{counted, facts, table, thousands};
 
-/// Prints where everything is, and a first answer.
+/// The same for programs.
+#[derive(Serialize)]
+pub(super) struct View {
+    nodes: Vec<NodeView>,
+    anchors: u64,
+    data_dir: PathBuf,
+    admin_key_file: PathBuf,
+    api_key_file: Option<PathBuf>,
+    first_query: Found,
+    /// With `--once`: the figures of the line `proof:`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) proof: Option<BTreeMap<&'static str, u64>>,
+}
+
+#[derive(Serialize)]
+struct NodeView {
+    name: String,
+    region: String,
+    zone: String,
+    client_address: SocketAddr,
+    http_address: SocketAddr,
+}
+
+impl View {
+    /// Describes a demo that is ready.
+    ///
+    /// # Errors
+    /// If the cluster's state cannot be read.
+    pub(super) fn new(demo: &Demo, first_query: Found) -> anyhow::Result<Self> {
+        let state = demo.cluster.state()?;
+        let nodes = state.nodes.into_iter().map(|node| NodeView {
+            name: node.name,
+            region: node.region,
+            zone: node.zone,
+            client_address: node.client_address,
+            http_address: node.http_address,
+        });
+        Ok(Self {
+            nodes: nodes.collect(),
+            anchors: demo.scanned.rows,
+            data_dir: demo.cluster.data_dir().to_owned(),
+            admin_key_file: state.admin_key_file,
+            api_key_file: state.api_key_file,
+            first_query,
+            proof: None,
+        })
+    }
+}
+
+/// Where everything is, and a first answer.
 ///
 /// # Errors
-/// If the cluster's state cannot be read, or standard output cannot be written.
-pub(super) fn print(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Result<()> {
+/// If the cluster's state cannot be read.
+pub(super) fn text(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Result<String> {
     let state = demo.cluster.state()?;
     let has_regions = state.nodes.iter().any(|node| node.region != state.nodes[0].region);
     let nodes = state.nodes.iter().map(|node| {
@@ -17,8 +72,8 @@ pub(super) fn print(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::R
         let name = format!("{} ({region}zone {})", node.name, node.zone);
         [name, client.to_string(), format!("http://{http}/metrics")]
     });
-    let (count, nodes) = (state.nodes.len(), table(["NODE", "CLIENTS", "METRICS"], nodes));
-    print_text(&format!("\nAnchorhold runs here: {count} nodes, not for production.\n\n{nodes}"))?;
+    let count = counted(state.nodes.len() as u64, "node");
+    let nodes = table(["NODE", "CLIENTS", "METRICS"], nodes);
     let kept = if is_temporary { " (removed at the end; keep it by --data-dir)" } else { "" };
     let data_dir = format!("{}{kept}", demo.cluster.data_dir().display());
     let api_key = state.api_key_file.map_or(String::new(), |path| path.display().to_string());
@@ -28,23 +83,24 @@ pub(super) fn print(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::R
         ("admin key", state.admin_key_file.display().to_string()),
         ("API key", api_key),
     ]);
-    print_text(&format!("\n{places}"))?;
     let query = format!("{},{}", demo.near.latitude_deg, demo.near.longitude_deg);
-    print_text(&format!("\n$ anchorhold locate --near {query} -k 3\n{}", found.table()))
+    Ok(format!(
+        "\nAnchorhold runs here: {count}, not for production.\n\n{nodes}\n\n{places}\n\n\
+         $ anchorhold locate --near {query} -k 3\n{}",
+        found.table()
+    ))
 }
 
-/// Prints what to try, for a demo that goes on.
-///
-/// # Errors
-/// If standard output cannot be written.
-pub(super) fn invite() -> anyhow::Result<()> {
-    print_text(
-        "\nNow try in another terminal (it finds this cluster by itself):
-  anchorhold locate --near 40.6413,-73.7781 -k 5 --tag iata
+/// What to try in a demo of one region.
+pub(super) const COMMANDS: &str = "  anchorhold locate --near 40.6413,-73.7781 -k 5 --tag iata
   anchorhold zone kill b          # then ask and write again: nothing is lost
   anchorhold cluster status
   anchorhold zone start b
-  anchorhold bench write --clients 64
-Ctrl-C ends it.",
+  anchorhold bench write --clients 64";
+
+/// The last words of a demo that goes on.
+pub(super) fn invitation(commands: &str) -> String {
+    format!(
+        "\nNow try in another terminal (it finds this cluster by itself):\n{commands}\nCtrl-C ends it."
     )
 }

@@ -59,7 +59,7 @@ pub(super) async fn load(
         ledger.note_complete()?;
         let seconds = started.elapsed().as_secs_f64();
         stored = scanned.rows.saturating_sub(sent.expired);
-        tell(&format!("loaded {} anchors in {seconds:.1} s", thousands(stored)));
+        tell(&format!("loaded {} in {seconds:.1} s", counted(stored, "anchor")));
     }
     let near = match args.anchors {
         // Zurich main station.

@@ -287,11 +287,8 @@ fn gap_max(mut times: Vec<Instant>) -> Duration {
 }
 
 impl Proof {
-    /// Prints what was seen: for people, and in one line of `name=value` for programs.
-    ///
-    /// # Errors
-    /// If standard output cannot be written.
-    pub(super) fn print(&self) -> anyhow::Result<()> {
+    /// What was seen, for people.
+    pub(super) fn text(&self) -> String {
         let milliseconds = |duration: Duration| format!("{} ms", thousands(millis(duration)));
         let acknowledged = (self.before + self.after) as u64;
         let loaded = (self.loaded - self.lost_loaded.len()) as u64;
@@ -327,22 +324,24 @@ impl Proof {
             ),
             ("zone caught up", format!("{} after its start", milliseconds(self.caught_up))),
         ];
-        print_text(&format!("\n{}", crate::context::output::facts(&facts)))?;
-        for id in self.lost.iter().chain(&self.lost_loaded).take(10) {
-            print_text(&format!("lost anchor {id}"))?;
-        }
-        for error in self.failed.iter().take(3) {
-            print_text(&format!("failed write {error}"))?;
-        }
-        print_text(&format!(
-            "\nproof: lost={} acknowledged={acknowledged} loaded={loaded} largest_gap_ms={} \
-             writer_gap_ms={} failed={} caught_up_ms={}",
-            self.lost_count(),
-            millis(self.gap_max),
-            millis(self.writer_gap_max),
-            self.failed.len(),
-            millis(self.caught_up)
-        ))
+        let lost = self.lost.iter().chain(&self.lost_loaded).take(10);
+        let mut lines = vec![output::facts(&facts)];
+        lines.extend(lost.map(|id| format!("lost anchor {id}")));
+        lines.extend(self.failed.iter().take(3).map(|error| format!("failed write {error}")));
+        lines.join("\n")
+    }
+
+    /// What was seen, for programs.
+    pub(super) fn figures(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("lost", self.lost_count()),
+            ("acknowledged", (self.before + self.after) as u64),
+            ("loaded", (self.loaded - self.lost_loaded.len()) as u64),
+            ("largest_gap_ms", millis(self.gap_max)),
+            ("writer_gap_ms", millis(self.writer_gap_max)),
+            ("failed", self.failed.len() as u64),
+            ("caught_up_ms", millis(self.caught_up)),
+        ]
     }
 
     fn killed(&self) -> String {
@@ -356,7 +355,7 @@ impl Proof {
     /// What was lost, or that too little was tried.
     pub(super) fn verdict(&self) -> anyhow::Result<()> {
         if self.lost_count() != 0 {
-            bail!("{} acknowledged anchors were lost", self.lost_count());
+            bail!("lost {}", counted(self.lost_count(), "acknowledged anchor"));
         }
         if self.after == 0 {
             bail!("no write was acknowledged while zone {} was down", self.zone);
@@ -397,7 +396,7 @@ mod tests {
     fn a_lost_write_or_a_lost_loaded_anchor_fails_the_proof() {
         assert!(proof().verdict().is_ok());
         let lost = Proof { lost: vec!["x".to_owned()], ..proof() };
-        assert_eq!(lost.verdict().unwrap_err().to_string(), "1 acknowledged anchors were lost");
+        assert_eq!(lost.verdict().unwrap_err().to_string(), "lost 1 acknowledged anchor");
         assert!(Proof { lost_loaded: vec!["x".to_owned()], ..proof() }.verdict().is_err());
     }
 

@@ -4,7 +4,7 @@ use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_cluster::{Latency, Region, Topology, Zone};
 
 use crate::context::exit::{Exit, Failure};
-use crate::context::output::{print_text, tell};
+use crate::context::output::tell;
 use crate::context::regions::Goal;
 
 /// The region of the demo's account.
@@ -81,9 +81,9 @@ impl Regions {
         Ok(())
     }
 
-    /// Prints what to try.
-    pub(super) fn invite(self) -> anyhow::Result<()> {
-        let commands = match self {
+    /// What to try in a demo that goes on.
+    pub(super) fn commands(self) -> &'static str {
+        match self {
             Self::Paired => {
                 "  anchorhold region status
   anchorhold region switchover north --to south --wait   # planned: nothing is lost
@@ -100,9 +100,6 @@ impl Regions {
   anchorhold region status
   anchorhold region start north   # replicas and leaders return by themselves"
             }
-        };
-        print_text(&format!(
-            "\nNow try in another terminal (it finds this cluster by itself):\n{commands}\nCtrl-C ends it."
-        ))
+        }
     }
 }

@@ -68,6 +68,7 @@ struct Paced {
 #[derive(Subcommand, Debug)]
 enum LogCommand {
     /// List the Raft groups in the log
+    #[command(visible_alias = "list")]
     Ls(Subject),
     /// Check that the log is what was written; exit code 7 if not
     ///
@@ -192,7 +193,11 @@ pub(super) fn no_shard(shard: u64) -> Failure {
     // A number without an epoch is no id, and would be shown as that of another shard.
     let id = ShardId(shard);
     let shown = if id.cluster_epoch() == 0 { shard.to_string() } else { id.to_string() };
-    Failure::new(Exit::NotFound, format!("the log has no shard {shown}"), "`debug log ls`")
+    Failure::new(
+        Exit::NotFound,
+        format!("the log has no shard {shown}"),
+        "`anchorhold debug log ls` lists its shards",
+    )
 }
 
 fn log_ls(dir: &Path, output: Format) -> anyhow::Result<()> {
@@ -263,7 +268,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            output::tell(&format!("the copy stays in {}: {error}", self.0.display()));
+            output::tell(&format!("cannot remove the copy in {}: {error}", self.0.display()));
         }
     }
 }
@@ -305,7 +310,8 @@ async fn state_verify(dir: &Path, scratch: &Path, output: Format) -> anyhow::Res
         Ok(_) | Err(_) => {
             let said = String::from_utf8_lossy(&said);
             let problem = format!("the state could not be checked ({status})\n{said}");
-            let next = "the copy needs as much room as the state; --scratch names another place";
+            let next =
+                "the copy needs as much disk space as the state; --scratch names another directory";
             return Err(Failure::new(Exit::Failed, problem.trim_end(), next).into());
         }
     };

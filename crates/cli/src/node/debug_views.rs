@@ -5,7 +5,7 @@ use anchorhold_server::maintenance::inspect::Damage;
 use serde::{Deserialize, Serialize};
 
 use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format, bytes, thousands};
+use crate::context::output::{self, Format, bytes, counted, thousands};
 
 #[derive(Serialize)]
 pub(super) struct GroupView {
@@ -158,15 +158,18 @@ impl LogVerdict {
         if self.damage.is_some() {
             return "DAMAGED".to_owned();
         }
-        let (entries, groups, size) =
-            (thousands(self.entries), self.groups, bytes(self.entry_bytes));
+        let (entries, groups, size) = (
+            counted(self.entries, "entry"),
+            counted(self.groups as u64, "group"),
+            bytes(self.entry_bytes),
+        );
         match self.checked {
             Checked::Everything => format!(
-                "intact: {entries} entries of {groups} groups, {size}; every checksum of {} segments fits",
-                self.segments
+                "intact: {entries} of {groups}, {size}; every checksum of {} matches",
+                counted(self.segments, "segment")
             ),
             Checked::LiveEntries => format!(
-                "live entries intact: {entries} of {groups} groups, {size}\n\
+                "live entries intact: {entries} of {groups}, {size}\n\
                  Frames, votes and seals were not read: for those, stop the node and use --data-dir."
             ),
         }
@@ -201,9 +204,9 @@ impl StateVerdict {
             ]
         });
         format!(
-            "intact: {} anchors, {} remembered operations, {}\n{}",
-            thousands(self.anchors),
-            thousands(self.operations),
+            "intact: {}, {}, {}\n{}",
+            counted(self.anchors, "anchor"),
+            counted(self.operations, "remembered request id"),
             bytes(self.bytes),
             output::table(["SHARD", "APPLIED", "ANCHORS", "STATE"], rows)
         )

@@ -10,7 +10,7 @@ use prost_types::Timestamp;
 
 use crate::admin::cluster::{NodeChange, or_not_found, print_changes, print_kills};
 use crate::context::exit::{Exit, Failure};
-use crate::context::output::tell;
+use crate::context::output::{tell, tell_lines};
 use crate::context::{ClientArgs, Context, quoted};
 
 /// `anchorhold region start`.
@@ -76,9 +76,9 @@ pub(super) async fn start(client: &ClientArgs, args: &StartArgs) -> anyhow::Resu
         nodes.iter().map(|node| NodeChange { node: node.name.clone(), change: change(node) });
     print_changes(client.output, &changes.collect::<Vec<_>>())?;
     if args.salvage {
-        tell(&salvage_advice(client, &file, region, &fenced).await?);
+        tell_lines(&salvage_advice(client, &file, region, &fenced).await?);
     } else if args.empty {
-        tell(&format!(
+        tell_lines(&format!(
             "the copy is being made. To let {region} serve its accounts again:\n  \
              anchorhold region switchover {region} --to {region} --wait"
         ));

@@ -14,7 +14,7 @@ use prost_types::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use super::{AFTER, BEFORE, Load, Seen, millis};
-use crate::context::output::{facts, print_text, tell, thousands};
+use crate::context::output::{counted, facts, tell, thousands};
 use crate::context::regions::since_1970;
 use crate::demo::regions::{HOME, Regions};
 use crate::demo::{CALL_DEADLINE, Demo, RECONCILE_INTERVAL, WHOLE_TIMEOUT, wait_until_whole};
@@ -163,20 +163,21 @@ impl Counts {
 }
 
 impl RegionProof {
-    /// Prints what was seen: for people, and in one line of `name=value` for programs.
-    ///
-    /// # Errors
-    /// If standard output cannot be written.
-    pub(in crate::demo) fn print(&self) -> anyhow::Result<()> {
+    /// What was seen, for people.
+    pub(in crate::demo) fn text(&self) -> String {
         let Self { counts, seen, .. } = self;
         let count = |count: usize| thousands(count as u64);
+        let writes = |count: usize| counted(count as u64, "write");
         let ms = |duration: Duration| format!("{} ms", thousands(millis(duration)));
         let (broken, failed) = (self.broken().count(), seen.failed().count());
-        let kept =
-            format!("{} writes and {} loaded anchors", count(counts.promised), count(seen.loaded));
+        let kept = format!(
+            "{} and {}",
+            writes(counts.promised),
+            counted(seen.loaded as u64, "loaded anchor")
+        );
         let mut lines = vec![(
             "region killed",
-            format!("{} (SIGKILL to {} nodes)", self.region, self.nodes_killed),
+            format!("{} (SIGKILL to {})", self.region, counted(self.nodes_killed as u64, "node")),
         )];
         match self.recovery {
             Recovery::Failover { last_sync_time, window, took } => lines.extend([
@@ -186,7 +187,7 @@ impl RegionProof {
                 ("lost of these", count(broken)),
                 (
                     "not promised",
-                    format!("{} writes between that time and the kill", count(counts.at_risk)),
+                    format!("{} between that time and the kill", writes(counts.at_risk)),
                 ),
                 ("lost of these", count(counts.at_risk_lost)),
             ]),
@@ -197,26 +198,28 @@ impl RegionProof {
             ]),
         }
         lines.extend([
-            ("with the region down", format!("{} writes acknowledged", count(counts.after))),
+            ("with the region down", format!("{} acknowledged", writes(counts.after))),
             ("failed writes", count(failed)),
             ("largest gap", format!("{} between writes of one writer", ms(seen.writer_gap_max()))),
         ]);
-        print_text(&format!("\n{}", facts(&lines)))?;
-        for id in self.broken().take(10) {
-            print_text(&format!("lost anchor {id}"))?;
-        }
-        for error in seen.failed().take(3) {
-            print_text(&format!("failed write {error}"))?;
-        }
-        print_text(&format!(
-            "\nproof: promised_lost={broken} promised={} loaded={} at_risk={} at_risk_lost={} \
-             writer_gap_ms={} failed={failed}",
-            counts.promised,
-            seen.loaded,
-            counts.at_risk,
-            counts.at_risk_lost,
-            millis(seen.writer_gap_max())
-        ))
+        let mut lines = vec![facts(&lines)];
+        lines.extend(self.broken().take(10).map(|id| format!("lost anchor {id}")));
+        lines.extend(seen.failed().take(3).map(|error| format!("failed write {error}")));
+        lines.join("\n")
+    }
+
+    /// What was seen, for programs.
+    pub(in crate::demo) fn figures(&self) -> Vec<(&'static str, u64)> {
+        let Self { counts, seen, .. } = self;
+        vec![
+            ("promised_lost", self.broken().count() as u64),
+            ("promised", counts.promised as u64),
+            ("loaded", seen.loaded as u64),
+            ("at_risk", counts.at_risk as u64),
+            ("at_risk_lost", counts.at_risk_lost as u64),
+            ("writer_gap_ms", millis(seen.writer_gap_max())),
+            ("failed", seen.failed().count() as u64),
+        ]
     }
 
     /// Whether the promise held.
@@ -226,7 +229,7 @@ impl RegionProof {
     pub(in crate::demo) fn verdict(&self) -> anyhow::Result<()> {
         let broken = self.broken().count();
         if broken != 0 {
-            bail!("{broken} anchors were lost that were promised to survive");
+            bail!("lost {} that had to survive", counted(broken as u64, "anchor"));
         }
         if self.counts.after == 0 {
             bail!("no write was acknowledged while region {} was down", self.region);

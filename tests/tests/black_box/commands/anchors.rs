@@ -1,0 +1,83 @@
+//! `anchor create`, `update` and `delete`, and stored text on a terminal.
+
+use serde_json::json;
+
+use super::*;
+
+/// Clears the screen, forges a row and reverses what follows.
+const HOSTILE: &str = "\x1b[2J\nforged\u{9b}\u{202e}";
+const SHOWN: &str = r"\u001b[2J\nforged\u009b\u202e";
+
+/// Both streams of a command for people.
+fn for_people(shell: &Shell, line: &[&str]) -> String {
+    let mut command = Command::new(binary::anchorhold().unwrap());
+    command.args(line).args(["--endpoint", &shell.endpoints, "--api-key", &shell.api_key]);
+    let output = command.output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_changes_what_is_given_and_every_verb_has_a_json_result() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, &cluster.account(0).await.unwrap());
+    let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
+    let created = shell.json(&words(
+        "anchor create --lat=1 --lon=2 --height=3 --orientation=[0,0,0.6,0.8] --tag=a \
+         --property=name=Door --horizontal-accuracy=4 --expire-time=7d",
+    ));
+    let (id, etag) = (text(&created["id"]), text(&created["etag"]));
+    let update = |line| shell.json(&[vec!["anchor", "update", id], words(line)].concat());
+    let raised = update("--height=5 --vertical-accuracy=6 --quality=0.5");
+    for (name, value) in [("height_m", 5.0), ("vertical_accuracy_m", 6.0), ("quality", 0.5)] {
+        assert_eq!(raised[name], value, "{name}");
+    }
+    for name in words("latitude orientation tags properties horizontal_accuracy_m expire_time") {
+        assert!(raised[name] == created[name] && !raised[name].is_null(), "{name}");
+    }
+    let cleared = update("--clear-tags --clear-expire-time");
+    assert!(cleared["expire_time"].is_null() && cleared["tags"][0].is_null(), "{cleared}");
+    shell.fails(&["anchor", "update", id, "--tag=b", "--etag", etag], CONFLICT, "ETAG_MISMATCH");
+    assert_eq!(shell.json(&["anchor", "ls"]), json!([cleared]));
+
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("map").to_str().unwrap().to_owned();
+    std::fs::write(&file, vec![7; 1 << 20]).unwrap();
+    shell.json(&["anchor", "map", "put", id, &file, "--format=orb/1"]);
+    let fetched = json!({"id": id, "file": file, "format": "orb/1", "size_bytes": 1 << 20});
+    assert_eq!(shell.json(&["anchor", "map", "get", id, &file]), fetched);
+    assert_eq!(shell.json(&["anchor", "delete", id]), json!({"removed": [id]}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_properties_are_set_and_removed() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, &cluster.account(0).await.unwrap());
+    let properties = ["--property=kept=1", "--property=old=2", "--property=a.`b c=3"];
+    let created =
+        shell.json(&[&["anchor", "create", "--lat=1", "--lon=2"][..], &properties].concat());
+    let change = ["--remove-property=old", "--remove-property=a.`b c", "--property=größe=4"];
+    let changed = shell.json(&[&["anchor", "update", text(&created["id"])][..], &change].concat());
+    assert_eq!(changed["properties"], json!({"kept": "1", "größe": "4"}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_text_cannot_control_a_terminal() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, &cluster.account(0).await.unwrap());
+    let (tag, property) = (format!("--tag={HOSTILE}"), format!("--property={HOSTILE}={HOSTILE}"));
+    let created = shell.json(&["anchor", "create", "--lat=1", "--lon=2", &tag, &property]);
+    assert_eq!(created["properties"][HOSTILE], HOSTILE);
+    let id = text(&created["id"]);
+    for line in [
+        &["anchor", "get", id][..],
+        &["anchor", "ls"],
+        &["locate", "--near=1,2,0"],
+        &["anchor", "get", id, "-o", "json"],
+        &["anchor", "get", HOSTILE],
+        &["anchor", "ls", "--limit", HOSTILE],
+    ] {
+        let shown = for_people(&shell, line);
+        let is_raw = shown.contains(['\x1b', '\u{9b}', '\u{202e}']) || shown.contains("\nforged");
+        assert!(shown.contains(SHOWN) && !is_raw, "{line:?}: {shown:?}");
+    }
+}
