@@ -2,7 +2,7 @@
 //!
 //! While bytes move, a try is neither timed out nor hedged: a second copy would only share the link.
 //! The deadline moves too, by `transfer_time_max` at most. Without progress nothing is extended, so
-//! a dead node costs a large call no more time than it costs a small one.
+//! a dead node is noticed as quickly during a large call as during a small one.
 //!
 //! A node enforces the `grpc-timeout` that a request began with, upload included. An upload that
 //! turns out too slow for it is therefore stopped early, and sent again with the time that it needs.
@@ -50,6 +50,7 @@ pub(crate) struct Transfer {
 }
 
 struct State {
+    /// The deadline without `sending_time`.
     end: Instant,
     /// What each try gets for sending, once one has shown that the usual time is too short.
     sending_time: Duration,
@@ -85,7 +86,8 @@ impl Transfer {
 
     /// The deadline as it stands.
     pub(crate) fn end(&self) -> Instant {
-        self.state.lock().end
+        let state = self.state.lock();
+        self.after(state.end, state.sending_time)
     }
 
     /// What a try gets for sending, beside its usual time.
@@ -118,14 +120,14 @@ impl Transfer {
 
     /// Allows for an upload that needs about this long, and as long again if the link varies.
     pub(crate) fn allow(&self, needed: Duration) {
-        let sending_time = needed.saturating_mul(2);
-        self.state.lock().sending_time = sending_time;
-        self.extend(sending_time);
+        self.state.lock().sending_time = needed.saturating_mul(2);
     }
 
     /// Notes a try without an answer. If it was slow, or behind a slow map, its time is not counted.
     pub(crate) fn note_lost(&self, flow: &Flow) {
         flow.link.reset();
+        // It was granted for progress, which has ended.
+        self.state.lock().sending_time = Duration::ZERO;
         let moved_at = flow.link.moved_at().max(flow.link.downloads.moved_at());
         if moved_at.is_some_and(|at| flow.begun <= at) {
             self.extend(flow.begun.elapsed());
@@ -221,6 +223,18 @@ mod tests {
         };
         assert!(matches!(flow.run(receive).await, Err(Stop::TimedOut)));
         start.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn time_for_a_slow_upload_is_taken_back_when_the_node_goes_silent() {
+        let (now, config) = (Instant::now(), RetryConfig::default());
+        let at = |seconds| now + Duration::from_secs(seconds);
+        let transfer = Transfer::new(at(10), at(300));
+        transfer.allow(Duration::from_secs(30));
+        assert_eq!(transfer.end(), at(70));
+        let link = Link::new(&config, Arc::new(Downloads::new(&config)));
+        transfer.note_lost(&transfer.begin(&Arc::new(link), at(70)));
+        assert_eq!(transfer.end(), at(10));
     }
 
     #[tokio::test(start_paused = true)]
