@@ -89,9 +89,9 @@ pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
     output::print(context.output, &found, || found.table())?;
     if !found.complete {
         let [answered, asked] = found.shards;
-        eprintln!(
+        output::tell(&format!(
             "INCOMPLETE: {answered} of {asked} shards answered; others may hold nearer anchors"
-        );
+        ));
     }
     if found.truncated {
         let list = if args.near_anchor.is_some() {

@@ -108,7 +108,7 @@ impl Point {
 /// How a search measures, and which heights count.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct DistanceArgs {
-    /// Search this local space instead of the Earth: points are X,Y[,Z] in meters
+    /// Only this local space; points are then X,Y[,Z] in meters
     #[arg(long, value_name = "NUMBER")]
     pub(crate) space: Option<u32>,
     /// Measure horizontally, also from a point that has a height
@@ -219,19 +219,6 @@ impl Rectangle {
         let edges_deg = numbers(text)?.try_into();
         let edges_deg = edges_deg.map_err(|_| "use SOUTH,WEST,NORTH,EAST in degrees".to_owned())?;
         Ok(Self { edges_deg })
-    }
-
-    /// The region on the wire.
-    pub(crate) fn to_wire(self) -> v1::Region {
-        let [south_deg, west_deg, north_deg, east_deg] = self.edges_deg;
-        let rectangle = v1::GeoRectangle {
-            south_deg,
-            west_deg,
-            north_deg,
-            east_deg,
-            ..v1::GeoRectangle::default()
-        };
-        v1::Region { shape: Some(v1::region::Shape::GeoRectangle(rectangle)) }
     }
 }
 
