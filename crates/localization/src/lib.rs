@@ -10,7 +10,14 @@
 //! the filter it passes), how positions are stored.
 
 mod position_index;
+mod camera;
+mod features;
 
+pub use camera::{Camera, CameraError, CameraModel, IMAGE_SIDE_PX_MAX};
+pub use features::{
+    DescriptorKind, FeatureError, Features, KEYPOINTS_MAX, LANDMARK_COORDINATE_M_MAX,
+    LANDMARKS_MAX, LandmarkMap,
+};
 pub use position_index::{
     COORDINATE_M_MAX, ForestConfig, ForestConfigError, ForestStats, MergeJob, MergedTree, Neighbor,
     PositionError, PositionIndex, PositionSnapshot,
