@@ -8,6 +8,8 @@
 
 mod model;
 mod lens;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::fmt;
 use std::str::FromStr;
@@ -138,6 +140,20 @@ impl Camera {
         let [x, y] = self.lens.distort([point.x / point.z, point.y / point.z])?;
         let (focal, centre) = (self.focal_px, self.principal_px);
         Some([focal[0] * x + centre[0], focal[1] * y + centre[1]])
+    }
+
+    /// [`Camera::project`], with the gradient of each pixel coordinate by the point.
+    pub(crate) fn project_with_gradients(
+        &self,
+        point: &Vector3<f64>,
+    ) -> Option<([f64; 2], [Vector3<f64>; 2])> {
+        let pixel = self.project(point)?;
+        let [x, y] = [point.x / point.z, point.y / point.z];
+        let [right, down] = self.lens.jacobian([x, y]);
+        let gradient = |[by_x, by_y]: [f64; 2], focal_px: f64| {
+            Vector3::new(by_x, by_y, -by_x * x - by_y * y) * (focal_px / point.z)
+        };
+        Some((pixel, [gradient(right, self.focal_px[0]), gradient(down, self.focal_px[1])]))
     }
 
     /// The unit vector, in the camera's frame, of the ray through a pixel.

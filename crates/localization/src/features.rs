@@ -34,6 +34,14 @@ impl DescriptorKind {
             Self::Orb => 32,
         }
     }
+
+    /// The usual limit of the ratio test.
+    pub const fn ratio_max(self) -> f32 {
+        match self {
+            Self::RootSift => 0.8,
+            Self::Orb => 0.85,
+        }
+    }
 }
 
 impl fmt::Display for DescriptorKind {
@@ -229,6 +237,10 @@ impl LandmarkMap {
     /// One for each landmark, or none: see [`LandmarkMap::new`].
     pub fn view_directions(&self) -> &[[i8; 3]] {
         &self.view_directions
+    }
+
+    pub(crate) fn into_geometry(self) -> (Vec<[f32; 3]>, Vec<[i8; 3]>) {
+        (self.positions, self.view_directions)
     }
 }
 

@@ -1,24 +1,41 @@
-//! Finds anchors: positions in, nearest anchors out.
+//! Finds anchors near a position, and a camera's pose relative to an anchor.
 //!
-//! Today this is the [`PositionIndex`]: which anchors lie nearest to a point, in true 3-D meters.
-//! Everything here is derived state: built from records, never replicated, thrown away at will.
+//! The [`PositionIndex`] says which anchors lie nearest to a point, in true 3-D meters.
+//! [`localize`] takes a photo's features (a [`Query`]) and an anchor's landmarks (a
+//! [`PreparedMap`]) and gives the camera's pose, or the reason why not; [`localize_among`] does so
+//! for many maps. Everything here is derived state: built from records, never replicated, thrown
+//! away at will.
 //!
-//! Invariants: no clock, no randomness, no IO, no async. Equal calls give equal answers, whatever
-//! the order in which merges ran.
+//! Invariants: no clock, no IO, no async, no randomness but from a seed. Equal calls give equal
+//! answers, whatever the order in which merges ran.
 //!
 //! Not here: which shards to ask (`model::cover`), which anchors a caller may see (`server`, by
-//! the filter it passes), how positions are stored.
+//! the filter it passes), how positions and maps are stored, finding features in images.
 
 mod position_index;
 mod camera;
 mod features;
+mod query;
+mod prepared_map;
+mod matching;
+mod pose;
+mod localize;
+mod random;
+pub mod synthetic;
 
 pub use camera::{Camera, CameraError, CameraModel, IMAGE_SIDE_PX_MAX};
 pub use features::{
     DescriptorKind, FeatureError, Features, KEYPOINTS_MAX, LANDMARK_COORDINATE_M_MAX,
     LANDMARKS_MAX, LandmarkMap,
 };
+pub use localize::{
+    CANDIDATES_MAX, Candidate, Localization, LocalizeConfig, Outcomes, Rejection, localize,
+    localize_among, localize_matches, shortlist,
+};
+pub use matching::{DescriptorIndex, Match};
 pub use position_index::{
     COORDINATE_M_MAX, ForestConfig, ForestConfigError, ForestStats, MergeJob, MergedTree, Neighbor,
     PositionError, PositionIndex, PositionSnapshot,
 };
+pub use prepared_map::PreparedMap;
+pub use query::{Gravity, Query, QueryError};

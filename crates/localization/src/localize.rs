@@ -1,0 +1,171 @@
+//! Finds a camera's pose in one map, or says why there is none to believe.
+//!
+//! Match, search, refine, verify. Equal arguments and seed give an equal result.
+//! `docs/internals/localization.md` gives the reasons for each test.
+
+mod config;
+mod rejection;
+mod rivals;
+mod verify;
+mod among;
+#[cfg(test)]
+mod tests;
+
+use nalgebra::{Isometry3, Matrix6, Rotation3, UnitQuaternion};
+
+use crate::matching::Match;
+use crate::pose::ransac::{self, Effort};
+use crate::pose::refine::{self, Fit, Matrix7};
+use crate::pose::{GravityPrior, Pair, Problem};
+use crate::prepared_map::PreparedMap;
+use crate::query::{Gravity, Query};
+use crate::random::Random;
+pub use among::{CANDIDATES_MAX, Candidate, Outcomes, localize_among, shortlist};
+pub use config::LocalizeConfig;
+pub use rejection::Rejection;
+
+/// Where a camera was.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Localization {
+    /// Takes points from the camera's frame (x right, y down, z forward) to the anchor's. Its
+    /// translation is the camera's position in meters.
+    pub anchor_from_camera: Isometry3<f64>,
+    /// Of `[x, y, z, rx, ry, rz]`, all along the anchor's axes: the error of the position in
+    /// meters, and the rotation vector in radians by which `true = exp(r) * estimated`.
+    ///
+    /// It includes the uncertainty of the focal length. It takes the inliers' errors as
+    /// independent, so it does not include an error that the whole map shares.
+    pub covariance: Matrix6<f64>,
+    /// `(keypoint, landmark)` indexes, surest match first.
+    pub inliers: Vec<(usize, usize)>,
+    /// How many matches the inliers were chosen from.
+    pub matches: usize,
+    /// The root mean square of the inliers' distances from their projected landmarks.
+    pub rms_error_px: f64,
+    /// The refined [`Camera::focal_length_px`](crate::Camera::focal_length_px).
+    pub focal_length_px: f64,
+}
+
+/// Finds the pose of the query's camera in a map.
+///
+/// `gravity_in_map` is used if the query has gravity too.
+///
+/// # Errors
+/// Why no pose can be believed.
+pub fn localize(
+    query: &Query,
+    map: &PreparedMap,
+    gravity_in_map: Option<Gravity>,
+    config: &LocalizeConfig,
+    seed: u64,
+) -> Result<Localization, Rejection> {
+    Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false }.run()
+}
+
+/// [`localize`] with matches that the caller made: surest first, at most one for each keypoint and
+/// each landmark. A match whose keypoint or landmark does not exist is ignored.
+///
+/// # Errors
+/// Why no pose can be believed. The descriptors are not used, so never [`Rejection::Mirrored`].
+pub fn localize_matches(
+    query: &Query,
+    map: &PreparedMap,
+    matches: &[Match],
+    gravity_in_map: Option<Gravity>,
+    config: &LocalizeConfig,
+    seed: u64,
+) -> Result<Localization, Rejection> {
+    let exists = |m: &&Match| m.keypoint < query.features().len() && m.target < map.len();
+    let matches: Vec<Match> = matches.iter().filter(exists).copied().collect();
+    Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false }.solve(&matches)
+}
+
+/// One query in one map.
+struct Attempt<'a> {
+    query: &'a Query,
+    map: &'a PreparedMap,
+    gravity_in_map: Option<Gravity>,
+    config: &'a LocalizeConfig,
+    seed: u64,
+    should_stop: &'a dyn Fn() -> bool,
+}
+
+impl Attempt<'_> {
+    fn run(&self) -> Result<Localization, Rejection> {
+        let (query, map) = (self.query.features().kind(), self.map.kind());
+        if query != map {
+            return Err(Rejection::DescriptorKinds { query, map });
+        }
+        let index = self.map.index();
+        let matches =
+            index.matches_until(self.query.descriptors(), map.ratio_max(), self.should_stop);
+        let matches = matches.ok_or(Rejection::Stopped)?;
+        let found = self.solve(&matches)?;
+        rivals::check_mirror_image(self, &matches, found.inliers.len())?;
+        Ok(found)
+    }
+
+    fn solve(&self, matches: &[Match]) -> Result<Localization, Rejection> {
+        let needed = self.config.inliers_min;
+        if matches.len() < needed {
+            let keypoints = self.query.features().len();
+            return Err(Rejection::TooFewMatches { keypoints, matches: matches.len(), needed });
+        }
+        let (problem, mut random) = (self.problem(matches), Random::new(self.seed));
+        let found = ransac::search(&problem, self.effort(needed), &mut random)?;
+        let fit = found.best.map(|pose| refine::polish(&problem, pose));
+        let fit = verify::check_support(&problem, fit, found.contrary, needed)?;
+        let fit = rivals::best_of_other_matches(self, &problem, fit, &mut random)?;
+        verify::check_view_directions(self.map, matches, &fit)?;
+        let covariance = verify::check_precision(&problem, &fit, self.config)?;
+        rivals::check_planar_twin(&problem, &fit)?;
+        verify::check_coverage(self, &problem, &fit)?;
+        Ok(describe(&problem, matches, &fit, &covariance))
+    }
+
+    fn problem(&self, matches: &[Match]) -> Problem<'_> {
+        let (camera, keypoints) = (self.query.camera(), self.query.features().keypoints());
+        let pair = |m: &Match| Pair {
+            pixel: keypoints[m.keypoint].map(f64::from),
+            point: self.map.position(m.target),
+        };
+        let gravity = self.query.gravity().zip(self.gravity_in_map);
+        Problem {
+            camera,
+            pairs: matches.iter().map(pair).collect(),
+            threshold_px: self.config.threshold_px(camera),
+            focal_sigma: self.query.focal_sigma(),
+            gravity: gravity.map(|(in_camera, in_map)| GravityPrior {
+                in_camera: in_camera.down(),
+                in_map: in_map.down(),
+                cosine_min: self.config.gravity_error_deg_max.to_radians().cos(),
+            }),
+        }
+    }
+
+    fn effort(&self, inliers_min: usize) -> Effort<'_> {
+        let &LocalizeConfig { confidence, rounds_max, .. } = self.config;
+        Effort { inliers_min, confidence, rounds_max, should_stop: self.should_stop }
+    }
+}
+
+fn describe(
+    problem: &Problem<'_>,
+    matches: &[Match],
+    fit: &Fit,
+    covariance: &Matrix7,
+) -> Localization {
+    let Fit { pose, inliers, .. } = fit;
+    let rotation = Rotation3::from_matrix_unchecked(pose.camera_from_anchor.transpose());
+    let mut rotation = UnitQuaternion::from_rotation_matrix(&rotation);
+    rotation.renormalize();
+    let squares: f64 = inliers.iter().map(|&at| problem.squared_residual(pose, at)).sum();
+    Localization {
+        anchor_from_camera: Isometry3::from_parts(pose.centre.into(), rotation),
+        covariance: Matrix6::from_fn(|a, b| (covariance[(a, b)] + covariance[(b, a)]) / 2.0),
+        inliers: inliers.iter().map(|&at| (matches[at].keypoint, matches[at].target)).collect(),
+        matches: matches.len(),
+        rms_error_px: (squares / inliers.len() as f64).sqrt(),
+        focal_length_px: pose.focal_scale * problem.camera.focal_length_px(),
+    }
+}

@@ -1,0 +1,149 @@
+//! Pairs keypoints with landmarks, or with the keypoints of another photo, by their descriptors.
+//!
+//! A keypoint is matched to its nearest descriptor if the second nearest is clearly farther
+//! (the ratio test: Lowe, IJCV 60(2), 2004). Each target keeps only its best keypoint.
+//!
+//! Invariant: small sets are searched in integers, so every processor gives the same matches.
+
+mod descriptors;
+mod scan;
+mod forest;
+mod cells;
+#[cfg(test)]
+mod tests;
+
+use crate::features::{DescriptorKind, Features};
+pub(crate) use cells::Cells;
+pub(crate) use descriptors::Descriptors;
+use forest::Forest;
+use scan::Scan;
+
+/// Above this many RootSIFT descriptors the forest is faster than comparing with all.
+const SCAN_TARGETS_MAX: usize = 16_384;
+/// Comparisons between two looks at the deadline: a few milliseconds.
+const BATCH_PAIRS: usize = 1 << 22;
+
+/// A keypoint and the descriptor that it resembles.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Match {
+    /// The index of the keypoint.
+    pub keypoint: usize,
+    /// The index of the landmark, or of the other photo's keypoint.
+    pub target: usize,
+    /// The distance to the target over the distance to the second nearest: lower is surer.
+    pub ratio: f32,
+}
+
+/// Descriptors, prepared to be searched many times.
+pub struct DescriptorIndex {
+    targets: Descriptors,
+    search: Search,
+}
+
+enum Search {
+    Scan(Scan),
+    Forest(Forest),
+}
+
+impl DescriptorIndex {
+    /// Indexes the descriptors of a photo.
+    pub fn new(features: &Features) -> Self {
+        Self::of(Descriptors::new(features.kind(), features.descriptors()))
+    }
+
+    pub(crate) fn of(targets: Descriptors) -> Self {
+        let large = targets.kind() == DescriptorKind::RootSift && targets.len() > SCAN_TARGETS_MAX;
+        let forest = large.then(|| Forest::new(&targets)).flatten();
+        let search = forest.map_or_else(|| Search::Scan(Scan::new(&targets)), Search::Forest);
+        Self { targets, search }
+    }
+
+    /// The matches with a ratio below `ratio_max`, best first, at most one for each target.
+    /// None if `features` are of another kind.
+    ///
+    /// [`DescriptorKind::ratio_max`] is the usual limit.
+    pub fn matches(&self, features: &Features, ratio_max: f32) -> Vec<Match> {
+        let probes = Descriptors::new(features.kind(), features.descriptors());
+        self.matches_until(&probes, ratio_max, &|| false).unwrap_or_default()
+    }
+
+    /// `None` if `should_stop` said so.
+    pub(crate) fn matches_until(
+        &self,
+        probes: &Descriptors,
+        ratio_max: f32,
+        should_stop: &dyn Fn() -> bool,
+    ) -> Option<Vec<Match>> {
+        let kind = self.targets.kind();
+        if probes.kind() != kind || self.targets.len() < 2 {
+            return Some(Vec::new());
+        }
+        let batch_rows = (BATCH_PAIRS / self.targets.len()).max(64);
+        let mut nearest = Vec::with_capacity(probes.len());
+        for batch in probes.bytes().chunks(batch_rows * kind.size_bytes()) {
+            if should_stop() {
+                return None;
+            }
+            nearest.extend(match &self.search {
+                Search::Scan(scan) => scan.nearest_two(batch),
+                Search::Forest(forest) => forest.nearest_two(&self.targets, batch),
+            });
+        }
+        let all = nearest.iter().enumerate().map(|(keypoint, two)| Match {
+            keypoint,
+            target: two.indexes()[0],
+            ratio: two.ratio(kind),
+        });
+        let mut matches: Vec<Match> = all.filter(|m| m.ratio < ratio_max.min(1.0)).collect();
+        matches.sort_by(|a, b| a.ratio.total_cmp(&b.ratio));
+        let mut taken = vec![false; self.targets.len()];
+        matches.retain(|m| !std::mem::replace(&mut taken[m.target], true));
+        Some(matches)
+    }
+
+    pub(crate) fn targets(&self) -> &Descriptors {
+        &self.targets
+    }
+
+    /// The memory that it holds.
+    pub fn size_bytes(&self) -> usize {
+        self.targets.bytes().len()
+            + match &self.search {
+                Search::Scan(scan) => scan.size_bytes(),
+                Search::Forest(forest) => forest.size_bytes(),
+            }
+    }
+}
+
+/// The two nearest targets so far, each as `distance << 32 | index`: ties go to the lower index.
+/// RootSIFT distances are squared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct NearestTwo([u64; 2]);
+
+impl NearestTwo {
+    const NONE: Self = Self([u64::MAX; 2]);
+
+    /// Each index may be offered once.
+    #[inline(always)]
+    fn offer(&mut self, distance: u32, index: usize) {
+        let key = u64::from(distance) << 32 | index as u64;
+        let [best, second] = self.0;
+        self.0 = [best.min(key), second.min(best.max(key))];
+    }
+
+    fn indexes(self) -> [usize; 2] {
+        self.0.map(|key| (key & 0xffff_ffff) as usize)
+    }
+
+    /// 1 if there is no second, or both are equal to the probe.
+    fn ratio(self, kind: DescriptorKind) -> f32 {
+        let [best, second] = self.0.map(|key| (key >> 32) as f32);
+        if self.0[1] == u64::MAX || second == 0.0 {
+            return 1.0;
+        }
+        match kind {
+            DescriptorKind::RootSift => (best / second).sqrt(),
+            DescriptorKind::Orb => best / second,
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Descriptors in the form in which they are compared.
+//!
+//! Invariant: a RootSIFT row has bins of at most 127 and a length of at most 255, so the dot
+//! product of two rows fits 16 bits. The rounding is a thirtieth of the difference between two
+//! views of one point. ORB rows are as given.
+
+use crate::features::DescriptorKind;
+
+pub(super) const SIFT_BINS: usize = DescriptorKind::RootSift.size_bytes();
+
+/// Rounding adds at most `sqrt(128) / 2` to it.
+const SIFT_LENGTH: f32 = 249.0;
+
+#[derive(Clone)]
+pub(crate) struct Descriptors {
+    kind: DescriptorKind,
+    bytes: Vec<u8>,
+}
+
+impl Descriptors {
+    pub(crate) fn new(kind: DescriptorKind, given: &[u8]) -> Self {
+        let mut bytes = given.to_vec();
+        if kind == DescriptorKind::RootSift {
+            bytes.as_chunks_mut().0.iter_mut().for_each(normalize);
+        }
+        Self { kind, bytes }
+    }
+
+    pub(crate) fn kind(&self) -> DescriptorKind {
+        self.kind
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len() / self.kind.size_bytes()
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub(crate) fn row(&self, index: usize) -> &[u8] {
+        &self.bytes[index * self.kind.size_bytes()..][..self.kind.size_bytes()]
+    }
+
+    pub(crate) fn select(&self, indexes: impl Iterator<Item = usize>) -> Self {
+        let mut bytes = Vec::new();
+        indexes.for_each(|index| bytes.extend_from_slice(self.row(index)));
+        Self { kind: self.kind, bytes }
+    }
+
+    /// The descriptors that the mirrored photo would have. `None` for ORB, whose tests have no
+    /// mirror images among them.
+    ///
+    /// SIFT has 4 x 4 cells of 8 directions, in a frame along the keypoint's orientation. A mirror
+    /// reverses the rows of cells and the sense of the directions.
+    pub(crate) fn mirrored(&self) -> Option<Self> {
+        let source = |bin: usize| (3 - bin / 32) * 32 + bin % 32 / 8 * 8 + (8 - bin % 8) % 8;
+        (self.kind == DescriptorKind::RootSift).then(|| {
+            let sources: [usize; SIFT_BINS] = std::array::from_fn(source);
+            let mut bytes = Vec::with_capacity(self.bytes.len());
+            for row in self.bytes.chunks_exact(SIFT_BINS) {
+                bytes.extend(sources.iter().map(|&bin| row[bin]));
+            }
+            Self { kind: self.kind, bytes }
+        })
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 249 * 2^16")]
+fn normalize(row: &mut [u8; SIFT_BINS]) {
+    let scale = (65_536.0 * SIFT_LENGTH / (squared_length(row).max(1) as f32).sqrt()) as u32;
+    for bin in row {
+        *bin = (u32::from(*bin).wrapping_mul(scale).wrapping_add(1 << 15) >> 16).min(127) as u8;
+    }
+}
+
+// Wrapping arithmetic, here and in the scans, lets builds with overflow checks use vectors too.
+pub(super) fn squared_length(row: &[u8]) -> u32 {
+    row.iter().fold(0, |sum, &bin| sum.wrapping_add(u32::from(bin) * u32::from(bin)))
+}
+
+pub(super) fn squared_distance(a: &[u8], b: &[u8]) -> u32 {
+    let differences = a.iter().zip(b).map(|(a, b)| u32::from(a.abs_diff(*b)));
+    differences.fold(0, |sum, difference| sum.wrapping_add(difference * difference))
+}

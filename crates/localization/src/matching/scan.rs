@@ -1,0 +1,161 @@
+//! Finds the two nearest descriptors by comparing with all of them.
+//!
+//! RootSIFT targets are stored in blocks of eight, four bins of each side by side, so that one
+//! vector instruction multiplies four bins of a probe with eight targets. Each of the eight lanes
+//! keeps its two lowest keys; a key is `(|target|² - 2 probe·target + OFFSET) << 15 | block`.
+//!
+//! Invariant: the AVX2 code and the portable code compute the same keys.
+
+#[cfg(target_arch = "x86_64")]
+mod avx2;
+
+use super::NearestTwo;
+use super::descriptors::{Descriptors, SIFT_BINS, squared_length};
+use crate::features::{DescriptorKind, LANDMARKS_MAX};
+
+const LANES: usize = 8;
+const WORDS: usize = SIFT_BINS / 4;
+const BLOCK_BITS: u32 = 15;
+/// The greatest squared length of a row. It keeps the distance part of a key within 17 bits.
+const OFFSET: u32 = 255 * 255;
+/// Blocks that all probes pass before the next are read: 140 KB, which stay in the cache.
+const TILE_BLOCKS: usize = 128;
+
+const _: () = assert!(LANDMARKS_MAX <= LANES << BLOCK_BITS);
+
+pub(super) enum Scan {
+    /// An even number of blocks.
+    RootSift(Vec<Block>),
+    Orb(Vec<[u64; 4]>),
+}
+
+#[derive(Clone)]
+#[repr(align(32))]
+pub(super) struct Block {
+    words: [[u8; 4 * LANES]; WORDS],
+    /// The key of each lane for a dot product of zero. `u32::MAX` in an unused lane.
+    keys: [u32; LANES],
+}
+
+/// The lowest and the second lowest key of each lane.
+type Lowest = [[u32; LANES]; 2];
+
+impl Scan {
+    pub(super) fn new(targets: &Descriptors) -> Self {
+        if targets.kind() == DescriptorKind::Orb {
+            return Self::Orb(targets.bytes().as_chunks().0.iter().map(orb_words).collect());
+        }
+        let unused = Block { words: [[0; 4 * LANES]; WORDS], keys: [u32::MAX; LANES] };
+        let mut blocks = vec![unused; targets.len().div_ceil(2 * LANES) * 2];
+        let groups = targets.bytes().chunks(LANES * SIFT_BINS);
+        for ((block, rows), number) in blocks.iter_mut().zip(groups).zip(0..) {
+            for (lane, row) in rows.chunks_exact(SIFT_BINS).enumerate() {
+                block.keys[lane] = (squared_length(row) + OFFSET) << BLOCK_BITS | number;
+                for (word, bins) in block.words.iter_mut().zip(row.as_chunks::<4>().0) {
+                    word.as_chunks_mut().0[lane] = *bins;
+                }
+            }
+        }
+        Self::RootSift(blocks)
+    }
+
+    /// For each row of `probes`, which are rows of [`Descriptors`] of the targets' kind.
+    pub(super) fn nearest_two(&self, probes: &[u8]) -> Vec<NearestTwo> {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(token) = fearless_simd::Level::new().as_avx2() {
+            return match self {
+                Self::RootSift(blocks) => sift_scan(blocks, probes, &|tile, probes, lowest| {
+                    avx2::sift_tile(token, tile, probes, lowest);
+                }),
+                Self::Orb(targets) => avx2::orb_scan(token, targets, probes),
+            };
+        }
+        self.nearest_two_portable(probes)
+    }
+
+    pub(super) fn nearest_two_portable(&self, probes: &[u8]) -> Vec<NearestTwo> {
+        match self {
+            Self::RootSift(blocks) => sift_scan(blocks, probes, &sift_tile),
+            Self::Orb(targets) => orb_scan(targets, probes),
+        }
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        match self {
+            Self::RootSift(blocks) => size_of_val(blocks.as_slice()),
+            Self::Orb(targets) => size_of_val(targets.as_slice()),
+        }
+    }
+}
+
+type SiftTile<'a> = &'a dyn Fn(&[Block], &[[u8; SIFT_BINS]], &mut [Lowest]);
+
+fn sift_scan(blocks: &[Block], probes: &[u8], scan_tile: SiftTile<'_>) -> Vec<NearestTwo> {
+    let probes = probes.as_chunks().0;
+    let mut lowest = vec![[[u32::MAX; LANES]; 2]; probes.len()];
+    for tile in blocks.chunks(TILE_BLOCKS) {
+        scan_tile(tile, probes, &mut lowest);
+    }
+    let merge_lanes = |(probe, [best, second]): (&[u8; SIFT_BINS], &Lowest)| {
+        let length = squared_length(probe);
+        let mut two = NearestTwo::NONE;
+        let offer = |two: &mut NearestTwo, key: u32, lane: usize| {
+            if key != u32::MAX {
+                let block = (key % (1 << BLOCK_BITS)) as usize;
+                two.offer((key >> BLOCK_BITS) + length - OFFSET, block * LANES + lane);
+            }
+        };
+        (0..LANES).for_each(|lane| offer(&mut two, best[lane], lane));
+        let lane = two.indexes()[0] % LANES;
+        offer(&mut two, second[lane], lane);
+        two
+    };
+    probes.iter().zip(&lowest).map(merge_lanes).collect()
+}
+
+/// Written so that the compiler uses the target's baseline vectors, such as NEON.
+fn sift_tile(tile: &[Block], probes: &[[u8; SIFT_BINS]], lowest: &mut [Lowest]) {
+    for (probe, [best, second]) in probes.iter().zip(lowest) {
+        let repeated: [[u8; 4 * LANES]; WORDS] =
+            std::array::from_fn(|word| std::array::from_fn(|at| probe[4 * word + at % 4]));
+        for block in tile {
+            let mut sums = [0_u16; 4 * LANES];
+            for (ours, theirs) in repeated.iter().zip(&block.words) {
+                for at in 0..4 * LANES {
+                    sums[at] = sums[at].wrapping_add(u16::from(ours[at]) * u16::from(theirs[at]));
+                }
+            }
+            for (lane, sums) in sums.as_chunks::<4>().0.iter().enumerate() {
+                let dot: u32 = sums.iter().map(|&sum| u32::from(sum)).sum();
+                let key = block.keys[lane].wrapping_sub(dot << (BLOCK_BITS + 1));
+                second[lane] = second[lane].min(best[lane].max(key));
+                best[lane] = best[lane].min(key);
+            }
+        }
+    }
+}
+
+#[inline(always)]
+fn orb_words(row: &[u8; 32]) -> [u64; 4] {
+    std::array::from_fn(|word| u64::from_le_bytes(row.as_chunks().0[word]))
+}
+
+/// Inlined, so that it counts bits with the instructions of its caller.
+#[inline(always)]
+fn orb_scan(targets: &[[u64; 4]], probes: &[u8]) -> Vec<NearestTwo> {
+    let probes = probes.as_chunks().0;
+    let mut nearest = vec![NearestTwo::NONE; probes.len()];
+    for (probe, two) in probes.iter().zip(&mut nearest) {
+        let probe = orb_words(probe);
+        let mut bound = u64::MAX;
+        for (index, target) in targets.iter().enumerate() {
+            let bits = |word: usize| (probe[word] ^ target[word]).count_ones();
+            let distance = bits(0) + bits(1) + bits(2) + bits(3);
+            if u64::from(distance) < bound {
+                two.offer(distance, index);
+                bound = two.0[1] >> 32;
+            }
+        }
+    }
+    nearest
+}

@@ -1,0 +1,102 @@
+//! Estimates a camera's pose from pixels and the points that they may show.
+//!
+//! Not here: where the pairs come from (`matching`), whether to believe a pose (`localize`).
+
+mod p3p;
+pub(crate) mod ransac;
+pub(crate) mod refine;
+
+use nalgebra::{Matrix3, Vector3};
+
+use crate::camera::Camera;
+
+/// Where a camera is in the anchor's frame, and how its focal length differs from the given one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pose {
+    pub(crate) camera_from_anchor: Matrix3<f64>,
+    pub(crate) centre: Vector3<f64>,
+    pub(crate) focal_scale: f64,
+}
+
+/// A pixel and the point that it may show.
+#[derive(Clone, Copy)]
+pub(crate) struct Pair {
+    pub(crate) pixel: [f64; 2],
+    pub(crate) point: Vector3<f64>,
+}
+
+/// Gravity as two unit vectors that a pose must bring together.
+#[derive(Clone, Copy)]
+pub(crate) struct GravityPrior {
+    pub(crate) in_camera: Vector3<f64>,
+    pub(crate) in_map: Vector3<f64>,
+    pub(crate) cosine_min: f64,
+}
+
+/// The pairs, most trusted first, and what else is known.
+pub(crate) struct Problem<'a> {
+    pub(crate) camera: &'a Camera,
+    pub(crate) pairs: Vec<Pair>,
+    /// An inlier's residual, at most.
+    pub(crate) threshold_px: f64,
+    /// The standard deviation of the logarithm of [`Pose::focal_scale`]; 0 fixes the scale.
+    pub(crate) focal_sigma: f64,
+    pub(crate) gravity: Option<GravityPrior>,
+}
+
+impl Pose {
+    pub(crate) fn project(&self, camera: &Camera, point: &Vector3<f64>) -> Option<[f64; 2]> {
+        let pixel = camera.project(&(self.camera_from_anchor * (point - self.centre)))?;
+        Some(zoom(camera, pixel, self.focal_scale))
+    }
+
+    /// The angle of the rotation between two poses, in radians.
+    pub(crate) fn angle_to(&self, other: &Self) -> f64 {
+        let trace = self.camera_from_anchor.dot(&other.camera_from_anchor);
+        ((trace - 1.0) / 2.0).clamp(-1.0, 1.0).acos()
+    }
+}
+
+impl GravityPrior {
+    pub(crate) fn cosine(&self, pose: &Pose) -> f64 {
+        self.in_camera.dot(&(pose.camera_from_anchor * self.in_map))
+    }
+}
+
+impl Problem<'_> {
+    /// In square pixels; infinite if the point is not in front of the camera.
+    pub(crate) fn squared_residual(&self, pose: &Pose, pair: usize) -> f64 {
+        let Pair { pixel, point } = &self.pairs[pair];
+        pose.project(self.camera, point).map_or(f64::INFINITY, |at| squared_gap(at, *pixel))
+    }
+
+    /// The pairs whose residual is below `thresholds` times the threshold.
+    pub(crate) fn within(&self, pose: &Pose, thresholds: f64) -> Vec<usize> {
+        let limit = (thresholds * self.threshold_px).powi(2);
+        (0..self.pairs.len()).filter(|&pair| self.squared_residual(pose, pair) < limit).collect()
+    }
+
+    pub(crate) fn agrees_with_gravity(&self, pose: &Pose) -> bool {
+        self.gravity.is_none_or(|gravity| gravity.cosine(pose) >= gravity.cosine_min)
+    }
+}
+
+pub(crate) fn squared_gap(a: [f64; 2], b: [f64; 2]) -> f64 {
+    (a[0] - b[0]).powi(2) + (a[1] - b[1]).powi(2)
+}
+
+/// The upper median; NaN of nothing.
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    let middle = values.len() / 2;
+    if values.is_empty() {
+        f64::NAN
+    } else {
+        *values.select_nth_unstable_by(middle, f64::total_cmp).1
+    }
+}
+
+/// Where a pixel moves when the focal length is multiplied by `scale`.
+fn zoom(camera: &Camera, pixel: [f64; 2], scale: f64) -> [f64; 2] {
+    let [x, y] = camera.principal_point_px();
+    [x + scale * (pixel[0] - x), y + scale * (pixel[1] - y)]
+}

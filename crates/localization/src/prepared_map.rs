@@ -1,0 +1,65 @@
+//! A map in the form in which it is searched: what a server caches.
+
+use nalgebra::Vector3;
+
+use crate::features::{DescriptorKind, LandmarkMap};
+use crate::matching::{DescriptorIndex, Descriptors};
+
+/// A [`LandmarkMap`] with the index of its descriptors.
+pub struct PreparedMap {
+    positions: Vec<[f32; 3]>,
+    view_directions: Vec<[i8; 3]>,
+    index: DescriptorIndex,
+}
+
+#[expect(clippy::len_without_is_empty, reason = "a map is never empty")]
+impl PreparedMap {
+    /// Up to 16,384 landmarks this is two passes over the descriptors. Larger RootSIFT maps get a
+    /// forest of k-d trees.
+    pub fn new(map: LandmarkMap) -> Self {
+        let index = DescriptorIndex::of(Descriptors::new(map.kind(), map.descriptors()));
+        let (positions, view_directions) = map.into_geometry();
+        Self { positions, view_directions, index }
+    }
+
+    /// The kind of its descriptors.
+    pub fn kind(&self) -> DescriptorKind {
+        self.index.targets().kind()
+    }
+
+    /// How many landmarks it has.
+    pub fn len(&self) -> usize {
+        self.positions.len()
+    }
+
+    /// The landmarks in meters, in the anchor's frame.
+    pub fn positions(&self) -> &[[f32; 3]] {
+        &self.positions
+    }
+
+    /// The index of the landmarks' descriptors.
+    pub fn index(&self) -> &DescriptorIndex {
+        &self.index
+    }
+
+    /// The memory that it holds.
+    pub fn size_bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.positions.capacity() * size_of::<[f32; 3]>()
+            + self.view_directions.capacity() * size_of::<[i8; 3]>()
+            + self.index.size_bytes()
+    }
+
+    pub(crate) fn position(&self, landmark: usize) -> Vector3<f64> {
+        self.positions[landmark].map(f64::from).into()
+    }
+
+    /// The cosine of the angle between the direction from which a landmark was mapped and that
+    /// from which a camera at `centre` sees it. `None` if the first is unknown.
+    pub(crate) fn view_cosine(&self, landmark: usize, centre: &Vector3<f64>) -> Option<f64> {
+        let mapped = self.view_directions.get(landmark).filter(|mapped| **mapped != [0; 3])?;
+        let (mapped, seen) =
+            (Vector3::from(mapped.map(f64::from)), centre - self.position(landmark));
+        Some(mapped.dot(&seen) / (mapped.norm_squared() * seen.norm_squared()).sqrt())
+    }
+}
