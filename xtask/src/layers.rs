@@ -15,6 +15,7 @@ use crate::step::{Done, output};
 const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-geometry", &[]),
     ("anchorhold-localization", &["geometry"]),
+    ("anchorhold-photos", &["geometry", "localization"]),
     ("anchorhold-model", &["geometry"]),
     ("anchorhold-placement", &["geometry", "model"]),
     ("anchorhold-proto", &["geometry", "model"]),

@@ -1,0 +1,24 @@
+//! Photos in, features and landmark maps out.
+//!
+//! To map a place: [`Model::read`], then [`build_map`]. To localize a photo: [`Photo::open`], then
+//! [`extract`], with [`Photo::camera_guess`] if the camera is not known.
+//!
+//! Invariants: keypoints and cameras describe a photo's pixels as they are stored, with the first
+//! pixel's centre at (0.5, 0.5). Camera axes are x right, y down, z forward. Equal files give equal
+//! results, on any number of threads.
+//!
+//! Not here: estimating a pose (`localization`), the stored form of a map (`proto`). The server
+//! does not depend on this crate: no image reaches a node.
+
+mod error;
+mod numbers;
+mod photo;
+mod extract;
+mod model;
+mod mapping;
+
+pub use error::{Error, PhotoError};
+pub use extract::{ExtractConfig, extract};
+pub use mapping::{BuiltMap, MapConfig, MapSummary, Progress, Stage, build_map};
+pub use model::{Model, PosedPhoto};
+pub use photo::{FocalGuess, FocalSource, Gps, PIXELS_MAX, Photo, Rotation, SIDE_PX_MAX};

@@ -1,0 +1,266 @@
+//! Decides which photos are matched, and how well their matches agree with the poses.
+//!
+//! Poses alone do not say what two photos share, because the scene's depth is unknown. So a bounded
+//! number of candidates, near and far, is probed with the strongest keypoints only (preemptive
+//! matching: Wu, 3DV 2013), and the best are matched in full. The work is linear in the photos.
+
+use std::collections::BTreeSet;
+
+use anchorhold_localization::DescriptorKind;
+use nalgebra::{Isometry3, Quaternion, UnitQuaternion, Vector3};
+
+use super::landmark::PARALLAX_DEG_MIN;
+use super::view::View;
+use crate::error::Error;
+use crate::numbers::median;
+
+/// Cameras that look further apart than this share no surface that both would recognise.
+const AXES_ANGLE_DEG_MAX: f64 = 100.0;
+/// Turning by this much counts like the usual step between neighbouring photos.
+const TURN_DEG_PER_STEP: f64 = 15.0;
+/// The candidates of a photo, by their rank in nearness. A video's baselines begin at high ranks.
+const CANDIDATE_RANKS: &[usize] =
+    &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 13, 16, 20, 25, 32, 40, 50, 64, 80, 100, 128];
+const PROBE_KEYPOINTS: usize = 600;
+/// Each photo is matched with this many of its nearest, whatever the probe says.
+const NEAREST_PARTNERS: usize = 2;
+/// And with this many of those that it has most to triangulate with.
+const BEST_PARTNERS: usize = 6;
+
+/// Keypoints are not more accurate than this.
+const TOLERANCE_PX_MIN: f64 = 2.0;
+/// About 3 degrees: poses that are further off are wrong, not noisy.
+const TOLERANCE_PX_MAX: f64 = 32.0;
+/// Fewer matches are no evidence of anything.
+const EVIDENCE_MIN: usize = 50;
+
+/// The matches by appearance between two photos.
+pub(super) struct Pair {
+    /// Ascending.
+    pub(super) photos: [usize; 2],
+    /// A keypoint of each photo, the most distinct match first.
+    pub(super) matches: Vec<[usize; 2]>,
+}
+
+/// How one match lies to the poses.
+pub(super) struct Fit {
+    /// How far a ray must turn for the two to meet in front of both cameras.
+    pub(super) error_px: f64,
+    parallax_rad: f64,
+}
+
+impl Pair {
+    pub(super) fn new(views: &[View], photos: [usize; 2]) -> Result<Self, Error> {
+        Self::of_strongest(views, photos, usize::MAX)
+    }
+
+    pub(super) fn probe(views: &[View], photos: [usize; 2]) -> Result<Self, Error> {
+        Self::of_strongest(views, photos, PROBE_KEYPOINTS)
+    }
+
+    fn of_strongest(views: &[View], photos: [usize; 2], count: usize) -> Result<Self, Error> {
+        let kind = views[photos[0]].features.kind();
+        let [a, b] = photos.map(|photo| {
+            let features = &views[photo].features;
+            &features.descriptors()[..features.len().min(count) * kind.size_bytes()]
+        });
+        Ok(Self { photos, matches: match_descriptors(kind, a, b) })
+    }
+
+    /// One for each match.
+    pub(super) fn fits(&self, views: &[View]) -> impl Iterator<Item = Fit> {
+        self.fits_under(views, |pose| *pose)
+    }
+
+    fn fits_under(&self, views: &[View], convert: Convention) -> impl Iterator<Item = Fit> {
+        let [a, b] = self.photos.map(|photo| &views[photo]);
+        let (pose_a, pose_b) = (convert(&a.pose), convert(&b.pose));
+        let baseline = (pose_b.translation.vector - pose_a.translation.vector).try_normalize(0.0);
+        self.matches.iter().map(move |&[i, j]| {
+            let rays = [pose_a.rotation * a.bearings[i], pose_b.rotation * b.bearings[j]];
+            let apart_rad = rays[0].angle(&rays[1]);
+            let error_rad = baseline.map_or(apart_rad, |along| epipolar_error_rad(&along, &rays));
+            Fit {
+                error_px: error_rad * (a.focal_px + b.focal_px) / 2.0,
+                parallax_rad: (apart_rad - error_rad).max(0.0),
+            }
+        })
+    }
+}
+
+fn match_descriptors(kind: DescriptorKind, a: &[u8], b: &[u8]) -> Vec<[usize; 2]> {
+    let size = kind.size_bytes();
+    let distance = |x: &[u8], y: &[u8]| -> u32 {
+        let both = x.iter().zip(y);
+        match kind {
+            DescriptorKind::RootSift => both
+                .fold(0_i32, |sum, (&x, &y)| {
+                    let apart = i32::from(x).wrapping_sub(i32::from(y));
+                    sum.wrapping_add(apart.wrapping_mul(apart))
+                })
+                .unsigned_abs(),
+            DescriptorKind::Orb => {
+                both.fold(0, |sum, (x, y)| sum.wrapping_add((x ^ y).count_ones()))
+            }
+        }
+    };
+    let ratio_max = if kind == DescriptorKind::Orb { 0.85 } else { 0.64 };
+    let mut found = Vec::new();
+    for (i, x) in a.chunks_exact(size).enumerate() {
+        let (mut best, mut second, mut nearest) = (u32::MAX, u32::MAX, 0);
+        for (j, y) in b.chunks_exact(size).enumerate() {
+            let apart = distance(x, y);
+            if apart < best {
+                (best, second, nearest) = (apart, best, j);
+            } else if apart < second {
+                second = apart;
+            }
+        }
+        let ratio = f64::from(best) / f64::from(second);
+        if second != u32::MAX && ratio < ratio_max {
+            found.push((ratio, [i, nearest]));
+        }
+    }
+    found.sort_by(|x, y| x.0.total_cmp(&y.0));
+    let mut taken = BTreeSet::new();
+    found.into_iter().map(|(_, pair)| pair).filter(|pair| taken.insert(pair[1])).collect()
+}
+
+/// `along` is the unit vector from the first camera to the second. Rays meet in front of both if
+/// they lie in one half-plane through it, and the second leans further from it than the first.
+fn epipolar_error_rad(along: &Vector3<f64>, rays: &[Vector3<f64>; 2]) -> f64 {
+    let [a, b] = rays.map(|ray| along.cross(&ray));
+    let off_plane = a.angle(&b) * (a.norm() * b.norm()).sqrt();
+    let diverging = a.norm().atan2(along.dot(&rays[0])) - b.norm().atan2(along.dot(&rays[1]));
+    off_plane.hypot(diverging.max(0.0))
+}
+
+/// For each photo, the others that may see the same, nearest first.
+fn neighbours(views: &[View]) -> impl Iterator<Item = Vec<usize>> {
+    let distance = |a: &View, b: &View| (a.centre() - b.centre()).norm();
+    let nearest = |a| views.iter().map(|b| distance(a, b)).filter(|&d| d > 0.0).reduce(f64::min);
+    let step = median(views.iter().filter_map(nearest).collect()).unwrap_or(1.0);
+    let axes: Vec<_> = views.iter().map(|view| view.pose.rotation * Vector3::z()).collect();
+    (0..views.len()).map(move |a| {
+        let mut others = Vec::new();
+        for b in (0..views.len()).filter(|&b| b != a) {
+            let turn_deg = axes[a].angle(&axes[b]).to_degrees();
+            if turn_deg <= AXES_ANGLE_DEG_MAX {
+                let steps = distance(&views[a], &views[b]) / step + turn_deg / TURN_DEG_PER_STEP;
+                others.push((steps, b));
+            }
+        }
+        others.sort_by(|x, y| x.0.total_cmp(&y.0));
+        CANDIDATE_RANKS.iter().filter_map(|&rank| Some(others.get(rank)?.1)).collect()
+    })
+}
+
+fn ascending(a: usize, b: usize) -> [usize; 2] {
+    [a.min(b), a.max(b)]
+}
+
+/// The pairs to probe, sorted.
+pub(super) fn candidates(views: &[View]) -> Vec<[usize; 2]> {
+    let of_photo =
+        |(a, others): (usize, Vec<usize>)| others.into_iter().map(move |b| ascending(a, b));
+    let pairs: BTreeSet<_> = neighbours(views).enumerate().flat_map(of_photo).collect();
+    pairs.into_iter().collect()
+}
+
+/// The pairs to match in full, sorted.
+pub(super) fn choose(views: &[View], probes: &[Pair]) -> Vec<[usize; 2]> {
+    let tolerance_px = tolerance_px(Agreement::of(views, probes).noise_px);
+    let mut ranked = vec![Vec::new(); views.len()];
+    for probe in probes {
+        let useful = probe.fits(views).filter(|fit| fit.error_px < tolerance_px && fit.has_depth());
+        let entry = (std::cmp::Reverse(useful.count()), probe.photos);
+        probe.photos.iter().for_each(|&photo| ranked[photo].push(entry));
+    }
+    let mut chosen = BTreeSet::new();
+    for (a, (others, mut ranked)) in neighbours(views).zip(ranked).enumerate() {
+        ranked.sort_unstable();
+        let best = ranked.iter().take(BEST_PARTNERS).filter(|(useful, _)| useful.0 > 0);
+        chosen.extend(best.map(|&(_, photos)| photos));
+        chosen.extend(others.iter().take(NEAREST_PARTNERS).map(|&b| ascending(a, b)));
+    }
+    chosen.into_iter().collect()
+}
+
+impl Fit {
+    fn has_depth(&self) -> bool {
+        self.parallax_rad >= PARALLAX_DEG_MIN.to_radians()
+    }
+}
+
+/// The error up to which a match is believed, if the median one is `noise_px`.
+pub(super) fn tolerance_px(noise_px: f64) -> f64 {
+    (5.0 * noise_px).clamp(TOLERANCE_PX_MIN, TOLERANCE_PX_MAX)
+}
+
+/// How well matches agree with the poses.
+pub(super) struct Agreement {
+    pub(super) matches: usize,
+    /// Those within the tolerance for this noise.
+    pub(super) consistent: usize,
+    /// Those of the consistent ones whose rays are far enough apart to give a depth.
+    with_depth: usize,
+    /// The median error of the matches that are not plainly wrong.
+    pub(super) noise_px: f64,
+}
+
+impl Agreement {
+    pub(super) fn of(views: &[View], pairs: &[Pair]) -> Self {
+        let fits: Vec<Fit> = pairs.iter().flat_map(|pair| pair.fits(views)).collect();
+        let below = |limit_px| fits.iter().filter(move |fit| fit.error_px < limit_px);
+        // Wrong matches spread evenly, so most of them drop out when the limit narrows.
+        let narrow = |noise_px: f64| {
+            median(below(2.0 * tolerance_px(noise_px)).map(|fit| fit.error_px).collect())
+        };
+        let noise_px = narrow(TOLERANCE_PX_MAX).and_then(narrow).unwrap_or(TOLERANCE_PX_MAX);
+        let consistent = || below(tolerance_px(noise_px));
+        Self {
+            matches: fits.len(),
+            consistent: consistent().count(),
+            with_depth: consistent().filter(|fit| fit.has_depth()).count(),
+            noise_px,
+        }
+    }
+
+    /// Whether the errors spread over the whole tolerance, as those of unrelated poses do.
+    pub(super) fn contradicts_poses(&self) -> bool {
+        self.matches >= EVIDENCE_MIN && self.noise_px > TOLERANCE_PX_MAX / 2.0
+    }
+
+    pub(super) fn lacks_parallax(&self) -> bool {
+        self.consistent >= EVIDENCE_MIN && self.with_depth < self.consistent / 4
+    }
+}
+
+type Convention = fn(&Isometry3<f64>) -> Isometry3<f64>;
+
+/// The usual mistake in a model's poses, if undoing it makes the matches fit far better.
+pub(super) fn better_convention(views: &[View], probes: &[Pair]) -> Option<&'static str> {
+    fn flip(pose: &Isometry3<f64>) -> Isometry3<f64> {
+        pose * UnitQuaternion::new_unchecked(Quaternion::new(0.0, 1.0, 0.0, 0.0))
+    }
+    let others: [(&str, Convention); 5] = [
+        ("the cameras' y and z axes negated (OpenGL's axes against OpenCV's)", flip),
+        ("each pose inverted (camera from world against world from camera)", Isometry3::inverse),
+        // An inverted matrix in a `transforms.json` is read between two changes of axes.
+        ("each matrix inverted (camera from world against world from camera)", |pose| {
+            flip(&flip(pose).inverse())
+        }),
+        ("each pose inverted, then the cameras' y and z axes negated", |pose| {
+            flip(&pose.inverse())
+        }),
+        ("the cameras' y and z axes negated, then each pose inverted", |pose| flip(pose).inverse()),
+    ];
+    let support = |convert| -> f64 {
+        let fits = probes.iter().flat_map(|probe| probe.fits_under(views, convert));
+        fits.map(|fit| 1.0 / (1.0 + (fit.error_px / (2.0 * TOLERANCE_PX_MIN)).powi(2))).sum()
+    };
+    let to_beat = 2.0 * support(|pose| *pose) + EVIDENCE_MIN as f64;
+    let scored = others.into_iter().map(|(name, convert)| (support(convert), name));
+    let best = scored.reduce(|best, next| if next.0 > 1.1 * best.0 { next } else { best })?;
+    (best.0 > to_beat).then_some(best.1)
+}

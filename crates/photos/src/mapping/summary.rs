@@ -1,0 +1,118 @@
+//! Measures a built map, and says what should worry the person who made it.
+
+use nalgebra::Vector3;
+
+use super::landmark::Landmark;
+use super::pairs::Agreement;
+use super::view::View;
+use crate::error::first_few;
+use crate::model::Model;
+use crate::numbers::{median, quantile};
+
+/// A photo taken where a mapping photo sees fewer landmarks than this is unlikely to be found.
+const PHOTO_LANDMARKS_MIN: usize = 30;
+/// The extent leaves out this share of the landmarks at each end of each axis.
+const EXTENT_TAIL: f64 = 0.02;
+/// Beyond this distance from the origin, the model was probably not made for an anchor.
+const ORIGIN_DISTANCE_M_MAX: f64 = 1000.0;
+
+/// The quality of a built map. All but `landmarks_found` describes the map after the cut.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MapSummary {
+    /// Photos in the model.
+    pub photos: usize,
+    /// Photos that see at least one landmark.
+    pub photos_used: usize,
+    /// Landmarks before the cut.
+    pub landmarks_found: usize,
+    /// Landmarks in the map.
+    pub landmarks: usize,
+    /// Photos that see a landmark, on average.
+    pub track_length_mean: f64,
+    /// The mean distance from a keypoint to its projected landmark, in stored pixels.
+    pub reprojection_error_px: f64,
+    /// Whether the model's poses were noisy, and were refined before triangulation.
+    pub poses_refined: bool,
+    /// The names of the photos that see fewer than 30 landmarks.
+    pub weak_photos: Vec<String>,
+    /// The size along x, y and z of the box around the landmarks, without the outermost 2 %.
+    pub extent_m: [f64; 3],
+    /// The median distance from a camera to a landmark that it sees. Shows a wrong scale.
+    pub viewing_distance_m: f64,
+    /// Sentences for the user, the model's own included.
+    pub warnings: Vec<String>,
+}
+
+impl MapSummary {
+    pub(super) fn new(
+        model: &Model,
+        views: &[View],
+        found: &[Landmark],
+        kept: &[&Landmark],
+        given: &Agreement,
+        poses_refined: bool,
+    ) -> Self {
+        let (mut coverage, mut errors_px, mut distances) = (vec![0; views.len()], 0.0, Vec::new());
+        for landmark in kept {
+            for seen in &landmark.observations {
+                let view = &views[seen.photo];
+                let point = view.pose.inverse_transform_point(&landmark.position.into()).coords;
+                let [u, v] = view.features.keypoints()[seen.keypoint].map(f64::from);
+                errors_px += view.camera.project(&point).map_or(0.0, |[x, y]| (x - u).hypot(y - v));
+                coverage[seen.photo] += 1;
+                distances.push(point.norm());
+            }
+        }
+        let along = |axis: usize, share| {
+            quantile(kept.iter().map(|kept| kept.position[axis]).collect(), share).unwrap_or(0.0)
+        };
+        let weak = model.photos.iter().zip(&coverage).filter(|(_, n)| **n < PHOTO_LANDMARKS_MIN);
+        let mut summary = Self {
+            photos: views.len(),
+            photos_used: coverage.iter().filter(|&&landmarks| landmarks > 0).count(),
+            landmarks_found: found.len(),
+            landmarks: kept.len(),
+            track_length_mean: distances.len() as f64 / kept.len() as f64,
+            reprojection_error_px: errors_px / distances.len() as f64,
+            poses_refined,
+            weak_photos: weak.map(|(photo, _)| photo.name.clone()).collect(),
+            extent_m: [0, 1, 2].map(|i| along(i, 1.0 - EXTENT_TAIL) - along(i, EXTENT_TAIL)),
+            viewing_distance_m: median(distances).unwrap_or(0.0),
+            warnings: model.warnings.clone(),
+        };
+        summary.warn(given, Vector3::from_fn(|axis, _| along(axis, 0.5)).norm());
+        summary
+    }
+
+    fn warn(&mut self, given: &Agreement, origin_distance_m: f64) {
+        if !self.weak_photos.is_empty() {
+            self.warnings.push(format!(
+                "{} of {} photos see fewer than {PHOTO_LANDMARKS_MIN} landmarks, so a photo taken \
+                 there may not be found: {}",
+                self.weak_photos.len(),
+                self.photos,
+                first_few(self.weak_photos.iter().cloned()),
+            ));
+        }
+        if given.lacks_parallax() {
+            self.warnings.push(
+                "most of what the photos show is too far away for the distance between them: step \
+                 further sideways between photos"
+                    .to_owned(),
+            );
+        }
+        if given.consistent < given.matches / 5 {
+            self.warnings.push(format!(
+                "only {} of {} feature matches agree with the poses: check the intrinsics, and \
+                 that each pose belongs to its photo",
+                given.consistent, given.matches,
+            ));
+        }
+        if origin_distance_m > ORIGIN_DISTANCE_M_MAX {
+            self.warnings.push(format!(
+                "the landmarks are {origin_distance_m:.0} m from the model's origin, which is the \
+                 anchor: move the origin into the scene, and check that the unit is meters"
+            ));
+        }
+    }
+}
