@@ -1,0 +1,62 @@
+use std::cell::Cell;
+
+use super::*;
+
+fn candidates(maps: &[PreparedMap]) -> Vec<Candidate<'_>> {
+    maps.iter().map(|map| Candidate { map, gravity: None }).collect()
+}
+
+#[test]
+fn the_maps_that_a_photo_shows_are_found_among_many() {
+    for kind in [DescriptorKind::RootSift, DescriptorKind::Orb] {
+        let case =
+            |inliers, clutter, seed| Case::new(&Recipe { kind, clutter, ..room(inliers, 0) }, seed);
+        let mut maps: Vec<PreparedMap> = (10..70).map(|seed| case(300, 0, seed).map()).collect();
+        // The photo shows a tenth of one map and all of another.
+        maps[17] = case(30, 0, 1).with(case(270, 0, 3)).map();
+        maps[41] = case(300, 0, 2).map();
+        let query = case(30, 1500, 1).with(case(300, 0, 2)).query();
+        let config = LocalizeConfig::default();
+        let outcomes = localize_among(&query, &candidates(&maps), &config, 0, &|| false);
+        assert_eq!(outcomes.found.iter().map(|(at, _)| *at).collect::<Vec<_>>(), [41, 17]);
+        assert_eq!((outcomes.rejected.len(), outcomes.stopped), (1, false));
+        assert_eq!(outcomes.found[1].1, localize(&query, &maps[17], None, &config, 0).unwrap());
+        let blank = Case { keypoints: Vec::new(), seen: Vec::new(), ..case(1, 0, 1) }.query();
+        let outcomes = localize_among(&blank, &candidates(&maps), &config, 0, &|| false);
+        assert_eq!((outcomes.found.len(), outcomes.rejected.len()), (0, config.maps_max));
+    }
+}
+
+#[test]
+fn few_maps_are_all_tried_and_each_gets_its_reason() {
+    let case = Case::new(&room(50, 0), 1);
+    let orb = Case::new(&Recipe { kind: DescriptorKind::Orb, ..room(50, 0) }, 1);
+    let maps = [orb.map(), case.map(), Case::new(&room(50, 0), 2).map(), case.map()];
+    let config = LocalizeConfig::default();
+    let outcomes = localize_among(&case.query(), &candidates(&maps), &config, 0, &|| false);
+    assert!(matches!(outcomes.found[..], [(1, _), (3, _)]));
+    assert!(matches!(
+        outcomes.rejected[..],
+        [(2, Rejection::TooFewMatches { .. }), (0, Rejection::DescriptorKinds { .. })]
+    ));
+    assert_eq!(localize_among(&case.query(), &[], &config, 0, &|| false), Outcomes::default());
+}
+
+#[test]
+fn the_work_ends_at_whichever_check_says_stop() {
+    let case = |seed| Case::new(&room(30, 90), seed);
+    let (query, maps) = (case(4).query(), (0..10).map(|seed| case(seed).map()).collect::<Vec<_>>());
+    let run = |stop_at: usize| {
+        let asked = Cell::new(0);
+        let should_stop = || asked.replace(asked.get() + 1) >= stop_at;
+        let config = LocalizeConfig::default();
+        (localize_among(&query, &candidates(&maps), &config, 0, &should_stop), asked.get())
+    };
+    let (whole, checks) = run(usize::MAX);
+    assert!(matches!(whole.found[..], [(4, _)]) && checks >= 6, "{checks}");
+    for stop_at in 0..checks {
+        let (outcomes, asked) = run(stop_at);
+        assert!(outcomes.stopped && asked == stop_at + 1);
+        assert!(outcomes.found.is_empty() || outcomes.found == whole.found);
+    }
+}
