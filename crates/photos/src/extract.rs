@@ -188,3 +188,6 @@ fn resample(grey: &Image<u8, 1>, side_px: usize) -> Result<Image<u8, 1>, Error> 
 fn failed(error: impl std::fmt::Display) -> Error {
     Error::Extraction(error.to_string())
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,8 @@
 //! Photos in, features and landmark maps out.
 //!
 //! To map a place: [`Model::read`], then [`build_map`]. To localize a photo: [`Photo::open`], then
-//! [`extract`], with [`Photo::camera_guess`] if the camera is not known.
+//! [`extract`], with [`Photo::camera_guess`] if the camera is not known; [`draw`] shows the result.
+//! [`Scene`] renders photos with exact poses.
 //!
 //! Invariants: keypoints and cameras describe a photo's pixels as they are stored, with the first
 //! pixel's centre at (0.5, 0.5). Camera axes are x right, y down, z forward. Equal files give equal
@@ -16,9 +17,15 @@ mod photo;
 mod extract;
 mod model;
 mod mapping;
+mod draw;
+mod scene;
+#[cfg(test)]
+mod testing;
 
+pub use draw::draw;
 pub use error::{Error, PhotoError};
 pub use extract::{ExtractConfig, extract};
 pub use mapping::{BuiltMap, MapConfig, MapSummary, Progress, Stage, build_map};
 pub use model::{Model, PosedPhoto};
 pub use photo::{FocalGuess, FocalSource, Gps, PIXELS_MAX, Photo, Rotation, SIDE_PX_MAX};
+pub use scene::{Scene, SceneFiles};

@@ -258,3 +258,6 @@ fn try_each<T: Sync, R: Send>(
     }
     Ok(results)
 }
+
+#[cfg(test)]
+mod tests;

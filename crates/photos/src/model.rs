@@ -117,3 +117,6 @@ fn check_position(position: &[f64]) -> Result<(), String> {
     let bad = position.iter().find(|value| !(-1e9..=1e9).contains(*value));
     bad.map_or(Ok(()), |value| Err(format!("{value:e} is not a position in meters")))
 }
+
+#[cfg(test)]
+mod tests;

@@ -41,3 +41,14 @@ pub(crate) fn scramble(value: u64) -> u64 {
     let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ (value >> 31)
 }
+
+/// Seeded random numbers that stay the same on every machine and with every dependency's version.
+pub(crate) struct Random(pub(crate) u64);
+
+impl Random {
+    /// Uniform in `low..high`.
+    pub(crate) fn between(&mut self, low: f64, high: f64) -> f64 {
+        self.0 = scramble(self.0);
+        low + (high - low) * (self.0 >> 11) as f64 / (1_u64 << 53) as f64
+    }
+}

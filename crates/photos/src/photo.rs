@@ -12,6 +12,7 @@ use anchorhold_localization::{Camera, CameraModel};
 use image::ImageEncoder as _;
 
 use crate::error::{Error, PhotoError, read_file};
+pub(crate) use decode::check_size;
 use metadata::Metadata;
 pub use metadata::{FocalGuess, FocalSource, Gps, Rotation};
 
@@ -55,7 +56,7 @@ impl Photo {
     /// # Errors
     /// If it is empty or too large, or the sizes disagree.
     pub fn from_rgb(width: u32, height: u32, rgb: Vec<u8>) -> Result<Self, PhotoError> {
-        decode::check_size([width, height])?;
+        check_size([width, height])?;
         if rgb.is_empty() || rgb.len() != width as usize * height as usize * 3 {
             return Err(PhotoError::PixelCount { width, height, bytes: rgb.len() });
         }
@@ -159,3 +160,6 @@ fn same_shape(a: [u32; 2], b: [u32; 2]) -> bool {
     let (least, most) = (scales(-1.0), scales(1.0));
     least[0].max(least[1]) < most[0].min(most[1])
 }
+
+#[cfg(test)]
+mod tests;

@@ -61,7 +61,8 @@ fn locate(name: &str, images: Option<&Path>, folder: &Path) -> PathBuf {
             PathBuf::from(path)
         })
     });
-    candidates.find(|path| path.is_file()).unwrap_or_else(|| folder.join(&name))
+    let found = candidates.find(|path| path.is_file());
+    found.unwrap_or_else(|| folder.join(&name)).components().collect()
 }
 
 fn number(value: &Value) -> Option<f64> {

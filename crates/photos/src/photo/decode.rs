@@ -99,7 +99,7 @@ impl<'a> Header<'a> {
 }
 
 /// Returns the number of pixels.
-pub(super) fn check_size([width, height]: [u32; 2]) -> Result<u64, PhotoError> {
+pub(crate) fn check_size([width, height]: [u32; 2]) -> Result<u64, PhotoError> {
     let pixels = u64::from(width) * u64::from(height);
     if width.max(height) > SIDE_PX_MAX || pixels > PIXELS_MAX {
         return Err(PhotoError::TooLarge { width, height });

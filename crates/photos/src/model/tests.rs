@@ -1,0 +1,247 @@
+use nalgebra::{Point3, Vector3};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::*;
+use crate::testing::{jpeg, message, mutate};
+
+const CAMERAS: &str = "# Cameras\n7 SIMPLE_RADIAL 40 30 35 20 15 0.01\n";
+/// The first is a quarter turn about z, the second has no points.
+const IMAGES: &str = "# Number of images: 2, mean observations per image: 1\n\
+    2 0.7071067811865476 0 0 0.7071067811865476 1 2 3 7 left side/b 1.jpg\n\
+    1.5 2.5 -1 3.5 4.5 12\n\
+    1 1 0 0 0 0 0 0 7 a.jpg\n\n";
+
+fn folder_with(files: &[(&str, &[u8])]) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, bytes) in files {
+        let path = folder.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, bytes).unwrap();
+    }
+    folder
+}
+
+/// Each photo's path, camera, position and x and z axes, then the warnings; or the error.
+fn describe(files: &[(&str, &[u8])], images: Option<&str>) -> String {
+    let folder = folder_with(files);
+    let images = images.map(|images| folder.path().join(images));
+    let line = |photo: &PosedPhoto| {
+        let pose = photo.anchor_from_camera;
+        let vectors = [(pose * Point3::origin()).coords, pose * Vector3::x(), pose * Vector3::z()];
+        let vectors = vectors.map(|v| <[f64; 3]>::from(v).map(|x| (x * 1e3).round() / 1e3 + 0.0));
+        format!("{} {} {vectors:?}\n", photo.path.display(), photo.camera)
+    };
+    let text = match Model::read(folder.path(), images.as_deref()) {
+        Ok(model) => model.photos.iter().map(line).chain(model.warnings.clone()).collect(),
+        Err(error) => message(&error),
+    };
+    text.replace(&format!("{}/", folder.path().display()), "")
+}
+
+fn text(cameras: &str, images: &str) -> String {
+    describe(&[("cameras.txt", cameras.as_bytes()), ("images.txt", images.as_bytes())], None)
+}
+
+const EXPECTED: &str = "\
+    a.jpg SIMPLE_RADIAL 40 30 35 20 15 0.01 [[0.0, 0.0, 0.0], [1.0, 0.0, 0.0], [0.0, 0.0, 1.0]]\n\
+    left side/b 1.jpg SIMPLE_RADIAL 40 30 35 20 15 0.01 \
+    [[-2.0, 1.0, -3.0], [0.0, -1.0, 0.0], [0.0, 0.0, 1.0]]\n";
+
+/// `cameras.bin` and `images.bin` with the same content as the text.
+fn binary() -> [Vec<u8>; 2] {
+    let floats = |values: &[f64]| values.iter().flat_map(|v| v.to_le_bytes()).collect::<Vec<_>>();
+    let (long, int) = (|n: u64| n.to_le_bytes().to_vec(), |n: u32| n.to_le_bytes().to_vec());
+    let half = 0.5_f64.sqrt();
+    let cameras = [long(1), int(7), int(2), long(40), long(30), floats(&[35.0, 20.0, 15.0, 0.01])];
+    let images = [
+        [long(2), int(2), floats(&[half, 0.0, 0.0, half, 1.0, 2.0, 3.0]), int(7)].concat(),
+        [b"left side/b 1.jpg\0".to_vec(), long(1), floats(&[1.5, 2.5]), long(u64::MAX)].concat(),
+        [int(1), floats(&[1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0]), int(7)].concat(),
+        [b"a.jpg\0".to_vec(), long(0)].concat(),
+    ];
+    [cameras.concat(), images.concat()]
+}
+
+#[track_caller]
+fn assert_says(text: &str, expected: &str) {
+    assert!(text.contains(expected), "expected {expected:?} in {text:?}");
+}
+
+#[test]
+fn a_text_model_reads_the_same_however_it_was_saved() {
+    assert_eq!(text(CAMERAS, IMAGES), EXPECTED);
+    let variants: [fn(&str) -> String; 8] = [
+        |text| text.replace('\n', "\r\n"),
+        |text| text.replace('\n', "\r"),
+        |text| text.replace('\n', "  \n\n \t"),
+        |text| format!("\u{feff}{text}"),
+        |text| text.replace(" 0 ", "\t0.0e0  ").replace("7 ", "7\t"),
+        |text| text.trim_end().to_owned(),
+        |text| text.replace("1.5 2.5 -1 3.5 4.5 12\n", ""),
+        |text| text.replace("side/b", "side\\b").replace("a.jpg", "\"a.jpg\""),
+    ];
+    for (index, variant) in variants.iter().enumerate() {
+        assert_eq!(text(&variant(CAMERAS), &variant(IMAGES)), EXPECTED, "variant {index}");
+    }
+    let utf16: Vec<u8> =
+        format!("\u{feff}{IMAGES}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let files = [("cameras.txt", CAMERAS.as_bytes()), ("images.txt", &utf16)];
+    assert_eq!(describe(&files, None), EXPECTED);
+}
+
+#[test]
+fn a_fault_in_a_text_model_is_named_with_its_line() {
+    let images = |from: &str, to: &str| text(CAMERAS, &IMAGES.replace(from, to));
+    assert_says(&images("1 2 3 7", "1 2,5 3 7"), "images.txt: line 2: \"2,5\" is not a valid TY");
+    assert_says(&images("1 2 3 7", "1 nan 3 7"), "line 2: NaN is not a position");
+    assert_says(&images("1 1 0 0", "1 0 0 0"), "line 4: QW QX QY QZ has the length");
+    assert_says(&images("7 a.jpg", "8 a.jpg"), "line 4: the model has no camera 8");
+    assert_says(&images(" a.jpg", ""), "line 4: the NAME is missing");
+    assert_says(&images("left side/b 1", "a"), "a.jpg has two poses");
+    let until = |end: &str| text(CAMERAS, &IMAGES[..IMAGES.find(end).unwrap()]);
+    assert_says(&until(" 12\n"), "line 3: the 2-D points are not triples");
+    assert_says(&until(" 3.5"), "truncated: its header counts 2 images, but it has 1");
+    assert_says(&until("1 1 0 0"), "was edited or truncated: its header counts 2");
+    assert_says(&text("7 FOV 40 30 35 35 20 15 1", IMAGES), "cameras.txt: line 1: unknown camera");
+    assert_says(&text(&CAMERAS.repeat(2), IMAGES), "line 4: camera 7 is defined twice");
+    assert_says(&describe(&[("images.txt", b"")], None), "cannot read cameras.txt");
+    assert_says(&describe(&[], None), "no model found");
+}
+
+#[test]
+fn a_binary_model_is_found_below_sparse_with_rigs_beside_it() {
+    let [cameras, images] = binary();
+    let files = [
+        ("sparse/0/cameras.bin", &cameras[..]),
+        ("sparse/0/images.bin", &images),
+        ("sparse/0/rigs.bin", b"not read"),
+        ("sparse/0/frames.bin", b"not read"),
+        ("images/a.jpg", b""),
+    ];
+    assert_eq!(describe(&files, Some("images")).replace("images/", ""), EXPECTED);
+    assert_eq!(describe(&files, None).replace("sparse/0/../../images/", ""), EXPECTED);
+}
+
+#[test]
+fn a_binary_model_that_is_truncated_or_miscounts_is_refused() {
+    let [cameras, images] = binary();
+    let read = |cameras: &[u8], images: &[u8]| {
+        describe(&[("cameras.bin", cameras), ("images.bin", images)], None)
+    };
+    (0..cameras.len()).for_each(|end| assert_says(&read(&cameras[..end], &images), "truncated"));
+    (0..images.len()).for_each(|end| assert_says(&read(&cameras, &images[..end]), "truncated"));
+    let with = |at: usize, count: u64| {
+        read(&cameras, &[&images[..at], &count.to_le_bytes(), &images[at + 8..]].concat())
+    };
+    assert_says(&with(0, u64::MAX), "image 3 of 18446744073709551615: the file is truncated");
+    assert_says(&with(0, 1), "bytes follow its 1 images");
+    assert_says(&with(images.len() - 8, u64::MAX), "image 2 of 2: the file is truncated");
+}
+
+/// A camera at (1, 2, 3) that looks along +y, with z up.
+fn frame(file_path: &str) -> Value {
+    let matrix = json!([[1, 0, 0, 1], [0, 0, -1, 2], [0, 1, 0, 3], [0, 0, 0, 1]]);
+    json!({ "file_path": file_path, "transform_matrix": matrix })
+}
+
+const POSE: &str = "[[1.0, 2.0, 3.0], [1.0, 0.0, 0.0], [0.0, 1.0, 0.0]]\n";
+
+fn transforms(mut file: Value, of_frame: Value, images: Option<&str>) -> String {
+    file["frames"] = json!([frame("./images/0.jpg")]);
+    for (key, value) in of_frame.as_object().unwrap() {
+        file["frames"][0][key] = value.clone();
+    }
+    let (file, photo) = (format!("\u{feff}{file:#}").replace('\n', "\r\n"), jpeg([40, 30], vec![]));
+    let files =
+        [("transforms.json", file.as_bytes()), ("images/0.jpg", &photo), ("small/0.png", &photo)];
+    describe(&files, images)
+}
+
+#[test]
+fn intrinsics_are_read_as_each_tool_writes_them() {
+    let check = |file, of_frame, camera: &str| {
+        assert_eq!(transforms(file, of_frame, None), format!("images/0.jpg {camera} {POSE}"));
+    };
+    let pinhole = json!({"w": 80.0, "h": 60, "fl_x": 70, "fl_y": 71, "cx": 41, "cy": "29"});
+    check(pinhole.clone(), json!({}), "PINHOLE 80 60 70 71 41 29");
+    check(json!({"w": 0, "h": 0, "fl_x": 0}), pinhole.clone(), "PINHOLE 80 60 70 71 41 29");
+    let with = |of_frame, camera| check(pinhole.clone(), of_frame, camera);
+    with(
+        json!({"camera_model": "OPENCV", "k1": 0.1, "p2": 0.01}),
+        "OPENCV 80 60 70 71 41 29 0.1 0 0 0.01",
+    );
+    with(json!({"k3": 0.1}), "FULL_OPENCV 80 60 70 71 41 29 0 0 0 0 0.1 0 0 0");
+    with(json!({"is_fisheye": true, "k4": 0.1}), "OPENCV_FISHEYE 80 60 70 71 41 29 0 0 0 0.1");
+    with(
+        json!({"distortion_params": [0.1, 0, 0, 0, 0.01, 0]}),
+        "OPENCV 80 60 70 71 41 29 0.1 0 0.01 0",
+    );
+
+    let by_angle = transforms(json!({"camera_angle_x": 2.0 * 0.4999_f64.atan()}), json!({}), None);
+    assert_says(&by_angle, "PINHOLE 40 30 40.008");
+    assert_says(&by_angle, &format!(" 20 15 {POSE}"));
+}
+
+#[test]
+fn a_frames_photo_is_found_without_its_ending_and_in_another_folder() {
+    for (file_path, images, expected) in [
+        ("images/0", None, "images/0.jpg "),
+        ("images\\0.jpg", Some("images"), "images/0.jpg "),
+        ("./images/0", Some("small"), "small/0.png "),
+        ("/on/another/machine/images/0.jpg", None, "images/0.jpg "),
+        ("images/gone.jpg", None, "images/gone.jpg "),
+    ] {
+        let file = json!({"w": 40, "h": 30, "fl_x": 35});
+        let read = transforms(file, json!({ "file_path": file_path }), images);
+        assert!(read.starts_with(expected), "{read}");
+    }
+}
+
+#[test]
+fn a_fault_in_a_frame_is_named() {
+    let with = |of_frame| transforms(json!({"w": 40, "h": 30, "fl_x": 35}), of_frame, None);
+    let matrix = |matrix: Value| with(json!({ "transform_matrix": matrix }));
+    assert_says(&matrix(json!([2, 0, 0, 1, 0, 0, -2, 2, 0, 2, 0, 3])), POSE);
+    assert_says(&matrix(json!([[1, 0, 0]])), "frames[0]: \"transform_matrix\" must be 4 x 4");
+    assert_says(&matrix(json!([1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 1, 0, 1, 2, 3, 1])), "transposed");
+    assert_says(&matrix(json!([1, 0, 0, 0, 0, 1, 0, 0, 0, 0, -1, 0])), "left-handed");
+    assert_says(&matrix(json!(vec![0; 12])), "does not hold a rotation");
+    assert_says(&with(json!({"fl_x": 0})), "a focal length of 0");
+    assert_says(&with(json!({"camera_angle_x": 60})), "not an angle in radians");
+    assert_says(&with(json!({"camera_model": "EQUIRECTANGULAR"})), "unknown camera model");
+    assert_says(&with(json!({"k4": 0.1})), "fisheye cameras only");
+    assert_says(&with(json!({"cx": "middle"})), "\"cx\" is not a number");
+    assert_says(&transforms(json!({}), json!({}), None), "no focal length");
+    assert_says(&describe(&[("transforms.json", b"{\"frames\": [")], None), "truncated");
+}
+
+#[test]
+fn damaged_models_give_finite_poses_or_an_error() {
+    let [cameras, images] = binary();
+    let json =
+        json!({"w": 40, "h": 30, "fl_x": 35.5, "k1": 0.1, "frames": [frame("0")]}).to_string();
+    let files = [
+        ("cameras.txt", CAMERAS.as_bytes()),
+        ("images.txt", IMAGES.as_bytes()),
+        ("cameras.bin", &cameras),
+        ("images.bin", &images),
+        ("transforms.json", json.as_bytes()),
+    ];
+    let (folder, mut read) = (folder_with(&files), 0);
+    for (name, bytes) in files {
+        let path = folder.path().join(name);
+        for seed in 0..400 {
+            std::fs::write(&path, mutate(bytes, seed)).unwrap();
+            for photo in Model::read(&path, None).map(|model| model.photos).unwrap_or_default() {
+                assert!(
+                    photo.anchor_from_camera.to_matrix().iter().all(|v| v.is_finite()),
+                    "{seed}"
+                );
+                read += 1;
+            }
+        }
+        std::fs::write(&path, bytes).unwrap();
+    }
+    assert!(read > 100, "{read}");
+}
