@@ -166,13 +166,14 @@ fn build_from_views(
 ) -> Result<BuiltMap, Error> {
     let candidates = pairs::candidates(&views);
     let probes = try_each(&candidates, Stage::ChoosingPairs, progress, |&photos| {
-        Pair::probe(&views, photos)
+        Ok(Pair::probe(&views, photos))
     })?;
     if let Some(convention) = pairs::better_convention(&views, &probes) {
         return Err(Error::WrongConvention(convention));
     }
     let chosen = pairs::choose(&views, &probes);
-    let pairs = try_each(&chosen, Stage::Matching, progress, |&photos| Pair::new(&views, photos))?;
+    let pairs =
+        try_each(&chosen, Stage::Matching, progress, |&photos| Ok(Pair::new(&views, photos)))?;
     let given = pairs::Agreement::of(&views, &pairs);
     if given.contradicts_poses() {
         let pairs::Agreement { consistent, matches, .. } = given;

@@ -6,12 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use anchorhold_localization::DescriptorKind;
+use anchorhold_localization::{DescriptorIndex, Features};
 use nalgebra::{Isometry3, Quaternion, UnitQuaternion, Vector3};
 
 use super::landmark::PARALLAX_DEG_MIN;
 use super::view::View;
-use crate::error::Error;
 use crate::numbers::median;
 
 /// Cameras that look further apart than this share no surface that both would recognise.
@@ -21,7 +20,6 @@ const TURN_DEG_PER_STEP: f64 = 15.0;
 /// The candidates of a photo, by their rank in nearness. A video's baselines begin at high ranks.
 const CANDIDATE_RANKS: &[usize] =
     &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 13, 16, 20, 25, 32, 40, 50, 64, 80, 100, 128];
-const PROBE_KEYPOINTS: usize = 600;
 /// Each photo is matched with this many of its nearest, whatever the probe says.
 const NEAREST_PARTNERS: usize = 2;
 /// And with this many of those that it has most to triangulate with.
@@ -50,21 +48,17 @@ pub(super) struct Fit {
 }
 
 impl Pair {
-    pub(super) fn new(views: &[View], photos: [usize; 2]) -> Result<Self, Error> {
-        Self::of_strongest(views, photos, usize::MAX)
+    pub(super) fn new(views: &[View], photos: [usize; 2]) -> Self {
+        Self::of(photos, photos.map(|photo| &views[photo].features))
     }
 
-    pub(super) fn probe(views: &[View], photos: [usize; 2]) -> Result<Self, Error> {
-        Self::of_strongest(views, photos, PROBE_KEYPOINTS)
+    pub(super) fn probe(views: &[View], photos: [usize; 2]) -> Self {
+        Self::of(photos, photos.map(|photo| &views[photo].strongest))
     }
 
-    fn of_strongest(views: &[View], photos: [usize; 2], count: usize) -> Result<Self, Error> {
-        let kind = views[photos[0]].features.kind();
-        let [a, b] = photos.map(|photo| {
-            let features = &views[photo].features;
-            &features.descriptors()[..features.len().min(count) * kind.size_bytes()]
-        });
-        Ok(Self { photos, matches: match_descriptors(kind, a, b) })
+    fn of(photos: [usize; 2], [a, b]: [&Features; 2]) -> Self {
+        let matches = DescriptorIndex::new(b).matches(a, a.kind().ratio_max());
+        Self { photos, matches: matches.iter().map(|m| [m.keypoint, m.target]).collect() }
     }
 
     /// One for each match.
@@ -86,44 +80,6 @@ impl Pair {
             }
         })
     }
-}
-
-fn match_descriptors(kind: DescriptorKind, a: &[u8], b: &[u8]) -> Vec<[usize; 2]> {
-    let size = kind.size_bytes();
-    let distance = |x: &[u8], y: &[u8]| -> u32 {
-        let both = x.iter().zip(y);
-        match kind {
-            DescriptorKind::RootSift => both
-                .fold(0_i32, |sum, (&x, &y)| {
-                    let apart = i32::from(x).wrapping_sub(i32::from(y));
-                    sum.wrapping_add(apart.wrapping_mul(apart))
-                })
-                .unsigned_abs(),
-            DescriptorKind::Orb => {
-                both.fold(0, |sum, (x, y)| sum.wrapping_add((x ^ y).count_ones()))
-            }
-        }
-    };
-    let ratio_max = if kind == DescriptorKind::Orb { 0.85 } else { 0.64 };
-    let mut found = Vec::new();
-    for (i, x) in a.chunks_exact(size).enumerate() {
-        let (mut best, mut second, mut nearest) = (u32::MAX, u32::MAX, 0);
-        for (j, y) in b.chunks_exact(size).enumerate() {
-            let apart = distance(x, y);
-            if apart < best {
-                (best, second, nearest) = (apart, best, j);
-            } else if apart < second {
-                second = apart;
-            }
-        }
-        let ratio = f64::from(best) / f64::from(second);
-        if second != u32::MAX && ratio < ratio_max {
-            found.push((ratio, [i, nearest]));
-        }
-    }
-    found.sort_by(|x, y| x.0.total_cmp(&y.0));
-    let mut taken = BTreeSet::new();
-    found.into_iter().map(|(_, pair)| pair).filter(|pair| taken.insert(pair[1])).collect()
 }
 
 /// `along` is the unit vector from the first camera to the second. Rays meet in front of both if

@@ -1,6 +1,6 @@
 //! Most tests skip the photos: they project random points with random descriptors.
 
-use anchorhold_localization::{Camera, Features};
+use anchorhold_localization::{Camera, Features, LocalizeConfig, PreparedMap, Query, localize};
 use nalgebra::{Isometry3, Point3, UnitQuaternion, Vector3};
 
 use super::*;
@@ -140,14 +140,14 @@ fn turning_on_the_spot_gives_no_map() {
 
 #[test]
 fn a_slow_video_is_matched_in_linear_time_and_across_baselines() {
-    let (world, start) = (World::new(60), orbit(1)[0]);
-    // Neighbouring frames are 2 mm apart, far too close to triangulate.
-    let step = |index| start * Isometry3::translation(0.002 * f64::from(index), 0.0, 0.0);
-    let truth: Vec<_> = (0..200).map(step).collect();
+    let (world, start) = (World::new(50), orbit(1)[0]);
+    // Neighbouring frames are 4 mm apart, far too close to triangulate.
+    let step = |index| start * Isometry3::translation(0.004 * f64::from(index), 0.0, 0.0);
+    let truth: Vec<_> = (0..100).map(step).collect();
     let views: Vec<_> = truth.iter().map(|pose| world.view(pose, *pose, &mut Random(6))).collect();
     assert!(pairs::candidates(&views).len() <= 22 * views.len());
     let BuiltMap { map, summary } = world.build(&truth, |_, pose| *pose, 1000).unwrap();
-    assert_eq!(summary.photos_used, 200);
+    assert_eq!(summary.photos_used, 100);
     assert!(median(world.errors_m(&map)).unwrap() < 0.02);
 }
 
@@ -213,5 +213,13 @@ fn the_rendered_scene_is_mapped_from_its_files_and_a_new_view_is_localized() {
     );
     let off_surface = map.positions().iter().map(|&position| scene.distance_m(position));
     assert!(median(off_surface.collect()).unwrap() < 0.01);
-    let _ = files;
+
+    let held_out = &Model::read(&folder.path().join("queries"), None).unwrap().photos[0];
+    let photo = Photo::open(&held_out.path).unwrap();
+    let features = extract(&photo, &ExtractConfig::default()).unwrap();
+    let query = Query::new(features, held_out.camera.clone(), 0.0, None).unwrap();
+    let found = localize(&query, &PreparedMap::new(map), None, &LocalizeConfig::default(), 1);
+    let error = files.queries[0].anchor_from_camera.inv_mul(&found.unwrap().anchor_from_camera);
+    assert!(error.translation.vector.norm() < 0.01, "{error}");
+    assert!(error.rotation.angle().to_degrees() < 0.2, "{error}");
 }

@@ -6,12 +6,17 @@ use nalgebra::{Isometry3, Vector3};
 use crate::error::Error;
 use crate::extract::stored_px_per_detector_px;
 
+/// Keypoints with which a pair of photos is probed.
+const STRONGEST_KEYPOINTS: usize = 600;
+
 pub(super) struct View {
     pub(super) camera: Camera,
     /// `anchor_from_camera`.
     pub(super) pose: Isometry3<f64>,
     /// Strongest first, and only those that the camera has a ray for.
     pub(super) features: Features,
+    /// The first of `features`.
+    pub(super) strongest: Features,
     /// For each keypoint, the unit vector in the camera's frame.
     pub(super) bearings: Vec<Vector3<f64>>,
     /// Turns small angles into the detector's pixels.
@@ -35,10 +40,15 @@ impl View {
                 bearings.push(bearing);
             }
         }
-        let features = Features::new(all.kind(), keypoints, descriptors)?;
+        let first = |count: usize| {
+            let rows = descriptors[..count * all.kind().size_bytes()].to_vec();
+            Features::new(all.kind(), keypoints[..count].to_vec(), rows)
+        };
+        let features = first(keypoints.len())?;
+        let strongest = first(keypoints.len().min(STRONGEST_KEYPOINTS))?;
         let side_px = camera.width().max(camera.height());
         let focal_px = camera.focal_length_px() / stored_px_per_detector_px(all.kind(), side_px);
-        Ok(Self { camera, pose, features, bearings, focal_px })
+        Ok(Self { camera, pose, features, strongest, bearings, focal_px })
     }
 
     pub(super) fn centre(&self) -> Vector3<f64> {
