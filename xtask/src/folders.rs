@@ -98,8 +98,9 @@ const SERVER: Table = Table {
     ],
     layers: &[
         ("index", &[]),
-        ("core", &["index"]),
-        ("shard", &["index", "core"]),
+        ("localizer", &[]),
+        ("core", &["index", "localizer"]),
+        ("shard", &["index", "localizer", "core"]),
         ("coordinator", &["core", "shard"]),
         ("scheduler", &["core", "shard", "coordinator"]),
         ("maintenance", &["index", "core", "shard", "coordinator", "scheduler"]),

@@ -18,7 +18,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-photos", &["geometry", "localization"]),
     ("anchorhold-model", &["geometry"]),
     ("anchorhold-placement", &["geometry", "model"]),
-    ("anchorhold-proto", &["geometry", "model"]),
+    ("anchorhold-proto", &["geometry", "localization", "model"]),
     ("anchorhold-storage", &["model"]),
     ("anchorhold-consensus", &["geometry", "model", "placement", "proto", "storage"]),
     (

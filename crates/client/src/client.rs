@@ -76,7 +76,7 @@ macro_rules! served {
 
 served! {
     CreateAnchorResponse BatchCreateAnchorsResponse GetAnchorResponse BatchGetAnchorsResponse
-    UpdateAnchorResponse DeleteAnchorResponse ListAnchorsResponse LocateResponse
+    UpdateAnchorResponse DeleteAnchorResponse ListAnchorsResponse LocateResponse LocalizeResponse
     SetFeatureMapResponse GetFeatureMapResponse DeleteFeatureMapResponse
 }
 
@@ -297,6 +297,30 @@ impl Client {
         let target = read_target(key, request.read.as_ref());
         let multiplexed = method::LOCATE.multiplexed.filter(|_| is_short(&request));
         self.read(Method { multiplexed, ..method::LOCATE }, target, &request).await
+    }
+
+    /// Finds a camera's pose relative to the anchors that it sees. Finding none is no error: the
+    /// response's `misses` say why.
+    ///
+    /// # Errors
+    /// As [`Client`] says; OVERLOADED if no replica had room until the deadline.
+    pub async fn localize(
+        &self,
+        mut request: v1::LocalizeRequest,
+    ) -> Result<v1::LocalizeResponse, ClientError> {
+        self.demand(&mut request.read)?;
+        let key = match &request.prior {
+            None => None,
+            Some(v1::localize_request::Prior::Anchors(ids)) => {
+                ids.ids.first().and_then(|id| key_of_id(id))
+            }
+            Some(v1::localize_request::Prior::Position(prior)) => {
+                let near = v1::NearPoint::horizontal(prior.point(), 1);
+                self.key_of_criterion(Some(&Criterion::NearPoint(near)))
+            }
+        };
+        // Any replica: confirming a read with the leader costs far less than the matching does.
+        self.read(method::LOCALIZE, key.map_or(Target::Near, Target::Replica), &request).await
     }
 
     #[cfg(test)]

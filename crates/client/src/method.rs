@@ -87,6 +87,7 @@ methods! {
     DELETE_FEATURE_MAP = Write "/anchorhold.v1.AnchorService/DeleteFeatureMap";
     LIST_ANCHORS = Read "/anchorhold.v1.AnchorService/ListAnchors";
     LOCATE = Read "/anchorhold.v1.LocateService/Locate" or Locate;
+    LOCALIZE = LongRead "/anchorhold.v1.LocalizationService/Localize";
     GET_ROUTES = Read "/anchorhold.v1.RoutingService/GetRoutes";
     CREATE_ACCOUNT = MakeSecret "/anchorhold.admin.v1.AccountService/CreateAccount";
     GET_ACCOUNT = Read "/anchorhold.admin.v1.AccountService/GetAccount";

@@ -1,7 +1,7 @@
 //! An anchor's feature map: the sparse point cloud with descriptors by which a camera finds the
 //! anchor again.
 //!
-//! The store does not look into it: its format is the business of those who write and match it. The
+//! Storage does not look into it; the API checks, and localization reads, one format. The
 //! anchor says which map it has ([`FeatureMapSummary`]); the content lies in a row of its own.
 
 use std::fmt;

@@ -8,6 +8,9 @@
 mod anchor;
 mod feature_map;
 mod horizontal;
+#[cfg(feature = "localization")]
+mod landmarks;
+mod localize;
 mod mask;
 mod query;
 mod region;
@@ -20,6 +23,12 @@ pub use anchor::{
 };
 pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
 pub use horizontal::HorizontalSpec;
+#[cfg(feature = "localization")]
+pub use landmarks::{
+    landmark_map_from_wire, landmark_map_to_wire, landmarks_max, localization_to_wire,
+    observation_from_wire, observation_to_wire, rejection_to_wire, transform_from_wire,
+};
+pub use localize::{LocalizeSpec, Prior, localize_from_wire};
 pub use query::{
     Criterion, FilterSpec, ListSpec, LocateSpec, NearAnchorSpec, NearSpec, Place, ReadLevel,
     ReadSpec, duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,

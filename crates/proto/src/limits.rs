@@ -55,6 +55,19 @@ pub const REGION_RADIUS_M_MAX: f64 = 1_000_000.0;
 /// S2 cells listed in a statement of completeness, at most.
 pub const COMPLETENESS_CELLS_MAX: usize = 64;
 
+/// The format of feature maps whose content is a `LandmarkMap`.
+pub const LANDMARK_MAP_FORMAT: &str = "anchorhold.landmarks/1";
+/// Anchors that a request to localize may name, at most.
+pub const LOCALIZE_IDS_MAX: usize = 64;
+/// Anchors around a position whose maps one request searches, at most.
+pub const LOCALIZE_CANDIDATES_MAX: usize = 256;
+/// Bytes of the maps that one request searches, at most.
+pub const LOCALIZE_MAP_BYTES_MAX: usize = LOCALIZE_IDS_MAX * FEATURE_MAP_BYTES_MAX;
+/// How far a camera may be from an anchor whose map it sees if the client does not say, in meters.
+pub const LOCALIZE_RANGE_M_DEFAULT: f64 = 100.0;
+/// How much of an anchor's accuracy widens that range, at most, in meters.
+pub const LOCALIZE_ANCHOR_ACCURACY_M_MAX: f64 = 50.0;
+
 /// Staleness that can be asked for, at most.
 pub const STALENESS_MAX: Duration = Duration::from_secs(3_600);
 /// Bytes of a session token, at most.

@@ -122,6 +122,23 @@ impl v1::NearPoint {
     }
 }
 
+impl v1::PositionPrior {
+    /// Around a position on Earth: WGS84 degrees, and its horizontal accuracy in meters.
+    pub fn on_earth(latitude_deg: f64, longitude_deg: f64, accuracy_m: f64) -> Self {
+        let geo = v1::position_prior::Position::Geo(v1::LatLon { latitude_deg, longitude_deg });
+        Self { position: Some(geo), accuracy_m, ..Self::default() }
+    }
+
+    /// Its position and its band of heights.
+    pub fn point(&self) -> v1::HorizontalPoint {
+        let position = self.position.map(|position| match position {
+            v1::position_prior::Position::Geo(geo) => v1::horizontal_point::Position::Geo(geo),
+            v1::position_prior::Position::Local(xy) => v1::horizontal_point::Position::Local(xy),
+        });
+        v1::HorizontalPoint { position, heights: self.heights, widening: None }
+    }
+}
+
 impl v1::ReadOptions {
     /// From any replica that is proven to be no older than this.
     pub fn bounded_staleness(max_staleness: std::time::Duration) -> Self {

@@ -141,6 +141,13 @@ pub struct Limits {
     /// Lists and filtered searches that read shards of this node at once, at most, and half of it
     /// for one account; others wait.
     pub scans_max: usize,
+    /// Threads that localize photos at once; 0 means half of the cores. Leave cores for Raft.
+    pub localize_threads: usize,
+    /// Photos that are localized or wait for a thread, at most, and three quarters of it for one account;
+    /// beyond it RESOURCE_EXHAUSTED.
+    pub localize_queue_max: usize,
+    /// Bytes of decoded landmark maps that are kept in memory.
+    pub map_cache_bytes_max: usize,
     /// Milliseconds that a request may take if the client sets no deadline.
     pub deadline_ms_default: u64,
     /// Milliseconds that a request may take, whatever the client says.
@@ -211,6 +218,9 @@ impl Default for Limits {
             unsent_bytes_max: 256 << 20,
             fan_out_max: 16,
             scans_max: 16,
+            localize_threads: 0,
+            localize_queue_max: 32,
+            map_cache_bytes_max: 256 << 20,
             deadline_ms_default: 5_000,
             deadline_ms_max: 60_000,
         }

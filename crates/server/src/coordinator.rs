@@ -7,6 +7,7 @@ pub(crate) mod failure;
 mod feature_map;
 mod nearest;
 mod list;
+pub(crate) mod localize;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -45,6 +45,7 @@ use crate::auth::Access;
 use crate::config::{Limits, PlacementSettings};
 use crate::deadline::Deadline;
 use crate::index::Indexes;
+use crate::localizer::Localizer;
 use crate::protocol::{self, NodeReply, NodeRequest};
 use crate::report::{KnownReports, Ledger, Seen};
 
@@ -114,6 +115,9 @@ pub struct Core {
     pub map_room: Arc<Semaphore>,
     /// Room for one more read that looks at many records.
     pub scan_room: ScanRoom,
+    /// Calls of Localize that run or wait for the shards here.
+    pub localize_slots: Slots,
+    pub(crate) localizer: Localizer,
     catalog: watch::Receiver<Arc<CatalogState>>,
     random: Mutex<StdRng>,
 }
@@ -163,6 +167,7 @@ impl Core {
     /// A node's core; its routes and keys are those of the catalog as applied here.
     pub fn new(mut parts: CoreParts) -> Self {
         let scan_room = ScanRoom::new(parts.limits.scans_max);
+        let localizer = Localizer::new(&parts.limits, Arc::clone(&parts.offload));
         let core = Self {
             catalog: parts.host.catalog(),
             host: parts.host,
@@ -195,6 +200,8 @@ impl Core {
             was_ready: AtomicBool::default(),
             map_room: Arc::new(Semaphore::new(MAPS_MAX)),
             scan_room,
+            localize_slots: Slots::default(),
+            localizer,
             random: Mutex::new(parts.random),
         };
         let catalog = core.catalog();

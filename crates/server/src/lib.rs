@@ -18,6 +18,7 @@ pub mod scheduler;
 pub mod coordinator;
 pub mod shard;
 pub mod core;
+mod localizer;
 pub mod index;
 
 pub mod auth;

@@ -220,6 +220,21 @@ pub enum ShardRequest {
     },
     /// Take a step of a merge. Needs the leader.
     Merge(MergeStep),
+    /// A camera's pose in the maps of some anchors.
+    Localize(LocalizeQuery),
+}
+
+/// A photo, and the anchors of one shard and account in whose maps to look for it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LocalizeQuery {
+    /// The candidates, the likeliest first.
+    pub ids: Vec<AnchorId>,
+    /// Only those that pass.
+    pub filter: FilterSpec,
+    /// A serialized `v1::Observation`.
+    pub observation: Arc<[u8]>,
+    /// How to read.
+    pub read: Read,
 }
 
 /// Visible anchors of a range, in id order.
@@ -365,6 +380,13 @@ pub enum ShardReply {
     },
     /// The step of a merge was taken.
     Merged(Merged),
+    /// What became of the candidates.
+    Localized {
+        /// A serialized `v1::LocalizeResponse` with this shard's anchors and misses.
+        response: Vec<u8>,
+        /// Who served.
+        served: Served,
+    },
 }
 
 /// Which view of which replica an answer came from.
@@ -469,9 +491,11 @@ impl ShardRequest {
     pub fn needs_leader(&self) -> bool {
         match self {
             Self::Write { .. } | Self::Tick { .. } | Self::Split { .. } | Self::Merge(_) => true,
-            Self::Get { .. } | Self::GetFeatureMap { .. } | Self::List(_) | Self::Nearest(_) => {
-                false
-            }
+            Self::Get { .. }
+            | Self::GetFeatureMap { .. }
+            | Self::List(_)
+            | Self::Nearest(_)
+            | Self::Localize(_) => false,
         }
     }
 
@@ -487,6 +511,7 @@ impl ShardRequest {
             Self::Get { read, .. } | Self::GetFeatureMap { read, .. } => Some(read),
             Self::List(query) => Some(&query.read),
             Self::Nearest(query) => Some(&query.read),
+            Self::Localize(query) => Some(&query.read),
         }
     }
 
@@ -499,6 +524,7 @@ impl ShardRequest {
             Self::GetFeatureMap { .. } => "get_feature_map",
             Self::List(_) => "list",
             Self::Nearest(_) => "nearest",
+            Self::Localize(_) => "localize",
             Self::Split { .. } => "split",
             Self::Merge(_) => "merge",
         }
@@ -514,6 +540,7 @@ impl ShardReply {
             | Self::Got { served, .. }
             | Self::GotFeatureMap { served, .. }
             | Self::Listed { served, .. }
+            | Self::Localized { served, .. }
             | Self::Found { served, .. } => Some(served),
         }
     }
@@ -531,7 +558,7 @@ impl ShardReply {
             Self::GotFeatureMap { found, .. } => found.as_ref().map(|(anchor, _)| anchor),
             Self::Listed { anchors, .. } => anchors.get(anchors.len() / 2),
             Self::Found { anchors, .. } => anchors.first().map(|(_, anchor)| anchor),
-            Self::Ticked | Self::Split { .. } | Self::Merged(_) => None,
+            Self::Ticked | Self::Split { .. } | Self::Merged(_) | Self::Localized { .. } => None,
         };
         anchor.map(|anchor| anchor.id)
     }

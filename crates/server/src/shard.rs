@@ -9,6 +9,7 @@
 //! (`coordinator`, `api`).
 
 pub mod dispatch;
+mod localize;
 mod read;
 mod region;
 
@@ -85,6 +86,9 @@ impl Core {
             }
             ShardRequest::List(query) => self.list(replica, &query, routed, deadline).await,
             ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
+            ShardRequest::Localize(query) => {
+                Box::pin(localize::localize(self, replica, query, routed, deadline)).await
+            }
             ShardRequest::Merge(step) => {
                 return self.take_merge_step(replica, routed.epoch, step, deadline).await;
             }

@@ -118,6 +118,12 @@ pub mod name {
     pub const FORWARDED_TOTAL: &str = "anchorhold_forwarded_total";
     /// Histogram.
     pub const LOCATE_SHARDS: &str = "anchorhold_locate_shards_items";
+    /// Counter by result.
+    pub const LOCALIZATIONS_TOTAL: &str = "anchorhold_localizations_total";
+    /// Counter by result.
+    pub const MAP_CACHE_LOOKUPS_TOTAL: &str = "anchorhold_map_cache_lookups_total";
+    /// Gauge.
+    pub const MAP_CACHE_BYTES: &str = "anchorhold_map_cache_bytes";
     /// Gauge.
     pub const INDEX_POINTS: &str = "anchorhold_index_points";
     /// Gauge.
@@ -206,6 +212,9 @@ fn describe() {
     counter!(name::REFUSED_TOTAL, "Calls and connections refused to protect the node, by reason");
     counter!(name::FORWARDED_TOTAL, "Requests sent on to another node");
     describe_histogram!(name::LOCATE_SHARDS, "Shards asked by one spatial query");
+    counter!(name::LOCALIZATIONS_TOTAL, "Calls of Localize answered, by whether a pose was found");
+    counter!(name::MAP_CACHE_LOOKUPS_TOTAL, "Lookups of decoded landmark maps, by hit or miss");
+    gauge!(name::MAP_CACHE_BYTES, "Memory of the decoded landmark maps that are cached");
     gauge!(name::INDEX_POINTS, "Points in the position indexes of this node");
     gauge!(name::INDEX_BUILDS, "Position indexes being built");
     gauge!(name::REPLICAS, "Replicas on this node");

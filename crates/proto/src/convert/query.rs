@@ -62,6 +62,8 @@ pub struct FilterSpec {
     pub tags_all: Vec<String>,
     /// Tags of which one must be there, unless empty.
     pub tags_any: Vec<String>,
+    /// The format that its feature map must have. Set by the server, never by a client.
+    pub feature_map_format: Option<String>,
 }
 
 /// What is looked for.
@@ -113,7 +115,7 @@ impl NearAnchorSpec {
 }
 
 impl NearSpec {
-    fn horizontal(place: Place, k: usize, horizontal: HorizontalSpec) -> Self {
+    pub(super) fn horizontal(place: Place, k: usize, horizontal: HorizontalSpec) -> Self {
         Self { place, k, radius: Meters::new(horizontal.reach_m()), horizontal: Some(horizontal) }
     }
 }
@@ -188,7 +190,7 @@ impl Place {
 }
 
 impl FilterSpec {
-    fn from_wire(filter: Option<v1::Filter>) -> Result<Self, FieldError> {
+    pub(super) fn from_wire(filter: Option<v1::Filter>) -> Result<Self, FieldError> {
         let v1::Filter { properties, tags_all, tags_any } = filter.unwrap_or_default();
         check_length("properties", properties.len(), FILTER_PROPERTIES_MAX, "conditions")?;
         // No anchor has more. It is sent to every shard.
@@ -198,17 +200,22 @@ impl FilterSpec {
             check_length(field, tags.len(), FILTER_TAGS_MAX, "tags")?;
             check_tags(field, tags)?;
         }
-        Ok(Self { properties, tags_all, tags_any })
+        Ok(Self { properties, tags_all, tags_any, feature_map_format: None })
     }
 
     /// Whether it lets every anchor pass.
     pub fn is_empty(&self) -> bool {
-        self.properties.is_empty() && self.tags_all.is_empty() && self.tags_any.is_empty()
+        self.properties.is_empty()
+            && self.tags_all.is_empty()
+            && self.tags_any.is_empty()
+            && self.feature_map_format.is_none()
     }
 
     /// Whether it lets an anchor pass.
     pub fn passes(&self, anchor: &Anchor) -> bool {
-        self.properties.iter().all(|(key, value)| anchor.properties.get(key) == Some(value))
+        let format = anchor.feature_map.as_ref().map(|map| &map.format);
+        self.feature_map_format.as_ref().is_none_or(|wanted| format == Some(wanted))
+            && self.properties.iter().all(|(key, value)| anchor.properties.get(key) == Some(value))
             && self.tags_all.iter().all(|tag| anchor.tags.contains(tag))
             && (self.tags_any.is_empty()
                 || self.tags_any.iter().any(|tag| anchor.tags.contains(tag)))

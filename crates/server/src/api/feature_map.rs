@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use anchorhold_model::Write;
+use anchorhold_model::{FeatureMap, Write};
 use anchorhold_proto::convert::{
-    anchor_id_from_wire, feature_map_from_wire, feature_map_to_wire, read_from_wire,
-    request_id_from_wire,
+    anchor_id_from_wire, feature_map_from_wire, feature_map_to_wire, landmark_map_from_wire,
+    read_from_wire, request_id_from_wire,
 };
+use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::{Failure, FieldError, Reason, etag, v1};
 
 use super::Call;
@@ -26,7 +27,9 @@ pub(super) async fn set(
     let request_id = request_id_from_wire(&request.request_id)?;
     let (mut wire, mut map) = (request.feature_map, Err(FieldError::missing("feature_map")));
     // It is hashed: not on a thread that others wait for.
-    call.core.offload.in_place(&mut || map = feature_map_from_wire(wire.take()));
+    call.core
+        .offload
+        .in_place(&mut || map = feature_map_from_wire(wire.take()).and_then(check_content));
     let write = Write::SetFeatureMap { id, map: Some(map?), if_version };
     let (anchor, contributions) = change_one(&call, id, request_id, write).await?;
     Ok(v1::SetFeatureMapResponse {
@@ -34,6 +37,15 @@ pub(super) async fn set(
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token(&contributions),
     })
+}
+
+/// A map of our own format must be usable; others are opaque.
+fn check_content(map: FeatureMap) -> Result<FeatureMap, FieldError> {
+    if map.summary().format == LANDMARK_MAP_FORMAT {
+        landmark_map_from_wire(map.content())
+            .map_err(|error| error.within("feature_map.content"))?;
+    }
+    Ok(map)
 }
 
 pub(super) async fn get(

@@ -5,7 +5,8 @@ use anchorhold_proto::{Failure, Reason, v1};
 use crate::core::Core;
 
 /// How the names of methods begin that change nothing. A method that is not listed is refused.
-const READS: [&str; 7] = ["Get", "BatchGet", "List", "Locate", "Explain", "Verify", "WhoAmI"];
+const READS: [&str; 8] =
+    ["Get", "BatchGet", "List", "Locate", "Localize", "Explain", "Verify", "WhoAmI"];
 
 /// Refuses all methods but reads on a fenced node.
 pub(super) fn check_method(core: &Core, method: &str) -> Result<(), Failure> {

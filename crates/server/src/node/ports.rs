@@ -10,6 +10,7 @@ use anchorhold_proto::admin_v1::placement_service_server::PlacementServiceServer
 use anchorhold_proto::admin_v1::region_service_server::RegionServiceServer;
 use anchorhold_proto::limits::{MESSAGE_BYTES_MAX, MULTIPLEXED_REQUEST_BYTES_MAX};
 use anchorhold_proto::v1::anchor_service_server::AnchorServiceServer;
+use anchorhold_proto::v1::localization_service_server::LocalizationServiceServer;
 use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
 use anchorhold_proto::v1::multiplex_service_server::MultiplexServiceServer;
 use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
@@ -26,7 +27,8 @@ use tower::util::option_layer;
 use super::cors;
 use super::health::Health;
 use crate::api::{
-    Accounts, Anchors, Cluster, Debugging, Door, Locates, Multiplexing, Placement, Regions, Routing,
+    Accounts, Anchors, Cluster, Debugging, Door, Localizations, Locates, Multiplexing, Placement,
+    Regions, Routing,
 };
 use crate::api::{auth_layer, status_layer};
 use crate::config::NodeConfig;
@@ -45,8 +47,9 @@ const PEER_STREAMS_MAX: u32 = 65_536;
 const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What the client port serves beside health and reflection.
-const SERVICES: [&str; 9] = [
+const SERVICES: [&str; 10] = [
     AnchorServiceServer::<Anchors>::NAME,
+    LocalizationServiceServer::<Localizations>::NAME,
     LocateServiceServer::<Locates>::NAME,
     MultiplexServiceServer::<Multiplexing>::NAME,
     RoutingServiceServer::<Routing>::NAME,
@@ -153,6 +156,7 @@ async fn serve_clients(
         .add_optional_service(v1alpha)
         .add_service(sized!(AnchorServiceServer, Anchors::new(door.clone())))
         .add_service(sized!(LocateServiceServer, Locates::new(door.clone())))
+        .add_service(sized!(LocalizationServiceServer, Localizations::new(door.clone())))
         .add_service(multiplexing)
         .add_service(sized!(RoutingServiceServer, Routing::new(door.clone())))
         .add_service(sized!(AccountServiceServer, Accounts::new(door.clone())))

@@ -43,6 +43,8 @@ struct Tries {
     unknown: bool,
     /// The shard's leader answers, and takes long.
     is_slow: bool,
+    /// A replica had no room for a read.
+    is_busy: bool,
     /// No node of the shard's region is heard.
     is_region_down: bool,
     /// Nodes asked in this round without success.
@@ -67,6 +69,10 @@ impl Core {
         let mut tries = Tries::default();
         while !deadline.has_passed() && !tries.is_region_down {
             let Some(node) = self.choose(shard, &request, &tries.failed) else {
+                // No replica has room. Sending the photo round again would only add to their load.
+                if tries.is_busy && matches!(request, ShardRequest::Localize(_)) {
+                    return Err(ShardError::Busy);
+                }
                 self.end_round(shard, &mut tries, deadline).await;
                 continue;
             };
@@ -95,7 +101,7 @@ impl Core {
                     return Err(ShardError::StaleEpoch { descriptors, maybe_done: tries.unknown });
                 }
                 // A read may find room at another replica.
-                ShardError::Busy if !request.is_write() => {}
+                ShardError::Busy if !request.is_write() => tries.is_busy = true,
                 // The search has used all of the time: elsewhere it would begin anew.
                 ShardError::TimeUp if may_read_all(&request) => return Err(error),
                 ShardError::Busy
@@ -347,6 +353,7 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         | ShardRequest::Get { .. }
         | ShardRequest::GetFeatureMap { .. }
         | ShardRequest::List(_)
+        | ShardRequest::Localize(_)
         | ShardRequest::Nearest(_) => share(left),
     }
 }
@@ -402,6 +409,7 @@ impl Default for Tries {
         Self {
             unknown: false,
             is_slow: false,
+            is_busy: false,
             is_region_down: false,
             failed: Vec::new(),
             last: None,

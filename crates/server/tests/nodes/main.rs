@@ -11,6 +11,7 @@ mod healing;
 mod horizontal;
 mod layouts;
 mod anchors;
+mod localize;
 mod locate;
 mod masks;
 mod merging;

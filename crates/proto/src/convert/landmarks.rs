@@ -1,0 +1,313 @@
+//! Landmark maps, observations and poses, to and from the types of the localization core.
+
+use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
+use anchorhold_localization::{
+    Camera, DescriptorKind, FeatureError, Features, Gravity, LandmarkMap, Localization, Query,
+    QueryError, Rejection,
+};
+use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose};
+use bytes::Bytes;
+use nalgebra::{Isometry3, Quaternion, UnitQuaternion, Vector3};
+use prost::Message as _;
+
+use super::anchor::{anchor_to_wire, pose_to_wire};
+use crate::field::{Within, check_length};
+use crate::limits::{FEATURE_MAP_BYTES_MAX, LANDMARK_MAP_FORMAT};
+use crate::{FieldError, v1};
+
+/// Bytes of a serialized map beside its landmarks, at most: tags, lengths, the kind and gravity.
+const MAP_HEADER_BYTES: usize = 64;
+/// Bytes of a landmark beside its descriptor: a position and a view direction.
+const LANDMARK_BYTES: usize = 3 * 4 + 3;
+
+/// How many landmarks fit in a feature map.
+pub fn landmarks_max(kind: DescriptorKind) -> usize {
+    (FEATURE_MAP_BYTES_MAX - MAP_HEADER_BYTES) / (LANDMARK_BYTES + kind.size_bytes())
+}
+
+/// A landmark map as SetFeatureMap takes it. `gravity` is in the anchor's frame.
+pub fn landmark_map_to_wire(map: &LandmarkMap, gravity: Option<Gravity>) -> v1::FeatureMap {
+    let directions = map.view_directions().as_flattened().iter();
+    let message = v1::LandmarkMap {
+        descriptor_kind: kind_to_wire(map.kind()),
+        positions: map.positions().as_flattened().to_vec(),
+        descriptors: Bytes::copy_from_slice(map.descriptors()),
+        view_directions: directions.map(|component| component.cast_unsigned()).collect(),
+        gravity: gravity.map(|gravity| vector_to_wire(&gravity.down())),
+    };
+    v1::FeatureMap {
+        format: LANDMARK_MAP_FORMAT.to_owned(),
+        content: message.encode_to_vec().into(),
+    }
+}
+
+/// Checks the content of a feature map of our format. Returns the map and its gravity.
+///
+/// # Errors
+/// [`FieldError`] with a path within the `LandmarkMap`.
+pub fn landmark_map_from_wire(
+    content: &[u8],
+) -> Result<(LandmarkMap, Option<Gravity>), FieldError> {
+    let map = v1::LandmarkMap::decode(content).map_err(|error| {
+        FieldError::invalid("", format_args!("must be a serialized LandmarkMap: {error}"))
+    })?;
+    let kind = kind_from_wire(map.descriptor_kind)?;
+    let positions = groups("positions", &map.positions)?.to_vec();
+    let directions = groups::<u8, 3>("view_directions", &map.view_directions)?.iter();
+    let directions = directions.map(|direction| direction.map(u8::cast_signed)).collect();
+    let landmarks = LandmarkMap::new(kind, positions, map.descriptors.into(), directions);
+    let landmarks = landmarks.map_err(|error| feature_error("positions", &error))?;
+    Ok((landmarks, gravity_from_wire(map.gravity)?))
+}
+
+/// What a camera saw, as Localize takes it.
+pub fn observation_to_wire(query: &Query) -> v1::Observation {
+    let (camera, features) = (query.camera(), query.features());
+    v1::Observation {
+        camera: Some(v1::Camera {
+            model: camera.model().to_string(),
+            width: camera.width(),
+            height: camera.height(),
+            params: camera.params().to_vec(),
+            focal_length_sigma: query.focal_sigma(),
+        }),
+        descriptor_kind: kind_to_wire(features.kind()),
+        keypoints: features.keypoints().as_flattened().to_vec(),
+        descriptors: Bytes::copy_from_slice(features.descriptors()),
+        gravity: query.gravity().map(|gravity| vector_to_wire(&gravity.down())),
+    }
+}
+
+/// Checks what a camera saw.
+///
+/// # Errors
+/// [`FieldError`] with a path within the observation.
+pub fn observation_from_wire(observation: &v1::Observation) -> Result<Query, FieldError> {
+    let wire = observation.camera.as_ref().ok_or_else(|| FieldError::missing("camera"))?;
+    // The error quotes it.
+    check_length("camera.model", wire.model.len(), 64, "bytes")?;
+    let model = wire.model.parse().map_err(|error| FieldError::invalid("camera.model", error))?;
+    let camera = Camera::new(model, wire.width, wire.height, &wire.params);
+    let camera = camera.map_err(|error| FieldError::invalid("camera", error))?;
+    let kind = kind_from_wire(observation.descriptor_kind)?;
+    let keypoints = groups("keypoints", &observation.keypoints)?.to_vec();
+    let features = Features::new(kind, keypoints, observation.descriptors.to_vec());
+    let features = features.map_err(|error| feature_error("keypoints", &error))?;
+    let gravity = gravity_from_wire(observation.gravity)?;
+    Query::new(features, camera, wire.focal_length_sigma, gravity).map_err(|error| {
+        let is_sigma = matches!(error, QueryError::FocalSigma(_));
+        FieldError::invalid(if is_sigma { "camera.focal_length_sigma" } else { "keypoints" }, error)
+    })
+}
+
+/// A camera's pose relative to an anchor, as the wire carries it.
+pub fn localization_to_wire(anchor: &Anchor, found: &Localization) -> v1::LocalizedAnchor {
+    let index = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
+    let pose = &found.anchor_from_camera;
+    let [x, y, z, w] = pose.rotation.coords.into();
+    v1::LocalizedAnchor {
+        anchor: Some(anchor_to_wire(anchor)),
+        anchor_from_camera: Some(v1::RigidTransform {
+            position: Some(vector_to_wire(&pose.translation.vector)),
+            orientation: Some(v1::Quaternion { x, y, z, w }),
+        }),
+        // Symmetric, so its columns are its rows.
+        covariance: found.covariance.as_slice().to_vec(),
+        inlier_keypoints: found.inliers.iter().map(|(keypoint, _)| index(*keypoint)).collect(),
+        inlier_landmarks: found.inliers.iter().map(|(_, landmark)| index(*landmark)).collect(),
+        rms_error_px: found.rms_error_px,
+        focal_length_px: found.focal_length_px,
+        camera_pose: camera_pose(&anchor.pose, pose).as_ref().map(pose_to_wire),
+    }
+}
+
+/// A transform that a service sent; the identity for parts that are unset.
+pub fn transform_from_wire(transform: v1::RigidTransform) -> Isometry3<f64> {
+    let v1::Vector3 { x, y, z } = transform.position.unwrap_or_default();
+    let turn =
+        |q: v1::Quaternion| UnitQuaternion::new_normalize(Quaternion::new(q.w, q.x, q.y, q.z));
+    let rotation = transform.orientation.map_or_else(UnitQuaternion::identity, turn);
+    Isometry3::from_parts(Vector3::new(x, y, z).into(), rotation)
+}
+
+/// Why the core refused an anchor's map, as the wire carries it.
+pub fn rejection_to_wire(id: AnchorId, rejection: &Rejection) -> v1::LocalizeMiss {
+    let reason = match rejection {
+        Rejection::DescriptorKinds { .. } => v1::MissReason::DescriptorKind,
+        Rejection::TooFewMatches { .. } | Rejection::Stopped => v1::MissReason::TooFewMatches,
+        Rejection::TooFewInliers { .. } => v1::MissReason::TooFewInliers,
+        Rejection::Gravity { .. }
+        | Rejection::SeenFromBehind { .. }
+        | Rejection::Mirrored { .. }
+        | Rejection::LookAlike { .. } => v1::MissReason::Inconsistent,
+        Rejection::Ambiguous { .. } => v1::MissReason::Ambiguous,
+        Rejection::Imprecise { .. } => v1::MissReason::Imprecise,
+    };
+    v1::LocalizeMiss {
+        anchor_id: id.to_string(),
+        reason: reason.into(),
+        message: rejection.to_string(),
+        inliers: u32::try_from(rejection.inliers()).unwrap_or(u32::MAX),
+    }
+}
+
+/// The camera's pose in the anchor's space; `None` outside the ranges of a pose.
+fn camera_pose(anchor: &Pose, anchor_from_camera: &Isometry3<f64>) -> Option<Pose> {
+    let (Pose::Geo { orientation, .. } | Pose::Local { orientation, .. }) = anchor;
+    let [x, y, z, w] = orientation.xyzw();
+    let parent_from_anchor = UnitQuaternion::new_unchecked(Quaternion::new(w, x, y, z));
+    let offset = parent_from_anchor * anchor_from_camera.translation.vector;
+    let parent_from_camera = parent_from_anchor * anchor_from_camera.rotation;
+    let origin = Vector3::from(anchor.position().xyz_m());
+    let checked = |rotation: UnitQuaternion<f64>| Orientation::new(rotation.coords.into()).ok();
+    Some(match *anchor {
+        Pose::Geo { point, .. } => {
+            let ecef_from_enu = point.ecef_from_enu();
+            let point =
+                GeoPoint::from_ecef(Ecef::new((origin + ecef_from_enu * offset).into())).ok()?;
+            // East, north and up are other directions where the camera is.
+            let turn = point.ecef_from_enu().inverse() * ecef_from_enu;
+            let rotation = UnitQuaternion::from_rotation_matrix(&turn) * parent_from_camera;
+            Pose::Geo { point, orientation: checked(rotation)? }
+        }
+        Pose::Local { space, .. } => Pose::Local {
+            space,
+            position: LocalPosition::new((origin + offset).into())?,
+            orientation: checked(parent_from_camera)?,
+        },
+    })
+}
+
+/// A flat list as groups of `N`.
+fn groups<'a, T, const N: usize>(field: &str, flat: &'a [T]) -> Result<&'a [[T; N]], FieldError> {
+    match flat.as_chunks() {
+        (groups, []) => Ok(groups),
+        _ => Err(FieldError::invalid(
+            field,
+            format_args!("has {} values, not a multiple of {N}", flat.len()),
+        )),
+    }
+}
+
+/// `points` is the field that holds the keypoints or landmarks.
+fn feature_error(points: &str, error: &FeatureError) -> FieldError {
+    let field = match error {
+        FeatureError::TooManyKeypoints(_)
+        | FeatureError::LandmarkCount(_)
+        | FeatureError::Keypoint { .. }
+        | FeatureError::Landmark { .. } => points,
+        FeatureError::DescriptorBytes { .. } | FeatureError::NotRootSift(_) => "descriptors",
+        FeatureError::ViewDirectionCount { .. } => "view_directions",
+    };
+    FieldError::invalid(field, error)
+}
+
+fn kind_from_wire(kind: i32) -> Result<DescriptorKind, FieldError> {
+    match v1::DescriptorKind::try_from(kind) {
+        Ok(v1::DescriptorKind::RootSift) => Ok(DescriptorKind::RootSift),
+        Ok(v1::DescriptorKind::Orb) => Ok(DescriptorKind::Orb),
+        Ok(v1::DescriptorKind::Unspecified) | Err(_) => {
+            let problem = "must be DESCRIPTOR_KIND_ROOT_SIFT or DESCRIPTOR_KIND_ORB";
+            Err(FieldError::invalid("descriptor_kind", problem))
+        }
+    }
+}
+
+fn kind_to_wire(kind: DescriptorKind) -> i32 {
+    match kind {
+        DescriptorKind::RootSift => v1::DescriptorKind::RootSift.into(),
+        DescriptorKind::Orb => v1::DescriptorKind::Orb.into(),
+    }
+}
+
+fn gravity_from_wire(gravity: Option<v1::Vector3>) -> Result<Option<Gravity>, FieldError> {
+    let checked = gravity.map(|v1::Vector3 { x, y, z }| Gravity::new([x, y, z])).transpose();
+    checked.map_err(|error| FieldError::invalid("", error)).within("gravity")
+}
+
+fn vector_to_wire(vector: &Vector3<f64>) -> v1::Vector3 {
+    v1::Vector3 { x: vector.x, y: vector.y, z: vector.z }
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_localization::synthetic::Recipe;
+
+    use super::*;
+
+    fn recipe() -> Recipe {
+        Recipe::new("PINHOLE 640 480 500 500 320 240".parse().unwrap())
+    }
+
+    #[test]
+    fn the_largest_map_fits_and_comes_back() {
+        let counts = [DescriptorKind::RootSift, DescriptorKind::Orb].map(landmarks_max);
+        assert_eq!(counts, [7_332, 22_308]);
+        let map = Recipe { landmarks: counts[0], ..recipe() }.scene(1).unwrap().map;
+        let gravity = Gravity::new([0.6, -0.48, 0.64]).ok();
+        let wire = landmark_map_to_wire(&map, gravity);
+        assert!(wire.content.len() <= FEATURE_MAP_BYTES_MAX);
+        let (back, down) = landmark_map_from_wire(&wire.content).unwrap();
+        assert_eq!(back, map);
+        assert!((down.unwrap().down() - gravity.unwrap().down()).norm() < 1e-15);
+    }
+
+    #[test]
+    fn a_bad_map_names_its_field() {
+        let good = landmark_map_to_wire(&recipe().scene(1).unwrap().map, None).content;
+        let field = |spoil: fn(&mut v1::LandmarkMap)| {
+            let mut map = v1::LandmarkMap::decode(&*good).unwrap();
+            spoil(&mut map);
+            landmark_map_from_wire(&map.encode_to_vec()).unwrap_err().field
+        };
+        assert_eq!(field(|map| map.descriptor_kind = 9), "descriptor_kind");
+        assert_eq!(field(|map| map.descriptor_kind = 2), "descriptors");
+        assert_eq!(field(|map| map.positions[4] = f32::NAN), "positions");
+        assert_eq!(field(|map| map.positions.push(0.0)), "positions");
+        assert_eq!(field(|map| map.view_directions.truncate(3)), "view_directions");
+        assert_eq!(field(|map| map.gravity = Some(v1::Vector3::default())), "gravity");
+        assert!(landmark_map_from_wire(&good[..good.len() / 2]).is_err());
+    }
+
+    #[test]
+    fn a_bad_observation_names_its_field() {
+        let query = Query::new(recipe().scene(1).unwrap().features, recipe().camera, 0.0, None);
+        let good = observation_to_wire(&query.unwrap());
+        assert!(observation_from_wire(&good).is_ok());
+        let field = |spoil: fn(&mut v1::Observation, &mut v1::Camera)| {
+            let (mut observation, mut camera) = (good.clone(), good.camera.clone().unwrap());
+            spoil(&mut observation, &mut camera);
+            let observation = v1::Observation { camera: Some(camera), ..observation };
+            observation_from_wire(&observation).err().unwrap().field
+        };
+        assert_eq!(field(|_, camera| camera.params[0] = 0.0), "camera");
+        assert_eq!(field(|_, camera| camera.model = "LEICA".to_owned()), "camera.model");
+        assert_eq!(
+            field(|_, camera| camera.focal_length_sigma = f64::NAN),
+            "camera.focal_length_sigma"
+        );
+        assert_eq!(field(|seen, _| seen.keypoints[0] = f32::NAN), "keypoints");
+        assert_eq!(field(|seen, _| seen.keypoints[0] = 5_000.0), "keypoints");
+        assert_eq!(field(|seen, _| seen.keypoints = vec![1.0; 2_000_000]), "keypoints");
+        assert_eq!(field(|seen, _| seen.descriptors.truncate(128)), "descriptors");
+    }
+
+    #[test]
+    fn a_cameras_geo_pose_follows_the_anchors_orientation() {
+        // The anchor's x axis points north. The camera is 1,000 m along it and 2 m up.
+        let half = 0.5_f64.sqrt();
+        let orientation = Orientation::new([0.0, 0.0, half, half]).unwrap();
+        let anchor = Pose::Geo { point: GeoPoint::new(0.0, 10.0, 5.0).unwrap(), orientation };
+        let camera = camera_pose(&anchor, &Isometry3::translation(1_000.0, 0.0, 2.0));
+        let Some(Pose::Geo { point, orientation }) = camera else { panic!("{camera:?}") };
+        // A degree of latitude is 110,574 m at the equator, and the ground drops 7.9 cm in a kilometer.
+        assert!((point.latitude_deg() * 110_574.0 - 1_000.0).abs() < 0.01, "{point:?}");
+        assert!(
+            (point.longitude_deg() - 10.0).abs() < 1e-9 && (point.height_m() - 7.079).abs() < 0.001
+        );
+        let [x, y, z, w] = orientation.xyzw();
+        let ahead = UnitQuaternion::new_normalize(Quaternion::new(w, x, y, z)) * Vector3::x();
+        let rise = point.latitude_deg().to_radians();
+        assert!((ahead - Vector3::new(0.0, rise.cos(), rise.sin())).norm() < 1e-9, "{ahead}");
+    }
+}

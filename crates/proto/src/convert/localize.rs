@@ -1,0 +1,83 @@
+//! Where a request to localize looks. What the camera saw is checked in `landmarks`.
+
+use anchorhold_model::AnchorId;
+
+use super::anchor::anchor_ids_from_wire;
+use super::horizontal::horizontal_from_wire;
+use super::query::{FilterSpec, NearSpec, ReadSpec, read_from_wire};
+use crate::field::{Within, check_length};
+use crate::limits::{
+    ACCURACY_M_MAX, LOCALIZE_ANCHOR_ACCURACY_M_MAX, LOCALIZE_CANDIDATES_MAX, LOCALIZE_IDS_MAX,
+    LOCALIZE_RANGE_M_DEFAULT, REGION_RADIUS_M_MAX,
+};
+use crate::{FieldError, v1};
+
+/// A request to localize, checked but for its observation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LocalizeSpec {
+    /// What the camera saw.
+    pub observation: v1::Observation,
+    /// Where to look.
+    pub prior: Prior,
+    /// Which anchors count.
+    pub filter: FilterSpec,
+    /// How to read.
+    pub read: ReadSpec,
+}
+
+/// Which anchors are candidates.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Prior {
+    /// These, each once.
+    Anchors(Vec<AnchorId>),
+    /// Those that a search finds.
+    Position(NearSpec),
+}
+
+/// Checks a request to localize.
+///
+/// # Errors
+/// [`FieldError`] with a path within the request.
+pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, FieldError> {
+    let observation = request.observation.ok_or_else(|| FieldError::missing("observation"))?;
+    let prior = match request.prior {
+        None => {
+            let problem = "must be set, either `anchors` or `position`";
+            return Err(FieldError::invalid("prior", problem));
+        }
+        Some(v1::localize_request::Prior::Anchors(anchors)) => {
+            check_length("anchors.ids", anchors.ids.len(), LOCALIZE_IDS_MAX, "ids")?;
+            let mut ids = anchor_ids_from_wire(&anchors.ids).within("anchors")?;
+            ids.sort_unstable();
+            ids.dedup();
+            Prior::Anchors(ids)
+        }
+        Some(v1::localize_request::Prior::Position(prior)) => {
+            Prior::Position(position_from_wire(prior).within("position")?)
+        }
+    };
+    let filter = FilterSpec::from_wire(request.filter).within("filter")?;
+    Ok(LocalizeSpec {
+        observation,
+        prior,
+        filter,
+        read: read_from_wire(request.read).within("read")?,
+    })
+}
+
+fn position_from_wire(prior: v1::PositionPrior) -> Result<NearSpec, FieldError> {
+    if !(0.0..=ACCURACY_M_MAX).contains(&prior.accuracy_m) {
+        return Err(FieldError::invalid("accuracy_m", "must be in [0, 1,000,000] meters"));
+    }
+    let range_m = prior.range_m.unwrap_or(LOCALIZE_RANGE_M_DEFAULT);
+    if range_m == 0.0 || !(0.0..=REGION_RADIUS_M_MAX).contains(&range_m) {
+        return Err(FieldError::invalid("range_m", "must be in (0, 1,000,000] meters"));
+    }
+    let widening = Some(v1::AccuracyWidening {
+        device_accuracy_m: prior.accuracy_m,
+        anchor_accuracy_m_max: Some(LOCALIZE_ANCHOR_ACCURACY_M_MAX),
+    });
+    let point = v1::HorizontalPoint { widening, ..prior.point() };
+    let (place, horizontal) = horizontal_from_wire(point, Some(range_m))?;
+    Ok(NearSpec::horizontal(place, LOCALIZE_CANDIDATES_MAX, horizontal))
+}

@@ -1,0 +1,73 @@
+//! `LocalizationService`: a camera's pose from what it sees.
+
+use std::sync::Arc;
+
+use anchorhold_proto::convert::{Prior, localize_from_wire, observation_from_wire};
+use anchorhold_proto::v1::localization_service_server::LocalizationService;
+use anchorhold_proto::{Failure, FieldError, v1};
+use metrics::counter;
+use prost::Message as _;
+use tonic::{Request, Response, Status};
+
+use super::reply::{serving, session_token_of_read};
+use super::{Call, Door};
+use crate::auth::{Audience, own};
+use crate::coordinator::localize::Localization;
+use crate::telemetry::name;
+
+/// The service.
+#[derive(Clone)]
+pub struct Localizations {
+    door: Door,
+}
+
+impl Localizations {
+    /// The service behind the node's admission.
+    pub fn new(door: Door) -> Self {
+        Self { door }
+    }
+}
+
+#[tonic::async_trait]
+impl LocalizationService for Localizations {
+    async fn localize(
+        &self,
+        request: Request<v1::LocalizeRequest>,
+    ) -> Result<Response<v1::LocalizeResponse>, Status> {
+        self.door.call("Localize", Audience::Accounts, request, localize).await
+    }
+}
+
+async fn localize(
+    call: Call,
+    request: v1::LocalizeRequest,
+) -> Result<v1::LocalizeResponse, Failure> {
+    let account = call.account()?;
+    let spec = localize_from_wire(request)?;
+    if let Prior::Anchors(ids) = &spec.prior {
+        ids.iter().try_for_each(|id| own(account, *id).map(drop))?;
+    }
+    let mut observation = Err(FieldError::missing(""));
+    // Megabytes are checked and copied: not on a thread that others wait for.
+    call.core.offload.in_place(&mut || {
+        let checked = observation_from_wire(&spec.observation);
+        observation = checked.map(|_| Arc::from(spec.observation.encode_to_vec()));
+    });
+    drop(spec.observation);
+    let localization = Localization {
+        core: &call.core,
+        account,
+        observation: observation.map_err(|error| error.within("observation"))?,
+        filter: spec.filter,
+        read: &spec.read,
+        deadline: &call.deadline,
+    };
+    let (response, contributions) = localization.run(spec.prior).await?;
+    let result = if response.anchors.is_empty() { "not_found" } else { "found" };
+    counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(1);
+    Ok(v1::LocalizeResponse {
+        serving: Some(serving(&call.core, &contributions)),
+        session_token: session_token_of_read(&spec.read.session, &contributions),
+        ..response
+    })
+}

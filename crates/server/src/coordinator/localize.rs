@@ -1,0 +1,163 @@
+//! Localizes a photo across shards: finds the candidates, sends the photo to a replica of each of their
+//! shards, and merges the answers. Maps never travel.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anchorhold_model::{AccountNumber, AnchorId, ShardDescriptor, ShardId};
+use anchorhold_proto::convert::{FilterSpec, NearSpec, Prior, ReadSpec};
+use anchorhold_proto::limits::{LANDMARK_MAP_FORMAT, LOCALIZE_MAP_BYTES_MAX};
+use anchorhold_proto::{Failure, Reason, v1};
+use futures::{StreamExt as _, stream};
+use prost::Message as _;
+
+use super::{Asked, Contributions, Near, ROUTINGS_MAX, read_at, unexpected};
+use crate::core::Core;
+use crate::deadline::Deadline;
+use crate::protocol::{LocalizeQuery, Served, ShardError, ShardReply, ShardRequest};
+
+/// One call of Localize.
+pub(crate) struct Localization<'a> {
+    pub(crate) core: &'a Core,
+    pub(crate) account: AccountNumber,
+    /// A serialized `v1::Observation`, checked.
+    pub(crate) observation: Arc<[u8]>,
+    pub(crate) filter: FilterSpec,
+    pub(crate) read: &'a ReadSpec,
+    pub(crate) deadline: &'a Deadline,
+}
+
+/// What has come back so far.
+#[derive(Default)]
+struct Gathered {
+    response: v1::LocalizeResponse,
+    contributions: Contributions,
+    failures: Vec<Failure>,
+}
+
+impl Localization<'_> {
+    /// The response without who served it.
+    ///
+    /// # Errors
+    /// A shard's failure if nothing was found: "not found" is said only when all candidates were tried.
+    pub(crate) async fn run(
+        &self,
+        prior: Prior,
+    ) -> Result<(v1::LocalizeResponse, Contributions), Failure> {
+        let mut gathered = Gathered::default();
+        let ids = match prior {
+            Prior::Anchors(ids) => ids,
+            Prior::Position(near) => self.candidates(near, &mut gathered).await,
+        };
+        gathered.response.candidates = u32::try_from(ids.len()).unwrap_or(u32::MAX);
+        self.ask_shards(ids, &mut gathered).await;
+        let Gathered { mut response, contributions, failures } = gathered;
+        response.complete = failures.is_empty();
+        let is_fatal = |failure: &Failure| {
+            response.anchors.is_empty() || failure.reason == Reason::SessionLost
+        };
+        if let Some(failure) = failures.into_iter().find(is_fatal) {
+            return Err(failure);
+        }
+        response.anchors.sort_by_key(|found| Reverse(found.inlier_keypoints.len()));
+        // Those that were compared come before those that could not be.
+        response.misses.sort_by_key(|miss| Reverse((miss.inliers, miss.reason)));
+        Ok((response, contributions))
+    }
+
+    /// The nearest anchors that have a landmark map, as many as one call may search.
+    async fn candidates(&self, near: NearSpec, gathered: &mut Gathered) -> Vec<AnchorId> {
+        let NearSpec { place, k, radius, horizontal } = near;
+        let filter = FilterSpec {
+            feature_map_format: Some(LANDMARK_MAP_FORMAT.to_owned()),
+            ..self.filter.clone()
+        };
+        let (account, read) = (self.account, self.read.clone());
+        let near = Near { account, place, k: k + 1, radius, filter, read, horizontal };
+        // A shard that is silent must leave time for the maps of the others.
+        let found =
+            self.core.find_near(&near, &self.core.deadline(self.deadline.remaining() / 2)).await;
+        let mut bytes = 0;
+        let affordable = found.anchors.iter().take(k).take_while(|(_, anchor)| {
+            bytes += anchor.feature_map.as_ref().map_or(0, |map| map.bytes as usize);
+            bytes <= LOCALIZE_MAP_BYTES_MAX
+        });
+        let ids: Vec<AnchorId> = affordable.map(|(_, anchor)| anchor.id).collect();
+        gathered.response.truncated = ids.len() < found.anchors.len();
+        gathered.contributions = found.contributions;
+        gathered.failures.extend(found.unanswered.into_iter().map(|shard| shard.failure));
+        if ids.is_empty() {
+            let radius_m = horizontal.map_or(0.0, |horizontal| horizontal.radius_m);
+            gathered.response.misses.push(v1::LocalizeMiss {
+                reason: v1::MissReason::NoCandidates.into(),
+                message: format!(
+                    "no anchor with a landmark map is within {radius_m:.0} m of the position: check the \
+                     position, widen the range, or name the anchors"
+                ),
+                ..v1::LocalizeMiss::default()
+            });
+        }
+        ids
+    }
+
+    async fn ask_shards(&self, mut open: Vec<AnchorId>, gathered: &mut Gathered) {
+        for _ in 0..ROUTINGS_MAX {
+            let table = self.core.routes.table();
+            let mut by_shard: BTreeMap<ShardId, (Arc<ShardDescriptor>, Vec<AnchorId>)> =
+                BTreeMap::new();
+            for id in open.drain(..) {
+                let Some(shard) = table.of_key(id.key()) else {
+                    gathered.failures.push(self.core.failure(&ShardError::NoReplica, None));
+                    continue;
+                };
+                by_shard
+                    .entry(shard.shard_id)
+                    .or_insert_with(|| (Arc::clone(shard), Vec::new()))
+                    .1
+                    .push(id);
+            }
+            let asked = by_shard.into_values().map(|(shard, ids)| async move {
+                (self.ask_shard(&shard, ids.clone()).await, ids)
+            });
+            let answers: Vec<_> =
+                stream::iter(asked).buffered(self.core.limits.fan_out_max).collect().await;
+            for (answer, ids) in answers {
+                match answer {
+                    Ok((part, served)) => {
+                        gathered.response.anchors.extend(part.anchors);
+                        gathered.response.misses.extend(part.misses);
+                        gathered.contributions.note(served);
+                    }
+                    Err(Asked::Moved) => open.extend(ids),
+                    Err(Asked::Failed(failure)) => gathered.failures.push(failure),
+                }
+            }
+            if open.is_empty() {
+                return;
+            }
+        }
+        gathered
+            .failures
+            .push(Failure::new(Reason::StaleEpoch, "the shards keep changing; try again"));
+    }
+
+    async fn ask_shard(
+        &self,
+        shard: &Arc<ShardDescriptor>,
+        ids: Vec<AnchorId>,
+    ) -> Result<(v1::LocalizeResponse, Served), Asked> {
+        let read = read_at(shard, self.read)?;
+        let (filter, observation) = (self.filter.clone(), Arc::clone(&self.observation));
+        let request = ShardRequest::Localize(LocalizeQuery { ids, filter, observation, read });
+        match self.core.ask(shard, request, self.deadline).await {
+            Ok(ShardReply::Localized { response, served }) => {
+                match v1::LocalizeResponse::decode(&*response) {
+                    Ok(response) => Ok((response, served)),
+                    Err(_) => Err(Asked::Failed(self.core.failure(&unexpected(), Some(read)))),
+                }
+            }
+            answer => Err(self.core.asked(shard, answer, read)),
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Localizes a photo in the maps of one replica: admission, the read, then the job.
+
+use std::sync::Arc;
+
+use anchorhold_consensus::Replica;
+use anchorhold_proto::v1;
+use prost::Message as _;
+
+use super::Routed;
+use crate::core::Core;
+use crate::deadline::Deadline;
+use crate::localizer::{Job, miss};
+use crate::protocol::{LocalizeQuery, ShardError, ShardReply};
+
+pub(super) async fn localize(
+    core: &Core,
+    replica: &Arc<Replica>,
+    query: LocalizeQuery,
+    routed: &Routed,
+    deadline: &Deadline,
+) -> Result<ShardReply, ShardError> {
+    let LocalizeQuery { ids, filter, observation, read } = query;
+    let account = ids.first().map(|id| id.account());
+    let queue_max = core.limits.localize_queue_max;
+    let _slot = core.localize_slots.take(account, queue_max).map_err(|_| ShardError::Busy)?;
+    let ShardReply::Got { anchors: stored, served } =
+        core.get(replica, &ids, &read, routed, deadline).await?
+    else {
+        return Err(ShardError::Misunderstood { reason: "no anchors for a get".to_owned() });
+    };
+    let (mut anchors, mut absent) = (Vec::new(), Vec::new());
+    for (id, anchor) in ids.into_iter().zip(stored) {
+        let why = match anchor {
+            Some(anchor) if filter.passes(&anchor) => {
+                anchors.push(anchor);
+                continue;
+            }
+            Some(_) => "the anchor does not pass the filter",
+            None => "there is no anchor with this id",
+        };
+        absent.push(miss(id, v1::MissReason::AnchorNotFound, why.to_owned()));
+    }
+    let job =
+        Job { replica: Arc::clone(replica), observation, anchors, deadline: deadline.clone() };
+    let mut response = core.localizer.run(job).await?;
+    response.misses.extend(absent);
+    // A map may be newer than the view: the revision says no less than what was seen.
+    let served = core.served(replica, &replica.state(), served.staleness, read.level);
+    Ok(ShardReply::Localized { response: response.encode_to_vec(), served })
+}

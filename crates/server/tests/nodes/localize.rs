@@ -1,0 +1,194 @@
+//! Localize through real nodes, with synthetic scenes of exact truth.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use anchorhold_localization::Query;
+use anchorhold_localization::synthetic::{Recipe, Scene};
+use anchorhold_proto::convert::{landmark_map_to_wire, observation_to_wire, transform_from_wire};
+use anchorhold_proto::v1::MissReason;
+use anchorhold_proto::v1::localization_service_client::LocalizationServiceClient;
+use anchorhold_proto::v1::localize_request::Prior;
+use anchorhold_proto::{Reason, ReceivedFailure, reason_of, v1};
+use anchorhold_server::NodeConfig;
+use tonic::{Code, Status};
+
+use crate::cluster::{Cluster, eventually, geo};
+
+fn recipe() -> Recipe {
+    let camera = "PINHOLE 1280 960 1000 1000 640 480".parse().unwrap();
+    Recipe { outliers: 150, clutter: 500, ..Recipe::new(camera) }
+}
+
+fn request(scene: &Scene, prior: Prior) -> v1::LocalizeRequest {
+    let query = Query::new(scene.features.clone(), recipe().camera, 0.0, None).unwrap();
+    let observation = Some(observation_to_wire(&query));
+    v1::LocalizeRequest { observation, prior: Some(prior), ..Default::default() }
+}
+
+fn named(ids: &[&String]) -> Prior {
+    Prior::Anchors(v1::AnchorIds { ids: ids.iter().copied().cloned().collect() })
+}
+
+struct Account {
+    cluster: Cluster,
+    key: String,
+}
+
+impl Account {
+    async fn start(nodes: usize, shards: u32, queue_max: usize) -> Self {
+        let cluster = Cluster::start_with(nodes, move |config: &mut NodeConfig| {
+            config.limits.deadline_ms_default = 60_000;
+            config.limits.localize_threads = 1;
+            config.limits.localize_queue_max = queue_max;
+        })
+        .await;
+        let key = cluster.account("one", shards).await;
+        Self { cluster, key }
+    }
+
+    async fn create(&self, latitude_deg: f64, map: Option<v1::FeatureMap>) -> String {
+        let request = v1::CreateAnchorRequest::from(geo(latitude_deg, 8.5, 400.0));
+        let created = self.cluster.anchors(0, &self.key).create_anchor(request).await.unwrap();
+        let id = created.into_inner().anchor.unwrap().id;
+        if let Some(map) = map {
+            self.set_map(&id, map).await.unwrap();
+        }
+        id
+    }
+
+    async fn set_map(&self, id: &str, map: v1::FeatureMap) -> Result<(), Status> {
+        let request = v1::SetFeatureMapRequest {
+            id: id.to_owned(),
+            feature_map: Some(map),
+            ..Default::default()
+        };
+        self.cluster.anchors(0, &self.key).set_feature_map(request).await.map(drop)
+    }
+
+    async fn localize(
+        &self,
+        node: usize,
+        request: v1::LocalizeRequest,
+    ) -> Result<v1::LocalizeResponse, Status> {
+        let mut client = LocalizationServiceClient::new(self.cluster.authorized(node, &self.key));
+        client.localize(request).await.map(tonic::Response::into_inner)
+    }
+}
+
+fn found(response: &v1::LocalizeResponse) -> Vec<&str> {
+    response.anchors.iter().map(|one| one.anchor.as_ref().unwrap().id.as_str()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_photo_is_found_in_its_own_map_and_misses_say_why() {
+    // With four nodes one has no replica, and forwards.
+    let mut account = Account::start(4, 2, 32).await;
+    let scenes: Vec<Scene> = (0..13).map(|seed| recipe().scene(seed).unwrap()).collect();
+    let map = |scene: usize| landmark_map_to_wire(&scenes[scene].map, None);
+    let mut ids = Vec::new();
+    for scene in 0..12 {
+        ids.push(account.create(47.0 + scene as f64 * 1e-5, Some(map(scene))).await);
+    }
+    let opaque = v1::FeatureMap { format: "mine/1".to_owned(), content: "anything".into() };
+    let (opaque, bare) =
+        (account.create(47.0, Some(opaque)).await, account.create(-47.0, None).await);
+    let near = |latitude_deg| Prior::Position(v1::PositionPrior::on_earth(latitude_deg, 8.5, 20.0));
+
+    for node in 0..4 {
+        let scene = &scenes[3 * node];
+        let response = account.localize(node, request(scene, near(47.0005))).await.unwrap();
+        assert_eq!(found(&response), [&ids[3 * node]]);
+        assert_eq!((response.candidates, response.complete, response.truncated), (12, true, false));
+        let best = &response.anchors[0];
+        let error = scene.anchor_from_camera.inverse()
+            * transform_from_wire(best.anchor_from_camera.unwrap());
+        assert!(
+            error.translation.vector.norm() < 0.01 && error.rotation.angle() < 0.002,
+            "{error}"
+        );
+        assert_eq!((best.covariance.len(), &best.inlier_keypoints), (36, &best.inlier_landmarks));
+        assert!(matches!(best.camera_pose.unwrap().frame, Some(v1::pose::Frame::Geo(_))));
+    }
+
+    let reasons = async |request| {
+        let response = account.localize(1, request).await.unwrap();
+        assert_eq!(found(&response), [""; 0]);
+        Vec::from_iter(response.misses.iter().map(v1::LocalizeMiss::reason))
+    };
+    assert_eq!(reasons(request(&scenes[0], near(47.01))).await, [MissReason::NoCandidates]);
+    let unusable = request(&scenes[0], named(&[&opaque, &bare]));
+    assert_eq!(reasons(unusable).await, [MissReason::NoLandmarkMap; 2]);
+    assert!(!reasons(request(&scenes[12], near(47.0))).await.is_empty());
+    let filter = Some(v1::Filter { tags_all: vec!["other".to_owned()], ..Default::default() });
+    let filtered = v1::LocalizeRequest { filter, ..request(&scenes[0], named(&[&ids[0]])) };
+    assert_eq!(reasons(filtered).await, [MissReason::AnchorNotFound]);
+
+    // A new map takes the place of the cached one at once; a broken one is refused.
+    account.set_map(&ids[0], map(12)).await.unwrap();
+    let broken = v1::FeatureMap { content: map(1).content.slice(..999), ..map(1) };
+    assert_eq!(
+        reason_of(&account.set_map(&ids[0], broken).await.unwrap_err()),
+        Some(Reason::FieldInvalid)
+    );
+    for (scene, count) in [(0, 0), (12, 1)] {
+        let response = account.localize(0, request(&scenes[scene], named(&[&ids[0], &bare]))).await;
+        assert_eq!(response.unwrap().anchors.len(), count);
+    }
+
+    account.key = account.cluster.account("two", 1).await;
+    let foreign = account.localize(0, request(&scenes[1], named(&[&ids[1]]))).await.unwrap_err();
+    assert_eq!(reason_of(&foreign), Some(Reason::WrongAccount));
+    assert_eq!(account.localize(0, request(&scenes[1], near(47.0))).await.unwrap().candidates, 0);
+    account.cluster.stop_all().await;
+}
+
+/// The Raft term of every replica.
+fn terms(cluster: &Cluster) -> Vec<u64> {
+    let reports = cluster.nodes.iter().flatten().map(|node| node.core().report());
+    reports.flat_map(|report| report.replicas.into_values()).map(|replica| replica.term).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_saturating_load_is_refused_in_part_and_disturbs_neither_writes_nor_leaders() {
+    let account = Arc::new(Account::start(3, 1, 2).await);
+    let scene = Recipe { landmarks: 2_000, ..recipe() }.scene(1).unwrap();
+    let id = account.create(47.0, Some(landmark_map_to_wire(&scene.map, None))).await;
+    let request = request(&scene, named(&[&id]));
+    let before = terms(&account.cluster);
+    let is_over = Arc::new(AtomicBool::new(false));
+    let [served, refused] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
+    let clients = (0..12).map(|client| {
+        let (account, request, is_over) =
+            (Arc::clone(&account), request.clone(), Arc::clone(&is_over));
+        let (served, refused) = (Arc::clone(&served), Arc::clone(&refused));
+        tokio::spawn(async move {
+            while !is_over.load(Ordering::Relaxed) {
+                match account.localize(client % 3, request.clone()).await {
+                    Ok(response) => {
+                        drop(served.fetch_add(response.anchors.len(), Ordering::Relaxed))
+                    }
+                    Err(status) => {
+                        assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
+                        refused.fetch_add(1, Ordering::Relaxed);
+                        tokio::time::sleep(
+                            ReceivedFailure::of_status(&status).retry_after.unwrap(),
+                        )
+                        .await;
+                    }
+                }
+            }
+        })
+    });
+    let clients: Vec<_> = clients.collect();
+    eventually("writes go on while photos are served and refused", || async {
+        account.create(10.0, None).await;
+        (60 <= served.load(Ordering::Relaxed) && 10 <= refused.load(Ordering::Relaxed))
+            .then_some(())
+    })
+    .await;
+    is_over.store(true, Ordering::Relaxed);
+    futures::future::try_join_all(clients).await.unwrap();
+    assert_eq!(terms(&account.cluster), before);
+    Arc::into_inner(account).unwrap().cluster.stop_all().await;
+}
