@@ -35,10 +35,24 @@ const EDGES: &[(&str, &[&str])] = &[
     // and simulates the planner (`placement`).
     (
         "anchorhold",
-        &["chaos", "client", "cluster", "geometry", "model", "placement", "proto", "server"],
+        &[
+            "chaos",
+            "client",
+            "cluster",
+            "geometry",
+            "localization",
+            "model",
+            "photos",
+            "placement",
+            "proto",
+            "server",
+        ],
     ),
     // Black box: never `server`, `consensus` or `storage`.
-    ("anchorhold-tests", &["chaos", "client", "cluster", "geometry", "model", "proto"]),
+    (
+        "anchorhold-tests",
+        &["chaos", "client", "cluster", "geometry", "localization", "model", "photos", "proto"],
+    ),
     ("xtask", &[]),
 ];
 

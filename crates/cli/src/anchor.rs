@@ -1,7 +1,9 @@
 //! `anchorhold anchor create|update|put|get|list|rm|map`.
 
 mod feature_map;
+pub(crate) mod localize;
 pub(crate) mod locate;
+mod map_build;
 pub(crate) mod query;
 pub(crate) mod record;
 mod write;

@@ -1,4 +1,4 @@
-//! `anchorhold bench write|read|locate|split`: loads a cluster and measures it.
+//! `anchorhold bench write|read|locate|localize|split`: loads a cluster and measures it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use crate::context::output;
 use crate::context::{ClientArgs, Context};
 
 mod load;
+mod localize;
 mod node_counters;
 mod report;
 mod split;
@@ -98,7 +99,12 @@ enum BenchCommand {
         /// How fresh: linearizable, bounded:SECONDS or local
         #[arg(long, default_value = "bounded:1", value_parser = ReadLevel::parse)]
         consistency: ReadLevel,
+        /// Search by horizontal distance, without a height
+        #[arg(long)]
+        horizontal: bool,
     },
+    /// Localize synthetic photos among many anchors with maps; use few --clients, such as 2
+    Localize(localize::LocalizeArgs),
     /// Split the largest shard under writes all over the Earth, and say for how long the keys of
     /// each side took none; needs the operators' key as well
     Split {
@@ -116,7 +122,17 @@ enum BenchCommand {
 enum Work {
     Write { bytes: usize, batch: u32 },
     Read { ids: Arc<[String]>, batch: u32, level: ReadLevel },
-    Locate { points: Arc<[v1::GeoPoint]>, k: u32, level: ReadLevel },
+    Locate { points: Arc<[v1::GeoPoint]>, k: u32, level: ReadLevel, horizontal: bool },
+    Localize(Arc<[localize::Trial]>),
+}
+
+/// The kind of a failed request, as the report counts it.
+struct RequestError(String);
+
+impl From<ClientError> for RequestError {
+    fn from(error: ClientError) -> Self {
+        Self(text(&error))
+    }
 }
 
 /// Stored anchors that reads choose from, at most.
@@ -139,14 +155,17 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
             let ids = stored(&client).await?.into_iter().map(|anchor| anchor.id).collect();
             ("read", batch, Work::Read { ids, batch, level })
         }
-        BenchCommand::Locate { k, consistency: level } => {
+        BenchCommand::Locate { k, consistency: level, horizontal } => {
             let points: Arc<[_]> = stored(&client).await?.iter().filter_map(point).collect();
             if points.is_empty() {
                 let problem = "the account's anchors are all in local spaces";
                 let next = "write some on Earth: anchorhold bench write";
                 return Err(Failure::new(Exit::NotFound, problem, next).into());
             }
-            ("locate", 1, Work::Locate { points, k, level })
+            ("locate", 1, Work::Locate { points, k, level, horizontal })
+        }
+        BenchCommand::Localize(plan) => {
+            ("localize", 1, Work::Localize(plan.prepare(&client, args.load.seed).await?))
         }
         BenchCommand::Split { anchors, merge } => {
             let plan = split::Plan { anchors, merge, seed: args.load.seed };
@@ -165,7 +184,7 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
         let (client, work, counted) = (client.clone(), work.clone(), counted.clone());
         async move {
             let rng = StdRng::seed_from_u64(seed.rotate_left(32) ^ number);
-            let done = work.run(&client, rng).await.map_err(|error| text(&error))?;
+            let done = work.run(&client, rng).await.map_err(|RequestError(kind)| kind)?;
             counted.fetch_add(done, Ordering::Relaxed);
             Ok(())
         }
@@ -197,7 +216,7 @@ fn rate(text: &str) -> Result<f64, &'static str> {
 
 impl Work {
     /// Does one request; returns how many anchors were written, read or found.
-    async fn run(&self, client: &Client, mut rng: StdRng) -> Result<u64, ClientError> {
+    async fn run(&self, client: &Client, mut rng: StdRng) -> Result<u64, RequestError> {
         match self {
             Self::Write { bytes, batch: 1 } => {
                 let anchor = Some(random_anchor(&mut rng, *bytes));
@@ -209,7 +228,7 @@ impl Work {
                 let anchors = (0..*batch).map(|_| random_anchor(&mut rng, *bytes)).collect();
                 let request =
                     v1::BatchCreateAnchorsRequest { anchors, ids_only: true, ..Default::default() };
-                count_written(&client.batch_create_anchors(request).await?.results)
+                Ok(count_written(&client.batch_create_anchors(request).await?.results)?)
             }
             Self::Read { ids, batch: 1, level } => {
                 let id = one_of(&mut rng, ids).clone();
@@ -220,17 +239,22 @@ impl Work {
             Self::Read { ids, batch, level } => {
                 let ids = (0..*batch).map(|_| one_of(&mut rng, ids).clone()).collect();
                 let request = v1::BatchGetAnchorsRequest { ids, read: Some(level.to_wire()) };
-                count_read(&client.batch_get_anchors(request).await?.results)
+                Ok(count_read(&client.batch_get_anchors(request).await?.results)?)
             }
-            Self::Locate { points, k, level } => {
+            Self::Localize(trials) => one_of(&mut rng, trials).run(client).await,
+            Self::Locate { points, k, level, horizontal } => {
                 let mut point = *one_of(&mut rng, points);
                 let mut jitter = || rng.random_range(-JITTER_DEG..JITTER_DEG);
                 point.latitude_deg = (point.latitude_deg + jitter()).clamp(-90.0, 90.0);
                 point.longitude_deg = (point.longitude_deg + jitter()).clamp(-180.0, 180.0);
-                let near = v1::NearPoint {
-                    point: Some(v1::near_point::Point::Geo(point)),
-                    k: *k,
-                    radius_m: None,
+                let v1::GeoPoint { latitude_deg, longitude_deg, height_m } = point;
+                let near = if *horizontal {
+                    v1::NearPoint::horizontal(
+                        v1::HorizontalPoint::on_earth(latitude_deg, longitude_deg),
+                        *k,
+                    )
+                } else {
+                    v1::NearPoint::on_earth(latitude_deg, longitude_deg, height_m, *k)
                 };
                 let request = v1::LocateRequest {
                     criterion: Some(v1::locate_request::Criterion::NearPoint(near)),

@@ -30,6 +30,7 @@ use crate::transfer::validate::{Scan, scan};
 
 mod banner;
 mod loading;
+mod localize;
 mod proof;
 mod regions;
 
@@ -130,6 +131,11 @@ async fn start_and_show(args: DemoArgs) -> anyhow::Result<()> {
     let found = demo.first_query().await?;
     narrate(args.output, &banner::text(&demo, &found, args.data_dir.is_none())?)?;
     let mut view = banner::View::new(&demo, found)?;
+    if args.regions.is_none() && demo.fenced.is_empty() {
+        let outcome = localize::run(&demo.client, demo.cluster.data_dir()).await?;
+        narrate(args.output, &format!("\n{}", outcome.text()))?;
+        view.localization = Some(outcome);
+    }
     if args.once {
         let (text, figures, verdict) = match args.regions {
             Some(regions) => {

@@ -13,7 +13,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::admin::{account, cluster, placement, plan, region, shard};
-use crate::anchor::locate;
+use crate::anchor::{localize, locate};
 use crate::context::{exit, output};
 use crate::node::{debug, start};
 use crate::transfer::{export, import};
@@ -72,6 +72,8 @@ enum Command {
     Anchor(anchor::AnchorArgs),
     /// Find anchors by place
     Locate(locate::LocateArgs),
+    /// Find where a photo was taken, relative to the anchors that it shows
+    Localize(Box<localize::LocalizeArgs>),
     /// Store the anchors of a CSV, GeoJSON or NDJSON file
     Import(import::ImportArgs),
     /// Write all anchors to a CSV, GeoJSON or NDJSON file
@@ -149,6 +151,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Account(args) => account::run(args).await,
         Command::Anchor(args) => anchor::run(args).await,
         Command::Locate(args) => locate::run(args).await,
+        Command::Localize(args) => localize::run(*args).await,
         Command::Import(args) => import::run(args).await,
         Command::Export(args) => export::run(args).await,
         Command::Bench(args) => bench::run(args).await,

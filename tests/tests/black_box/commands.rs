@@ -1,6 +1,8 @@
 //! The command line against a real cluster: what it prints for programs, and how it ends.
 
 mod anchors;
+mod localize;
+mod search;
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

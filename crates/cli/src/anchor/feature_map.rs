@@ -1,4 +1,4 @@
-//! `anchorhold anchor map put|get|rm`.
+//! `anchorhold anchor map build|put|get|rm`.
 
 use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use clap::Subcommand;
 use serde::Serialize;
 
+use crate::anchor::map_build::{self, BuildArgs};
 use crate::anchor::query::ReadLevel;
 use crate::context::Context;
 use crate::context::exit::{Exit, Failure};
@@ -15,6 +16,8 @@ use crate::context::output::{self, counted};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MapCommand {
+    /// Make a map from posed photos and give it to an anchor, so that `localize` finds it
+    Build(BuildArgs),
     /// Give an anchor a feature map, in place of the one that it has
     Put {
         /// The anchor's id
@@ -70,6 +73,7 @@ pub(crate) async fn run(
     command: MapCommand,
 ) -> anyhow::Result<Option<v1::Anchor>> {
     match command {
+        MapCommand::Build(args) => map_build::run(context, args).await.map(|()| None),
         MapCommand::Put { id, file, format, etag, request_id } => {
             let content = read(&file)?.into();
             let request = v1::SetFeatureMapRequest {

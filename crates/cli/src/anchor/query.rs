@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anchorhold_client::v1;
+use anchorhold_localization::Gravity;
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use clap::Args;
 
@@ -231,6 +232,15 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("use NAME=VALUE".to_owned()),
     }
+}
+
+/// `X,Y,Z`, the direction in which things fall.
+///
+/// # Errors
+/// What would be right.
+pub(crate) fn direction(text: &str) -> Result<Gravity, String> {
+    let down = numbers(text)?.try_into().map_err(|_| "use X,Y,Z, such as 0,0,-1")?;
+    Gravity::new(down).map_err(|error| error.to_string())
 }
 
 /// `MIN,MAX`; either may be empty.

@@ -19,6 +19,9 @@ pub(super) struct View {
     admin_key_file: PathBuf,
     api_key_file: Option<PathBuf>,
     first_query: Found,
+    /// Without --regions: the camera that was found in a rendered scene.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) localization: Option<super::localize::Outcome>,
     /// With `--once`: the figures of the line `proof:`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) proof: Option<BTreeMap<&'static str, u64>>,
@@ -54,6 +57,7 @@ impl View {
             admin_key_file: state.admin_key_file,
             api_key_file: state.api_key_file,
             first_query,
+            localization: None,
             proof: None,
         })
     }

@@ -188,6 +188,7 @@ async fn retire(call: &Call, shard: &ShardDescriptor, only_asks: bool) -> Result
         | ShardReply::GotFeatureMap { .. }
         | ShardReply::Listed { .. }
         | ShardReply::Found { .. }
+        | ShardReply::Localized { .. }
         | ShardReply::Split { .. }
         | ShardReply::Merged(_) => Err(unexpected()),
     }

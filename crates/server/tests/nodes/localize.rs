@@ -166,7 +166,8 @@ async fn a_saturating_load_is_refused_in_part_and_disturbs_neither_writes_nor_le
             while !is_over.load(Ordering::Relaxed) {
                 match account.localize(client % 3, request.clone()).await {
                     Ok(response) => {
-                        drop(served.fetch_add(response.anchors.len(), Ordering::Relaxed))
+                        assert_eq!(response.anchors.len(), 1);
+                        served.fetch_add(1, Ordering::Relaxed);
                     }
                     Err(status) => {
                         assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");

@@ -1,0 +1,182 @@
+//! `anchorhold anchor map build`: makes a landmark map from posed photos, and stores it.
+
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use anchorhold_client::v1;
+use anchorhold_localization::{DescriptorKind, Gravity};
+use anchorhold_photos::{BuiltMap, MapConfig, MapSummary, Model, Stage, build_map};
+use anchorhold_proto::convert::{landmark_map_to_wire, landmarks_max};
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use crate::anchor::query::direction;
+use crate::context::Context;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, counted, thousands};
+use crate::context::progress::Progress;
+
+/// `anchorhold anchor map build`.
+#[derive(Args, Debug)]
+pub(crate) struct BuildArgs {
+    /// The anchor's id. The model's frame is taken as the anchor's, in meters
+    id: String,
+    /// A COLMAP model, text or binary, or a transforms.json; or the folder that holds it
+    #[arg(long, value_name = "DIR")]
+    model: PathBuf,
+    /// The folder of the photos [default: where the model's tools put them]
+    #[arg(long, value_name = "DIR")]
+    images: Option<PathBuf>,
+    /// The kind of features: sift is more accurate, orb is faster to extract on a device
+    #[arg(long, value_enum, default_value_t = Descriptor::Sift)]
+    descriptor: Descriptor,
+    /// Keep at most this many landmarks [default: as many as fit 1 MiB]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(50..))]
+    landmarks: Option<u32>,
+    /// The direction in which things fall, in the model's frame, such as 0,0,-1
+    #[arg(long, value_name = "X,Y,Z", value_parser = direction, allow_hyphen_values = true)]
+    gravity: Option<Gravity>,
+    /// Only if the anchor is still in this state
+    #[arg(long)]
+    etag: Option<String>,
+}
+
+/// A kind of descriptor, as a flag names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Descriptor {
+    /// RootSIFT, 128 bytes
+    Sift,
+    /// ORB, 32 bytes
+    Orb,
+}
+
+impl From<Descriptor> for DescriptorKind {
+    fn from(descriptor: Descriptor) -> Self {
+        match descriptor {
+            Descriptor::Sift => Self::RootSift,
+            Descriptor::Orb => Self::Orb,
+        }
+    }
+}
+
+/// The result: the stored map and its quality.
+#[derive(Serialize)]
+struct Built {
+    id: String,
+    etag: String,
+    format: String,
+    descriptor: String,
+    size_bytes: u64,
+    photos: usize,
+    photos_used: usize,
+    landmarks: usize,
+    landmarks_found: usize,
+    track_length_mean: f64,
+    reprojection_error_px: f64,
+    extent_m: [f64; 3],
+    viewing_distance_m: f64,
+    poses_refined: bool,
+    weak_photos: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// Runs `anchorhold anchor map build`.
+///
+/// # Errors
+/// If the files give no map, or as the cluster says.
+pub(crate) async fn run(context: &Context, args: BuildArgs) -> anyhow::Result<()> {
+    let model = Model::read(&args.model, args.images.as_deref()).map_err(bad_input)?;
+    let client = context.client().await?;
+    // Before the long work, so that a wrong id or key wastes no time.
+    client.get_anchor(args.id.as_str()).await?;
+    let kind = args.descriptor.into();
+    let wanted = args.landmarks.map_or(usize::MAX, |count| count as usize);
+    let config =
+        MapConfig { landmarks_max: wanted.min(landmarks_max(kind)), ..MapConfig::new(kind) };
+    let BuiltMap { map, summary } = tokio::task::block_in_place(|| build(&model, &config))?;
+    let feature_map = landmark_map_to_wire(&map, args.gravity);
+    let (format, size_bytes) = (feature_map.format.clone(), feature_map.content.len() as u64);
+    let request = v1::SetFeatureMapRequest {
+        id: args.id.clone(),
+        feature_map: Some(feature_map),
+        etag: args.etag.unwrap_or_default(),
+        request_id: String::new(),
+    };
+    let anchor = client.set_feature_map(request).await?.anchor.unwrap_or_default();
+    let MapSummary { weak_photos, warnings, .. } = summary;
+    let built = Built {
+        id: args.id,
+        etag: anchor.etag,
+        format,
+        descriptor: kind.to_string(),
+        size_bytes,
+        photos: summary.photos,
+        photos_used: summary.photos_used,
+        landmarks: summary.landmarks,
+        landmarks_found: summary.landmarks_found,
+        track_length_mean: summary.track_length_mean,
+        reprojection_error_px: summary.reprojection_error_px,
+        extent_m: summary.extent_m,
+        viewing_distance_m: summary.viewing_distance_m,
+        poses_refined: summary.poses_refined,
+        weak_photos,
+        warnings,
+    };
+    built.warnings.iter().for_each(|warning| output::tell(&format!("warning: {warning}")));
+    output::print(context.output, &built, || built.table())
+}
+
+/// Builds the map with one progress bar for each stage.
+fn build(model: &Model, config: &MapConfig) -> anyhow::Result<BuiltMap> {
+    output::tell(&format!("building a map from {}", counted(model.photos.len() as u64, "photo")));
+    let shown: Mutex<Option<(Stage, usize, Progress)>> = Mutex::new(None);
+    let show = |now: anchorhold_photos::Progress| {
+        let Ok(mut shown) = shown.lock() else { return };
+        shown.take_if(|(stage, done, _)| *stage != now.stage || now.done < *done);
+        let begin = || (now.stage, 0, Progress::new(&now.stage.to_string(), now.total as u64));
+        let (_, done, bar) = shown.get_or_insert_with(begin);
+        bar.add((now.done - *done) as u64);
+        *done = now.done;
+    };
+    build_map(model, config, &show).map_err(bad_input)
+}
+
+/// An error of the user's files, with its causes.
+pub(crate) fn bad_input(error: impl std::error::Error + Send + Sync + 'static) -> anyhow::Error {
+    Failure::new(Exit::Usage, format!("{:#}", anyhow::Error::new(error)), "").into()
+}
+
+impl Built {
+    fn table(&self) -> String {
+        let [kept, found] =
+            [self.landmarks, self.landmarks_found].map(|count| thousands(count as u64));
+        let [x, y, z] = self.extent_m;
+        let poses =
+            if self.poses_refined { "; their poses were noisy and were refined" } else { "" };
+        output::facts(&[
+            ("anchor", self.id.clone()),
+            (
+                "map",
+                format!(
+                    "{} of {}, {}",
+                    output::bytes(self.size_bytes),
+                    self.format,
+                    self.descriptor
+                ),
+            ),
+            ("photos", format!("{} of {} used{poses}", self.photos_used, self.photos)),
+            (
+                "landmarks",
+                format!(
+                    "{kept} kept of {found}, each seen in {:.1} photos",
+                    self.track_length_mean
+                ),
+            ),
+            ("error", format!("{:.2} px mean reprojection error", self.reprojection_error_px)),
+            (
+                "extent",
+                format!("{x:.1} x {y:.1} x {z:.1} m, seen from {:.1} m", self.viewing_distance_m),
+            ),
+        ])
+    }
+}
