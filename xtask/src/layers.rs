@@ -18,6 +18,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-model", &["geometry"]),
     ("anchorhold-placement", &["geometry", "model"]),
     ("anchorhold-proto", &["geometry", "model"]),
+    ("anchorhold-files", &["model", "proto"]),
     ("anchorhold-storage", &["model"]),
     ("anchorhold-consensus", &["geometry", "model", "placement", "proto", "storage"]),
     (
@@ -34,7 +35,17 @@ const EDGES: &[(&str, &[&str])] = &[
     // and simulates the planner (`placement`).
     (
         "anchorhold",
-        &["chaos", "client", "cluster", "geometry", "model", "placement", "proto", "server"],
+        &[
+            "chaos",
+            "client",
+            "cluster",
+            "files",
+            "geometry",
+            "model",
+            "placement",
+            "proto",
+            "server",
+        ],
     ),
     // Black box: never `server`, `consensus` or `storage`.
     ("anchorhold-tests", &["chaos", "client", "cluster", "geometry", "model", "proto"]),

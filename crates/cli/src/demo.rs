@@ -11,21 +11,21 @@ use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientConfig, Reason, admin_v1, v1};
 use anchorhold_cluster::{Event, LaunchConfig, ProcessCluster, Topology, write_secret};
+use anchorhold_files::{FileFormat, Mapping, Options};
 use anyhow::{Context as _, bail};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use self::regions::Regions;
 use crate::anchor::locate::Found;
-use crate::anchor::record::Mapping;
 use crate::context::demo_pointer;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{print_text, tell, thousands};
 use crate::context::progress::Progress;
 use crate::context::signal::stop_signal;
-use crate::transfer::import::{Source, account_of};
-use crate::transfer::rows::FileFormat;
+use crate::transfer::import::account_of;
 use crate::transfer::send::Sender;
+use crate::transfer::source::Source;
 use crate::transfer::validate::{Scan, scan};
 
 mod banner;
@@ -275,16 +275,12 @@ fn describe(event: &Event) -> String {
 /// The world's airports, which ship with this binary.
 pub(crate) fn airports() -> Source {
     const AIRPORTS: &[u8] = include_bytes!("../data/airports.csv");
-    Source {
-        name: "airports.csv".to_owned(),
-        format: FileFormat::Csv,
-        mapping: Mapping {
-            // Anchors have ellipsoidal heights; these are not. Nobody shall be misled.
-            properties: [("height_reference".to_owned(), "mean_sea_level".to_owned())].into(),
-            tags: vec!["airport".to_owned()],
-            ..Mapping::default()
-        },
-        maps: None,
-        open: Box::new(|| Ok(Box::new(AIRPORTS))),
-    }
+    let mapping = Mapping {
+        // Anchors have ellipsoidal heights; these are not. Nobody shall be misled.
+        properties: [("height_reference".to_owned(), "mean_sea_level".to_owned())].into(),
+        tags: vec!["airport".to_owned()],
+        ..Mapping::default()
+    };
+    let options = Options { format: Some(FileFormat::Csv), mapping, ..Options::default() };
+    Source::of_bytes("airports.csv", AIRPORTS, options)
 }

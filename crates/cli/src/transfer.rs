@@ -1,8 +1,10 @@
 //! `anchorhold import` and `anchorhold export`: anchors between files and a cluster.
 
 pub(crate) mod import;
-pub(crate) mod rows;
+mod reading;
+pub(crate) mod source;
 pub(crate) mod validate;
+pub(crate) mod report;
 pub(crate) mod send;
 pub(crate) mod checkpoint;
 pub(crate) mod export;

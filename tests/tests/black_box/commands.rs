@@ -259,14 +259,14 @@ async fn an_import_without_heights_says_so() {
     let shell = Shell::new(&cluster, &cluster.account(1).await.unwrap());
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("peaks.csv");
-    std::fs::write(&path, "lat;lon;altitude\n45.9763;7.6586;4530\n").unwrap();
+    std::fs::write(&path, "lat;lon;summit\n45.9763;7.6586;4530\n").unwrap();
     let says_so = |more: &[&str]| {
         let output = shell.run(&[&["import", path.to_str().unwrap(), "--dry-run"], more].concat());
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stderr).contains("gives no heights")
     };
     assert!(says_so(&[]));
-    assert!(!says_so(&["--column=height_m=altitude"]));
+    assert!(!says_so(&["--column=height_m=summit"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,6 +14,7 @@ mod docs;
 mod expiry;
 mod faults;
 mod feature_maps;
+mod files;
 mod full_disk;
 mod fuzz;
 mod growing;

@@ -38,6 +38,9 @@ pub(super) async fn load(
         move || scan(&source)
     });
     let scanned = scanned.await??;
+    if args.anchors.is_some() {
+        crate::transfer::report::tell_reading(&source, &scanned);
+    }
     if let Some((line, problem)) = scanned.bad.first() {
         let problem = format!("{}:{line}: {problem}", source.name);
         return Err(Failure::new(Exit::Usage, problem, "mend the file").into());
@@ -54,7 +57,8 @@ pub(super) async fn load(
     if !ledger.is_complete() {
         lay_out(&admin, &client, &scanned).await?;
         let started = Instant::now();
-        let sender = Sender::new(client.with_deadline(BATCH_DEADLINE), scanned.digest, PARALLEL)?;
+        let sender =
+            Sender::new(client.with_deadline(BATCH_DEADLINE), scanned.survey.digest, PARALLEL)?;
         let sent = sender.send(source, &scanned, Some(&mut ledger)).await?;
         ledger.note_complete()?;
         let seconds = started.elapsed().as_secs_f64();
@@ -70,14 +74,9 @@ pub(super) async fn load(
 }
 
 fn source(args: &DemoArgs) -> anyhow::Result<Source> {
-    let Some(path) = args.anchors.clone() else { return Ok(airports()) };
-    Ok(Source {
-        name: path.display().to_string(),
-        format: FileFormat::of(&path)?,
-        mapping: Mapping::default(),
-        maps: None,
-        open: Box::new(move || Ok(Box::new(std::fs::File::open(&path)?))),
-    })
+    args.anchors
+        .as_ref()
+        .map_or_else(|| Ok(airports()), |it| Source::of_path(it, Options::default()))
 }
 
 /// The demo's account; returns its key. Made once for each data directory.

@@ -31,6 +31,19 @@ pub(crate) struct ImportIdentity {
     pub(crate) batch_rows: usize,
 }
 
+/// The first line of a progress file.
+#[derive(Serialize, Deserialize)]
+struct FirstLine {
+    #[serde(flatten)]
+    identity: ImportIdentity,
+    /// The [`RULES`] of the release that wrote it.
+    #[serde(default)]
+    rules: u32,
+}
+
+/// Counts the changes to which rows of a file are good. Release c85054f has 0.
+const RULES: u32 = 1;
+
 /// The progress file of one import.
 #[derive(Debug)]
 pub(crate) struct Ledger {
@@ -40,10 +53,12 @@ pub(crate) struct Ledger {
     unsure: BTreeMap<u64, [u64; 2]>,
     /// Of these, those whose rows may have been sent one by one.
     by_row: BTreeSet<u64>,
-    /// With the digest of what is stored.
+    /// What earlier runs have stored, with its digest. This run's batches are only in the file, so that
+    /// memory does not grow with them.
     done: BTreeMap<u64, u64>,
     mapped: BTreeSet<u64>,
     is_complete: bool,
+    rules: u32,
 }
 
 /// How a batch is to be sent.
@@ -98,10 +113,13 @@ impl Ledger {
             done: BTreeMap::new(),
             mapped: BTreeSet::new(),
             is_complete: false,
+            rules: RULES,
         };
         let Some((whole_lines, fragment)) = text.rsplit_once('\n') else {
-            let first_line = serde_json::to_string(identity)?;
-            if !first_line.starts_with(&text) {
+            // Releases differ in what follows the identity.
+            let start = serde_json::to_string(identity)?;
+            let start = start.trim_end_matches('}');
+            if !start.starts_with(&text) && !text.starts_with(start) {
                 bail!("{} is no progress file of an import; name another one", path.display());
             }
             // New, or not even its first line was written whole: nothing was sent.
@@ -129,7 +147,8 @@ impl Ledger {
 
     fn begin(&mut self, identity: &ImportIdentity) -> anyhow::Result<()> {
         self.file.set_len(0).context("cannot clear the progress file")?;
-        self.append(&serde_json::to_string(identity)?)
+        let first_line = FirstLine { identity: identity.clone(), rules: RULES };
+        self.append(&serde_json::to_string(&first_line)?)
     }
 
     /// Ends an import that has stored nothing, as if it had never been.
@@ -143,6 +162,16 @@ impl Ledger {
     /// Whether this batch is stored, with these contents.
     pub(crate) fn is_done(&self, batch: u64, digest: u64) -> bool {
         self.done.get(&batch) == Some(&digest)
+    }
+
+    /// The last batch that an earlier run has stored.
+    pub(crate) fn last_done(&self) -> Option<u64> {
+        self.done.last_key_value().map(|(batch, _)| *batch)
+    }
+
+    /// Whether the import was begun by a release that took other rows for good.
+    pub(crate) fn has_other_rules(&self) -> bool {
+        self.rules != RULES
     }
 
     /// Whether this batch's anchors got their feature maps.
@@ -197,7 +226,6 @@ impl Ledger {
     /// # Errors
     /// If the file cannot be written.
     pub(crate) fn note_done(&mut self, batch: u64, digest: u64) -> anyhow::Result<()> {
-        self.done.insert(batch, digest);
         self.unsure.remove(&batch);
         self.append(&format!("done {batch} {digest:016x}"))
     }
@@ -207,7 +235,6 @@ impl Ledger {
     /// # Errors
     /// If the file cannot be written.
     pub(crate) fn note_mapped(&mut self, batch: u64) -> anyhow::Result<()> {
-        self.mapped.insert(batch);
         self.append(&format!("maps {batch}"))
     }
 
@@ -222,16 +249,17 @@ impl Ledger {
 
     fn replay(&mut self, text: &str, identity: &ImportIdentity) -> anyhow::Result<()> {
         let mut lines = text.lines();
-        let found: Option<ImportIdentity> =
+        let found: Option<FirstLine> =
             lines.next().and_then(|line| serde_json::from_str(line).ok());
-        if found.as_ref() != Some(identity) {
+        let Some(found) = found.filter(|found| found.identity == *identity) else {
             bail!(
                 "the progress file {} belongs to another import (another file, mapping, account or \
                  cluster). What that one has stored would be stored again: import what is new as a \
                  file of its own, or name another progress file with --progress-file",
                 self.path.display()
             );
-        }
+        };
+        self.rules = found.rules;
         for line in lines {
             let words: Vec<&str> = line.split(' ').collect();
             let batch = words.get(1).and_then(|batch| batch.parse().ok());
@@ -354,6 +382,20 @@ mod tests {
         ledger.note_done(3, 6).unwrap();
         drop(ledger);
         assert!(Ledger::open(&path, &identity()).unwrap().is_done(3, 6));
+    }
+
+    #[test]
+    fn a_progress_file_of_release_c85054f_is_continued_and_known_as_such() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("p");
+        assert!(!Ledger::open(&path, &identity()).unwrap().has_other_rules());
+        assert!(!Ledger::open(&path, &identity()).unwrap().has_other_rules());
+        let first_line = r#"{"cluster":"c","account":7,"digest":"d","batch_rows":500}"#;
+        std::fs::write(&path, format!("{first_line}\nsent 4 9\ndone 4 0000000000000005\n"))
+            .unwrap();
+        let ledger = Ledger::open(&path, &identity()).unwrap();
+        assert!(ledger.has_other_rules() && ledger.is_done(4, 5));
+        assert_eq!(ledger.last_done(), Some(4));
     }
 
     #[test]

@@ -6,25 +6,26 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anchorhold_client::{Client, Reason, v1};
+use anchorhold_files::{AnchorRecord, FileFormat, Writer, counted, is_gzip};
 use anyhow::{Context as _, bail};
 use clap::Args;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use prost_types::Timestamp;
-use serde_json::{Map, Value, json};
+use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::anchor::query::{FilterArgs, ReadLevel};
-use crate::anchor::record::{AnchorRecord, COLUMNS, Mapping};
-use crate::context::output::thousands;
+use crate::context::output::{self, Format, tell};
 use crate::context::{ClientArgs, Context};
 use crate::transfer::map_dir::MapDir;
-use crate::transfer::rows::FileFormat;
 
 /// `anchorhold export`.
 #[derive(Args, Debug)]
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The file to write [default: standard output]
+    /// The file to write; compressed if its name ends in .gz [default: standard output]
     file: Option<PathBuf>,
     /// Its format [default: told by the name, or ndjson]
     #[arg(long, value_enum)]
@@ -43,6 +44,18 @@ pub(crate) struct ExportArgs {
     consistency: ReadLevel,
 }
 
+/// The result of an export to a file.
+#[derive(Serialize)]
+struct Exported {
+    anchors: u64,
+    file: String,
+    format: FileFormat,
+    /// Anchors whose feature map is in the directory of `--feature-maps`.
+    feature_maps: u64,
+    /// Anchors whose feature map was not exported.
+    feature_maps_left_out: u64,
+}
+
 /// Feature maps fetched at once.
 const MAPS_AT_ONCE: usize = 8;
 
@@ -52,55 +65,87 @@ const MAPS_AT_ONCE: usize = 8;
 /// If the file cannot be written, or as the cluster says.
 pub(crate) async fn run(args: ExportArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
-    let format = match (&args.format, &args.file) {
-        (Some(format), _) => *format,
-        (None, Some(file)) => FileFormat::of(file)?,
+    let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
+    let format = match (args.format, path) {
+        (Some(format), _) => format,
+        (None, Some(path)) => FileFormat::of(path).with_context(|| {
+            let path = path.display();
+            format!("{path}: the name does not tell the format; add --format csv, tsv, geojson or ndjson")
+        })?,
         (None, None) => FileFormat::Ndjson,
     };
     let client = context.client().await?;
     let maps = args.feature_maps.as_deref().map(MapDir::create).transpose()?;
-    let mut pages = client.list_all(v1::ListAnchorsRequest {
-        filter: Some(args.filter.to_wire()),
-        read: Some(args.consistency.to_wire()),
-        page_size: 1_000,
-        ..v1::ListAnchorsRequest::default()
-    });
-    let (out, target): (Box<dyn Write + Send>, _) = match &args.file {
+    let (out, target): (Box<dyn Write + Send>, _) = match path {
         Some(path) => {
             let (file, target) = Target::create(path)?;
             (Box::new(file), Some(target))
         }
         None => (Box::new(std::io::stdout()), None),
     };
-    let mut file = AnchorFile::begin(format, BufWriter::new(out))?;
+    let (anchors, feature_maps) = if path.is_some_and(is_gzip) {
+        let mut packed = GzEncoder::new(out, Compression::fast());
+        let counts = write(&client, &args, maps.as_ref(), format, &mut packed).await?;
+        packed.finish()?;
+        counts
+    } else {
+        write(&client, &args, maps.as_ref(), format, &mut { out }).await?
+    };
+    // What is no file may be standard output under another name, which must hold only anchors.
+    let is_file = target.as_ref().is_some_and(|target| target.part.is_some());
+    target.map_or(Ok(()), Target::finish)?;
+    tell(&format!("{} exported", counted(anchors, "anchor")));
+    match (counted(feature_maps, "feature map"), &args.feature_maps) {
+        _ if feature_maps == 0 => {}
+        (count, Some(dir)) => tell(&format!("{count} in {}", dir.display())),
+        (count, None) => {
+            tell(&format!("{count} left out: export them, too, by --feature-maps DIR"))
+        }
+    }
+    let Some(path) = path.filter(|_| is_file && context.output != Format::Table) else {
+        return Ok(());
+    };
+    let exported = Exported {
+        anchors,
+        file: path.display().to_string(),
+        format,
+        feature_maps: if maps.is_some() { feature_maps } else { 0 },
+        feature_maps_left_out: if maps.is_some() { 0 } else { feature_maps },
+    };
+    output::print(context.output, &exported, String::new)
+}
+
+/// Writes the anchors. Returns how many there are, and how many of them have a feature map.
+async fn write(
+    client: &Client,
+    args: &ExportArgs,
+    maps: Option<&MapDir>,
+    format: FileFormat,
+    out: &mut (dyn Write + Send),
+) -> anyhow::Result<(u64, u64)> {
+    let mut pages = client.list_all(v1::ListAnchorsRequest {
+        filter: Some(args.filter.to_wire()),
+        read: Some(args.consistency.to_wire()),
+        page_size: 1_000,
+        ..v1::ListAnchorsRequest::default()
+    });
+    let mut out = BufWriter::new(out);
+    let mut file = Writer::begin(format, &mut out)?;
     let mut mapped = 0;
     while !pages.is_at_end() {
         let mut page = pages.next_page().await?;
         if let Some(since) = args.changed_since {
             page.retain(|anchor| has_changed_since(anchor, since));
         }
-        if let Some(maps) = &maps {
-            fetch_maps(&client, maps, args.consistency, &mut page).await?;
+        if let Some(maps) = maps {
+            fetch_maps(client, maps, args.consistency, &mut page).await?;
         }
         for anchor in page {
             mapped += u64::from(anchor.feature_map.is_some());
-            file.add(AnchorRecord::from(anchor))?;
+            file.add(&AnchorRecord::from(anchor))?;
         }
     }
-    let count = file.end()?;
-    target.map_or(Ok(()), Target::finish)?;
-    eprintln!("{} anchors exported", thousands(count));
-    match (mapped, &args.feature_maps) {
-        (0, _) => {}
-        (_, Some(dir)) => {
-            eprintln!("{} have feature maps, in {}", thousands(mapped), dir.display())
-        }
-        (_, None) => eprintln!(
-            "{} have feature maps, which stay behind: export them, too, by --feature-maps DIR",
-            thousands(mapped)
-        ),
-    }
-    Ok(())
+    Ok((file.end()?, mapped))
 }
 
 fn time(text: &str) -> Result<Timestamp, &'static str> {
@@ -222,127 +267,9 @@ fn is_gone(reason: Option<Reason>) -> bool {
     matches!(reason, Some(Reason::FeatureMapNotFound | Reason::AnchorNotFound))
 }
 
-/// A file that anchors are written to.
-struct AnchorFile<W: Write> {
-    format: FileFormat,
-    out: W,
-    count: u64,
-}
-
-impl<W: Write> AnchorFile<W> {
-    fn begin(format: FileFormat, mut out: W) -> anyhow::Result<Self> {
-        match format {
-            FileFormat::Csv => out.write_all(&csv_line(COLUMNS)?)?,
-            FileFormat::Geojson => {
-                out.write_all(b"{\"type\": \"FeatureCollection\", \"features\": [")?
-            }
-            FileFormat::Ndjson => {}
-        }
-        Ok(Self { format, out, count: 0 })
-    }
-
-    fn add(&mut self, record: AnchorRecord) -> anyhow::Result<()> {
-        match self.format {
-            FileFormat::Csv => self.out.write_all(&csv_line(csv_cells(&record)?)?)?,
-            FileFormat::Ndjson => {
-                serde_json::to_writer(&mut self.out, &record)?;
-                self.out.write_all(b"\n")?;
-            }
-            FileFormat::Geojson => {
-                self.out.write_all(if self.count == 0 { b"\n" } else { b",\n" })?;
-                serde_json::to_writer(&mut self.out, &feature(&record)?)?;
-            }
-        }
-        self.count += 1;
-        Ok(())
-    }
-
-    /// Ends the file; returns how many anchors it holds.
-    fn end(mut self) -> anyhow::Result<u64> {
-        if self.format == FileFormat::Geojson {
-            self.out.write_all(b"\n]}\n")?;
-        }
-        self.out.flush()?;
-        Ok(self.count)
-    }
-}
-
-fn csv_line<T: AsRef<[u8]>>(cells: impl IntoIterator<Item = T>) -> anyhow::Result<Vec<u8>> {
-    let mut line = csv::Writer::from_writer(Vec::new());
-    line.write_record(cells)?;
-    line.into_inner().context("a CSV line cannot be written")
-}
-
-fn csv_cells(record: &AnchorRecord) -> anyhow::Result<Vec<String>> {
-    let value = serde_json::to_value(record)?;
-    let cell = |column: &str| match (column, &value[column]) {
-        (_, Value::Null) => String::new(),
-        (_, Value::String(text)) => text.clone(),
-        // Text with `;` between, unless a tag would be read back as something else.
-        ("tags", _) if record.tags.iter().all(|tag| is_plain(tag)) => record.tags.join(";"),
-        (_, other) => other.to_string(),
-    };
-    Ok(COLUMNS.map(cell).to_vec())
-}
-
-/// Whether a tag may stand among others with `;` between them.
-fn is_plain(tag: &str) -> bool {
-    !tag.contains(';') && !tag.starts_with('[') && tag.trim() == tag
-}
-
-/// A GeoJSON feature. Properties of the anchor stand at the top, where map software looks; those
-/// whose names mean something else, or whose value would count as absent, stand in `properties`.
-fn feature(record: &AnchorRecord) -> anyhow::Result<Value> {
-    let Value::Object(mut properties) = serde_json::to_value(record)? else {
-        return Ok(Value::Null);
-    };
-    let geometry = match (record.longitude, record.latitude, record.height_m) {
-        (Some(longitude), Some(latitude), height_m) => {
-            json!({"type": "Point", "coordinates": [longitude, latitude, height_m.unwrap_or(0.0)]})
-        }
-        _ => Value::Null,
-    };
-    for name in ["id", "latitude", "longitude", "height_m", "properties"] {
-        properties.remove(name);
-    }
-    let mut reserved = Map::new();
-    for (name, value) in &record.properties {
-        let is_reserved = value.is_empty() || Mapping::default().field(name).is_some();
-        let target = if is_reserved { &mut reserved } else { &mut properties };
-        target.insert(name.clone(), Value::String(value.clone()));
-    }
-    if !reserved.is_empty() {
-        properties.insert("properties".to_owned(), Value::Object(reserved));
-    }
-    Ok(json!({
-        "type": "Feature", "id": record.id, "geometry": geometry, "properties": properties,
-    }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transfer::rows;
-
-    fn anchors() -> Vec<v1::Anchor> {
-        let read = |fields: Value| {
-            let object = fields.as_object().unwrap();
-            let fields = object.iter().map(|(name, value)| (name.as_str(), value.clone()));
-            Mapping::default().anchor(fields).unwrap()
-        };
-        vec![
-            read(json!({
-                "lat": -47.123456789012, "lon": 179.5, "height_m": -3.25,
-                "orientation": [0.0, 0.6, 0.0, 0.8], "vertical_accuracy_m": 0.5, "quality": 0.25,
-                "tags": ["a", "b;c"], "creator": "x, \"y\"", "expire_time": "2030-01-01T00:00:00Z",
-                "properties": {"tags": "not tags", "name": "two\nlines", "empty?": ""},
-            })),
-            read(json!({"space": 3, "x_m": 1.5, "y_m": 2.0, "z_m": -1.0, "tags": "a;b"})),
-            read(json!({"lat": 1, "lon": 2, "tags": ["[2024]"], "creator": " x "})),
-            read(json!({"lat": 1, "lon": 2, "tags": [" a", "b"], "creator": " "})),
-            read(json!({"lat": 1, "lon": 2, "tags": [" "]})),
-        ]
-    }
 
     #[test]
     fn an_anchor_has_changed_since_its_update_time_and_any_earlier_one() {
@@ -352,21 +279,5 @@ mod tests {
         assert!(has_changed("2027-01-09T10:00:03Z") && has_changed("2027-01-09T11:00:03.5+01:00"));
         assert!(!has_changed("2027-01-09T10:00:03.501Z"));
         assert!(time("yesterday").is_err() && time("2027-02-30T00:00:00Z").is_err());
-    }
-
-    #[test]
-    fn every_format_is_read_back_as_it_was_written() {
-        for format in [FileFormat::Csv, FileFormat::Geojson, FileFormat::Ndjson] {
-            let mut bytes = Vec::new();
-            let mut file = AnchorFile::begin(format, &mut bytes).unwrap();
-            for anchor in anchors() {
-                file.add(AnchorRecord::from(anchor)).unwrap();
-            }
-            assert_eq!(file.end().unwrap(), 5);
-            let mapping = Mapping::default();
-            let read = rows::read(format, bytes.as_slice(), &mapping).unwrap();
-            let read: Vec<_> = read.map(|row| row.unwrap().anchor.unwrap()).collect();
-            assert_eq!(read, anchors(), "{}", String::from_utf8_lossy(&bytes));
-        }
     }
 }

@@ -5,11 +5,11 @@
 //! from the file's contents and the batch's number, so a batch that is sent again has one effect;
 //! the progress file says what need not be sent again.
 
-use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientError, Reason, admin_v1, v1};
+use anchorhold_files::{Mapping, counted};
 use anchorhold_model::{AccountNumber, AnchorId, Pose, RequestId};
 use anyhow::Context as _;
 use clap::Args;
@@ -17,14 +17,15 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use crate::anchor::query::pair;
-use crate::anchor::record::Mapping;
 use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, thousands};
+use crate::context::output::{self, tell, thousands};
 use crate::context::{ClientArgs, Context};
 use crate::transfer::checkpoint::{ImportIdentity, Ledger};
 use crate::transfer::map_dir::MapDir;
-use crate::transfer::rows::{self, FileFormat};
+use crate::transfer::reading::{HELP, ReadingArgs};
+use crate::transfer::report;
 use crate::transfer::send::{Sender, Sent};
+use crate::transfer::source::Source;
 use crate::transfer::validate::{Scan, scan};
 
 /// `anchorhold import`.
@@ -33,14 +34,8 @@ use crate::transfer::validate::{Scan, scan};
 pub(crate) struct ImportArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The file
+    /// The file, or - for standard input
     file: PathBuf,
-    /// Its format [default: told by the name]
-    #[arg(long, value_enum)]
-    format: Option<FileFormat>,
-    /// What a column is called in this file; may be given several times
-    #[arg(long, value_name = "FIELD=NAME", value_parser = pair)]
-    column: Vec<(String, String)>,
     /// A property for every anchor; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     property: Vec<(String, String)>,
@@ -67,34 +62,12 @@ pub(crate) struct ImportArgs {
     /// Batches sent at once
     #[arg(long, default_value_t = 16)]
     parallel: usize,
-    /// Where the progress is kept [default: beside the file]
+    /// Where the progress is kept [default: beside the file; for a pipe, in the current directory]
     #[arg(long, value_name = "FILE")]
     progress_file: Option<PathBuf>,
+    #[command(flatten)]
+    reading: ReadingArgs,
 }
-
-/// How files are read, for `--help`.
-const HELP: &str = "\
-Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an anchor's parts:
-  latitude|lat, longitude|lon|lng      degrees, WGS84
-  height_m|height                      meters above the WGS84 ellipsoid, not above sea level
-  space, x_m, y_m, z_m                 instead: a position in a local space
-  orientation                          unit quaternion [x, y, z, w]
-  horizontal_accuracy_m, vertical_accuracy_m, quality, creator
-  expire_time                          such as 2027-01-31T12:00:00Z
-  tags                                 text with ';' between, or a list
-  properties                           a JSON object
-  feature_map                          as `export` writes it, for --feature-maps
-Case and blanks or brackets between the words do not count: `Height (m)` is height_m.
-Everything else becomes a property under its own name; empty values are left out. Rename by
---column, such as --column latitude=Y --column longitude=X.
-CSV may have commas, semicolons or tabs between its columns; numbers have a decimal point.
-GeoJSON positions come from the geometry, which must be a Point.
-
-Anchors get new ids, unless --keep-ids restores those of an export. Ids begin with the account's
-number: a new cluster's account needs the same one (`account create NAME --number N`).
-
-A re-run continues where the last one stopped and never stores an anchor twice, as long as the
-progress file beside the import's is there.";
 
 /// Anchors in one batch. Part of what names an import: another number makes other request ids.
 pub(crate) const BATCH_ROWS: usize = 500;
@@ -102,25 +75,11 @@ pub(crate) const BATCH_ROWS: usize = 500;
 const SHARD_ROWS: u64 = 100_000;
 /// Shards made without being asked for, at most.
 const SHARDS_MAX: u64 = 64;
-/// Bad rows shown, at most.
-const BAD_ROWS_SHOWN: usize = 20;
 /// How long one batch may be retried: through elections and a busy disk.
 const BATCH_DEADLINE: Duration = Duration::from_secs(60);
 /// How long a connection may be silent. What asks whether the node is still there waits behind all that was
 /// sent before: a megabyte, which takes so long at 1 Mbit/s.
 const KEEPALIVE: Duration = Duration::from_secs(8);
-
-/// Anchors to import, wherever they come from.
-pub(crate) struct Source {
-    /// For messages.
-    pub(crate) name: String,
-    pub(crate) format: FileFormat,
-    pub(crate) mapping: Mapping,
-    /// Where the anchors' feature maps are; they are left out if it is `None`.
-    pub(crate) maps: Option<MapDir>,
-    /// Reads from the beginning, each time it is called.
-    pub(crate) open: Box<dyn Fn() -> std::io::Result<Box<dyn Read + Send>> + Send + Sync>,
-}
 
 /// What an import did.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -149,39 +108,30 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
         move || scan(&source)
     });
     let scanned = scanned.await??;
-    report_bad(&source, &scanned, args.skip_bad)?;
-    report_missing_maps(&source, &scanned)?;
-    if scanned.lacks_heights() && !args.keep_ids {
-        eprintln!(
-            "{} gives no heights: its anchors lie at 0 m, and distances are measured in 3-D. If a \
-             column has them, name it: --column height_m=NAME",
-            source.name
-        );
-    }
+    report::tell_reading(&source, &scanned);
+    report::check_rows(&source, &scanned, args.skip_bad)?;
+    report::check_maps(&source, &scanned)?;
     if args.dry_run {
-        eprintln!("{} anchors can be imported; nothing was written", thousands(scanned.rows));
-        return Ok(());
+        return report::print_dry_run(context.output, &scanned);
     }
     let mut config = context.client_config(1)?;
     config.retry.keepalive = KEEPALIVE;
     let client = Client::connect(config).await?.with_deadline(BATCH_DEADLINE);
     if scanned.maps_left_out != 0 {
-        eprintln!(
-            "{} anchors come without their feature maps: --feature-maps DIR says where they are",
-            thousands(scanned.maps_left_out)
-        );
+        let count = counted(scanned.maps_left_out, "feature map");
+        tell(&format!("warning: {count} left out: --feature-maps DIR says where they are"));
     }
     if args.keep_ids {
         return restore(&context, client, &args, source, &scanned).await;
     }
-    let mut ledger = args.ledger(&context, &client, &scanned).await?;
+    let mut ledger = args.ledger(&context, &client, &source, &scanned).await?;
     // An earlier run may have stored the anchors without their maps.
     if ledger.is_complete() && scanned.maps == 0 {
         let path = ledger.path().display();
-        eprintln!("{} was imported before, as {path} says; nothing to do", source.name);
-        eprintln!(
+        tell(&format!("{} was imported before, as {path} says; nothing to do", source.name));
+        tell(
             "to store its anchors a second time, give them a --tag or --property of their own, and \
-             name another --progress-file"
+             name another --progress-file",
         );
         let sent = Sent { stored_before: scanned.rows, ..Sent::default() };
         return print(&context, &scanned, sent, Duration::ZERO);
@@ -190,7 +140,10 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
         lay_out(&context, &client, &scanned, args.shards).await?;
     }
     let started = tokio::time::Instant::now();
-    let sender = Sender::new(client, scanned.digest, args.parallel)?;
+    let sender = Sender::new(client, scanned.survey.digest, args.parallel)?;
+    if ledger.has_other_rules() {
+        sender.check_same_rows(&source, &scanned, &ledger).await?;
+    }
     let sent = sender.send(source.clone(), &scanned, Some(&mut ledger)).await;
     let sent = sent.map_err(|error| broken_off(error, &source, "imported"))?;
     ledger.note_complete()?;
@@ -207,8 +160,7 @@ async fn restore(
     scanned: &Scan,
 ) -> anyhow::Result<()> {
     let account = account_of(&client)?;
-    let mut rows = rows::read(source.format, (source.open)()?, &source.mapping)?;
-    let id = rows.find_map(|row| row.ok()?.anchor.ok()?.id.parse::<AnchorId>().ok());
+    let id = scanned.first.first().and_then(|anchor| anchor.id.parse::<AnchorId>().ok());
     if let Some(owner) = id.map(AnchorId::account).filter(|owner| *owner != account) {
         let problem = format!(
             "the anchors of {} are of account {}, and the key is that of account {}",
@@ -218,7 +170,6 @@ async fn restore(
             "use a key of that account; `anchorhold account create NAME --number N` makes one";
         return Err(Failure::new(Exit::Usage, problem, next).into());
     }
-    drop(rows);
     lay_out(context, &client, scanned, args.shards).await?;
     let started = tokio::time::Instant::now();
     let sender = Sender::new(client, rand::random(), args.parallel)?.keeping_ids();
@@ -244,45 +195,29 @@ async fn restore(
 
 impl ImportArgs {
     fn source(&self) -> anyhow::Result<Source> {
-        let path = self.file.clone();
-        let format = self.format.map_or_else(|| FileFormat::of(&path), Ok);
-        let format = format.map_err(|error| Failure::new(Exit::Usage, error.to_string(), ""))?;
-        if std::fs::metadata(&path).is_ok_and(|metadata| !metadata.is_file()) {
-            let problem = format!("{} cannot be read twice", path.display());
-            let next = "write it to a file first: every row is checked before any is sent";
-            return Err(Failure::new(Exit::Usage, problem, next).into());
-        }
-        let renames = self.column.iter().map(|(field, name)| (name.clone(), field.clone()));
-        let mapping = Mapping {
-            renames: renames.collect(),
+        let options = self.reading.options(Mapping {
             properties: self.property.iter().cloned().collect(),
             tags: self.tag.clone(),
             keeps_ids: self.keep_ids,
-        };
-        if let Some((name, field)) =
-            mapping.renames.iter().find(|(_, field)| Mapping::default().field(field).is_none())
-        {
-            let problem = format!("--column {field}={name}: there is no field {field:?}");
-            return Err(Failure::new(Exit::Usage, problem, "see `anchorhold import --help`").into());
-        }
-        Ok(Source {
-            name: path.display().to_string(),
-            format,
-            mapping,
-            maps: self.feature_maps.as_deref().map(MapDir::open),
-            open: Box::new(move || Ok(Box::new(std::fs::File::open(&path)?))),
-        })
+            ..Mapping::default()
+        });
+        let maps = self.feature_maps.as_deref().map(MapDir::open);
+        Ok(Source { maps, ..Source::of_path(&self.file, options)? })
     }
 
     async fn ledger(
         &self,
         context: &Context,
         client: &Client,
+        source: &Source,
         scanned: &Scan,
     ) -> anyhow::Result<Ledger> {
         let identity = identity(context.cluster_id().await?, account_of(client)?, scanned);
         let path = self.progress_file.clone().unwrap_or_else(|| {
-            let mut name = self.file.clone().into_os_string();
+            let mut name = match source.is_pipe {
+                true => format!("import-{}", &identity.digest[..12]).into(),
+                false => self.file.clone().into_os_string(),
+            };
             let cluster: String = identity.cluster.chars().take(8).collect();
             name.push(format!(".{cluster}-{}.progress", identity.account));
             PathBuf::from(name)
@@ -301,13 +236,13 @@ fn broken_off(error: anyhow::Error, source: &Source, what: &str) -> anyhow::Erro
 
 fn report_expired(sent: Sent) {
     if sent.expired != 0 {
-        eprintln!("{} anchors are left out: their expiry has passed", thousands(sent.expired));
+        tell(&format!("{} left out: the expiry has passed", counted(sent.expired, "anchor")));
     }
 }
 
 /// What an import is.
 pub(crate) fn identity(cluster: String, account: AccountNumber, scanned: &Scan) -> ImportIdentity {
-    let digest = scanned.digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = scanned.survey.digest.iter().map(|byte| format!("{byte:02x}")).collect();
     ImportIdentity { cluster, account: account.0, digest, batch_rows: BATCH_ROWS }
 }
 
@@ -317,37 +252,6 @@ pub(crate) fn identity(cluster: String, account: AccountNumber, scanned: &Scan) 
 /// If the client has learnt no routes.
 pub(crate) fn account_of(client: &Client) -> anyhow::Result<AccountNumber> {
     client.account().map(AccountNumber).context("the node did not say whose key this is")
-}
-
-/// Shows the bad rows, and refuses them unless they may be left out.
-fn report_bad(source: &Source, scanned: &Scan, may_skip: bool) -> anyhow::Result<()> {
-    for (line, problem) in scanned.bad.iter().take(BAD_ROWS_SHOWN) {
-        eprintln!("{}:{line}: {problem}", source.name);
-    }
-    if (BAD_ROWS_SHOWN as u64) < scanned.bad_rows {
-        eprintln!("... and {} more bad rows", scanned.bad_rows - BAD_ROWS_SHOWN as u64);
-    }
-    if scanned.bad_rows == 0 || may_skip {
-        return Ok(());
-    }
-    let problem = format!(
-        "{} of {} rows are bad; nothing was imported",
-        thousands(scanned.bad_rows),
-        thousands(scanned.bad_rows + scanned.rows)
-    );
-    Err(Failure::new(Exit::Usage, problem, "mend them, or leave them out by --skip-bad").into())
-}
-
-/// Refuses a file whose feature maps are not all there.
-fn report_missing_maps(source: &Source, scanned: &Scan) -> anyhow::Result<()> {
-    if scanned.maps_missing.is_empty() {
-        return Ok(());
-    }
-    for (line, problem) in scanned.maps_missing.iter().take(BAD_ROWS_SHOWN) {
-        eprintln!("{}:{line}: {problem}", source.name);
-    }
-    let next = "complete the directory, or import without --feature-maps and give them later";
-    Err(Failure::new(Exit::Usage, "feature maps are missing; nothing was imported", next).into())
 }
 
 /// Cuts an account that holds nothing yet, if that was asked for or is worth it.

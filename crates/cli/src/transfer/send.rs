@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anchorhold_client::v1::batch_create_anchors_result::Result as Created;
 use anchorhold_client::v1::batch_get_anchors_result::Result as Got;
 use anchorhold_client::{Client, ClientError, Reason, v1};
+use anchorhold_files::{Error, Plan, Reader};
 use anchorhold_model::{AccountNumber, AnchorId, RequestId};
 use anchorhold_proto::{NextMove, convert};
 use anyhow::{Context as _, bail};
@@ -19,9 +20,9 @@ use tokio::time::{Instant, sleep};
 use crate::context::exit::{Exit, Failure};
 use crate::context::progress::Progress;
 use crate::transfer::checkpoint::{How, Ledger};
-use crate::transfer::import::{BATCH_ROWS, Batch, Source, account_of, request_id, uuid_text};
-use crate::transfer::rows;
-use crate::transfer::validate::{Hashed, Scan};
+use crate::transfer::import::{BATCH_ROWS, Batch, account_of, request_id, uuid_text};
+use crate::transfer::source::Source;
+use crate::transfer::validate::Scan;
 
 /// Sends the rows of one import.
 #[derive(Clone)]
@@ -103,8 +104,8 @@ impl Sender {
     ) -> anyhow::Result<Sent> {
         let mut progress = Progress::new("anchors", scanned.rows);
         let (sender, mut batches) = mpsc::channel(BATCHES_READ_AHEAD);
-        let read = Arc::clone(&source);
-        let reader = tokio::task::spawn_blocking(move || read_batches(&read, &sender));
+        let (read, plan) = (Arc::clone(&source), scanned.survey.plan.clone());
+        let reader = tokio::task::spawn_blocking(move || read_batches(&read, &plan, &sender));
         let mut sent = Sent::default();
         let mut open: JoinSet<anyhow::Result<Delivered>> = JoinSet::new();
         let is_new = ledger.as_ref().is_some_and(|ledger| ledger.is_new());
@@ -163,12 +164,47 @@ impl Sender {
                 }
             }
         }
-        if reader.await?? != scanned.digest {
+        if reader.await?.map_err(|error| source.error(error))? != scanned.survey.digest {
             let problem = format!("{} has changed while it was read", source.name);
             let next = "anchors of either state may be stored: compare them with an export";
             return Err(Failure::new(Exit::Conflict, problem, next).into());
         }
         Ok(sent)
+    }
+
+    /// Checks that an earlier release has put the same rows into its batches. It left out rows that are
+    /// good by the present rules; then all later rows have other request ids, and would be stored twice.
+    ///
+    /// # Errors
+    /// If the last batch that it stored holds other rows, or that cannot be told.
+    pub(crate) async fn check_same_rows(
+        &self,
+        source: &Arc<Source>,
+        scanned: &Scan,
+        ledger: &Ledger,
+    ) -> anyhow::Result<()> {
+        let Some(last) = ledger.last_done() else { return Ok(()) };
+        let (sender, mut batches) = mpsc::channel(BATCHES_READ_AHEAD);
+        let (read, plan) = (Arc::clone(source), scanned.survey.plan.clone());
+        tokio::task::spawn_blocking(move || read_batches(&read, &plan, &sender));
+        while let Some(batch) = batches.recv().await {
+            if batch.number < last {
+                continue;
+            }
+            let ids = self.ids(&batch, |item| (self.batch_id(&batch), item))?;
+            if ledger.is_done(last, batch.digest()) || ids.len() == self.found(ids).await?.len() {
+                return Ok(());
+            }
+            break;
+        }
+        let problem = format!(
+            "an earlier release began to import {} and left out other rows than this one does; \
+             continuing could store anchors twice",
+            source.name
+        );
+        let next =
+            "finish the import with that release, or delete its anchors and its progress file";
+        Err(Failure::new(Exit::Conflict, problem, next).into())
     }
 
     /// Sends the first batch of a new import before the others. Nodes answer a repeated request with what
@@ -425,11 +461,14 @@ fn lines(batch: &Batch) -> String {
 
 /// Reads the good rows in batches; the digest of all that was read. Ends early if nobody wants them any
 /// more.
-fn read_batches(source: &Source, batches: &mpsc::Sender<Batch>) -> anyhow::Result<[u8; 32]> {
-    let input = Hashed::new((source.open)()?);
-    let digest = input.digest(source);
+fn read_batches(
+    source: &Source,
+    plan: &Plan,
+    batches: &mpsc::Sender<Batch>,
+) -> Result<[u8; 32], Error> {
+    let mut reader = Reader::new((source.open)()?, &source.options, plan)?;
     let mut batch = Batch { number: 0, anchors: Vec::new(), lines: Vec::new() };
-    for row in rows::read(source.format, input, &source.mapping)? {
+    for row in reader.by_ref() {
         let row = row?;
         let Ok(anchor) = row.anchor else { continue };
         // Exactly the rows that the first pass counted.
@@ -442,7 +481,7 @@ fn read_batches(source: &Source, batches: &mpsc::Sender<Batch>) -> anyhow::Resul
             let number = batch.number + 1;
             let next = Batch { number, anchors: Vec::new(), lines: Vec::new() };
             if batches.blocking_send(std::mem::replace(&mut batch, next)).is_err() {
-                return Ok(digest());
+                return Ok(reader.digest());
             }
         }
     }
@@ -450,14 +489,14 @@ fn read_batches(source: &Source, batches: &mpsc::Sender<Batch>) -> anyhow::Resul
         // Nobody listens only after an error, which is reported there.
         drop(batches.blocking_send(batch));
     }
-    Ok(digest())
+    Ok(reader.digest())
 }
 
 #[cfg(test)]
 mod tests {
+    use anchorhold_files::Options;
+
     use super::*;
-    use crate::anchor::record::Mapping;
-    use crate::transfer::rows::FileFormat;
     use crate::transfer::validate::scan;
 
     #[tokio::test]
@@ -466,17 +505,12 @@ mod tests {
         for row in 0..1_201 {
             text.push_str(if row == 3 { "bad,2\n" } else { "1,2\n" });
         }
-        let source = Source {
-            name: "t.csv".to_owned(),
-            format: FileFormat::Csv,
-            mapping: Mapping::default(),
-            maps: None,
-            open: Box::new(move || Ok(Box::new(std::io::Cursor::new(text.clone())))),
-        };
+        let source = Source::of_bytes("t.csv", text.leak().as_bytes(), Options::default());
         let scanned = scan(&source).unwrap();
         let (sender, mut batches) = mpsc::channel(8);
-        let read = tokio::task::spawn_blocking(move || read_batches(&source, &sender));
-        assert_eq!(read.await.unwrap().unwrap(), scanned.digest);
+        let read =
+            tokio::task::spawn_blocking(move || read_batches(&source, &Plan::default(), &sender));
+        assert_eq!(read.await.unwrap().unwrap(), scanned.survey.digest);
         let mut seen = Vec::new();
         while let Some(batch) = batches.recv().await {
             seen.push((batch.number, batch.lines[0], batch.lines.len()));

@@ -1,20 +1,19 @@
 //! The first pass over a file: finds every bad row before anything is written.
 
-use std::io::Read;
-use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use anchorhold_files::{AnchorRecord, Error, Reader, Survey, counted, survey};
 use anchorhold_model::Pose;
 use anchorhold_proto::convert::AnchorDraft;
-use anyhow::Context as _;
-use sha2::{Digest, Sha256};
+use tokio::time::Instant;
 
-use crate::transfer::import::Source;
-use crate::transfer::rows;
+use crate::context::output::tell;
+use crate::transfer::source::Source;
 
-/// What the first pass found.
-pub(crate) struct Scan {
-    /// SHA-256 of the contents and of the mapping.
-    pub(crate) digest: [u8; 32],
+/// What the first pass found. `S` is what is known of the file as a whole.
+pub(crate) struct Scan<S = Survey> {
+    /// How the file is read, and its digest.
+    pub(crate) survey: S,
     /// Good rows.
     pub(crate) rows: u64,
     /// Bad rows.
@@ -26,41 +25,46 @@ pub(crate) struct Scan {
     pub(crate) maps_missing: Vec<(u64, String)>,
     /// The first of the bad rows, with line and problem.
     pub(crate) bad: Vec<(u64, String)>,
+    /// The first of the good rows.
+    pub(crate) first: Vec<AnchorRecord>,
     /// Poses drawn evenly from the whole file.
     pub(crate) sample: Vec<Pose>,
 }
 
-impl Scan {
-    /// Whether there are anchors on Earth and, by the sample, none of them has a height.
-    pub(crate) fn lacks_heights(&self) -> bool {
-        let heights_m = self.sample.iter().filter_map(|pose| match pose {
-            Pose::Geo { point, .. } => Some(point.height_m()),
-            Pose::Local { .. } => None,
-        });
-        heights_m.map(f64::abs).reduce(f64::max) == Some(0.0)
-    }
-}
-
 /// Bad rows kept, at most.
 const BAD_KEPT_MAX: usize = 100;
+/// Good rows kept, at most.
+const FIRST_MAX: usize = 10;
 /// Poses in a sample, at most.
 const SAMPLE_MAX: usize = 20_000;
+/// Between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads a source to its end.
 ///
 /// # Errors
 /// If it cannot be read or is not of its format.
 pub(crate) fn scan(source: &Source) -> anyhow::Result<Scan> {
-    let in_file = || format!("cannot import {}", source.name);
-    let input = (source.open)().with_context(in_file)?;
-    let input = Hashed::new(input);
-    let digest = input.digest(source);
+    let surveyed = survey(&source.open, &source.options, |rows| scan_rows(source, rows));
+    let (found, survey) = surveyed.map_err(|error| source.error(error))?;
+    let Scan { survey: (), rows, bad_rows, maps, maps_left_out, maps_missing, bad, first, sample } =
+        found;
+    Ok(Scan { survey, rows, bad_rows, maps, maps_left_out, maps_missing, bad, first, sample })
+}
+
+fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error> {
     let mut sample = Sample { poses: Vec::new(), stride: 1, seen: 0 };
-    let (mut rows, mut bad_rows, mut bad) = (0, 0, Vec::new());
+    let (mut rows, mut bad_rows, mut bad, mut first) = (0_u64, 0, Vec::new(), Vec::new());
     let (mut maps, mut maps_left_out, mut maps_missing) = (0, 0, Vec::new());
-    for row in rows::read(source.format, input, &source.mapping).with_context(in_file)? {
-        let row = row.with_context(in_file)?;
+    let mut told = Instant::now();
+    for row in reader {
+        let row = row?;
+        if (rows + bad_rows).is_multiple_of(1_000) && PROGRESS_INTERVAL <= told.elapsed() {
+            told = Instant::now();
+            tell(&format!("  {} checked", counted(rows + bad_rows, "row")));
+        }
         let map = row.anchor.as_ref().ok().and_then(|anchor| anchor.feature_map.clone());
+        let shown = row.anchor.as_ref().ok().filter(|_| first.len() < FIRST_MAX).cloned();
         // The same checks that a node makes.
         let draft = row
             .anchor
@@ -78,6 +82,7 @@ pub(crate) fn scan(source: &Source) -> anyhow::Result<Scan> {
                         maps_missing.extend(problem.map(|problem| (row.line, problem)));
                     }
                 }
+                first.extend(shown.map(AnchorRecord::from));
                 sample.add(draft.pose);
             }
             Err(problem) => {
@@ -88,39 +93,8 @@ pub(crate) fn scan(source: &Source) -> anyhow::Result<Scan> {
             }
         }
     }
-    let (digest, sample) = (digest(), sample.poses);
-    Ok(Scan { digest, rows, bad_rows, maps, maps_left_out, maps_missing, bad, sample })
-}
-
-/// Hashes what is read.
-pub(crate) struct Hashed<R> {
-    input: R,
-    hasher: Arc<Mutex<Sha256>>,
-}
-
-impl<R> Hashed<R> {
-    pub(crate) fn new(input: R) -> Self {
-        Self { input, hasher: Arc::default() }
-    }
-
-    /// Says the digest of a source when that is read to its end: by then a reader owns this.
-    pub(crate) fn digest(&self, source: &Source) -> impl FnOnce() -> [u8; 32] + use<R> {
-        let hasher = Arc::clone(&self.hasher);
-        let mapping = format!("{:?} {:?}", source.format, source.mapping);
-        move || {
-            let hasher = hasher.lock().unwrap_or_else(|lock| lock.into_inner()).clone();
-            hasher.chain_update(mapping).finalize().into()
-        }
-    }
-}
-
-impl<R: Read> Read for Hashed<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let read = self.input.read(buffer)?;
-        let mut hasher = self.hasher.lock().unwrap_or_else(|lock| lock.into_inner());
-        hasher.update(buffer.get(..read).unwrap_or_default());
-        Ok(read)
-    }
+    let sample = sample.poses;
+    Ok(Scan { survey: (), rows, bad_rows, maps, maps_left_out, maps_missing, bad, first, sample })
 }
 
 /// Every n-th pose, n doubling as more come.
@@ -149,37 +123,17 @@ impl Sample {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::anchor::record::Mapping;
-    use crate::transfer::rows::FileFormat;
+    use anchorhold_files::Options;
 
-    fn source(text: &'static str, mapping: Mapping) -> Source {
-        Source {
-            name: "t.csv".to_owned(),
-            format: FileFormat::Csv,
-            mapping,
-            maps: None,
-            open: Box::new(move || Ok(Box::new(text.as_bytes()))),
-        }
-    }
+    use super::*;
 
     #[test]
     fn good_and_bad_rows_are_counted_and_the_bad_ones_kept() {
         let text = "lat,lon\n1,2\nx,2\n3,4\n5,999\n";
-        let found = scan(&source(text, Mapping::default())).unwrap();
+        let found = scan(&Source::of_bytes("t.csv", text.as_bytes(), Options::default())).unwrap();
         assert_eq!((found.rows, found.bad_rows, found.sample.len()), (2, 2, 2));
         assert_eq!(found.bad[0].0, 3);
         assert_eq!(found.bad[1], (5, "lon 999 is outside [-180, 180]".to_owned()));
-    }
-
-    #[test]
-    fn the_digest_depends_on_contents_and_mapping_alone() {
-        let digest = |text, mapping| scan(&source(text, mapping)).unwrap().digest;
-        let plain = digest("lat,lon\n1,2\n", Mapping::default());
-        assert_eq!(plain, digest("lat,lon\n1,2\n", Mapping::default()));
-        assert_ne!(plain, digest("lat,lon\n1,3\n", Mapping::default()));
-        let tagged = Mapping { tags: vec!["t".to_owned()], ..Mapping::default() };
-        assert_ne!(plain, digest("lat,lon\n1,2\n", tagged));
     }
 
     #[test]
@@ -208,5 +162,6 @@ mod tests {
     fn the_shipped_airports_are_all_good() {
         let found = scan(&crate::demo::airports()).unwrap();
         assert_eq!((found.rows, found.bad_rows), (28_298, 0));
+        assert_eq!(found.survey.plan, anchorhold_files::Plan::default(), "one pass must do");
     }
 }

@@ -1,0 +1,108 @@
+//! The flags of `import` that say how a file is read.
+
+use anchorhold_files::{DecimalMark, Dialect, FileFormat, HeightUnit, Mapping, Options, encoding};
+use clap::Args;
+use encoding_rs::Encoding;
+
+use crate::anchor::query::pair;
+
+/// How files are read, for `--help`.
+pub(super) const HELP: &str = "\
+Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an anchor's parts:
+  latitude|lat, longitude|lon|lng|long degrees, WGS84
+  height_m|height|altitude|elevation   meters above the WGS84 ellipsoid, not above sea level
+  geometry|wkt                         instead: a point as WKT or GeoJSON
+  space, x_m, y_m, z_m                 instead: a position in a local space
+  orientation                          unit quaternion [x, y, z, w]
+  horizontal_accuracy_m, vertical_accuracy_m, quality, creator
+  expire_time                          such as 2027-01-31T12:00:00Z
+  tags                                 text with ';' between, or a list
+  properties                           a JSON object
+  feature_map                          as `export` writes it, for --feature-maps
+Case and blanks or brackets between the words do not count: `Height (m)` is height_m.
+Everything else becomes a property under its own name; empty values are left out. Rename by
+--column, such as --column latitude=Y --column longitude=X.
+The delimiter, decimal commas, title rows, the encoding and gzip are detected. GeoJSON positions
+come from the geometry, which must be a Point. `--dry-run -o json` shows what would be stored.
+
+Anchors get new ids, unless --keep-ids restores those of an export. Ids begin with the account's
+number: a new cluster's account needs the same one (`account create NAME --number N`).
+
+A re-run continues where the last one stopped and never stores an anchor twice, as long as the
+progress file beside the import's is there.";
+
+const HEADING: &str = "Reading";
+
+/// See the module.
+#[derive(Args, Debug)]
+pub(super) struct ReadingArgs {
+    /// The file's format [default: told by its name, else by its contents]
+    #[arg(long, value_enum, help_heading = HEADING)]
+    format: Option<FileFormat>,
+    /// What a column is called in this file; with an empty NAME, no column is that field. May be given
+    /// several times
+    #[arg(long, value_name = "FIELD=NAME", value_parser = pair, help_heading = HEADING)]
+    column: Vec<(String, String)>,
+    /// The only columns that become properties; a final * matches any ending
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', help_heading = HEADING)]
+    keep: Vec<String>,
+    /// Columns that are left out; a final * matches any ending
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', help_heading = HEADING)]
+    drop: Vec<String>,
+    /// The encoding of a file without a byte-order mark, such as windows-1250 or shift_jis [default:
+    /// utf-8, else windows-1252]
+    #[arg(long, value_name = "NAME", value_parser = encoding, help_heading = HEADING)]
+    encoding: Option<&'static Encoding>,
+    /// The decimal mark of numbers such as 1,234 and 1.234 [default: that of the file's other numbers]
+    #[arg(long, value_enum, value_name = "MARK", help_heading = HEADING)]
+    decimal_mark: Option<DecimalMark>,
+    /// The unit of the file's heights [default: m]
+    #[arg(long, value_enum, value_name = "UNIT", help_heading = HEADING)]
+    height_unit: Option<HeightUnit>,
+    /// The file has latitude and longitude the wrong way round
+    #[arg(long, help_heading = HEADING)]
+    swap_lat_lon: bool,
+    /// Positions are WGS84, whatever the file's `crs` says
+    #[arg(long, help_heading = HEADING)]
+    ignore_crs: bool,
+    /// CSV: the names of the columns of a file without a header
+    #[arg(long, value_name = "NAME,...", help_heading = HEADING)]
+    header: Option<String>,
+    /// CSV: read quotes as plain text
+    #[arg(long, help_heading = HEADING)]
+    plain_quotes: bool,
+    /// CSV: allow quoted cells with lines that look like rows
+    #[arg(long, conflicts_with = "plain_quotes", help_heading = HEADING)]
+    multiline_cells: bool,
+    /// CSV: allow rows that differ from the header in empty cells at their end
+    #[arg(long, help_heading = HEADING)]
+    ragged_rows: bool,
+    /// CSV: add its column's number to a repeated name, as in name_5
+    #[arg(long, help_heading = HEADING)]
+    number_duplicates: bool,
+}
+
+impl ReadingArgs {
+    /// What the flags say, added to `mapping`.
+    pub(super) fn options(&self, mapping: Mapping) -> Options {
+        let dialect = Dialect {
+            encoding: self.encoding,
+            header: self.header.clone(),
+            plain_quotes: self.plain_quotes,
+            multiline_cells: self.multiline_cells,
+            ragged_rows: self.ragged_rows,
+            number_duplicates: self.number_duplicates,
+        };
+        let mapping = Mapping {
+            columns: self.column.clone(),
+            keep: self.keep.clone(),
+            drop: self.drop.clone(),
+            decimal_mark: self.decimal_mark,
+            height_unit: self.height_unit,
+            swaps_lat_lon: self.swap_lat_lon,
+            ignores_crs: self.ignore_crs,
+            ..mapping
+        };
+        Options { format: self.format, dialect, mapping }
+    }
+}

@@ -1,0 +1,309 @@
+//! One record in, an anchor out.
+//!
+//! The rules here hold for every format. [`Columns`] has decided which name gives which field.
+
+mod pose;
+mod values;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use anchorhold_model::AnchorId;
+use anchorhold_proto::v1;
+
+use crate::columns::{Columns, NAME_THEM, Role, Shape};
+use crate::error::{Fault, listed, quoted, shown};
+use crate::findings::{Event, Findings};
+use crate::geometry;
+use crate::names::{self, Field, Rank};
+use crate::number::Numbers;
+use crate::options::Mapping;
+use crate::value::{Record, Value, member};
+
+/// Turns the records of one file into anchors.
+pub(crate) struct Anchors<'a> {
+    pub(crate) columns: Columns<'a>,
+    pub(crate) numbers: Numbers,
+    pub(crate) findings: Findings,
+    /// The names and the shape of the last record, and their roles: most records repeat them.
+    names: Vec<String>,
+    shape: Option<Shape>,
+    roles: Vec<Role>,
+}
+
+impl<'a> Anchors<'a> {
+    pub(crate) fn new(columns: Columns<'a>, numbers: Numbers) -> Self {
+        let findings = Findings::new(columns.wanted());
+        Self { columns, numbers, findings, names: Vec::new(), shape: None, roles: Vec::new() }
+    }
+
+    /// The anchor of the record on this line.
+    pub(crate) fn anchor(&mut self, record: &Record<'_>, line: u64) -> Result<v1::Anchor, Fault> {
+        let mapping = self.columns.mapping;
+        let geometry = record.geometry.as_ref().filter(|_| !self.columns.replaces_geometry());
+        let point = geometry.map(|geometry| geometry::point(geometry, line, mapping)).transpose();
+        let has_height = matches!(point, Ok(Some(point)) if point.height.is_some());
+        let has_export_id = has_export_id(record);
+        let shape = Shape {
+            geometry: record.geometry.as_ref().map(|_| has_height),
+            is_export: has_export_id || record.has_export_header,
+        };
+        let names = record.cells.iter().map(|(name, _)| name.as_ref());
+        if self.shape != Some(shape) || !names.clone().eq(&self.names) {
+            if geometry.is_some() {
+                self.findings.note_role(
+                    "geometry",
+                    Role::Field(Field::Geometry, Rank::Implied),
+                    shape,
+                );
+            }
+            self.names = names.map(str::to_owned).collect();
+            self.roles = self.columns.roles(&self.names, shape, &mut self.findings)?;
+            self.shape = Some(shape);
+        }
+        let mut fields = Fields {
+            columns: &self.columns,
+            numbers: &mut self.numbers,
+            findings: &mut self.findings,
+            record,
+            roles: &self.roles,
+            line,
+            is_export: shape.is_export,
+            known: [None; Field::COUNT],
+            properties: BTreeMap::new(),
+            events: Vec::new(),
+        };
+        if has_export_id && !mapping.keeps_ids {
+            fields.events.push(Event::Copy);
+        }
+        fields.sort()?;
+        fields.into_anchor(point?)
+    }
+}
+
+/// Whether a record has what only `export` writes: an anchor's id, an etag and a revision.
+fn has_export_id(record: &Record<'_>) -> bool {
+    let cell = |name| member(&record.cells, name);
+    let is_anchor_id = |id: &Value<'_>| id.as_str().parse::<AnchorId>().is_ok();
+    cell("etag").is_some() && cell("revision").is_some() && cell("id").is_some_and(is_anchor_id)
+}
+
+impl Mapping {
+    /// The anchor that these named values are, as if they were a row of a file.
+    ///
+    /// # Errors
+    /// What is wrong with which field, for people.
+    pub fn anchor<'a>(
+        &self,
+        named: impl Iterator<Item = (&'a str, serde_json::Value)>,
+    ) -> Result<v1::Anchor, String> {
+        let present = named.filter(|(_, value)| !value.is_null());
+        let object = present.map(|(name, value)| (name.to_owned(), value)).collect();
+        let json = serde_json::Value::Object(object).to_string();
+        let cells = crate::value::members(&json).map_err(|error| error.to_string())?;
+        let misnamed = BTreeSet::new();
+        let columns = Columns::new(self, &misnamed).map_err(|error| error.to_string())?;
+        let record = Record { cells, ..Record::default() };
+        Anchors::new(columns, Numbers::default()).anchor(&record, 1).map_err(|fault| match fault {
+            Fault::Row { problem, .. } => problem,
+            Fault::File(error) => error.to_string(),
+        })
+    }
+}
+
+/// A value, with its name in the file.
+type Cell<'r> = (&'r str, &'r Value<'r>);
+
+/// The values of one record on their way into an anchor.
+struct Fields<'r, 'a> {
+    columns: &'r Columns<'a>,
+    numbers: &'r mut Numbers,
+    findings: &'r mut Findings,
+    record: &'r Record<'r>,
+    roles: &'r [Role],
+    line: u64,
+    is_export: bool,
+    known: [Option<Cell<'r>>; Field::COUNT],
+    properties: BTreeMap<String, String>,
+    /// What is counted if the row is good.
+    events: Vec<Event>,
+}
+
+impl<'r> Fields<'r, '_> {
+    /// Sorts the values into fields and properties.
+    fn sort(&mut self) -> Result<(), Fault> {
+        let cells = self.record.cells.iter().zip(self.roles).filter(|((_, it), _)| !it.is_absent());
+        for ((name, value), role) in cells.clone() {
+            if let Role::Field(field, rank) = *role
+                && rank != Rank::Given
+                && !self.findings.is_meant(name)
+                && let Some(is_meant) = values::is_meant_as(field, value)
+            {
+                self.findings.note_meaning(name, field, is_meant || self.is_export, value);
+            }
+        }
+        for ((name, value), role) in cells {
+            match *role {
+                Role::LeftOut => {}
+                Role::Property => self.add_property(name, value)?,
+                Role::Field(field, _) => match self.known[field as usize].replace((name, value)) {
+                    Some((first, other)) if other.as_str() != value.as_str() => {
+                        let (first, name, field) = (shown(first), shown(name), field.name());
+                        return Err(Fault::hinted(
+                            format!("both {first} and {name} give the {field}, and they differ"),
+                            format!("choose one: --column {field}={first}"),
+                        ));
+                    }
+                    Some(_) | None => {}
+                },
+            }
+        }
+        Ok(())
+    }
+
+    fn into_anchor(mut self, point: Option<geometry::Point>) -> Result<v1::Anchor, Fault> {
+        let mapping = self.columns.mapping;
+        let id = match self.take(Field::Id) {
+            Some((_, id)) => values::id(id.as_str())?,
+            None if mapping.keeps_ids => return Err(Fault::row("there is no id to keep")),
+            None => String::new(),
+        };
+        let point = match self.take(Field::Geometry) {
+            Some((_, geometry)) => Some(geometry::point(geometry, self.line, mapping)?),
+            None => point,
+        };
+        if point.is_some_and(|point| point.has_more) {
+            self.events.push(Event::FourthNumber);
+        }
+        let mut anchor = v1::Anchor {
+            id,
+            pose: Some(v1::Pose { frame: Some(self.frame(point)?) }),
+            accuracy: self.accuracy()?,
+            quality: self.quality()?,
+            expire_time: self.optional(Field::ExpireTime, |fields, (name, value)| {
+                if !values::has_time_zone(value.as_str()) {
+                    fields.events.push(Event::NoTimeZone);
+                }
+                values::time(name, value)
+            })?,
+            creator: self
+                .optional(Field::Creator, |_, it| values::creator(it.1))?
+                .unwrap_or_default(),
+            feature_map: self
+                .optional(Field::FeatureMap, |_, it| values::feature_map(it.0, it.1))?,
+            ..v1::Anchor::default()
+        };
+        self.optional(Field::Properties, |fields, (name, value)| {
+            match fields.add_members(name, value)? {
+                true => Ok(()),
+                false => Err(Fault::row(format!("{} is not a JSON object", shown(name)))),
+            }
+        })?;
+        let tags = self.optional(Field::Tags, |fields, (name, value)| {
+            // In an export, a tag may look like an object.
+            let is_object = !fields.is_export && fields.add_members(name, value)?;
+            if is_object {
+                fields.events.push(Event::TagsObject);
+            }
+            values::tags(Some(value).filter(|_| !is_object), &mapping.tags)
+        })?;
+        anchor.tags = tags.map_or_else(|| values::tags(None, &mapping.tags), Ok)?;
+        for (name, value) in &mapping.properties {
+            if self.properties.entry(name.clone()).or_insert_with(|| value.clone()) != value {
+                self.findings.count_with(Event::OwnValue, self.line, || shown(name));
+            }
+        }
+        values::check_properties(&self.properties)?;
+        for event in self.events {
+            self.findings.count_with(event, self.line, String::new);
+        }
+        Ok(v1::Anchor { properties: self.properties, ..anchor })
+    }
+
+    fn take(&mut self, field: Field) -> Option<Cell<'r>> {
+        self.known[field as usize].take()
+    }
+
+    /// Reads a field that an anchor need not have.
+    fn optional<T>(
+        &mut self,
+        field: Field,
+        read: impl FnOnce(&mut Self, Cell<'r>) -> Result<T, Fault>,
+    ) -> Result<Option<T>, Fault> {
+        let Some(cell) = self.take(field) else { return Ok(None) };
+        let hint = || format!("--column {}= keeps the column as a property", field.name());
+        read(self, cell).map(Some).map_err(|fault| fault.or_hint(hint))
+    }
+
+    /// The same for a number, which a file may call not available.
+    fn optional_number<T>(
+        &mut self,
+        field: Field,
+        read: impl FnOnce(&mut Self, Cell<'r>) -> Result<T, Fault>,
+    ) -> Result<Option<T>, Fault> {
+        let cell = &mut self.known[field as usize];
+        if cell.take_if(|(_, value)| values::is_not_available(value)).is_some() {
+            self.events.push(Event::NotAvailable);
+        }
+        self.optional(field, read)
+    }
+
+    /// Keeps the value of a field that this row has no use for.
+    fn keep_as_property(&mut self, field: Field) -> Result<(), Fault> {
+        let Some((name, value)) = self.take(field) else { return Ok(()) };
+        self.findings.note_role(name, Role::Property, Shape::default());
+        self.add_property(name, value)
+    }
+
+    fn add_property(&mut self, name: &str, value: &Value<'_>) -> Result<(), Fault> {
+        match self.properties.entry(name.to_owned()) {
+            Entry::Vacant(entry) => drop(entry.insert(value.to_text())),
+            Entry::Occupied(entry) if *entry.get() == value.to_text() => {}
+            Entry::Occupied(_) => {
+                return Err(Fault::row(format!(
+                    "{} is given twice, with two values",
+                    quoted(name)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes properties of an object's members. Returns whether `value` is an object.
+    fn add_members(&mut self, parent: &str, value: &Value<'_>) -> Result<bool, Fault> {
+        let Some(members) = value.object() else { return Ok(false) };
+        for (name, value) in members.iter().filter(|(_, value)| *value != Value::Null) {
+            self.findings.note_name(name);
+            if self.columns.property(name) == Role::LeftOut {
+                continue;
+            }
+            if self.add_property(name, value).is_err() {
+                let name = format!("{parent}.{name}");
+                self.findings.count_with(Event::Renamed, self.line, || shown(&name));
+                self.add_property(&name, value)?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// The fault of a row that lacks a coordinate. If its very name is missing, lists the names.
+    fn missing(&self, problem: &str) -> Fault {
+        let has =
+            |field| self.roles.iter().any(|it| matches!(it, Role::Field(f, _) if *f == field));
+        let names = self.record.cells.iter().map(|(name, _)| name);
+        let is_named = (has(Field::Latitude) && has(Field::Longitude)) || has(Field::Geometry);
+        if is_named || names.clone().any(|name| names::gives(name, &[Field::X])) {
+            return Fault::row(problem);
+        }
+        Fault::hinted(
+            problem,
+            format!(
+                "the row has {}; {NAME_THEM}",
+                match listed(names) {
+                    none if none.is_empty() => "no values".to_owned(),
+                    names => names,
+                }
+            ),
+        )
+    }
+}

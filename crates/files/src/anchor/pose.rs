@@ -1,0 +1,230 @@
+//! The numbers of a row, and the pose that they make.
+
+use std::ops::RangeInclusive;
+
+use anchorhold_proto::{limits, v1};
+
+use super::{Fields, values};
+use crate::error::{Fault, quoted, shown};
+use crate::findings::Event;
+use crate::geometry::Point;
+use crate::names::Field;
+use crate::number::Wrong;
+use crate::options::HeightUnit;
+use crate::value::Value;
+
+const HEIGHTS_M: RangeInclusive<f64> = -11_000.0..=100_000.0;
+const LOCAL_M: RangeInclusive<f64> = -1_000_000.0..=1_000_000.0;
+const METERS_PER_FOOT: f64 = 0.3048;
+
+/// A number, with its name in the file.
+type Named<'r> = (&'r str, f64);
+
+impl<'r> Fields<'r, '_> {
+    /// `point` is the geometry of a feature, or of a column.
+    pub(super) fn frame(&mut self, point: Option<Point>) -> Result<v1::pose::Frame, Fault> {
+        let orientation =
+            self.optional(Field::Orientation, |_, it| values::orientation(it.0, it.1))?;
+        let latitude = self.degrees(Field::Latitude)?.or(point.map(|it| ("latitude", it.latitude)));
+        let longitude = self.degrees(Field::Longitude)?;
+        let longitude = longitude.or(point.map(|point| ("longitude", point.longitude)));
+        let space = self.number(Field::Space, 0.0..=f64::from(limits::SPACE_NUMBER_MAX))?;
+        let [x_m, y_m, z_m] = [Field::X, Field::Y, Field::Z].map(|it| self.number(it, LOCAL_M));
+        match (latitude, longitude, space, x_m?, y_m?, z_m?) {
+            (Some(latitude), Some(longitude), None, None, None, None) => {
+                let (latitude_deg, longitude_deg) = self.on_earth(latitude, longitude)?;
+                let height_m = self.height_m(point)?;
+                self.events.push(if height_m.is_some() { Event::Height } else { Event::NoHeight });
+                let height_m = height_m.unwrap_or(0.0);
+                let pose = v1::GeoPose { latitude_deg, longitude_deg, height_m, orientation };
+                Ok(v1::pose::Frame::Geo(pose))
+            }
+            (None, None, Some(space), Some(x_m), Some(y_m), Some(z_m)) if space.fract() == 0.0 => {
+                self.keep_as_property(Field::Height)?;
+                #[expect(
+                    clippy::cast_possible_truncation,
+                    clippy::cast_sign_loss,
+                    reason = "a whole number within 28 bits"
+                )]
+                let space = space as u32;
+                Ok(v1::pose::Frame::Local(v1::LocalPose { space, x_m, y_m, z_m, orientation }))
+            }
+            (Some(_), None, None, ..) => Err(self.missing("longitude is missing")),
+            (None, Some(_), None, ..) => Err(self.missing("latitude is missing")),
+            (None, None, None, None, None, None) => Err(self.missing(
+                "there is no position: give latitude and longitude, or space, x_m, y_m and z_m",
+            )),
+            (None, None, ..) => {
+                Err(Fault::row("a local position needs a whole space number, x_m, y_m and z_m"))
+            }
+            (..) => Err(Fault::hinted(
+                "give latitude and longitude, or a local position, not both",
+                "--column space= keeps the local one as properties",
+            )),
+        }
+    }
+
+    fn on_earth(&mut self, first: Named<'_>, second: Named<'_>) -> Result<(f64, f64), Fault> {
+        let is_swapped = self.columns.mapping.swaps_lat_lon;
+        let (latitude, longitude) = if is_swapped { (second, first) } else { (first, second) };
+        self.refuse_totals([latitude.1, longitude.1])?;
+        let checked = within(latitude, -90.0..=90.0)
+            .and_then(|latitude| Ok((latitude, within(longitude, -180.0..=180.0)?)));
+        let (north, east) = (latitude.1.abs(), longitude.1.abs());
+        if north == 0.0 && east == 0.0 {
+            self.events.push(Event::NullIsland);
+        }
+        checked.map_err(|fault| {
+            fault.or_hint(|| {
+                if north <= 180.0 && east <= 90.0 {
+                    self.findings.count_with(Event::Swapped, self.line, String::new);
+                    "if latitude and longitude are swapped, give --swap-lat-lon"
+                } else if 360.0 < north && 360.0 < east {
+                    "projected coordinates need `ogr2ogr -s_srs EPSG:CODE -t_srs EPSG:4326`; or a \
+                     spreadsheet has dropped the decimal marks"
+                } else if north <= 90.0 && (180.0..=360.0).contains(&longitude.1) {
+                    "subtract 360 from longitudes above 180"
+                } else {
+                    ""
+                }
+                .to_owned()
+            })
+        })
+    }
+
+    /// Refuses a spreadsheet's row of totals, which may well be a place on Earth. Its label is not enough
+    /// to tell: a filling station has the same.
+    fn refuse_totals(&mut self, position: [f64; 2]) -> Result<(), Fault> {
+        let is_label = |value: &Value<'_>| {
+            let label = value.as_str().to_lowercase();
+            ["total", "sum", "gesamt"].iter().any(|word| label.contains(word))
+        };
+        let (rows, sums) = &mut self.findings.sums;
+        let is_sum =
+            2 <= *rows && sums.iter().zip(position).all(|(sum, it)| (sum - it).abs() < 0.01);
+        if is_sum && !self.is_export && self.record.cells.iter().any(|(_, it)| is_label(it)) {
+            return Err(Fault::row("the row holds the totals of the rows above it"));
+        }
+        (*rows, *sums) = (*rows + 1, [sums[0] + position[0], sums[1] + position[1]]);
+        Ok(())
+    }
+
+    fn degrees(&mut self, field: Field) -> Result<Option<Named<'r>>, Fault> {
+        let Some((name, value)) = self.take(field) else { return Ok(None) };
+        let degrees = match value {
+            Value::Text(text) => self.numbers.degrees(text, field),
+            Value::Null | Value::Json(_) => value.as_str().parse().map_err(|_| Wrong::NoNumber),
+        };
+        let is_unit =
+            ["°", "deg", "degrees"].contains(&value.as_str().trim_matches(['(', ')', '[', ']']));
+        let hint =
+            if is_unit { "delete this row of units; feet need --height-unit ft" } else { "" };
+        let wrong = |wrong| no_number(name, value, wrong).or_hint(|| hint.to_owned());
+        degrees.map(|degrees| Some((name, degrees))).map_err(wrong)
+    }
+
+    fn height_m(&mut self, point: Option<Point>) -> Result<Option<f64>, Fault> {
+        let is_in_feet = self.columns.mapping.height_unit == Some(HeightUnit::Ft);
+        let in_meters = |height: f64| if is_in_feet { height * METERS_PER_FOOT } else { height };
+        let of_point = point.and_then(|point| point.height);
+        if of_point.is_some() && !self.columns.is_given(Field::Height) {
+            self.keep_as_property(Field::Height)?;
+        }
+        let of_column = self.optional_number(Field::Height, |fields, (name, value)| {
+            let (digits, unit) = split_unit(value.as_str());
+            let height = fields.parse(name, value, digits)?;
+            let height_m = match unit {
+                None => in_meters(height),
+                Some(HeightUnit::M) => height,
+                Some(HeightUnit::Ft) if is_in_feet => in_meters(height),
+                Some(HeightUnit::Ft) => {
+                    let problem = format!("{} {} is in feet", shown(name), quoted(value.as_str()));
+                    return Err(Fault::hinted(problem, "give --height-unit ft to convert heights"));
+                }
+            };
+            within((name, height_m), HEIGHTS_M)
+        })?;
+        match of_point.filter(|_| of_column.is_none() && !self.columns.is_unused(Field::Height)) {
+            Some(height) => within(("height_m", in_meters(height)), HEIGHTS_M).map(Some),
+            None => Ok(of_column),
+        }
+    }
+
+    pub(super) fn accuracy(&mut self) -> Result<Option<v1::Accuracy>, Fault> {
+        let mut read = |field| {
+            self.optional_number(field, |fields, cell| {
+                fields.meters(cell, 0.0..=limits::ACCURACY_M_MAX)
+            })
+        };
+        let horizontal_m = read(Field::HorizontalAccuracy)?;
+        let vertical_m = read(Field::VerticalAccuracy)?;
+        let is_known = horizontal_m.is_some() || vertical_m.is_some();
+        Ok(is_known.then_some(v1::Accuracy { horizontal_m, vertical_m }))
+    }
+
+    pub(super) fn quality(&mut self) -> Result<Option<f32>, Fault> {
+        self.optional_number(Field::Quality, |fields, (name, value)| {
+            let wrong = |wrong| no_number(name, value, wrong);
+            let plain = match value {
+                Value::Text(text) => fields.numbers.plain(text, true).map_err(wrong)?,
+                Value::Null | Value::Json(_) => value.as_str().to_owned(),
+            };
+            within((name, plain.parse().map_err(|_| wrong(Wrong::NoNumber))?), 0.0..=1.0)?;
+            // By way of a double it would be rounded twice.
+            plain.parse().map_err(|_| wrong(Wrong::NoNumber))
+        })
+    }
+
+    fn number(&mut self, field: Field, range: RangeInclusive<f64>) -> Result<Option<f64>, Fault> {
+        self.take(field).map(|cell| self.meters(cell, range)).transpose()
+    }
+
+    /// A number that may be followed by `m`.
+    fn meters(&mut self, cell: super::Cell<'_>, range: RangeInclusive<f64>) -> Result<f64, Fault> {
+        let (name, value) = cell;
+        let digits = match split_unit(value.as_str()) {
+            (digits, Some(HeightUnit::M)) => digits,
+            (_, Some(HeightUnit::Ft) | None) => value.as_str(),
+        };
+        within((name, self.parse(name, value, digits)?), range)
+    }
+
+    /// `digits` is the part of `value` that is the number.
+    fn parse(&mut self, name: &str, value: &Value<'_>, digits: &str) -> Result<f64, Fault> {
+        let number = match value {
+            Value::Text(_) => self.numbers.parse(digits, false),
+            Value::Null | Value::Json(_) => digits.parse().map_err(|_| Wrong::NoNumber),
+        };
+        number.map_err(|wrong| no_number(name, value, wrong))
+    }
+}
+
+fn split_unit(text: &str) -> (&str, Option<HeightUnit>) {
+    let text = text.trim();
+    let digits = text.trim_end_matches(|it: char| it.is_ascii_alphabetic() || it == '\'');
+    match text[digits.len()..].to_ascii_lowercase().as_str() {
+        "m" | "meters" | "metres" => (digits, Some(HeightUnit::M)),
+        "ft" | "feet" | "'" => (digits, Some(HeightUnit::Ft)),
+        _ => (text, None),
+    }
+}
+
+fn within((name, number): Named<'_>, range: RangeInclusive<f64>) -> Result<f64, Fault> {
+    if range.contains(&number) {
+        return Ok(number);
+    }
+    let number = if number.abs() < 1e15 { format!("{number}") } else { format!("{number:e}") };
+    let (name, least, most) = (shown(name), range.start(), range.end());
+    Err(Fault::row(format!("{name} {number} is outside [{least}, {most}]")))
+}
+
+fn no_number(name: &str, value: &Value<'_>, wrong: Wrong) -> Fault {
+    let (name, text) = (shown(name), quoted(value.as_str()));
+    match wrong {
+        Wrong::NoNumber => Fault::row(format!("{name} {text} is not a number")),
+        Wrong::Ambiguous => Fault::hinted(
+            format!("{name} {text} has either a decimal mark or a thousands separator"),
+            "give --decimal-mark point or --decimal-mark comma",
+        ),
+    }
+}

@@ -1,0 +1,278 @@
+//! Decides which name of a record gives which field.
+//!
+//! Input is the names of one record, output is a [`Role`] for each. `--column` comes first. Among the
+//! other names the strongest claim to a field wins, and the rest stay properties. Names with equal
+//! claims share the field, and a row in which they disagree is bad.
+
+use std::collections::BTreeSet;
+
+use crate::error::{Error, listed, quoted, shown};
+use crate::findings::Findings;
+use crate::names::{self, Field, Rank};
+use crate::options::{HeightUnit, Mapping};
+
+/// What becomes of the values under a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Role {
+    Field(Field, Rank),
+    Property,
+    LeftOut,
+}
+
+/// What else decides the roles of a record's names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Shape {
+    /// For a feature with a geometry, whether that has a height.
+    pub(crate) geometry: Option<bool>,
+    /// Whether `export` wrote the record.
+    pub(crate) is_export: bool,
+}
+
+type Claim = Option<(Field, Rank)>;
+
+const GEOGRAPHIC: [Field; 3] = [Field::Latitude, Field::Longitude, Field::Geometry];
+const LOCAL: [Field; 4] = [Field::Space, Field::X, Field::Y, Field::Z];
+pub(crate) const NAME_THEM: &str = "say which they are: --column latitude=NAME --column longitude=NAME, \
+                                    or --column geometry=NAME for points as WKT or GeoJSON";
+
+const DEPTHS: &str = "the features look like earthquakes, whose third coordinate is a depth in km; it \
+                      is stored as a height in meters unless --column height_m= leaves it out";
+
+/// The rules of one import.
+pub(crate) struct Columns<'a> {
+    pub(crate) mapping: &'a Mapping,
+    given: Vec<(Field, &'a str)>,
+    /// Names of optional fields that never hold such a value in this file.
+    misnamed: &'a BTreeSet<String>,
+}
+
+impl<'a> Columns<'a> {
+    pub(crate) fn new(mapping: &'a Mapping, misnamed: &'a BTreeSet<String>) -> Result<Self, Error> {
+        Ok(Self { mapping, given: mapping.given()?, misnamed })
+    }
+
+    /// Whether `--column` says where a field is, or that it is nowhere.
+    pub(crate) fn is_given(&self, field: Field) -> bool {
+        self.given.iter().any(|(given, _)| *given == field)
+    }
+
+    /// Whether `--column` says that nothing gives a field.
+    pub(crate) fn is_unused(&self, field: Field) -> bool {
+        self.given.contains(&(field, ""))
+    }
+
+    /// Whether `--column` takes the position from elsewhere than a feature's geometry.
+    pub(crate) fn replaces_geometry(&self) -> bool {
+        self.is_given(Field::Geometry)
+            || (self.is_given(Field::Latitude) && self.is_given(Field::Longitude))
+    }
+
+    /// The role of each name. Tells `findings` what a user might not expect.
+    pub(crate) fn roles(
+        &self,
+        names: &[String],
+        shape: Shape,
+        findings: &mut Findings,
+    ) -> Result<Vec<Role>, Error> {
+        let claims = self.claims(names, shape);
+        let mut winners: [Option<(Rank, &str)>; Field::COUNT] = [None; Field::COUNT];
+        for (name, (field, rank)) in names.iter().zip(&claims).filter_map(|(n, c)| Some((n, (*c)?)))
+        {
+            let winner = winners[field as usize].get_or_insert((rank, name));
+            *winner = (*winner).min((rank, name));
+        }
+        let mut roles = Vec::with_capacity(names.len());
+        for (name, claim) in names.iter().zip(claims) {
+            let winner = claim.and_then(|(field, _)| winners[field as usize]);
+            let role = match (claim, winner) {
+                (Some((Field::Id, _)), _) if !self.mapping.keeps_ids => Role::LeftOut,
+                (Some((Field::OutputOnly, _)), _) => Role::LeftOut,
+                (Some((field, rank)), Some((best, _))) if rank == best => Role::Field(field, rank),
+                (Some((field, _)), Some((_, winner))) => {
+                    findings.note_passed_over(field, winner, name);
+                    self.property(name)
+                }
+                _ => self.property(name),
+            };
+            if matches!(role, Role::Field(Field::Height, _)) {
+                self.check_unit(name)?;
+            }
+            // The USGS and others break the rule of GeoJSON that the third number is a height.
+            if name == "magType" && shape.geometry == Some(true) && !self.is_given(Field::Height) {
+                findings.note(|| DEPTHS.to_owned());
+            }
+            findings.note_role(name, role, shape);
+            roles.push(role);
+        }
+        Ok(roles)
+    }
+
+    /// The role of a name that gives no field.
+    pub(crate) fn property(&self, name: &str) -> Role {
+        let Mapping { keep, drop, .. } = self.mapping;
+        let is_kept = (keep.is_empty() || matches_any(keep, name)) && !matches_any(drop, name);
+        if is_kept { Role::Property } else { Role::LeftOut }
+    }
+
+    fn check_unit(&self, name: &str) -> Result<(), Error> {
+        if self.mapping.height_unit.is_some() || !names::says_feet(name) {
+            return Ok(());
+        }
+        Err(Error::unsettled(
+            format!("{} seems to be in feet, and heights are stored in meters", shown(name)),
+            "give --height-unit ft to convert them, or --height-unit m if they are meters",
+        ))
+    }
+
+    fn claims(&self, names: &[String], shape: Shape) -> Vec<Claim> {
+        // In an export, every name that is not reserved is a property of the anchor.
+        let has_own_names =
+            shape.geometry.is_some() || names.iter().any(|it| it == "latitude" || it == "space");
+        let is_reserved_only = shape.is_export && has_own_names;
+        let claim = |name: &String| self.claim(name, shape, is_reserved_only);
+        let mut claims: Vec<Claim> = names.iter().map(claim).collect();
+        for (field, given) in self.given.iter().filter(|(_, name)| !name.is_empty()) {
+            if let Some(column) = find(names, given) {
+                claims[column] = Some((*field, Rank::Given));
+            }
+        }
+        let has = |claims: &[Claim], field| claims.iter().flatten().any(|it| it.0 == field);
+        let release = |claims: &mut [Claim], fields: &[Field]| {
+            for claim in claims {
+                claim.take_if(|(field, rank)| fields.contains(field) && *rank != Rank::Given);
+            }
+        };
+        if shape.geometry.is_some() || self.is_given(Field::Geometry) {
+            release(&mut claims, &GEOGRAPHIC);
+            release(&mut claims, &LOCAL);
+        } else if has(&claims, Field::Latitude) && has(&claims, Field::Longitude) {
+            release(&mut claims, &[Field::Geometry]);
+        } else if !is_reserved_only && !GEOGRAPHIC.iter().any(|field| has(&claims, *field)) {
+            self.claim_axes(names, &mut claims);
+        }
+        let is_on_earth = has(&claims, Field::Latitude) || has(&claims, Field::Geometry);
+        if is_on_earth && !(has(&claims, Field::Space) && has(&claims, Field::X)) {
+            release(&mut claims, &LOCAL);
+        }
+        claims
+    }
+
+    fn claim(&self, name: &str, shape: Shape, is_reserved_only: bool) -> Claim {
+        let is_in_feet = self.mapping.height_unit == Some(HeightUnit::Ft);
+        let (field, rank) = match names::claim(name) {
+            _ if is_reserved_only => (names::reserved(name)?, Rank::Reserved),
+            None if is_in_feet && names::is_height_in_feet(name) => (Field::Height, Rank::Implied),
+            claim => claim?,
+        };
+        let is_possible = if matches!(field, Field::Id | Field::OutputOnly) {
+            shape.is_export || self.mapping.keeps_ids
+        } else if let (Field::Height, Some(has_height)) = (field, shape.geometry) {
+            // Beside a geometry, any other name is as likely the height of the object.
+            !has_height && name == Field::Height.name()
+        } else {
+            true
+        };
+        let is_taken = field != Field::OutputOnly && self.is_given(field);
+        let is_excluded = self.misnamed.contains(name) || matches_any(&self.mapping.drop, name);
+        (is_possible && !is_taken && !is_excluded).then_some((field, rank))
+    }
+
+    /// Bare axes are local beside a `space`. Without one they are degrees only as GIS programs spell
+    /// them: `x` and `y` may as well be meters in a room.
+    fn claim_axes(&self, names: &[String], claims: &mut [Claim]) {
+        let has = |field| claims.iter().flatten().any(|claim| claim.0 == field);
+        let (is_local, has_x) = (has(Field::Space), has(Field::X));
+        for (name, claim) in names.iter().zip(claims).filter(|(_, it)| !has_x && it.is_none()) {
+            let field = match (is_local, name.as_str()) {
+                (true, "x" | "X") => Field::X,
+                (true, "y" | "Y") => Field::Y,
+                (true, "z" | "Z") => Field::Z,
+                (false, "X" | "POINT_X") => Field::Longitude,
+                (false, "Y" | "POINT_Y") => Field::Latitude,
+                (false, "Z" | "POINT_Z") => Field::Height,
+                _ => continue,
+            };
+            let is_free = !self.is_given(field) && !self.misnamed.contains(name);
+            *claim = is_free.then_some((field, Rank::Implied));
+        }
+    }
+
+    /// The columns of the position that a header names; empty if it names none, or only a part of one.
+    pub(crate) fn position(&self, names: &[String]) -> Vec<(usize, Field)> {
+        let claims = self.claims(names, Shape::default());
+        let column = |field: &Field| {
+            let columns = claims.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?)));
+            let best = columns.filter(|(_, it)| it.0 == *field).min_by_key(|(_, it)| it.1);
+            Some((best?.0, *field))
+        };
+        let ways: [&[Field]; 3] = [&GEOGRAPHIC[..2], &GEOGRAPHIC[2..], &LOCAL];
+        ways.iter().find_map(|fields| fields.iter().map(column).collect()).unwrap_or_default()
+    }
+
+    /// Whether a header names any part of a position.
+    pub(crate) fn has_coordinate(&self, names: &[String]) -> bool {
+        let fields = [Field::Latitude, Field::Longitude, Field::X];
+        self.claims(names, Shape::default()).iter().flatten().any(|it| fields.contains(&it.0))
+    }
+
+    /// Refuses a header that lacks a position, or a name that `--column` gives.
+    pub(crate) fn check_header(&self, names: &[String], line: usize) -> Result<(), Error> {
+        let columns = format!("the columns are {}", listed(names));
+        let lacking = self.given.iter().find(|it| !it.1.is_empty() && find(names, it.1).is_none());
+        if let Some((field, name)) = lacking {
+            return Err(no_such_name(&format!("--column {}=", field.name()), name, &columns));
+        }
+        if !self.position(names).is_empty() {
+            return Ok(());
+        }
+        if !self.has_coordinate(names) {
+            return Err(Error::Malformed(format!(
+                "line {line}: no column is a position; {columns}. Name one `latitude` and one \
+                 `longitude`, or {NAME_THEM}. For a file without a header give --header NAME,NAME,..."
+            )));
+        }
+        let claims = self.claims(names, Shape::default());
+        let has = |field: &&Field| claims.iter().flatten().any(|claim| claim.0 == **field);
+        let needed = if GEOGRAPHIC.iter().any(|it| has(&it)) { &GEOGRAPHIC[..2] } else { &LOCAL };
+        let missing = needed.iter().find(|field| !has(field)).map_or("latitude", |it| it.name());
+        Err(Error::unsettled(
+            format!("line {line}: no column is the {missing}; {columns}"),
+            format!("say which it is: --column {missing}=NAME"),
+        ))
+    }
+
+    /// The names and patterns of the flags, each with its flag.
+    pub(crate) fn wanted(&self) -> Vec<(String, String)> {
+        let given = self.given.iter().filter(|(_, name)| !name.is_empty());
+        let given =
+            given.map(|(field, name)| (format!("--column {}=", field.name()), (*name).into()));
+        let keep = self.mapping.keep.iter().map(|name| ("--keep ".to_owned(), name.clone()));
+        let drop = self.mapping.drop.iter().map(|name| ("--drop ".to_owned(), name.clone()));
+        given.chain(keep).chain(drop).collect()
+    }
+}
+
+/// The error for a flag that names what the file lacks.
+pub(crate) fn no_such_name(flag: &str, name: &str, columns: &str) -> Error {
+    let problem =
+        format!("{flag}{}: the file has no column {}; {columns}", shown(name), quoted(name));
+    Error::unsettled(problem, "give one of these names")
+}
+
+/// The column with this name, or else with this name in another letter case.
+fn find(names: &[String], name: &str) -> Option<usize> {
+    let exact = names.iter().position(|other| other == name);
+    exact.or_else(|| names.iter().position(|other| other.eq_ignore_ascii_case(name)))
+}
+
+fn matches_any(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| matches(pattern, name))
+}
+
+/// Whether a name is the pattern, in any letter case. A final `*` matches any ending.
+pub(crate) fn matches(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(start) => name.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start)),
+        None => name.eq_ignore_ascii_case(pattern),
+    }
+}

@@ -1,0 +1,107 @@
+//! Points as GeoJSON and WKT, and the coordinate reference systems that they may be in.
+
+use crate::error::{Error, Fault, quoted, shown};
+use crate::options::Mapping;
+use crate::value::{Value, member};
+
+/// The last part of the names of WGS84 in degrees.
+const WGS84: [&str; 5] = ["CRS84", "CRS84h", "84", "4326", "4979"];
+
+/// The coordinates of a point, before any check of their range.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Point {
+    pub(crate) longitude: f64,
+    pub(crate) latitude: f64,
+    pub(crate) height: Option<f64>,
+    /// Whether it had a measure or another further number.
+    pub(crate) has_more: bool,
+}
+
+/// The point that a geometry is.
+pub(crate) fn point(geometry: &Value<'_>, line: u64, mapping: &Mapping) -> Result<Point, Fault> {
+    let Some(object) = geometry.object() else { return wkt(geometry.as_str(), line, mapping) };
+    if let Some(crs) = member(&object, "crs") {
+        check_crs(crs, line, mapping)?;
+    }
+    let Some(kind) = member(&object, "type").map(Value::as_str) else {
+        return Err(Fault::hinted("the geometry has no type", "convert Esri JSON with ogr2ogr"));
+    };
+    let coordinates = member(&object, "coordinates").and_then(Value::list);
+    let numbers = match (kind.to_ascii_lowercase().as_str(), coordinates.as_deref()) {
+        ("point", coordinates) => coordinates.and_then(numbers),
+        ("multipoint", Some([only])) => only.list().as_deref().and_then(numbers),
+        _ => return Err(no_point(kind)),
+    };
+    numbers.ok_or_else(|| {
+        Fault::row("the coordinates are not [longitude, latitude] or [longitude, latitude, height]")
+    })
+}
+
+fn numbers(coordinates: &[Value<'_>]) -> Option<Point> {
+    let number = |value: &Value<'_>| {
+        let text = value.as_str().trim();
+        let number = text.parse().or_else(|_| text.replace('\u{2212}', "-").parse::<f64>());
+        number.ok().filter(|number| number.is_finite())
+    };
+    let height = match coordinates.get(2).filter(|height| !height.is_absent()) {
+        Some(height) => Some(number(height)?),
+        None => None,
+    };
+    Some(Point {
+        longitude: number(coordinates.first()?)?,
+        latitude: number(coordinates.get(1)?)?,
+        height,
+        has_more: 3 < coordinates.len(),
+    })
+}
+
+/// `POINT (8.54 47.37)`, with `Z`, `M` and `SRID=4326;` as PostGIS and GDAL write them.
+fn wkt(text: &str, line: u64, mapping: &Mapping) -> Result<Point, Fault> {
+    let wrong =
+        || Fault::row(format!("{} is not a point such as POINT (8.54 47.37)", quoted(text)));
+    let upper = text.trim().to_ascii_uppercase();
+    let mut rest = upper.as_str();
+    if let Some((code, after)) = rest.strip_prefix("SRID=").and_then(|it| it.split_once(';')) {
+        check_crs(&Value::Text(format!("EPSG:{code}").into()), line, mapping)?;
+        rest = after;
+    }
+    let (kind, inner) = rest.split_once('(').filter(|_| rest.ends_with(')')).ok_or_else(wrong)?;
+    let axes = match kind.trim().trim_start_matches("MULTI").strip_prefix("POINT") {
+        Some(axes) if !inner.contains(',') => axes.trim(),
+        _ if kind.trim().is_empty() => return Err(wrong()),
+        _ => return Err(no_point(kind.trim())),
+    };
+    let words = inner.trim_matches(['(', ')', ' ']).split_whitespace();
+    let mut coordinates: Vec<_> = words.map(|word| Value::Text(word.into())).collect();
+    if axes == "M" && coordinates.len() == 3 {
+        coordinates.insert(2, Value::Null);
+    }
+    numbers(&coordinates).filter(|_| ["", "Z", "M", "ZM"].contains(&axes)).ok_or_else(wrong)
+}
+
+fn no_point(kind: &str) -> Fault {
+    let hint = if kind.to_ascii_uppercase().starts_with("MULTIPOINT") {
+        "ogr2ogr -explodecollections makes a feature of each of its points"
+    } else {
+        "if properties hold its position, give --column latitude=NAME --column longitude=NAME"
+    };
+    Fault::hinted(format!("the geometry is a {}; an anchor is a Point", shown(kind)), hint)
+}
+
+/// Refuses a `crs` member, as GeoJSON of 2008 has it, unless it is WGS84.
+pub(crate) fn check_crs(crs: &Value<'_>, line: u64, mapping: &Mapping) -> Result<(), Error> {
+    let object = crs.object().unwrap_or_default();
+    let properties = member(&object, "properties").and_then(Value::object).unwrap_or_default();
+    let name = ["name", "code", "href", "urn"].iter().find_map(|key| member(&properties, key));
+    let name = name.unwrap_or(crs).as_str().trim_matches('"');
+    let last = name.rsplit([':', '/', '#', ' ']).next().unwrap_or_default();
+    let is_wgs84 = WGS84.iter().chain(&["WGS84"]).any(|it| it.eq_ignore_ascii_case(last));
+    if is_wgs84 || mapping.ignores_crs {
+        return Ok(());
+    }
+    Err(Error::unsettled(
+        format!("line {line}: the crs is {}, and anchors are in WGS84 degrees", quoted(name)),
+        "convert the file: `ogr2ogr -f GeoJSON -t_srs EPSG:4326 wgs84.geojson FILE`; or give \
+         --ignore-crs if its positions are WGS84 all the same",
+    ))
+}

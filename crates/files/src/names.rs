@@ -1,0 +1,178 @@
+//! The fields of an anchor, and the names that files give them.
+
+/// What a name can stand for. Any other name is a property.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Field {
+    Latitude,
+    Longitude,
+    Height,
+    /// A point as WKT or GeoJSON.
+    Geometry,
+    Space,
+    X,
+    Y,
+    Z,
+    Orientation,
+    HorizontalAccuracy,
+    VerticalAccuracy,
+    Tags,
+    Properties,
+    ExpireTime,
+    Creator,
+    Quality,
+    FeatureMap,
+    Id,
+    /// Set by the cluster.
+    OutputOnly,
+}
+
+/// How strong a name's claim to a field is; the strongest comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    /// Named by `--column`.
+    Given,
+    /// Chosen by what else the file and the flags say.
+    Implied,
+    /// One of [`RESERVED`].
+    Reserved,
+    /// `height`, which is often that of an object.
+    Height,
+    /// A name that other programs use.
+    Usual,
+}
+
+/// The names that are fields in an export; `export` writes no property under one of them. The first of
+/// each is the field's own. Exports of every release are read by this table, so it must not grow.
+const RESERVED: &[(Field, &[&str])] = &[
+    (Field::Latitude, &["latitude", "lat"]),
+    (Field::Longitude, &["longitude", "lon", "lng"]),
+    (Field::Height, &["height_m", "height"]),
+    (Field::Space, &["space"]),
+    (Field::X, &["x_m"]),
+    (Field::Y, &["y_m"]),
+    (Field::Z, &["z_m"]),
+    (Field::Orientation, &["orientation"]),
+    (Field::HorizontalAccuracy, &["horizontal_accuracy_m"]),
+    (Field::VerticalAccuracy, &["vertical_accuracy_m"]),
+    (Field::Tags, &["tags"]),
+    (Field::Properties, &["properties"]),
+    (Field::ExpireTime, &["expire_time"]),
+    (Field::Creator, &["creator"]),
+    (Field::Quality, &["quality"]),
+    (Field::FeatureMap, &["feature_map"]),
+    (Field::Id, &["id"]),
+    (Field::OutputOnly, &["etag", "revision", "create_time", "update_time"]),
+];
+
+/// What people put between the words of a heading.
+const WORD_GAPS: [char; 6] = [' ', '-', '(', ')', '[', ']'];
+/// What may precede the name of a coordinate, as a [`key`].
+const PREFIXES: [&str; 13] = [
+    "",
+    "position",
+    "posegeo",
+    "location",
+    "geo",
+    "gps",
+    "coord",
+    "coords",
+    "coordinates",
+    "center",
+    "decimal",
+    "stop",
+    "wgs84",
+];
+const LATITUDES: [&str; 5] = ["latitude", "lat", "latitud", "latitudine", "breitengrad"];
+const LONGITUDES: [&str; 7] =
+    ["longitude", "lon", "lng", "long", "longitud", "longitudine", "längengrad"];
+const HEIGHTS: [&str; 7] =
+    ["height", "altitude", "alt", "elevation", "elev", "ele", "ellipsoidalheight"];
+const DEGREES: [&str; 7] = ["", "deg", "degrees", "dd", "decimal", "decimaldegrees", "wgs84"];
+const METERS: [&str; 6] = ["", "m", "meter", "meters", "metres", "inm"];
+const FEET: [&str; 4] = ["ft", "feet", "inft", "infeet"];
+
+impl Field {
+    /// How many there are.
+    pub(crate) const COUNT: usize = Self::OutputOnly as usize + 1;
+
+    /// The field that `--column FIELD=` means.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        claim(name).map(|(field, _)| field)
+    }
+
+    /// Its own name.
+    pub(crate) fn name(self) -> &'static str {
+        let found = RESERVED.iter().find(|(field, _)| *field == self);
+        found.map_or("geometry", |(_, names)| names[0])
+    }
+}
+
+/// The field that a name stands for in an export. Case and what stands between the words do not count:
+/// `Height (m)` is `height_m`.
+pub(crate) fn reserved(name: &str) -> Option<Field> {
+    let named = |name: &str| {
+        let is_it = |names: &[&str]| names.iter().any(|it| it.eq_ignore_ascii_case(name));
+        RESERVED.iter().find(|(_, names)| is_it(names)).map(|(field, _)| *field)
+    };
+    if !name.contains(WORD_GAPS) {
+        return named(name);
+    }
+    let words: Vec<_> = name.split(WORD_GAPS).filter(|word| !word.is_empty()).collect();
+    // `export` does not spell these so: `Create Time` is the user's own.
+    named(&words.join("_")).filter(|field| !matches!(field, Field::Id | Field::OutputOnly))
+}
+
+/// The field that a name stands for in any file, if no other name has a stronger claim.
+pub(crate) fn claim(name: &str) -> Option<(Field, Rank)> {
+    if let Some(field) = reserved(name) {
+        let is_bare = field == Field::Height && key(name) == "height";
+        return Some((field, if is_bare { Rank::Height } else { Rank::Reserved }));
+    }
+    let key = key(name);
+    let field = match key.as_str() {
+        "positionh" => Field::Height,
+        "geometry" | "wkt" | "geom" | "thegeom" => Field::Geometry,
+        "poselocalspace" => Field::Space,
+        "xm" | "poselocalxm" => Field::X,
+        "ym" | "poselocalym" => Field::Y,
+        "zm" | "poselocalzm" => Field::Z,
+        "quaternion" | "posegeoorientation" | "poselocalorientation" => Field::Orientation,
+        "horizontalaccuracym" | "accuracyhorizontalm" | "horizontalm" => Field::HorizontalAccuracy,
+        "verticalaccuracym" | "accuracyverticalm" | "verticalm" => Field::VerticalAccuracy,
+        "expiretime" => Field::ExpireTime,
+        "featuremap" => Field::FeatureMap,
+        _ if name == "createTime" || name == "updateTime" => Field::OutputOnly,
+        _ if is_one_of(&key, &LATITUDES, &DEGREES) => Field::Latitude,
+        _ if is_one_of(&key, &LONGITUDES, &DEGREES) => Field::Longitude,
+        _ if is_one_of(&key, &HEIGHTS, &METERS) => Field::Height,
+        _ => return None,
+    };
+    Some((field, Rank::Usual))
+}
+
+/// Whether a name may stand for one of these fields.
+pub(crate) fn gives(name: &str, fields: &[Field]) -> bool {
+    claim(name).is_some_and(|(field, _)| fields.contains(&field))
+}
+
+/// Whether a name is that of a height in feet.
+pub(crate) fn is_height_in_feet(name: &str) -> bool {
+    name.contains(['f', 'F']) && is_one_of(&key(name), &HEIGHTS, &FEET)
+}
+
+/// Whether a name ends in a word for feet.
+pub(crate) fn says_feet(name: &str) -> bool {
+    let last = name.rsplit(|it: char| !it.is_alphanumeric()).find(|word| !word.is_empty());
+    is_height_in_feet(name) || last.is_some_and(|word| FEET.contains(&key(word).as_str()))
+}
+
+/// A name's letters and digits, in lower case.
+pub(crate) fn key(name: &str) -> String {
+    name.chars().filter(|it| it.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+fn is_one_of(key: &str, words: &[&str], units: &[&str]) -> bool {
+    let stems = PREFIXES.iter().filter_map(|prefix| key.strip_prefix(prefix));
+    let mut rests = stems.flat_map(|stem| words.iter().filter_map(|word| stem.strip_prefix(word)));
+    rests.any(|rest| units.contains(&rest))
+}

@@ -1,0 +1,250 @@
+//! The rows of a file, each with its line and either an anchor or what is wrong with it.
+//!
+//! A bad row never ends the reading; a file that is not what it should be does. Lines are counted from
+//! 1, so that an editor finds them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+
+use anchorhold_proto::v1;
+use encoding_rs::WINDOWS_1252;
+
+use crate::anchor::Anchors;
+use crate::bytes::Bytes;
+use crate::columns::Columns;
+use crate::error::{Error, Fault, quoted, shown};
+use crate::findings::Column;
+use crate::json::{self, Json};
+use crate::names::Field;
+use crate::number::{Marks, Numbers};
+use crate::options::{FileFormat, Options};
+use crate::table::Table;
+use crate::text::Text;
+
+/// Bytes by which the format is told.
+const HEAD_BYTES: usize = 64 << 10;
+/// Passes of a survey, at most. One each may be needed for the encoding and for every rank of a name.
+const PASSES_MAX: usize = 8;
+
+/// One row of a file.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Row {
+    /// Where it begins, from 1.
+    pub line: u64,
+    /// What it says, or what is wrong with it.
+    pub anchor: Result<v1::Anchor, String>,
+}
+
+/// What only the whole file tells about how to read it. The default suits a clean file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    is_windows_1252: bool,
+    marks: Marks,
+    /// Names of optional fields that never hold such a value.
+    misnamed: BTreeSet<String>,
+}
+
+/// What is known of a file that was read to its end.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// Gives the same rows again.
+    pub plan: Plan,
+    /// The format, as given or detected.
+    pub format: FileFormat,
+    /// The name of its encoding.
+    pub encoding: &'static str,
+    /// What became of each name, in the order of the file.
+    pub columns: Vec<Column>,
+    /// What the user should know, one sentence each.
+    pub notices: Vec<String>,
+    /// See [`Reader::digest`].
+    pub digest: [u8; 32],
+}
+
+/// Reads a file until it is known how to read it: once if it is clean.
+///
+/// `open` reads from the beginning each time. `visit` takes all rows of one pass, and the result of the
+/// last pass is returned.
+///
+/// # Errors
+/// If the file cannot be read to its end, or lacks a name that the options give.
+pub fn survey<'a, T>(
+    open: impl Fn() -> std::io::Result<Box<dyn Read + 'a>>,
+    options: &Options,
+    mut visit: impl FnMut(&mut Reader<'_>) -> Result<T, Error>,
+) -> Result<(T, Survey), Error> {
+    let (mut plan, mut misnamed, mut passes) = (Plan::default(), BTreeMap::new(), 0);
+    loop {
+        passes += 1;
+        let mut reader = Reader::new(open()?, options, &plan)?;
+        let visited = visit(&mut reader);
+        let mut next = plan.clone();
+        if reader.text.is_not_utf8() {
+            next.is_windows_1252 = true;
+        } else if visited.is_ok() {
+            let Anchors { numbers, findings, .. } = &reader.anchors;
+            if numbers.has_asked && numbers.seen.comma {
+                next.marks = numbers.seen;
+            }
+            next.misnamed.extend(findings.misnamed.keys().cloned());
+        }
+        if next == plan || passes == PASSES_MAX {
+            return Ok((visited?, reader.into_survey(plan.clone(), &misnamed)?));
+        }
+        if next.misnamed != plan.misnamed {
+            misnamed.append(&mut reader.anchors.findings.misnamed);
+        }
+        drop(reader);
+        plan = next;
+    }
+}
+
+/// The rows of a file, in its order. After an error there are no more.
+pub struct Reader<'a> {
+    options: &'a Options,
+    format: FileFormat,
+    text: Text<'a>,
+    records: Records<'a>,
+    anchors: Anchors<'a>,
+}
+
+enum Records<'a> {
+    /// A table whose header is yet to be read.
+    Header,
+    Table(Table<'a>),
+    Json(Json),
+    Ended,
+}
+
+impl<'a> Reader<'a> {
+    /// Begins to read.
+    ///
+    /// # Errors
+    /// If the options name no field, or the file is none of the formats.
+    pub fn new(
+        input: Box<dyn Read + 'a>,
+        options: &'a Options,
+        plan: &'a Plan,
+    ) -> Result<Self, Error> {
+        let columns = Columns::new(&options.mapping, &plan.misnamed)?;
+        let numbers = Numbers::new(options.mapping.decimal_mark, plan.marks);
+        let encoding = options.dialect.encoding.or(plan.is_windows_1252.then_some(WINDOWS_1252));
+        let mut text = Text::new(Bytes::new(input)?, encoding)?;
+        let head = text.peek(HEAD_BYTES)?;
+        refuse_markup(head)?;
+        let format = match options.format {
+            Some(FileFormat::Geojson)
+                if head.len() < HEAD_BYTES && head.trim_ascii().is_empty() =>
+            {
+                return Err(Error::Malformed("the file is empty, and so not JSON".to_owned()));
+            }
+            Some(format) => format,
+            None if !json::looks_like_json(head) => FileFormat::Csv,
+            None if json::is_by_line(head, &options.mapping) => FileFormat::Ndjson,
+            None => FileFormat::Geojson,
+        };
+        let records = match format {
+            FileFormat::Csv | FileFormat::Tsv => Records::Header,
+            FileFormat::Geojson => Records::Json(Json::new(false)),
+            FileFormat::Ndjson => {
+                Records::Json(Json::new(json::is_by_line(head, &options.mapping)))
+            }
+        };
+        Ok(Self { options, format, text, records, anchors: Anchors::new(columns, numbers) })
+    }
+
+    /// SHA-256 of the unpacked bytes read so far and of the options. At the end of the file it is equal
+    /// only if the rows are.
+    pub fn digest(&self) -> [u8; 32] {
+        self.text.bytes.digest(&self.options.fingerprint(self.format))
+    }
+
+    fn read_row(&mut self) -> Result<Option<Row>, Error> {
+        let Self { options, text, anchors, .. } = self;
+        let (line, record) = match &mut self.records {
+            Records::Ended => return Ok(None),
+            Records::Header => {
+                let Anchors { columns, findings, .. } = anchors;
+                let table = Table::open(text, &options.dialect, columns, findings)?;
+                table.names().iter().for_each(|name| findings.note_name(name));
+                self.records = Records::Table(table);
+                return self.read_row();
+            }
+            Records::Table(table) => {
+                let Some(line) = table.advance(text)? else { return Ok(None) };
+                (line, table.record(text))
+            }
+            Records::Json(json) => {
+                let Some(line) = json.advance(text, &options.mapping)? else { return Ok(None) };
+                (line, json.record(text, line, &options.mapping, &mut anchors.findings))
+            }
+        };
+        let anchor = match record.and_then(|record| anchors.anchor(&record, line)) {
+            Ok(anchor) => Ok(anchor),
+            Err(Fault::Row { problem, hint }) if hint.is_empty() => Err(problem),
+            Err(Fault::Row { problem, hint }) => Err(format!("{problem}; {hint}")),
+            Err(Fault::File(error)) => return Err(error),
+        };
+        Ok(Some(Row { line, anchor }))
+    }
+
+    fn into_survey(
+        self,
+        plan: Plan,
+        misnamed: &BTreeMap<String, (Field, String)>,
+    ) -> Result<Survey, Error> {
+        let Anchors { numbers, findings, .. } = &self.anchors;
+        findings.check_wanted()?;
+        let mut notices = Vec::new();
+        if plan.is_windows_1252 {
+            let sample = quoted(self.text.sample.as_deref().unwrap_or_default());
+            notices.push(format!(
+                "the file is not UTF-8, and is read as Windows-1252: if {sample} is wrong, name \
+                 its encoding with --encoding"
+            ));
+        }
+        if numbers.seen.comma {
+            notices.push("commas in numbers such as 1,5 are read as decimal marks".to_owned());
+        }
+        notices.extend(misnamed.iter().map(|(name, (field, first))| {
+            let (name, field) = (shown(name), field.name());
+            format!("{name} stays a property: it never holds an anchor's {field} (it begins with {first})")
+        }));
+        notices.extend(findings.notices());
+        Ok(Survey {
+            plan,
+            format: self.format,
+            encoding: self.text.encoding().name(),
+            columns: findings.columns.clone(),
+            notices,
+            digest: self.digest(),
+        })
+    }
+}
+
+impl Iterator for Reader<'_> {
+    type Item = Result<Row, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let row = self.read_row();
+        if row.is_err() {
+            self.records = Records::Ended;
+        }
+        row.transpose()
+    }
+}
+
+fn refuse_markup(head: &[u8]) -> Result<(), Error> {
+    let start = head.trim_ascii_start();
+    let begins = |word: &&str| {
+        start.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    let problem = if ["<!doctype html", "<html"].iter().any(begins) {
+        "the file is a web page; its download may have failed"
+    } else if ["<?xml", "<kml", "<gpx", "<osm"].iter().any(begins) {
+        "the file is XML; convert KML, GPX or OSM data: ogr2ogr -f GeoJSON out.geojson FILE"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Malformed(problem.to_owned()))
+}

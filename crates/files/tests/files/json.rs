@@ -1,0 +1,116 @@
+//! The layouts of JSON, and GeoJSON's geometries.
+
+use anchorhold_files::FileFormat;
+
+use crate::{file, geojson, ndjson};
+
+const POINT: &str =
+    r#"{"type": "Feature", "geometry": {"type": "Point", "coordinates": [2, 1, 3]}}"#;
+
+#[test]
+fn records_are_found_in_any_container_under_any_name() {
+    let row = r#"{"lat": "1", "lon": 2, "ele": 3}"#;
+    let texts = [
+        format!("[\n{row},\n{row}\n]"),
+        format!("\n{row}\n{row}\n"),
+        format!("{{\"version\": 0.6, \"elements\": [\n{row},\n{row}]}}"),
+        format!(
+            "{{\"links\": [{{}}], \"features\": [\n{POINT},\n{POINT}], \"type\": \"FeatureCollection\"}}"
+        ),
+        format!("\n{{\"type\": \"FeatureCollection\", \"features\": [{POINT}]}}\n{POINT}"),
+        format!("\n\u{1e}{row}\n\u{1e}{row}"),
+    ];
+    for text in texts {
+        for format in [None, Some(FileFormat::Geojson), Some(FileFormat::Ndjson)] {
+            file(format, &text).gives(&["2: 1 2 3", "3: 1 2 3"]);
+        }
+    }
+    ndjson("{\n \"lat\": 1,\n \"lon\": 2\n}\n").gives(&["1: 1 2 0"]);
+    ndjson(r#"{"items": [{"a": 1}], "lat": 1, "lon": 2}"#).gives(&[r#"1: 1 2 0 items=[{"a":1}]"#]);
+    geojson(r#"{"features": [ ], "type": "FeatureCollection"}"#).gives(&[]);
+    ndjson("").gives(&[]);
+}
+
+#[test]
+fn a_line_that_is_no_record_is_bad_and_the_next_is_read() {
+    let text = "{\"lat\": 1,\n{\"lat\": 1}\n[1]\n{\"lat\": NaN}\n{\"lat\":1,\"lon\":2,\"a\":1,\"a\":2}\n\
+                {\"lat\": 1, \"lon\": 2, \"a\": \"\\ud800\"}\n{\"lat\": 1, \"lon\": 2}";
+    ndjson(text).gives(&[
+        "1! not JSON",
+        "2! longitude is missing; the row has lat",
+        "3! not a JSON object",
+        "4! not JSON: expected value at \"NaN}\"",
+        "5! \"a\" is given twice",
+        "6! surrogate",
+        "7: 1 2 0",
+    ]);
+}
+
+#[test]
+fn a_document_that_is_cut_anywhere_or_has_a_wrong_bracket_is_refused() {
+    let text = format!("{{\"type\": \"FeatureCollection\", \"features\": [{POINT}, {POINT}]}}");
+    for length in 0..text.len() {
+        geojson(&text[..length]).is_refused(&["not JSON"]);
+    }
+    geojson(format!("[{POINT},\n]")).is_refused(&["line 2", "no comma after the last"]);
+    geojson(format!("[{{\"a\": 1,\n{POINT}\n]")).is_refused(&["line 3", "begins on line 1"]);
+    geojson(r#"{"features": [7], "type": "FeatureCollection"}"#)
+        .is_refused(&["no list of features"]);
+}
+
+#[test]
+fn a_crs_is_found_wherever_it_stands() {
+    let crs = r#""crs": {"type": "name", "properties": {"name": "EPSG:3857"}}"#;
+    let texts = [
+        format!("{{\"type\": \"FeatureCollection\", \"features\": [{POINT}], {crs}}}"),
+        format!("{{{crs}, \"features\": [{POINT}]}}"),
+        POINT.replace("\"geometry\"", &format!("{crs}, \"geometry\"")),
+        POINT.replace("\"coordinates\"", &format!("{crs}, \"coordinates\"")),
+        r#"{"geom": "SRID=3857;POINT(2 1)"}"#.to_owned(),
+    ];
+    for text in texts {
+        geojson(text).is_refused(&["EPSG:3857", "ogr2ogr"]);
+    }
+}
+
+#[test]
+fn a_feature_is_one_point_or_has_its_position_in_its_properties() {
+    let feature = |geometry: &str, properties: &str| {
+        geojson(format!(
+            r#"{{"type":"Feature","geometry":{geometry},"properties":{{{properties}}}}}"#
+        ))
+    };
+    let point = |coordinates| format!(r#"{{"type":"Point","coordinates":{coordinates}}}"#);
+    feature(&point("[\"2\", \"\u{2212}1\"]"), "").gives(&["1: -1 2 0"]);
+    feature(&point("[2]"), "").gives(&["1! not [longitude, latitude]"]);
+    feature(&point("[2, 1]"), r#""height_m": 3"#).gives(&["1: 1 2 3"]);
+    feature(&point("[2, 1, 4]"), r#""height_m": 3"#).gives(&["1: 1 2 4 height_m=3"]);
+    feature(&point("[2, 1, 4]"), r#""ele": 3"#).column("height_m", "ele").gives(&["1: 1 2 3"]);
+    feature(&point("[2, 1, 4]"), "").column("height_m", "").gives(&["1: 1 2 0"]);
+    feature(&point("[2, 1, 4]"), r#""magType": "mb""#).says("depth in km");
+    geojson(format!(r#"{{"geometry":{},"properties":{{"tags":"a"}}}}"#, point("[2, 1]")))
+        .gives(&["1: 1 2 0 #a"]);
+    feature("null", r#""space": 7, "x_m": 1, "y_m": 2, "z_m": 3"#).gives(&["1: 7 1 2 3"]);
+    feature(r#"{"type":"MultiPoint","coordinates":[[2,1],[4,3]]}"#, "").gives(&["1! -explode"]);
+    feature(r#"{"type":"Polygon","coordinates":[]}"#, r#""n": 1, "e": 2"#)
+        .gives(&["1! the geometry is a Polygon"])
+        .column("latitude", "n")
+        .column("longitude", "e")
+        .gives(&["1: 1 2 0"]);
+}
+
+#[test]
+fn nested_positions_and_the_json_of_the_api_are_read() {
+    let geo = r#"{"pose": {"geo": {"latitudeDeg": 1, "heightM": 3, "orientation": {"w": 1}}},
+        "accuracy": {"horizontalM": 4}, "expireTime": "2030-01-01T01:00:00+0100"}"#;
+    geojson(geo).gives(&["1: 1 0 3 [0.0, 0.0, 0.0, 1.0] ±4 2030-01-01T00:00:00Z"]).says_nothing();
+    ndjson(r#"{"pose": {"local": {"space": 7, "yM": 2}}}"#).gives(&["1: 7 0 2 0"]);
+    ndjson(r#"{"location": {"lat": 1, "lng": 2, "city": "A"}}"#)
+        .gives(&["1: 1 2 0 location.city=A"]);
+    ndjson(r#"{"lat": 1, "lon": 2, "location": {"lat": 3}}"#)
+        .gives(&[r#"1: 1 2 0 location={"lat":3}"#]);
+    ndjson(r#"{"at": {"n": 1, "e": 2}}"#)
+        .column("lat", "at.n")
+        .column("lon", "at.e")
+        .gives(&["1: 1 2 0"]);
+}

@@ -1,0 +1,127 @@
+//! CSV as spreadsheets and people write it.
+
+use std::path::Path;
+
+use anchorhold_files::{DecimalMark, FileFormat};
+
+use crate::{csv, gzip};
+
+#[test]
+fn the_delimiter_is_the_one_under_which_the_header_names_a_position() {
+    let texts = [
+        "name;lat;lon\na, b;1;2\n",
+        "name\tlat\tlon\na, b\t1\t2\n",
+        "name|lat|lon\na, b|1|2\n",
+        "name;\"x, y, z, w, v\";lat;lon\na, b;;1;2\n",
+        "name,x;y;z;w;v,lat,lon\n\"a, b\",,1,2\n",
+        "lat, name, lon\n1, \"a, b\" , 2\n\u{1a}",
+    ];
+    for text in texts {
+        csv(text).gives(&["2: 1 2 0 name=a, b"]);
+    }
+}
+
+#[test]
+fn lines_above_the_header_are_skipped_with_a_notice_unless_they_are_rows() {
+    csv("sep=;\nlat;lon;ele\n1;2;3\n").gives(&["3: 1 2 3"]).says_nothing();
+    let titles = [
+        "Trees;;\n;;\n",
+        "# name, lat, lon\n# more\n",
+        "Date,2027\n\"A title\n",
+        "By lat, lon\n\n",
+    ];
+    for title in titles {
+        csv(format!("{title}name;lat;lon\nOak;1;2\n")).gives(&["4: 1 2 0 name=Oak"]).says("line 3");
+    }
+    csv("3,4\nlat,lon\n1,2\n").is_refused(&["line 1 looks like a row"]);
+    csv("lat,lon,\"Height\n(m)\"\n1,2,3\n").gives(&["3: 1 2 3"]);
+}
+
+#[test]
+fn a_header_must_name_a_position_and_each_column_once() {
+    csv("").is_refused(&["the file is empty"]);
+    csv("a;b\n1;2\n").is_refused(&["the columns are a, b.", "--column latitude=NAME"]);
+    csv("Oak\t1\t2\n")
+        .is_refused(&["--header"])
+        .dialect(|it| it.header = Some("name,lat,lon".to_owned()))
+        .gives(&["1: 1 2 0 name=Oak"]);
+    csv("lat,lon,a,a\n1,2,x,y\n")
+        .is_refused(&["two columns are named \"a\"", "--number-duplicates"])
+        .dialect(|it| it.number_duplicates = true)
+        .gives(&["2: 1 2 0 a=x a_4=y"]);
+    csv(",lat,lon\n0,1,2\n").gives(&["2: 1 2 0 column_1=0"]);
+}
+
+#[test]
+fn a_row_of_another_shape_is_bad_and_the_next_is_read() {
+    let text =
+        "lat,lon,a,,\n,,,\n1,2\n1,2,x,y\n1,2,x,,,y\n1,2,\"Big\" Ben\nlat,lon,a\n# note\n1,2,x\n";
+    let rest = ["4! no name", "5! needs quotes", "6! --plain-quotes", "7! repeats the header"];
+    let rows = |first, comment| [&[first][..], &rest, &[comment, "9: 1 2 0 a=x"]].concat();
+    csv(text)
+        .gives(&rows("3! 2 columns, the header has 5; if only empty cells", "8! comments"))
+        .dialect(|it| it.ragged_rows = true)
+        .gives(&rows("3: 1 2 0", "8! not a number"));
+}
+
+#[test]
+fn rows_of_units_and_of_totals_are_bad() {
+    csv("a,lat,lon\n,deg,deg\nTotal,1,2\nB,3,4\nTotal,4,6\n").gives(&[
+        "2! row of units",
+        "3: 1 2 0 a=Total",
+        "4: 3 4 0 a=B",
+        "5! totals",
+    ]);
+}
+
+#[test]
+fn a_mark_before_three_digits_follows_the_other_numbers_or_the_flag() {
+    csv("lat;lon;ele\n1;2;1,234\n1,5;2;3\n").gives(&["2: 1 2 1.234", "3: 1.5 2 3"]);
+    csv("lat;lon;ele\n1.5;2;1.234\n").gives(&["2: 1.5 2 1.234"]);
+    csv("lat;lon;ele\n1;2;1,234\n").gives(&["2! --decimal-mark"]);
+    csv("lat;lon;ele\n48,208;2;1.234\n")
+        .gives(&["2! --decimal-mark"])
+        .mapping(|it| it.decimal_mark = Some(DecimalMark::Comma))
+        .gives(&["2: 48.208 2 1234"]);
+    csv("lat,lon,ele\n1.5,2,\"1,234\"\n")
+        .gives(&["2! --decimal-mark"])
+        .mapping(|it| it.decimal_mark = Some(DecimalMark::Point))
+        .gives(&["2: 1.5 2 1234"]);
+}
+
+#[test]
+fn the_encoding_is_that_of_the_whole_file() {
+    let mut late = format!("lat,lon,a\n{}", "1,2,x\n".repeat(20_000)).into_bytes();
+    late.extend(b"1,2,\x80\n");
+    let last = csv(late).read().unwrap().0.pop().unwrap();
+    assert_eq!(last.anchor.unwrap().properties["a"], "€");
+    csv(b"lat,lon,H\xf6he\n1,2,3\n").column("height_m", "Höhe").gives(&["2: 1 2 3"]);
+    csv(b"lat,lon,a\n1,2,\xc3\xa9\n1,2,\xe9\n").gives(&["2: 1 2 0 a=é", "3! not UTF-8"]);
+}
+
+#[test]
+fn what_is_no_table_is_named() {
+    csv(b"PK\x03\x04").is_refused(&[".xlsx", "save it as CSV"]);
+    csv("<!DOCTYPE html>").is_refused(&["web page"]);
+    csv("<?xml version").is_refused(&["ogr2ogr"]);
+    csv("[{\"a\": 1}]").is_refused(&["JSON", "--format"]);
+}
+
+#[test]
+fn gzip_that_is_cut_anywhere_is_refused() {
+    let packed = gzip(b"lat,lon\n1,2\n3,4\n");
+    for length in 2..packed.len() {
+        csv(&packed[..length]).is_refused(&["gzip", "truncated"]);
+    }
+}
+
+#[test]
+fn the_format_is_told_by_the_name() {
+    let of = |name| FileFormat::of(Path::new(name));
+    assert_eq!((of("a.CSV"), of("a.tsv.gz")), (Some(FileFormat::Csv), Some(FileFormat::Tsv)));
+    assert_eq!(
+        (of("a.json"), of("a.jsonl")),
+        (Some(FileFormat::Geojson), Some(FileFormat::Ndjson))
+    );
+    assert_eq!([of("a.xlsx"), of("a.gz"), of("-")], [None; 3]);
+}

@@ -1,0 +1,135 @@
+//! `import` and `export` with pipes, gzip, results as JSON, and what an earlier release has left.
+//!
+//! How files are read is tested in `crates/files`.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+
+use anchorhold_tests::binary;
+use anchorhold_tests::cluster::{TestCluster, shared};
+use serde_json::{Value, json};
+
+use crate::upgrade::{releases, unpack};
+
+/// The binary in a directory and an account of its own.
+struct Shell {
+    directory: tempfile::TempDir,
+    endpoints: String,
+    api_key: String,
+}
+
+impl Shell {
+    async fn new(cluster: &TestCluster, directory: tempfile::TempDir) -> Self {
+        let api_key = cluster.account(1).await.unwrap().key;
+        Self { directory, endpoints: cluster.endpoints().join(","), api_key }
+    }
+
+    /// Checks the exit code; returns standard output and standard error.
+    #[track_caller]
+    fn run(&self, line: &str, input: &[u8], code: i32) -> (String, String) {
+        let mut command = Command::new(binary::anchorhold().unwrap());
+        command.args(line.split(' ')).args(["-o", "json"]).current_dir(&self.directory);
+        command
+            .env("ANCHORHOLD_ENDPOINTS", &self.endpoints)
+            .env("ANCHORHOLD_API_KEY", &self.api_key);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        child.stdin.take().unwrap().write_all(input).unwrap();
+        let output = child.wait_with_output().unwrap();
+        let [result, words] =
+            [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        assert_eq!(output.status.code(), Some(code), "{line}: {words}");
+        (result, words)
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str, input: &[u8]) -> Value {
+        serde_json::from_str(&self.run(line, input, 0).0).unwrap()
+    }
+
+    /// The account's anchors without what the cluster sets, sorted.
+    fn anchors(&self) -> Vec<String> {
+        without_ids(&self.run("export", b"", 0).0)
+    }
+
+    /// Makes the only progress file one of release c85054f that has stored these batches, with other
+    /// contents than the present release sends.
+    fn age_progress_file(&self, batches: u64) {
+        let paths = fs::read_dir(&self.directory).unwrap().map(|entry| entry.unwrap().path());
+        let path =
+            { paths }.find(|path| path.extension().is_some_and(|it| it == "progress")).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        let mut first_line: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
+        first_line.as_object_mut().unwrap().remove("rules").unwrap();
+        let done: String = (0..batches).map(|batch| format!("done {batch} 0\n")).collect();
+        fs::write(path, format!("{first_line}\n{done}")).unwrap();
+    }
+}
+
+fn without_ids(export: &str) -> Vec<String> {
+    let lines = export.lines().map(|line| {
+        let mut anchor: Value = serde_json::from_str(line).unwrap();
+        for set in ["id", "create_time", "update_time", "etag", "revision"] {
+            anchor.as_object_mut().unwrap().remove(set);
+        }
+        anchor.to_string()
+    });
+    let mut lines: Vec<String> = lines.collect();
+    lines.sort();
+    lines
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standard_input_is_checked_imported_once_and_exported_with_gzip() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    let input =
+        b"Caf\xe9s\r\nID;lat;long;altitude;creator\r\nCaf\xe9;47,003072476315204;8,5;400;=2+3\r\n";
+    let (result, words) = shell.run("import - --dry-run", input, 0);
+    assert!(words.contains("long -> longitude") && words.contains("Windows-1252"), "{words}");
+    let result: Value = serde_json::from_str(&result).unwrap();
+    assert_eq!((&result["anchors"], &result["format"]), (&json!(1), &json!("csv")));
+    assert_eq!(result["columns"][3], json!({"name": "altitude", "field": "height_m"}));
+    assert_eq!(result["first_anchors"][0]["properties"], json!({"ID": "Café"}));
+    assert!(shell.anchors().is_empty());
+    let (_, words) = shell.run("import -", b"lat,lon,a\n1,2,\"x\n3,4,y\n", 2);
+    assert!(
+        words.contains("standard input: line 2") && words.contains("--plain-quotes"),
+        "{words}"
+    );
+
+    assert_eq!(shell.json("import -", input)["stored_before"], 0);
+    assert_eq!(shell.json("import -", input)["stored_before"], 1);
+    assert!(shell.run("export -", b"", 0).0.contains("\"latitude\":47.003072476315204,"));
+    let exported = shell.json("export all.tsv.gz", b"");
+    assert_eq!((&exported["anchors"], &exported["format"]), (&json!(1), &json!("tsv")));
+
+    let anchors = shell.anchors();
+    let other = Shell::new(&cluster, shell.directory).await;
+    assert!(other.run("import all.tsv.gz", b"", 0).1.contains("copies"));
+    assert_eq!(other.json("import all.tsv.gz", b"")["stored_before"], 1);
+    assert_eq!(other.anchors(), anchors);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exports_and_checkpoints_of_every_release_are_imported_as_before() {
+    let cluster = shared().await;
+    for release in releases() {
+        let shell = Shell::new(&cluster, unpack(&release)).await;
+        let import = "import anchors.ndjson --feature-maps maps";
+        let then = fs::read_to_string(shell.directory.path().join("anchors.ndjson")).unwrap();
+        let then = without_ids(&then);
+        assert_eq!(shell.json(import, b"")["anchors"], then.len());
+        assert_eq!(shell.anchors(), then);
+        shell.age_progress_file(1);
+        assert_eq!(shell.json(import, b"")["stored_before"], then.len());
+    }
+    // Where the rows that were stored are not those that the batch holds, they would be stored again.
+    let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    shell.json("import -", b"lat,lon\n1,2\n");
+    let id = shell.json("anchor list", b"")[0]["id"].as_str().unwrap().to_owned();
+    shell.run(&format!("anchor rm {id}"), b"", 0);
+    shell.age_progress_file(1);
+    assert!(shell.run("import -", b"lat,lon\n1,2\n", 5).1.contains("an earlier release"));
+}
