@@ -109,10 +109,10 @@ impl Header {
         let cells: Vec<&str> = line.split(self.delimiter).take(self.names.len()).collect();
         let holds = |&(column, field): &(usize, Field)| {
             let cell = cells[column].trim().trim_matches('"');
-            match field {
-                Field::Geometry => cell.to_ascii_uppercase().contains("POINT"),
-                field => Numbers::default().degrees(cell, field).is_ok(),
+            if field == Field::Geometry {
+                return cell.to_ascii_uppercase().contains("POINT");
             }
+            Numbers::default().degrees(cell, field).is_ok()
         };
         cells.len() == self.names.len() && self.position.iter().all(holds)
     }

@@ -49,9 +49,9 @@ fn the_height_of_an_object_is_not_its_altitude() {
 }
 
 #[test]
-fn a_quote_that_swallows_rows_is_refused() {
+fn a_quote_that_swallows_rows_fails_with() {
     case("04")
-        .is_refused(&["line 3", "--plain-quotes"])
+        .fails_with(&["line 3", "--plain-quotes"])
         .dialect(|it| it.plain_quotes = true)
         .gives(&[
             "2: 50.1 8.6 150 name=Gate",
@@ -60,18 +60,18 @@ fn a_quote_that_swallows_rows_is_refused() {
             "5: 50.13 8.63 153 name=Tower",
         ]);
     csv("lat,lon,name\n1,2,\"Mill\n3,4,Pipe 12\"\n")
-        .is_refused(&["line 2", "line 3", "--plain-quotes", "--multiline-cells"])
+        .fails_with(&["line 2", "line 3", "--plain-quotes", "--multiline-cells"])
         .dialect(|it| it.multiline_cells = true)
         .gives(&["2: 1 2 0 name=Mill\n3,4,Pipe 12"]);
-    csv("name,lat,lon\n\"Mill,1,2\nBridge,3,4\n\"Tower\",5,6\n").is_refused(&["line 2"]);
-    csv("name,lat,lon\n\"Mill\nBridge,3,4\nTower\",5,6\n").is_refused(&["line 2", "line 3"]);
+    csv("name,lat,lon\n\"Mill,1,2\nBridge,3,4\n\"Tower\",5,6\n").fails_with(&["line 2"]);
+    csv("name,lat,lon\n\"Mill\nBridge,3,4\nTower\",5,6\n").fails_with(&["line 2", "line 3"]);
     csv("a,lat,lon,b\n\"x\ny\",1,2,\"z\nw\"\n").gives(&["2: 1 2 0 a=x\ny b=z\nw"]);
 }
 
 #[test]
-fn another_crs_is_refused() {
+fn another_crs_fails_with() {
     case("05")
-        .is_refused(&["crs", "EPSG::4301", "ogr2ogr -f GeoJSON -t_srs EPSG:4326"])
+        .fails_with(&["crs", "EPSG::4301", "ogr2ogr -f GeoJSON -t_srs EPSG:4326"])
         .mapping(|it| it.ignores_crs = true)
         .gives(&["2: 35.68 139.77 40 name=Survey pin"]);
     for name in ["OGC:1.3:CRS84", "EPSG::4326", "EPSG::4979"] {
@@ -190,9 +190,9 @@ fn usual_column_names_are_known() {
     case("14")
         .gives(&["2: 35.6586 139.7454 62 name=Door", "3: 35.6587 139.7455 63 name=Desk"])
         .column("height_m", "z")
-        .is_refused(&["no column \"z\"", "name, lat, long, altitude"]);
-    csv("name,lat,east\nA,1,2\n").is_refused(&["name, lat, east", "--column longitude=NAME"]);
-    case("08").column("height_m", "z").is_refused(&["no column \"z\"", "lat, lon"]);
+        .fails_with(&["no column \"z\"", "name, lat, long, altitude"]);
+    csv("name,lat,east\nA,1,2\n").fails_with(&["name, lat, east", "--column longitude=NAME"]);
+    case("08").column("height_m", "z").fails_with(&["no column \"z\"", "lat, lon"]);
 }
 
 #[test]

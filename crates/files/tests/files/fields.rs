@@ -20,7 +20,7 @@ fn columns_are_known_as_other_programs_name_them() {
         csv(format!("{header}\n1,2,3\n")).gives(&["2: 1 2 3"]);
     }
     csv("X,Y\n2,1\n").says("X and Y are read as longitude and latitude");
-    csv("x,y,z\n2,1,3\n").is_refused(&["--column latitude=NAME"]);
+    csv("x,y,z\n2,1,3\n").fails_with(&["--column latitude=NAME"]);
     csv("space,x,y,z\n7,2,1,3\n").gives(&["2: 7 2 1 3"]);
     csv("WKT,height\nPOINT Z (2 1 3),9\nPOINT (2 1),9\nPOINT M (2 1 3),\n\"LINESTRING (0 0,1 1)\",\n")
         .gives(&["2: 1 2 3 height=9", "3: 1 2 9", "4: 1 2 0", "5! LINESTRING"]);
@@ -49,7 +49,7 @@ fn feet_are_never_taken_for_meters() {
     let text = "lat,lon,elevation_ft\n1,2,1000\n";
     csv(text).gives(&["2: 1 2 0 elevation_ft=1000"]).says("--height-unit ft");
     csv(text).mapping(in_feet).gives(&["2: 1 2 304.8"]);
-    csv(text).column("height_m", "elevation_ft").is_refused(&["feet", "--height-unit ft"]);
+    csv(text).column("height_m", "elevation_ft").fails_with(&["feet", "--height-unit ft"]);
     csv("lat,lon,ele\n1,2,1000 ft\n1,2,5 m\n")
         .gives(&["2! --height-unit ft", "3: 1 2 5"])
         .mapping(in_feet)
@@ -74,7 +74,7 @@ fn too_many_properties_are_chosen_from() {
     csv(&text).gives(&["2! 71 properties, at most 64 allowed; choose some with --keep"]);
     csv(&text).mapping(|it| it.drop = vec!["NAME_*".to_owned()]).gives(&["2: 1 2 0 a=x"]);
     csv(&text).mapping(|it| it.keep = vec!["name_7".to_owned()]).gives(&["2: 1 2 0 name_7=y"]);
-    csv(&text).mapping(|it| it.keep = vec!["b".to_owned()]).is_refused(&["--keep b"]);
+    csv(&text).mapping(|it| it.keep = vec!["b".to_owned()]).fails_with(&["--keep b"]);
 }
 
 #[test]

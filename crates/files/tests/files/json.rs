@@ -47,15 +47,15 @@ fn a_line_that_is_no_record_is_bad_and_the_next_is_read() {
 }
 
 #[test]
-fn a_document_that_is_cut_anywhere_or_has_a_wrong_bracket_is_refused() {
+fn a_document_that_is_cut_anywhere_or_has_a_wrong_bracket_fails_with() {
     let text = format!("{{\"type\": \"FeatureCollection\", \"features\": [{POINT}, {POINT}]}}");
     for length in 0..text.len() {
-        geojson(&text[..length]).is_refused(&["not JSON"]);
+        geojson(&text[..length]).fails_with(&["not JSON"]);
     }
-    geojson(format!("[{POINT},\n]")).is_refused(&["line 2", "no comma after the last"]);
-    geojson(format!("[{{\"a\": 1,\n{POINT}\n]")).is_refused(&["line 3", "begins on line 1"]);
+    geojson(format!("[{POINT},\n]")).fails_with(&["line 2", "no comma after the last"]);
+    geojson(format!("[{{\"a\": 1,\n{POINT}\n]")).fails_with(&["line 3", "begins on line 1"]);
     geojson(r#"{"features": [7], "type": "FeatureCollection"}"#)
-        .is_refused(&["no list of features"]);
+        .fails_with(&["no list of features"]);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_crs_is_found_wherever_it_stands() {
         r#"{"geom": "SRID=3857;POINT(2 1)"}"#.to_owned(),
     ];
     for text in texts {
-        geojson(text).is_refused(&["EPSG:3857", "ogr2ogr"]);
+        geojson(text).fails_with(&["EPSG:3857", "ogr2ogr"]);
     }
 }
 

@@ -87,7 +87,7 @@ impl File {
 
     /// Checks that the whole file is refused with all of these words.
     #[track_caller]
-    fn is_refused(self, words: &[&str]) -> Self {
+    fn fails_with(self, words: &[&str]) -> Self {
         let message = match self.read().unwrap_err() {
             Error::Unsettled { problem, next } => format!("{problem}; {next}"),
             error @ (Error::Io(_) | Error::Malformed(_)) => error.to_string(),

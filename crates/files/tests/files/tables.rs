@@ -33,20 +33,20 @@ fn lines_above_the_header_are_skipped_with_a_notice_unless_they_are_rows() {
     for title in titles {
         csv(format!("{title}name;lat;lon\nOak;1;2\n")).gives(&["4: 1 2 0 name=Oak"]).says("line 3");
     }
-    csv("3,4\nlat,lon\n1,2\n").is_refused(&["line 1 looks like a row"]);
+    csv("3,4\nlat,lon\n1,2\n").fails_with(&["line 1 looks like a row"]);
     csv("lat,lon,\"Height\n(m)\"\n1,2,3\n").gives(&["3: 1 2 3"]);
 }
 
 #[test]
 fn a_header_must_name_a_position_and_each_column_once() {
-    csv("").is_refused(&["the file is empty"]);
-    csv("a;b\n1;2\n").is_refused(&["the columns are a, b.", "--column latitude=NAME"]);
+    csv("").fails_with(&["the file is empty"]);
+    csv("a;b\n1;2\n").fails_with(&["the columns are a, b.", "--column latitude=NAME"]);
     csv("Oak\t1\t2\n")
-        .is_refused(&["--header"])
+        .fails_with(&["--header"])
         .dialect(|it| it.header = Some("name,lat,lon".to_owned()))
         .gives(&["1: 1 2 0 name=Oak"]);
     csv("lat,lon,a,a\n1,2,x,y\n")
-        .is_refused(&["two columns are named \"a\"", "--number-duplicates"])
+        .fails_with(&["two columns are named \"a\"", "--number-duplicates"])
         .dialect(|it| it.number_duplicates = true)
         .gives(&["2: 1 2 0 a=x a_4=y"]);
     csv(",lat,lon\n0,1,2\n").gives(&["2: 1 2 0 column_1=0"]);
@@ -101,17 +101,17 @@ fn the_encoding_is_that_of_the_whole_file() {
 
 #[test]
 fn what_is_no_table_is_named() {
-    csv(b"PK\x03\x04").is_refused(&[".xlsx", "save it as CSV"]);
-    csv("<!DOCTYPE html>").is_refused(&["web page"]);
-    csv("<?xml version").is_refused(&["ogr2ogr"]);
-    csv("[{\"a\": 1}]").is_refused(&["JSON", "--format"]);
+    csv(b"PK\x03\x04").fails_with(&[".xlsx", "save it as CSV"]);
+    csv("<!DOCTYPE html>").fails_with(&["web page"]);
+    csv("<?xml version").fails_with(&["ogr2ogr"]);
+    csv("[{\"a\": 1}]").fails_with(&["JSON", "--format"]);
 }
 
 #[test]
-fn gzip_that_is_cut_anywhere_is_refused() {
+fn gzip_that_is_cut_anywhere_fails_with() {
     let packed = gzip(b"lat,lon\n1,2\n3,4\n");
     for length in 2..packed.len() {
-        csv(&packed[..length]).is_refused(&["gzip", "truncated"]);
+        csv(&packed[..length]).fails_with(&["gzip", "truncated"]);
     }
 }
 
