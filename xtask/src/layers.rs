@@ -19,6 +19,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-model", &["geometry"]),
     ("anchorhold-placement", &["geometry", "model"]),
     ("anchorhold-proto", &["geometry", "localization", "model"]),
+    ("anchorhold-files", &["model", "proto"]),
     ("anchorhold-storage", &["model"]),
     ("anchorhold-consensus", &["geometry", "model", "placement", "proto", "storage"]),
     (
@@ -39,6 +40,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "chaos",
             "client",
             "cluster",
+            "files",
             "geometry",
             "localization",
             "model",
