@@ -30,7 +30,7 @@ use crate::log::stall_detector::WatchedLog;
 use crate::seams::Clock;
 
 /// What a node says of itself counts for this long.
-const HEARD_MAX: Duration = Duration::from_secs(4);
+pub(crate) const HEARD_MAX: Duration = Duration::from_secs(4);
 /// A log that did not answer must do without another stall for this long.
 const STALL_REST: Duration = Duration::from_secs(5);
 /// The others' clocks, as they were heard last, count for this long as a bound on this one.

@@ -40,7 +40,7 @@ use crate::error::{CallError, ProposeError};
 use crate::format::damaged;
 use crate::format::keys::{self, CATALOG_GROUP};
 use crate::health::clock::Stamper;
-use crate::health::{Fitness, FitnessReport};
+use crate::health::{Fitness, FitnessReport, HEARD_MAX};
 use crate::host::catalog::CatalogAnswer;
 use crate::host::catalog_recovery::Told;
 use crate::host::membership::MemberCall;
@@ -309,6 +309,17 @@ impl Host {
         self.fitness().other(node).is_some()
     }
 
+    /// Whether another node has not answered for some seconds. Unlike the opposite of
+    /// [`Host::is_heard`], this is false right after the start, before anybody could answer.
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        node != self.identity().node_id && !self.fitness().has_heard(node, HEARD_MAX)
+    }
+
+    /// The nodes that vote in the catalog, as the replica here knows its membership.
+    pub fn catalog_voters(&self) -> BTreeSet<NodeId> {
+        self.catalog_replica().voter_nodes()
+    }
+
     /// Whether another node is heard, and says that it may lead.
     pub fn may_lead(&self, node: NodeId) -> bool {
         self.fitness().other(node).is_some_and(|other| other.is_fit)
@@ -480,7 +491,7 @@ impl Host {
         let state = self.parts().seams.state.clone();
         let checkpoint = Box::new(move || {
             if let Err(error) = state.checkpoint() {
-                tracing::warn!(%error, "no last checkpoint; the log has everything");
+                tracing::warn!(%error, "no final checkpoint; the next start replays the log");
             }
         });
         self.parts().seams.offload.spawn(checkpoint).await;
@@ -509,7 +520,10 @@ async fn open_catalog(parts: &NodeParts, identity: &Identity) -> Result<Arc<Repl
         if is_alone || standing.is_only_catalog_member(identity.node_id) {
             return Err(damaged(format!("the catalog, which no other node has: {reason}")));
         }
-        tracing::error!(reason, "the replica of the catalog here is lost: another one begins");
+        tracing::error!(
+            reason,
+            "this node's catalog replica is unusable; rebuilding it from the peers"
+        );
         catalog_recovery::give_up(&seams.snapshots, identity.node_id, member)?;
         forget_catalog(parts)?;
     }

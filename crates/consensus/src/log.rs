@@ -163,7 +163,7 @@ impl GroupLogStorage {
         // Once for each wait: what is said may go to the very disk that is full.
         if !self.lacks_room.swap(true, Ordering::Relaxed) {
             let shard = self.group.shard;
-            tracing::warn!(shard, "the disk is full: this replica waits for room");
+            tracing::warn!(shard, "the disk is full: this replica is paused until space is freed");
         }
         self.is_stalled.send_replace(true);
         let mut stopping = self.stopping.clone();

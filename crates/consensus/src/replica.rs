@@ -473,7 +473,12 @@ impl Replica {
     /// Whether its log is longer than one shard's may be.
     pub(crate) fn set_log_full(&self, is_full: bool) {
         if self.log_full.swap(is_full, Ordering::Relaxed) != is_full {
-            tracing::warn!(shard = self.group.shard, is_full, "the shard's log is at its bound");
+            let shard = self.group.shard;
+            if is_full {
+                tracing::warn!(shard, "writes paused: log over consensus.shard_log_bytes_max");
+            } else {
+                tracing::info!(shard, "writes resumed: the log was compacted");
+            }
         }
     }
 
@@ -729,7 +734,7 @@ impl Replica {
     /// Makes a new snapshot of the state as it is now, in place of one that is damaged.
     pub async fn renew_snapshot(&self) {
         if let Err(error) = self.raft.trigger().snapshot().await {
-            tracing::warn!(shard = self.group.shard, %error, "no new snapshot");
+            tracing::warn!(shard = self.group.shard, %error, "cannot trigger a snapshot");
         }
     }
 

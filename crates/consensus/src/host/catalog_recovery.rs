@@ -180,9 +180,9 @@ impl Host {
     async fn renew_catalog(&self) -> Result<(), StateError> {
         let old = self.catalog_replica();
         let seams = &self.parts().seams;
-        tracing::info!(from = %old.replica_id(), "another replica of the catalog takes its place");
+        tracing::info!(from = %old.replica_id(), "replacing this node's catalog replica");
         successor(next_id(old.replica_id())).write(&seams.snapshots, CATALOG_GROUP)?;
-        old.stop("another replica of the catalog takes its place").await;
+        old.stop("replacing this node's catalog replica").await;
         if old.fence() == Some(Fence::Ahead) {
             host::forget_catalog(self.parts())?;
         }
@@ -235,7 +235,9 @@ pub(crate) async fn settled_id(
         Ok(None) if known == first => return Ok(first),
         Ok(Some(card)) => card,
         Ok(None) | Err(_) => {
-            tracing::error!("the card of the catalog's replica is damaged: another one begins");
+            tracing::error!(
+                "the catalog's replica record is damaged; rebuilding it from the peers"
+            );
             let card = successor((0..FAR_BEYOND).fold(known, |id, _| next_id(id)));
             card.write(snapshots, CATALOG_GROUP)?;
             card

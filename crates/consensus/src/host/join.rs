@@ -270,7 +270,7 @@ impl Host {
             Ok(CatalogOutcome::Rejected(rejection)) => {
                 Err(Status::failed_precondition(rejection.to_string()))
             }
-            Ok(_) => Err(Status::internal("the catalog answered something else")),
+            Ok(_) => Err(Status::internal("unexpected response to this node's registration")),
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
     }
@@ -327,15 +327,15 @@ impl Host {
                     return;
                 }
                 Ok(CatalogOutcome::Rejected(reason)) => {
-                    tracing::error!(%reason, "the catalog refuses this node");
+                    tracing::error!(%reason, "the catalog rejected this node's registration");
                     return;
                 }
                 Ok(outcome) => {
-                    tracing::error!(?outcome, "the catalog answered something else");
+                    tracing::error!(?outcome, "unexpected response to this node's registration");
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "this node could not announce itself, trying again");
+                    tracing::warn!(%error, "cannot register with the catalog; retrying");
                     tokio::time::sleep(Duration::from_millis(500)).await;
                 }
             }
@@ -352,7 +352,7 @@ impl Host {
             let node = crate::format::types::PeerNode { node_id: identity.node_id.0 };
             let members = BTreeMap::from([(catalog.replica_id().0, node)]);
             if let Err(error) = catalog.raft().initialize(members).await {
-                tracing::error!(%error, "the catalog could not be founded");
+                tracing::error!(%error, "cannot bootstrap the catalog");
                 return;
             }
         }
@@ -362,15 +362,15 @@ impl Host {
             let command = CatalogCommand::Bootstrap { cluster_id, name };
             match self.propose_catalog(command, FOUND_TIMEOUT).await {
                 Ok(CatalogOutcome::Bootstrapped { .. }) => {
-                    tracing::info!("the cluster is founded");
+                    tracing::info!("bootstrapped the cluster");
                     return;
                 }
                 Ok(outcome) => {
-                    tracing::error!(?outcome, "the cluster could not be founded");
+                    tracing::error!(?outcome, "cannot bootstrap the cluster");
                     return;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the cluster is not founded yet, trying again");
+                    tracing::warn!(%error, "the cluster is not bootstrapped yet; retrying");
                 }
             }
         }

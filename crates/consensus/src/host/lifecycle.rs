@@ -211,7 +211,7 @@ impl Host {
             Ok(_) => return Ok(()),
             Err(error) => {
                 // Nobody knows what was here: the shard's leader makes another replica in its place.
-                tracing::error!(shard = group.shard, %error, "a replica's card is damaged");
+                tracing::error!(shard = group.shard, %error, "a replica record is damaged");
                 return Ok(());
             }
         }
@@ -236,7 +236,7 @@ impl Host {
             Ok(card) => card,
             // An operator under way gives an id out that is later than all before.
             Err(error) if is_ordered => {
-                tracing::warn!(shard = group.shard, %error, "another replica gets another card");
+                tracing::warn!(shard = group.shard, %error, "overwriting a damaged replica record");
                 None
             }
             Err(error) => return Err(error.to_string()),
@@ -434,7 +434,7 @@ impl Host {
             Ok(Some(card)) => Card { is_gone: true, ..card }.write(snapshots, group),
             Ok(None) => Ok(()),
             Err(error) => {
-                tracing::warn!(shard = group.shard, %error, "the card of a merged shard is damaged");
+                tracing::warn!(shard = group.shard, %error, "a merged replica's record is damaged");
                 Ok(())
             }
         }

@@ -94,7 +94,7 @@ impl Host {
                 }
                 tracing::error!(
                     shard = target.shard, source = %shard, reason,
-                    "cannot take in what its shard has taken in: this replica must be replaced"
+                    "cannot apply a committed merge; the scheduler will replace this replica"
                 );
                 let closed = fence::close(&self.parts().seams.log, target).await;
                 if let Err(error) = closed {
@@ -159,7 +159,7 @@ impl Host {
                 || self.is_taken_by(source, |other| !other.supersedes(source));
             waited += 1;
             if waited == OPEN_LOOKS {
-                tracing::warn!(shard = %source.shard_id, "a merge waits for its source to open here");
+                tracing::warn!(shard = %source.shard_id, "a merge waits for its source replica");
             }
             looks = if may_come { 0 } else { looks + 1 };
             if OPEN_LOOKS < looks {

@@ -232,7 +232,9 @@ impl Host {
                     is_rebuilt: !standing.is_stored_good,
                     born_of: card.and_then(|card| card.born_of),
                 }),
-                None => tracing::warn!(shard = group.shard, "a snapshot file describes no shard"),
+                None => {
+                    tracing::warn!(shard = group.shard, "skipping a snapshot without a descriptor")
+                }
             }
         }
         // A parent that stands before its split comes before the children that it still contains.
@@ -252,7 +254,7 @@ impl Host {
             };
             if takers.any(|other| other.supersedes(&one.descriptor) && !is_laid_out(other)) {
                 // What that one took in is in its file, and what is left of this one can go.
-                tracing::info!(shard = one.group.shard, "another shard here has taken it in");
+                tracing::info!(shard = one.group.shard, "skipping a replica that was merged");
                 self.bury_if_room(one.group).await?;
             } else if one.is_rebuilt && lacks_room {
                 self.inner.waiting.lock().insert(one.group);
@@ -316,7 +318,7 @@ impl Host {
                 found.iter().any(|one| one.group == pending_splits::group_of(&birth.child));
             let mut takers = found.iter().zip(ready).filter(|(_, is_ready)| **is_ready);
             if !is_filed && takers.any(|(other, _)| other.descriptor.supersedes(&child)) {
-                tracing::info!(shard = %child.shard_id, "another shard here has taken it in");
+                tracing::info!(shard = %child.shard_id, "skipping a replica that was merged");
                 self.bury_if_room(pending_splits::group_of(&birth.child)).await?;
             }
         }
@@ -350,7 +352,7 @@ impl Host {
     pub(super) fn known_card(&self, group: GroupId) -> Option<Card> {
         Card::read(&self.parts().seams.snapshots, group).unwrap_or_else(|error| {
             // What the snapshot file names is still known, and founds nothing.
-            tracing::error!(shard = group.shard, %error, "a replica's card is damaged");
+            tracing::error!(shard = group.shard, %error, "a replica record is damaged");
             None
         })
     }
@@ -373,7 +375,10 @@ impl Host {
             None => own_replica_id(parts, self.identity(), group)?,
         };
         let Some(replica_id) = replica_id else {
-            tracing::warn!(shard = group.shard, "a snapshot file names no replica here");
+            tracing::warn!(
+                shard = group.shard,
+                "skipping a snapshot: this node is not among its members"
+            );
             return Ok(());
         };
         let standing = Standing::read(parts, group)?;
@@ -397,7 +402,7 @@ impl Host {
         reason: String,
     ) -> Result<(), StateError> {
         let (shard, group) = (descriptor.shard_id, pending_splits::group_of(descriptor));
-        tracing::error!(%shard, replica = %replica_id, reason, "a replica here is lost");
+        tracing::error!(%shard, replica = %replica_id, reason, "a lost replica must be replaced");
         let held = known_range(self.parts(), group)?;
         let broken = BrokenReplica { replica_id, descriptor: descriptor.clone(), reason, held };
         self.inner.waiting.lock().remove(&group);
@@ -578,7 +583,7 @@ impl Host {
         let parts = self.parts();
         let (shard, group) = (birth.child.shard_id, pending_splits::group_of(&birth.child));
         let Some(own) = birth.child.replica_on(self.identity().node_id) else {
-            tracing::warn!(?shard, "a split's child has no replica for this node");
+            tracing::warn!(?shard, "this node is no member of a split's new shard");
             parts.listener.removed(shard);
             self.births().forget(shard);
             return Ok(());
@@ -640,7 +645,7 @@ impl Host {
         let (shard, group) = (descriptor.shard_id, pending_splits::group_of(descriptor));
         let seams = &self.parts().seams;
         if self.lacks_beginning(group)? {
-            tracing::warn!(%shard, "has a log and nothing that it begins with");
+            tracing::warn!(%shard, "cannot open a replica: its log has no initial snapshot");
             return Ok(false);
         }
         let is_known = self.replica(shard).is_some()

@@ -194,14 +194,14 @@ impl Replica {
         self.stir();
         let request = TransferLeaderRequest::<TypeConfig>::new(led.vote, self.replica_id.0, None);
         if let Err(error) = self.raft.handle_transfer_leader(request).await {
-            tracing::warn!(shard = self.group.shard, %error, "no campaign");
+            tracing::warn!(shard = self.group.shard, %error, "cannot start an election");
         }
     }
 
     /// Asks for votes once more, because nobody won the last time.
     pub(crate) async fn stand_again(&self) {
         if let Err(error) = self.raft.trigger().elect(true).await {
-            tracing::debug!(shard = self.group.shard, %error, "no campaign");
+            tracing::debug!(shard = self.group.shard, %error, "cannot start an election");
         }
     }
 

@@ -502,7 +502,10 @@ impl ReplicaClient {
             Err(NotSent { reason, blames_file: true }) => {
                 // The way there may have spoilt it, too.
                 if self.is_damaged(path).await {
-                    tracing::error!(shard = self.group.shard, "its snapshot file is damaged");
+                    tracing::error!(
+                        shard = self.group.shard,
+                        "a snapshot file is damaged; building a new one"
+                    );
                     self.births.ask_for_file(ShardId(self.group.shard));
                 }
                 Err(reason)

@@ -238,7 +238,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             // Raft would end over it. The one before it is as good as it was.
             Err(error) if is_no_space(&error) => {
                 let shard = self.shared.shard_id.0;
-                tracing::warn!(%error, shard, "no room for a snapshot: the one before it stays");
+                tracing::warn!(%error, shard, "no disk space for a snapshot; keeping the last one");
                 latest(&self.shared)?.ok_or(error)
             }
             // So it would over this: the file that was loaded is as good as one of what it replaced.
@@ -403,7 +403,7 @@ async fn load_in_turn(shared: &Arc<MachineShared>, file: &SnapshotFile) -> io::R
             let _ = worker
                 .snapshots
                 .retain_latest(worker.group)
-                .inspect_err(|error| tracing::warn!(%error, "an old snapshot file stays"));
+                .inspect_err(|error| tracing::warn!(%error, "cannot delete an old snapshot file"));
             drop(done.send(result));
         });
         shared.offload.spawn(work).await;

@@ -35,7 +35,9 @@ pub(crate) async fn keep(host: Host) {
         if replica.is_leader() {
             let step = tokio::time::timeout(CHANGE_TIMEOUT, one_step(&host, &replica)).await;
             if step.is_err() {
-                tracing::warn!("a change of the catalog's members takes long");
+                tracing::warn!(
+                    "a catalog membership change timed out after {CHANGE_TIMEOUT:?}; retrying"
+                );
             }
         }
     }

@@ -120,7 +120,7 @@ async fn replace_leaders_on(registry: &Registry, gone: NodeId, campaigns: &mut C
             tracing::info!(
                 shard = replica.shard_id().0,
                 node = gone.0,
-                "the leader's node is gone"
+                "the leader's process has ended; starting an election"
             );
             replica.replace_leader(&led).await;
         }

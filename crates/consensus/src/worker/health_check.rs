@@ -141,9 +141,13 @@ fn is_withdrawn(registry: &Registry) -> bool {
 
 fn say(before: &[Trouble], now: &[Trouble]) {
     if now.is_empty() {
-        tracing::info!("this node may lead again");
+        tracing::info!("this node is healthy again and may lead");
     } else {
-        tracing::warn!(?before, ?now, "this node gives up its leaderships");
+        tracing::warn!(
+            ?before,
+            ?now,
+            "this node is unhealthy and transfers its leaders; see `anchorhold cluster status`"
+        );
     }
 }
 

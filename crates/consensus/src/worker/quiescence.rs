@@ -204,7 +204,11 @@ impl Memory {
             turns.entry(turn).or_default().push(replica);
         }
         for (turn, replicas) in turns {
-            tracing::info!(replicas = replicas.len(), turn, "their leader's node is silent");
+            tracing::info!(
+                replicas = replicas.len(),
+                turn,
+                "waking quiesced replicas: their leader's node does not answer"
+            );
             wake_some(replicas, turn * TURN, WAKE_PAUSE);
         }
     }

@@ -46,7 +46,7 @@ async fn tell(host: &Host, is_round: bool) {
     let command = CatalogCommand::UpdateShards { descriptors };
     match host.propose_catalog(command, TIMEOUT).await {
         Ok(CatalogOutcome::Rejected(rejection)) => {
-            tracing::warn!(%rejection, "the catalog does not take what shards say");
+            tracing::warn!(%rejection, "the catalog rejected a shard report");
         }
         Ok(_) => {}
         Err(error) => tracing::debug!(%error, "the catalog's shard index waits"),
