@@ -4,6 +4,7 @@
 //! [`NodeConfig`]; [`NodeConfig::validate`] runs once at start-up and says what to do about each
 //! mistake. Each default is written once, in `Default`.
 
+mod bounds;
 mod placement;
 
 use std::collections::BTreeMap;
@@ -93,9 +94,10 @@ pub struct DiskConfig {
     pub renew_interval_s: u64,
     /// Bytes of the state's files from which on it is looked at.
     pub renew_bytes_min: u64,
-    /// Bytes of files for each byte of rows beyond which the state is written anew.
+    /// Bytes of files for each byte of rows beyond which the state is compacted. At least 4: a
+    /// fresh state takes up to three times its rows.
     pub renew_factor: u64,
-    /// Bytes of rows per second, at most, that are written anew.
+    /// Bytes of rows per second, at most, that a compaction copies.
     pub renew_bytes_per_second: u64,
 }
 
@@ -245,6 +247,10 @@ impl NodeConfig {
         self.validate_addresses()?;
         self.validate_membership()?;
         self.admin_key.validate()?;
+        tracing_subscriber::EnvFilter::try_new(&self.log_filter).map_err(|error| {
+            wrong("log_filter", format!("{error}; write it as info or a=debug,info"))
+        })?;
+        bounds::validate(self)?;
         validate_consensus(&self.consensus)?;
         self.disk.validate()?;
         self.placement.validate()?;
@@ -258,7 +264,7 @@ impl NodeConfig {
         for (setting, name) in [("region", &self.region), ("zone", &self.zone)] {
             if !is_name(name) {
                 let rule = "1 to 63 of a-z, 0-9 and '-', not starting or ending with '-'";
-                return Err(wrong(setting, format!("{name:?} is no name: use {rule}")));
+                return Err(wrong(setting, format!("{name:?} is not a valid name: use {rule}")));
             }
         }
         Ok(())
@@ -276,6 +282,11 @@ impl NodeConfig {
         ];
         for (setting, address) in addresses {
             let Some(address) = address else { continue };
+            let is_same = |(other, it): &&(&str, _)| *other != setting && *it == Some(address);
+            if let Some((other, _)) = addresses.iter().find(is_same).filter(|_| address.port() != 0)
+            {
+                return Err(wrong(setting, format!("{other} is {address} too: use another port")));
+            }
             if !address.ip().is_loopback() && !self.insecure {
                 return Err(wrong(
                     setting,
@@ -302,7 +313,8 @@ impl NodeConfig {
                     return Err(wrong(setting, format!("{name:?} is not host:port")));
                 }
                 None if listen.ip().is_unspecified() => {
-                    let problem = format!("{listen} is no address to connect to: name host:port");
+                    let source = setting.replace("advertised", "address");
+                    let problem = format!("must be set to HOST:PORT, because {source} is {listen}");
                     return Err(wrong(setting, problem));
                 }
                 Some(_) | None => {}
@@ -316,12 +328,13 @@ impl NodeConfig {
             return Err(wrong("join", format!("{bad:?} is not host:port")));
         }
         match &self.bootstrap {
-            Some(name) if !is_name(name) => {
-                Err(wrong("bootstrap", format!("{name:?} is no cluster name: use a-z, 0-9, '-'")))
-            }
+            Some(name) if !is_name(name) => Err(wrong(
+                "bootstrap",
+                format!("{name:?} is not a valid cluster name: use a-z, 0-9, '-'"),
+            )),
             Some(_) if !self.join.is_empty() => Err(wrong(
                 "bootstrap",
-                "a node founds a cluster or joins one: drop `bootstrap` or `join`",
+                "a node creates a cluster or joins one: drop `bootstrap` or `join`",
             )),
             Some(_) | None => Ok(()),
         }
@@ -380,26 +393,14 @@ impl std::fmt::Debug for AdminKey {
 impl DiskConfig {
     fn validate(&self) -> Result<(), ConfigError> {
         if self.almost_full_bytes < self.full_bytes {
-            return Err(wrong("disk.full_bytes", "must be at most disk.almost_full_bytes"));
-        }
-        if self.check_interval_ms == 0 {
-            return Err(wrong("disk.check_interval_ms", "must be at least 1"));
-        }
-        if self.scrub_bytes_per_second == 0 || self.scrub_pause_s == 0 {
-            let rule = "and disk.scrub_pause_s must be at least 1";
-            return Err(wrong("disk.scrub_bytes_per_second", rule));
-        }
-        if self.renew_interval_s == 0 || self.renew_bytes_per_second == 0 {
-            let rule = "and disk.renew_bytes_per_second must be at least 1";
-            return Err(wrong("disk.renew_interval_s", rule));
-        }
-        // A fresh state takes up to three times its rows: a lower bound would never be met.
-        if self.renew_factor < 4 {
-            return Err(wrong("disk.renew_factor", "must be at least 4"));
+            let rule =
+                format!("must be at most disk.almost_full_bytes ({})", self.almost_full_bytes);
+            return Err(wrong("disk.full_bytes", rule));
         }
         let needed = self.almost_full_bytes.saturating_add(self.ballast_bytes);
         if self.bytes_max.is_some_and(|most| most <= needed) {
-            let rule = "must be above disk.almost_full_bytes and disk.ballast_bytes together";
+            let rule =
+                format!("must be above disk.almost_full_bytes plus disk.ballast_bytes ({needed})");
             return Err(wrong("disk.bytes_max", rule));
         }
         Ok(())
@@ -408,19 +409,8 @@ impl DiskConfig {
 
 impl Limits {
     fn validate(&self) -> Result<(), ConfigError> {
-        let counts = [
-            ("limits.message_bytes_max", self.message_bytes_max),
-            ("limits.connection_requests_max", self.connection_requests_max),
-            ("limits.requests_max", self.requests_max),
-            ("limits.unsent_bytes_max", self.unsent_bytes_max),
-            ("limits.fan_out_max", self.fan_out_max),
-            ("limits.scans_max", self.scans_max),
-        ];
-        if let Some((setting, _)) = counts.iter().find(|(_, count)| *count == 0) {
-            return Err(wrong(setting, "must be at least 1"));
-        }
-        if self.deadline_ms_default == 0 || self.deadline_ms_max < self.deadline_ms_default {
-            let rule = "must be at least 1 and at most limits.deadline_ms_max";
+        if self.deadline_ms_max < self.deadline_ms_default {
+            let rule = format!("must be at most limits.deadline_ms_max ({})", self.deadline_ms_max);
             return Err(wrong("limits.deadline_ms_default", rule));
         }
         Ok(())
@@ -428,21 +418,16 @@ impl Limits {
 }
 
 fn validate_consensus(config: &ConsensusConfig) -> Result<(), ConfigError> {
-    if config.heartbeat_ms == 0 {
-        return Err(wrong("consensus.heartbeat_ms", "must be at least 1"));
-    }
-    if config.election_timeout_ms_min < 2 * config.heartbeat_ms {
-        let rule = "must be at least twice consensus.heartbeat_ms, or every delay elects";
+    let ConsensusConfig { heartbeat_ms, election_timeout_ms_min: least, .. } = *config;
+    if least < 2 * heartbeat_ms {
+        let rule = format!(
+            "is {least} and must be at least twice consensus.heartbeat_ms ({heartbeat_ms}), or one \
+             late heartbeat starts an election"
+        );
         return Err(wrong("consensus.election_timeout_ms_min", rule));
     }
-    if config.log_stall_ms == 0 {
-        return Err(wrong("consensus.log_stall_ms", "must be at least 1"));
-    }
-    if config.clock_offset_ms_max == 0 {
-        return Err(wrong("consensus.clock_offset_ms_max", "must be at least 1"));
-    }
-    if config.election_timeout_ms_max <= config.election_timeout_ms_min {
-        let rule = "must be above consensus.election_timeout_ms_min, or votes are split";
+    if config.election_timeout_ms_max <= least {
+        let rule = format!("must be above consensus.election_timeout_ms_min ({least})");
         return Err(wrong("consensus.election_timeout_ms_max", rule));
     }
     Ok(())
@@ -535,6 +520,8 @@ mod tests {
             |config| config.peer_dial = BTreeMap::from([("b:1".to_owned(), "b".to_owned())]),
             "peer_dial",
         );
+        refuses(|config| config.log_filter = "a=b=c".to_owned(), "log_filter");
+        refuses(|config| config.peer_address = config.client_address, "peer_address is");
         refuses(|config| config.limits.requests_max = 0, "limits.requests_max");
         refuses(|config| config.disk.full_bytes = u64::MAX, "disk.full_bytes");
         refuses(|config| config.disk.check_interval_ms = 0, "disk.check_interval_ms");
@@ -551,7 +538,7 @@ mod tests {
                 config.bootstrap = Some("one".to_owned());
                 config.join = vec!["127.0.0.1:6481".to_owned()];
             },
-            "founds a cluster or joins one",
+            "creates a cluster or joins one",
         );
     }
 

@@ -3,16 +3,19 @@
 //! The configuration is merged from the file, then `ANCHORHOLD_*` variables, then flags; what
 //! comes later wins. All settings of the file can be given by `--set`.
 
+mod settings;
+
 use std::io::Read as _;
 use std::path::PathBuf;
 
-use anchorhold_server::{Node, NodeConfig, NodeSeams};
+use anchorhold_server::{Node, NodeSeams};
 use anyhow::Context as _;
 use clap::Args;
 use toml::{Table, Value};
 
+use self::settings::Settings;
 use crate::context::exit::{Exit, Failure};
-use crate::context::output;
+use crate::context::output::{self, Format};
 use crate::node::panics;
 
 /// Flags of `start`.
@@ -48,7 +51,7 @@ pub(crate) struct StartArgs {
     /// Peer address of a member to ask for admission; may be given several times
     #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_JOIN", value_delimiter = ',')]
     join: Vec<String>,
-    /// Found a new cluster with this name, if the data directory belongs to none yet
+    /// Create a new cluster with this name, if the data directory belongs to none yet
     #[arg(long, value_name = "NAME", env = "ANCHORHOLD_BOOTSTRAP", conflicts_with = "join")]
     bootstrap: Option<String>,
     /// Answer reads on a node that a region failover has fenced, to export the writes that were lost
@@ -71,15 +74,18 @@ pub(crate) struct StartArgs {
     /// info,openraft=error]
     #[arg(long, value_name = "FILTER", env = "ANCHORHOLD_LOG_FILTER")]
     log_filter: Option<String>,
-    /// Any setting of the configuration file, such as consensus.heartbeat_ms=50
+    /// Any setting of the configuration file, such as consensus.heartbeat_ms=50 or placement.down_ms=10m
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
     /// Shut down when standard input closes: for whoever starts nodes as child processes
     #[arg(long)]
     exit_with_stdin: bool,
-    /// Print the merged configuration and exit
+    /// Check and print the merged configuration, and exit
     #[arg(long)]
     print_config: bool,
+    /// The form in which --print-config prints; `table` is TOML [default: table]
+    #[arg(short, long, value_enum, value_name = "FORM", requires = "print_config")]
+    output: Option<Format>,
 }
 
 /// Runs a node until it is told to stop.
@@ -87,16 +93,14 @@ pub(crate) struct StartArgs {
 /// # Errors
 /// If the configuration is wrong, or the node cannot start.
 pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
-    let config = merged(&args)?;
+    let config = merged(&args)?.validated()?;
     if args.print_config {
         let mut shown = config;
         // A configuration is printed to be shown to others.
         shown.admin_key.plain = shown.admin_key.plain.map(|_| "(given)".to_owned());
-        return output::print_text(&toml::to_string(&shown)?);
+        let text = toml::to_string(&shown)?;
+        return output::print(args.output.unwrap_or_default(), &shown, || text);
     }
-    config.validate().map_err(|error| {
-        Failure::new(Exit::Usage, format!("the configuration is wrong: {error}"), "")
-    })?;
     anchorhold_server::telemetry::start_logs(config.log_format, &config.log_filter)
         .map_err(|problem| Failure::new(Exit::Usage, problem, ""))?;
     let starting = panics::watch();
@@ -166,19 +170,16 @@ fn stop_signal(
     })
 }
 
-/// File, variables and flags in one.
-fn merged(args: &StartArgs) -> anyhow::Result<NodeConfig> {
-    let mut table = Table::new();
-    if let Some(path) = &args.config {
-        let text = std::fs::read_to_string(path)
-            .with_context(|| format!("cannot read the configuration {}", path.display()))?;
-        // Read by itself first: its errors name a place in the file.
-        NodeConfig::from_toml(&text).map_err(|error| {
-            Failure::new(Exit::Usage, format!("{}: {error}", path.display()), "")
-        })?;
-        table = toml::from_str(&text)?;
-    }
+/// File, variables and flags in one, not validated yet.
+fn merged(args: &StartArgs) -> anyhow::Result<Settings> {
+    let mut settings = Settings::default();
     let path = |path: &PathBuf| path.display().to_string();
+    if let Some(file) = &args.config {
+        let origin = origin("config", "CONFIG", &path(file));
+        let text = std::fs::read_to_string(file)
+            .with_context(|| format!("{origin}: cannot read the configuration {}", path(file)))?;
+        settings.read_file(&path(file), &text)?;
+    }
     let texts = [
         ("data_dir", args.data_dir.as_ref().map(path)),
         ("region", args.region.clone()),
@@ -194,54 +195,44 @@ fn merged(args: &StartArgs) -> anyhow::Result<NodeConfig> {
     ];
     for (key, text) in texts {
         if let Some(text) = text {
-            table.insert(key.to_owned(), Value::String(text));
+            let origin = origin(&key.replace('_', "-"), &key.to_uppercase(), &text);
+            settings.set(key, Value::String(text), origin)?;
         }
     }
-    for (key, list) in [("join", &args.join), ("cors_origins", &args.cors_origin)] {
-        if !list.is_empty() {
-            let list = list.iter().cloned().map(Value::String).collect();
-            table.insert(key.to_owned(), Value::Array(list));
-        }
+    let lists = [("join", "join", &args.join), ("cors_origins", "cors-origin", &args.cors_origin)];
+    for (key, flag, list) in lists.into_iter().filter(|(.., list)| !list.is_empty()) {
+        let origin = origin(flag, &key.to_uppercase(), &list.join(","));
+        settings.set(key, Value::from(list.clone()), origin)?;
     }
     for (key, is_given) in [("salvage", args.salvage), ("insecure", args.insecure)] {
         if is_given {
-            table.insert(key.to_owned(), Value::Boolean(true));
+            settings.set(key, Value::Boolean(true), format!("--{key}"))?;
         }
     }
-    if let Some(file) = &args.admin_key_file {
-        let key = Table::from_iter([("file".to_owned(), Value::String(path(file)))]);
-        table.insert("admin_key".to_owned(), Value::Table(key));
+    if let Some(file) = args.admin_key_file.as_ref().map(path) {
+        let origin = origin("admin-key-file", "ADMIN_KEY_FILE", &file);
+        let key = Table::from_iter([("file".to_owned(), Value::String(file))]);
+        settings.set("admin_key", Value::Table(key), origin)?;
     }
-    for setting in &args.settings {
-        set(&mut table, setting)?;
+    for assignment in &args.settings {
+        settings.assign(assignment)?;
     }
-    let text = toml::to_string(&table)?;
-    let config = NodeConfig::from_toml(&text);
-    Ok(config.map_err(|error| Failure::new(Exit::Usage, error.to_string(), ""))?)
+    Ok(settings)
 }
 
-/// Puts one `a.b=value` into a table. A value that is no TOML is text.
-fn set(table: &mut Table, setting: &str) -> anyhow::Result<()> {
-    let wrong = |problem: &str| {
-        Failure::new(Exit::Usage, format!("--set {setting}: {problem}"), "write --set KEY=VALUE")
-    };
-    let (key, text) = setting.split_once('=').ok_or_else(|| wrong("there is no '='"))?;
-    let parsed = toml::from_str::<Table>(&format!("value = {text}")).ok();
-    let value = parsed.and_then(|mut parsed| parsed.remove("value"));
-    let value = value.unwrap_or_else(|| Value::String(text.to_owned()));
-    let mut names: Vec<&str> = key.split('.').collect();
-    let last = names.pop().filter(|name| !name.is_empty()).ok_or_else(|| wrong("no key"))?;
-    let mut inner = table;
-    for name in names {
-        let entry = inner.entry(name).or_insert_with(|| Value::Table(Table::new()));
-        inner = entry.as_table_mut().ok_or_else(|| wrong("a part of the key is no table"))?;
+/// The environment variable if it holds this value, else the flag.
+fn origin(flag: &str, variable: &str, value: &str) -> String {
+    let variable = format!("ANCHORHOLD_{variable}");
+    if std::env::var(&variable).is_ok_and(|held| held == value) {
+        variable
+    } else {
+        format!("--{flag}")
     }
-    inner.insert(last.to_owned(), value);
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use anchorhold_server::NodeConfig;
     use clap::Parser;
 
     use super::*;
@@ -254,7 +245,7 @@ mod tests {
 
     fn config(flags: &[&str]) -> anyhow::Result<NodeConfig> {
         let flags = ["start"].iter().chain(flags);
-        merged(&Flags::try_parse_from(flags).expect("they parse").start)
+        merged(&Flags::try_parse_from(flags).expect("they parse").start)?.validated()
     }
 
     /// The test runs itself once more, as the process that has to end.
@@ -301,9 +292,12 @@ mod tests {
         let file = directory.path().join("node.toml");
         std::fs::write(&file, "[admin_key]\nplain = \"0123456789abcdef\"\n").unwrap();
         let file = file.display().to_string();
-        let config = config(&["--config", &file, "--admin-key-file=/k"]).unwrap();
+        let key_file = directory.path().join("key");
+        std::fs::write(&key_file, "aha_0123456789abcdef0123456789abcdef\n").unwrap();
+        let flag = format!("--admin-key-file={}", key_file.display());
+        let config = config(&["--config", &file, &flag]).unwrap();
         assert_eq!(config.admin_key.plain, None);
-        assert_eq!(config.admin_key.file, Some(PathBuf::from("/k")));
+        assert_eq!(config.admin_key.file, Some(key_file));
     }
 
     #[test]
@@ -313,6 +307,49 @@ mod tests {
         std::fs::write(&file, "zonne = \"b\"\n").unwrap();
         let text = config(&["--config", &file.display().to_string()]).unwrap_err().to_string();
         assert!(text.contains("node.toml") && text.contains("zonne"), "{text}");
+    }
+
+    #[test]
+    fn an_error_begins_with_the_flag_or_file_that_is_at_fault() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("node.toml").display().to_string();
+        std::fs::write(&file, "region = \"r\"\n[limits]\nscans_max = 0\n").unwrap();
+        let cases: [(&[&str], &str); 10] = [
+            (&["--client-address=localhost:6480"], "--client-address: "),
+            (&["--client-address=10.0.0.1:1", "--zone=b"], "--client-address: "),
+            (&["--log-format=xml"], "--log-format: "),
+            (&["--log-filter=a=b=c"], "--log-filter: "),
+            (&["--admin-key-file=/no/such/file"], "--admin-key-file: "),
+            (&["--set=consensus.heartbeat_ms=soon"], "--set consensus.heartbeat_ms: "),
+            // The rule is reported for another setting, which has its default.
+            (&["--set=consensus.heartbeat_ms=5s"], "--set consensus.heartbeat_ms: "),
+            (&["--set=limits.scans_max=9223372036854775807"], "--set limits.scans_max: must be"),
+            (&["--config", &file, "--zone=b"], &format!("{file}:3: limits.scans_max: must be")),
+            (&["--config", &file, "--region=R"], "--region: "),
+        ];
+        for (flags, begins) in cases {
+            let text = config(flags).unwrap_err().to_string();
+            assert!(text.starts_with(begins), "{flags:?}: {text}");
+        }
+    }
+
+    #[test]
+    fn times_may_have_a_unit() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("node.toml").display().to_string();
+        std::fs::write(&file, "[placement]\ndown_ms = \"10m\"\n").unwrap();
+        let flags =
+            ["--config", &file, "--set=disk.scrub_pause_s=1d", "--set=limits.deadline_ms_max=90s"];
+        let read = config(&flags).unwrap();
+        let times = (read.placement.down_ms, read.disk.scrub_pause_s, read.limits.deadline_ms_max);
+        assert_eq!(times, (600_000, 86_400, 90_000));
+        for wrong in [
+            "disk.scrub_pause_s=1500ms",
+            "limits.scans_max=5s",
+            "placement.down_ms=999999999999999d",
+        ] {
+            assert!(config(&["--set", wrong]).is_err(), "{wrong}");
+        }
     }
 
     #[test]

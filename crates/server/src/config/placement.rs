@@ -114,31 +114,29 @@ impl Default for PlacementSettings {
 
 impl PlacementSettings {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        if self.interval_ms == 0 || self.suspect_ms < self.interval_ms {
-            let rule = "must be at least placement.interval_ms, which must be at least 1";
-            return Err(wrong("placement.suspect_ms", rule));
-        }
-        if self.down_ms < self.suspect_ms || self.zone_down_ms < self.suspect_ms {
-            let rule = "and placement.zone_down_ms must be at least placement.suspect_ms";
-            return Err(wrong("placement.down_ms", rule));
-        }
-        if self.operator_ms_max == 0 || self.load_max == 0 {
-            let rule = "and placement.operator_ms_max must be at least 1";
-            return Err(wrong("placement.load_max", rule));
+        let interval = ("placement.interval_ms", self.interval_ms);
+        let suspect = ("placement.suspect_ms", self.suspect_ms);
+        let split = ("placement.split_settle_ms", self.split_settle_ms);
+        let merge = ("placement.merge_settle_ms", self.merge_settle_ms);
+        // Each first one must be at least the second.
+        let ordered = [
+            (suspect, interval),
+            (("placement.down_ms", self.down_ms), suspect),
+            (("placement.zone_down_ms", self.zone_down_ms), suspect),
+            // What a shard was before its split must not be taken for what its halves are.
+            (split, interval),
+        ];
+        // What was split a moment ago would be one again before anybody has seen its halves.
+        let merging = self.merges.then_some((merge, split));
+        for ((setting, value), (other, least)) in ordered.into_iter().chain(merging) {
+            if value < least {
+                let rule = format!("is {value} and must be at least {other} ({least})");
+                return Err(wrong(setting, rule));
+            }
         }
         if !self.leader_zones.iter().all(|zone| is_valid_name(zone)) {
             let rule = "must be names of zones without their region, such as [\"a\", \"b\"]";
             return Err(wrong("placement.leader_zones", rule));
-        }
-        if self.split_settle_ms < self.interval_ms {
-            // What a shard was before its split must not be taken for what its halves are.
-            let rule = "must be at least placement.interval_ms";
-            return Err(wrong("placement.split_settle_ms", rule));
-        }
-        if self.merges && self.merge_settle_ms < self.split_settle_ms {
-            // What was split a moment ago would be one again before anybody has seen its halves.
-            let rule = "must be at least placement.split_settle_ms";
-            return Err(wrong("placement.merge_settle_ms", rule));
         }
         Ok(())
     }
