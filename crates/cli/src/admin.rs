@@ -4,6 +4,7 @@
 pub(crate) mod account;
 pub(crate) mod cluster;
 mod compare;
+mod node;
 pub(crate) mod placement;
 pub(crate) mod plan;
 pub(crate) mod region;

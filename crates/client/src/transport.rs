@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_proto::failure::METADATA_ENDPOINTS;
+use anchorhold_proto::failure::{METADATA_ENDPOINTS, METADATA_QUORUM};
 use anchorhold_proto::limits::{MULTIPLEXED_REQUEST_BYTES_MAX, RETRY_WINDOW};
 use anchorhold_proto::{Reason, ReceivedFailure, text, v1};
 use bytes::Bytes;
@@ -474,8 +474,8 @@ impl Progress {
         }
     }
 
-    /// Keeps a failure for the report. That the nodes of an unavailable region do not answer, or that
-    /// the last try had too little time, says less than REGION_UNAVAILABLE did.
+    /// Keeps a failure for the report. That nodes do not answer, or that the last try had too little
+    /// time, says less than REGION_UNAVAILABLE or a lost quorum did.
     fn remember(&mut self, origin: Origin, failure: ReceivedFailure) {
         // `is_maybe_written` keeps what COMMIT_UNKNOWN says.
         let says_little = origin != Origin::Answered
@@ -484,8 +484,11 @@ impl Progress {
                 failure.reason,
                 None | Some(Reason::DeadlineExceeded | Reason::NodeStarting | Reason::NodeStopping)
             );
-        let last = self.last.as_ref().and_then(|last| last.reason);
-        if !(says_little && last == Some(Reason::RegionUnavailable)) {
+        let names_cause = self.last.as_ref().is_some_and(|last| {
+            last.reason == Some(Reason::RegionUnavailable)
+                || last.metadata.contains_key(METADATA_QUORUM)
+        });
+        if !(says_little && names_cause) {
             self.last = Some(failure);
         }
     }

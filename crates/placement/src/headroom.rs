@@ -8,7 +8,7 @@ use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
 
 use crate::plan::explain;
 use crate::survey::{Survey, ratio};
-use crate::{ClusterView, PlacementConfig, WhyNot};
+use crate::{ClusterView, PlacementConfig, ShardStatus, WhyNot};
 
 /// Shards that an answer names, at most. All are counted.
 const NAMED_MAX: usize = 10;
@@ -188,16 +188,41 @@ pub fn why_blocked(
     node_id: NodeId,
 ) -> Departure {
     let mut survey = Survey::new(view, config, now);
-    let mut departure = Departure::default();
-    let Some(slot) = view.slot(node_id) else { return departure };
+    let Some(slot) = view.slot(node_id) else { return Departure::default() };
     survey.retire(slot);
+    departure(&survey, slot, |_| true)
+}
+
+/// What keeps a node from being drained. `moving`, `ready` and `blocked` count its leaderships.
+pub fn why_leading(
+    view: &ClusterView,
+    config: &PlacementConfig,
+    now: Timestamp,
+    node_id: NodeId,
+) -> Departure {
+    let mut survey = Survey::new(view, config, now);
+    let Some(slot) = view.slot(node_id) else { return Departure::default() };
+    survey.sites[slot as usize].sheds_leaders = true;
+    departure(&survey, slot, |shard| shard.leader == Some(node_id))
+}
+
+/// What becomes of those of a node's replicas for which `must_move` holds.
+fn departure(
+    survey: &Survey<'_>,
+    slot: u32,
+    must_move: impl Fn(&ShardStatus) -> bool,
+) -> Departure {
+    let (view, mut departure) = (survey.view, Departure::default());
     let mut causes: BTreeMap<&'static str, Blocked> = BTreeMap::new();
     for (shard_id, entry) in view.entries() {
         if !entry.slots.contains(&slot) {
             continue;
         }
         departure.replicas += 1;
-        let explained = explain(&survey, entry);
+        if !must_move(&entry.status) {
+            continue;
+        }
+        let explained = explain(survey, entry);
         // A change that is under way gets no further without a quorum.
         let is_stuck = matches!(explained, Some((_, Err(WhyNot::QuorumLost))));
         if view.operator(*shard_id).is_some() && !is_stuck {
@@ -210,6 +235,7 @@ pub fn why_blocked(
                 continue;
             }
             Some((_, Err(why))) => why,
+            None if survey.wants.contains_key(&entry.status.class) => WhyNot::NoLeaderTarget,
             None => WhyNot::ClassUnknown(entry.status.class),
         };
         let blocked =

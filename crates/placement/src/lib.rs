@@ -25,6 +25,7 @@ pub mod simulation;
 pub mod catalog;
 pub mod place;
 pub mod target;
+pub mod words;
 mod survey;
 mod shard;
 mod rules;

@@ -123,26 +123,37 @@ impl WhyNot {
     /// What would make it possible.
     pub fn remedy(self) -> &'static str {
         match self {
-            Self::ClassUnknown(_) => "create the class, or move the shard to another",
-            Self::QuorumLost => "bring its nodes back, or recover it by hand",
-            Self::NoLeader
-            | Self::OperatorInFlight
-            | Self::LimitReached(_)
-            | Self::Settling
-            | Self::Recovering => "wait",
-            Self::Resting => "wait; the node that leads the catalog logs why it was given up",
-            Self::BelowTimer(_) => "wait for the node or its timer, or decommission it",
+            Self::ClassUnknown(_) => "wait until the catalog has reached this node, then ask again",
+            Self::QuorumLost => {
+                "bring its nodes back on their data directories; if their disks are lost, save what \
+                 is left with `anchorhold export FILE --consistency local`"
+            }
+            Self::NoLeader | Self::OperatorInFlight | Self::Settling | Self::Recovering => "wait",
+            Self::LimitReached(Limit::Operators) => {
+                "wait, or raise the limit with `anchorhold scheduler limit --operators N`"
+            }
+            Self::LimitReached(Limit::Incoming) => {
+                "wait, or raise the limit with `anchorhold scheduler limit --incoming N`"
+            }
+            Self::LimitReached(_) => "wait, or raise that setting",
+            Self::Resting => "wait; the log of the catalog's leader says why",
+            Self::BelowTimer(_) => {
+                "restart the node, wait, or give it up with `anchorhold node decommission NODE`"
+            }
             Self::NoRoom => {
-                "bring nodes that are not up back, or add a node or a disk, in a zone of the class's regions"
+                "add a node with `anchorhold start --join`, bring one back, or free disk space"
             }
             Self::NoRoomInRegion => "add nodes to the region, or bring the lost ones back",
             Self::RegionLost => "bring nodes of the lost region back, or add some there",
-            Self::ResidencyForbids => "add a node inside the class's residency set",
-            Self::CatchingUp(_) => "wait until the replica has caught up",
-            Self::NoLeaderTarget => "bring back a node that may lead",
-            Self::Hysteresis => "nothing: it is balanced well enough",
-            Self::PreferredZone => "nothing, or name other zones in placement.leader_zones",
-            Self::Paired => "nothing: small shards cost little",
+            Self::ResidencyForbids => "add a node in the region that the shard is pinned to",
+            Self::CatchingUp(_) => "wait; `anchorhold shard show SHARD` says how far behind it is",
+            Self::NoLeaderTarget => {
+                "bring back a node that may lead; `anchorhold node resume NODE` ends a drain"
+            }
+            Self::Hysteresis | Self::Paired => "no action is needed",
+            Self::PreferredZone => {
+                "no action is needed; placement.leader_zones sets the preference"
+            }
         }
     }
 }
@@ -151,7 +162,7 @@ impl fmt::Display for WhyNot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ClassUnknown(class_id) => write!(f, "class {class_id} unknown"),
-            Self::BelowTimer(node_id) => write!(f, "{node_id} below its timer"),
+            Self::BelowTimer(node_id) => write!(f, "{node_id} does not answer"),
             Self::LimitReached(limit) => {
                 let limit = match limit {
                     Limit::Operators => "operators",

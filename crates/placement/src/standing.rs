@@ -50,7 +50,7 @@ pub enum Place {
     Away(NodeState),
     /// It answers slowly, or its disk has no room for new data.
     Unfit,
-    /// It has not said of late what it holds.
+    /// It has not reported its disk usage.
     Unheard,
     /// It lies in a region where the shard's class wants no replica, or no further one.
     OutsideRegions,
@@ -58,9 +58,9 @@ pub enum Place {
     NoRoom,
     /// A replica there would share its zone with that node's, and the others' zones have one each.
     ZoneTaken(NodeId),
-    /// It could stand in for that node, and is not emptier by enough: the replica would only move.
+    /// It could replace that node, and is not emptier by enough: the replica would only move.
     Spare(NodeId),
-    /// It can take over from that node, which is to go or much fuller, when its turn comes.
+    /// It can take over from that node, which is to go or much fuller, in a pending move.
     Successor(NodeId),
 }
 
@@ -73,7 +73,7 @@ pub enum Lead {
     Nobody,
     /// It does not answer.
     Silent,
-    /// Its node is to lead nothing now.
+    /// Its node does not lead: its node is drained, unhealthy or not up.
     Unfit,
     /// It lies outside of the region that the class calls its home.
     AwayFromHome,
@@ -83,7 +83,7 @@ pub enum Lead {
     Behind(Option<u64>),
     /// It leads as much already, or nearly: the leadership would only move.
     Even,
-    /// The leader's node should lead less, or nothing: this one can when its turn comes.
+    /// The leader's node should lead less, or nothing: this one can in a pending move.
     Successor,
 }
 
@@ -232,7 +232,7 @@ impl Look<'_> {
         neighbour.min().map_or(Place::OutsideRegions, Place::ZoneTaken)
     }
 
-    /// The node that one could stand in for without more crowding: who is to go, or the fullest.
+    /// The node that one could replace without more crowding: who is to go, or the fullest.
     fn replaceable(&self, held: &[u32], slot: u32) -> Option<&Site> {
         let survey = self.shard.survey;
         let crowding = survey.crowding(held);
@@ -317,9 +317,9 @@ fn state_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Joining => "joining",
         NodeState::Up => "up",
-        NodeState::Suspect => "silent for a moment",
+        NodeState::Suspect => "not answering",
         NodeState::Down => "down",
-        NodeState::Returning => "back for a moment only",
+        NodeState::Returning => "returning and not yet stable",
         NodeState::Draining => "drained",
         NodeState::Decommissioning => "leaving",
         NodeState::Removed => "removed",
@@ -333,21 +333,25 @@ impl fmt::Display for Place {
             Self::SharesZone(other) => {
                 write!(f, "shares its zone with {other}: no other zone could take a replica")
             }
-            Self::Crowded(other) => write!(f, "shares its zone with {other}, and need not"),
+            Self::Crowded(other) => {
+                write!(f, "shares its zone with {other} although another zone could take a replica")
+            }
             Self::ToGo(reason) => write!(f, "should lose its replica: {reason}"),
             Self::Chosen(reason) => write!(f, "is to get a replica: {reason}"),
             Self::Eligible => write!(f, "could hold the replica that is missing"),
             Self::Away(state) => write!(f, "is {}", state_name(*state)),
-            Self::Unfit => write!(f, "answers slowly, or has no room for new data"),
-            Self::Unheard => write!(f, "has not said of late what it holds"),
+            Self::Unfit => {
+                write!(f, "is unhealthy: see the TROUBLE column of `anchorhold node list`")
+            }
+            Self::Unheard => write!(f, "has not reported its disk usage"),
             Self::OutsideRegions => write!(f, "is in a region that needs no replica"),
-            Self::NoRoom => write!(f, "would be too full"),
+            Self::NoRoom => write!(f, "would have too little free disk space with this replica"),
             Self::ZoneTaken(other) => write!(f, "its zone has a replica already, on {other}"),
             Self::Spare(other) => {
-                write!(f, "could stand in for {other}, where nothing would be gained")
+                write!(f, "could replace {other}, but that would not improve the balance")
             }
             Self::Successor(other) => {
-                write!(f, "can take over from {other} when its turn comes")
+                write!(f, "can take over from {other} in a pending move")
             }
         }
     }
@@ -358,17 +362,19 @@ impl fmt::Display for Lead {
         match self {
             Self::Leads => write!(f, "leads"),
             Self::Silent => write!(f, "does not lead: it does not answer"),
-            Self::Unfit => write!(f, "is to lead nothing now"),
-            Self::AwayFromHome => write!(f, "does not lead: it is outside of the class's home"),
+            Self::Unfit => write!(f, "does not lead: its node is drained, unhealthy or not up"),
+            Self::AwayFromHome => {
+                write!(f, "does not lead: it is outside the account's home region")
+            }
             Self::LessPreferred => write!(f, "does not lead: the leader's zone is preferred"),
-            Self::Nobody => write!(f, "does not lead: nobody does at the moment"),
+            Self::Nobody => write!(f, "does not lead: the shard has no leader"),
             Self::Behind(Some(entries)) => {
                 write!(f, "does not lead: it is {entries} entries behind")
             }
             Self::Behind(None) => write!(f, "does not lead: it has yet to catch up"),
-            Self::Even => write!(f, "does not lead: nothing would be gained"),
+            Self::Even => write!(f, "does not lead: leaders are balanced"),
             Self::Successor => {
-                write!(f, "can take the lead over when its turn comes")
+                write!(f, "is a candidate for a pending leader transfer")
             }
         }
     }
@@ -405,13 +411,13 @@ mod tests {
              s1 c1 n1* n2 n3 size=60 lag3=900",
             expect![[r#"
                 n1: holds the only one in its zone; leads
-                n2: holds the only one in its zone; is to lead nothing now
+                n2: holds the only one in its zone; does not lead: its node is drained, unhealthy or not up
                 n3: holds the only one in its zone; does not lead: it is 900 entries behind
-                n4: could stand in for n1, where nothing would be gained
+                n4: could replace n1, but that would not improve the balance
                 n5: is down
                 n6: is in a region that needs no replica
-                n7: could stand in for n3, where nothing would be gained
-                n8: answers slowly, or has no room for new data
+                n7: could replace n3, but that would not improve the balance
+                n8: is unhealthy: see the TROUBLE column of `anchorhold node list`
             "#]],
         );
     }
@@ -423,8 +429,8 @@ mod tests {
              s1 c1 n1* n2 n3",
             expect![[r#"
                 n1: holds the only one in its zone; leads
-                n2: should lose its replica: n2 shares its zone or region; does not lead: nothing would be gained
-                n3: shares its zone with n2, and need not; does not lead: nothing would be gained
+                n2: should lose its replica: n2 shares its zone or region; does not lead: leaders are balanced
+                n3: shares its zone with n2 although another zone could take a replica; does not lead: leaders are balanced
                 n4: is to get a replica: n2 shares its zone or region
                 s1@1.1.1 add n4, wait n4, voters +n4 -n2, remove n2: n2 shares its zone or region"#]],
         );
@@ -432,8 +438,8 @@ mod tests {
             "n1 north/a\nn2 north/b\nn3 north/b\nc1 zonal home=north\ns1 c1 n1* n2 n3",
             expect![[r#"
                 n1: holds the only one in its zone; leads
-                n2: shares its zone with n3: no other zone could take a replica; does not lead: nothing would be gained
-                n3: shares its zone with n2: no other zone could take a replica; does not lead: nothing would be gained
+                n2: shares its zone with n3: no other zone could take a replica; does not lead: leaders are balanced
+                n3: shares its zone with n2: no other zone could take a replica; does not lead: leaders are balanced
             "#]],
         );
     }
@@ -445,9 +451,9 @@ mod tests {
              s1 c1 n1* n2 n3",
             expect![[r#"
                 n1: should lose its replica: n1 is to leave; leads
-                n2: holds the only one in its zone; can take the lead over when its turn comes
-                n3: holds the only one in its zone; can take the lead over when its turn comes
-                n4: can take over from n1 when its turn comes
+                n2: holds the only one in its zone; is a candidate for a pending leader transfer
+                n3: holds the only one in its zone; is a candidate for a pending leader transfer
+                n4: can take over from n1 in a pending move
                 s1@1.1.1 lead n2: n1 should not lead"#]],
         );
     }
@@ -472,12 +478,12 @@ mod tests {
              n7 south/c\nc1 paired home=north pair=south\ns1 c1 n1* n2 n3 l4 l5 l7",
             expect![[r#"
                 n1: holds the only one in its zone; leads
-                n2: holds the only one in its zone; does not lead: nothing would be gained
-                n3: holds the only one in its zone; does not lead: nothing would be gained
+                n2: holds the only one in its zone; does not lead: leaders are balanced
+                n3: holds the only one in its zone; does not lead: leaders are balanced
                 n4: holds the only one in its zone
                 n5: holds the only one in its zone
                 n7: holds the only one in its zone
-                n6: could stand in for n5, where nothing would be gained
+                n6: could replace n5, but that would not improve the balance
             "#]],
         );
     }
@@ -489,8 +495,8 @@ mod tests {
             &format!("{three}s1 c1 n1* n2 n3 l4 lag4=18446744073709551615\nflight s1 add n4"),
             expect![[r#"
                 n1: holds the only one in its zone; leads
-                n2: holds the only one in its zone; does not lead: nothing would be gained
-                n3: holds the only one in its zone; does not lead: nothing would be gained
+                n2: holds the only one in its zone; does not lead: leaders are balanced
+                n3: holds the only one in its zone; does not lead: leaders are balanced
                 n4: holds the only one in its zone
             "#]],
         );
@@ -498,7 +504,7 @@ mod tests {
             &format!("{three}s1 c1 n1* n2"),
             expect![[r#"
             n1: holds the only one in its zone; leads
-            n2: holds the only one in its zone; does not lead: nothing would be gained
+            n2: holds the only one in its zone; does not lead: leaders are balanced
             n3: is to get a replica: too few voters
             n4: could hold the replica that is missing
             s1@1.1.1 add n3, wait n3, voters +n3: too few voters"#]],
@@ -507,18 +513,18 @@ mod tests {
             &format!("{three}n1 draining\ns1 c1 n1* n2 n3"),
             expect![[r#"
             n1: holds the only one in its zone; leads
-            n2: holds the only one in its zone; can take the lead over when its turn comes
-            n3: holds the only one in its zone; can take the lead over when its turn comes
-            n4: could stand in for n1, where nothing would be gained
+            n2: holds the only one in its zone; is a candidate for a pending leader transfer
+            n3: holds the only one in its zone; is a candidate for a pending leader transfer
+            n4: could replace n1, but that would not improve the balance
             s1@1.1.1 lead n2: n1 should not lead"#]],
         );
         check(
             &format!("{three}n1 down\ns1 c1 n1 n2 n3"),
             expect![[r#"
-            n1: should lose its replica: n1 is dead; does not lead: nobody does at the moment
-            n2: holds the only one in its zone; does not lead: nobody does at the moment
-            n3: holds the only one in its zone; does not lead: nobody does at the moment
-            n4: can take over from n1 when its turn comes
+            n1: should lose its replica: n1 is dead; does not lead: the shard has no leader
+            n2: holds the only one in its zone; does not lead: the shard has no leader
+            n3: holds the only one in its zone; does not lead: the shard has no leader
+            n4: can take over from n1 in a pending move
             s1 not: n1 is dead: no leader"#]],
         );
     }
@@ -530,7 +536,7 @@ mod tests {
             "n1 north/a\nn2 north/b\nn3 north/c\nc1 zonal home=north\ns1 c1 n1* n2 n3! load=900",
             expect![[r#"
                 n1: holds the only one in its zone; leads
-                n2: holds the only one in its zone; does not lead: nothing would be gained
+                n2: holds the only one in its zone; does not lead: leaders are balanced
                 n3: should lose its replica: the replica on n3 is lost; does not lead: it does not answer
                 s1@1.1.1 voters -n3, remove n3: the replica on n3 is lost"#]],
         );

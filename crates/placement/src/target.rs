@@ -77,15 +77,15 @@ impl fmt::Display for NoTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unknown => "it or the shard's class is unknown",
-            Self::State(NodeState::Joining) => "it has not been heard of yet",
+            Self::State(NodeState::Joining) => "it is still joining",
             Self::State(NodeState::Up) => "it is up",
             Self::State(NodeState::Suspect) | Self::Silent => "it does not answer",
             Self::State(NodeState::Down) => "it is down",
             Self::State(NodeState::Returning) => "it has just come back: wait until it is up",
-            Self::State(NodeState::Draining) => "it is drained: resume it first",
-            Self::State(NodeState::Decommissioning) => "it is to leave",
+            Self::State(NodeState::Draining) => "it is drained: run `anchorhold node resume` first",
+            Self::State(NodeState::Decommissioning) => "it is being decommissioned",
             Self::State(NodeState::Removed) => "it has left",
-            Self::Full => "its disk has no room",
+            Self::Full => "it would have too little free disk space",
             Self::Region { region, role } => {
                 let role = match role {
                     ReplicaRole::Voter => "voters",
@@ -122,10 +122,10 @@ mod tests {
         check("north/a down", Voter, Err("it is down"));
         check("north/a suspect", Voter, Err("it does not answer"));
         check("north/a capacity=0", Voter, Err("it does not answer"));
-        check("north/a draining", Voter, Err("it is drained: resume it first"));
-        check("north/a leaving", Voter, Err("it is to leave"));
-        check("north/a disk=almost", Voter, Err("its disk has no room"));
-        check("north/a capacity=110", Voter, Err("its disk has no room"));
+        check("north/a draining", Voter, Err("it is drained: run `anchorhold node resume` first"));
+        check("north/a leaving", Voter, Err("it is being decommissioned"));
+        check("north/a disk=almost", Voter, Err("it would have too little free disk space"));
+        check("north/a capacity=110", Voter, Err("it would have too little free disk space"));
         let away = "the shard's class keeps no voters in its region south";
         check("south/b down", Voter, Err(away));
         check("north/a", Learner, Err("the shard's class keeps no learners in its region north"));

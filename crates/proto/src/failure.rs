@@ -61,6 +61,9 @@ pub const METADATA_REGION: &str = "region";
 pub const METADATA_ENDPOINTS: &str = "endpoints";
 /// The metadata key of the region with a copy of the account, in REGION_UNAVAILABLE.
 pub const METADATA_PAIR: &str = "pair";
+/// The metadata key that is set, to `lost`, if a call failed because no majority of a shard's voters
+/// answers. The reason is the one that the call would have without it.
+pub const METADATA_QUORUM: &str = "quorum";
 
 impl Failure {
     /// A failure without further facts.

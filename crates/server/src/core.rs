@@ -6,6 +6,7 @@ pub mod disk;
 pub(crate) mod distance_bounds;
 pub mod load;
 pub mod operator_steps;
+pub(crate) mod quorum;
 pub(crate) mod regions;
 pub mod request_limiter;
 pub mod response_budget;

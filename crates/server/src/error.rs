@@ -39,8 +39,8 @@ pub enum NodeError {
     },
     /// The node belongs to no cluster and was not told to found or join one.
     #[error(
-        "{data_dir} belongs to no cluster yet: start with `bootstrap` to found one, or with `join` \
-         to enter one"
+        "{data_dir} belongs to no cluster yet: pass `--bootstrap NAME` to create one, or `--join` \
+         with the peer address of a member"
     )]
     Homeless {
         /// The data directory.

@@ -16,6 +16,7 @@ pub mod listen;
 pub mod open_files;
 pub(crate) mod peer_calls;
 mod ports;
+mod process_metrics;
 pub mod system;
 
 use std::net::SocketAddr;
@@ -49,6 +50,7 @@ use crate::core::{Core, CoreParts, Place};
 use crate::index::Indexes;
 use crate::maintenance::compaction::Renewal;
 use crate::maintenance::scrub::Scrub;
+use crate::scheduler::quorum_watch;
 
 pub use crate::error::NodeError;
 pub use crate::seams::{OpenStores, Stores};
@@ -336,6 +338,7 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).settle_merges_forever()),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).schedule_forever()),
         tokio::spawn(crate::scheduler::last_sync::poll::run(Arc::clone(core))),
+        fencing::spawn_until_fenced(&core.host, quorum_watch::run(Arc::clone(core))),
         fencing::spawn_until_fenced(&core.host, scrub.run()),
         tokio::spawn(Arc::clone(&core.disk).watch(core.host.clone(), Arc::clone(&core.offload))),
     ]
@@ -448,7 +451,7 @@ async fn remember_peers(
             offload.spawn(Box::new(move || drop(done.send(data_dir.set_peers(&hints))))).await;
             match result.await {
                 Ok(Ok(())) => written = peers,
-                Ok(Err(error)) => tracing::warn!(%error, "the other nodes' addresses are not kept"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot save the peers' addresses"),
                 Err(_) => return,
             }
         }
@@ -472,7 +475,7 @@ async fn join_cluster(
                 return Err(error.into());
             }
             Err(error) => {
-                tracing::warn!(%error, "trying again");
+                tracing::warn!(%error, "cannot join the cluster yet; retrying");
                 tokio::time::sleep(JOIN_PAUSE).await;
             }
         }

@@ -20,6 +20,8 @@ mod stuck_operators;
 pub mod executor;
 pub mod view;
 pub mod cluster_status;
+pub(crate) mod explain;
+pub(crate) mod quorum_watch;
 pub(crate) mod last_sync;
 pub(crate) mod round_trip;
 pub mod presplit;
@@ -38,7 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::catalog::{
-    CatalogCommand, CatalogOutcome, CatalogState, OperatorRecord, Reason, Wish,
+    CatalogCommand, CatalogOutcome, CatalogState, NodeState, OperatorRecord, Reason, Wish,
 };
 use anchorhold_model::{NodeId, ShardId, Timestamp};
 use anchorhold_placement::{ClusterView, Operator, PlacementConfig, Step, plan};
@@ -124,7 +126,7 @@ impl Scheduler {
     }
 
     async fn lead(mut self) {
-        tracing::info!("this node leads the catalog and looks after the cluster");
+        tracing::info!("this node leads the catalog and runs the scheduler");
         self.warn_of_unknown_leader_zones();
         let interval = Duration::from_millis(self.settings.interval_ms);
         while self.core.host.catalog_replica().is_leader() {
@@ -148,14 +150,14 @@ impl Scheduler {
         let survey = self.core.survey().await;
         let now = self.observer.now();
         if self.observer.has_slept(now) || self.observer.is_off(now, self.core.host.common_wall()) {
-            tracing::info!("this machine has slept, or the clocks were set: all are heard anew");
+            tracing::info!("the process was paused or the clock jumped; restarting node timers");
             self.observer = listen(&self.core, &self.settings);
             self.broken_links.clear();
             return;
         }
         let changes = self.observer.look(&survey, now);
         for (node_id, from, state) in changes {
-            tracing::info!(%node_id, ?state, "a node moves on");
+            log_state_change(node_id, from, state, &self.settings);
             self.propose(CatalogCommand::SetNodeState { node_id, from, state }).await;
         }
         self.end_maintenance(now).await;
@@ -242,7 +244,7 @@ impl Scheduler {
         }
         for (ms_max, operators) in by_time {
             for operator in &operators {
-                tracing::info!(%operator, "planned");
+                tracing::info!(%operator, "operator planned");
             }
             let deadline = Timestamp(now.0.saturating_add(ms_max));
             self.propose(CatalogCommand::StartOperators { operators, deadline }).await;
@@ -254,7 +256,7 @@ impl Scheduler {
         for node in self.core.catalog().nodes.values() {
             let is_over = node.maintenance_until.is_some_and(|until| until <= now);
             if is_over && node.wish == Wish::Drain {
-                tracing::info!(node_id = %node.node_id, "its maintenance is over");
+                tracing::info!(node_id = %node.node_id, "maintenance ended; the node serves again");
                 let command = CatalogCommand::SetNodeWish {
                     node_id: node.node_id,
                     wish: Wish::Serve,
@@ -283,7 +285,7 @@ impl Scheduler {
     async fn give_up_hopeless(&mut self, survey: &Survey, catalog: &CatalogState, now: Timestamp) {
         for record in catalog.operators.values() {
             let Some(why) = why_hopeless(record, survey, catalog, now) else { continue };
-            tracing::warn!(operator = %record.operator, "given up: {why}");
+            tracing::warn!(operator = %record.operator, "operator cancelled: {why}");
             executor::count(record, "given_up");
             // Who has just begun to listen does not know whether anybody led or was there all that time.
             if self.observer.has_listened(now)
@@ -328,10 +330,32 @@ impl Scheduler {
     async fn propose(&self, command: CatalogCommand) {
         match self.core.host.propose_catalog(command, PROPOSE_TIMEOUT).await {
             Ok(CatalogOutcome::Rejected(rejection)) => {
-                tracing::warn!(%rejection, "the catalog refuses what was decided");
+                tracing::warn!(%rejection, "the catalog rejected a scheduler command");
             }
             Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "the catalog did not take what was decided"),
+            Err(error) => tracing::warn!(%error, "cannot commit a scheduler command; will retry"),
+        }
+    }
+}
+
+fn log_state_change(node_id: NodeId, from: NodeState, to: NodeState, settings: &PlacementSettings) {
+    match to {
+        NodeState::Suspect => tracing::warn!(
+            %node_id,
+            "node {node_id} is suspect: no answer for {} ms (placement.suspect_ms)",
+            settings.suspect_ms
+        ),
+        NodeState::Down => tracing::warn!(
+            %node_id,
+            "node {node_id} is down: its replicas are rebuilt on other nodes, if there are any"
+        ),
+        NodeState::Joining
+        | NodeState::Up
+        | NodeState::Returning
+        | NodeState::Draining
+        | NodeState::Decommissioning
+        | NodeState::Removed => {
+            tracing::info!(%node_id, "node {node_id} changes state from {from:?} to {to:?}");
         }
     }
 }

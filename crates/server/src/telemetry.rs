@@ -4,6 +4,8 @@
 //! cluster's own and may appear in logs; labels hold methods, codes, kinds, places and account
 //! numbers only.
 
+mod raft_stop;
+
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -11,7 +13,10 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, counter, histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
+use self::raft_stop::HideRaftStop;
 use crate::config::LogFormat;
 
 /// Starts logging to stderr. A second call has no effect.
@@ -30,8 +35,10 @@ pub fn start_logs(format: LogFormat, filter: &str) -> Result<(), String> {
         .log_internal_errors(false);
     // Whoever set a subscriber first, such as a test, keeps it.
     let _already_set = match format {
-        LogFormat::Pretty => builder.with_target(false).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Pretty => builder.with_target(false).finish().with(HideRaftStop).try_init(),
+        LogFormat::Json => {
+            builder.json().flatten_event(true).finish().with(HideRaftStop).try_init()
+        }
     };
     Ok(())
 }
@@ -51,15 +58,24 @@ pub fn metrics() -> Option<&'static PrometheusHandle> {
                 Ok(Ok(handle)) => {
                     describe();
                     describe_regions();
+                    describe_conventional();
                     Some(handle)
                 }
                 Ok(Err(error)) | Err(error) => {
-                    tracing::warn!(%error, "no metrics: another recorder is set");
+                    tracing::warn!(%error, "metrics are disabled: another recorder is installed");
                     None
                 }
             }
         })
         .as_ref()
+}
+
+/// The metrics as text. The recorder's counters are integers, so those in seconds are set as gauges
+/// and get their type here.
+pub(crate) fn render(handle: &PrometheusHandle) -> String {
+    [name::LOG_FSYNC_SECONDS_TOTAL, name::PROCESS_CPU].iter().fold(handle.render(), |text, name| {
+        text.replacen(&format!("# TYPE {name} gauge"), &format!("# TYPE {name} counter"), 1)
+    })
 }
 
 /// Folds what histograms have gathered into their buckets: without it they grow with each call for
@@ -196,6 +212,28 @@ pub mod name {
     pub const BUILD_INFO: &str = "anchorhold_build_info";
     /// Gauge.
     pub const CLUSTER_PROTOCOL_VERSION: &str = "anchorhold_cluster_protocol_version";
+    /// Gauge.
+    pub const WITHOUT_QUORUM: &str = "anchorhold_shards_without_quorum";
+    /// Counter.
+    pub const LOG_FSYNC_SECONDS_TOTAL: &str = "anchorhold_log_fsync_seconds_total";
+    /// Gauge.
+    pub const LOG_FSYNC_P99_SECONDS: &str = "anchorhold_log_fsync_p99_seconds";
+    /// Gauge.
+    pub const CLOCK_OFFSET_SECONDS: &str = "anchorhold_clock_offset_seconds";
+    /// Counter.
+    pub const PROCESS_CPU: &str = "process_cpu_seconds_total";
+    /// Gauge.
+    pub const PROCESS_RESIDENT: &str = "process_resident_memory_bytes";
+    /// Gauge.
+    pub const PROCESS_VIRTUAL: &str = "process_virtual_memory_bytes";
+    /// Gauge.
+    pub const PROCESS_OPEN_FDS: &str = "process_open_fds";
+    /// Gauge.
+    pub const PROCESS_MAX_FDS: &str = "process_max_fds";
+    /// Gauge.
+    pub const PROCESS_THREADS: &str = "process_threads";
+    /// Gauge.
+    pub const PROCESS_START: &str = "process_start_time_seconds";
 }
 
 fn describe() {
@@ -213,6 +251,7 @@ fn describe() {
     gauge!(name::FENCED, "Replicas that may not vote because the disk lost part of their log");
     gauge!(name::LEADERS, "Replicas on this node that lead");
     gauge!(name::LEADERLESS, "Replicas on this node that know no leader");
+    gauge!(name::WITHOUT_QUORUM, "Shards of which this node hears no majority of the voters");
     gauge!(name::LAG_MAX, "Log entries that the slowest follower of a leader here is behind");
     gauge!(name::ANCHORS, "Anchors in the replicas of this node");
     gauge!(name::STATE_BYTES, "Bytes of the state on disk");
@@ -222,7 +261,7 @@ fn describe() {
     counter!(name::LOG_FSYNC_MICROSECONDS_TOTAL, "Time spent in fsyncs of the shared log");
     gauge!(name::LOG_FSYNC_P99, "99th percentile of the shared log's last thousand fsyncs");
     counter!(name::LOG_WRITTEN_BYTES_TOTAL, "Bytes written to the shared log");
-    counter!(name::STATE_RENEWALS_TOTAL, "Times that a bloated state was written anew");
+    counter!(name::STATE_RENEWALS_TOTAL, "Compactions of the state");
     counter!(name::SCRUB_ROUNDS_TOTAL, "Rounds of reading everything on the disk again");
     counter!(name::SCRUB_BYTES_TOTAL, "Bytes read again, by part");
     counter!(name::SCRUB_DAMAGE_TOTAL, "Damage found by reading again, by part");
@@ -240,11 +279,11 @@ fn describe() {
     );
     gauge!(
         name::ZONE_SURVIVABLE,
-        "Whether the other zones would carry all if this one were lost now; NaN but where the catalog is led"
+        "1 if the cluster would survive the loss of this zone; 0 on every node that sees a lost quorum, otherwise NaN except on the catalog's leader"
     );
     gauge!(
         name::ZONE_SHARDS_AT_RISK,
-        "Shards without a quorum if this zone were lost now; NaN but where the catalog is led"
+        "Shards without a quorum if this zone were lost now; set on the same nodes as anchorhold_zone_survivable"
     );
     gauge!(name::OPERATORS, "Changes of shards that are under way, as this node knows");
     counter!(name::SWEPT_TOTAL, "Rows erased by sweeps");
@@ -254,7 +293,7 @@ fn describe() {
     gauge!(name::DISK_STATE, "How full the disk is: 0 normal, 1 almost full, 2 full");
     gauge!(
         name::DISK_SLOW,
-        "Whether that node's disk is too slow to lead, from when it first was; NaN but where the catalog is led"
+        "Whether that node's disk is too slow to lead, from when it first was; NaN except on the catalog's leader"
     );
     gauge!(name::UNFIT, "Whether this node should not lead, by trouble");
     gauge!(name::CLOCK_OFFSET, "This node's clock minus the median of all");
@@ -263,6 +302,21 @@ fn describe() {
         name::CLUSTER_PROTOCOL_VERSION,
         "Highest protocol version that all nodes speak; 0 until all are heard"
     );
+}
+
+/// The series in base units, and those that Prometheus' own clients give every process.
+fn describe_conventional() {
+    use metrics::{describe_counter as counter, describe_gauge as gauge};
+    counter!(name::LOG_FSYNC_SECONDS_TOTAL, "Time spent in fsyncs of the shared log");
+    gauge!(name::LOG_FSYNC_P99_SECONDS, "99th percentile of the shared log's last thousand fsyncs");
+    gauge!(name::CLOCK_OFFSET_SECONDS, "This node's clock minus the median of all");
+    counter!(name::PROCESS_CPU, "User and system CPU time of the process; Linux only");
+    gauge!(name::PROCESS_RESIDENT, "Resident memory of the process; Linux only");
+    gauge!(name::PROCESS_VIRTUAL, "Virtual memory of the process; Linux only");
+    gauge!(name::PROCESS_OPEN_FDS, "Open file descriptors; Linux only");
+    gauge!(name::PROCESS_MAX_FDS, "Limit of open file descriptors");
+    gauge!(name::PROCESS_THREADS, "Threads of the process; Linux only");
+    gauge!(name::PROCESS_START, "Start of the process, since the Unix epoch; Linux only");
 }
 
 fn describe_regions() {

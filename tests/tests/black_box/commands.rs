@@ -24,14 +24,14 @@ const CONFLICT: i32 = 5;
 const UNAVAILABLE: i32 = 6;
 
 /// The binary with the addresses and keys of a cluster.
-struct Shell {
+pub(crate) struct Shell {
     endpoints: String,
     admin_key: String,
     api_key: String,
 }
 
 impl Shell {
-    fn new(cluster: &TestCluster, account: &TestAccount) -> Self {
+    pub(crate) fn new(cluster: &TestCluster, account: &TestAccount) -> Self {
         Self {
             endpoints: cluster.endpoints().join(","),
             admin_key: cluster.admin_key().to_owned(),
@@ -54,7 +54,7 @@ impl Shell {
 
     /// What a command prints that must succeed.
     #[track_caller]
-    fn json(&self, line: &[&str]) -> Value {
+    pub(crate) fn json(&self, line: &[&str]) -> Value {
         let output = self.run(line);
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{line:?}: {error}");
@@ -63,7 +63,7 @@ impl Shell {
 
     /// Checks that a command ends with this code, and says these words on standard error.
     #[track_caller]
-    fn fails(&self, line: &[&str], code: i32, words: &str) {
+    pub(crate) fn fails(&self, line: &[&str], code: i32, words: &str) {
         let output = self.run(line);
         let error = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{line:?}: {error}");
@@ -596,7 +596,10 @@ async fn an_operator_looks_at_nodes_and_lets_them_rest_and_return() {
         (number(&found["leaders"]) == 0).then_some(())
     })
     .await;
-    shell.json(&["node", "resume", &node]);
+    let departure = shell.json(&["node", "why-blocked", &node]);
+    assert_eq!((text(&departure["goal"]), list(&departure["blocked"]).len()), ("drain", 0));
+    assert_eq!(id(&shell.json(&["cluster", "status"])["drained_node_ids"][0]), node);
+    assert_eq!(list(&shell.json(&["zone", "resume", &zone]))[0]["wish"], "serving");
     let rests = shell.json(&["node", "maintenance", &node, "--for=600"]);
     assert!(rests["until"].is_string(), "{rests}");
     shell.json(&["node", "resume", &node]);

@@ -24,6 +24,7 @@ mod life;
 mod locate;
 mod merge;
 mod methods;
+mod operating;
 mod oracle;
 mod overlap;
 mod pages;

@@ -182,7 +182,7 @@ async fn key(context: &Context, admin: &AdminClient, command: KeyCommand) -> any
 
 /// The number of an account that is given by name or by number. Digits may be a name, and are
 /// looked up as one first. No name has a sign: `+7` is always a number.
-async fn number(admin: &AdminClient, account: &str) -> anyhow::Result<u32> {
+pub(super) async fn number(admin: &AdminClient, account: &str) -> anyhow::Result<u32> {
     use admin_v1::get_account_request::Account as Which;
     let find = |which| admin.get_account(admin_v1::GetAccountRequest { account: Some(which) });
     let is_none = |error: &ClientError| error.reason() == Some(Reason::AccountNotFound);

@@ -1,5 +1,5 @@
 //! `anchorhold cluster status`, `node list|release-ballast`, `zone list|kill|start`. What moves
-//! replicas and leaders: `placement`.
+//! replicas and leaders: `node`, `placement`.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use anchorhold_model::NodeId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::admin::placement;
+use crate::admin::{node as verbs, placement};
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format, bytes, thousands};
 use crate::context::{ClientArgs, Context, lookup, seconds};
@@ -50,12 +50,12 @@ enum NodeCommand {
     List,
     /// Give the space of a node's ballast back, so that deletes can be written on its full disk
     ReleaseBallast {
-        /// The node's id, as `node list` shows it
+        /// The node: its id, an address, or its name in the demo
         node: String,
     },
     /// Let a node give its leaderships away, so that it can be stopped for a while
     Drain {
-        /// The node's id, as `node list` shows it
+        /// The node: its id, an address, or its name in the demo
         node: String,
         /// Wait until it leads nothing
         #[arg(long)]
@@ -63,12 +63,12 @@ enum NodeCommand {
     },
     /// Let a node serve again
     Resume {
-        /// The node's id, as `node list` shows it
+        /// The node: its id, an address, or its name in the demo
         node: String,
     },
     /// Expect a node's silence for a while: nothing is rebuilt for it
     Maintenance {
-        /// The node's id, as `node list` shows it
+        /// The node: its id, an address, or its name in the demo
         node: String,
         /// For how many seconds
         #[arg(long = "for", value_name = "SECONDS", value_parser = seconds)]
@@ -76,15 +76,15 @@ enum NodeCommand {
     },
     /// Let a node give its replicas away; it is removed for good when it holds none
     Decommission {
-        /// The node's id, as `node list` shows it
+        /// The node: its id, an address, or its name in the demo
         node: String,
         /// Wait until it holds nothing
         #[arg(long)]
         wait: bool,
     },
-    /// Say what keeps a node from leaving, or would keep it
+    /// Say what blocks a node's drain or decommission, or would block a decommission
     WhyBlocked {
-        /// The node's id, as `node list` shows it
+        /// The node: its id, an address, or its name in the demo
         node: String,
     },
 }
@@ -113,6 +113,14 @@ enum ZoneCommand {
         #[arg(long)]
         wait: bool,
     },
+    /// Let the drained nodes of a zone serve again
+    Resume {
+        /// The zone
+        zone: String,
+        /// Its region, where several have a zone of this name
+        #[arg(long)]
+        region: Option<String>,
+    },
     /// Kill a zone of the demo that runs here: SIGKILL to each of its nodes, as in a power cut
     Kill {
         /// The zone, such as b
@@ -138,7 +146,11 @@ struct StatusView {
     zones_up: u32,
     shards: u32,
     shards_without_leader: u32,
+    shards_without_quorum: u32,
+    shards_electing: u32,
     shards_degraded: u32,
+    drained_node_ids: Vec<u64>,
+    notices: Vec<String>,
     accounts: u32,
     anchors: u64,
     bytes: u64,
@@ -147,6 +159,8 @@ struct StatusView {
 #[derive(Serialize)]
 struct NodeView {
     node_id: u64,
+    /// Its name in the demo.
+    name: Option<String>,
     region: String,
     zone: String,
     state: &'static str,
@@ -194,7 +208,7 @@ pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
     let view = StatusView::from(status);
     output::print(context.output, &view, || view.table())?;
     if check && view.health != "healthy" {
-        let problem = format!("the cluster is {}", view.health);
+        let problem = format!("the cluster is {}", view.state());
         return Err(Failure::new(Exit::Unhealthy, problem, "").into());
     }
     if check {
@@ -220,21 +234,28 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<()> {
     match args.command {
         NodeCommand::List => list_nodes(&context).await,
         NodeCommand::ReleaseBallast { node } => release_ballast(&context, &node).await,
-        NodeCommand::Drain { node, wait } => placement::drain(&context, &node, wait).await,
-        NodeCommand::Resume { node } => placement::resume(&context, &node).await,
+        NodeCommand::Drain { node, wait } => verbs::drain(&context, &node, wait).await,
+        NodeCommand::Resume { node } => verbs::resume(&context, &node).await,
         NodeCommand::Maintenance { node, duration } => {
-            placement::maintain(&context, &node, duration).await
+            verbs::maintain(&context, &node, duration).await
         }
         NodeCommand::Decommission { node, wait } => {
-            placement::decommission(&context, &node, wait).await
+            verbs::decommission(&context, &node, wait).await
         }
-        NodeCommand::WhyBlocked { node } => placement::why_blocked(&context, &node).await,
+        NodeCommand::WhyBlocked { node } => verbs::why_blocked(&context, &node).await,
     }
 }
 
 async fn list_nodes(context: &Context) -> anyhow::Result<()> {
     let nodes = context.admin()?.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes;
-    let views: Vec<NodeView> = nodes.into_iter().map(NodeView::from).collect();
+    let mut views: Vec<NodeView> = nodes.into_iter().map(NodeView::from).collect();
+    for known in lookup::demo(context).into_iter().flat_map(|demo| demo.nodes) {
+        let address = known.client_address.to_string();
+        // The last one: a node that replaced another has its address.
+        if let Some(view) = views.iter_mut().rfind(|view| view.client_address == address) {
+            view.name = Some(known.name);
+        }
+    }
     output::print(context.output, &views, || {
         let header = [
             "NODE",
@@ -262,13 +283,16 @@ struct ReleasedView {
 }
 
 async fn release_ballast(context: &Context, node: &str) -> anyhow::Result<()> {
-    let node_id = lookup::node_id(&context.admin()?, node).await?;
+    let node_id = lookup::node_id(context, node).await?;
     let request = admin_v1::ReleaseBallastRequest { node_id };
     let bytes_released = context.admin()?.release_ballast(request).await?.bytes_released;
     let view = ReleasedView { node_id, bytes_released };
     output::print(context.output, &view, || match bytes_released {
         0 => format!("node {node} has no ballast"),
-        _ => format!("node {node} has {} more room: delete what can go", bytes(bytes_released)),
+        _ => format!(
+            "node {node} has freed {}; delete anchors or add disk space next",
+            bytes(bytes_released)
+        ),
     })
 }
 
@@ -281,7 +305,10 @@ pub(crate) async fn zone(args: ZoneArgs) -> anyhow::Result<()> {
         ZoneCommand::List => list_zones(&Context::resolve(&args.client)?).await,
         ZoneCommand::Drain { zone, region, wait } => {
             let context = Context::resolve(&args.client)?;
-            placement::drain_zone(&context, &zone, region.as_deref(), wait).await
+            verbs::drain_zone(&context, &zone, region.as_deref(), wait).await
+        }
+        ZoneCommand::Resume { zone, region } => {
+            verbs::resume_zone(&Context::resolve(&args.client)?, &zone, region.as_deref()).await
         }
         ZoneCommand::Kill { zone } => kill_zone(&args.client, &zone),
         ZoneCommand::Start { zone } => start_zone(&args.client, &zone).await,
@@ -407,7 +434,11 @@ impl From<admin_v1::GetClusterStatusResponse> for StatusView {
             zones_up: status.zones_up,
             shards: status.shards,
             shards_without_leader: status.shards_without_leader,
+            shards_without_quorum: status.shards_without_quorum,
+            shards_electing: status.shards_electing,
             shards_degraded: status.shards_degraded,
+            drained_node_ids: status.drained_node_ids,
+            notices: status.notices,
             accounts: status.accounts,
             anchors: status.anchors,
             bytes: status.bytes,
@@ -416,16 +447,30 @@ impl From<admin_v1::GetClusterStatusResponse> for StatusView {
 }
 
 impl StatusView {
+    /// `health`, with an election told from a lost quorum.
+    fn state(&self) -> &'static str {
+        match (self.shards_without_quorum, self.shards_electing) {
+            (0, 0) => self.health,
+            (0, _) => "electing",
+            (_, _) => "unavailable (quorum lost)",
+        }
+    }
+
     fn table(&self) -> String {
-        let shards = match (self.shards_without_leader, self.shards_degraded) {
-            (0, 0) => format!("{}", self.shards),
-            (without, degraded) => {
-                format!("{}, {without} without leader, {degraded} degraded", self.shards)
-            }
+        let with = |total: String, parts: &[(usize, &str)]| {
+            let parts = parts.iter().filter(|(count, _)| 0 < *count);
+            parts.fold(total, |text, (count, what)| format!("{text}, {count} {what}"))
         };
+        let shards = [
+            (self.shards_without_leader as usize, "without leader"),
+            (self.shards_without_quorum as usize, "without quorum"),
+            (self.shards_degraded as usize, "degraded"),
+        ];
+        let shards = with(self.shards.to_string(), &shards);
+        let nodes = format!("{} of {} up", self.nodes_up, self.nodes);
         let mut facts = vec![
-            ("health", self.health.to_uppercase()),
-            ("nodes", format!("{} of {} up", self.nodes_up, self.nodes)),
+            ("health", self.state().to_uppercase()),
+            ("nodes", with(nodes, &[(self.drained_node_ids.len(), "drained")])),
             ("zones", format!("{} of {} up", self.zones_up, self.zones)),
             ("shards", shards),
             ("accounts", self.accounts.to_string()),
@@ -434,6 +479,7 @@ impl StatusView {
             ("cluster", format!("{}, epoch {}", self.cluster_id, self.cluster_epoch)),
         ];
         facts.extend(self.problems.iter().map(|problem| ("problem", problem.clone())));
+        facts.extend(self.notices.iter().map(|notice| ("notice", notice.clone())));
         output::facts(&facts)
     }
 }
@@ -479,6 +525,7 @@ impl From<admin_v1::Node> for NodeView {
                 .and_then(|took| Duration::try_from(took).ok())
                 .map(|took| took.as_secs_f64() * 1e3),
             node_id: node.node_id,
+            name: None,
             region: node.region,
             zone: node.zone,
             client_address: node.client_address,
@@ -495,8 +542,9 @@ impl From<admin_v1::Node> for NodeView {
 
 impl NodeView {
     fn row(&self) -> [String; 13] {
+        let id = NodeId(self.node_id);
         [
-            NodeId(self.node_id).to_string(),
+            self.name.as_ref().map_or_else(|| id.to_string(), |name| format!("{id} ({name})")),
             self.region.clone(),
             self.zone.clone(),
             self.state.to_owned(),

@@ -1,12 +1,9 @@
-//! The operators' verbs that move replicas and leaders, or say why they are where they are:
-//! `node drain|resume|maintenance|decommission|why-blocked`, `zone drain`,
-//! `shard transfer|move|merge`,
-//! `operator`, `scheduler`, `cluster headroom`, `plan explain`.
+//! The commands that move replicas and leaders, or say why they are where they are:
+//! `shard transfer|move|merge`, `operator`, `scheduler`, `cluster headroom`, `plan explain`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, admin_v1, v1};
+use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1, v1};
 use anchorhold_model::{NodeId, ShardId};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -14,12 +11,16 @@ use tokio::time::Instant;
 
 use crate::context::exit::{Exit, Failure};
 use crate::context::lookup::{self, node_id};
-use crate::context::output::{self, bytes};
+use crate::context::output::{self, bytes, tell};
 use crate::context::progress::Progress;
 use crate::context::{ClientArgs, Context};
 
 /// How often a change that is waited for is looked at.
 const CHANGE_POLL: Duration = Duration::from_millis(200);
+/// How often a command that waits says what is in the way.
+pub(super) const COMPLAIN_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two requests for a change of a busy shard.
+const BUSY_PAUSE: Duration = Duration::from_millis(500);
 /// How long no change is seen under way until it counts as given up.
 const UNSEEN_MAX: Duration = Duration::from_secs(5);
 
@@ -71,16 +72,6 @@ enum SchedulerCommand {
     },
 }
 
-/// Time between two looks at something that is waited for.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-
-#[derive(Serialize)]
-struct NodeWishView {
-    node_id: u64,
-    wish: &'static str,
-    until: Option<String>,
-}
-
 #[derive(Serialize)]
 struct TransferView {
     shard_id: u64,
@@ -112,24 +103,6 @@ struct CancelView {
     canceled: bool,
 }
 
-#[derive(Serialize)]
-struct DepartureView {
-    node_id: u64,
-    replicas: u64,
-    moving: u64,
-    ready: u64,
-    leaders: u64,
-    blocked: Vec<BlockedView>,
-}
-
-#[derive(Serialize)]
-struct BlockedView {
-    cause: String,
-    remedy: String,
-    shards: u64,
-    shard_ids: Vec<u64>,
-}
-
 /// A change of a shard.
 #[derive(Serialize)]
 pub(crate) struct OperatorView {
@@ -148,6 +121,7 @@ pub(crate) struct RefusalView {
     shard_id: u64,
     need: String,
     cause: String,
+    detail: String,
     remedy: String,
 }
 
@@ -178,196 +152,6 @@ struct HeadroomView {
     risks: Vec<String>,
 }
 
-/// Runs `node drain`; with `wait` until it leads nothing.
-///
-/// # Errors
-/// As the cluster says.
-pub(crate) async fn drain(context: &Context, node: &str, wait: bool) -> anyhow::Result<()> {
-    let admin = context.admin()?;
-    let node_id = node_id(&admin, node).await?;
-    admin.drain_node(admin_v1::DrainNodeRequest { node_id }).await?;
-    if wait {
-        let leaders = |departure: &admin_v1::ExplainNodeResponse| departure.leaders;
-        wait_for(&admin, node_id, "leaderships", leaders).await?;
-    }
-    say(context, NodeWishView::drained(node_id))
-}
-
-/// Runs `node resume`.
-///
-/// # Errors
-/// As the cluster says.
-pub(crate) async fn resume(context: &Context, node: &str) -> anyhow::Result<()> {
-    let admin = context.admin()?;
-    let node_id = node_id(&admin, node).await?;
-    admin.resume_node(admin_v1::ResumeNodeRequest { node_id }).await?;
-    say(context, NodeWishView { node_id, wish: "serving", until: None })
-}
-
-/// Runs `node maintenance`.
-///
-/// # Errors
-/// As the cluster says.
-pub(crate) async fn maintain(
-    context: &Context,
-    node: &str,
-    duration: Duration,
-) -> anyhow::Result<()> {
-    let admin = context.admin()?;
-    let node_id = node_id(&admin, node).await?;
-    let duration = prost_types::Duration::try_from(duration).ok();
-    let reply = admin.maintain_node(admin_v1::MaintainNodeRequest { node_id, duration }).await?;
-    let until = reply.until_time.map(|time| time.to_string());
-    say(context, NodeWishView { node_id, wish: "in maintenance", until })
-}
-
-/// Runs `node decommission`; with `wait` until it holds nothing.
-///
-/// # Errors
-/// As the cluster says.
-pub(crate) async fn decommission(context: &Context, node: &str, wait: bool) -> anyhow::Result<()> {
-    let admin = context.admin()?;
-    let node_id = node_id(&admin, node).await?;
-    admin.decommission_node(admin_v1::DecommissionNodeRequest { node_id }).await?;
-    if wait {
-        let replicas = |departure: &admin_v1::ExplainNodeResponse| departure.replicas;
-        wait_for(&admin, node_id, "replicas", replicas).await?;
-    }
-    let wish = if wait { "empty, and can be stopped" } else { "leaving" };
-    say(context, NodeWishView { node_id, wish, until: None })
-}
-
-fn say(context: &Context, view: NodeWishView) -> anyhow::Result<()> {
-    output::print(context.output, &view, || view.text())
-}
-
-impl NodeWishView {
-    fn drained(node_id: u64) -> Self {
-        Self { node_id, wish: "drained", until: None }
-    }
-
-    fn text(&self) -> String {
-        let node = NodeId(self.node_id);
-        match &self.until {
-            Some(until) => format!("node {node} is {} until {until}", self.wish),
-            None => format!("node {node} is {}", self.wish),
-        }
-    }
-}
-
-/// Shows progress until nothing is left, and once a while what is in the way.
-async fn wait_for(
-    admin: &AdminClient,
-    node_id: u64,
-    what: &str,
-    left: impl Fn(&admin_v1::ExplainNodeResponse) -> u64,
-) -> anyhow::Result<()> {
-    const COMPLAIN_INTERVAL: Duration = Duration::from_secs(10);
-    let request = admin_v1::ExplainNodeRequest { node_id };
-    let first = admin.explain_node(request).await?;
-    let total = left(&first);
-    let mut progress = Progress::new(what, total);
-    let (mut done, mut complained) = (0, Instant::now());
-    loop {
-        let departure = admin.explain_node(request).await?;
-        let now_done = total.saturating_sub(left(&departure));
-        progress.add(now_done.saturating_sub(done));
-        done = done.max(now_done);
-        if left(&departure) == 0 {
-            return Ok(());
-        }
-        if COMPLAIN_INTERVAL <= complained.elapsed() {
-            complained = Instant::now();
-            for blocked in &departure.blocked {
-                let next = &blocked.remedy;
-                eprintln!("  {} shards wait: {}; {next}", blocked.shards, blocked.cause);
-            }
-        }
-        tokio::time::sleep(LOOK_INTERVAL).await;
-    }
-}
-
-/// Runs `node why-blocked`.
-///
-/// # Errors
-/// As the cluster says.
-pub(crate) async fn why_blocked(context: &Context, node: &str) -> anyhow::Result<()> {
-    let admin = context.admin()?;
-    let node_id = node_id(&admin, node).await?;
-    let departure = admin.explain_node(admin_v1::ExplainNodeRequest { node_id }).await?;
-    let blocked = departure.blocked.into_iter().map(|one| BlockedView {
-        cause: one.cause,
-        remedy: one.remedy,
-        shards: one.shards,
-        shard_ids: one.shard_ids,
-    });
-    let view = DepartureView {
-        node_id,
-        replicas: departure.replicas,
-        moving: departure.moving,
-        ready: departure.ready,
-        leaders: departure.leaders,
-        blocked: blocked.collect(),
-    };
-    output::print(context.output, &view, || {
-        let mut facts = vec![
-            ("node", NodeId(node_id).to_string()),
-            ("leads", view.leaders.to_string()),
-            ("holds", format!("{} replicas", view.replicas)),
-            ("moving", view.moving.to_string()),
-            ("next", view.ready.to_string()),
-        ];
-        facts.extend(view.blocked.iter().map(|one| {
-            let ids: Vec<String> =
-                one.shard_ids.iter().map(|id| ShardId(*id).to_string()).collect();
-            let ids = ids.join(", ");
-            ("blocked", format!("{} shards ({ids}): {}; {}", one.shards, one.cause, one.remedy))
-        }));
-        output::facts(&facts)
-    })
-}
-
-/// Runs `zone drain`: drains each node of a zone; with `wait` until none of them leads anything.
-///
-/// # Errors
-/// If there is no such zone; as the cluster says.
-pub(crate) async fn drain_zone(
-    context: &Context,
-    zone: &str,
-    region: Option<&str>,
-    wait: bool,
-) -> anyhow::Result<()> {
-    let admin = context.admin()?;
-    let nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes;
-    let is_meant = |node: &&admin_v1::Node| {
-        node.zone == zone && region.is_none_or(|region| node.region == region)
-    };
-    let regions: BTreeSet<&str> =
-        nodes.iter().filter(is_meant).map(|node| node.region.as_str()).collect();
-    if 1 < regions.len() {
-        let regions = regions.into_iter().collect::<Vec<_>>().join(", ");
-        let problem = format!("there is a zone {zone} in each of {regions}");
-        return Err(Failure::new(Exit::Usage, problem, "name one with --region").into());
-    }
-    let nodes: Vec<u64> = nodes.iter().filter(is_meant).map(|node| node.node_id).collect();
-    if nodes.is_empty() {
-        let next = "`anchorhold zone list` shows them";
-        let within = region.map_or_else(String::new, |region| format!(" in region {region}"));
-        let problem = format!("there is no zone {zone}{within}");
-        return Err(Failure::new(Exit::NotFound, problem, next).into());
-    }
-    for node_id in &nodes {
-        admin.drain_node(admin_v1::DrainNodeRequest { node_id: *node_id }).await?;
-    }
-    for node_id in nodes.iter().filter(|_| wait) {
-        let leaders = |departure: &admin_v1::ExplainNodeResponse| departure.leaders;
-        wait_for(&admin, *node_id, "leaderships", leaders).await?;
-    }
-    let views: Vec<NodeWishView> = nodes.into_iter().map(NodeWishView::drained).collect();
-    let lines = || views.iter().map(NodeWishView::text).collect::<Vec<_>>().join("\n");
-    output::print(context.output, &views, lines)
-}
-
 /// Runs `shard transfer`; with `wait` until the node leads.
 ///
 /// # Errors
@@ -379,8 +163,9 @@ pub(crate) async fn transfer(
     wait: bool,
 ) -> anyhow::Result<()> {
     let admin = context.admin()?;
-    let (shard_id, node_id) = (lookup::shard_id(&admin, shard).await?, node_id(&admin, to).await?);
-    admin.transfer_shard(admin_v1::TransferShardRequest { shard_id, node_id }).await?;
+    let (shard_id, node_id) = (lookup::shard_id(&admin, shard).await?, node_id(context, to).await?);
+    let request = admin_v1::TransferShardRequest { shard_id, node_id };
+    when_free(wait, || admin.transfer_shard(request)).await?;
     let (shard, node) = (ShardId(shard_id), NodeId(node_id));
     if wait {
         let leads = |one: &admin_v1::Standing| one.leads && one.node_id == node_id;
@@ -391,7 +176,7 @@ pub(crate) async fn transfer(
     }
     let view = TransferView { shard_id, to_node_id: node_id, transferred: wait };
     output::print(context.output, &view, || {
-        let verb = if wait { "is" } else { "is to be" };
+        let verb = if wait { "is" } else { "will be" };
         format!("{shard} {verb} led by {node}")
     })
 }
@@ -409,9 +194,9 @@ pub(crate) async fn move_replica(
 ) -> anyhow::Result<()> {
     let admin = context.admin()?;
     let shard_id = lookup::shard_id(&admin, shard).await?;
-    let (from_node_id, to_node_id) = (node_id(&admin, from).await?, node_id(&admin, to).await?);
+    let (from_node_id, to_node_id) = (node_id(context, from).await?, node_id(context, to).await?);
     let request = admin_v1::MoveShardRequest { shard_id, from_node_id, to_node_id };
-    admin.move_shard(request).await?;
+    when_free(wait, || admin.move_shard(request)).await?;
     let (shard, from, to) = (ShardId(shard_id), NodeId(from_node_id), NodeId(to_node_id));
     if wait {
         let holds = |found: &admin_v1::ExplainShardResponse, node: NodeId| {
@@ -428,14 +213,34 @@ pub(crate) async fn move_replica(
     }
     let view = MoveView { shard_id, from_node_id, to_node_id, moved: wait };
     output::print(context.output, &view, || {
-        let verb = if wait { "has moved" } else { "moves" };
+        let verb = if wait { "has moved" } else { "is moving" };
         format!("a replica of {shard} {verb} from {from} to {to}")
     })
 }
 
+/// Requests a change of a shard; with `wait` again and again while the shard is busy.
+async fn when_free<T, F>(wait: bool, request: impl Fn() -> F) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let mut complained: Option<Instant> = None;
+    loop {
+        match request().await {
+            Err(busy) if wait && busy.reason() == Some(Reason::ShardBusy) => {
+                if complained.is_none_or(|at| COMPLAIN_INTERVAL <= at.elapsed()) {
+                    tell(&format!("waiting: {}", busy.message()));
+                    complained = Some(Instant::now());
+                }
+                tokio::time::sleep(BUSY_PAUSE).await;
+            }
+            answer => return answer,
+        }
+    }
+}
+
 fn given_up(what: String) -> anyhow::Error {
     let next = "`anchorhold shard show` says what is in the way";
-    Failure::new(Exit::Failed, format!("{what}: the change was given up"), next).into()
+    Failure::new(Exit::Failed, format!("{what}: the operator was cancelled"), next).into()
 }
 
 /// Runs `shard merge`; with `wait` until the catalog has the shard no more.
@@ -446,18 +251,16 @@ pub(crate) async fn merge(context: &Context, shard: &str, wait: bool) -> anyhow:
     let admin = context.admin()?;
     let shard_id = lookup::shard_id(&admin, shard).await?;
     let request = admin_v1::MergeShardRequest { shard_id };
-    let into_shard_id = admin.merge_shard(request).await?.into_shard_id;
+    let into_shard_id = when_free(wait, || admin.merge_shard(request)).await?.into_shard_id;
     let (shard, into) = (ShardId(shard_id), ShardId(into_shard_id));
     if !wait {
         let view = MergeView { shard_id, into_shard_id, merged: false };
         return output::print(context.output, &view, || {
-            format!(
-                "{shard} becomes part of {into}; `anchorhold operator list` shows how far it is"
-            )
+            format!("{shard} is merging into {into}; `anchorhold operator list` shows progress")
         });
     }
     if !wait_for_merge(&admin, shard_id).await? {
-        let problem = format!("{shard} was not merged: the change was given up");
+        let problem = format!("{shard} was not merged: the operator was cancelled");
         let next = "`anchorhold shard merge` again says what is in the way";
         return Err(Failure::new(Exit::Failed, problem, next).into());
     }
@@ -491,7 +294,7 @@ async fn wait_for_merge(admin: &AdminClient, shard_id: u64) -> anyhow::Result<bo
         let operators = admin.list_operators(admin_v1::ListOperatorsRequest {}).await?.operators;
         let under_way = operators.iter().find(|one| one.shard_id == shard_id);
         if under_way.is_none()
-            && lookup::shard_id(admin, &ShardId(shard_id).to_string()).await.is_err()
+            && lookup::all(admin, 0).await?.iter().all(|shard| shard.shard_id != shard_id)
         {
             return Ok(true);
         }
@@ -530,8 +333,8 @@ impl Watch {
 
 impl From<admin_v1::Refusal> for RefusalView {
     fn from(refusal: admin_v1::Refusal) -> Self {
-        let admin_v1::Refusal { shard_id, need, cause, remedy } = refusal;
-        Self { shard_id, need, cause, remedy }
+        let admin_v1::Refusal { shard_id, need, cause, detail, remedy } = refusal;
+        Self { shard_id, need, cause, detail, remedy }
     }
 }
 
@@ -539,8 +342,13 @@ impl RefusalView {
     /// What, why, and what would help.
     pub(crate) fn text(&self) -> String {
         let need = if self.need.is_empty() { String::new() } else { format!("{}: ", self.need) };
-        format!("{need}{}; {}", self.cause, self.remedy)
+        format!("{need}{}", explanation(&self.cause, &self.detail, &self.remedy))
     }
+}
+
+/// Why a change is not made, and what to do. Nodes of the first release send no `detail`.
+pub(super) fn explanation(cause: &str, detail: &str, remedy: &str) -> String {
+    format!("{}; {remedy}", if detail.is_empty() { cause } else { detail })
 }
 
 impl From<admin_v1::Operator> for OperatorView {
@@ -571,9 +379,9 @@ pub(crate) async fn operator(args: OperatorArgs) -> anyhow::Result<()> {
         let view = CancelView { shard_id, canceled };
         return output::print(context.output, &view, || {
             if canceled {
-                format!("the change of {} is given up", ShardId(shard_id))
+                format!("the operator of {} is cancelled", ShardId(shard_id))
             } else {
-                format!("no change of {} is under way", ShardId(shard_id))
+                format!("{} has no operator in progress", ShardId(shard_id))
             }
         });
     }
@@ -627,7 +435,7 @@ pub(crate) async fn scheduler(args: SchedulerArgs) -> anyhow::Result<()> {
             number => number.to_string(),
         };
         output::facts(&[
-            ("scheduler", if view.paused { "paused" } else { "runs" }.to_owned()),
+            ("scheduler", if view.paused { "paused" } else { "running" }.to_owned()),
             ("changes at once", limit(view.operators_max)),
             ("new replicas of a node at once", limit(view.incoming_max)),
         ])
@@ -635,15 +443,9 @@ pub(crate) async fn scheduler(args: SchedulerArgs) -> anyhow::Result<()> {
 }
 
 impl HeadroomView {
-    /// What would go wrong, and some of the shards that it would hit.
+    /// What would go wrong.
     fn if_lost(&self) -> String {
-        let shards: Vec<_> =
-            self.shard_ids_at_risk.iter().map(|id| ShardId(*id).to_string()).collect();
-        match (self.risks.is_empty(), shards.is_empty()) {
-            (true, _) => "can be lost".to_owned(),
-            (false, true) => self.risks.join("; "),
-            (false, false) => format!("{} ({})", self.risks.join("; "), shards.join(", ")),
-        }
+        if self.risks.is_empty() { "can be lost".to_owned() } else { self.risks.join("; ") }
     }
 }
 
@@ -669,7 +471,7 @@ pub(crate) async fn headroom(context: &Context) -> anyhow::Result<()> {
         .collect();
     output::print(context.output, &views, || {
         let percent = |permille: u64| match permille {
-            u64::MAX => "nobody left".to_owned(),
+            u64::MAX => "no node left".to_owned(),
             permille => format!("{}.{} %", permille / 10, permille % 10),
         };
         let rows = views.iter().map(|zone| {
@@ -718,10 +520,36 @@ pub(crate) async fn explain(client: &ClientArgs) -> anyhow::Result<()> {
             format!("{}  {}: {}", ShardId(one.shard_id), one.steps.join(", "), one.reason)
         }));
         let refused = view.refusals.iter();
-        lines.extend(refused.map(|one| format!("{}  not: {}", ShardId(one.shard_id), one.text())));
+        lines.extend(
+            refused.map(|one| format!("{}  waiting: {}", ShardId(one.shard_id), one.text())),
+        );
         if lines.is_empty() {
             lines.push("nothing is to be done".to_owned());
         }
         lines.join("\n")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_busy_shard_is_waited_for_and_only_with_the_flag() {
+        let succeeds = async |wait: bool, reason: Reason| {
+            let (code, reason) = (reason.code() as i32, reason.as_str().to_owned());
+            let error = ClientError::from(&v1::ItemError { code, reason, ..Default::default() });
+            let requests = Cell::new(0);
+            let request = || {
+                requests.set(requests.get() + 1);
+                std::future::ready(if requests.get() < 3 { Err(error.clone()) } else { Ok(()) })
+            };
+            when_free(wait, request).await.is_ok()
+        };
+        assert!(succeeds(true, Reason::ShardBusy).await);
+        assert!(!succeeds(false, Reason::ShardBusy).await);
+        assert!(!succeeds(true, Reason::MergeImpossible).await);
+    }
 }

@@ -182,7 +182,7 @@ pub(crate) async fn run(args: &PlanArgs) -> anyhow::Result<()> {
     if views.iter().all(|view| view.settled && view.rounds_with_rising_potential == 0) {
         return Ok(());
     }
-    let problem = "the planner did not come to an end, or moved something back";
+    let problem = "the planner did not converge, or undid one of its moves";
     Err(Failure::new(Exit::Unhealthy, problem, "raise --rounds-max or the limits, or report it")
         .into())
 }
@@ -295,7 +295,7 @@ fn table(views: &[EventView]) -> String {
         "MOVED",
         "NEEDED",
         "RATIO",
-        "WHOLE AFTER",
+        "REPLICATED AFTER",
         "SETTLED AFTER",
         "PLAN MEDIAN",
         "PLAN MAX",

@@ -10,6 +10,9 @@ use crate::context::lookup::{all, find};
 use crate::context::output::{self, bytes, thousands};
 use crate::context::{ClientArgs, Context};
 
+const QUORUM_LOST: &str = "quorum lost: restart the nodes that are down on their data directories, \
+    or restore the network";
+
 /// `anchorhold shard`.
 #[derive(Args, Debug)]
 pub(crate) struct ShardArgs {
@@ -23,9 +26,9 @@ pub(crate) struct ShardArgs {
 enum ShardCommand {
     /// List the shards in the order of their keys
     List {
-        /// Only shards that hold anchors of the account with this number
-        #[arg(long, default_value_t = 0)]
-        account: u32,
+        /// Only shards that hold anchors of this account, by name or number
+        #[arg(long)]
+        account: Option<String>,
     },
     /// Show one shard, and why it is where it is
     Show {
@@ -67,7 +70,7 @@ enum ShardCommand {
     Merge {
         /// The shard, such as s12 or 12
         shard: String,
-        /// Wait until it is
+        /// Wait while the shard is busy, and until it is merged
         #[arg(long)]
         wait: bool,
     },
@@ -97,6 +100,9 @@ struct ShardView {
     bytes: u64,
     replicas: Vec<ReplicaView>,
     degraded: bool,
+    quorum_lost: bool,
+    /// "ok", "degraded", "electing" or "no quorum".
+    state: &'static str,
 }
 
 #[derive(Serialize)]
@@ -139,7 +145,7 @@ struct StandingView {
 pub(crate) async fn run(args: ShardArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
     match args.command {
-        ShardCommand::List { account } => list(&context, account).await,
+        ShardCommand::List { account } => list(&context, account.as_deref()).await,
         ShardCommand::Show { shard } => show(&context, &shard).await,
         ShardCommand::Compare { shard } => crate::admin::compare::compare(&context, &shard).await,
         ShardCommand::Transfer { shard, to, wait } => {
@@ -186,18 +192,29 @@ fn parse_key(text: &str) -> anyhow::Result<Key> {
     let is_key = digits.len() == 32;
     let key = is_key.then(|| u128::from_str_radix(&digits, 16).ok()).flatten();
     key.map(Key).ok_or_else(|| {
-        anyhow::anyhow!("{text:?} is no key: give an anchor's id or 32 hexadecimal digits")
+        anyhow::anyhow!("{text:?} is not a key: give an anchor's id or 32 hexadecimal digits")
     })
 }
 
-async fn list(context: &Context, account: u32) -> anyhow::Result<()> {
-    let shards = all(&context.admin()?, account).await?;
+async fn list(context: &Context, account: Option<&str>) -> anyhow::Result<()> {
+    let admin = context.admin()?;
+    let number = match account.map(|account| (account, account.parse())) {
+        None => 0,
+        // A number needs no lookup, which may fail without a quorum.
+        Some((_, Ok(number))) => number,
+        Some((name, Err(_))) => super::account::number(&admin, name).await?,
+    };
+    let shards = all(&admin, number).await?;
     let views: Vec<ShardView> = shards.into_iter().map(ShardView::from).collect();
     output::print(context.output, &views, || {
         let header =
             ["SHARD", "FROM", "LEADER", "TERM", "REPLICAS", "REVISION", "ANCHORS", "SIZE", "STATE"];
         output::table(header, views.iter().map(ShardView::row))
-    })
+    })?;
+    if views.iter().any(|shard| shard.quorum_lost) {
+        output::tell(QUORUM_LOST);
+    }
+    Ok(())
 }
 
 async fn show(context: &Context, shard: &str) -> anyhow::Result<()> {
@@ -240,7 +257,15 @@ impl From<admin_v1::Shard> for ShardView {
             applied_index: replica.applied_index,
             lag_entries: replica.lag_entries,
         });
+        let state = match (shard.quorum_lost, shard.leader_node_id, shard.degraded) {
+            (true, _, _) => "no quorum",
+            (false, 0, _) => "electing",
+            (false, _, true) => "degraded",
+            (false, _, false) => "ok",
+        };
         Self {
+            state,
+            quorum_lost: shard.quorum_lost,
             shard_id: shard.shard_id,
             placement_class: shard.placement_class,
             epoch: format!("{}.{}.{}", epoch.incarnation, epoch.version, epoch.conf_version),
@@ -281,7 +306,7 @@ impl ShardView {
             self.revision.to_string(),
             thousands(self.anchors),
             bytes(self.bytes),
-            if self.degraded { "degraded" } else { "ok" }.to_owned(),
+            self.state.to_owned(),
         ]
     }
 }
@@ -294,20 +319,24 @@ impl ShardDetail {
         } else {
             format!("from {} to {}", shard.start, or_end(&shard.end))
         };
+        let noun = if shard.anchors == 1 { "anchor" } else { "anchors" };
         let mut facts = vec![
             ("shard", ShardId(shard.shard_id).to_string()),
-            ("state", if shard.degraded { "degraded" } else { "ok" }.to_owned()),
+            ("state", shard.state.to_owned()),
             ("keys", keys),
             ("class", shard.placement_class.clone()),
             ("epoch", shard.epoch.clone()),
             ("leader", format!("{}, term {}", shard.leader(), shard.term)),
-            ("holds", format!("{} anchors, {}", thousands(shard.anchors), bytes(shard.bytes))),
+            ("holds", format!("{} {noun}, {}", thousands(shard.anchors), bytes(shard.bytes))),
             ("revision", shard.revision.to_string()),
         ];
         let change = |one: &OperatorView| format!("{} ({})", one.steps.join(", "), one.reason);
         facts.extend(self.operator.iter().map(|one| ("under way", change(one))));
         facts.extend(self.next.iter().map(|one| ("next", change(one))));
-        facts.extend(self.refusal.iter().map(|one| ("not done", one.text())));
+        facts.extend(self.refusal.iter().map(|one| ("waiting", one.text())));
+        if shard.quorum_lost && self.refusal.is_none() {
+            facts.push(("waiting", QUORUM_LOST.to_owned()));
+        }
         let rows = shard.replicas.iter().map(|replica| {
             [
                 NodeId(replica.node_id).to_string(),

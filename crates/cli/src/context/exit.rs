@@ -4,7 +4,7 @@ use std::fmt;
 use std::process::ExitCode;
 
 use anchorhold_client::{ClientError, Reason};
-use anchorhold_proto::failure::METADATA_PAIR;
+use anchorhold_proto::failure::{METADATA_PAIR, METADATA_QUORUM};
 use tonic::Code;
 
 /// What an exit code says; documented in `--help`.
@@ -107,9 +107,20 @@ pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
     if call.reason() == Some(Reason::RegionUnavailable) {
         return Some("`anchorhold region status` shows which regions answer");
     }
+    if call.metadata().contains_key(METADATA_QUORUM) {
+        return Some(
+            "restart those nodes on their data directories, or restore the network; \
+             `anchorhold cluster status` shows all that are missing",
+        );
+    }
     Some(match call.code() {
+        // Only a node gives a reason.
+        Code::Unavailable | Code::DeadlineExceeded if call.reason().is_some() => {
+            "try again; if it keeps failing, `anchorhold cluster status` says what is wrong"
+        }
         Code::Unavailable | Code::DeadlineExceeded => {
-            "is the cluster running? `anchorhold demo` starts one; --endpoint names another"
+            "check that the nodes run and that --endpoint names them; `anchorhold cluster status` \
+             shows which ones answer"
         }
         Code::Unauthenticated => {
             "give the account's key by --api-key or ANCHORHOLD_API_KEY, for operators' commands \

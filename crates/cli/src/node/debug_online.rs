@@ -36,7 +36,7 @@ impl Online {
         node: &str,
         bytes_per_second: u64,
     ) -> anyhow::Result<Self> {
-        let known = lookup::find_node(&context.admin()?, node).await?;
+        let known = lookup::find_node(context, node).await?;
         let admin = context.admin_of(known.client_address)?.with_deadline(CALL_DURATION);
         Ok(Self { admin, bytes_per_second })
     }

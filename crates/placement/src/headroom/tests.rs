@@ -5,10 +5,10 @@ use std::fmt::Write;
 use anchorhold_model::Timestamp;
 use expect_test::{Expect, expect};
 
-use crate::PlacementConfig;
-use crate::headroom::{headroom, why_blocked};
+use crate::headroom::{headroom, why_blocked, why_leading};
 use crate::plan::tests::{SIX, TWO_REGIONS};
 use crate::testing::view_of;
+use crate::{PlacementConfig, WhyNot};
 
 #[track_caller]
 fn check_headroom(text: &str, expected: Expect) {
@@ -124,7 +124,7 @@ fn a_node_that_cannot_leave_is_told_why() {
         expect![[r#"
             replicas 2 moving 0 ready 0
             1 [ShardId(2)]: wait
-            1 [ShardId(1)]: bring nodes that are not up back, or add a node or a disk, in a zone of the class's regions
+            1 [ShardId(1)]: add a node with `anchorhold start --join`, bring one back, or free disk space
         "#]],
     );
     check_blocked(
@@ -132,8 +132,25 @@ fn a_node_that_cannot_leave_is_told_why() {
         3,
         expect![[r#"
             replicas 2 moving 0 ready 0
-            1 [ShardId(2)]: create the class, or move the shard to another
-            1 [ShardId(1)]: add a node inside the class's residency set
+            1 [ShardId(2)]: wait until the catalog has reached this node, then ask again
+            1 [ShardId(1)]: add a node in the region that the shard is pinned to
         "#]],
     );
+}
+
+#[test]
+fn a_drain_is_blocked_by_leaderships_only() {
+    let config = PlacementConfig::default();
+    let check = |others: &str, leader: &str| {
+        let text = format!(
+            "n1 north/a draining\nn2 north/b {others}\nn3 north/c {others}\nc1 zonal home=north\n\
+             s1 c1 {leader} n3"
+        );
+        let node_id = anchorhold_model::NodeId(1);
+        let found = why_leading(&view_of(&text, &config), &config, Timestamp(1_000_000), node_id);
+        (found.replicas, found.ready, found.blocked.first().map(|blocked| blocked.why))
+    };
+    assert_eq!(check("", "n1 n2*"), (1, 0, None));
+    assert_eq!(check("", "n1* n2"), (1, 1, None));
+    assert_eq!(check("draining", "n1* n2"), (1, 0, Some(WhyNot::NoLeaderTarget)));
 }

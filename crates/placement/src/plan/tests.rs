@@ -212,7 +212,7 @@ fn a_silent_node_is_waited_for() {
         SIX,
         "n3 suspect\ns1 c1 n1* n2 n3",
         expect![[r#"
-            s1 not: n3 below its timer
+            s1 not: n3 does not answer
         "#]],
     );
 }

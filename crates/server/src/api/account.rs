@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Call, Door, region};
 use crate::auth::{Audience, account_digest, account_key, digest, to_hex};
+use crate::core::quorum::QuorumLoss;
 use crate::scheduler::presplit;
 
 /// The service.
@@ -356,21 +357,23 @@ pub(super) async fn propose(
     match call.core.host.propose_catalog(command, call.deadline.remaining()).await {
         Ok(CatalogOutcome::Rejected(rejection)) => Err(refused(&rejection)),
         Ok(outcome) => Ok(outcome),
-        Err(error) => Err(match error {
-            ProposeError::NotLeader { .. } | ProposeError::StaleEpoch { .. } => {
-                Failure::new(Reason::CatalogUnavailable, "the catalog has no leader within reach")
-            }
-            ProposeError::Busy { .. } => {
-                Failure::new(Reason::Overloaded, "too many changes wait for the catalog")
-            }
-            ProposeError::DiskFull { .. } => {
-                Failure::new(Reason::DiskFull, "the disks have no room for more")
-            }
-            ProposeError::OutcomeUnknown { .. } | ProposeError::Stopped { .. } => {
-                Failure::new(Reason::CommitUnknown, "whether the change was made is not known")
-            }
-        }
-        .retry_after(Duration::from_millis(200))),
+        Err(error) => Err(QuorumLoss::of_catalog(&call.core.host)
+            .explain(match error {
+                ProposeError::NotLeader { .. } | ProposeError::StaleEpoch { .. } => Failure::new(
+                    Reason::CatalogUnavailable,
+                    "the catalog has no leader within reach",
+                ),
+                ProposeError::Busy { .. } => {
+                    Failure::new(Reason::Overloaded, "too many changes wait for the catalog")
+                }
+                ProposeError::DiskFull { .. } => {
+                    Failure::new(Reason::DiskFull, "the disks have no room for more")
+                }
+                ProposeError::OutcomeUnknown { .. } | ProposeError::Stopped { .. } => {
+                    Failure::new(Reason::CommitUnknown, "whether the change was made is not known")
+                }
+            })
+            .retry_after(Duration::from_millis(200))),
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_consensus::Trouble;
-use anchorhold_model::catalog::{CatalogState, NodeRecord, NodeState};
+use anchorhold_model::catalog::{CatalogState, NodeRecord, NodeState, Wish};
 use anchorhold_model::{AccountNumber, Key, KeyRange, NodeId, ShardId};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::cluster_service_server::ClusterService;
@@ -23,7 +23,7 @@ use crate::auth::{Audience, Caller};
 use crate::core::regions::nodes_in;
 use crate::protocol::{NoDigest, NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport};
-use crate::scheduler::cluster_status::{Health, ShardSurvey, Survey};
+use crate::scheduler::cluster_status::{Availability, Health, ShardSurvey, Survey};
 use crate::scheduler::last_sync::{self, Copies};
 
 /// The service.
@@ -163,8 +163,13 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
     };
     let (anchors, bytes) = (sum(|replica| replica.anchors), sum(|replica| replica.bytes));
     let zones = zones(survey);
-    let leader = catalog.leader.map_or(0, |(node, _)| node.0);
+    let leader = leader_id(survey.availability(&catalog));
     shards.push(catalog);
+    let those =
+        |meant| count(shards.iter().filter(|one| survey.availability(one) == meant).count());
+    let (without_quorum, electing) =
+        (those(Availability::QuorumLost), those(Availability::Electing));
+    let drained = survey.nodes().filter(|node| node.wish == Wish::Drain);
     let health = match health {
         Health::Healthy if misplaced.is_none() => wire::Health::Healthy,
         Health::Healthy | Health::Degraded => wire::Health::Degraded,
@@ -181,7 +186,11 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
         zones: count(zones.len()),
         zones_up: count(zones.iter().filter(|zone| 0 < zone.nodes_up).count()),
         shards: count(shards.len()),
-        shards_without_leader: count(shards.iter().filter(|s| s.leader.is_none()).count()),
+        shards_without_leader: without_quorum + electing,
+        shards_without_quorum: without_quorum,
+        shards_electing: electing,
+        drained_node_ids: drained.map(|node| node.node_id.0).collect(),
+        notices: survey.notices(),
         shards_degraded: count(shards.iter().filter(|shard| shard.degraded).count()),
         accounts: count(survey.catalog.accounts.len()),
         anchors,
@@ -190,6 +199,14 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
         node_id: core.place.node.0,
         // Elsewhere the view's age is not measured.
         view_age: (leader == core.place.node.0).then(|| duration_to_wire(Duration::ZERO)),
+    }
+}
+
+/// The leader's node id on the wire: 0 for none.
+fn leader_id(availability: Availability) -> u64 {
+    match availability {
+        Availability::Led(node) => node.0,
+        Availability::Electing | Availability::QuorumLost => 0,
     }
 }
 
@@ -205,6 +222,7 @@ fn node(survey: &Survey, record: &NodeRecord, now: anchorhold_model::Timestamp) 
         node_id: record.node_id.0,
         region: record.region.clone(),
         zone: record.zone.clone(),
+        leaving: record.wish == Wish::Leave,
         state: node_state(record.state, report.is_some()).into(),
         disk: report.map_or(wire::DiskState::Unspecified, disk_state).into(),
         client_address: record.client_address.clone(),
@@ -254,7 +272,7 @@ async fn release_ballast(
     let core = &call.core;
     let node = NodeId(request.node_id);
     let no_answer = |reason: &str| {
-        let message = format!("node {node} did not give its ballast back: {reason}");
+        let message = format!("node {node} could not release its ballast: {reason}");
         Failure::new(Reason::ShardUnavailable, message)
     };
     let is_known = |catalog: &CatalogState| catalog.nodes.contains_key(&node);
@@ -263,7 +281,7 @@ async fn release_ballast(
     } else if is_known(&*core.catalog_with(is_known, &call.deadline).await?) {
         match core.ask_node(node, &NodeRequest::ReleaseBallast, call.deadline.remaining()).await {
             Ok(NodeReply::BallastReleased(released)) => released,
-            Ok(_) => Err("it answered something else".to_owned()),
+            Ok(_) => Err("unexpected response".to_owned()),
             Err(reason) => Err(reason),
         }
     } else {
@@ -361,7 +379,7 @@ fn list_shards(
     all.retain(|shard| shard.descriptor.range.overlaps(&meant));
     let mut shards: Vec<wire::Shard> = Vec::new();
     if after.is_none() && request.account == 0 {
-        shards.push(shard(&survey.catalog, &survey.catalog_shard()));
+        shards.push(shard(survey, &survey.catalog_shard()));
     }
     let rest =
         all.iter().filter(|one| after.is_none_or(|after| after < one.descriptor.range.start));
@@ -374,14 +392,15 @@ fn list_shards(
             is_more = true;
             break;
         }
-        shards.push(shard(&survey.catalog, one));
+        shards.push(shard(survey, one));
         last = Some(one.descriptor.range.start);
     }
     let next = last.filter(|_| is_more).map(|last| PageToken { after: last.0 }.encode(query));
     Ok(wire::ListShardsResponse { shards, next_page_token: next.unwrap_or_default() })
 }
 
-fn shard(catalog: &CatalogState, survey: &ShardSurvey<'_>) -> wire::Shard {
+fn shard(cluster: &Survey, survey: &ShardSurvey<'_>) -> wire::Shard {
+    let (catalog, availability) = (&cluster.catalog, cluster.availability(survey));
     let descriptor = &survey.descriptor;
     let best = survey
         .leader
@@ -409,13 +428,14 @@ fn shard(catalog: &CatalogState, survey: &ShardSurvey<'_>) -> wire::Shard {
         range: (!is_catalog).then(|| range_to_wire(&descriptor.range)),
         epoch: Some(epoch_to_wire(descriptor.epoch)),
         placement_class: class.map(|class| class.name.clone()).unwrap_or_default(),
-        leader_node_id: survey.leader.map_or(0, |(node, _)| node.0),
+        leader_node_id: leader_id(availability),
         term: survey.leader.map_or(0, |(_, replica)| replica.term),
         revision: best.map_or(0, |replica| replica.revision),
         anchors: best.map_or(0, |replica| replica.anchors),
         bytes: best.map_or(0, |replica| replica.bytes),
         replicas: replicas.collect(),
         degraded: survey.degraded,
+        quorum_lost: availability == Availability::QuorumLost,
     }
 }
 
@@ -520,7 +540,7 @@ mod tests {
     #[test]
     fn a_replica_is_listed_with_the_term_in_which_it_leads() {
         let found = survey(&[1, 2]);
-        let listed = shard(&found.catalog, &found.shards()[0]);
+        let listed = shard(&found, &found.shards()[0]);
         let terms: Vec<u64> = listed.replicas.iter().map(|one| one.leading_term).collect();
         assert_eq!(terms, [listed.term, 0, 0]);
         assert_ne!(listed.term, 0);

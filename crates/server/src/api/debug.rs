@@ -157,7 +157,7 @@ fn log_group(log: &dyn LogStore, group: GroupId, held: GroupLog) -> wire::LogGro
     });
     let lost = held.lost.map(|lost| {
         let vote = if lost.hard_state_known { "" } else { ", and may have lost its vote" };
-        format!("waits for its peers until it has come to {} again{vote}", lost.to.index)
+        format!("refetches its log from its peers up to index {}{vote}", lost.to.index)
     });
     wire::LogGroup {
         shard_id: group.shard,
@@ -227,7 +227,7 @@ async fn verify_log_group(
 /// Gives up when nobody waits for the answer any more.
 async fn within<T>(call: &Call, work: impl Future<Output = T>) -> Result<T, Failure> {
     tokio::time::timeout(call.deadline.remaining(), work).await.map_err(|_| {
-        let message = "it takes longer than the call may: read more bytes per second";
+        let message = "the check would exceed the deadline: raise its rate (--rate)";
         Failure::new(Reason::DeadlineExceeded, message)
     })
 }

@@ -7,11 +7,11 @@ use anchorhold_model::catalog::{
     SchedulerRecord, Step, Wish,
 };
 use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
-use anchorhold_placement::headroom::{Risk, ZoneHeadroom, headroom, why_blocked};
+use anchorhold_placement::headroom::{Risk, ZoneHeadroom, headroom, why_blocked, why_leading};
 use anchorhold_placement::standing::{Lead, Standing, whereabouts};
 use anchorhold_placement::{
     ClusterView, PlacementConfig, Refusal, ShardNow, WhyNot, check_target, merge_left, plan,
-    progress,
+    progress, words,
 };
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::placement_service_server::PlacementService;
@@ -24,10 +24,16 @@ use super::cluster::node_state;
 use super::{Call, Door};
 use crate::auth::Audience;
 use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::explain::Explainer;
 use crate::scheduler::view::{cluster_view, led_by};
 
 /// Nodes that an answer about a shard names, at most.
 const STANDINGS_MAX: usize = 100;
+
+/// What is said of a change that only a paused scheduler holds up.
+const PAUSED_CAUSE: &str = "scheduler paused";
+const PAUSED_DETAIL: &str = "the scheduler is paused";
+const PAUSED_REMEDY: &str = "run `anchorhold scheduler resume`";
 
 /// Longest maintenance of a node.
 const MAINTENANCE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -140,9 +146,23 @@ async fn look(call: &Call) -> ClusterView {
 
 /// The same, with a shard that the catalog here may not show yet.
 async fn look_at(call: &Call, shard_id: u64) -> Result<ClusterView, Failure> {
+    Ok(view_of(call, &survey_with(call, shard_id).await?))
+}
+
+async fn survey_with(call: &Call, shard_id: u64) -> Result<Survey, Failure> {
     let is_there = |catalog: &CatalogState| catalog.shards.contains_key(&ShardId(shard_id));
     call.core.catalog_with(is_there, &call.deadline).await?;
-    Ok(look(call).await)
+    Ok(call.core.survey().await)
+}
+
+fn explainer<'a>(
+    call: &'a Call,
+    survey: &'a Survey,
+    view: &'a ClusterView,
+    config: &'a PlacementConfig,
+) -> Explainer<'a> {
+    let (settings, now) = (&call.core.placement, call.core.host.common_wall());
+    Explainer { survey, view, settings, config, now }
 }
 
 fn view_of(call: &Call, survey: &Survey) -> ClusterView {
@@ -157,34 +177,40 @@ async fn explain_node(
     let node_id = NodeId(request.node_id);
     let is_there = |catalog: &CatalogState| catalog.nodes.contains_key(&node_id);
     let catalog = call.core.catalog_with(is_there, &call.deadline).await?;
-    let known = catalog.nodes.get(&node_id).map(|node| node.state);
-    let state = known
+    let node = catalog.nodes.get(&node_id);
+    let node = node
         .ok_or_else(|| Failure::new(Reason::NodeNotFound, format!("there is no node {node_id}")))?;
     let survey = call.core.survey().await;
     let view = view_of(&call, &survey);
     let config = call.core.placement.planning(&catalog.scheduler);
-    let departure = why_blocked(&view, &config, call.core.host.common_wall(), node_id);
+    let explainer = explainer(&call, &survey, &view, &config);
+    let for_drain = node.wish == Wish::Drain;
+    let ask = if for_drain { why_leading } else { why_blocked };
+    let departure = ask(&view, &config, explainer.now, node_id);
     let blocked = departure.blocked.iter().map(|one| wire::Blocked {
         cause: one.why.to_string(),
+        detail: one.shards.first().map(|id| explainer.explain(one.why, *id)).unwrap_or_default(),
         remedy: one.why.remedy().to_owned(),
         shards: one.count,
         shard_ids: one.shards.iter().map(|shard| shard.0).collect(),
     });
-    // The planner does not know that nobody asks it.
-    let is_paused = catalog.scheduler.is_paused && 0 < departure.ready;
+    // The planner does not know that nobody asks it. A drained node transfers its leaders by itself.
+    let is_paused = catalog.scheduler.is_paused && 0 < departure.ready && !for_drain;
     let paused = is_paused.then(|| wire::Blocked {
-        cause: "scheduler paused".to_owned(),
-        remedy: "resume the scheduler".to_owned(),
+        cause: PAUSED_CAUSE.to_owned(),
+        detail: PAUSED_DETAIL.to_owned(),
+        remedy: PAUSED_REMEDY.to_owned(),
         shards: departure.ready,
         shard_ids: Vec::new(),
     });
     Ok(wire::ExplainNodeResponse {
-        state: node_state(state, true).into(),
+        state: node_state(node.state, true).into(),
         replicas: departure.replicas,
         moving: departure.moving,
         ready: departure.ready,
         leaders: led_by(node_id, &view, &survey),
         blocked: blocked.chain(paused).collect(),
+        for_drain,
     })
 }
 
@@ -192,11 +218,13 @@ async fn explain_shard(
     call: Call,
     request: wire::ExplainShardRequest,
 ) -> Result<wire::ExplainShardResponse, Failure> {
-    let view = look_at(&call, request.shard_id).await?;
+    let survey = survey_with(&call, request.shard_id).await?;
+    let view = view_of(&call, &survey);
     let catalog = call.core.catalog();
     let shard = find(&view, request.shard_id)?;
     let config = call.core.placement.planning(&catalog.scheduler);
-    let found = whereabouts(&view, &config, call.core.host.common_wall(), shard.shard_id);
+    let explainer = explainer(&call, &survey, &view, &config);
+    let found = whereabouts(&view, &config, explainer.now, shard.shard_id);
     let found = found.ok_or_else(|| {
         let message = format!("the class of {} is not known yet: try again", shard.shard_id);
         Failure::new(Reason::ShardBusy, message)
@@ -207,17 +235,17 @@ async fn explain_shard(
     let record = catalog.operators.values().find(changes);
     let (mut next, mut refusal) = match &found.next {
         Some(Ok(next)) => (Some(operator(next)), None),
-        Some(Err(why)) => (None, Some(self::refusal(why))),
+        Some(Err(why)) => (None, Some(self::refusal(why, &explainer))),
         None => (None, None),
     };
     // The planner does not know that nobody asks it.
     if let Some(next) = next.take_if(|_| catalog.scheduler.is_paused) {
-        let (cause, remedy) = ("scheduler paused", "resume the scheduler");
         refusal = Some(wire::Refusal {
             shard_id: next.shard_id,
             need: next.reason,
-            cause: cause.to_owned(),
-            remedy: remedy.to_owned(),
+            cause: PAUSED_CAUSE.to_owned(),
+            detail: PAUSED_DETAIL.to_owned(),
+            remedy: PAUSED_REMEDY.to_owned(),
         });
     }
     Ok(wire::ExplainShardResponse {
@@ -243,12 +271,14 @@ async fn explain_plan(
     _: wire::ExplainPlanRequest,
 ) -> Result<wire::ExplainPlanResponse, Failure> {
     let catalog = call.core.catalog();
-    let view = look(&call).await;
+    let survey = call.core.survey().await;
+    let view = view_of(&call, &survey);
     let config = call.core.placement.planning(&catalog.scheduler);
-    let plan = plan(&view, &config, call.core.host.common_wall(), call.core.random());
+    let explainer = explainer(&call, &survey, &view, &config);
+    let plan = plan(&view, &config, explainer.now, call.core.random());
     Ok(wire::ExplainPlanResponse {
         operators: plan.operators.iter().map(operator).collect(),
-        refusals: plan.refusals.iter().map(refusal).collect(),
+        refusals: plan.refusals.iter().map(|one| refusal(one, &explainer)).collect(),
         paused: catalog.scheduler.is_paused,
     })
 }
@@ -282,11 +312,12 @@ fn under_way(
     }
 }
 
-fn refusal(refusal: &Refusal) -> wire::Refusal {
+fn refusal(refusal: &Refusal, explainer: &Explainer<'_>) -> wire::Refusal {
     wire::Refusal {
         shard_id: refusal.shard_id.0,
         need: refusal.need.map(|need| need.to_string()).unwrap_or_default(),
         cause: refusal.why.to_string(),
+        detail: explainer.explain(refusal.why, refusal.shard_id),
         remedy: refusal.why.remedy().to_owned(),
     }
 }
@@ -370,12 +401,20 @@ async fn get_headroom(
 fn zone_headroom(zone: &ZoneHeadroom) -> wire::ZoneHeadroom {
     let percent = |permille: u64| permille / 10;
     let risks = zone.risks.iter().map(|risk| match risk {
-        Risk::Quorum { shards } => format!("{shards} shards would have no quorum"),
+        Risk::Quorum { shards } => {
+            let shards = words::counted(*shards, "shard", &zone.shards_at_risk);
+            format!("{shards} would have no quorum")
+        }
+        Risk::Load { permille: u64::MAX } => "no node would be left to lead".to_owned(),
+        Risk::Disk { permille: u64::MAX } => "no node would be left to hold replicas".to_owned(),
         Risk::Load { permille } => {
-            format!("the others would lead {} % of what they can", percent(*permille))
+            format!(
+                "the remaining nodes would be at {} % of placement.load_max",
+                percent(*permille)
+            )
         }
         Risk::Disk { permille } => {
-            format!("the others would hold {} % of what they can", percent(*permille))
+            format!("the remaining disks would be {} % full", percent(*permille))
         }
     });
     wire::ZoneHeadroom {
@@ -473,7 +512,8 @@ async fn merge_shard(
     if let Some(target) = catalog.merged_shards.get(&shard_id) {
         return Ok(wire::MergeShardResponse { into_shard_id: target.0 });
     }
-    let view = look(&call).await;
+    let survey = call.core.survey().await;
+    let view = view_of(&call, &survey);
     let shard = find(&view, request.shard_id)?;
     let config = call.core.placement.planning(&catalog.scheduler);
     let under_way = catalog.operators.get(&shard_id).map(|record| &record.operator);
@@ -482,8 +522,7 @@ async fn merge_shard(
     }
     let planned = merge_left(&view, &config, call.core.host.common_wall(), shard_id);
     let planned = planned.ok_or_else(|| {
-        let message =
-            format!("{shard_id} has no left neighbour of its account and class to become part of");
+        let message = format!("{shard_id} has no preceding shard in its account to merge into");
         Failure::new(Reason::MergeImpossible, message)
     })?;
     let operator = planned.map_err(|why| {
@@ -491,7 +530,8 @@ async fn merge_shard(
             let message = format!("{shard_id} cannot be merged: {why}");
             return Failure::new(Reason::MergeImpossible, message);
         }
-        let message = format!("{shard_id} cannot be merged now: {why}; {}", why.remedy());
+        let detail = explainer(&call, &survey, &view, &config).explain(why, shard_id);
+        let message = format!("{shard_id} cannot be merged now: {detail}; {}", why.remedy());
         Failure::new(Reason::ShardBusy, message)
     })?;
     let into = operator.merges_into().unwrap_or(shard_id);
@@ -539,6 +579,6 @@ async fn start(
     if outcome == (CatalogOutcome::OperatorsStarted { shards: vec![shard.shard_id] }) {
         return Ok(());
     }
-    let message = format!("a change of {} is under way", shard.shard_id);
+    let message = format!("another operator is changing {}", shard.shard_id);
     Err(Failure::new(Reason::ShardBusy, message))
 }

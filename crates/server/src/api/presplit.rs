@@ -73,7 +73,7 @@ async fn lay_out_now(
     let cuts = cuts_of(account, request.layout)?;
     let current: Vec<_> = catalog.shards_of(account).cloned().collect();
     if call.core.has_anchors(account, &call.deadline).await? {
-        let message = "the account holds anchors: it can be laid out only while it is empty";
+        let message = "the account holds anchors: it can be pre-split only while it is empty";
         return Err(Failure::new(Reason::AccountNotEmpty, message));
     }
     let placements = placements(&call.core.host, &catalog, class, cuts.len() + 1)?;
@@ -128,7 +128,7 @@ async fn reopen(
                 && !is_settled(failure.reason)
             {
                 let (id, reason) = (shard.shard_id, failure.reason.as_str());
-                tracing::warn!(shard = %id, reason, "closed for a layout, and not open again yet");
+                tracing::warn!(shard = %id, reason, "still closed after a pre-split; retrying");
                 left.push((shard, voters));
             }
         }

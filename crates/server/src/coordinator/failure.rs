@@ -8,6 +8,7 @@ use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 
 use crate::core::Core;
+use crate::core::quorum::QuorumLoss;
 use crate::protocol::{Level, Read, ShardError};
 use crate::telemetry::name;
 
@@ -29,7 +30,7 @@ impl Core {
                     .retry_after(ELECTION_PAUSE)
             }
             ShardError::NoLeader | ShardError::NotLeader { leader: None } => {
-                let message = "the shard has no leader at the moment";
+                let message = "the shard has no leader; it may be electing one";
                 Failure::new(Reason::NoLeader, message).retry_after(ELECTION_PAUSE)
             }
             // Try again at the leader that is named.
@@ -79,24 +80,31 @@ impl Core {
             ShardError::TimeUp => Failure::new(Reason::DeadlineExceeded, error.to_string()),
             // A bug, or nodes of releases that do not fit.
             ShardError::Misunderstood { .. } => {
-                tracing::error!(%error, "nodes do not understand each other");
+                tracing::error!(%error, "unexpected peer message; check the nodes' versions");
                 Failure::new(Reason::Internal, "nodes do not understand each other")
             }
         }
     }
 
     /// As [`Core::failure`] for the shard of a key, but REGION_UNAVAILABLE if the shard is out of
-    /// reach because its whole region is.
+    /// reach because its whole region is, and with a lost quorum named as the cause.
     pub(crate) fn failure_at(&self, key: Key, error: &ShardError, read: Option<Read>) -> Failure {
         let failure = self.failure(error, read);
         // A learner names the last leader that it heard of, however long ago.
-        if !matches!(
+        let is_unled = matches!(
             failure.reason,
             Reason::NoLeader | Reason::NotLeader | Reason::ShardUnavailable
-        ) {
-            return failure;
+        );
+        if is_unled && let Some(failure) = self.home_unavailable(key) {
+            return failure.retry_after(REGION_PAUSE);
         }
-        self.home_unavailable(key).map_or(failure, |failure| failure.retry_after(REGION_PAUSE))
+        // A LOCAL read needs no quorum.
+        let needs_quorum = read.is_none_or(|read| read.level != Level::Local);
+        let is_late = matches!(failure.reason, Reason::CommitUnknown | Reason::DeadlineExceeded);
+        match self.routes.table().of_key(key).filter(|_| needs_quorum && (is_unled || is_late)) {
+            Some(shard) => QuorumLoss::of_shard(&self.host, shard).explain(failure),
+            None => failure,
+        }
     }
 
     fn not_leader(&self, leader: NodeId) -> Failure {

@@ -15,6 +15,7 @@ use anchorhold_model::catalog::CatalogState;
 use anchorhold_proto::{Failure, Reason};
 
 use crate::core::Core;
+use crate::core::quorum::QuorumLoss;
 use crate::deadline::Deadline;
 
 /// Longest wait for the catalog's leader on behalf of one call.
@@ -49,7 +50,8 @@ impl Core {
             Reason::NodeStarting
         };
         let message = "this node cannot tell whether its view of the catalog is current";
-        Err(Failure::new(reason, message).retry_after(START_PAUSE))
+        let failure = Failure::new(reason, message).retry_after(START_PAUSE);
+        Err(QuorumLoss::of_catalog(&self.host).explain(failure))
     }
 
     /// The catalog here, if it has what is looked for; else one that holds all that was acknowledged

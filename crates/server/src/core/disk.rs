@@ -122,7 +122,7 @@ impl Disk {
             if free < self.config.full_bytes.max(START_BYTES_MIN) {
                 let released = self.ballast.release().unwrap_or(0);
                 if 0 < released {
-                    tracing::warn!(free, released, "the disk is full: the ballast is given up");
+                    tracing::warn!(free, released, "the disk is full: deleted the ballast file");
                     free = self.free();
                 }
             }
@@ -134,7 +134,7 @@ impl Disk {
                     free,
                     needed = START_BYTES_MIN,
                     dir = %self.dir.display(),
-                    "the disk is full: this start goes on by itself once there is room"
+                    "the disk is full: the start resumes when space is freed"
                 );
             }
             looks += 1;
@@ -154,16 +154,38 @@ impl Disk {
             if has_room && self.ballast.held_bytes() < self.config.ballast_bytes {
                 match self.ballast.place(spare) {
                     Ok(_) => free = self.free(),
-                    Err(error) => tracing::warn!(%error, "no ballast could be put on the disk"),
+                    Err(error) => tracing::warn!(%error, "cannot create the ballast file"),
                 }
             }
         }
         self.free_bytes.store(free, Ordering::Relaxed);
         self.ballast_bytes.store(self.ballast.held_bytes(), Ordering::Relaxed);
         if *state != before {
-            tracing::warn!(?before, now = ?*state, free, "the disk's state has changed");
+            self.log_change(*state, free);
         }
         *state
+    }
+
+    fn log_change(&self, state: DiskState, free: u64) {
+        let DiskConfig { almost_full_bytes, full_bytes, bytes_max, .. } = self.config;
+        let free_mib = free >> 20;
+        match state {
+            DiskState::Normal => tracing::info!(free_mib, "the disk has enough free space again"),
+            DiskState::AlmostFull => tracing::warn!(
+                free_mib,
+                bytes_max,
+                "the disk is almost full (disk.almost_full_bytes is {} MiB): this node transfers \
+                 its leaders away; add space or delete anchors",
+                almost_full_bytes >> 20
+            ),
+            DiskState::Full => tracing::warn!(
+                free_mib,
+                bytes_max,
+                "the disk is full (disk.full_bytes is {} MiB): this node stores no new data; add \
+                 space, or run `anchorhold node release-ballast` and delete anchors",
+                full_bytes >> 20
+            ),
+        }
     }
 
     /// Looks at the disk once and tells the host.
@@ -206,7 +228,7 @@ impl Disk {
         let _state = self.state.lock();
         let released = self.ballast.release()?;
         self.ballast_bytes.store(0, Ordering::Relaxed);
-        tracing::warn!(released, "the ballast was given up on command");
+        tracing::warn!(released, "deleted the ballast file on request");
         Ok(released)
     }
 

@@ -167,8 +167,8 @@ impl Renewal {
                         row_bytes,
                         free,
                         needed,
-                        "the state is bloated and has no room to be written anew: add space, or \
-                         start the node again"
+                        "too little free disk space to compact the state: add space, or restart the \
+                         node to rebuild it"
                     );
                 }
                 continue;
@@ -178,7 +178,7 @@ impl Renewal {
                 && let Some(other) = compaction_turn::other_claimant(&self.core).await
             {
                 if waited.is_none() {
-                    tracing::info!(%other, "the state is bloated, and waits for another node's renewal");
+                    tracing::info!(%other, "state compaction waits for another node's");
                 }
                 retry = Some(self.retry_pause());
                 continue;
@@ -202,7 +202,7 @@ impl Renewal {
     }
 
     async fn renew(&self, disk_bytes: u64, row_bytes: u64, spare_bytes: u64) {
-        tracing::info!(disk_bytes, row_bytes, "the state is bloated: it is written anew");
+        tracing::info!(disk_bytes, row_bytes, "compacting the state");
         let begun = self.core.clock.monotonic();
         let stop = Stop(Arc::default());
         let pace = Pace {
@@ -229,13 +229,13 @@ impl Renewal {
                     disk_bytes_before,
                     disk_bytes,
                     seconds,
-                    "the state was written anew"
+                    "state compaction finished"
                 );
             }
-            Ok(Ok(None)) => tracing::warn!("the renewal of the state broke off; it stays as it is"),
+            Ok(Ok(None)) => tracing::warn!("state compaction was interrupted; will retry"),
             Ok(Err(error @ RenewError::Failed(_))) => {
                 let error = with_causes(&error);
-                tracing::warn!(error, "the state stays as it is");
+                tracing::warn!(error, "state compaction failed; the old state stays in use");
             }
             Ok(Err(error @ RenewError::Undecided(_))) => {
                 self.exit.exit(&with_causes(&error));
@@ -263,18 +263,27 @@ struct Pace {
 impl Pace {
     fn go_on(&mut self, bytes: u64) -> ControlFlow<()> {
         let micros = bytes.saturating_mul(1_000_000) / self.config.renew_bytes_per_second.max(1);
-        std::thread::sleep(Duration::from_micros(micros));
+        pause(Duration::from_micros(micros), &self.is_stopped);
         self.copied += bytes;
         let now = self.core.clock.monotonic();
         if SAY_INTERVAL <= now.saturating_sub(self.said) {
             self.said = now;
-            tracing::info!(copied = self.copied, of = self.of, "the state is being written anew");
+            tracing::info!(copied = self.copied, of = self.of, "state compaction in progress");
         }
         let is_cramped = self.core.disk.free_bytes() < self.spare_bytes;
         if is_cramped || self.is_stopped.load(Ordering::Relaxed) {
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
+    }
+}
+
+/// Blocks for a while, or until the copy is stopped: at a low rate a pause would hold up a shutdown.
+fn pause(mut left: Duration, is_stopped: &AtomicBool) {
+    const SLICE: Duration = Duration::from_millis(100);
+    while !left.is_zero() && !is_stopped.load(Ordering::Relaxed) {
+        std::thread::sleep(left.min(SLICE));
+        left = left.saturating_sub(SLICE);
     }
 }
 
@@ -310,7 +319,7 @@ pub fn discard_if_cramped(
             reason,
             disk_bytes,
             live_bytes,
-            "the state is bloated, but stays: it may be the only good copy"
+            "not rebuilding the oversized state: it may be the only intact copy"
         );
         return as_it_is(state);
     }
@@ -497,5 +506,15 @@ mod tests {
             Size::new(StateStats { disk_bytes: 9, file_bytes: 5, checkpoints: 0 }, 4).rows,
             0
         );
+    }
+
+    #[test]
+    fn a_stop_ends_a_pause_of_any_length() {
+        let is_stopped = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let pausing = scope.spawn(|| pause(Duration::MAX, &is_stopped));
+            is_stopped.store(true, Ordering::Relaxed);
+            assert!(pausing.join().is_ok());
+        });
     }
 }

@@ -215,7 +215,7 @@ impl Core {
         let question = NodeRequest::Digest { shard, index, patience_ms, bytes_per_second };
         match self.ask_node(node, &question, budget).await {
             Ok(NodeReply::Digested(held)) => held,
-            Ok(_) => Err(unknown("it answered something else")),
+            Ok(_) => Err(unknown("unexpected response")),
             Err(error) => Err(unknown(error)),
         }
     }

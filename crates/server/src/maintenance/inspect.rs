@@ -117,7 +117,7 @@ pub struct SnapshotContents {
 }
 
 /// What to do about a damaged log.
-const LOG_NEXT: &str = "No crash and no bad disk does that: these may be files of another node, so \
+const LOG_NEXT: &str = "A crash or a bad disk cannot cause this: these may be files of another node, so \
     the node will not start with them. Keep a copy. If the other nodes are well, empty the whole data directory and start the node \
     with `join`: it comes back as a new one and gets everything from them. If they are not, do not \
     delete anything.";
@@ -335,7 +335,7 @@ fn contained_damage(report: &OpenReport) -> Damage {
         format!("the replica of shard {} has lost its entries from {from} on{vote}", group.shard)
     });
     let unknown = report.unknown_groups_may_be_lost.then(|| {
-        "replicas of which the log knows nothing may have lost everything, their votes too"
+        "replicas without any record in the log may have lost all their entries and votes"
             .to_owned()
     });
     let what: Vec<String> = places.chain(costs).chain(unknown).collect();

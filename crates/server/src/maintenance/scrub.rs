@@ -62,7 +62,10 @@ impl Scrub {
             tokio::time::sleep(self.pause).await;
             let damage = self.round().await;
             for found in &damage {
-                tracing::error!(damage = found.as_str(), "the disk does not hold what was written");
+                tracing::error!(
+                    damage = found.as_str(),
+                    "the scrub found damaged data; check the disk"
+                );
             }
             counter!(name::SCRUB_ROUNDS_TOTAL).increment(1);
             *self.core.damage.lock() = damage;

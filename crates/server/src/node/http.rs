@@ -35,10 +35,12 @@ async fn render(State(core): State<Arc<Core>>) -> Response {
         return (StatusCode::NOT_FOUND, "no metrics in this process\n").into_response();
     };
     crate::scheduler::last_sync::gauges::publish(&core).await;
+    crate::scheduler::quorum_watch::publish(&core);
+    super::process_metrics::publish();
     core.measure();
     handle.run_upkeep();
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    (kind, handle.render()).into_response()
+    (kind, telemetry::render(handle)).into_response()
 }
 
 /// The troubles as labels.
@@ -83,7 +85,8 @@ impl Core {
         let replicas = self.host.replicas();
         let leaderless = replicas.iter().filter(|replica| replica.leader().is_none()).count();
         if 0 < leaderless {
-            return Some(format!("{leaderless} shards here know no leader"));
+            let shards = anchorhold_placement::words::count(leaderless as u64, "shard");
+            return Some(format!("no leader is known for {shards} on this node"));
         }
         (!self.indexes.ready()).then(|| "position indexes are being built".to_owned())
     }
@@ -130,6 +133,9 @@ impl Core {
         counter!(name::LOG_FSYNCS_TOTAL).absolute(log.fsyncs);
         counter!(name::LOG_FSYNC_MICROSECONDS_TOTAL).absolute(log.fsync_micros);
         gauge!(name::LOG_FSYNC_P99).set(log.fsync_p99_micros.unwrap_or(0) as f64);
+        gauge!(name::LOG_FSYNC_SECONDS_TOTAL).set(log.fsync_micros as f64 / 1e6);
+        gauge!(name::LOG_FSYNC_P99_SECONDS).set(log.fsync_p99_micros.unwrap_or(0) as f64 / 1e6);
+        gauge!(name::CLOCK_OFFSET_SECONDS).set(report.clock_offset_ms.unwrap_or(0) as f64 / 1e3);
         counter!(name::LOG_WRITTEN_BYTES_TOTAL).absolute(log.bytes_written);
     }
 }

@@ -3,11 +3,13 @@
 //! [`Survey`] is a plain value; everything that is derived from it is pure. Reports are asked when
 //! someone wants to know, not kept.
 
+mod problems;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{Trouble, node_of_catalog_replica};
+use anchorhold_consensus::node_of_catalog_replica;
 use anchorhold_model::catalog::{
     CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState,
 };
@@ -18,6 +20,7 @@ use anchorhold_placement::headroom::VOTER_LAG_ENTRIES_MAX;
 use futures::future::join_all;
 
 use crate::core::Core;
+use crate::core::quorum::QuorumLoss;
 use crate::protocol::{NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport, Seen};
 
@@ -34,6 +37,8 @@ pub struct Survey {
     pub catalog: Arc<CatalogState>,
     /// What the nodes that answered say.
     pub reports: BTreeMap<NodeId, NodeReport>,
+    /// The nodes that vote in the catalog, as known here. A silent one cannot say so itself.
+    pub catalog_voters: BTreeSet<NodeId>,
 }
 
 /// One shard, put together from its replicas' reports.
@@ -47,6 +52,30 @@ pub struct ShardSurvey<'a> {
     /// Whether it misses a voter that answers and has caught up, or does not spread over as many zones as
     /// it should.
     pub degraded: bool,
+    /// Why it is degraded.
+    shortfall: Option<Shortfall>,
+}
+
+/// Whether a shard can commit writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Availability {
+    /// It can, through the leader on this node.
+    Led(NodeId),
+    /// It has a quorum and no leader yet.
+    Electing,
+    /// No majority of its voters is available.
+    QuorumLost,
+}
+
+/// What an under-replicated shard lacks.
+#[derive(Clone, Copy)]
+enum Shortfall {
+    /// A voter is silent, stopped or lagging.
+    Unready,
+    /// It has too few voters.
+    Voters { wanted: usize },
+    /// Its voters are in too few zones.
+    Zones { zones: usize, wanted: usize },
 }
 
 impl ShardSurvey<'_> {
@@ -114,7 +143,7 @@ impl Core {
         let own = self.report();
         let reports = answers.into_iter().flatten().chain([own]);
         let reports = reports.map(|report| (report.node, report)).collect();
-        Survey { catalog, reports }
+        Survey { catalog, reports, catalog_voters: self.host.catalog_voters() }
     }
 
     async fn ask_report(&self, node: NodeId) -> Option<NodeReport> {
@@ -145,8 +174,7 @@ impl Survey {
     }
 
     /// The catalog's own group. Its members are in no descriptor: they are what its replicas say,
-    /// and each replica's id names its node. A silent member counts as a voter as long as voters are
-    /// missing.
+    /// and each replica's id names its node.
     pub fn catalog_shard(&self) -> ShardSurvey<'_> {
         let found = ShardDescriptor::found(ShardId::CATALOG, KeyRange::EMPTY, DEFAULT_CLASS, &[]);
         let held = self.reports.iter().filter_map(|(node, report)| {
@@ -168,23 +196,19 @@ impl Survey {
         let mut members: BTreeSet<NodeId> =
             heard.map(|(id, _)| node_of_catalog_replica(*id)).collect();
         members.extend(survey.replicas.keys());
-        let live = survey.replicas.values().filter(|replica| replica.votes).count();
-        let mut missing = wanted.voters.saturating_sub(live);
+        members.extend(&self.catalog_voters);
         for node_id in members {
             let is_voter = match survey.replicas.get(&node_id) {
-                Some(replica) => replica.votes,
-                None => {
-                    let counts = 0 < missing;
-                    missing = missing.saturating_sub(1);
-                    counts
-                }
+                Some(replica) if !replica.stopped => replica.votes,
+                Some(_) | None => self.catalog_voters.contains(&node_id),
             };
             let role = if is_voter { ReplicaRole::Voter } else { ReplicaRole::Learner };
             let found = survey.replicas.get(&node_id);
             let replica_id = found.map_or(ReplicaId(node_id.0), |replica| replica.replica);
             survey.descriptor.replicas.push(Replica { replica_id, node_id, role });
         }
-        survey.degraded = self.is_degraded(&survey, wanted);
+        survey.shortfall = self.shortfall(&survey, wanted);
+        survey.degraded = survey.shortfall.is_some();
         survey
     }
 
@@ -225,8 +249,10 @@ impl Survey {
         let newest = leader.map(|(_, replica)| &replica.descriptor);
         let newest = newest.filter(|newest| known.epoch < newest.epoch);
         let descriptor = newest.unwrap_or(known).clone();
-        let mut survey = ShardSurvey { descriptor, leader, replicas, degraded: false };
-        survey.degraded = self.is_degraded(&survey, wanted);
+        let mut survey =
+            ShardSurvey { descriptor, leader, replicas, degraded: false, shortfall: None };
+        survey.shortfall = self.shortfall(&survey, wanted);
+        survey.degraded = survey.shortfall.is_some();
         survey
     }
 
@@ -253,98 +279,44 @@ impl Survey {
         self.catalog.nodes.get(&node).map(|node| node.region.as_str())
     }
 
-    /// A warning for each paired region of which some shards have no running replica in the pair.
-    fn missing_copies(&self, shards: &[ShardSurvey<'_>]) -> Vec<String> {
-        let warning = |class: &ClassRecord| {
-            let pair = class.copy_region()?;
-            let is_copy = |(node, replica): (&NodeId, &&ReplicaReport)| {
-                self.region_of(*node) == Some(pair)
-                    && !replica.stopped
-                    && replica.applied_index.is_some()
-            };
-            let own = shards.iter().filter(|shard| shard.descriptor.class == class.class_id);
-            let missing = own.clone().filter(|shard| !shard.replicas.iter().any(is_copy)).count();
-            let (name, all) = (&class.name, own.count());
-            (0 < missing).then(|| {
-                format!("region {name}: {missing} of {all} shards have no copy in {pair}; see `anchorhold region status`")
-            })
-        };
-        self.catalog.classes.values().filter_map(warning).collect()
-    }
-
-    fn is_degraded(&self, shard: &ShardSurvey<'_>, wanted: Wanted) -> bool {
+    /// Why a shard is under-replicated; `None` if it is not.
+    fn shortfall(&self, shard: &ShardSurvey<'_>, wanted: Wanted) -> Option<Shortfall> {
         let voters: Vec<Replica> = shard.descriptor.voters().collect();
         let spread: BTreeSet<_> = voters
             .iter()
             .filter_map(|voter| self.catalog.nodes.get(&voter.node_id))
             .map(|node| (&node.region, &node.zone))
             .collect();
-        let all_count = voters.iter().all(|voter| shard.counts(voter));
-        voters.len() < wanted.voters.max(1) || !all_count || spread.len() < wanted.zones
+        if !voters.iter().all(|voter| shard.counts(voter)) {
+            Some(Shortfall::Unready)
+        } else if voters.len() < wanted.voters.max(1) {
+            Some(Shortfall::Voters { wanted: wanted.voters.max(1) })
+        } else {
+            let (zones, wanted) = (spread.len(), wanted.zones);
+            (zones < wanted).then_some(Shortfall::Zones { zones, wanted })
+        }
     }
 
-    /// How well it is, and why not better, worst first.
-    pub fn health(&self) -> (Health, Vec<String>) {
-        let mut unavailable = Vec::new();
-        let mut degraded = Vec::new();
-        let catalog = self.catalog_shard();
-        if catalog.leader.is_none() {
-            unavailable.push("the catalog has no leader".to_owned());
-        } else if catalog.degraded {
-            degraded.push("the catalog misses a voter that has caught up, or a zone".to_owned());
-        }
-        let shards = self.shards();
-        degraded.extend(self.missing_copies(&shards));
-        for shard in &shards {
-            if shard.leader.is_none() {
-                unavailable.push(format!("shard {} has no leader", shard.descriptor.shard_id));
-            } else if shard.degraded {
-                let id = shard.descriptor.shard_id;
-                degraded.push(format!("shard {id} misses a voter that has caught up, or a zone"));
-            }
-        }
-        for (node, report) in &self.reports {
-            for replica in report.replicas.values() {
-                let shard = replica.shard;
-                let words = |problem| format!("node {node}, replica of shard {shard}: {problem}");
-                degraded.extend(replica.problem.as_ref().map(words));
-            }
-        }
-        // What is down and holds nothing endangers nothing.
-        let held: BTreeSet<NodeId> = shards
-            .iter()
-            .flat_map(|shard| shard.descriptor.replicas.iter().map(|replica| replica.node_id))
-            .collect();
-        let is_missed =
-            |node: &NodeRecord| node.state != NodeState::Down || held.contains(&node.node_id);
-        let silent = self.nodes().filter(|node| !self.is_up(node.node_id) && is_missed(node));
-        let silent: Vec<_> = silent
-            .map(|node| format!("node {} in zone {} does not answer", node.node_id, node.zone))
-            .collect();
-        for report in self.reports.values() {
-            let node = report.node;
-            let damage = report.damage.iter();
-            degraded.extend(damage.map(|found| format!("node {node} has damaged data: {found}")));
-            degraded.extend(report.troubles.iter().map(|trouble| describe(report, *trouble)));
-        }
-        let slow = self.seen().into_iter().flat_map(|seen| &seen.slow_disks);
-        degraded.extend(slow.map(|(node, micros)| {
-            let millis = micros / 1_000;
-            format!("node {node}: its disk is slow, an fsync takes {millis} ms; its leaders leave")
-        }));
-        let health = match (unavailable.is_empty(), degraded.is_empty() && silent.is_empty()) {
-            (false, _) => Health::Unavailable,
-            (true, false) => Health::Degraded,
-            (true, true) => Health::Healthy,
+    /// Adds a shard to `loss` if no majority of its voters is available. A replica that its node has
+    /// yet to create, as after a split, counts as available.
+    fn add_quorum_loss(&self, shard: &ShardSurvey<'_>, loss: &mut QuorumLoss) {
+        let is_missing = |node| {
+            !self.is_up(node) || shard.replicas.get(&node).is_some_and(|replica| replica.stopped)
         };
-        if health != Health::Healthy && self.catalog.scheduler.is_paused {
-            let words = "the scheduler is paused and mends nothing: `anchorhold scheduler resume`";
-            unavailable.push(words.to_owned());
+        let voters = shard.descriptor.voters().map(|voter| voter.node_id);
+        loss.add(shard.descriptor.shard_id, voters, is_missing);
+    }
+
+    /// Whether a shard can commit writes.
+    pub(crate) fn availability(&self, shard: &ShardSurvey<'_>) -> Availability {
+        let mut loss = QuorumLoss::default();
+        self.add_quorum_loss(shard, &mut loss);
+        match shard.leader {
+            // Without a quorum a replica goes on calling itself the leader.
+            _ if !loss.shards.is_empty() => Availability::QuorumLost,
+            Some((node, _)) => Availability::Led(node),
+            None => Availability::Electing,
         }
-        unavailable.extend(silent);
-        unavailable.extend(degraded);
-        unavailable.truncate(PROBLEMS_MAX);
-        (health, unavailable)
     }
 
     /// Whether every shard would keep a quorum if a zone were lost now.
@@ -379,36 +351,9 @@ impl Survey {
     }
 }
 
-/// A node's trouble and what to do about it, for people.
-fn describe(report: &NodeReport, trouble: Trouble) -> String {
-    let node = report.node;
-    let free = report.disk_bytes_free >> 20;
-    match trouble {
-        Trouble::DiskAlmostFull => format!(
-            "node {node}: its disk is almost full ({free} MiB free); it takes no new data, deletes \
-             work: add space or delete anchors"
-        ),
-        Trouble::DiskFull => format!(
-            "node {node}: its disk is full ({free} MiB free): add space, or give it {} MiB by \
-             `anchorhold node release-ballast {}`",
-            report.ballast_bytes >> 20,
-            node
-        ),
-        Trouble::DiskStalled => {
-            format!("node {node}: its disk does not answer in time; look at its kernel log")
-        }
-        Trouble::ClockOff => format!(
-            "node {node}: its clock is {} ms off the median of all: is its time service running?",
-            report.clock_offset_ms.unwrap_or(0)
-        ),
-    }
-}
-
-/// Problems that are listed, at most.
-const PROBLEMS_MAX: usize = 32;
-
 #[cfg(test)]
 pub(crate) mod tests {
+    use anchorhold_consensus::Trouble;
     use anchorhold_model::catalog::CatalogChange;
     use anchorhold_model::{Key, Timestamp};
 
@@ -486,7 +431,11 @@ pub(crate) mod tests {
             };
             (report.node, report)
         });
-        Survey { catalog: Arc::new(catalog), reports: reports.collect() }
+        Survey {
+            catalog: Arc::new(catalog),
+            reports: reports.collect(),
+            catalog_voters: nodes.into(),
+        }
     }
 
     #[test]
@@ -620,7 +569,7 @@ pub(crate) mod tests {
         full.ballast_bytes = 128 << 20;
         let (health, problems) = survey.health();
         assert_eq!((health, problems.len()), (Health::Degraded, 1));
-        assert!(problems[0].contains("128 MiB by `anchorhold node release-ballast n2`"));
+        assert!(problems[0].contains("128 MiB with `anchorhold node release-ballast n2`"));
     }
 
     #[test]
@@ -645,7 +594,7 @@ pub(crate) mod tests {
         assert_eq!(health, Health::Degraded);
         assert_eq!(
             problems,
-            ["node n3: its disk is slow, an fsync takes 300 ms; its leaders leave"]
+            ["node n3: its disk is slow (300 ms per fsync), so it leads nothing; check the disk"]
         );
     }
 
@@ -661,10 +610,42 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_shard_without_a_leader_is_unavailable_and_named_first() {
-        let (health, problems) = survey(&[2]).health();
+    fn a_lost_quorum_is_named_first_although_the_survivor_calls_itself_the_leader() {
+        for leads in [false, true] {
+            let mut found = survey(&[2]);
+            change_replicas(&mut found, |_, replica| replica.leads = leads);
+            let (health, problems) = found.health();
+            assert_eq!(health, Health::Unavailable);
+            let lost = "quorum lost: the catalog and shard s1 cannot commit writes, because the \
+                        voters on n1, n3 are unavailable. Restart";
+            assert!(problems[0].starts_with(lost), "{problems:?}");
+            assert_eq!(found.availability(&found.catalog_shard()), Availability::QuorumLost);
+        }
+    }
+
+    #[test]
+    fn a_shard_with_a_quorum_and_no_leader_is_electing() {
+        let mut found = survey(&[1, 2]);
+        change_replicas(&mut found, |_, replica| replica.leads = false);
+        assert_eq!(found.availability(&found.shards()[0]), Availability::Electing);
+        let (health, problems) = found.health();
         assert_eq!(health, Health::Unavailable);
-        assert_eq!(problems[0], "the catalog has no leader");
-        assert_eq!(problems[1], "shard s1 has no leader");
+        assert!(problems[0].starts_with("election in progress: the catalog and shard s1"));
+    }
+
+    #[test]
+    fn under_replicated_shards_share_a_line_that_names_the_missing_voter() {
+        let expected = "the catalog and shard s1 are under-replicated: 2 of 3 voters are ready \
+                        (n3 does not answer)";
+        assert_eq!(survey(&[1, 2]).health().1[1], expected);
+    }
+
+    #[test]
+    fn a_drained_node_is_a_notice_and_no_problem() {
+        let mut found = survey(&[1, 2, 3]);
+        let node = Arc::make_mut(&mut found.catalog).nodes.get_mut(&NodeId(2)).unwrap();
+        node.wish = anchorhold_model::catalog::Wish::Drain;
+        assert_eq!(found.health(), (Health::Healthy, Vec::new()));
+        assert_eq!(found.notices(), ["node n2 is drained; `anchorhold node resume n2` ends that"]);
     }
 }

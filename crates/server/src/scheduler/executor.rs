@@ -65,17 +65,17 @@ pub(super) async fn see_through(core: Arc<Core>, record: OperatorRecord, ends: A
         };
         match standing {
             Some(Standing::Through) => {
-                tracing::info!(operator = %record.operator, "done");
+                tracing::info!(operator = %record.operator, "operator finished");
                 count(&record, "done");
                 break;
             }
             Some(Standing::Moved) => {
-                tracing::info!(operator = %record.operator, "the shard has moved on");
+                tracing::info!(operator = %record.operator, "operator obsolete: shard changed");
                 count(&record, "overtaken");
                 break;
             }
             Some(Standing::Impossible { why }) => {
-                tracing::warn!(operator = %record.operator, why, "given up: it cannot be done");
+                tracing::warn!(operator = %record.operator, why, "operator cancelled");
                 count(&record, "impossible");
                 ends.hopeless.lock().insert(shard, record.operator.reason);
                 break;
@@ -87,7 +87,7 @@ pub(super) async fn see_through(core: Arc<Core>, record: OperatorRecord, ends: A
             Some(Standing::Working { what }) => {
                 hint = leader;
                 if said != what {
-                    tracing::info!(operator = %record.operator, what, "under way");
+                    tracing::info!(operator = %record.operator, what, "operator in progress");
                 }
                 said = what;
             }

@@ -60,7 +60,7 @@ impl Drop for HeadroomGauges {
     }
 }
 
-fn set((region, zone): &(String, String), survivable: f64, shards_at_risk: f64) {
+pub(super) fn set((region, zone): &(String, String), survivable: f64, shards_at_risk: f64) {
     let labels = [("region", region.clone()), ("zone", zone.clone())];
     gauge!(name::ZONE_SURVIVABLE, &labels).set(survivable);
     gauge!(name::ZONE_SHARDS_AT_RISK, &labels).set(shards_at_risk);

@@ -56,7 +56,8 @@ impl Core {
     /// [`NotMerged`]; the shard goes on then, unless its target could not be asked.
     pub async fn merge_shard(&self, source: ShardId, target: ShardId) -> Result<(), NotMerged> {
         let replica = self.host.replica(source);
-        let replica = replica.ok_or_else(|| NotMerged::Yet("it is not led here".to_owned()))?;
+        let replica = replica
+            .ok_or_else(|| NotMerged::Yet("this node does not lead the shard".to_owned()))?;
         match replica.state().merging {
             None => {}
             Some(Merging::Frozen { merge, target: known }) if known == target => {
@@ -132,7 +133,8 @@ impl Core {
             }
         };
         let held = tokio::time::timeout(HOLD_TIMEOUT.min(deadline.remaining()), held).await;
-        let held = held.map_err(|_| NotMerged::Yet("a member of it does not follow".to_owned()))?;
+        let held =
+            held.map_err(|_| NotMerged::Yet("one of its replicas is down or lagging".to_owned()))?;
         let conf_version = neighbour.epoch.conf_version;
         let step = MergeStep::Absorb { merge, source: Box::new(held), conf_version };
         match self.ask_target(neighbour, step, &deadline).await? {
@@ -142,7 +144,7 @@ impl Core {
                 Ok(())
             }
             Merged::Ready | Merged::Forgone => {
-                Err(NotMerged::Yet("its target has forgone it".to_owned()))
+                Err(NotMerged::Yet("the target shard aborted the merge".to_owned()))
             }
         }
     }
@@ -155,7 +157,7 @@ impl Core {
     ) -> Result<Merged, NotMerged> {
         match self.ask(target, ShardRequest::Merge(step), deadline).await {
             Ok(ShardReply::Merged(merged)) => Ok(merged),
-            Ok(_) => Err(NotMerged::Yet("an answer to another question".to_owned())),
+            Ok(_) => Err(NotMerged::Yet("unexpected response".to_owned())),
             Err(error) => Err(NotMerged::Yet(format!("its target: {error}"))),
         }
     }
@@ -237,7 +239,7 @@ impl Core {
                     Merging::Frozen { merge, target } => {
                         if !self.is_being_merged(shard, target) {
                             let settled = self.settle(&replica, target, merge).await;
-                            tracing::info!(%shard, into = %target, ?settled, "a merge left behind");
+                            tracing::info!(%shard, into = %target, ?settled, "resolved a merge");
                         }
                     }
                     Merging::Awaits { merge, source } => {
@@ -281,7 +283,7 @@ fn check_neighbours(target: &ShardDescriptor, source: &ShardDescriptor) -> Resul
         return ever("the shards are of different placement classes");
     }
     if target.epoch.incarnation != source.epoch.incarnation {
-        return ever("one of the shards was re-founded");
+        return ever("one of the shards was recreated by a failover");
     }
     if !target.is_aligned_with(source) {
         return Err(NotMerged::Yet("the shards do not lie on the same nodes".to_owned()));

@@ -62,7 +62,7 @@ impl Core {
                 self.split_made(shard, child).ok_or_else(|| self.failure(&error, None))?
             }
             Err(error) => return Err(self.failure(&error, None)),
-            Ok(_) => return Err(Failure::new(Reason::Internal, "an answer to another question")),
+            Ok(_) => return Err(Failure::new(Reason::Internal, "unexpected response")),
         };
         self.routes.learn([done.parent.clone(), done.child.clone()]);
         let mut catalog = self.host.catalog();
@@ -91,11 +91,11 @@ impl Core {
         match self.host.propose_catalog(command, deadline.remaining()).await {
             Ok(CatalogOutcome::ShardReserved { shard_id }) => Ok(shard_id),
             Ok(outcome) => {
-                tracing::error!(?outcome, "no id for a shard");
+                tracing::error!(?outcome, "cannot allocate a shard id");
                 Err(Failure::new(Reason::Internal, "the catalog gave no id for the new shard"))
             }
             Err(error) => {
-                tracing::debug!(%error, "no id for a shard");
+                tracing::debug!(%error, "cannot allocate a shard id");
                 let message = "the catalog has no leader within reach";
                 Err(Failure::new(Reason::CatalogUnavailable, message)
                     .retry_after(Duration::from_millis(200)))

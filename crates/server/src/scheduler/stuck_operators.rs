@@ -28,7 +28,7 @@ pub(super) fn why_hopeless(
         return None;
     }
     if record.deadline <= now {
-        return Some("its time is up".to_owned());
+        return Some("it timed out".to_owned());
     }
     if only_changes_roles(record) && record.start_time.0.saturating_add(SWITCHOVER_MS_MAX) <= now.0
     {
@@ -41,7 +41,7 @@ pub(super) fn why_hopeless(
     if let Some(node_id) = operator.newcomers().find(gets_nothing)
         && !has_joined(catalog, record)
     {
-        return Some(format!("{node_id}, which is to get a replica, is away"));
+        return Some(format!("{node_id}, the target of the new replica, is not up"));
     }
     let is_refused = |node_id: &NodeId| {
         let report = survey.reports.get(node_id);
@@ -50,10 +50,10 @@ pub(super) fn why_hopeless(
     if let Some(node_id) =
         operator.added().filter(is_refused).find(|one| !is_made(survey, record, *one))
     {
-        return Some(format!("{node_id}, which is to get a replica, has no room for one"));
+        return Some(format!("{node_id}, the target of the new replica, is low on disk space"));
     }
     let missing = merge?.missing(survey, catalog)?;
-    Some(format!("a merge needs every member, and that on {missing} is away"))
+    Some(format!("a merge needs every replica, and the one on {missing} is unavailable"))
 }
 
 /// Whether an operator moves the votes to another region, and neither adds nor removes a replica.

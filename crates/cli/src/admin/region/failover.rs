@@ -6,6 +6,7 @@ use std::time::Duration;
 use anchorhold_client::admin_v1::{self, FailOverRegionRequest, FailOverRegionResponse};
 use anchorhold_client::{AdminClient, ClientError, Reason};
 use anchorhold_model::NodeId;
+use anchorhold_placement::words;
 use clap::Args;
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -16,7 +17,7 @@ use super::status::{AccountView, FailoverView};
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, tell};
 use crate::context::progress::Progress;
-use crate::context::{ClientArgs, Context, lookup};
+use crate::context::{ClientArgs, Context, lookup, quoted};
 
 /// `anchorhold region failover`.
 #[derive(Args, Debug)]
@@ -31,8 +32,8 @@ pub(super) struct FailoverArgs {
     #[arg(long, value_name = "REGION", requires = "apply")]
     confirm_stopped: Option<String>,
     /// A node of the pair that does not answer; it is removed for good too. May be given several times
-    #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = lookup::parse_node)]
-    without: Vec<u64>,
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    without: Vec<String>,
     /// Let key ranges that have no copy start empty
     #[arg(long)]
     allow_missing: bool,
@@ -81,7 +82,7 @@ pub(super) async fn run(client: &ClientArgs, args: &FailoverArgs) -> anyhow::Res
         region: region.clone(),
         apply: args.apply,
         confirm_stopped: args.confirm_stopped.clone().unwrap_or_default(),
-        without_node_ids: args.without.clone(),
+        without_node_ids: node_ids(&context, &args.without).await?,
         allow_missing: args.allow_missing,
     };
     if !args.apply {
@@ -99,6 +100,16 @@ pub(super) async fn run(client: &ClientArgs, args: &FailoverArgs) -> anyhow::Res
     let outcome = outcome.map_err(|error| interrupted(error, &args.command(client, false)))?;
     let view = OutcomeView::new(outcome, None);
     output::print(context.output, &view, || view.outcome_text())
+}
+
+async fn node_ids(context: &Context, names: &[String]) -> anyhow::Result<Vec<u64>> {
+    let mut ids = Vec::new();
+    for name in names {
+        let listed = lookup::node_id(context, name).await;
+        // An interrupted failover may have removed the node already.
+        ids.push(listed.or_else(|error| lookup::parse_node(name).map_err(|_| error))?);
+    }
+    Ok(ids)
 }
 
 /// Keeps to those of the endpoints that stand in the region's pair, which runs the failover. If
@@ -179,7 +190,7 @@ impl FailoverArgs {
         let region = &self.region;
         let mut words =
             vec![format!("anchorhold region failover {region} --apply --confirm-stopped {region}")];
-        words.extend(self.without.iter().map(|node| format!("--without {}", NodeId(*node))));
+        words.extend(self.without.iter().map(|node| format!("--without {}", quoted(node))));
         words.extend((self.allow_missing || has_missing).then(|| "--allow-missing".to_owned()));
         words.extend(client.flags());
         words.join(" ")
@@ -229,10 +240,7 @@ impl OutcomeView {
             output::table(header, accounts.chain(catalog)),
         ];
         if 0 < self.ranges_missing {
-            lines.push(format!(
-                "{} key ranges have no copy and will start empty.",
-                self.ranges_missing
-            ));
+            lines.push(format!("{} without a copy will start empty.", self.missing_ranges()));
         }
         if !self.removed_node_ids.is_empty() {
             let nodes = self.removed_node_ids.iter().map(|node| NodeId(*node).to_string());
@@ -247,6 +255,10 @@ impl OutcomeView {
         lines.join("\n")
     }
 
+    fn missing_ranges(&self) -> String {
+        words::count(self.ranges_missing.into(), "key range")
+    }
+
     fn outcome_text(&self) -> String {
         let Self { shards, shards_served, served_by, .. } = self;
         let FailoverView { epoch, region, last_sync_time, .. } = &self.failover;
@@ -257,7 +269,7 @@ impl OutcomeView {
         let kept = |time| format!("Writes acknowledged before {time} were kept.");
         lines.extend(last_sync_time.as_ref().map(kept));
         if 0 < self.ranges_missing {
-            lines.push(format!("{} key ranges had no copy and are empty.", self.ranges_missing));
+            lines.push(format!("{} without a copy started empty.", self.missing_ranges()));
         }
         lines.join("\n")
     }

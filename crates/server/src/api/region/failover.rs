@@ -30,7 +30,7 @@ pub(super) async fn fail_over(
 ) -> Result<wire::FailOverRegionResponse, Failure> {
     super::check_names(&call, &[("region", &request.region)]).await?;
     if request.apply && request.confirm_stopped != request.region {
-        let problem = format!("must be {:?}, the region that is given up", request.region);
+        let problem = format!("must be {:?}, the name of the lost region", request.region);
         return Err(FieldError::invalid("confirm_stopped", problem).into());
     }
     let (core, catalog) = (&call.core, call.core.catalog());
@@ -71,9 +71,10 @@ fn impossible(message: String) -> Failure {
 }
 
 fn missing_text(ranges: usize, pair: &str) -> String {
+    let ranges = anchorhold_placement::words::count(ranges as u64, "key range");
     format!(
-        "{pair} has no copy of {ranges} key ranges; with --allow-missing they start empty, and \
-         their anchors can only be salvaged from the old disks"
+        "{pair} has no copy of {ranges}; with --allow-missing such a range starts empty, and \
+         its anchors can only be salvaged from the old disks"
     )
 }
 

@@ -110,7 +110,11 @@ impl Cluster {
         let found = Found {
             catalog: &self.catalog,
             pair: "south",
-            survey: Survey { catalog: Arc::new(self.catalog.clone()), reports: reports.collect() },
+            survey: Survey {
+                catalog: Arc::new(self.catalog.clone()),
+                reports: reports.collect(),
+                catalog_voters: Default::default(),
+            },
             inspection: self.inspection.clone(),
             copies: Copies::new(self.times.clone(), &self.catalog, 0),
         };

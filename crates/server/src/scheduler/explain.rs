@@ -1,0 +1,170 @@
+//! Says in a sentence, with the numbers, why the planner does not make a change. Pure.
+//!
+//! Not here: the short causes and their remedies (`placement::WhyNot`).
+
+use anchorhold_model::catalog::{NodeRecord, NodeState};
+use anchorhold_model::{NodeId, ShardId, Timestamp};
+use anchorhold_placement::{
+    ClusterView, DiskState, Limit, PlacementConfig, ShardStatus, WhyNot, words,
+};
+use anchorhold_proto::convert::time_to_wire;
+
+use super::cluster_status::Survey;
+use crate::config::PlacementSettings;
+
+/// What the numbers come from.
+pub(crate) struct Explainer<'a> {
+    pub(crate) survey: &'a Survey,
+    pub(crate) view: &'a ClusterView,
+    pub(crate) settings: &'a PlacementSettings,
+    pub(crate) config: &'a PlacementConfig,
+    pub(crate) now: Timestamp,
+}
+
+impl Explainer<'_> {
+    /// Why a shard does not get its change.
+    pub(crate) fn explain(&self, why: WhyNot, shard_id: ShardId) -> String {
+        let words = match why {
+            WhyNot::BelowTimer(node_id) => return self.silent_node(node_id),
+            WhyNot::LimitReached(limit) => return self.limit(limit),
+            WhyNot::NoRoom => return self.no_target(self.view.shard(shard_id)),
+            WhyNot::CatchingUp(node_id) => return format!("the replica on {node_id} is lagging"),
+            WhyNot::ClassUnknown(class) => {
+                return format!("this node does not know the shard's placement class {class}");
+            }
+            WhyNot::NoRoomInRegion => {
+                let percent = self.config.repair_usage_permille / 10;
+                return format!("the region's remaining disks would be over {percent} % full");
+            }
+            WhyNot::QuorumLost => "quorum lost: no majority of the voters is available",
+            WhyNot::NoLeader => "an election is in progress",
+            WhyNot::OperatorInFlight => "another operator is changing the shard",
+            WhyNot::RegionLost => "no node of the region is up",
+            WhyNot::ResidencyForbids => "only nodes outside the pinned region could take a replica",
+            WhyNot::NoLeaderTarget => {
+                "no other voter may lead: their nodes are drained, unhealthy or not up"
+            }
+            WhyNot::Hysteresis => "a move would improve the balance too little",
+            WhyNot::PreferredZone => "the leader is in a preferred zone",
+            WhyNot::Settling => "the shard has changed recently, or another change comes first",
+            WhyNot::Resting => "the shard's last operator was cancelled or failed",
+            WhyNot::Recovering => "repairs of other shards come first",
+            WhyNot::Paired => "shards of a paired region do not merge",
+        };
+        words.to_owned()
+    }
+
+    fn silent_node(&self, node_id: NodeId) -> String {
+        let catalog = &self.survey.catalog;
+        let since = catalog.suspect_since.get(&node_id);
+        let silent_ms = since.map_or(0, |since| self.now.0.saturating_sub(since.0));
+        let silent_s = silent_ms.saturating_add(self.settings.suspect_ms) / 1_000;
+        let node = catalog.nodes.get(&node_id);
+        let until = node.and_then(|node| node.maintenance_until).filter(|until| self.now < *until);
+        let wait = match until {
+            Some(until) => format!("during its maintenance, until {}", time_to_wire(until)),
+            None if node.is_some_and(|node| self.is_zone_silent(node)) => {
+                format!("for {} s (placement.zone_down_ms)", self.settings.zone_down_ms / 1_000)
+            }
+            None => format!("for {} s (placement.down_ms)", self.settings.down_ms / 1_000),
+        };
+        format!("{node_id} has not answered for {silent_s} s; its replicas are kept {wait}")
+    }
+
+    /// Whether enough of a node's zone is silent for the zone's timer to apply.
+    fn is_zone_silent(&self, node: &NodeRecord) -> bool {
+        let zone = self.survey.nodes().filter(|other| {
+            (&other.region, &other.zone) == (&node.region, &node.zone)
+                && !matches!(other.state, NodeState::Joining | NodeState::Down)
+        });
+        let silent: Vec<bool> = zone.map(|other| !self.survey.is_up(other.node_id)).collect();
+        let count = silent.iter().filter(|is_silent| **is_silent).count() as u64;
+        silent.len() as u64 * self.settings.lifecycle().zone_event_permille <= count * 1_000
+    }
+
+    fn limit(&self, limit: Limit) -> String {
+        let config = self.config;
+        let (what, most, setting) = match limit {
+            Limit::Operators => ("operators", config.operators_max, "operators_max"),
+            Limit::Incoming => ("replica builds on a node", config.incoming_max, "incoming_max"),
+            Limit::Outgoing => ("replica builds from a node", config.outgoing_max, "outgoing_max"),
+            Limit::Transfers => {
+                ("leader transfers of a node", config.leader_transfers_max, "leader_transfers_max")
+            }
+            Limit::Merges => ("merges", config.merges_max, "merges_max"),
+            Limit::Splits => ("splits", config.splits_max, "splits_max"),
+        };
+        format!("the limit of concurrent {what} is reached (at most {most}, placement.{setting})")
+    }
+
+    /// Why no node can take a replica: mostly there is no other, whatever the disks have free.
+    fn no_target(&self, shard: Option<&ShardStatus>) -> String {
+        let (mut holding, mut away, mut full, mut others) = (vec![], vec![], vec![], vec![]);
+        for (node, _) in self.view.nodes().filter(|(node, _)| node.state != NodeState::Removed) {
+            let mut replicas = shard.into_iter().flat_map(|shard| &shard.replicas);
+            let group = if replicas.any(|replica| replica.node_id == node.node_id) {
+                &mut holding
+            } else if node.state != NodeState::Up || node.is_slow {
+                &mut away
+            } else if node.disk != DiskState::Normal {
+                &mut full
+            } else {
+                &mut others
+            };
+            group.push(node.node_id);
+        }
+        let unsuitable = format!(
+            " in an unsuitable zone or region, or would be over {} % full",
+            self.config.target_usage_permille / 10
+        );
+        let groups = [
+            (holding, "already holds", "already hold", " a replica of the shard"),
+            (away, "is", "are", " drained, unhealthy or not up"),
+            (full, "is", "are", " low on disk space"),
+            (others, "is", "are", unsuitable.as_str()),
+        ];
+        let groups = groups.iter().filter(|(nodes, ..)| !nodes.is_empty());
+        let causes: Vec<String> = groups
+            .map(|(nodes, one, many, rest)| words::subject(nodes, one, many) + rest)
+            .collect();
+        format!("no other node can take the replica ({})", causes.join("; "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::report::Seen;
+    use crate::scheduler::cluster_status::tests::survey;
+    use crate::scheduler::view::cluster_view;
+
+    fn explain(survey: &Survey, why: WhyNot) -> String {
+        let settings = &PlacementSettings::default();
+        let view = &cluster_view(survey, &survey.catalog, settings, &Seen::default());
+        let config = &settings.planning(&survey.catalog.scheduler);
+        Explainer { survey, view, settings, config, now: Timestamp(100_000) }
+            .explain(why, ShardId(1))
+    }
+
+    #[test]
+    fn a_cluster_without_a_spare_node_is_not_said_to_lack_disk_space() {
+        assert_eq!(
+            explain(&survey(&[1, 2, 3]), WhyNot::NoRoom),
+            "no other node can take the replica (n1, n2, n3 already hold a replica of the shard)"
+        );
+    }
+
+    #[test]
+    fn a_silent_node_is_named_with_its_silence_and_the_timer_that_applies() {
+        let (mut found, why) = (survey(&[1, 2]), WhyNot::BelowTimer(NodeId(3)));
+        Arc::make_mut(&mut found.catalog).suspect_since.insert(NodeId(3), Timestamp(64_000));
+        assert_eq!(
+            explain(&found, why),
+            "n3 has not answered for 40 s; its replicas are kept for 600 s (placement.zone_down_ms)"
+        );
+        Arc::make_mut(&mut found.catalog).nodes.get_mut(&NodeId(3)).unwrap().zone = "z1".to_owned();
+        assert!(explain(&found, why).ends_with("for 300 s (placement.down_ms)"));
+    }
+}

@@ -1,0 +1,104 @@
+//! What an administrator is told: of a lost quorum, of extreme settings, at a clean stop.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+
+use anchorhold_cluster::http_get;
+use anchorhold_tests::binary;
+use anchorhold_tests::cluster::TestCluster;
+use anchorhold_tests::wait::until;
+use serde_json::Value;
+
+use crate::commands::Shell;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_of_three_nodes_says_everywhere_that_the_quorum_is_lost() {
+    let mut cluster = TestCluster::start("").await.unwrap();
+    let account = cluster.account(2).await.unwrap();
+    cluster.wait_healthy().await;
+    let (shell, survivor) = (Shell::new(&cluster, &account), cluster.nodes()[0].clone());
+    cluster.kill(1).unwrap();
+    cluster.kill(2).unwrap();
+    let warnings = || {
+        let log = std::fs::read_to_string(&survivor.log_file).unwrap();
+        log.lines().filter(|line| line.contains("WARN") && line.contains("quorum lost")).count()
+    };
+    until("the log warns", || async { if 0 < warnings() { Ok(()) } else { Err(()) } }).await;
+
+    let status = shell.json(&["cluster", "status"]);
+    assert_eq!(status["health"], "unavailable");
+    assert_eq!(status["shards_without_quorum"], status["shards"]);
+    assert!(status["problems"][0].as_str().unwrap().starts_with("quorum lost"), "{status}");
+    for shard in shell.json(&["shard", "list"]).as_array().unwrap() {
+        assert_eq!((&shard["state"], &shard["leader_node_id"]), (&"no quorum".into(), &0.into()));
+    }
+    assert_eq!(shell.json(&["shard", "show", "0"])["quorum_lost"], true);
+    shell.fails(&["anchor", "put", "--lat=1", "--lon=2", "--timeout=3"], 6, "quorum lost");
+    shell.fails(&["node", "drain", "1", "--timeout=3"], 6, "restart those nodes");
+
+    let metrics = http_get(survivor.http_address, "/metrics").await.unwrap().body;
+    let zones = metrics.lines().filter(|line| line.starts_with("anchorhold_zone_survivable{"));
+    assert_eq!(zones.filter(|line| line.ends_with(" 0")).count(), 3, "{metrics}");
+    assert!(metrics.contains("# TYPE anchorhold_log_fsync_seconds_total counter"), "{metrics}");
+    if cfg!(target_os = "linux") {
+        assert!(metrics.contains("# TYPE process_cpu_seconds_total counter"), "{metrics}");
+    }
+}
+
+fn start() -> Command {
+    let mut command = Command::new(binary::anchorhold().unwrap());
+    command.arg("start").env_clear();
+    command
+}
+
+/// The greatest value of a setting, as the refusal of a greater one states it.
+fn greatest(setting: &str) -> u64 {
+    // The second is for a setting that the first does not even fit.
+    let refusals = [i64::MAX, u32::MAX.into()].map(|value| {
+        let set = format!("--set={setting}={value}");
+        let output = start().args(["--print-config", &set]).output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    });
+    let bound = |text: &String| text.split_once(" to ")?.1.split_once(',')?.0.parse().ok();
+    refusals.iter().find_map(bound).unwrap_or_else(|| panic!("{setting}: {refusals:?}"))
+}
+
+#[test]
+fn a_node_with_every_number_at_its_bound_starts_and_stops_without_an_error() {
+    let defaults = start().args(["--print-config", "-o", "json"]).output().unwrap();
+    let defaults: Value = serde_json::from_slice(&defaults.stdout).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = start();
+    for (section, table) in defaults.as_object().unwrap() {
+        for (key, _) in table.as_object().into_iter().flatten().filter(|(_, it)| it.is_number()) {
+            // Timers that must stay below others.
+            let part = match key.as_str() {
+                "heartbeat_ms" => 4,
+                "election_timeout_ms_min" => 2,
+                _ => 1,
+            };
+            let setting = format!("{section}.{key}");
+            node.arg(format!("--set={setting}={}", greatest(&setting) / part));
+        }
+    }
+    let ports = ["client", "peer", "http"].map(|port| format!("--{port}-address=127.0.0.1:0"));
+    node.args(ports).args(["--exit-with-stdin", "--bootstrap=one", "--data-dir"]);
+    let node = node.arg(directory.path()).stdin(Stdio::piped()).stderr(Stdio::piped());
+    let mut node = node.spawn().unwrap();
+    let mut log = String::new();
+    for line in BufReader::new(node.stderr.take().unwrap()).lines().map(Result::unwrap) {
+        if line.contains("this node serves") {
+            drop(node.stdin.take());
+        }
+        log = log + &line + "\n";
+    }
+    assert!(node.wait().unwrap().success() && !log.contains("ERROR"), "{log}");
+}
+
+#[test]
+fn a_wrong_environment_variable_is_named() {
+    let output = start().arg("--print-config").env("ANCHORHOLD_ZONE", "Zone 1").output().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(error.starts_with("error: ANCHORHOLD_ZONE: "), "{error}");
+}
