@@ -25,6 +25,7 @@ mod life;
 mod locate;
 mod merge;
 mod methods;
+mod operating;
 mod oracle;
 mod overlap;
 mod pages;
