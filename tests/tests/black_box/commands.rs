@@ -356,7 +356,7 @@ async fn a_restore_says_how_many_changed_anchors_stay_without_their_feature_maps
     assert!(shell.run(&["import", &backup, "--keep-ids"]).status.success());
     shell.json(&["anchor", "put", "--id", id, "--property=open=yes"]);
     let said = restore();
-    assert!(said.contains("1 anchors were changed") && said.contains("anchor map put"), "{said}");
+    assert!(said.contains("for 1 anchor changed") && said.contains("anchor map put"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

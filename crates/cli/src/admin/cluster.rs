@@ -354,7 +354,7 @@ fn kill_zone(client: &ClientArgs, zone: &str) -> anyhow::Result<()> {
         Ok(nodes.map(|node| (node.name.clone(), node.kill())).collect::<Vec<_>>())
     });
     print_kills(client.output, or_not_found(outcomes)?)?;
-    eprintln!("bring it back: anchorhold zone start {zone}");
+    output::tell(&format!("bring it back: anchorhold zone start {zone}"));
     Ok(())
 }
 

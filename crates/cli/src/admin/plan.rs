@@ -150,19 +150,20 @@ pub(crate) async fn run(args: &PlanArgs) -> anyhow::Result<()> {
     check(args)?;
     let started = Instant::now();
     let mut simulation = build(args);
-    eprintln!(
-        "{} shards on {} nodes built in {:.1} s",
-        thousands(args.shards),
+    output::tell(
+        &format!("{} shards on {} nodes built in {:.1} s", thousands(args.shards)),
         thousands(args.nodes),
-        started.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64(),
     );
     let pace =
         Pace { round_ms: round_ms(args), rounds_max: args.rounds_max, compares_potential: true };
-    eprintln!(
-        "at most {} changes at once, {} of them to one node; a plan every {} s",
-        thousands(simulation.config().operators_max as u64),
+    output::tell(
+        &format!(
+            "at most {} changes at once, {} of them to one node; a plan every {} s",
+            thousands(simulation.config().operators_max as u64)
+        ),
         simulation.config().incoming_max,
-        pace.round_ms / 1_000
+        pace.round_ms / 1_000,
     );
     let mut views = Vec::new();
     for name in &args.event {
@@ -175,7 +176,7 @@ pub(crate) async fn run(args: &PlanArgs) -> anyhow::Result<()> {
         });
         let left = potential(simulation.view(), simulation.config());
         let view = EventView::new(*name, &response, times_ms, &left);
-        eprintln!("{}: {} rounds", view.event, thousands(view.rounds));
+        output::tell(&format!("{}: {} rounds", view.event, thousands(view.rounds)));
         views.push(view);
     }
     output::print(args.output, &views, || table(&views))?;

@@ -67,6 +67,16 @@ impl Moment {
         })
     }
 
+    /// The time, with a duration counted back by this machine's clock.
+    pub(crate) fn in_past(self) -> Timestamp {
+        match self {
+            Self::At(time) => time,
+            Self::Relative(duration) => (UNIX_EPOCH
+                + UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(duration))
+            .into(),
+        }
+    }
+
     /// The time, with a duration counted forward by this machine's clock.
     pub(crate) fn in_future(self) -> Timestamp {
         match self {

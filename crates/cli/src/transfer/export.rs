@@ -16,6 +16,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::anchor::query::{FilterArgs, ReadLevel};
+use crate::context::duration::Moment;
 use crate::context::output::{self, Format, tell};
 use crate::context::{ClientArgs, Context};
 use crate::transfer::map_dir::MapDir;
@@ -36,7 +37,7 @@ pub(crate) struct ExportArgs {
     feature_maps: Option<PathBuf>,
     #[command(flatten)]
     filter: FilterArgs,
-    /// Only anchors created or changed at this time or later (RFC 3339)
+    /// Only anchors created or changed at this time or later: RFC 3339, or a duration ago such as 2h
     #[arg(long, value_name = "TIME", value_parser = time)]
     changed_since: Option<Timestamp>,
     /// How fresh: linearizable, bounded:SECONDS or local
@@ -148,8 +149,8 @@ async fn write(
     Ok((file.end()?, mapped))
 }
 
-fn time(text: &str) -> Result<Timestamp, &'static str> {
-    text.parse().map_err(|_| "not a time such as 2027-01-31T12:00:00Z")
+fn time(text: &str) -> Result<Timestamp, String> {
+    Moment::parse(text).map(Moment::in_past)
 }
 
 fn has_changed_since(anchor: &v1::Anchor, since: Timestamp) -> bool {

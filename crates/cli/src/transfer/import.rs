@@ -177,11 +177,11 @@ async fn restore(
     let sent = sent.map_err(|error| broken_off(error, &source, "restored"))?;
     report_expired(sent);
     if sent.without_map != 0 {
-        eprintln!(
-            "{} anchors were changed since they were stored, and stay without the feature maps \
-             that the file names: `anchorhold anchor map put` gives them",
-            thousands(sent.without_map)
-        );
+        output::tell(&format!(
+            "no feature map was set for {} changed since being stored; `anchorhold anchor map put` \
+             sets the one that the file names",
+            counted(sent.without_map, "anchor")
+        ));
     }
     print(context, scanned, sent, started.elapsed())?;
     if sent.not_yet_gone != 0 {
@@ -272,15 +272,15 @@ pub(crate) async fn lay_out(
     // The sample may be large, too.
     let admin = context.admin()?.with_deadline(BATCH_DEADLINE);
     match cut(&admin, account_of(client)?, scanned, shards).await {
-        Ok(count) => eprintln!("laid out over {count} shards"),
+        Ok(count) => output::tell(&format!("laid out over {count} shards")),
         Err(error) if error.reason() == Some(Reason::AccountNotEmpty) => {
             if wanted.is_some() {
-                eprintln!("--shards has no effect: {}", error.message());
+                output::tell(&format!("--shards has no effect: {}", error.message()));
             }
         }
         // The key may be another cluster's, and nobody asked for a layout.
         Err(error) if wanted.is_none() && error.code() == tonic::Code::Unauthenticated => {
-            eprintln!("not laid out over {shards} shards: {}", error.message());
+            output::tell(&format!("not laid out over {shards} shards: {}", error.message()));
         }
         Err(error) => return Err(error.into()),
     }

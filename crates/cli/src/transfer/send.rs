@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::context::exit::{Exit, Failure};
+use crate::context::output;
 use crate::context::progress::Progress;
 use crate::transfer::checkpoint::{How, Ledger};
 use crate::transfer::import::{BATCH_ROWS, Batch, account_of, request_id, uuid_text};
@@ -139,7 +140,7 @@ impl Sender {
                     if let Some(How::ByRow { wait }) = how && !wait.is_zero() && !is_patient {
                         is_patient = true;
                         let seconds = wait.as_secs();
-                        eprintln!("up to {seconds} s until the last run's requests are surely over");
+                        output::tell(&format!("up to {seconds} s until the last run's requests are surely over"));
                     }
                     let (this, source) = (self.clone(), Arc::clone(&source));
                     open.spawn(async move {
@@ -272,6 +273,10 @@ impl Sender {
                     sent.expired += 1;
                     continue;
                 }
+                // An earlier try has stored it. What was deleted since stays deleted.
+                if error.reason() == Some(Reason::AnchorDeleted) {
+                    continue;
+                }
                 if !is_passing || deadline <= Instant::now() {
                     return Err(error).with_context(|| format!("line {line}"));
                 }
@@ -322,6 +327,7 @@ impl Sender {
             let request = v1::CreateAnchorRequest { anchor: Some(anchor.clone()), request_id };
             match self.client.create_anchor(request).await {
                 Err(error) if error.reason() == Some(Reason::AlreadyExpired) => sent.expired += 1,
+                Err(error) if error.reason() == Some(Reason::AnchorDeleted) => {}
                 created => drop(created.with_context(|| format!("line {line}"))?),
             }
         }

@@ -81,6 +81,9 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("limits.unsent_bytes_max", 1, BYTES_MAX),
     ("limits.fan_out_max", 1, COUNT_MAX),
     ("limits.scans_max", 1, COUNT_MAX),
+    ("limits.localize_threads", 0, 256),
+    ("limits.localize_queue_max", 1, COUNT_MAX),
+    ("limits.map_cache_bytes_max", 0, BYTES_MAX),
     ("limits.deadline_ms_default", 1, MS_MAX),
     ("limits.deadline_ms_max", 1, MS_MAX),
 ];
