@@ -101,7 +101,7 @@ impl Attempt<'_> {
             index.matches_until(self.query.descriptors(), map.ratio_max(), self.should_stop);
         let matches = matches.ok_or(Rejection::Stopped)?;
         let found = self.solve(&matches)?;
-        rivals::check_mirror_image(self, &matches, found.inliers.len())?;
+        rivals::check_mirror_image(self, &matches, &found)?;
         Ok(found)
     }
 
@@ -113,7 +113,7 @@ impl Attempt<'_> {
         }
         let (problem, mut random) = (self.problem(matches), Random::new(self.seed));
         let found = ransac::search(&problem, self.effort(needed), &mut random)?;
-        let fit = found.best.map(|pose| refine::polish(&problem, pose));
+        let fit = found.best.map(|pose| refine::polish_with_restarts(&problem, pose));
         let fit = verify::check_support(&problem, fit, found.contrary, needed)?;
         let fit = rivals::best_of_other_matches(self, &problem, fit, &mut random)?;
         verify::check_view_directions(self.map, matches, &fit)?;

@@ -76,6 +76,18 @@ impl Problem<'_> {
         (0..self.pairs.len()).filter(|&pair| self.squared_residual(pose, pair) < limit).collect()
     }
 
+    /// An inlier adds between 1, without a residual, and 0, at the threshold. Also their number.
+    fn score(&self, pose: &Pose) -> (f64, usize) {
+        let limit = self.threshold_px.powi(2);
+        let residuals = (0..self.pairs.len()).map(|pair| self.squared_residual(pose, pair));
+        let inliers = residuals.filter(|&residual| residual < limit);
+        inliers.fold((0.0, 0), |(sum, count), residual| (sum + 1.0 - residual / limit, count + 1))
+    }
+
+    fn with_fixed_focal(&self) -> Self {
+        Self { pairs: self.pairs.clone(), focal_sigma: 0.0, ..*self }
+    }
+
     pub(crate) fn agrees_with_gravity(&self, pose: &Pose) -> bool {
         self.gravity.is_none_or(|gravity| gravity.cosine(pose) >= gravity.cosine_min)
     }

@@ -88,7 +88,7 @@ impl Recipe {
             keypoints.push(pixel.map(|at| (at + self.noise_px * random.normal()) as f32));
         }
         keypoints.extend((0..self.clutter).map(|_| self.pixel(1.0, random).map(|at| at as f32)));
-        let (mapped, seen) = descriptors(self.kind, self.landmarks, keypoints.len(), random.next());
+        let (mapped, seen) = descriptors(self.kind, self.landmarks, keypoints.len(), !seed);
         Ok(Scene {
             map: LandmarkMap::new(self.kind, positions, mapped, directions)?,
             features: Features::new(self.kind, keypoints, seen)?,

@@ -37,7 +37,7 @@ impl Default for LocalizeConfig {
             gravity_error_deg_max: 10.0,
             rotation_sigma_deg_max: 3.0,
             position_sigma_share_max: 0.1,
-            coverage_min: 0.3,
+            coverage_min: 0.4,
             maps_max: 8,
         }
     }

@@ -62,7 +62,7 @@ pub enum Rejection {
         /// Seen more than 90 degrees from their view direction.
         behind: usize,
     },
-    /// The photo's mirror image fits the map better.
+    /// The photo's mirror image fits the map better; with ORB, nearly as well.
     #[error(
         "the photo is mirrored ({mirrored_inliers} inliers when flipped, {inliers} as it is): \
          send it as the camera saw it"

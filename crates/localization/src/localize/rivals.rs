@@ -3,7 +3,8 @@
 
 use nalgebra::{Matrix3, Vector3};
 
-use super::{Attempt, Rejection, verify};
+use super::{Attempt, Localization, Rejection, verify};
+use crate::features::DescriptorKind;
 use crate::matching::Match;
 use crate::pose::ransac::{self, Effort};
 use crate::pose::refine::{self, Fit};
@@ -108,29 +109,45 @@ fn ambiguous(fit: &Fit, rival: &Pose, rival_inliers: usize) -> Rejection {
 pub(super) fn check_mirror_image(
     attempt: &Attempt<'_>,
     matches: &[Match],
-    inliers: usize,
+    found: &Localization,
 ) -> Result<(), Rejection> {
+    let inliers = found.inliers.len();
+    let (matches, needed) = match attempt.map.kind() {
+        DescriptorKind::RootSift => (mirrored_matches(attempt, matches.len())?, inliers * 3 / 2),
+        // These descriptors cannot be mirrored. But a corner is its own mirror image, so some of
+        // the matches that the pose leaves are right for the flipped photo.
+        DescriptorKind::Orb => {
+            let mut explained = vec![false; attempt.query.features().len()];
+            found.inliers.iter().for_each(|&(keypoint, _)| explained[keypoint] = true);
+            let rest = matches.iter().filter(|m| !explained[m.keypoint]);
+            (rest.copied().collect(), doubting(inliers).max(attempt.config.inliers_min))
+        }
+    };
+    let mut problem = Problem { gravity: None, ..attempt.problem(&matches) };
+    let axis = problem.camera.principal_point_px()[0];
+    problem.pairs.iter_mut().for_each(|pair| pair.pixel[0] = 2.0 * axis - pair.pixel[0]);
+    let effort = Effort { confidence: RIVAL_CONFIDENCE, ..attempt.effort(needed) };
+    let best = ransac::search(&problem, effort, &mut Random::new(attempt.seed))?.best;
+    let Some(fit) = best.map(|pose| refine::polish(&problem, pose)) else { return Ok(()) };
+    if fit.inliers.len() >= needed
+        && verify::support(&problem, &fit) >= verify::beyond_chance(&problem, &fit)
+        && verify::check_view_directions(attempt.map, &matches, &fit).is_ok()
+    {
+        return Err(Rejection::Mirrored { inliers, mirrored_inliers: fit.inliers.len() });
+    }
+    Ok(())
+}
+
+/// The matches of the flipped photo. None if a sample shows them to be far fewer than the
+/// `unflipped` ones: a mirrored photo gains matches.
+fn mirrored_matches(attempt: &Attempt<'_>, unflipped: usize) -> Result<Vec<Match>, Rejection> {
     let (keypoints, index) = (attempt.query.descriptors(), attempt.map.index());
-    let matches_of = |probes| {
+    let every = |step: usize| {
+        let probes = keypoints.select((0..keypoints.len()).step_by(step)).mirrored();
         let ratio_max = keypoints.kind().ratio_max();
         index.matches_until(&probes, ratio_max, attempt.should_stop).ok_or(Rejection::Stopped)
     };
     let step = (keypoints.len() / MIRROR_SAMPLE).max(1);
-    let sample = keypoints.select((0..keypoints.len()).step_by(step));
-    let Some(sample) = sample.mirrored() else { return Ok(()) };
-    // A mirrored photo gains matches when flipped. Half leaves room for the sampling error.
-    if 2 * matches_of(sample)?.len() * step < matches.len() {
-        return Ok(());
-    }
-    let Some(mirrored) = keypoints.mirrored() else { return Ok(()) };
-    let mut problem = Problem { gravity: None, ..attempt.problem(&matches_of(mirrored)?) };
-    let axis = problem.camera.principal_point_px()[0];
-    problem.pairs.iter_mut().for_each(|pair| pair.pixel[0] = 2.0 * axis - pair.pixel[0]);
-    let effort = Effort { confidence: RIVAL_CONFIDENCE, ..attempt.effort(inliers) };
-    let best = ransac::search(&problem, effort, &mut Random::new(attempt.seed))?.best;
-    let mirrored_inliers = best.map_or(0, |pose| refine::polish(&problem, pose).inliers.len());
-    if inliers < doubting(mirrored_inliers) {
-        return Err(Rejection::Mirrored { inliers, mirrored_inliers });
-    }
-    Ok(())
+    // Half leaves room for the sampling error.
+    if 2 * every(step)?.len() * step < unflipped { Ok(Vec::new()) } else { every(1) }
 }

@@ -48,21 +48,18 @@ impl Descriptors {
         Self { kind: self.kind, bytes }
     }
 
-    /// The descriptors that the mirrored photo would have. `None` for ORB, whose tests have no
-    /// mirror images among them.
+    /// The RootSIFT descriptors that the mirrored photo would have. Not for ORB, whose tests have
+    /// no mirror images among them.
     ///
     /// SIFT has 4 x 4 cells of 8 directions, in a frame along the keypoint's orientation. A mirror
     /// reverses the rows of cells and the sense of the directions.
-    pub(crate) fn mirrored(&self) -> Option<Self> {
-        let source = |bin: usize| (3 - bin / 32) * 32 + bin % 32 / 8 * 8 + (8 - bin % 8) % 8;
-        (self.kind == DescriptorKind::RootSift).then(|| {
-            let sources: [usize; SIFT_BINS] = std::array::from_fn(source);
-            let mut bytes = Vec::with_capacity(self.bytes.len());
-            for row in self.bytes.chunks_exact(SIFT_BINS) {
-                bytes.extend(sources.iter().map(|&bin| row[bin]));
-            }
-            Self { kind: self.kind, bytes }
-        })
+    pub(crate) fn mirrored(mut self) -> Self {
+        assert_eq!(self.kind, DescriptorKind::RootSift);
+        for row in self.bytes.as_chunks_mut::<SIFT_BINS>().0 {
+            row.as_chunks_mut::<32>().0.reverse();
+            row.as_chunks_mut::<8>().0.iter_mut().for_each(|cell| cell[1..].reverse());
+        }
+        self
     }
 }
 

@@ -89,7 +89,7 @@ pub(crate) fn search(
             }
             view.inliers_most = inliers;
             for pose in [pose, optimize(problem, pose)] {
-                let (score, inliers) = score(problem, &pose);
+                let (score, inliers) = problem.score(&pose);
                 if score > best_score && problem.agrees_with_gravity(&pose) {
                     (best_score, found.best, needed) = (score, Some(pose), rounds_for(inliers));
                 }
@@ -139,14 +139,6 @@ fn optimize(problem: &Problem<'_>, mut pose: Pose) -> Pose {
         pose = refine::minimize(problem, &some, pose, noise_px, 3);
     }
     pose
-}
-
-/// An inlier adds between 1, without a residual, and 0, at the threshold. Also their number.
-fn score(problem: &Problem<'_>, pose: &Pose) -> (f64, usize) {
-    let limit = problem.threshold_px.powi(2);
-    let residuals = (0..problem.pairs.len()).map(|pair| problem.squared_residual(pose, pair));
-    let inliers = residuals.filter(|&residual| residual < limit);
-    inliers.fold((0.0, 0), |(score, count), residual| (score + 1.0 - residual / limit, count + 1))
 }
 
 /// The points by coordinate, in single precision around their median, for vector instructions.

@@ -20,6 +20,8 @@ const NOISE_MIN: f64 = 0.025;
 const MEDIAN_LENGTH: f64 = 1.177_41;
 /// The focal length stays within this factor of the given one.
 const FOCAL_SCALE_MAX: f64 = 8.0;
+/// The share by which a restart changes the focal length.
+const RESTART_STEP: f64 = 0.04;
 const POLISH_ROUNDS_MAX: usize = 4;
 const POLISH_STEPS_MAX: usize = 20;
 
@@ -29,6 +31,31 @@ pub(crate) struct Fit {
     pub(crate) inliers: Vec<usize>,
     /// The standard deviation of an inlier along each image axis.
     pub(crate) noise_px: f64,
+}
+
+/// [`polish`], from a longer and a shorter focal length too if it is a guess.
+///
+/// A facade fits any focal length from a suitable distance. The few points before it decide, and
+/// at a wrong focal length just those are no inliers.
+pub(crate) fn polish_with_restarts(problem: &Problem<'_>, pose: Pose) -> Fit {
+    let first = polish(problem, pose);
+    if problem.focal_sigma == 0.0 || first.inliers.is_empty() {
+        return first;
+    }
+    let pose = first.pose;
+    let forward = pose.camera_from_anchor.transpose() * Vector3::z();
+    let depth = |&at: &usize| forward.dot(&(problem.pairs[at].point - pose.centre));
+    let depth = median(first.inliers.iter().map(depth).collect());
+    let score = |fit: &Fit| problem.score(&fit.pose).0;
+    [-RESTART_STEP, RESTART_STEP].into_iter().fold(first, |best, step| {
+        let centre = pose.centre - forward * (step * depth);
+        let focal_scale = pose.focal_scale * (1.0 + step);
+        // With the focal length held, the rest settles before inliers are chosen.
+        let (held, start) = (problem.with_fixed_focal(), Pose { centre, focal_scale, ..pose });
+        let other = polish(problem, minimize(&held, &best.inliers, start, problem.threshold_px, 3));
+        // By more than one inlier, so that rounding does not choose.
+        if score(&other) > score(&best) + 1.0 { other } else { best }
+    })
 }
 
 /// Chooses inliers, estimates their noise and fits them, until that changes nothing.
@@ -93,13 +120,18 @@ pub(crate) fn minimize(
 pub(crate) fn cost(problem: &Problem<'_>, pairs: &[usize], pose: &Pose, noise_px: f64) -> f64 {
     let scale = (LOSS_SCALE * noise_px).powi(2);
     let loss = |&pair: &usize| (1.0 + problem.squared_residual(pose, pair).min(1e12) / scale).ln();
-    let prior = focal_information(problem) * pose.focal_scale.ln().powi(2);
+    let prior = focal_information(problem) * focal_offset(problem, pose).powi(2);
     LOSS_SCALE.powi(2) * pairs.iter().map(loss).sum::<f64>() + prior
 }
 
 /// Of a fixed focal length any positive number does, since no residual depends on it.
 fn focal_information(problem: &Problem<'_>) -> f64 {
     problem.focal_sigma.max(1e-6).powi(-2)
+}
+
+/// How far the prior pulls on the logarithm of the focal scale. A fixed one stays where it is.
+fn focal_offset(problem: &Problem<'_>, pose: &Pose) -> f64 {
+    if problem.focal_sigma > 0.0 { pose.focal_scale.ln() } else { 0.0 }
 }
 
 fn moved(pose: &Pose, step: &Vector7) -> Pose {
@@ -157,7 +189,7 @@ fn normal_equations(
         }
     }
     information[6][6] += focal_information(problem);
-    gradient[6] += focal_information(problem) * pose.focal_scale.ln();
+    gradient[6] += focal_information(problem) * focal_offset(problem, pose);
     (information.into(), gradient.into())
 }
 

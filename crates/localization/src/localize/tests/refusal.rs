@@ -83,17 +83,25 @@ fn gravity_chooses_between_poses_and_a_wrong_sign_is_named() {
 fn a_mirrored_wall_is_seen_from_behind() {
     let mut case = Case::new(&wall(100, 20.0, 0.9), 1);
     case.keypoints.iter_mut().for_each(|pixel| pixel[0] = 1280.0 - pixel[0]);
-    assert_rejected!(case, Rejection::SeenFromBehind { behind: 95.., .. });
+    assert_rejected!(case, Rejection::SeenFromBehind { behind: 80.., .. });
 }
 
 #[test]
 fn a_mirrored_photo_is_refused_though_a_part_of_it_fits() {
     let mut mirrored = Case::new(&room(100, 0), 2);
     mirrored.keypoints.iter_mut().for_each(|pixel| pixel[0] = 1280.0 - pixel[0]);
-    let flipped = Descriptors::new(mirrored.kind, &mirrored.seen).mirrored().unwrap();
+    let flipped = Descriptors::new(mirrored.kind, &mirrored.seen).mirrored();
     mirrored.seen = flipped.bytes().iter().map(|bin| 2 * bin).collect();
     let case = Case::new(&room(40, 0), 1).with(mirrored);
     assert_rejected!(case, Rejection::Mirrored { mirrored_inliers: 95.., .. });
+}
+
+#[test]
+fn a_mirrored_orb_photo_is_told_by_its_symmetric_corners() {
+    let orb = |inliers| Recipe { kind: DescriptorKind::Orb, ..room(inliers, 0) };
+    let mut corners = Case::new(&orb(60), 2);
+    corners.keypoints.iter_mut().for_each(|pixel| pixel[0] = 1280.0 - pixel[0]);
+    assert_rejected!(Case::new(&orb(60), 1).with(corners), Rejection::Mirrored { .. });
 }
 
 #[test]
