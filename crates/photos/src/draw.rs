@@ -32,7 +32,8 @@ const CURVE_STEPS: u32 = 24;
 
 /// An upright copy of `photo` with the `inliers` and the anchor's axes, for [`Photo::save_png`].
 ///
-/// `camera` and `inliers` describe the stored pixels, as for localization.
+/// `camera` and `inliers` describe the stored pixels, as for localization. If the focal length
+/// was refined with the pose, `camera` should have the refined one.
 ///
 /// # Errors
 /// If `camera` does not have the photo's shape.

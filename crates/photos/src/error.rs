@@ -71,6 +71,12 @@ pub enum Error {
          between photos instead of turning on the spot"
     )]
     NoBaseline,
+    /// The model is earth-centred, or not in meters. Holds the distance.
+    #[error(
+        "a camera is {0:.0} m from the model's origin, which is the anchor: move the origin into \
+         the scene, and check that the unit is meters"
+    )]
+    FarFromOrigin(f64),
     /// The photos fit the poses far better under another convention. Says which.
     #[error("the poses do not fit the photos, but they do with {0}: convert the model's poses")]
     WrongConvention(&'static str),
@@ -88,7 +94,7 @@ pub enum Error {
     /// The photos hardly overlap, or show nothing distinct.
     #[error(
         "only {0} landmarks were found, too few to localize a photo: take sharp photos of textured \
-         surfaces, each overlapping the next by more than half"
+         surfaces, each overlapping the next by more than half, and check their poses"
     )]
     TooFewLandmarks(usize),
 }

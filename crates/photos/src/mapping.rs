@@ -17,7 +17,9 @@ mod summary;
 
 use std::sync::{Mutex, PoisonError};
 
-use anchorhold_localization::{DescriptorKind, LANDMARKS_MAX, LandmarkMap};
+use anchorhold_localization::{
+    DescriptorKind, LANDMARK_COORDINATE_M_MAX, LANDMARKS_MAX, LandmarkMap,
+};
 use rayon::prelude::*;
 
 use crate::error::Error;
@@ -38,8 +40,11 @@ const LANDMARK_BYTES: usize = 15;
 /// With fewer landmarks no pose would be accepted.
 const LANDMARKS_MIN: usize = 20;
 
-/// Keypoints alone cause a median epipolar error below this. Poses are refined above it.
+/// With a median epipolar error below this, refining the poses is not tried.
 const NOISE_PX_EXACT: f64 = 0.75;
+/// Refined poses must leave at most this share of that error. If more is left it comes from the
+/// keypoints or the intrinsics, and the model's poses are kept.
+const NOISE_SHARE_LEFT_MAX: f64 = 0.7;
 /// A second round takes in the matches that the first poses were too far off for.
 const ADJUST_ROUNDS: usize = 2;
 /// Landmarks for each photo that poses are refined with.
@@ -152,6 +157,10 @@ fn check(photos: &[PosedPhoto], progress: Report<'_>) -> Result<(), Error> {
     if photos.iter().all(|photo| (place(photo) - place(&photos[0])).norm() < 1e-9) {
         return Err(Error::NoBaseline);
     }
+    let furthest_m = photos.iter().map(|photo| place(photo).amax()).fold(0.0, f64::max);
+    if furthest_m > f64::from(LANDMARK_COORDINATE_M_MAX) {
+        return Err(Error::FarFromOrigin(furthest_m));
+    }
     try_each(photos, Stage::Checking, progress, |photo| {
         fit_camera(&photo.camera, read_size(&photo.path)?).map_err(|e| Error::photo(&photo.path, e))
     })?;
@@ -220,7 +229,7 @@ fn triangulate(
         let sample = cut::cut(&landmarks, views.len(), ADJUST_LANDMARKS_PER_PHOTO * views.len());
         adjust::refine_poses(views, &sample, &given, given_noise_px);
         let left_px = pairs::Agreement::of(views, pairs).noise_px;
-        if left_px >= noise_px {
+        if left_px >= noise_px.min(NOISE_SHARE_LEFT_MAX * given_noise_px) {
             views.iter_mut().zip(before).for_each(|(view, pose)| view.pose = pose);
             break;
         }

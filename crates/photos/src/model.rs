@@ -60,11 +60,10 @@ impl Model {
         let file = if metadata(path)?.is_dir() { find(path)? } else { path.to_owned() };
         let ending = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
         let folder = file.parent().unwrap_or(Path::new(""));
-        let images_or_usual = || images.map_or_else(|| usual_images(folder), Path::to_owned);
         let model = match ending.as_str() {
             "json" => transforms::read(&file, images)?,
-            "bin" => colmap::read_binary(folder, &images_or_usual())?,
-            "txt" => colmap::read_text(folder, &images_or_usual())?,
+            "bin" => place_photos(colmap::read_binary(folder)?, folder, images),
+            "txt" => place_photos(colmap::read_text(folder)?, folder, images),
             _ => return Err(no_model(path)),
         };
         let mut paths: Vec<&Path> = model.photos.iter().map(|photo| &*photo.path).collect();
@@ -92,11 +91,15 @@ fn no_model(path: &Path) -> Error {
     )
 }
 
-/// COLMAP's projects have `images` beside `sparse`.
-fn usual_images(folder: &Path) -> PathBuf {
-    let places = ["images", "../images", "../../images", "../../../images"];
-    let found = places.into_iter().map(|place| folder.join(place)).find(|path| path.is_dir());
-    found.unwrap_or_else(|| folder.to_owned())
+/// Puts a COLMAP model's relative paths below `images`, or else below the first usual place that
+/// holds one of its photos: projects have `images` beside `sparse`.
+fn place_photos(mut model: Model, folder: &Path, images: Option<&Path>) -> Model {
+    let places = ["images", "", "../images", "../../images", "../../../images"];
+    let holds_one = |root: &PathBuf| model.photos.iter().any(|p| root.join(&p.path).is_file());
+    let usual = || places.into_iter().map(|place| folder.join(place)).find(holds_one);
+    let root = images.map(Path::to_owned).or_else(usual).unwrap_or_else(|| folder.to_owned());
+    model.photos.iter_mut().for_each(|photo| photo.path = root.join(&photo.path));
+    model
 }
 
 /// Reads UTF-8, or the UTF-16 that Windows tools write, without its byte order mark.

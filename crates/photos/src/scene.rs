@@ -102,7 +102,7 @@ impl Scene {
         QUERY_SHOTS.iter().map(pose).collect()
     }
 
-    /// What `camera` sees from a pose, with four samples a pixel.
+    /// What `camera` sees from a pose, with two samples a pixel.
     ///
     /// # Errors
     /// If the camera's image is larger than a photo may be.
@@ -115,13 +115,11 @@ impl Scene {
         crate::photo::check_size([width, height])?;
         let origin = anchor_from_camera.translation.vector;
         let pixel = |x: u32, y: u32| {
-            let samples =
-                [[0.25, 0.25], [0.75, 0.25], [0.25, 0.75], [0.75, 0.75]].map(|[dx, dy]| {
-                    let bearing = camera.unproject([f64::from(x) + dx, f64::from(y) + dy]);
-                    bearing
-                        .map_or([0.0; 3], |ray| self.colour(&origin, &(anchor_from_camera * ray)))
-                });
-            [0, 1, 2].map(|i| to_u8(samples.iter().map(|sample| sample[i]).sum::<f64>() / 4.0))
+            let samples = [[0.25, 0.25], [0.75, 0.75]].map(|[dx, dy]| {
+                let bearing = camera.unproject([f64::from(x) + dx, f64::from(y) + dy]);
+                bearing.map_or([0.0; 3], |ray| self.colour(&origin, &(anchor_from_camera * ray)))
+            });
+            [0, 1, 2].map(|i| to_u8(samples.iter().map(|sample| sample[i]).sum::<f64>() / 2.0))
         };
         let row = |y| (0..width).flat_map(|x| pixel(x, y)).collect();
         let rows: Vec<Vec<u8>> = (0..height).into_par_iter().map(row).collect();

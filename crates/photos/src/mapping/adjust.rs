@@ -13,7 +13,7 @@ use super::landmark::Landmark;
 use super::view::View;
 use crate::numbers::median;
 
-const STEPS: i32 = 8;
+const STEPS: i32 = 6;
 const SOLVER_ITERATIONS_MAX: usize = 100;
 /// The loss narrows from the poses' noise to this.
 const LOSS_SCALE_PX_MIN: f64 = 1.0;
@@ -144,7 +144,7 @@ impl System {
         let (mut moves, mut left) = (vec![Vector6::zeros(); inverses.len()], self.descent.clone());
         let mut direction = precondition(&left);
         let mut size: f64 = dot(&left, &direction);
-        let small_enough = 1e-10 * size;
+        let small_enough = 1e-8 * size;
         for _ in 0..SOLVER_ITERATIONS_MAX {
             if size <= small_enough {
                 break;

@@ -30,6 +30,8 @@ fn orbit(photos: u32) -> Vec<Isometry3<f64>> {
 }
 
 struct World {
+    /// How far a keypoint is off along each axis, at most.
+    noise_px: f64,
     points: Vec<(Vector3<f64>, [u8; 32])>,
 }
 
@@ -39,10 +41,10 @@ impl World {
         let mut point = |_| {
             (vector(&mut random, 1.8), std::array::from_fn(|_| to_u8(random.between(0.0, 255.0))))
         };
-        Self { points: (0..points).map(&mut point).collect() }
+        Self { noise_px: 0.5, points: (0..points).map(&mut point).collect() }
     }
 
-    /// Seen from `truth` with 0.3 px of noise, a tenth of the points in a wrong place.
+    /// Seen from `truth` with noise, a tenth of the points in a wrong place.
     fn view(&self, truth: &Isometry3<f64>, stated: Isometry3<f64>, random: &mut Random) -> View {
         let (camera, mut keypoints, mut descriptors) = (camera(), Vec::new(), Vec::new());
         for (point, descriptor) in &self.points {
@@ -50,7 +52,8 @@ impl World {
             let point = if wrong { vector(random, 1.8) } else { *point };
             let pixel = camera.project(&truth.inverse_transform_point(&point.into()).coords);
             if let Some(pixel) = pixel.filter(|&pixel| camera.contains(pixel)) {
-                keypoints.push(pixel.map(|at| to_f32(at + random.between(-0.5, 0.5))));
+                keypoints
+                    .push(pixel.map(|at| to_f32(at + self.noise_px * random.between(-1.0, 1.0))));
                 descriptors.extend(descriptor);
             }
         }
@@ -102,8 +105,15 @@ fn exact_poses_give_the_true_points_and_are_left_alone() {
 }
 
 #[test]
+fn blurred_keypoints_do_not_move_exact_poses() {
+    let world = World { noise_px: 2.0, ..World::new(200) };
+    let summary = world.build(&orbit(8), |_, pose| *pose, 1000).unwrap().summary;
+    assert!(!summary.poses_refined && summary.landmarks > 170, "{summary:?}");
+}
+
+#[test]
 fn the_poses_of_a_phone_are_refined_within_their_frame() {
-    let (world, mut random) = (World::new(300), Random(4));
+    let (world, mut random) = (World::new(150), Random(4));
     // Up to 3 cm and 0.7 degrees about each axis, and one pose where tracking was lost.
     let noisy = |index, pose: &Isometry3<f64>| {
         let size = if index == 7 { 30.0 } else { 1.0 };
@@ -111,7 +121,7 @@ fn the_poses_of_a_phone_are_refined_within_their_frame() {
     };
     let BuiltMap { map, summary } = world.build(&orbit(20), noisy, 1000).unwrap();
     assert!(summary.poses_refined && summary.reprojection_error_px < 0.6, "{summary:?}");
-    assert!(map.len() > 270 && summary.weak_photos == ["7"], "{summary:?}");
+    assert!(map.len() > 135 && summary.weak_photos == ["7"], "{summary:?}");
     assert!(median(world.errors_m(&map)).unwrap() < 0.02);
 }
 
@@ -193,6 +203,8 @@ fn missing_and_misshapen_photos_are_named_before_any_extraction() {
     assert!(refusal(&model).ends_with("b.jpg"));
     std::fs::write(&model.photos[1].path, jpeg([80, 50], Vec::new())).unwrap();
     assert!(refusal(&model).contains("b.jpg: it is 80 x 50 pixels but its camera is 800 x 600"));
+    model.photos[1].anchor_from_camera.translation.x = 6.4e6;
+    assert!(refusal(&model).contains("6400000 m from the model's origin"));
     model.photos.pop();
     assert!(refusal(&model).contains("at least 2"));
 }

@@ -1,7 +1,8 @@
 //! Reads the cameras and images of a COLMAP model.
 //!
 //! An image's record holds its full pose even in a model with rigs, so `rigs`, `frames` and
-//! `points3D` are not needed. No count in a file is trusted with an allocation.
+//! `points3D` are not needed. No count in a file is trusted with an allocation. Paths are returned
+//! relative to the folder of the photos.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +28,7 @@ struct Image {
 }
 
 impl Image {
-    fn posed(self, cameras: &Cameras, images: &Path) -> Result<PosedPhoto, String> {
+    fn posed(self, cameras: &Cameras) -> Result<PosedPhoto, String> {
         let Self { pose: [w, x, y, z, translation @ ..], camera_id, name } = self;
         let camera = cameras.get(&camera_id).cloned();
         let camera = camera.ok_or_else(|| format!("the model has no camera {camera_id}"))?;
@@ -38,7 +39,7 @@ impl Image {
         check_position(&translation)?;
         let rotation = UnitQuaternion::from_quaternion(rotation);
         let camera_from_anchor = Isometry3::from_parts(Vector3::from(translation).into(), rotation);
-        let path = images.join(name.replace('\\', "/"));
+        let path = name.replace('\\', "/").into();
         Ok(PosedPhoto { name, path, camera, anchor_from_camera: camera_from_anchor.inverse() })
     }
 }
@@ -53,7 +54,7 @@ fn sorted(mut photos: Vec<PosedPhoto>, warnings: Vec<String>) -> Model {
     Model { photos, warnings }
 }
 
-pub(super) fn read_text(folder: &Path, images: &Path) -> Result<Model, Error> {
+pub(super) fn read_text(folder: &Path) -> Result<Model, Error> {
     let at = |path, line, problem| Error::model(path, format!("line {line}: {problem}"));
     let (cameras_path, path) = (folder.join("cameras.txt"), folder.join("images.txt"));
     let mut cameras = Cameras::new();
@@ -72,7 +73,7 @@ pub(super) fn read_text(folder: &Path, images: &Path) -> Result<Model, Error> {
             let problem = "the 2-D points are not triples: is the file truncated?";
             return Err(at(&path, number, problem.to_owned()));
         }
-        let photo = image_line(line).and_then(|image| image.posed(&cameras, images));
+        let photo = image_line(line).and_then(|image| image.posed(&cameras));
         photos.push(photo.map_err(|problem| at(&path, number, problem))?);
         after_image = true;
     }
@@ -130,13 +131,13 @@ fn image_line(mut line: &str) -> Result<Image, String> {
     Ok(Image { pose, camera_id, name: name.to_owned() })
 }
 
-pub(super) fn read_binary(folder: &Path, images: &Path) -> Result<Model, Error> {
+pub(super) fn read_binary(folder: &Path) -> Result<Model, Error> {
     let (mut cameras, mut photos) = (Cameras::new(), Vec::new());
     records(&folder.join("cameras.bin"), "camera", |bytes| {
         add_camera(&mut cameras, u32::from_le_bytes(bytes.take()?), bytes.camera()?)
     })?;
     records(&folder.join("images.bin"), "image", |bytes| {
-        photos.push(bytes.image()?.posed(&cameras, images)?);
+        photos.push(bytes.image()?.posed(&cameras)?);
         Ok(())
     })?;
     Ok(sorted(photos, Vec::new()))

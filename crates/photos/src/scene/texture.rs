@@ -5,9 +5,9 @@ use crate::numbers::{Random, to_u8, to_usize};
 
 /// About one texel for each pixel of the default views.
 const TEXELS_PER_M: f64 = 80.0;
-const LEAVES_PER_M2: f64 = 130.0;
+const LEAVES_PER_M2: f64 = 30.0;
 /// Half of a leaf's width, in texels.
-const LEAF_RADIUS_MIN: f64 = 2.5;
+const LEAF_RADIUS_MIN: f64 = 4.5;
 const LEAF_RADIUS_MAX: f64 = 30.0;
 
 pub(super) struct Texture {
