@@ -150,21 +150,20 @@ pub(crate) async fn run(args: &PlanArgs) -> anyhow::Result<()> {
     check(args)?;
     let started = Instant::now();
     let mut simulation = build(args);
-    output::tell(
-        &format!("{} shards on {} nodes built in {:.1} s", thousands(args.shards)),
+    output::tell(&format!(
+        "{} shards on {} nodes built in {:.1} s",
+        thousands(args.shards),
         thousands(args.nodes),
         started.elapsed().as_secs_f64(),
-    );
+    ));
     let pace =
         Pace { round_ms: round_ms(args), rounds_max: args.rounds_max, compares_potential: true };
-    output::tell(
-        &format!(
-            "at most {} changes at once, {} of them to one node; a plan every {} s",
-            thousands(simulation.config().operators_max as u64)
-        ),
+    output::tell(&format!(
+        "at most {} changes at once, {} of them to one node; a plan every {} s",
+        thousands(simulation.config().operators_max as u64),
         simulation.config().incoming_max,
         pace.round_ms / 1_000,
-    );
+    ));
     let mut views = Vec::new();
     for name in &args.event {
         let mut times_ms = Vec::new();
