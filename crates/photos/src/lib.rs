@@ -1,7 +1,7 @@
 //! Photos in, features and landmark maps out.
 //!
 //! To map a place: [`Model::read`], then [`build_map`]. To localize a photo: [`Photo::open`], then
-//! [`extract`], with [`Photo::camera_guess`] if the camera is not known; [`draw`] shows the result.
+//! [`extract()`], with [`Photo::camera_guess`] if the camera is not known; [`draw()`] shows the result.
 //! [`Scene`] renders photos with exact poses.
 //!
 //! Invariants: keypoints and cameras describe a photo's pixels as they are stored, with the first

@@ -1,7 +1,7 @@
 //! A photo: its pixels as they are stored, and what its EXIF says.
 //!
 //! Invariant: the pixels are never rotated. Keypoints and cameras describe the stored pixels, and
-//! only [`crate::draw`] applies the orientation. Both descriptor kinds are rotation invariant.
+//! only [`crate::draw()`] applies the orientation. Both descriptor kinds are rotation invariant.
 
 mod decode;
 mod metadata;
