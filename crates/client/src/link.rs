@@ -135,7 +135,9 @@ impl Pacer {
             && probe(self.channel.clone()).await
         {
             link.note_piece(bytes, left_at.elapsed());
-            self.flow.note_sent(self.total - self.rest.len(), self.total);
+            if !self.flow.note_sent(self.total - self.rest.len(), self.total) {
+                return None;
+            }
         }
         let bytes = link.piece_bytes.load(Ordering::Relaxed).min(self.rest.len());
         self.last = Some((bytes, Instant::now()));

@@ -167,8 +167,9 @@ impl Flow {
         *self.received_at.lock() = Some(Instant::now());
     }
 
-    /// Notes that the node has read `sent` of the request's `total` bytes.
-    pub(crate) fn note_sent(&self, sent: usize, total: usize) {
+    /// Notes that the node has read `sent` of the request's `total` bytes. False if the try is stopped: the
+    /// rest must not be sent then, because a stopped try counts as one without effect.
+    pub(crate) fn note_sent(&self, sent: usize, total: usize) -> bool {
         self.link.note_progress(self.begun);
         let took = self.begun.elapsed();
         let needed = took.mul_f64(total as f64 / sent as f64);
@@ -176,9 +177,11 @@ impl Flow {
         let is_measured = self.link.piece_time <= took;
         let is_late = self.end < self.begun + needed + needed / 4;
         let can_get_more = self.end < self.end_max && Instant::now() + needed < self.end_max;
-        if is_measured && is_late && can_get_more {
+        let is_stopped = is_measured && is_late && can_get_more;
+        if is_stopped {
             self.too_slow.send_replace(needed);
         }
+        !is_stopped
     }
 
     /// Runs the try until it ends or must be stopped.

@@ -117,7 +117,9 @@ pub struct Core {
     /// Room for one more read that looks at many records.
     pub scan_room: ScanRoom,
     /// Calls of Localize that run or wait for the shards here.
-    pub localize_slots: Slots,
+    pub(crate) localize_slots: Slots,
+    /// Calls of Localize that clients have sent to this node.
+    pub(crate) localize_calls: Slots,
     pub(crate) localizer: Localizer,
     catalog: watch::Receiver<Arc<CatalogState>>,
     random: Mutex<StdRng>,
@@ -202,6 +204,7 @@ impl Core {
             map_room: Arc::new(Semaphore::new(MAPS_MAX)),
             scan_room,
             localize_slots: Slots::default(),
+            localize_calls: Slots::default(),
             localizer,
             random: Mutex::new(parts.random),
         };

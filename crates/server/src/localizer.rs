@@ -11,6 +11,7 @@
 mod map_cache;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anchorhold_consensus::{Offload, Replica};
 use anchorhold_localization::{Candidate, LocalizeConfig, localize_among};
@@ -28,6 +29,10 @@ use crate::protocol::ShardError;
 
 /// Equal requests get equal answers, on every replica.
 const SEED: u64 = 0;
+/// How long a job waits for a thread before another replica is asked, at most.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// A job stops this long before its deadline, at most, so that what it has found still arrives.
+const STOP_MARGIN_MAX: Duration = Duration::from_millis(50);
 
 /// The node's capacity for localization.
 pub(crate) struct Localizer {
@@ -60,16 +65,18 @@ impl Localizer {
     /// Runs a job when a thread is free. Returns its anchors and misses.
     ///
     /// # Errors
-    /// [`ShardError::Busy`] if no thread is free within half of the time; [`ShardError::TimeUp`].
+    /// [`ShardError::Busy`] if no thread is free in time; [`ShardError::TimeUp`].
     pub(crate) async fn run(&self, job: Job) -> Result<v1::LocalizeResponse, ShardError> {
         let deadline = job.deadline.clone();
         let thread = Arc::clone(&self.threads).acquire_owned();
-        let thread = tokio::time::timeout(deadline.remaining() / 2, thread).await;
+        let thread = tokio::time::timeout((deadline.remaining() / 2).min(WAIT_MAX), thread).await;
         let thread = thread.ok().and_then(Result::ok).ok_or(ShardError::Busy)?;
         let (cache, (sender, result)) = (Arc::clone(&self.cache), oneshot::channel());
+        let margin = (deadline.remaining() / 10).min(STOP_MARGIN_MAX);
         // The work runs whether or not its end is awaited.
         drop(self.offload.spawn(Box::new(move || {
-            let result = job.run(&cache, &|| sender.is_closed() || job.deadline.has_passed());
+            let result =
+                job.run(&cache, &|| sender.is_closed() || job.deadline.remaining() <= margin);
             drop((thread, sender.send(result)));
         })));
         // An answer that comes late would make this node look unreachable.
@@ -109,6 +116,7 @@ impl Job {
         if outcomes.stopped && outcomes.found.is_empty() {
             return Err(ShardError::TimeUp);
         }
+        response.complete = !outcomes.stopped;
         let found = outcomes.found.iter();
         response.anchors =
             found.map(|(at, found)| localization_to_wire(&maps[*at].0, found)).collect();

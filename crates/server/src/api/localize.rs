@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anchorhold_proto::convert::{Prior, localize_from_wire, observation_from_wire};
 use anchorhold_proto::v1::localization_service_server::LocalizationService;
-use anchorhold_proto::{Failure, FieldError, v1};
+use anchorhold_proto::{Failure, FieldError, Reason, v1};
 use metrics::counter;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 use super::reply::{serving, session_token_of_read};
 use super::{Call, Door};
 use crate::auth::{Audience, own};
+use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::coordinator::localize::Localization;
 use crate::telemetry::name;
 
@@ -43,6 +44,13 @@ async fn localize(
     request: v1::LocalizeRequest,
 ) -> Result<v1::LocalizeResponse, Failure> {
     let account = call.account()?;
+    // Before megabytes are copied. A node also passes on calls for the shards of others.
+    let calls_max = call.core.limits.localize_queue_max.saturating_mul(4);
+    let _slot = call.core.localize_calls.take(Some(account), calls_max).map_err(|_| {
+        counter!(name::REFUSED_TOTAL, "reason" => "localize_calls").increment(1);
+        let message = "the node has too many calls of Localize in flight";
+        Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE)
+    })?;
     let spec = localize_from_wire(request)?;
     if let Prior::Anchors(ids) = &spec.prior {
         ids.iter().try_for_each(|id| own(account, *id).map(drop))?;

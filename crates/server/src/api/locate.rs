@@ -98,7 +98,12 @@ async fn by_distance(
     let asked = k + usize::from(radius.is_some()) + usize::from(except.is_some());
     let (filter, read) = (spec.filter, spec.read);
     let near = Near { account, place, k: asked, radius, filter, read, horizontal };
-    let found = call.core.find_near(&near, &call.deadline).await;
+    let mut found = call.core.find_near(&near, &call.deadline).await;
+    // A shard that could only have told whether there are more does not make the answer incomplete.
+    let last = found.anchors.iter().filter(|(_, anchor)| Some(anchor.id) != except).nth(k - 1);
+    if let Some((distance_m, _)) = last {
+        found.excuse_beyond(*distance_m, &near, &call.core.routes.bounds);
+    }
     let ranges = found.ranges(&near);
     let others = found.anchors.into_iter().filter(|(_, anchor)| Some(anchor.id) != except);
     let mut anchors: Vec<_> = others.map(|(meters, anchor)| (Some(meters), anchor)).collect();

@@ -34,6 +34,8 @@ struct Gathered {
     response: v1::LocalizeResponse,
     contributions: Contributions,
     failures: Vec<Failure>,
+    /// Whether a shard ran out of time after it had found something.
+    is_partial: bool,
 }
 
 impl Localization<'_> {
@@ -52,8 +54,8 @@ impl Localization<'_> {
         };
         gathered.response.candidates = u32::try_from(ids.len()).unwrap_or(u32::MAX);
         self.ask_shards(ids, &mut gathered).await;
-        let Gathered { mut response, contributions, failures } = gathered;
-        response.complete = failures.is_empty();
+        let Gathered { mut response, contributions, failures, is_partial } = gathered;
+        response.complete = failures.is_empty() && !is_partial;
         let is_fatal = |failure: &Failure| {
             response.anchors.is_empty() || failure.reason == Reason::SessionLost
         };
@@ -125,6 +127,7 @@ impl Localization<'_> {
             for (answer, ids) in answers {
                 match answer {
                     Ok((part, served)) => {
+                        gathered.is_partial |= !part.complete;
                         gathered.response.anchors.extend(part.anchors);
                         gathered.response.misses.extend(part.misses);
                         gathered.contributions.note(served);

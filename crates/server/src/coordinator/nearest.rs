@@ -310,6 +310,15 @@ impl Found {
         self.unanswered.push(Unanswered { range, shard: ShardId::CATALOG, failure });
     }
 
+    /// Forgets the shards that did not answer and cannot hold an anchor within a distance.
+    pub(crate) fn excuse_beyond(&mut self, distance_m: f64, near: &Near, bounds: &KnownBounds) {
+        let (keys, from) = (KeyRange::of_account(near.account), pose(&near.place));
+        self.unanswered.retain(|shard| {
+            bounds.exact(near.account, shard.range.intersect(&keys)).lower_bound_m(&from)
+                <= distance_m
+        });
+    }
+
     /// The keys that can hold an anchor of this answer, or one that would displace one of it.
     pub fn ranges(&self, near: &Near) -> Vec<KeyRange> {
         match Meters::new(self.distance_m_max(near)) {

@@ -55,6 +55,9 @@ impl Inherited {
     }
 }
 
+/// Decides whether an anchor counts; see [`View::search`].
+pub type Filter<'a> = dyn FnMut(AnchorId, &dyn Fn() -> bool) -> bool + 'a;
+
 /// What can be found in one frame at one moment.
 pub struct View {
     space: Space,
@@ -75,11 +78,11 @@ impl View {
         distance_m_max: f64,
         filter: &mut dyn FnMut(AnchorId) -> bool,
     ) -> Result<Vec<Neighbor<AnchorId>>, PositionError> {
-        self.search(position, None, k, distance_m_max, filter)
+        self.search(position, None, k, distance_m_max, &mut |id, _| filter(id))
     }
 
     /// As [`Self::nearest`]; with `horizontal`, by the distance of projections from `center`, which is one.
-    /// Anchors that are well outside its band of heights do not reach the filter.
+    /// The filter gets a test of whether the anchor may be in the band of heights, which reads no row.
     ///
     /// # Errors
     /// [`PositionError`] if the position or the distance is none.
@@ -89,7 +92,7 @@ impl View {
         horizontal: Option<&HorizontalSpec>,
         k: usize,
         distance_m_max: f64,
-        filter: &mut dyn FnMut(AnchorId) -> bool,
+        filter: &mut Filter<'_>,
     ) -> Result<Vec<Neighbor<AnchorId>>, PositionError> {
         let band = horizontal.filter(|horizontal| horizontal.has_band());
         let mut found = Vec::new();
@@ -100,7 +103,7 @@ impl View {
                     positions.position(id).is_some_and(|at| band.may_be_in_band(self.space, at))
                 };
                 let is_current = range.contains_id(id) && !self.changed.contains_key(&id);
-                is_current && band.is_none_or(is_in) && filter(id)
+                is_current && filter(id, &|| band.is_none_or(is_in))
             };
             let searched = if horizontal.is_some() { projections } else { positions };
             found.extend(searched.nearest(center, k, Some(distance_m_max), &mut passes)?);
@@ -115,7 +118,7 @@ impl View {
             is_in.then(|| Neighbor { item: *id, distance_m: at.distance_m(center) })
         });
         let moved = moved.filter(|moved| moved.distance_m <= distance_m_max);
-        found.extend(moved.filter(|moved| filter(moved.item)));
+        found.extend(moved.filter(|moved| filter(moved.item, &|| true)));
         found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m).then(a.item.cmp(&b.item)));
         found.truncate(k);
         Ok(found)

@@ -348,12 +348,12 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         // A leader here is never silent, only slow.
         ShardRequest::Write { .. } | ShardRequest::Tick { .. } if is_slow => left.min(TRY_TIMEOUT),
         ShardRequest::Nearest(_) if may_read_all(request) => left,
+        ShardRequest::Localize(_) => left,
         ShardRequest::Write { .. }
         | ShardRequest::Tick { .. }
         | ShardRequest::Get { .. }
         | ShardRequest::GetFeatureMap { .. }
         | ShardRequest::List(_)
-        | ShardRequest::Localize(_)
         | ShardRequest::Nearest(_) => share(left),
     }
 }
@@ -375,9 +375,10 @@ pub(crate) fn share(left: Duration) -> Duration {
     (left / 2).clamp(TRY_TIMEOUT_MIN, TRY_TIMEOUT).min(left)
 }
 
-/// Whether it looks at records until enough of them pass a filter. It cannot go on elsewhere.
+/// Whether it looks at records until enough of them pass a filter, or searches maps. It cannot go on elsewhere.
 fn may_read_all(request: &ShardRequest) -> bool {
     matches!(request, ShardRequest::Nearest(query) if query.is_selective())
+        || matches!(request, ShardRequest::Localize(_))
 }
 
 /// What another node answered.
@@ -543,6 +544,13 @@ mod tests {
         let left = Duration::from_secs(30);
         assert_eq!(try_time(&search(&["door"]), false, left), left);
         assert_eq!(try_time(&search(&[]), false, left), TRY_TIMEOUT);
+        let localize = ShardRequest::Localize(protocol::LocalizeQuery {
+            ids: Vec::new(),
+            filter: FilterSpec::default(),
+            observation: Arc::default(),
+            read: Read { level: Level::Local, at_least: None },
+        });
+        assert_eq!(try_time(&localize, false, left), left);
     }
 
     #[test]

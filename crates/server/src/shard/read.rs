@@ -385,7 +385,7 @@ fn search(
             query.horizontal.as_ref(),
             wanted,
             query.distance_m_max,
-            &mut |id| {
+            &mut |id, may_be_in_band| {
                 if !query.keys.contains_id(id) {
                     return false;
                 }
@@ -395,6 +395,9 @@ fn search(
                 if failure.is_some() || deadline.remaining().is_zero() {
                     // Nobody waits for the rest.
                     failure.get_or_insert(ShardError::TimeUp);
+                    return false;
+                }
+                if !may_be_in_band() {
                     return false;
                 }
                 let found = passing(replica, id, query);

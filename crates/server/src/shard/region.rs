@@ -15,6 +15,8 @@ use crate::protocol::{ListQuery, ShardError};
 /// Anchors in a region that the index serves, at most. With more of them nearly every record of the
 /// covering belongs to the answer, and a scan can go on where the last page ended.
 const CANDIDATES_MAX: usize = 1_024;
+/// Anchors of a cylinder that are tested against its band of heights, at most.
+const LOOKS_MAX: usize = 50_000;
 /// Added to the radius: the index and [`RegionSpec::contains`] round differently, in meters.
 const ROUNDING_M: f64 = 1e-3;
 
@@ -59,11 +61,21 @@ fn candidates(
     };
     let Some(first) = query.ranges.first() else { return Ok(Some(Vec::new())) };
     let frame = Frame { account: first.start.account(), space: region.space() };
+    let mut looks = 0;
     let found = index
         .view(frame)
-        .search(center, horizontal, CANDIDATES_MAX + 1, radius_m + ROUNDING_M, &mut |id| {
-            query.ranges.iter().any(|range| range.contains_id(id))
-        })
+        .search(
+            center,
+            horizontal,
+            CANDIDATES_MAX + 1,
+            radius_m + ROUNDING_M,
+            &mut |id, may_be_in_band| {
+                let is_asked = query.ranges.iter().any(|range| range.contains_id(id));
+                looks += usize::from(is_asked);
+                // Taking all from here on soon ends the search; rows are judged by what they hold.
+                is_asked && (LOOKS_MAX < looks || may_be_in_band())
+            },
+        )
         .map_err(|error| ShardError::Misunderstood { reason: error.to_string() })?;
     if CANDIDATES_MAX < found.len() {
         return Ok(None);

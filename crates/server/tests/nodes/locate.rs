@@ -237,6 +237,17 @@ async fn keys_whose_shard_is_not_known_are_told_and_not_taken_for_empty() {
         core.routes.set_catalog(known.values().cloned(), &std::collections::BTreeSet::new());
         let found = cluster.locates(0, &key).locate(near(at, 1)).await.unwrap().into_inner();
         assert_eq!(found.anchors[0].anchor.as_ref().unwrap().id, *id);
+
+        // The others could only tell whether the radius holds more.
+        let own = known.values().filter(|shard| shard.range.contains(owner)).cloned();
+        core.routes.set_catalog(own, &std::collections::BTreeSet::new());
+        let one = v1::NearPoint::on_earth(*latitude, *longitude, 0.0, 1);
+        let one = v1::NearPoint { radius_m: Some(2e7), ..one };
+        let one = v1::LocateRequest { require_complete: true, ..one.into() };
+        assert_eq!(
+            cluster.locates(0, &key).locate(one).await.unwrap().into_inner().anchors.len(),
+            1
+        );
     }
     drop(core);
     cluster.stop_all().await;

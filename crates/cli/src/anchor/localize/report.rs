@@ -90,7 +90,7 @@ impl Localized {
         let truncated =
             format!("only the nearest {nearest} were searched; narrow it with --range-m or --tag");
         let incomplete =
-            "INCOMPLETE: a shard did not answer; the photo may show more anchors".to_owned();
+            "INCOMPLETE: a shard did not finish; the photo may show more anchors".to_owned();
         [self.truncated.then_some(truncated), (!self.complete).then_some(incomplete)]
             .into_iter()
             .flatten()
