@@ -51,16 +51,17 @@ fn start() -> Command {
     command
 }
 
-/// The greatest value of a setting, as the refusal of a greater one states it.
-fn greatest(setting: &str) -> u64 {
-    // The second is for a setting that the first does not even fit.
-    let refusals = [i64::MAX, u32::MAX.into()].map(|value| {
-        let set = format!("--set={setting}={value}");
-        let output = start().args(["--print-config", &set]).output().unwrap();
-        String::from_utf8(output.stderr).unwrap()
-    });
-    let bound = |text: &String| text.split_once(" to ")?.1.split_once(',')?.0.parse().ok();
-    refusals.iter().find_map(bound).unwrap_or_else(|| panic!("{setting}: {refusals:?}"))
+/// The greatest value of a setting. A greater one stands for it, but for counts of threads.
+fn greatest(key: &str) -> u64 {
+    match key {
+        "scans_max" => 1_000_000_000,
+        "localize_threads" => 256,
+        // They must stay below `election_timeout_ms_max`.
+        "heartbeat_ms" => 250_000_000_000,
+        "election_timeout_ms_min" => 500_000_000_000,
+        "bulk_rests" | "renew_factor" | "load_max" => u32::MAX.into(),
+        _ => i64::MAX.cast_unsigned(),
+    }
 }
 
 #[test]
@@ -71,14 +72,7 @@ fn a_node_with_every_number_at_its_bound_starts_and_stops_without_an_error() {
     let mut node = start();
     for (section, table) in defaults.as_object().unwrap() {
         for (key, _) in table.as_object().into_iter().flatten().filter(|(_, it)| it.is_number()) {
-            // Timers that must stay below others.
-            let part = match key.as_str() {
-                "heartbeat_ms" => 4,
-                "election_timeout_ms_min" => 2,
-                _ => 1,
-            };
-            let setting = format!("{section}.{key}");
-            node.arg(format!("--set={setting}={}", greatest(&setting) / part));
+            node.arg(format!("--set={section}.{key}={}", greatest(key)));
         }
     }
     let ports = ["client", "peer", "http"].map(|port| format!("--{port}-address=127.0.0.1:0"));

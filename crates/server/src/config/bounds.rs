@@ -88,6 +88,16 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("limits.deadline_ms_max", 1, MS_MAX),
 ];
 
+impl NodeConfig {
+    /// The value that larger ones of a setting stand for, because they mean "never" or "unlimited" too.
+    /// `None` for unknown settings, and for counts of threads, which cannot be unlimited.
+    pub fn unlimited(setting: &str) -> Option<u64> {
+        let is_threads = matches!(setting, "limits.scans_max" | "limits.localize_threads");
+        let bounds = BOUNDS.iter().find(|(name, ..)| *name == setting && !is_threads);
+        bounds.map(|(.., most)| *most)
+    }
+}
+
 /// Checks each number by itself. The rules between settings come after it, and may add and multiply.
 pub(super) fn validate(config: &NodeConfig) -> Result<(), ConfigError> {
     let sections = serde_json::json!({

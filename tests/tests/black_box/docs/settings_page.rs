@@ -18,7 +18,7 @@ A node reads its settings from the TOML file of `anchorhold start --config FILE`
 variables override the file. `--print-config` checks and prints the result. A change takes effect at the next start.
 Names hold their unit: `_ms` is milliseconds, `_s` seconds. Such a setting also takes a whole number with a unit of its
 own (`ms`, `s`, `m`, `h`, `d`), as in `down_ms = \"10m\"`. Times are at most 10^9 seconds, sizes 2^60 bytes, `bulk_rests`
-and `renew_factor` 10^6, and other numbers 10^9; the error for a value out of range states both bounds. [Concepts](concepts.md#terms) explains the terms.
+and `renew_factor` 10^6, and other numbers 10^9. A larger value stands for the largest, but for `scans_max` and `localize_threads`, which refuse it. [Concepts](concepts.md#terms) explains the terms.
 ";
 
 /// Each section of the file, with the struct that it is read into and the source file of that.

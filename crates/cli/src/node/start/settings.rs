@@ -77,7 +77,16 @@ impl Settings {
     }
 
     /// The configuration, if a node would accept it.
-    pub(super) fn validated(self) -> anyhow::Result<NodeConfig> {
+    pub(super) fn validated(mut self) -> anyhow::Result<NodeConfig> {
+        // Configurations that say "never" with a huge number must keep working.
+        for (section, table) in &mut self.table {
+            for (name, value) in table.as_table_mut().into_iter().flatten() {
+                let most = NodeConfig::unlimited(&format!("{section}.{name}"));
+                if let (Value::Integer(value), Some(most)) = (value, most) {
+                    *value = most.cast_signed().min(*value);
+                }
+            }
+        }
         let config: NodeConfig = self.table.try_into()?;
         let Err(error) = config.validate() else { return Ok(config) };
         // A rule between two settings names the other one in its text.
