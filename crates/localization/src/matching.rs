@@ -16,10 +16,12 @@ use crate::features::{DescriptorKind, Features};
 pub(crate) use cells::Cells;
 pub(crate) use descriptors::Descriptors;
 use forest::Forest;
-use scan::Scan;
+use scan::{CoarseScan, Scan};
 
-/// Above this many RootSIFT descriptors the forest is faster than comparing with all.
-const SCAN_TARGETS_MAX: usize = 16_384;
+/// Above this many RootSIFT descriptors a coarse scan is faster, though it ranks candidates too.
+const EXACT_TARGETS_MAX: usize = 2048;
+/// Above this many the forest is faster than any scan.
+const SCAN_TARGETS_MAX: usize = 32_768;
 /// Comparisons between two looks at the deadline: a few milliseconds.
 const BATCH_PAIRS: usize = 1 << 22;
 
@@ -42,6 +44,7 @@ pub struct DescriptorIndex {
 
 enum Search {
     Scan(Scan),
+    Coarse(CoarseScan),
     Forest(Forest),
 }
 
@@ -52,9 +55,12 @@ impl DescriptorIndex {
     }
 
     pub(crate) fn of(targets: Descriptors) -> Self {
-        let large = targets.kind() == DescriptorKind::RootSift && targets.len() > SCAN_TARGETS_MAX;
-        let forest = large.then(|| Forest::new(&targets)).flatten();
-        let search = forest.map_or_else(|| Search::Scan(Scan::new(&targets)), Search::Forest);
+        let above = |count| targets.kind() == DescriptorKind::RootSift && targets.len() > count;
+        let search = match above(SCAN_TARGETS_MAX).then(|| Forest::new(&targets)).flatten() {
+            Some(forest) => Search::Forest(forest),
+            None if above(EXACT_TARGETS_MAX) => Search::Coarse(CoarseScan::new(&targets)),
+            None => Search::Scan(Scan::new(&targets)),
+        };
         Self { targets, search }
     }
 
@@ -86,6 +92,7 @@ impl DescriptorIndex {
             }
             nearest.extend(match &self.search {
                 Search::Scan(scan) => scan.nearest_two(batch),
+                Search::Coarse(scan) => scan.nearest_two(&self.targets, batch),
                 Search::Forest(forest) => forest.nearest_two(&self.targets, batch),
             });
         }
@@ -110,6 +117,7 @@ impl DescriptorIndex {
         self.targets.bytes().len()
             + match &self.search {
                 Search::Scan(scan) => scan.size_bytes(),
+                Search::Coarse(scan) => scan.size_bytes(),
                 Search::Forest(forest) => forest.size_bytes(),
             }
     }

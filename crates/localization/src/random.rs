@@ -32,3 +32,18 @@ impl Random {
         radius * self.between(0.0, std::f64::consts::TAU).cos()
     }
 }
+
+/// Each number below `count` once, in a fixed order whose every prefix is spread over them.
+#[expect(clippy::cast_possible_truncation, reason = "the result is below `count`")]
+pub(crate) fn scattered(count: usize) -> impl Iterator<Item = usize> {
+    // A step near the golden section with no factor in common with `count`.
+    let shared = |step: u64| {
+        let (mut a, mut b) = (step, count as u64);
+        while b != 0 {
+            (a, b) = (b, a % b);
+        }
+        a
+    };
+    let step = (count as u64 * 618 / 1000..).find(|&step| shared(step) == 1).unwrap_or(1);
+    (0..count as u64).map(move |turn| (turn * step % count as u64) as usize)
+}

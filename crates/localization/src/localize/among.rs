@@ -10,6 +10,7 @@ use super::{Attempt, Localization, LocalizeConfig, Rejection};
 use crate::features::DescriptorKind;
 use crate::prepared_map::PreparedMap;
 use crate::query::{Gravity, Query};
+use crate::random::scattered;
 
 /// Candidates of one call, at most. Later ones are ignored, so give the likeliest first.
 pub const CANDIDATES_MAX: usize = 1024;
@@ -19,8 +20,6 @@ const ROUND_LANDMARKS: usize = 16_384;
 const MAP_LANDMARKS_MIN: usize = 48;
 /// One of this many maps passes a round.
 const ROUND_REDUCTION: usize = 4;
-/// A prime above any map's size: steps of it visit each landmark once, in a scattered order.
-const STRIDE: u64 = 2_654_435_761;
 
 /// A map in which the photo may have been taken.
 #[derive(Clone, Copy)]
@@ -129,19 +128,16 @@ impl Tally {
 
 /// Asks up to `each` more landmarks of each map.
 fn vote(query: &Query, maps: &[&PreparedMap], tallies: &mut [Tally], each: usize) {
-    let next = |tally: &Tally| tally.asked..(tally.asked + each).min(maps[tally.map].len());
     let mut rows = Vec::new();
     for tally in tallies.iter() {
         let landmarks = maps[tally.map].index().targets();
-        for turn in next(tally) {
-            #[expect(clippy::cast_possible_truncation, reason = "below the map's size")]
-            let landmark = (turn as u64 * STRIDE % landmarks.len() as u64) as usize;
+        for landmark in scattered(landmarks.len()).skip(tally.asked).take(each) {
             rows.extend_from_slice(landmarks.row(landmark));
         }
     }
     let mut ratios = query.cells().ratios(&rows).into_iter();
     for tally in tallies {
-        let turns = next(tally).len();
+        let turns = each.min(maps[tally.map].len() - tally.asked);
         let weights =
             ratios.by_ref().take(turns).map(|ratio| weight(query.features().kind(), ratio));
         tally.votes += weights.sum::<f32>();

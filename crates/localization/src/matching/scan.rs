@@ -8,13 +8,15 @@
 
 #[cfg(target_arch = "x86_64")]
 mod avx2;
+mod coarse;
 
 use super::NearestTwo;
 use super::descriptors::{Descriptors, SIFT_BINS, squared_length};
 use crate::features::{DescriptorKind, LANDMARKS_MAX};
+pub(super) use coarse::CoarseScan;
 
 const LANES: usize = 8;
-const WORDS: usize = SIFT_BINS / 4;
+const FULL_WORDS: usize = SIFT_BINS / 4;
 const BLOCK_BITS: u32 = 15;
 /// The greatest squared length of a row. It keeps the distance part of a key within 17 bits.
 const OFFSET: u32 = 255 * 255;
@@ -25,13 +27,13 @@ const _: () = assert!(LANDMARKS_MAX <= LANES << BLOCK_BITS);
 
 pub(super) enum Scan {
     /// An even number of blocks.
-    RootSift(Vec<Block>),
+    RootSift(Vec<Block<FULL_WORDS>>),
     Orb(Vec<[u64; 4]>),
 }
 
 #[derive(Clone)]
 #[repr(align(32))]
-pub(super) struct Block {
+pub(super) struct Block<const WORDS: usize> {
     words: [[u8; 4 * LANES]; WORDS],
     /// The key of each lane for a dot product of zero. `u32::MAX` in an unused lane.
     keys: [u32; LANES],
@@ -45,37 +47,29 @@ impl Scan {
         if targets.kind() == DescriptorKind::Orb {
             return Self::Orb(targets.bytes().as_chunks().0.iter().map(orb_words).collect());
         }
-        let unused = Block { words: [[0; 4 * LANES]; WORDS], keys: [u32::MAX; LANES] };
-        let mut blocks = vec![unused; targets.len().div_ceil(2 * LANES) * 2];
-        let groups = targets.bytes().chunks(LANES * SIFT_BINS);
-        for ((block, rows), number) in blocks.iter_mut().zip(groups).zip(0..) {
-            for (lane, row) in rows.chunks_exact(SIFT_BINS).enumerate() {
-                block.keys[lane] = (squared_length(row) + OFFSET) << BLOCK_BITS | number;
-                for (word, bins) in block.words.iter_mut().zip(row.as_chunks::<4>().0) {
-                    word.as_chunks_mut().0[lane] = *bins;
-                }
-            }
-        }
-        Self::RootSift(blocks)
+        Self::RootSift(blocks(targets.bytes()))
     }
 
     /// For each row of `probes`, which are rows of [`Descriptors`] of the targets' kind.
     pub(super) fn nearest_two(&self, probes: &[u8]) -> Vec<NearestTwo> {
-        #[cfg(target_arch = "x86_64")]
-        if let Some(token) = fearless_simd::Level::new().as_avx2() {
-            return match self {
-                Self::RootSift(blocks) => sift_scan(blocks, probes, &|tile, probes, lowest| {
-                    avx2::sift_tile(token, tile, probes, lowest);
-                }),
-                Self::Orb(targets) => avx2::orb_scan(token, targets, probes),
-            };
+        match self {
+            Self::RootSift(blocks) => merge_lanes(probes, &lowest_keys(blocks, probes, sift_tile)),
+            Self::Orb(targets) => {
+                #[cfg(target_arch = "x86_64")]
+                if let Some(token) = fearless_simd::Level::new().as_avx2() {
+                    return avx2::orb_scan(token, targets, probes);
+                }
+                orb_scan(targets, probes)
+            }
         }
-        self.nearest_two_portable(probes)
     }
 
+    #[cfg(test)]
     pub(super) fn nearest_two_portable(&self, probes: &[u8]) -> Vec<NearestTwo> {
         match self {
-            Self::RootSift(blocks) => sift_scan(blocks, probes, &sift_tile),
+            Self::RootSift(blocks) => {
+                merge_lanes(probes, &lowest_keys(blocks, probes, sift_tile_portable))
+            }
             Self::Orb(targets) => orb_scan(targets, probes),
         }
     }
@@ -88,21 +82,47 @@ impl Scan {
     }
 }
 
-type SiftTile<'a> = &'a dyn Fn(&[Block], &[[u8; SIFT_BINS]], &mut [Lowest]);
+/// Of rows of `4 * WORDS` bins.
+fn blocks<const WORDS: usize>(rows: &[u8]) -> Vec<Block<WORDS>> {
+    let unused = Block { words: [[0; 4 * LANES]; WORDS], keys: [u32::MAX; LANES] };
+    let mut blocks = vec![unused; (rows.len() / (4 * WORDS)).div_ceil(2 * LANES) * 2];
+    for ((block, rows), number) in blocks.iter_mut().zip(rows.chunks(LANES * 4 * WORDS)).zip(0..) {
+        for (lane, row) in rows.chunks_exact(4 * WORDS).enumerate() {
+            block.keys[lane] = (squared_length(row) + OFFSET) << BLOCK_BITS | number;
+            for (word, bins) in block.words.iter_mut().zip(row.as_chunks::<4>().0) {
+                word.as_chunks_mut().0[lane] = *bins;
+            }
+        }
+    }
+    blocks
+}
 
-fn sift_scan(blocks: &[Block], probes: &[u8], scan_tile: SiftTile<'_>) -> Vec<NearestTwo> {
-    let probes = probes.as_chunks().0;
+type Row<const WORDS: usize> = [[u8; 4]; WORDS];
+
+fn lowest_keys<const WORDS: usize>(
+    blocks: &[Block<WORDS>],
+    probes: &[u8],
+    scan_tile: fn(&[Block<WORDS>], &[Row<WORDS>], &mut [Lowest]),
+) -> Vec<Lowest> {
+    let probes = probes.as_chunks().0.as_chunks().0;
     let mut lowest = vec![[[u32::MAX; LANES]; 2]; probes.len()];
     for tile in blocks.chunks(TILE_BLOCKS) {
         scan_tile(tile, probes, &mut lowest);
     }
-    let merge_lanes = |(probe, [best, second]): (&[u8; SIFT_BINS], &Lowest)| {
+    lowest
+}
+
+fn target_of(key: u32, lane: usize) -> usize {
+    (key % (1 << BLOCK_BITS)) as usize * LANES + lane
+}
+
+fn merge_lanes(probes: &[u8], lowest: &[Lowest]) -> Vec<NearestTwo> {
+    let merge = |(probe, [best, second]): (&[u8; SIFT_BINS], &Lowest)| {
         let length = squared_length(probe);
         let mut two = NearestTwo::NONE;
         let offer = |two: &mut NearestTwo, key: u32, lane: usize| {
             if key != u32::MAX {
-                let block = (key % (1 << BLOCK_BITS)) as usize;
-                two.offer((key >> BLOCK_BITS) + length - OFFSET, block * LANES + lane);
+                two.offer((key >> BLOCK_BITS) + length - OFFSET, target_of(key, lane));
             }
         };
         (0..LANES).for_each(|lane| offer(&mut two, best[lane], lane));
@@ -110,14 +130,30 @@ fn sift_scan(blocks: &[Block], probes: &[u8], scan_tile: SiftTile<'_>) -> Vec<Ne
         offer(&mut two, second[lane], lane);
         two
     };
-    probes.iter().zip(&lowest).map(merge_lanes).collect()
+    probes.as_chunks().0.iter().zip(lowest).map(merge).collect()
+}
+
+fn sift_tile<const WORDS: usize>(
+    tile: &[Block<WORDS>],
+    probes: &[Row<WORDS>],
+    lowest: &mut [Lowest],
+) {
+    #[cfg(target_arch = "x86_64")]
+    if let Some(token) = fearless_simd::Level::new().as_avx2() {
+        return avx2::sift_tile::<WORDS>(token, tile, probes, lowest);
+    }
+    sift_tile_portable(tile, probes, lowest);
 }
 
 /// Written so that the compiler uses the target's baseline vectors, such as NEON.
-fn sift_tile(tile: &[Block], probes: &[[u8; SIFT_BINS]], lowest: &mut [Lowest]) {
+fn sift_tile_portable<const WORDS: usize>(
+    tile: &[Block<WORDS>],
+    probes: &[Row<WORDS>],
+    lowest: &mut [Lowest],
+) {
     for (probe, [best, second]) in probes.iter().zip(lowest) {
         let repeated: [[u8; 4 * LANES]; WORDS] =
-            std::array::from_fn(|word| std::array::from_fn(|at| probe[4 * word + at % 4]));
+            std::array::from_fn(|word| std::array::from_fn(|at| probe[word][at % 4]));
         for block in tile {
             let mut sums = [0_u16; 4 * LANES];
             for (ours, theirs) in repeated.iter().zip(&block.words) {

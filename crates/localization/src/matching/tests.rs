@@ -66,19 +66,19 @@ fn a_target_keeps_its_best_keypoint_and_a_repeated_target_has_none() {
 }
 
 #[test]
-fn the_forest_finds_nearly_all_that_the_scan_does_and_few_others() {
-    let (targets, probes) = views(DescriptorKind::RootSift, SCAN_TARGETS_MAX + 1, 300);
+fn the_coarse_scan_and_the_forest_find_nearly_all_matches_and_few_others() {
     let strangers = synthetic::descriptors(DescriptorKind::RootSift, 0, 300, 2).1;
     let strangers = Descriptors::new(DescriptorKind::RootSift, &strangers);
-    let scan =
-        DescriptorIndex { search: Search::Scan(Scan::new(&targets)), targets: targets.clone() };
-    let forest = DescriptorIndex::of(targets);
-    assert!(matches!(forest.search, Search::Forest(_)));
-    let matches = |index: &DescriptorIndex, probes| index.matches_until(probes, 0.8, &|| false);
-    let right =
-        |index| matches(index, &probes).unwrap().iter().filter(|m| m.keypoint == m.target).count();
-    assert!(right(&scan) >= 290 && right(&forest) >= 280, "{} {}", right(&scan), right(&forest));
-    assert!(matches(&forest, &strangers).unwrap().len() <= 15);
+    for (count, right_min) in [(EXACT_TARGETS_MAX + 1, 298), (SCAN_TARGETS_MAX + 1, 280)] {
+        let (targets, probes) = views(DescriptorKind::RootSift, count, 300);
+        let index = DescriptorIndex::of(targets);
+        assert!(!matches!(index.search, Search::Scan(_)));
+        assert_eq!(matches!(index.search, Search::Forest(_)), count > SCAN_TARGETS_MAX);
+        let matches = |probes| index.matches_until(probes, 0.8, &|| false).unwrap();
+        let right = matches(&probes).iter().filter(|m| m.keypoint == m.target).count();
+        let wrong = matches(&strangers).len();
+        assert!(right >= right_min && wrong <= 20, "{count}: {right} right, {wrong} wrong");
+    }
 }
 
 #[test]

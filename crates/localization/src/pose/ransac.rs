@@ -4,13 +4,15 @@
 //! PROSAC", CVPR 2005). A hypothesis with more inliers than any before is optimized locally
 //! (Lebeda, Matas and Chum, "Fixing the Locally Optimized RANSAC", BMVC 2012) and then scored by
 //! its truncated squared residuals (Torr and Zisserman, "MLESAC", CVIU 78(1), 2000).
+//! Counting ends early when a hypothesis is unlikely to reach the best (Capel, "An Effective
+//! Bail-out Test for RANSAC Consensus Scoring", BMVC 2005).
 //!
 //! If the focal length is a rough guess, the rounds take turns among several.
 
 use nalgebra::Vector3;
 
-use super::{Pose, Problem, median, p3p, refine, zoom};
-use crate::random::Random;
+use super::{Pair, Pose, Problem, median, p3p, refine, zoom};
+use crate::random::{Random, scattered};
 
 const ROUNDS_MIN: usize = 24;
 /// The first sample is drawn from at least this many pairs.
@@ -25,6 +27,10 @@ const LOCAL_THRESHOLDS: [f64; 3] = [3.0, 2.0, 1.0];
 const LOCAL_PAIRS_MAX: usize = 64;
 /// In this many first rounds a hypothesis that contradicts gravity is counted, to explain a failure.
 const CONTRARY_ROUNDS: usize = 64;
+/// Pairs that are counted between two bail-out tests.
+const COUNT_BATCH: usize = 128;
+/// Counting ends this many standard deviations below the count that is wanted.
+const BAIL_OUT_SIGMAS: f32 = 2.5;
 const ROUNDS_PER_STOP_CHECK: usize = 256;
 
 /// How long to search.
@@ -77,13 +83,15 @@ pub(crate) fn search(
         p3p::solve(&sample.map(|pair| view.rays[pair]), &corners, view.focal_scale, &mut poses);
         for pose in poses.drain(..) {
             if !problem.agrees_with_gravity(&pose) {
-                let inliers = if round < CONTRARY_ROUNDS { view.count(&points, &pose) } else { 0 };
+                let inliers =
+                    if round < CONTRARY_ROUNDS { view.count(&points, &pose, 0) } else { 0 };
                 if inliers > found.contrary.map_or(0, |(most, _)| most) {
                     found.contrary = Some((inliers, pose));
                 }
                 continue;
             }
-            let inliers = view.count(&points, &pose);
+            // Before it is optimized, a right hypothesis has only some of its inliers.
+            let inliers = view.count(&points, &pose, view.inliers_most.max(effort.inliers_min / 2));
             if inliers <= view.inliers_most {
                 continue;
             }
@@ -142,6 +150,7 @@ fn optimize(problem: &Problem<'_>, mut pose: Pose) -> Pose {
 }
 
 /// The points by coordinate, in single precision around their median, for vector instructions.
+/// Like a view's plane they are in [`scattered`] order, so that the first are a fair sample.
 struct Points {
     origin: Vector3<f64>,
     axes: [Vec<f32>; 3],
@@ -149,7 +158,8 @@ struct Points {
 
 impl Points {
     fn new(problem: &Problem<'_>) -> Self {
-        let along = |axis: usize| problem.pairs.iter().map(move |pair| pair.point[axis]);
+        let order = || scattered(problem.pairs.len());
+        let along = |axis: usize| order().map(move |at| problem.pairs[at].point[axis]);
         let origin = Vector3::from([0, 1, 2].map(|axis| median(along(axis).collect())));
         let axes = [0, 1, 2].map(|axis| along(axis).map(|at| narrow(at - origin[axis])).collect());
         Self { origin, axes }
@@ -169,39 +179,49 @@ struct View {
 impl View {
     fn new(problem: &Problem<'_>, focal_scale: f64) -> Self {
         let camera = problem.camera;
-        let (mut rays, mut plane) = (Vec::new(), [Vec::new(), Vec::new(), Vec::new()]);
-        for pair in &problem.pairs {
-            let ray = camera.unproject(zoom(camera, pair.pixel, 1.0 / focal_scale));
-            let ray = ray.unwrap_or(Vector3::repeat(f64::NAN));
+        let ray = |pair: &Pair| camera.unproject(zoom(camera, pair.pixel, 1.0 / focal_scale));
+        let rays = problem.pairs.iter().map(|pair| ray(pair).unwrap_or(Vector3::repeat(f64::NAN)));
+        let rays: Vec<Vector3<f64>> = rays.collect();
+        let mut plane = [Vec::new(), Vec::new(), Vec::new()];
+        for ray in scattered(rays.len()).map(|at| rays[at]) {
             let at = ray / ray.z;
             let pixels_per_area = camera
                 .project_with_gradients(&at)
                 .map_or(f64::NAN, |(_, [u, v])| (u.x * v.y - u.y * v.x).abs());
             let limit = (problem.threshold_px / focal_scale).powi(2) / pixels_per_area;
-            rays.push(ray);
             plane.iter_mut().zip([at.x, at.y, limit]).for_each(|(all, one)| all.push(narrow(one)));
         }
         Self { focal_scale, rays, plane, inliers_most: 3 }
     }
 
-    /// The number of inliers, but for the curvature of the distortion.
-    fn count(&self, points: &Points, pose: &Pose) -> usize {
+    /// The number of inliers, but for the curvature of the distortion. Too low if it is far
+    /// from `wanted`.
+    fn count<'a>(&'a self, points: &'a Points, pose: &Pose, wanted: usize) -> usize {
         let shift = pose.camera_from_anchor * (points.origin - pose.centre);
         let [right, down, forward] = [0, 1, 2].map(|row| {
             let turn = |column: usize| pose.camera_from_anchor[(row, column)];
             [turn(0), turn(1), turn(2), shift[row]].map(narrow)
         });
-        let count = self.rays.len();
-        let [xs, ys, zs] = points.axes.each_ref().map(|axis| &axis[..count]);
-        let [us, vs, limits] = self.plane.each_ref().map(|axis| &axis[..count]);
-        let mut inliers = 0_u32;
-        for at in 0..count {
-            let along =
-                |row: [f32; 4]| row[0] * xs[at] + row[1] * ys[at] + row[2] * zs[at] + row[3];
-            let depth = along(forward);
-            let (u, v) = (along(right) - us[at] * depth, along(down) - vs[at] * depth);
-            let inlier = u * u + v * v < limits[at] * depth * depth.abs();
-            inliers = inliers.wrapping_add(u32::from(inlier));
+        let (total, mut inliers) = (self.rays.len(), 0_u32);
+        for start in (0..total).step_by(COUNT_BATCH) {
+            let count = COUNT_BATCH.min(total - start);
+            let batch = |axis: &'a Vec<f32>| &axis[start..][..count];
+            let (xs, ys, zs) =
+                (batch(&points.axes[0]), batch(&points.axes[1]), batch(&points.axes[2]));
+            let (us, vs, limits) =
+                (batch(&self.plane[0]), batch(&self.plane[1]), batch(&self.plane[2]));
+            for at in 0..count {
+                let along =
+                    |row: [f32; 4]| row[0] * xs[at] + row[1] * ys[at] + row[2] * zs[at] + row[3];
+                let depth = along(forward);
+                let (u, v) = (along(right) - us[at] * depth, along(down) - vs[at] * depth);
+                let inlier = u * u + v * v < limits[at] * depth * depth.abs();
+                inliers = inliers.wrapping_add(u32::from(inlier));
+            }
+            let expected = (wanted * (start + count)) as f32 / total as f32;
+            if (inliers as f32) < expected - BAIL_OUT_SIGMAS * expected.sqrt() {
+                break;
+            }
         }
         inliers as usize
     }

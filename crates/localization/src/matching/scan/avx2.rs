@@ -8,22 +8,22 @@ use std::arch::x86_64::{
 use fearless_simd::prelude::*;
 use fearless_simd::{u8x32, u32x8};
 
-use super::{Block, Lowest, NearestTwo, SIFT_BINS, WORDS};
+use super::{Block, Lowest, NearestTwo, Row};
 
 /// Probes that pass two blocks together: their eight sums fill half of the registers.
 const PROBES: usize = 4;
 
 fearless_simd::kernel!(
-    pub(super) fn sift_tile(
+    pub(super) fn sift_tile<const WORDS: usize>(
         avx2: Avx2,
-        tile: &[Block],
-        probes: &[[u8; SIFT_BINS]],
+        tile: &[Block<WORDS>],
+        probes: &[Row<WORDS>],
         lowest: &mut [Lowest],
     ) {
         let load = |keys: &[u32; 8]| -> __m256i { u32x8::from_slice(avx2, keys).into() };
         let high_half = _mm256_set1_epi32(-1 << 16);
         for (probes, lowest) in probes.chunks(PROBES).zip(lowest.chunks_mut(PROBES)) {
-            let mut rows = [[0; SIFT_BINS]; PROBES];
+            let mut rows = [[[0; 4]; WORDS]; PROBES];
             rows[..probes.len()].copy_from_slice(probes);
             let mut keys = [[_mm256_setzero_si256(); 2]; PROBES];
             for (keys, lowest) in keys.iter_mut().zip(lowest.iter()) {
@@ -35,7 +35,7 @@ fearless_simd::kernel!(
                     let left = u8x32::from_slice(avx2, &pair[0].words[word]).into();
                     let right = u8x32::from_slice(avx2, &pair[1].words[word]).into();
                     for (sums, row) in sums.iter_mut().zip(&rows) {
-                        let bins = _mm256_set1_epi32(i32::from_le_bytes(row.as_chunks().0[word]));
+                        let bins = _mm256_set1_epi32(i32::from_le_bytes(row[word]));
                         sums[0] = _mm256_add_epi16(sums[0], _mm256_maddubs_epi16(bins, left));
                         sums[1] = _mm256_add_epi16(sums[1], _mm256_maddubs_epi16(bins, right));
                     }
