@@ -1,7 +1,7 @@
 //! Finds anchors near a position, and a camera's pose relative to an anchor.
 //!
 //! The [`PositionIndex`] says which anchors lie nearest to a point, in true 3-D meters.
-//! [`localize`] takes a photo's features (a [`Query`]) and an anchor's landmarks (a
+//! [`localize()`] takes a photo's features (a [`Query`]) and an anchor's landmarks (a
 //! [`PreparedMap`]) and gives the camera's pose, or the reason why not; [`localize_among`] does so
 //! for many maps. Everything here is derived state: built from records, never replicated, thrown
 //! away at will.

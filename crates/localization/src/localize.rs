@@ -101,7 +101,7 @@ impl Attempt<'_> {
             index.matches_until(self.query.descriptors(), map.ratio_max(), self.should_stop);
         let matches = matches.ok_or(Rejection::Stopped)?;
         let found = self.solve(&matches)?;
-        rivals::check_mirror_image(self, &matches, &found)?;
+        rivals::check_mirror_image(self, &matches, found.inliers.len())?;
         Ok(found)
     }
 

@@ -62,7 +62,7 @@ pub enum Rejection {
         /// Seen more than 90 degrees from their view direction.
         behind: usize,
     },
-    /// The photo's mirror image fits the map better; with ORB, nearly as well.
+    /// The photo's mirror image fits the map better. Only RootSIFT can tell.
     #[error(
         "the photo is mirrored ({mirrored_inliers} inliers when flipped, {inliers} as it is): \
          send it as the camera saw it"

@@ -3,7 +3,7 @@
 
 use nalgebra::{Matrix3, Vector3};
 
-use super::{Attempt, Localization, Rejection, verify};
+use super::{Attempt, Rejection, verify};
 use crate::features::DescriptorKind;
 use crate::matching::Match;
 use crate::pose::ransac::{self, Effort};
@@ -109,20 +109,13 @@ fn ambiguous(fit: &Fit, rival: &Pose, rival_inliers: usize) -> Rejection {
 pub(super) fn check_mirror_image(
     attempt: &Attempt<'_>,
     matches: &[Match],
-    found: &Localization,
+    inliers: usize,
 ) -> Result<(), Rejection> {
-    let inliers = found.inliers.len();
-    let (matches, needed) = match attempt.map.kind() {
-        DescriptorKind::RootSift => (mirrored_matches(attempt, matches.len())?, inliers * 3 / 2),
-        // These descriptors cannot be mirrored. But a corner is its own mirror image, so some of
-        // the matches that the pose leaves are right for the flipped photo.
-        DescriptorKind::Orb => {
-            let mut explained = vec![false; attempt.query.features().len()];
-            found.inliers.iter().for_each(|&(keypoint, _)| explained[keypoint] = true);
-            let rest = matches.iter().filter(|m| !explained[m.keypoint]);
-            (rest.copied().collect(), doubting(inliers).max(attempt.config.inliers_min))
-        }
-    };
+    // ORB descriptors cannot be mirrored.
+    if attempt.map.kind() != DescriptorKind::RootSift {
+        return Ok(());
+    }
+    let (matches, needed) = (mirrored_matches(attempt, matches.len())?, inliers * 3 / 2);
     let mut problem = Problem { gravity: None, ..attempt.problem(&matches) };
     let axis = problem.camera.principal_point_px()[0];
     problem.pairs.iter_mut().for_each(|pair| pair.pixel[0] = 2.0 * axis - pair.pixel[0]);

@@ -97,14 +97,6 @@ fn a_mirrored_photo_is_refused_though_a_part_of_it_fits() {
 }
 
 #[test]
-fn a_mirrored_orb_photo_is_told_by_its_symmetric_corners() {
-    let orb = |inliers| Recipe { kind: DescriptorKind::Orb, ..room(inliers, 0) };
-    let mut corners = Case::new(&orb(60), 2);
-    corners.keypoints.iter_mut().for_each(|pixel| pixel[0] = 1280.0 - pixel[0]);
-    assert_rejected!(Case::new(&orb(60), 1).with(corners), Rejection::Mirrored { .. });
-}
-
-#[test]
 fn a_look_alike_part_is_refused_and_a_half_hidden_place_is_not() {
     let only = |visible: fn([f32; 2]) -> bool| {
         let (mut case, other) = (Case::new(&room(600, 0), 1), Case::new(&room(600, 0), 2));
