@@ -196,7 +196,8 @@ mod tests {
         }
         assert_eq!(alone.len(), 3);
         alone.extend(
-            [COMPARE_REPLICAS, LAY_OUT_ACCOUNT, FAIL_OVER_REGION].map(|one| one.path.to_owned()),
+            [COMPARE_REPLICAS, LAY_OUT_ACCOUNT, FAIL_OVER_REGION, LOCALIZE]
+                .map(|one| one.path.to_owned()),
         );
         let mut listed: Vec<_> =
             ALL.iter().filter(|one| !one.may_be_hedged()).map(|one| one.path.to_owned()).collect();

@@ -505,7 +505,7 @@ mod tests {
         tokio::time::sleep(3 * SPACE_PAUSE).await;
         assert!(lacks_room.load(Ordering::Relaxed) && *stalled.borrow());
         let told = std::fs::read_to_string(told.path()).unwrap();
-        assert_eq!(told.matches("waits for room").count(), 1, "{told}");
+        assert_eq!(told.matches("paused until space is freed").count(), 1, "{told}");
         assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, index - 1)));
         // Votes have room kept for them.
         log.save_vote(&Vote::new(2, 1)).await.unwrap();

@@ -379,20 +379,7 @@ pub fn refused(rejection: &Rejection) -> Failure {
             Failure::new(Reason::SplitImpossible, "the shard cannot be split at this key")
         }
         // Import into another account, or without a new layout.
-        Rejection::NotEmpty { anchors: 0, operations: _ } => Failure::new(
-            Reason::AccountNotEmpty,
-            format!(
-                "the account was written to within the last {} minutes, and retries of that must be \
-                 answered: it can be laid out after that time",
-                anchorhold_model::apply::OPERATION_KEEP_MS / 60_000
-            ),
-        ),
-        Rejection::NotEmpty { anchors, operations: _ } => Failure::new(
-            Reason::AccountNotEmpty,
-            format!(
-                "a shard of the account holds {anchors} anchors: only an empty one can be laid out"
-            ),
-        ),
+        Rejection::NotEmpty { anchors, operations: _ } => not_empty(*anchors),
         // Create a new anchor instead.
         Rejection::DriftTooFar { distance_m } => Failure::new(
             Reason::DriftTooFar,
@@ -419,6 +406,21 @@ pub fn refused(rejection: &Rejection) -> Failure {
             Failure::new(Reason::AlreadyExpired, "the expiry lies in the past")
         }
     }
+}
+
+fn not_empty(anchors: u64) -> Failure {
+    let message = match anchors {
+        0 => format!(
+            "the account was written to within the last {} minutes, and retries of that must be \
+             answered: it can be laid out after that time",
+            anchorhold_model::apply::OPERATION_KEEP_MS / 60_000
+        ),
+        1 => "a shard of the account holds 1 anchor: only an empty one can be laid out".to_owned(),
+        _ => format!(
+            "a shard of the account holds {anchors} anchors: only an empty one can be laid out"
+        ),
+    };
+    Failure::new(Reason::AccountNotEmpty, message)
 }
 
 #[cfg(test)]

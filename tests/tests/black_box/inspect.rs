@@ -258,7 +258,7 @@ async fn a_running_node_is_inspected_while_it_serves() {
     assert!(files.as_array().unwrap().iter().any(|one| 10 < one["index"].as_u64().unwrap_or(0)));
 
     let wrong = asked.run(&["log", "dump", "--shard", "4711"]);
-    assert_exit(&wrong, 4, "no shard 4711");
+    assert_exit(&wrong, 4, "no shard s4711");
     let unknown = Asked { node: "4711".to_owned(), dir: PathBuf::new(), cluster: &cluster };
     assert_exit(&unknown.run(&["log", "ls"]), 4, "no node 4711");
 

@@ -109,7 +109,7 @@ impl Point {
 /// How a search measures, and which heights count.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct DistanceArgs {
-    /// Only this local space; points are then X,Y[,Z] in meters
+    /// Only this local space; points are then X,Y or X,Y,Z in meters
     #[arg(long, value_name = "NUMBER")]
     pub(crate) space: Option<u32>,
     /// Measure horizontally, also from a point that has a height

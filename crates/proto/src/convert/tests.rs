@@ -274,7 +274,7 @@ fn an_update_of_everything_needs_a_pose() {
 #[test]
 fn an_update_with_an_unknown_path_a_bad_id_or_a_bad_etag_is_refused() {
     let refused = |request| anchor_update_from_wire(request).unwrap_err().field;
-    assert_eq!(refused(update(&["create_time"], draft())), "update_mask");
+    assert_eq!(refused(update(&["colour"], draft())), "update_mask");
     let etag = v1::Anchor { etag: "x".into(), ..draft() };
     assert_eq!(refused(update(&[], etag)), "anchor.etag");
     assert_eq!(

@@ -69,10 +69,7 @@ impl Core {
         let mut tries = Tries::default();
         while !deadline.has_passed() && !tries.is_region_down {
             let Some(node) = self.choose(shard, &request, &tries.failed) else {
-                // No replica has room. Sending the photo round again would only add to their load.
-                if tries.is_busy && matches!(request, ShardRequest::Localize(_)) {
-                    return Err(ShardError::Busy);
-                }
+                tries.check_room(&request)?;
                 self.end_round(shard, &mut tries, deadline).await;
                 continue;
             };
@@ -420,6 +417,12 @@ impl Default for Tries {
 }
 
 impl Tries {
+    /// Refuses a photo for which no replica had room: another round would only add to their load.
+    fn check_room(&self, request: &ShardRequest) -> Result<(), ShardError> {
+        let is_refused = self.is_busy && matches!(request, ShardRequest::Localize(_));
+        if is_refused { Err(ShardError::Busy) } else { Ok(()) }
+    }
+
     /// Begins another round after a pause.
     async fn start_round(&mut self, deadline: &Deadline) {
         tokio::time::sleep(self.pause.min(deadline.remaining())).await;

@@ -198,8 +198,12 @@ fn with_wrong_exif(query: &RealQuery) -> Vec<u8> {
     let mut exif = b"Exif\0\0MM\0*\0\0\0\x08".to_vec();
     exif.extend(b"\0\x01\x87\x69\0\x04\0\0\0\x01\0\0\0\x1a\0\0\0\0");
     exif.extend([0, 1, 0xa4, 0x05, 0, 3, 0, 0, 0, 1, 0, stated_mm, 0, 0, 0, 0, 0, 0]);
-    let (jpeg, length) =
+    let (mut jpeg, length) =
         (std::fs::read(&query.file).unwrap(), u16::try_from(exif.len() + 2).unwrap());
+    // Readers ignore a segment whose name they do not know.
+    if let Some(own) = jpeg.windows(6).position(|name| name == b"Exif\0\0") {
+        jpeg[own] = b'_';
+    }
     [&jpeg[..2], &[0xff, 0xe1], &length.to_be_bytes(), &exif, &jpeg[2..]].concat()
 }
 
