@@ -69,8 +69,7 @@ impl Core {
         let mut tries = Tries::default();
         while !deadline.has_passed() && !tries.is_region_down {
             let Some(node) = self.choose(shard, &request, &tries.failed) else {
-                tries.check_room(&request)?;
-                self.end_round(shard, &mut tries, deadline).await;
+                self.end_round(shard, &request, &mut tries, deadline).await?;
                 continue;
             };
             let answer = match self.see_alive(node, shard, &request, deadline).await {
@@ -145,7 +144,19 @@ impl Core {
 
     /// Pauses before the next round, unless the shard's region is down: waiting for that would use up
     /// the client's time, and leave the outcome of its write unknown.
-    async fn end_round(&self, shard: &ShardDescriptor, tries: &mut Tries, deadline: &Deadline) {
+    ///
+    /// # Errors
+    /// `Busy` for a photo that no replica had room for: another round would only add to their load.
+    async fn end_round(
+        &self,
+        shard: &ShardDescriptor,
+        request: &ShardRequest,
+        tries: &mut Tries,
+        deadline: &Deadline,
+    ) -> Result<(), ShardError> {
+        if tries.is_busy && matches!(request, ShardRequest::Localize(_)) {
+            return Err(ShardError::Busy);
+        }
         // A node that has just started has not heard any region yet, so the voters must be silent too.
         let now = self.clock.monotonic();
         tries.is_region_down = shard.voters().all(|voter| self.silence.lasts(voter.node_id, now))
@@ -153,6 +164,7 @@ impl Core {
         if !tries.is_region_down {
             tries.start_round(deadline).await;
         }
+        Ok(())
     }
 
     /// Who did not answer is not taken for the leader any more: the next request would begin there. Nor is it
@@ -417,12 +429,6 @@ impl Default for Tries {
 }
 
 impl Tries {
-    /// Refuses a photo for which no replica had room: another round would only add to their load.
-    fn check_room(&self, request: &ShardRequest) -> Result<(), ShardError> {
-        let is_refused = self.is_busy && matches!(request, ShardRequest::Localize(_));
-        if is_refused { Err(ShardError::Busy) } else { Ok(()) }
-    }
-
     /// Begins another round after a pause.
     async fn start_round(&mut self, deadline: &Deadline) {
         tokio::time::sleep(self.pause.min(deadline.remaining())).await;

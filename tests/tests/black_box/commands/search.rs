@@ -21,8 +21,12 @@ fn found(result: &Value) -> Vec<String> {
 async fn a_point_without_a_height_is_searched_horizontally_and_a_cut_is_told() {
     let cluster = shared().await;
     let shell = Shell::new(&cluster, &cluster.account(0).await.unwrap());
+    let dir = tempfile::tempdir().unwrap();
     for case in ["01-near-without-height.csv", "17-radius-cut-at-k.csv"] {
-        shell.json(&["import", &format!("{}/cases/{case}", env!("CARGO_MANIFEST_DIR"))]);
+        // An import writes its checkpoint beside the file.
+        let copy = dir.path().join(case);
+        std::fs::copy(format!("{}/cases/{case}", env!("CARGO_MANIFEST_DIR")), &copy).unwrap();
+        shell.json(&["import", copy.to_str().unwrap()]);
     }
     let locate =
         |line: &str| shell.json(&[&["locate"], &*Vec::from_iter(line.split(' '))].concat());
