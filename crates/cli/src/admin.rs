@@ -9,3 +9,5 @@ pub(crate) mod placement;
 pub(crate) mod plan;
 pub(crate) mod region;
 pub(crate) mod shard;
+mod issuer;
+pub(crate) mod token;

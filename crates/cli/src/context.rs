@@ -40,7 +40,7 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     endpoint: Vec<String>,
-    /// The account's key
+    /// The account's key, or a token
     #[arg(
         long,
         global = true,
@@ -254,17 +254,23 @@ impl Context {
         Self { endpoints, ..self.clone() }.admin()
     }
 
+    /// Connects to the services that take any credential: with the account's if it is known.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub(crate) fn any_caller(&self) -> anyhow::Result<AdminClient> {
+        match &self.api_key {
+            None if self.has_admin_key() => self.admin(),
+            Some(_) | None => Ok(AdminClient::new(self.client_config(1)?)?),
+        }
+    }
+
     /// The cluster's id.
     ///
     /// # Errors
     /// If nobody answers.
     pub(crate) async fn cluster_id(&self) -> anyhow::Result<String> {
-        let any_key = match &self.api_key {
-            Some(api_key) => api_key.clone(),
-            None => self.admin_key()?.unwrap_or_default(),
-        };
-        let client = AdminClient::new(self.config(any_key))?;
-        let info = client.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
+        let info = self.any_caller()?.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
         Ok(info.cluster_id)
     }
 

@@ -12,7 +12,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::admin::{account, cluster, placement, plan, region, shard};
+use crate::admin::{account, cluster, placement, plan, region, shard, token};
 use crate::anchor::{localize, locate};
 use crate::context::{exit, output};
 use crate::node::{debug, start};
@@ -68,6 +68,8 @@ enum Command {
     Scheduler(placement::SchedulerArgs),
     /// Create and list accounts, make and revoke their keys
     Account(account::AccountArgs),
+    /// Create short-lived tokens, and show what a key or token allows
+    Token(token::TokenArgs),
     /// Create, show, list, change and remove anchors
     Anchor(anchor::AnchorArgs),
     /// Find anchors by place
@@ -149,6 +151,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Operator(args) => placement::operator(args).await,
         Command::Scheduler(args) => placement::scheduler(args).await,
         Command::Account(args) => account::run(args).await,
+        Command::Token(args) => token::run(args).await,
         Command::Anchor(args) => anchor::run(args).await,
         Command::Locate(args) => locate::run(args).await,
         Command::Localize(args) => localize::run(*args).await,

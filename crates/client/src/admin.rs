@@ -76,6 +76,13 @@ impl AdminClient {
         create_account(CreateAccountRequest) -> CreateAccountResponse = CREATE_ACCOUNT;
         /// Makes an API key.
         create_api_key(CreateApiKeyRequest) -> CreateApiKeyResponse = CREATE_API_KEY;
+        /// Makes an API key with a name and a role.
+        create_named_api_key(CreateNamedApiKeyRequest) -> CreateNamedApiKeyResponse
+            = CREATE_NAMED_API_KEY;
+        /// Lets an account trust an OIDC issuer.
+        set_issuer(SetIssuerRequest) -> SetIssuerResponse = SET_ISSUER;
+        /// Ends an account's trust in an OIDC issuer.
+        delete_issuer(DeleteIssuerRequest) -> DeleteIssuerResponse = DELETE_ISSUER;
         /// Makes an API key in place of the older of two.
         rotate_api_key(RotateApiKeyRequest) -> RotateApiKeyResponse = ROTATE_API_KEY;
         /// Revokes an API key.

@@ -115,6 +115,33 @@ impl Client {
         self.transport.routes().map(|routes| routes.account.0)
     }
 
+    /// Replaces the key or token of this handle and all its clones, for calls in flight too. Call it with
+    /// a fresh token of the same account before the old one expires.
+    ///
+    /// # Errors
+    /// If it is not ASCII text.
+    pub fn set_credential(&self, credential: &str) -> Result<(), ClientError> {
+        self.transport.set_credential(credential)
+    }
+
+    /// Exchanges this client's API key for a short-lived token, for a device.
+    ///
+    /// # Errors
+    /// As [`Client`] says.
+    pub async fn create_token(
+        &self,
+        request: v1::CreateTokenRequest,
+    ) -> Result<v1::CreateTokenResponse, ClientError> {
+        let call = Call {
+            method: method::CREATE_TOKEN,
+            target: Target::Any,
+            body: request.encode_to_vec().into(),
+            request_id: None,
+            deadline: self.deadline,
+        };
+        self.transport.call(call).await
+    }
+
     /// Creates an anchor.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ pub struct ClientConfig {
     /// Client addresses of some of the cluster's nodes, `host:port` or `http://host:port`. One that
     /// answers is enough: the others are learnt.
     pub endpoints: Vec<String>,
-    /// The key: an account's `ahk_...` for [`crate::Client`], the operators' `aha_...` for
+    /// The key: an account's `ahk_...` or a token for [`crate::Client`], the operators' `aha_...` for
     /// [`crate::AdminClient`].
     pub api_key: String,
     /// How long a call may take, retries included. At most 10 minutes.

@@ -89,10 +89,14 @@ methods! {
     LOCATE = Read "/anchorhold.v1.LocateService/Locate" or Locate;
     LOCALIZE = LongRead "/anchorhold.v1.LocalizationService/Localize";
     GET_ROUTES = Read "/anchorhold.v1.RoutingService/GetRoutes";
+    CREATE_TOKEN = Read "/anchorhold.v1.TokenService/CreateToken";
     CREATE_ACCOUNT = MakeSecret "/anchorhold.admin.v1.AccountService/CreateAccount";
     GET_ACCOUNT = Read "/anchorhold.admin.v1.AccountService/GetAccount";
     LIST_ACCOUNTS = Read "/anchorhold.admin.v1.AccountService/ListAccounts";
     CREATE_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/CreateApiKey";
+    CREATE_NAMED_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/CreateNamedApiKey";
+    SET_ISSUER = LongWrite "/anchorhold.admin.v1.AccountService/SetIssuer";
+    DELETE_ISSUER = Write "/anchorhold.admin.v1.AccountService/DeleteIssuer";
     ROTATE_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/RotateApiKey";
     REVOKE_API_KEY = Write "/anchorhold.admin.v1.AccountService/RevokeApiKey";
     LAY_OUT_ACCOUNT = LongWrite "/anchorhold.admin.v1.AccountService/LayOutAccount";
@@ -194,9 +198,9 @@ mod tests {
                 }));
             }
         }
-        assert_eq!(alone.len(), 3);
+        assert_eq!(alone.len(), 4);
         alone.extend(
-            [COMPARE_REPLICAS, LAY_OUT_ACCOUNT, FAIL_OVER_REGION, LOCALIZE]
+            [COMPARE_REPLICAS, LAY_OUT_ACCOUNT, FAIL_OVER_REGION, LOCALIZE, SET_ISSUER]
                 .map(|one| one.path.to_owned()),
         );
         let mut listed: Vec<_> =

@@ -36,9 +36,12 @@ const IDLE_TIME: Duration = Duration::from_secs(5);
 /// An encoded response, or how the call failed.
 type Answer = Result<Bytes, (Origin, ReceivedFailure)>;
 
+type Slot = Arc<Mutex<Option<Line>>>;
+
 /// The stream over one connection, if there is one.
 pub(crate) struct Multiplexer {
-    line: Arc<Mutex<Option<Line>>>,
+    /// The stream's slot, and the credential that opens it.
+    slot: Mutex<Option<(MetadataValue<Ascii>, Slot)>>,
     places: Arc<Semaphore>,
 }
 
@@ -60,7 +63,7 @@ struct Waiting {
 
 impl Default for Multiplexer {
     fn default() -> Self {
-        Self { line: Arc::default(), places: Arc::new(Semaphore::new(OPEN_MAX)) }
+        Self { slot: Mutex::default(), places: Arc::new(Semaphore::new(OPEN_MAX)) }
     }
 }
 
@@ -81,10 +84,11 @@ impl Multiplexer {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1);
         let (tell, answer) = oneshot::channel();
         {
-            let mut line = self.line.lock();
+            let slot = self.slot_of(authorization);
+            let mut line = slot.lock();
             // Its reader went with the runtime of whoever had called first.
             line.take_if(|line| line.reader.is_finished());
-            let line = line.get_or_insert_with(|| self.open(channel, authorization));
+            let line = line.get_or_insert_with(|| Self::open(&slot, channel, authorization));
             line.calls += 1;
             let (call_id, method) = (line.calls, method.into());
             line.waiting.insert(call_id, Waiting { tell, _place: place });
@@ -94,11 +98,18 @@ impl Multiplexer {
         answer.await.map_err(|_| broken("the stream was dropped"))?
     }
 
-    fn open(&self, channel: &Channel, authorization: &MetadataValue<Ascii>) -> Line {
+    /// A new credential gets a new stream. The old one answers its open calls, and ends when it is idle.
+    fn slot_of(&self, authorization: &MetadataValue<Ascii>) -> Slot {
+        let mut slot = self.slot.lock();
+        slot.take_if(|(opened_with, _)| opened_with != authorization);
+        Arc::clone(&slot.get_or_insert_with(|| (authorization.clone(), Slot::default())).1)
+    }
+
+    fn open(slot: &Slot, channel: &Channel, authorization: &MetadataValue<Ascii>) -> Line {
         let (requests, queue) = mpsc::unbounded_channel();
         let mut request = Request::new(UnboundedReceiverStream::new(queue));
         request.metadata_mut().insert("authorization", authorization.clone());
-        let (reader, channel) = (Reader(Arc::clone(&self.line)), channel.clone());
+        let (reader, channel) = (Reader(Arc::clone(slot)), channel.clone());
         let reader = tokio::spawn(async move {
             tokio::select! {
                 end = reader.hand_out(channel, request) => reader.fail(&end),
@@ -110,7 +121,7 @@ impl Multiplexer {
 }
 
 /// Reads the answers of a stream. Nobody else ends its line while it runs, so the one that it finds is its own.
-struct Reader(Arc<Mutex<Option<Line>>>);
+struct Reader(Slot);
 
 impl Reader {
     /// Hands answers out until the stream ends; says how it did.

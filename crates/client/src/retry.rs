@@ -101,7 +101,9 @@ pub(crate) fn judge(
             let pause = if is_quick { Duration::ZERO } else { pause };
             Verdict::Again { pause, leader, is_node_at_fault: false, refresh: false }
         }
-        Some(Reason::NodeStarting | Reason::NodeStopping) => again(quick, true, false),
+        Some(Reason::NodeStarting | Reason::NodeStopping | Reason::IssuerUnavailable) => {
+            again(quick, true, false)
+        }
         Some(reason) => match reason.next_move() {
             NextMove::Retry => again(pause, false, false),
             NextMove::RefreshRoutes => again(Duration::ZERO.max(quick), false, true),

@@ -36,7 +36,7 @@ use crate::{ClientConfig, ClientError, RetryConfig};
 /// What all handles of a client share.
 pub(crate) struct Transport {
     config: ClientConfig,
-    authorization: MetadataValue<Ascii>,
+    authorization: RwLock<MetadataValue<Ascii>>,
     pool: Pool,
     routes: RwLock<Option<Arc<Routes>>>,
     /// When the routes were last learnt; held while they are.
@@ -92,11 +92,7 @@ impl Transport {
             Some(seed) => StdRng::seed_from_u64(seed),
             None => StdRng::from_os_rng(),
         };
-        let mut authorization: MetadataValue<Ascii> =
-            format!("Bearer {}", config.api_key).parse().map_err(|_| {
-                ClientError::local(Code::InvalidArgument, "the API key is not ASCII text")
-            })?;
-        authorization.set_sensitive(true);
+        let authorization = RwLock::new(authorization(&config.api_key)?);
         // Many processes with the same list of endpoints must not all begin with the first.
         let pool = Pool::new(&config, random.random_range(0..config.endpoints.len()))?;
         Ok(Arc::new(Self {
@@ -110,6 +106,12 @@ impl Transport {
             patience: Mutex::default(),
             uploads: Uploads::default(),
         }))
+    }
+
+    /// Replaces the key or token of all later tries.
+    pub(crate) fn set_credential(&self, credential: &str) -> Result<(), ClientError> {
+        *self.authorization.write() = authorization(credential)?;
+        Ok(())
     }
 
     /// What the client was told.
@@ -397,7 +399,8 @@ impl Transport {
     where
         Reply: Message + Default + Send + 'static,
     {
-        let (connection, key, body) = (node.connection(), &self.authorization, call.body.clone());
+        let authorization = self.authorization.read().clone();
+        let (connection, key, body) = (node.connection(), &authorization, call.body.clone());
         let is_small = self.config.multiplexed && body.len() <= MULTIPLEXED_REQUEST_BYTES_MAX;
         if let Some(method) = call.method.multiplexed.filter(|_| is_small) {
             let answer = timeout_at(end, connection.multiplexed(method, key, body, end));
@@ -461,6 +464,14 @@ impl Transport {
             transport.is_refresh_due.store(false, Ordering::Relaxed);
         });
     }
+}
+
+fn authorization(credential: &str) -> Result<MetadataValue<Ascii>, ClientError> {
+    let mut value: MetadataValue<Ascii> = format!("Bearer {credential}")
+        .parse()
+        .map_err(|_| ClientError::local(Code::InvalidArgument, "the API key is not ASCII text"))?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 /// How a try went, with the node's address in a failure. `None` is a try that timed out.

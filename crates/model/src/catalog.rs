@@ -10,6 +10,7 @@
 //!
 //! Not here: what nodes report every second (soft state), where replicas should be (`placement`).
 
+mod access;
 mod account;
 mod change;
 mod command;
@@ -20,6 +21,9 @@ mod region;
 mod shard;
 mod state;
 
+pub use access::{
+    AccessChange, AccessRole, AccountAccess, ISSUERS_MAX, Issuer, NAMED_KEYS_MAX, NamedKey,
+};
 pub use change::CatalogChange;
 pub use command::{CatalogCommand, CatalogEntry, CatalogOutcome, CatalogRejection};
 pub use operator::{OPERATORS_MAX, Operator, OperatorRecord, Reason, SchedulerRecord, Step};
@@ -39,7 +43,7 @@ use crate::{ClassId, RequestId, Stamp, Timestamp};
 pub const OPERATIONS_MAX: usize = 100_000;
 /// Old requests that one command forgets, at most.
 const OPERATIONS_FORGOTTEN_MAX: usize = 16;
-/// Valid API keys of one account, at most.
+/// Primary API keys of one account, at most: those without a name.
 pub const ACCOUNT_KEYS_MAX: usize = 2;
 /// Shards that one command lays out, at most.
 pub const SHARDS_MAX: usize = 4096;
@@ -114,7 +118,12 @@ pub fn apply_entry(
 /// Whether a command is taken however many requests are kept: a key that has leaked must go, and a shard
 /// that has grown must split.
 fn cannot_wait(command: &CatalogCommand) -> bool {
-    matches!(command, CatalogCommand::RevokeKey { .. } | CatalogCommand::ReserveShard { .. })
+    matches!(
+        command,
+        CatalogCommand::RevokeKey { .. }
+            | CatalogCommand::ChangeAccess { change: AccessChange::DeleteIssuer { .. }, .. }
+            | CatalogCommand::ReserveShard { .. }
+    )
 }
 
 /// Whether as many requests are kept as may be, without those that may be forgotten.
@@ -211,6 +220,9 @@ impl Draft<'_> {
             CatalogCommand::FailOver { failover } => Ok(self.fail_over(failover)),
             CatalogCommand::FoundMissing { range, voters } => {
                 self.found_missing(cluster_epoch, *range, voters)
+            }
+            CatalogCommand::ChangeAccess { account, change, .. } => {
+                self.change_access(*account, change)
             }
         }
     }

@@ -5,6 +5,7 @@
 //!
 //! Not here: whether an anchor exists, whose it is, whether its expiry has passed: those need state.
 
+mod access;
 mod anchor;
 mod feature_map;
 mod horizontal;
@@ -16,6 +17,7 @@ mod query;
 mod region;
 mod shard;
 
+pub use access::{Scope, access_role_from_wire, access_role_to_wire};
 pub use anchor::{
     AnchorDraft, AnchorUpdate, anchor_from_wire, anchor_id_from_wire, anchor_ids_from_wire,
     anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use crate::{Failure, Reason};
 
@@ -55,15 +55,24 @@ impl<'a> Credential<'a> {
             let message = "send your key as metadata `authorization: Bearer <key>`";
             return Err(Failure::new(Reason::CredentialMissing, message));
         };
-        let bearer = value.to_str().ok().and_then(|text| {
-            let (scheme, key) = text.split_once(' ')?;
-            scheme.eq_ignore_ascii_case("bearer").then(|| key.trim())
-        });
-        bearer.and_then(Self::parse).ok_or_else(|| {
-            let message = "expected `Bearer ahk_<key id>_<secret>` or `Bearer aha_<secret>`";
+        bearer(value).and_then(Self::parse).ok_or_else(|| {
+            let message =
+                "expected `Bearer ahk_<key id>_<secret>`, `Bearer aha_<secret>` or `Bearer <token>`";
             Failure::new(Reason::CredentialInvalid, message)
         })
     }
+}
+
+/// The token in a request's metadata, if its credential begins as a JWT does.
+pub fn token_of_metadata(metadata: &MetadataMap) -> Option<&str> {
+    // Base64 of `{` and a quote, space or line break.
+    bearer(metadata.get(AUTHORIZATION)?)
+        .filter(|text| text.starts_with("ey") || text.starts_with("ew"))
+}
+
+fn bearer(value: &AsciiMetadataValue) -> Option<&str> {
+    let (scheme, credential) = value.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| credential.trim())
 }
 
 fn is_part(text: &str, bytes_min: usize) -> bool {

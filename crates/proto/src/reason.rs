@@ -98,10 +98,14 @@ reasons! {
     CredentialMissing = "CREDENTIAL_MISSING", Unauthenticated, Change,
         "The request has no `authorization: Bearer <key>` metadata.";
     CredentialInvalid = "CREDENTIAL_INVALID", Unauthenticated, Change,
-        "The key is malformed, unknown or revoked.";
+        "The key or token is malformed, unknown or revoked, or its signature, issuer or audience is wrong.";
+    CredentialExpired = "CREDENTIAL_EXPIRED", Unauthenticated, Change,
+        "The token has expired. Get a new one and send the request again.";
     PermissionDenied = "PERMISSION_DENIED", PermissionDenied, Change,
-        "The key is valid but not for this: an account's key on the operators' services, or the \
-         operators' key on an account's.";
+        "The credential is valid but not for this: its role is too low, it is an account's on the admin \
+         services, or it is the admin key on an account's.";
+    OutsideScope = "OUTSIDE_SCOPE", PermissionDenied, Change,
+        "The token is confined to an area or a local space, and the anchor or the search lies outside.";
     WrongAccount = "WRONG_ACCOUNT", PermissionDenied, Change,
         "The anchor id belongs to another account. Whether such an anchor exists is not told.";
 
@@ -117,6 +121,8 @@ reasons! {
         "There is no such account. `ListAccounts` shows those that there are.";
     ApiKeyNotFound = "API_KEY_NOT_FOUND", NotFound, Change,
         "The account has no key with this id. `GetAccount` shows those that it has.";
+    IssuerNotFound = "ISSUER_NOT_FOUND", NotFound, Change,
+        "The account trusts no issuer with this URL and audience. `GetAccount` shows those that it trusts.";
     ClassNotFound = "CLASS_NOT_FOUND", NotFound, Change,
         "There is no such placement class. Name another one, or none for the cluster's default.";
     NodeNotFound = "NODE_NOT_FOUND", NotFound, Change,
@@ -164,7 +170,9 @@ reasons! {
     NodeLeaving = "NODE_LEAVING", FailedPrecondition, Change,
         "The node is to leave the cluster, which does not wait for it. `ResumeNode` lets it stay.";
     ApiKeysFull = "API_KEYS_FULL", FailedPrecondition, Change,
-        "The account has two keys. Revoke one, or rotate.";
+        "The account has two primary keys, or 100 named keys. Revoke one, or rotate.";
+    IssuerConflict = "ISSUER_CONFLICT", FailedPrecondition, Change,
+        "Another account uses this audience of the issuer, or the account trusts 8 issuers already.";
     SessionLost = "SESSION_LOST", FailedPrecondition, Change,
         "A shard was re-founded after the loss of its region, and what the session had seen may be \
          lost. Drop the token and read again.";
@@ -199,6 +207,9 @@ reasons! {
          region that an administrator can fail over to, if there is one. Nothing was written.";
     CatalogUnavailable = "CATALOG_UNAVAILABLE", Unavailable, Retry,
         "The catalog has no leader within reach. Anchors are not affected.";
+    IssuerUnavailable = "ISSUER_UNAVAILABLE", Unavailable, Retry,
+        "The node does not have the key that signed the token, and cannot fetch it from the token's \
+         issuer. Nothing was written.";
     NodeStarting = "NODE_STARTING", Unavailable, Retry,
         "The node is not ready yet.";
     NodeStopping = "NODE_STOPPING", Unavailable, Retry,
@@ -207,6 +218,9 @@ reasons! {
     Overloaded = "OVERLOADED", ResourceExhausted, Retry,
         "Too much is in flight on the shard or the node, or the account leaves its answers unread. The \
          `RetryInfo` detail says when to come back. Nothing was written.";
+    RateLimited = "RATE_LIMITED", ResourceExhausted, Retry,
+        "The token's subject has made too many calls. The `RetryInfo` detail says when to come back. \
+         Nothing was written.";
     OperationsFull = "OPERATIONS_FULL", ResourceExhausted, Retry,
         "The shard, or the catalog, remembers as many request ids as it may. It forgets them after 15 \
          minutes. Nothing was written.";

@@ -6,24 +6,31 @@
 
 mod account;
 mod anchor;
+mod audit_event;
 pub(crate) mod auth_layer;
+mod authorize;
 mod cluster;
+mod confinement;
 mod debug;
 mod feature_map;
+mod issuer;
 mod localize;
 mod locate;
 mod multiplex;
 mod placement;
 mod presplit;
+mod rate_limiter;
 mod region;
 mod reply;
 mod response_limit;
 mod routing;
 mod salvage;
 pub(crate) mod status_layer;
+mod token;
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,16 +43,22 @@ use parking_lot::RwLock;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
-use crate::auth::{self, Audience, Caller};
+use self::audit_event::Action;
+use self::authorize::Attempt;
+use self::rate_limiter::RateLimiter;
+use crate::audit::AuditLog;
+use crate::auth::{Audience, Caller};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
-use crate::core::regions;
 use crate::core::request_limiter::Full;
 use crate::deadline::Deadline;
 use crate::telemetry::{MethodMetrics, name};
+use crate::token::Verifier;
+use crate::token::key_sets::KeySets;
 
 pub use self::account::Accounts;
 pub use self::anchor::Anchors;
+pub use self::auth_layer::RemoteAddress;
 pub use self::cluster::Cluster;
 pub use self::debug::Debugging;
 pub use self::localize::Localizations;
@@ -54,12 +67,16 @@ pub use self::multiplex::Multiplexing;
 pub use self::placement::Placement;
 pub use self::region::Regions;
 pub use self::routing::Routing;
+pub use self::token::Tokens;
 
 /// What every service holds: the way in.
 #[derive(Clone)]
 pub struct Door {
     core: Arc<Core>,
     methods: Arc<RwLock<BTreeMap<&'static str, MethodMetrics>>>,
+    tokens: Arc<Verifier>,
+    subjects: Arc<RateLimiter>,
+    audit: Option<Arc<AuditLog>>,
 }
 
 /// One authorized call.
@@ -77,6 +94,8 @@ pub struct Call {
 /// What a client has said about a call beside its message.
 #[derive(Clone, Copy)]
 struct CallOptions {
+    /// What the authorization step let through.
+    attempt: Option<Attempt>,
     timeout: Option<Duration>,
     /// The part of the timeout that the upload has taken.
     elapsed: Duration,
@@ -89,7 +108,20 @@ const REPLY_MARGIN: Duration = Duration::from_millis(20);
 impl Door {
     /// The way into a node.
     pub fn new(core: Arc<Core>) -> Self {
-        Self { core, methods: Arc::default() }
+        let tokens = Arc::new(Verifier::new(KeySets::new(Arc::clone(&core.clock))));
+        let subjects = Arc::new(RateLimiter::new(core.limits.subject_calls_per_second));
+        Self { core, methods: Arc::default(), tokens, subjects, audit: None }
+    }
+
+    /// The same with an audit log in this file, if one is named.
+    pub(crate) fn with_audit_log(self, path: Option<PathBuf>) -> Self {
+        let (node, clock) = (self.core.place.node, Arc::clone(&self.core.clock));
+        Self { audit: path.map(|path| Arc::new(AuditLog::start(path, node, clock))), ..self }
+    }
+
+    /// Keeps the signing keys of the trusted OIDC issuers fresh.
+    pub(crate) async fn refresh_issuer_keys(self) {
+        self.tokens.key_sets.run(self.core.host.catalog()).await;
     }
 
     /// The node behind it.
@@ -101,7 +133,7 @@ impl Door {
     ///
     /// # Errors
     /// A status with a typed reason.
-    pub async fn call<Question, Answer, Work>(
+    pub async fn call<Question: 'static, Answer: 'static, Work>(
         &self,
         method: &'static str,
         audience: Audience,
@@ -114,15 +146,23 @@ impl Door {
         let caller = caller_of(&request)?;
         let arrival = request.extensions().get::<status_layer::Arrival>();
         let now = self.core.clock.monotonic();
+        let attempt = request.extensions().get::<Attempt>().copied();
         let options = CallOptions {
+            attempt,
             timeout: timeout_of(request.metadata()),
             elapsed: arrival.map_or(Duration::ZERO, |arrival| now.saturating_sub(arrival.0)),
             response_bytes_max: response_limit::from_metadata(request.metadata())
                 .map_err(|failure| count_failure(method, failure))?,
         };
         let question = request.into_inner();
-        let answer = self.answer(method, audience, caller, options, |call| work(call, question));
-        answer.await.map(Response::new)
+        let audited = self.audit.as_deref().zip(attempt).filter(|(_, it)| it.rule.is_audited);
+        let action = audited.map(|(log, attempt)| Action::begin(log, attempt, &caller, &question));
+        let answer =
+            self.answer(method, audience, caller, options, |call| work(call, question)).await;
+        if let Some(action) = action {
+            action.finish(&answer);
+        }
+        answer.map(Response::new)
     }
 
     /// Admits a call of somebody who was let in, lets it work and counts it.
@@ -141,9 +181,11 @@ impl Door {
         let begun = core.clock.monotonic();
         let admitted = core.slots.take(caller.account().ok(), core.limits.requests_max);
         let allowed = caller.admit(audience).and_then(|()| salvage::check_method(core, method));
+        let audited =
+            options.attempt.filter(|_| self.audit.is_some()).map(|it| (it, caller.clone()));
         let result = match (admitted.map_err(full), allowed) {
             (Ok(_slot), Ok(())) => {
-                let CallOptions { timeout, elapsed, response_bytes_max } = options;
+                let CallOptions { timeout, elapsed, response_bytes_max, .. } = options;
                 let deadline = core.deadline(budget(timeout, elapsed, &core.limits));
                 work(Call { core: Arc::clone(core), caller, deadline, response_bytes_max }).await
             }
@@ -151,6 +193,9 @@ impl Door {
         };
         let took = self.core.clock.monotonic().saturating_sub(begun);
         self.count(method, result.is_ok(), took);
+        if let (Err(failure), Some((attempt, caller))) = (&result, audited) {
+            self.audit_refusal(attempt, failure, || audit_event::caller(&caller));
+        }
         result.map_err(|failure| count_failure(method, failure))
     }
 
@@ -162,54 +207,6 @@ impl Door {
         }
         let mut methods = self.methods.write();
         methods.entry(method).or_insert_with(|| MethodMetrics::of(method)).note(is_ok, took);
-    }
-
-    /// Who calls, by the metadata of a request, if it is of the audience and there is room for the answer.
-    ///
-    /// # Errors
-    /// CREDENTIAL_MISSING, CREDENTIAL_INVALID or PERMISSION_DENIED; what keeps the catalog from answering;
-    /// NODE_STOPPING; OVERLOADED.
-    pub async fn let_in(
-        &self,
-        metadata: &MetadataMap,
-        audience: Audience,
-    ) -> Result<Caller, Failure> {
-        if self.core.host.has_left() {
-            // It hears of no key that is revoked.
-            let message = "this node has left the cluster: ask another one";
-            return Err(Failure::new(Reason::NodeStopping, message));
-        }
-        let caller = self.identify(metadata).await?;
-        caller.admit(audience)?;
-        self.core.check_unread(caller.account().ok())?;
-        Ok(caller)
-    }
-
-    /// Refuses a data call of an account that is pinned to another region.
-    fn check_residency(&self, caller: &Caller) -> Result<(), Failure> {
-        let Caller::Account { number, .. } = caller else { return Ok(()) };
-        let checked =
-            regions::check_residency(&self.core.catalog(), *number, &self.core.place.region);
-        checked
-            .inspect_err(|_| counter!(name::REFUSED_TOTAL, "reason" => "wrong_region").increment(1))
-    }
-
-    /// A caller whom the catalog here does not know may be in a newer one: nobody is turned away by an old
-    /// view.
-    async fn identify(&self, metadata: &MetadataMap) -> Result<Caller, Failure> {
-        let core = &self.core;
-        let caller = match core.access.identify(&core.catalog(), metadata) {
-            Err(failure) if auth::is_matter_of_catalog(&failure, metadata) => {
-                let deadline =
-                    core.deadline(budget(timeout_of(metadata), Duration::ZERO, &core.limits));
-                Box::pin(core.catch_up_with_catalog(&deadline)).await?;
-                core.access.identify(&core.catalog(), metadata)
-            }
-            decided => decided,
-        };
-        caller.inspect_err(|_| {
-            counter!(name::REFUSED_TOTAL, "reason" => "credential").increment(1);
-        })
     }
 }
 

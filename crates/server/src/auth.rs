@@ -7,26 +7,65 @@
 //!
 //! An id of another account is refused with WRONG_ACCOUNT before anything is read: whether such an
 //! anchor exists is not told.
+//!
+//! Not here: verifying tokens (`token`), and the step that applies all this to a call (`api`).
 
-use anchorhold_model::catalog::{AccountState, CatalogState};
-use anchorhold_model::{AccountNumber, AnchorId};
+pub(crate) mod policy;
+
+use std::sync::Arc;
+
+use anchorhold_model::catalog::{AccessRole, AccountState, CatalogState};
+use anchorhold_model::{AccountNumber, AnchorId, Timestamp};
+use anchorhold_proto::convert::Scope;
+use anchorhold_proto::credential::token_of_metadata;
 use anchorhold_proto::{Credential, Failure, Reason};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use tonic::metadata::MetadataMap;
+
+use self::policy::Permission;
 
 /// Who calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// The cluster's operators.
     Admin,
-    /// A tenant.
+    /// A tenant with a primary key, which is an owner.
     Account {
         /// Its number.
         number: AccountNumber,
         /// The public part of the key that was shown.
         key_id: String,
     },
+    /// A tenant with a named key or a token.
+    Granted(Arc<Grant>),
+}
+
+/// What a named key or a token allows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Grant {
+    /// The account.
+    pub account: AccountNumber,
+    /// What it may do there.
+    pub role: AccessRole,
+    /// The id of the key, or of the key that created the token; empty for an issuer's token.
+    pub key_id: String,
+    /// The URL of the OIDC issuer that signed the token.
+    pub issuer: Option<String>,
+    /// A token's subject.
+    pub subject: Option<Arc<str>>,
+    /// When a token expires.
+    pub expire_time: Option<Timestamp>,
+    /// What a token is confined to.
+    pub scope: Option<Scope>,
+}
+
+impl Grant {
+    pub(crate) fn of_key(account: AccountNumber, key_id: &str, role: AccessRole) -> Self {
+        let key_id = key_id.to_owned();
+        Self { account, role, key_id, issuer: None, subject: None, expire_time: None, scope: None }
+    }
 }
 
 /// Whose calls a method takes.
@@ -52,7 +91,7 @@ impl Access {
         Self { admin }
     }
 
-    /// Decides who calls.
+    /// Decides who calls, by a key.
     ///
     /// # Errors
     /// CREDENTIAL_MISSING, CREDENTIAL_INVALID, or PERMISSION_DENIED for an account that is disabled.
@@ -76,21 +115,30 @@ impl Access {
             }
             Credential::Account { key_id, secret } => {
                 let account = catalog.account_by_key_id(key_id).ok_or_else(invalid)?;
+                let number = account.account;
+                let named = catalog.named_key(number, key_id);
                 let key = account.keys.iter().find(|key| key.key_id == key_id);
-                let key = key.ok_or_else(invalid)?;
+                let key = key.or(named.map(|named| &named.key)).ok_or_else(invalid)?;
                 if !is_equal(&key.hash, &account_digest(key_id, secret)) {
                     return Err(invalid());
                 }
-                match account.state {
-                    AccountState::Active => {
-                        Ok(Caller::Account { number: account.account, key_id: key_id.to_owned() })
+                check_active(catalog, number)?;
+                Ok(match named {
+                    Some(named) => {
+                        Caller::Granted(Arc::new(Grant::of_key(number, key_id, named.role)))
                     }
-                    AccountState::Disabled => {
-                        Err(Failure::new(Reason::PermissionDenied, "the account is disabled"))
-                    }
-                }
+                    None => Caller::Account { number, key_id: key_id.to_owned() },
+                })
             }
         }
+    }
+}
+
+/// Refuses the credentials of an account that is disabled.
+pub(crate) fn check_active(catalog: &CatalogState, account: AccountNumber) -> Result<(), Failure> {
+    match catalog.accounts.get(&account).map(|account| account.state) {
+        Some(AccountState::Active) => Ok(()),
+        Some(_) | None => Err(Failure::new(Reason::PermissionDenied, "the account is disabled")),
     }
 }
 
@@ -98,7 +146,8 @@ impl Access {
 pub fn is_matter_of_catalog(failure: &Failure, metadata: &MetadataMap) -> bool {
     let is_account_key =
         matches!(Credential::of_metadata(metadata), Ok(Credential::Account { .. }));
-    is_account_key && matches!(failure.reason, Reason::CredentialInvalid | Reason::PermissionDenied)
+    (is_account_key || token_of_metadata(metadata).is_some())
+        && matches!(failure.reason, Reason::CredentialInvalid | Reason::PermissionDenied)
 }
 
 impl Caller {
@@ -109,16 +158,56 @@ impl Caller {
     pub fn admit(&self, audience: Audience) -> Result<(), Failure> {
         match (self, audience) {
             (_, Audience::Anyone)
-            | (Self::Account { .. }, Audience::Accounts)
+            | (Self::Account { .. } | Self::Granted(_), Audience::Accounts)
             | (Self::Admin, Audience::Operators) => Ok(()),
             (Self::Admin, Audience::Accounts) => Err(Failure::new(
                 Reason::PermissionDenied,
                 "this needs the key of an account; the operators' key belongs to none",
             )),
-            (Self::Account { .. }, Audience::Operators) => {
+            (Self::Account { .. } | Self::Granted(_), Audience::Operators) => {
                 Err(Failure::new(Reason::PermissionDenied, "this needs the operators' key"))
             }
         }
+    }
+
+    /// Decides whether the caller has the permission that a method requires.
+    pub(crate) fn check(&self, permission: Permission) -> Result<(), Failure> {
+        let denied = |message: String| Err(Failure::new(Reason::PermissionDenied, message));
+        match (permission, self.grant()) {
+            (Permission::AnyCredential, _) => Ok(()),
+            (Permission::Admin, _) => self.admit(Audience::Operators),
+            (Permission::Role(needed), Some(grant)) if grant.role < needed => denied(format!(
+                "this needs the role {}, and the credential has the role {}",
+                needed.as_str(),
+                grant.role.as_str()
+            )),
+            (Permission::ApiKey, Some(grant)) if grant.subject.is_some() => {
+                denied("this needs an API key, not a token".to_owned())
+            }
+            (Permission::Role(_) | Permission::ApiKey, _) => self.admit(Audience::Accounts),
+        }
+    }
+
+    /// What a named key or a token allows.
+    pub fn grant(&self) -> Option<&Grant> {
+        match self {
+            Self::Granted(grant) => Some(grant),
+            Self::Admin | Self::Account { .. } => None,
+        }
+    }
+
+    /// The caller's role in its account; `None` for the admin key.
+    pub fn role(&self) -> Option<AccessRole> {
+        match self {
+            Self::Admin => None,
+            Self::Account { .. } => Some(AccessRole::Owner),
+            Self::Granted(grant) => Some(grant.role),
+        }
+    }
+
+    /// What the caller's token is confined to.
+    pub fn scope(&self) -> Option<Scope> {
+        self.grant()?.scope
     }
 
     /// The account that the call acts on.
@@ -128,6 +217,7 @@ impl Caller {
     pub fn account(&self) -> Result<AccountNumber, Failure> {
         match self {
             Self::Account { number, .. } => Ok(*number),
+            Self::Granted(grant) => Ok(grant.account),
             Self::Admin => {
                 Err(Failure::new(Reason::PermissionDenied, "this needs the key of an account"))
             }
@@ -191,7 +281,6 @@ pub fn from_hex(text: &str) -> Option<[u8; 32]> {
 
 #[cfg(test)]
 mod tests {
-    use anchorhold_model::Timestamp;
     use anchorhold_model::catalog::{AccountRecord, ApiKey, CatalogChange, DEFAULT_CLASS};
 
     use super::*;

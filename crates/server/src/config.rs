@@ -56,6 +56,9 @@ pub struct NodeConfig {
     /// The key that opens the admin services, given at most one way. It is `aha_` and at least 16 letters and
     /// digits, the same on all nodes: one without it keeps these services closed.
     pub admin_key: AdminKey,
+    /// File to which administrators' actions and refused credentials are appended, as JSON lines. Unset,
+    /// there is no audit log.
+    pub audit_log: Option<PathBuf>,
     /// What the log looks like.
     pub log_format: LogFormat,
     /// Which log lines are written: an `EnvFilter` directive.
@@ -138,6 +141,9 @@ pub struct Limits {
     /// Bytes of answers that clients have yet to read; beyond it RESOURCE_EXHAUSTED for each account that has
     /// left more than a 64th of it unread.
     pub unsent_bytes_max: usize,
+    /// Calls a second that the subject of a token may make on this node, and twice as many at once; beyond it
+    /// RATE_LIMITED. A batch, list, feature map or Localize counts for 10. 0 means no limit.
+    pub subject_calls_per_second: u32,
     /// Shards that one request talks to at once, at most.
     pub fan_out_max: usize,
     /// Lists and filtered searches that read shards of this node at once, at most, and half of it
@@ -179,6 +185,7 @@ impl Default for NodeConfig {
             insecure: false,
             cors_origins: Vec::new(),
             admin_key: AdminKey::default(),
+            audit_log: None,
             log_format: LogFormat::default(),
             log_filter: "info,openraft=error".to_owned(),
             consensus: ConsensusConfig::default(),
@@ -218,6 +225,7 @@ impl Default for Limits {
             connection_requests_max: 1_024,
             requests_max: 8_192,
             unsent_bytes_max: 256 << 20,
+            subject_calls_per_second: 100,
             fan_out_max: 16,
             scans_max: 16,
             localize_threads: 0,

@@ -20,6 +20,8 @@ pub mod shard;
 pub mod core;
 mod localizer;
 pub mod index;
+mod audit;
+mod token;
 
 pub mod auth;
 pub mod config;

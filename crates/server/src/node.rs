@@ -131,6 +131,7 @@ impl Node {
 
     async fn launch(config: NodeConfig, seams: NodeSeams) -> Result<Self, NodeError> {
         config.validate()?;
+        config.audit_log.as_deref().map_or(Ok(()), crate::audit::check)?;
         let seams = seams.with_peer_dial(&config);
         let mut random = StdRng::from_seed(seams.seed);
         let data_dir = Arc::new(DataDir::open(&config.data_dir)?);

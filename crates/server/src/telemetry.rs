@@ -130,6 +130,10 @@ pub mod name {
     pub const RPC_OPEN: &str = "anchorhold_rpc_server_calls_open";
     /// Counter by reason.
     pub const REFUSED_TOTAL: &str = "anchorhold_admission_rejected_total";
+    /// Counter by result.
+    pub const AUDIT_EVENTS_TOTAL: &str = "anchorhold_audit_events_total";
+    /// Counter by result.
+    pub const ISSUER_FETCHES_TOTAL: &str = "anchorhold_oidc_key_fetches_total";
     /// Counter by kind.
     pub const FORWARDED_TOTAL: &str = "anchorhold_forwarded_total";
     /// Histogram.
@@ -248,6 +252,8 @@ fn describe() {
     describe_histogram!(name::RPC_SECONDS, "Time from request to answer");
     gauge!(name::RPC_OPEN, "Calls being worked on");
     counter!(name::REFUSED_TOTAL, "Calls and connections refused to protect the node, by reason");
+    counter!(name::AUDIT_EVENTS_TOTAL, "Audit events that were written, suppressed or lost");
+    counter!(name::ISSUER_FETCHES_TOTAL, "Fetches of an OIDC issuer's keys, by ok or failed");
     counter!(name::FORWARDED_TOTAL, "Requests sent on to another node");
     describe_histogram!(name::LOCATE_SHARDS, "Shards asked by one spatial query");
     counter!(name::LOCALIZATIONS_TOTAL, "Calls of Localize answered, by whether a pose was found");

@@ -1,4 +1,4 @@
-//! `anchorhold account create|list` and `anchorhold account key create|rotate|revoke`.
+//! `anchorhold account create|list` and `anchorhold account key create|list|rotate|revoke`.
 
 use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
 use anyhow::Context as _;
@@ -6,6 +6,8 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use super::issuer::{self, IssuerCommand};
+use super::token::Role;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output;
 use crate::context::{ClientArgs, Context};
@@ -46,21 +48,38 @@ enum AccountCommand {
         #[command(subcommand)]
         command: KeyCommand,
     },
+    /// Let an account trust the tokens of OpenID Connect issuers
+    Issuer {
+        #[command(subcommand)]
+        command: IssuerCommand,
+    },
 }
 
 #[derive(Subcommand, Debug)]
 enum KeyCommand {
-    /// Make a second key
+    /// Make a key with a name and a role, or a second primary key
     Create {
         /// Name or number of the account
         account: String,
+        /// What the key is used for [default: the role's name]
+        #[arg(long, requires = "role")]
+        name: Option<String>,
+        /// What the key may do [default: a primary key, which is an owner]
+        #[arg(long, value_enum)]
+        role: Option<Role>,
     },
-    /// Make a key; of two that there are, the older one is revoked
+    /// List the keys, without their secrets
+    #[command(visible_alias = "ls")]
+    List {
+        /// Name or number of the account
+        account: String,
+    },
+    /// Make a primary key; of two that there are, the older one is revoked
     Rotate {
         /// Name or number of the account
         account: String,
     },
-    /// Revoke a key
+    /// Revoke a key, and the tokens that it created
     Revoke {
         /// Name or number of the account
         account: String,
@@ -123,6 +142,7 @@ pub(crate) async fn run(args: AccountArgs) -> anyhow::Result<()> {
         }
         AccountCommand::List => list(&context, &admin).await,
         AccountCommand::Key { command } => key(&context, &admin, command).await,
+        AccountCommand::Issuer { command } => issuer::run(&context, &admin, command).await,
     }
 }
 
@@ -154,7 +174,19 @@ async fn list(context: &Context, admin: &AdminClient) -> anyhow::Result<()> {
 
 async fn key(context: &Context, admin: &AdminClient, command: KeyCommand) -> anyhow::Result<()> {
     let view = match command {
-        KeyCommand::Create { account } => {
+        KeyCommand::List { account } => return list_keys(context, admin, &account).await,
+        KeyCommand::Create { account, name, role: Some(role) } => {
+            let account = number(admin, &account).await?;
+            let request = admin_v1::CreateNamedApiKeyRequest {
+                account,
+                name: name.unwrap_or_else(|| role.name().to_owned()),
+                role: role.to_wire(),
+                ..Default::default()
+            };
+            let reply = admin.create_named_api_key(request).await?;
+            KeyView::made(account, reply.key, reply.api_key, String::new())?
+        }
+        KeyCommand::Create { account, role: None, .. } => {
             let account = number(admin, &account).await?;
             let request = admin_v1::CreateApiKeyRequest { account, ..Default::default() };
             let reply = admin.create_api_key(request).await?;
@@ -179,6 +211,45 @@ async fn key(context: &Context, admin: &AdminClient, command: KeyCommand) -> any
         }
     };
     output::print(context.output, &view, || view.facts())
+}
+
+async fn list_keys(context: &Context, admin: &AdminClient, account: &str) -> anyhow::Result<()> {
+    #[derive(Serialize)]
+    struct Listed {
+        key_id: String,
+        /// `None` for a primary key.
+        name: Option<String>,
+        role: Option<Role>,
+        create_time: Option<String>,
+    }
+    let listed = |key: admin_v1::ApiKey, name, role| {
+        let create_time = key.create_time.map(|time| time.to_string());
+        Listed { key_id: key.key_id, name, role, create_time }
+    };
+    let account = get(admin, account).await?;
+    let primary = account.api_keys.into_iter().map(|key| listed(key, None, Some(Role::Owner)));
+    let named = account.named_api_keys.into_iter().map(|named| {
+        listed(named.key.unwrap_or_default(), Some(named.name), Role::from_wire(named.role))
+    });
+    let keys: Vec<Listed> = primary.chain(named).collect();
+    output::print(context.output, &keys, || {
+        let rows = keys.iter().map(|key| {
+            [
+                key.key_id.clone(),
+                key.name.clone().unwrap_or_else(|| "(primary)".to_owned()),
+                key.role.map(Role::name).unwrap_or_default().to_owned(),
+                key.create_time.clone().unwrap_or_default(),
+            ]
+        });
+        output::table(["KEY ID", "NAME", "ROLE", "CREATED"], rows)
+    })
+}
+
+/// Reads an account that is given by name or by number.
+pub(super) async fn get(admin: &AdminClient, account: &str) -> anyhow::Result<admin_v1::Account> {
+    let which = admin_v1::get_account_request::Account::Number(number(admin, account).await?);
+    let reply = admin.get_account(admin_v1::GetAccountRequest { account: Some(which) }).await?;
+    Ok(reply.account.unwrap_or_default())
 }
 
 /// The number of an account that is given by name or by number. Digits may be a name, and are
@@ -211,12 +282,13 @@ pub(super) async fn number(admin: &AdminClient, account: &str) -> anyhow::Result
 
 impl From<admin_v1::Account> for AccountView {
     fn from(account: admin_v1::Account) -> Self {
+        let named = account.named_api_keys.into_iter().filter_map(|named| named.key);
         Self {
             number: account.number,
             name: account.name,
             placement_class: account.placement_class,
             shards: account.shards,
-            key_ids: account.api_keys.into_iter().map(|key| key.key_id).collect(),
+            key_ids: account.api_keys.into_iter().chain(named).map(|key| key.key_id).collect(),
             create_time: account.create_time.map(|time| time.to_string()),
             api_key: None,
         }

@@ -122,6 +122,9 @@ pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
             "check that the nodes run and that --endpoint names them; `anchorhold cluster status` \
              shows which ones answer"
         }
+        Code::Unauthenticated if call.reason() == Some(Reason::CredentialExpired) => {
+            "get a new token: `anchorhold token create` with the account's key"
+        }
         Code::Unauthenticated => {
             "give the account's key by --api-key or ANCHORHOLD_API_KEY, for operators' commands \
              the admin key by --admin-key-file"

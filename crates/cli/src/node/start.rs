@@ -67,6 +67,9 @@ pub(crate) struct StartArgs {
     /// File whose first line is the admin key; without one the admin services are closed
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_ADMIN_KEY_FILE")]
     admin_key_file: Option<PathBuf>,
+    /// File to which administrators' actions and refused credentials are appended, as JSON lines
+    #[arg(long, value_name = "FILE", env = "ANCHORHOLD_AUDIT_LOG")]
+    audit_log: Option<String>,
     /// What the log on standard error looks like: pretty or json [default: pretty]
     #[arg(long, value_name = "FORMAT", env = "ANCHORHOLD_LOG_FORMAT")]
     log_format: Option<String>,
@@ -190,6 +193,7 @@ fn merged(args: &StartArgs) -> anyhow::Result<Settings> {
         ("client_advertised", args.client_advertised.clone()),
         ("peer_advertised", args.peer_advertised.clone()),
         ("bootstrap", args.bootstrap.clone()),
+        ("audit_log", args.audit_log.clone()),
         ("log_format", args.log_format.clone()),
         ("log_filter", args.log_filter.clone()),
     ];

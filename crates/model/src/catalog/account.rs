@@ -72,6 +72,9 @@ impl Draft<'_> {
         let revoked = is_full.then(|| record.keys.remove(0).key_id);
         record.keys.push(ApiKey { create_time: self.time, ..key.clone() });
         self.changes.push(CatalogChange::Account(record));
+        if let Some(key_id) = &revoked {
+            self.forget_key(account, key_id);
+        }
         Ok(CatalogOutcome::KeyAdded { revoked })
     }
 
@@ -81,9 +84,13 @@ impl Draft<'_> {
         key_id: &str,
     ) -> Result<CatalogOutcome, CatalogRejection> {
         let mut record = self.account(account)?.clone();
-        let position = record.keys.iter().position(|key| key.key_id == key_id);
-        record.keys.remove(position.ok_or(CatalogRejection::KeyNotFound)?);
-        self.changes.push(CatalogChange::Account(record));
+        if let Some(position) = record.keys.iter().position(|key| key.key_id == key_id) {
+            record.keys.remove(position);
+            self.changes.push(CatalogChange::Account(record));
+        } else if self.state.named_key(account, key_id).is_none() {
+            return Err(CatalogRejection::KeyNotFound);
+        }
+        self.forget_key(account, key_id);
         Ok(CatalogOutcome::KeyRevoked)
     }
 
@@ -94,7 +101,7 @@ impl Draft<'_> {
         self.state.accounts.get(&account).ok_or(CatalogRejection::AccountNotFound { account })
     }
 
-    fn is_free_key_id(&self, key_id: &str) -> bool {
+    pub(super) fn is_free_key_id(&self, key_id: &str) -> bool {
         !key_id.is_empty() && self.state.account_by_key_id(key_id).is_none()
     }
 

@@ -1,8 +1,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountRecord, CatalogOperation, ClassRecord, ClusterRecord, Counters, NodeRecord,
-    OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
+    AccountAccess, AccountRecord, CatalogOperation, ClassRecord, ClusterRecord, Counters,
+    NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
 };
 use crate::row::{self, DecodeError, Row};
 use crate::{NodeId, RequestId, ShardDescriptor, ShardId, Timestamp};
@@ -42,6 +42,8 @@ pub enum CatalogChange {
     ShardMerged(ShardId, ShardId),
     /// A node is suspect since then, or was.
     NodeSuspect(NodeId, Timestamp),
+    /// An account's named keys, token keys and issuers.
+    Access(AccountAccess),
 }
 
 impl CatalogChange {
@@ -52,7 +54,9 @@ impl CatalogChange {
             Self::OperationForgotten(_) | Self::OperatorFinished(_) => None,
             // As it is without a row.
             Self::Scheduler(scheduler) if *scheduler == SchedulerRecord::default() => None,
+            Self::Access(access) if access.is_empty() => None,
             Self::Cluster(_)
+            | Self::Access(_)
             | Self::Counters(_)
             | Self::Region(_)
             | Self::Zone(_)
@@ -104,6 +108,7 @@ impl CatalogChange {
             Self::OperatorFinished(shard_id) => with(9, &shard_id.0.to_be_bytes()),
             Self::Scheduler(_) => with(10, &[]),
             Self::NodeSuspect(node_id, _) => with(11, &node_id.0.to_be_bytes()),
+            Self::Access(access) => with(12, &access.account.0.to_be_bytes()),
         }
     }
 }

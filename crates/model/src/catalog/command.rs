@@ -1,7 +1,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountState, ApiKey, Failover, NodeState, Operator, RegionChange, SchedulerRecord, Wish,
+    AccessChange, AccountState, ApiKey, Failover, NodeState, Operator, RegionChange,
+    SchedulerRecord, Wish,
 };
 use crate::{
     AccountNumber, ClassId, Epoch, Key, KeyRange, NodeId, RequestId, ShardDescriptor, ShardId,
@@ -185,6 +186,15 @@ pub enum CatalogCommand {
         /// The voters' nodes; the first one is the preferred first leader.
         voters: Vec<NodeId>,
     },
+    /// Change an account's named keys, token keys or issuers.
+    ChangeAccess {
+        /// Names the request; `None` for a change that may be applied any number of times.
+        request_id: Option<RequestId>,
+        /// Whose.
+        account: AccountNumber,
+        /// What changes.
+        change: AccessChange,
+    },
 }
 
 /// What a command did.
@@ -250,6 +260,8 @@ pub enum CatalogOutcome {
     },
     /// The failover is recorded.
     FailedOver,
+    /// The account's token key or issuer is as it was asked for.
+    AccessChanged,
 }
 
 /// Why a command changed nothing.
@@ -382,6 +394,18 @@ pub enum CatalogRejection {
         /// What it contradicts.
         reason: String,
     },
+    /// The account trusts no such issuer.
+    #[error("the account trusts no issuer with this URL and audience")]
+    IssuerNotFound,
+    /// A token must lead to one account.
+    #[error("account {} uses this audience of the issuer: choose another audience", account.0)]
+    AudienceTaken {
+        /// The account that has it.
+        account: AccountNumber,
+    },
+    /// The account trusts as many issuers as it may.
+    #[error("the account trusts {} issuers already", super::ISSUERS_MAX)]
+    TooManyIssuers,
 }
 
 impl CatalogCommand {
@@ -394,6 +418,7 @@ impl CatalogCommand {
             | Self::RevokeKey { request_id, .. }
             | Self::LayOut { request_id, .. }
             | Self::ReserveShard { request_id } => Some(*request_id),
+            Self::ChangeAccess { request_id, .. } => *request_id,
             Self::Bootstrap { .. }
             | Self::RegisterNode { .. }
             | Self::SetNodeState { .. }

@@ -2,9 +2,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{
-    AccountRecord, CatalogChange, CatalogOperation, ClassRecord, ClusterRecord, Counters,
-    DEFAULT_CLASS, DEFAULT_CLASS_NAME, NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord,
-    ZoneRecord,
+    AccountAccess, AccountRecord, CatalogChange, CatalogOperation, ClassRecord, ClusterRecord,
+    Counters, DEFAULT_CLASS, DEFAULT_CLASS_NAME, Issuer, NamedKey, NodeRecord, OperatorRecord,
+    RegionRecord, SchedulerRecord, ZoneRecord,
 };
 use crate::row::{DecodeError, Row};
 use crate::{
@@ -32,6 +32,8 @@ pub struct CatalogState {
     pub classes: BTreeMap<ClassId, ClassRecord>,
     /// Accounts.
     pub accounts: Arc<BTreeMap<AccountNumber, AccountRecord>>,
+    /// Named keys, token keys and issuers of the accounts that have any.
+    pub access: Arc<BTreeMap<AccountNumber, AccountAccess>>,
     /// Shards.
     pub shards: Arc<BTreeMap<ShardId, ShardDescriptor>>,
     /// Shards that are no more: their replicas are to be removed.
@@ -48,6 +50,8 @@ pub struct CatalogState {
     shards_by_start: Arc<BTreeSet<(Key, ShardId)>>,
     accounts_by_name: Arc<BTreeMap<String, AccountNumber>>,
     accounts_by_key_id: Arc<BTreeMap<String, AccountNumber>>,
+    /// By issuer URL, then by audience.
+    accounts_by_issuer: Arc<BTreeMap<String, BTreeMap<String, AccountNumber>>>,
     nodes_by_instance: BTreeMap<u128, NodeId>,
 }
 
@@ -89,6 +93,7 @@ impl CatalogState {
         let tail = tail.chain(scheduler.map(Change::Scheduler));
         let suspects = self.suspect_since.iter();
         let tail = tail.chain(suspects.map(|(id, since)| Change::NodeSuspect(*id, *since)));
+        let tail = tail.chain(self.access.values().cloned().map(Change::Access));
         head.map(|change| change.row()).chain(shards).chain(tail.map(|change| change.row()))
     }
 
@@ -111,6 +116,7 @@ impl CatalogState {
                 self.classes.insert(class.class_id, class.clone());
             }
             CatalogChange::Account(account) => self.absorb_account(account),
+            CatalogChange::Access(access) => self.absorb_access(access),
             CatalogChange::Shard(shard) => self.absorb_shard(shard),
             CatalogChange::ShardRemoved(shard_id) => {
                 self.forget_shard(*shard_id);
@@ -154,6 +160,30 @@ impl CatalogState {
         by_name.insert(account.name.clone(), account.account);
         for key in &account.keys {
             by_key_id.insert(key.key_id.clone(), account.account);
+        }
+    }
+
+    fn absorb_access(&mut self, access: &AccountAccess) {
+        let rows = Arc::make_mut(&mut self.access);
+        let by_key_id = Arc::make_mut(&mut self.accounts_by_key_id);
+        let by_issuer = Arc::make_mut(&mut self.accounts_by_issuer);
+        if let Some(old) = rows.remove(&access.account) {
+            for named in &old.named_keys {
+                by_key_id.remove(&named.key.key_id);
+            }
+            for Issuer { url, audience, .. } in &old.issuers {
+                by_issuer.get_mut(url).and_then(|audiences| audiences.remove(audience));
+            }
+            by_issuer.retain(|_, audiences| !audiences.is_empty());
+        }
+        for named in &access.named_keys {
+            by_key_id.insert(named.key.key_id.clone(), access.account);
+        }
+        for Issuer { url, audience, .. } in &access.issuers {
+            by_issuer.entry(url.clone()).or_default().insert(audience.clone(), access.account);
+        }
+        if !access.is_empty() {
+            rows.insert(access.account, access.clone());
         }
     }
 
@@ -222,6 +252,24 @@ impl CatalogState {
     /// The account that has a valid key with this public part.
     pub fn account_by_key_id(&self, key_id: &str) -> Option<&AccountRecord> {
         self.accounts_by_key_id.get(key_id).and_then(|account| self.accounts.get(account))
+    }
+
+    /// An account's named key.
+    pub fn named_key(&self, account: AccountNumber, key_id: &str) -> Option<&NamedKey> {
+        self.access.get(&account)?.named_keys.iter().find(|named| named.key.key_id == key_id)
+    }
+
+    /// The public key that verifies the tokens of an API key, once it has created one.
+    pub fn token_key(&self, key_id: &str) -> Option<(AccountNumber, &[u8; 32])> {
+        let account = *self.accounts_by_key_id.get(key_id)?;
+        Some((account, self.access.get(&account)?.token_keys.get(key_id)?))
+    }
+
+    /// The account that trusts an issuer's tokens for an audience, and its settings for them.
+    pub fn issuer(&self, url: &str, audience: &str) -> Option<(AccountNumber, &Issuer)> {
+        let account = *self.accounts_by_issuer.get(url)?.get(audience)?;
+        let mut issuers = self.access.get(&account)?.issuers.iter();
+        Some((account, issuers.find(|issuer| issuer.url == url && issuer.audience == audience)?))
     }
 
     /// The class with a name. The default class keeps its first name beside that of its region.

@@ -7,6 +7,7 @@ use anchorhold_geometry::{Ecef, GeoPoint, Meters};
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space};
 use serde::{Deserialize, Serialize};
 
+use super::access::Scope;
 use super::anchor::{
     anchor_id_from_wire, anchor_ids_from_wire, check_tags, geo_point, local_position, space_number,
 };
@@ -64,6 +65,8 @@ pub struct FilterSpec {
     pub tags_any: Vec<String>,
     /// The format that its feature map must have. Set by the server, never by a client.
     pub feature_map_format: Option<String>,
+    /// Where it must lie. Set by the server from the caller's token.
+    pub scope: Option<Scope>,
 }
 
 /// What is looked for.
@@ -200,7 +203,7 @@ impl FilterSpec {
             check_length(field, tags.len(), FILTER_TAGS_MAX, "tags")?;
             check_tags(field, tags)?;
         }
-        Ok(Self { properties, tags_all, tags_any, feature_map_format: None })
+        Ok(Self { properties, tags_all, tags_any, feature_map_format: None, scope: None })
     }
 
     /// Whether it lets every anchor pass.
@@ -209,12 +212,14 @@ impl FilterSpec {
             && self.tags_all.is_empty()
             && self.tags_any.is_empty()
             && self.feature_map_format.is_none()
+            && self.scope.is_none()
     }
 
     /// Whether it lets an anchor pass.
     pub fn passes(&self, anchor: &Anchor) -> bool {
         let format = anchor.feature_map.as_ref().map(|map| &map.format);
         self.feature_map_format.as_ref().is_none_or(|wanted| format == Some(wanted))
+            && self.scope.is_none_or(|scope| scope.contains(&anchor.pose))
             && self.properties.iter().all(|(key, value)| anchor.properties.get(key) == Some(value))
             && self.tags_all.iter().all(|tag| anchor.tags.contains(tag))
             && (self.tags_any.is_empty()

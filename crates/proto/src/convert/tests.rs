@@ -429,6 +429,7 @@ fn a_filter_asks_for_all_of_its_conditions() {
     let anchor = AnchorDraft::from_wire(wire).unwrap().into_anchor(id);
     let filter = |floor: &str, tags_all: &[&str], tags_any: &[&str]| FilterSpec {
         feature_map_format: None,
+        scope: None,
         properties: BTreeMap::from([("floor".to_owned(), floor.to_owned())]),
         tags_all: tags_all.iter().map(|tag| (*tag).to_owned()).collect(),
         tags_any: tags_any.iter().map(|tag| (*tag).to_owned()).collect(),

@@ -8,18 +8,20 @@ use std::time::Duration;
 
 use anchorhold_consensus::{Host, ProposeError};
 use anchorhold_model::catalog::{
-    AccountRecord, ApiKey, CatalogCommand, CatalogOutcome, CatalogRejection, CatalogState,
-    ClassRecord, DEFAULT_CLASS, RegionChange,
+    AccessChange, AccountRecord, ApiKey, CatalogCommand, CatalogOutcome, CatalogRejection,
+    CatalogState, ClassRecord, DEFAULT_CLASS, NamedKey, RegionChange,
 };
 use anchorhold_model::{AccountNumber, RequestId, Timestamp};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::account_service_server::AccountService;
-use anchorhold_proto::convert::{request_id_from_wire, time_to_wire};
+use anchorhold_proto::convert::{
+    access_role_from_wire, access_role_to_wire, request_id_from_wire, time_to_wire,
+};
 use anchorhold_proto::limits::{ACCOUNT_SHARDS_MAX, page_size};
 use anchorhold_proto::{Failure, FieldError, PageToken, QueryHash, Reason};
 use tonic::{Request, Response, Status};
 
-use super::{Call, Door, region};
+use super::{Call, Door, issuer, region};
 use crate::auth::{Audience, account_digest, account_key, digest, to_hex};
 use crate::core::quorum::QuorumLoss;
 use crate::scheduler::presplit;
@@ -72,6 +74,28 @@ impl AccountService for Accounts {
         request: Request<wire::CreateApiKeyRequest>,
     ) -> Result<Response<wire::CreateApiKeyResponse>, Status> {
         self.door.call("CreateApiKey", Audience::Operators, request, create_key).await
+    }
+
+    async fn create_named_api_key(
+        &self,
+        request: Request<wire::CreateNamedApiKeyRequest>,
+    ) -> Result<Response<wire::CreateNamedApiKeyResponse>, Status> {
+        self.door.call("CreateNamedApiKey", Audience::Operators, request, create_named_key).await
+    }
+
+    async fn set_issuer(
+        &self,
+        request: Request<wire::SetIssuerRequest>,
+    ) -> Result<Response<wire::SetIssuerResponse>, Status> {
+        let work = |call, request| issuer::set(call, request, &self.door.tokens.key_sets);
+        self.door.call("SetIssuer", Audience::Operators, request, work).await
+    }
+
+    async fn delete_issuer(
+        &self,
+        request: Request<wire::DeleteIssuerRequest>,
+    ) -> Result<Response<wire::DeleteIssuerResponse>, Status> {
+        self.door.call("DeleteIssuer", Audience::Operators, request, issuer::delete).await
     }
 
     async fn rotate_api_key(
@@ -215,6 +239,23 @@ async fn create_key(
     Ok(wire::CreateApiKeyResponse { key, api_key })
 }
 
+async fn create_named_key(
+    call: Call,
+    request: wire::CreateNamedApiKeyRequest,
+) -> Result<wire::CreateNamedApiKeyResponse, Failure> {
+    let request_id = call.request_id(request_id_from_wire(&request.request_id)?);
+    let role = access_role_from_wire("role", request.role)?;
+    let role = role.ok_or_else(|| FieldError::missing("role"))?;
+    let account = AccountNumber(request.account);
+    let add = |key| CatalogCommand::ChangeAccess {
+        request_id: Some(request_id),
+        account,
+        change: AccessChange::AddKey(NamedKey { key, name: request.name, role }),
+    };
+    let KeyAdded { key, api_key, .. } = add_key(&call, request_id, account, add).await?;
+    Ok(wire::CreateNamedApiKeyResponse { key, api_key })
+}
+
 async fn rotate_key(
     call: Call,
     request: wire::RotateApiKeyRequest,
@@ -275,10 +316,9 @@ fn added_before(
 ) -> Option<KeyAdded> {
     let kept = catalog.operations.get(&request_id)?;
     let CatalogOutcome::KeyAdded { revoked } = &kept.outcome else { return None };
-    let key_id = key_id_of(request_id);
-    let keys = &catalog.accounts.get(&account)?.keys;
+    catalog.accounts.get(&account)?;
     Some(KeyAdded {
-        key: keys.iter().find(|key| key.key_id == key_id).map(key_to_wire),
+        key: find_key(catalog, account, &key_id_of(request_id)).map(key_to_wire),
         api_key: String::new(),
         revoked_key_id: revoked.clone().unwrap_or_default(),
     })
@@ -398,6 +438,10 @@ pub(super) fn refused(rejection: &CatalogRejection) -> Failure {
         CatalogRejection::RegionChangeImpossible { .. } => Reason::RegionChangeImpossible,
         CatalogRejection::TooManyKeys { .. } => Reason::ApiKeysFull,
         CatalogRejection::KeyNotFound => Reason::ApiKeyNotFound,
+        CatalogRejection::IssuerNotFound => Reason::IssuerNotFound,
+        CatalogRejection::AudienceTaken { .. } | CatalogRejection::TooManyIssuers => {
+            Reason::IssuerConflict
+        }
         CatalogRejection::ShardsChanged
         | CatalogRejection::StaleDescriptor { .. }
         | CatalogRejection::ShardRemoved { .. }
@@ -447,18 +491,34 @@ pub(super) async fn led(call: &Call, account: AccountNumber) {
 
 async fn shown_key(call: &Call, account: AccountNumber, key_id: &str) -> wire::ApiKey {
     let catalog = shown(call, |catalog| catalog.account_by_key_id(key_id).is_some()).await;
-    let record = catalog.accounts.get(&account);
-    let key = record.and_then(|record| record.keys.iter().find(|key| key.key_id == key_id));
-    match key {
+    match find_key(&catalog, account, key_id) {
         Some(key) => key_to_wire(key),
         None => wire::ApiKey { key_id: key_id.to_owned(), create_time: None },
     }
 }
 
+fn find_key<'a>(
+    catalog: &'a CatalogState,
+    account: AccountNumber,
+    key_id: &str,
+) -> Option<&'a ApiKey> {
+    let primary = catalog.accounts.get(&account)?.keys.iter().find(|key| key.key_id == key_id);
+    primary.or_else(|| catalog.named_key(account, key_id).map(|named| &named.key))
+}
+
 fn to_wire(catalog: &CatalogState, account: &AccountRecord) -> wire::Account {
     let class = catalog.classes.get(&account.class);
     let shards = catalog.shards_of(account.account).count();
+    let access = catalog.access.get(&account.account).into_iter();
+    let named =
+        access.clone().flat_map(|access| &access.named_keys).map(|named| wire::NamedApiKey {
+            key: Some(key_to_wire(&named.key)),
+            name: named.name.clone(),
+            role: access_role_to_wire(named.role).into(),
+        });
     wire::Account {
+        named_api_keys: named.collect(),
+        issuers: access.flat_map(|access| &access.issuers).map(issuer::to_wire).collect(),
         number: account.account.0,
         name: account.name.clone(),
         placement_class: class.map(|class| class.name.clone()).unwrap_or_default(),

@@ -15,6 +15,7 @@ use anchorhold_proto::v1::anchor_service_server::AnchorService;
 use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
 use tonic::{Request, Response, Status};
 
+use super::confinement::{self, Change};
 use super::reply::{serving, session_token, session_token_of_read};
 use super::{Call, Door, feature_map, refused, response_limit};
 use crate::auth::{Audience, own};
@@ -189,7 +190,7 @@ async fn create_all(
     let mut results: Vec<Result<v1::Anchor, Failure>> = Vec::with_capacity(items.len());
     let mut open = Vec::new();
     for (item, new) in items.into_iter().enumerate() {
-        match new {
+        match new.and_then(|new| confinement::check_pose(call, &new.draft.pose).map(|()| new)) {
             Ok(new) => {
                 open.push((item, new));
                 results.push(Err(lost()));
@@ -278,6 +279,7 @@ pub(super) async fn read_one(
     let (mut results, contributions) = call.core.get_all(&[id], read, &call.deadline).await;
     let missing = || not_found().having_seen(&session_token(&contributions));
     let anchor = results.pop().ok_or_else(lost)??.ok_or_else(missing)?;
+    confinement::check_pose(call, &anchor.pose)?;
     Ok((anchor, contributions))
 }
 
@@ -296,7 +298,10 @@ async fn batch_get(
     let items = ids.into_iter().map(|id| {
         let result = own(account, id).and_then(|_| results.next().unwrap_or_else(|| Err(lost())));
         let item = match result {
-            Ok(Some(anchor)) => Item::Anchor(anchor_to_wire(&anchor)),
+            Ok(Some(anchor)) => match confinement::check_pose(&call, &anchor.pose) {
+                Ok(()) => Item::Anchor(anchor_to_wire(&anchor)),
+                Err(failure) => Item::Error(failure.into()),
+            },
             Ok(None) => Item::Error(not_found().into()),
             Err(failure) => Item::Error(failure.into()),
         };
@@ -318,6 +323,7 @@ pub(super) async fn update(
     let account = call.account()?;
     let update = anchor_update_from_wire(request)?;
     let id = own(account, update.id)?;
+    confinement::check_change(&call, id, Change::Patch(&update.patch)).await?;
     if let Some(creator) = update.creator {
         // It never changes, so the check need not be atomic with the write. If the anchor is gone,
         // the write says so, or repeats its first outcome.
@@ -348,6 +354,7 @@ pub(super) async fn delete(
     let id = own(account, id)?;
     let write = Write::Delete { id, if_version: etag::to_version(&request.etag)? };
     let request_id = request_id_from_wire(&request.request_id)?;
+    confinement::check_change(&call, id, Change::Delete).await?;
     let (outcome, contributions) = write_one(&call, id, request_id, write).await?;
     match outcome {
         Outcome::Deleted { .. } => Ok(v1::DeleteAnchorResponse {
@@ -409,7 +416,9 @@ async fn list(
     request: v1::ListAnchorsRequest,
 ) -> Result<v1::ListAnchorsResponse, Failure> {
     let account = call.account()?;
-    let spec = list_from_wire(account.0, request)?;
+    let mut spec = list_from_wire(account.0, request)?;
+    confinement::check_region(&call, spec.space, spec.region.as_ref())?;
+    spec.filter.scope = call.caller.scope();
     let query = PageQuery {
         account,
         space: spec.space,
@@ -448,6 +457,6 @@ pub(super) fn not_found() -> Failure {
 }
 
 /// Only a bug gets here: a shard answered something that does not fit.
-fn lost() -> Failure {
+pub(super) fn lost() -> Failure {
     Failure::new(Reason::Internal, "a shard's answer does not fit its question")
 }

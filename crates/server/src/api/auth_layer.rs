@@ -5,9 +5,9 @@
 //! bytes of it and hundreds of memory: a stranger's request of a few megabytes would take gigabytes, and so
 //! would an account's to a method for operators, whose requests may hold more.
 
-use std::collections::BTreeSet;
 use std::mem;
-use std::sync::{Arc, LazyLock};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use anchorhold_consensus::seams::BoxFuture;
@@ -15,7 +15,6 @@ use anchorhold_proto::{Failure, Reason};
 use axum::http::{Request, Response};
 use futures::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
-use prost::Message as _;
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::body::Body;
@@ -23,28 +22,21 @@ use tonic::metadata::MetadataMap;
 use tower::layer::layer_fn;
 use tower::{Layer, Service};
 
+use super::authorize::Attempt;
 use crate::api::{Door, count_failure};
-use crate::auth::Audience;
+use crate::auth::{Audience, policy};
 use crate::core::response_budget::until_sent;
 
 /// What only a known key opens; health checks and reflection are for everybody.
 const CLOSED: &str = "/anchorhold.";
-/// What of that only the operators' key opens.
-const OPERATORS: &str = "/anchorhold.admin.";
-/// But for these.
-const FOR_ANY_KEY: [&str; 2] = [
-    "/anchorhold.admin.v1.ClusterService/GetServerInfo",
-    "/anchorhold.admin.v1.ClusterService/WhoAmI",
-];
-/// The data API, which a node serves to a pinned account only inside the account's region.
-const DATA: &str = "/anchorhold.v1.";
-/// But for routes, which hold no anchors, and streams, whose calls are refused one by one.
-const IN_ANY_REGION: [&str; 2] =
-    ["/anchorhold.v1.RoutingService/GetRoutes", "/anchorhold.v1.MultiplexService/Multiplex"];
 const REFLECTION: &str = "/grpc.reflection.";
 /// Calls of reflection at once, at most: a stranger gets a thousand times as many bytes as it sends, and need
 /// not read them.
 const REFLECTIONS_MAX: usize = 64;
+
+/// Where a connection comes from, as an extension of its requests.
+#[derive(Clone, Copy, Debug)]
+pub struct RemoteAddress(pub Option<SocketAddr>);
 
 /// Stands before the services of a node.
 #[derive(Clone)]
@@ -69,27 +61,10 @@ pub(crate) fn layer<Inner>(
     })
 }
 
-/// The method of a path as a metric's label. Strangers must not be able to make new labels.
-fn method_label(path: &str) -> &'static str {
-    static METHODS: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
-        let set = prost_types::FileDescriptorSet::decode(anchorhold_proto::FILE_DESCRIPTOR_SET);
-        let services = set.unwrap_or_default().file.into_iter().flat_map(|file| file.service);
-        services.flat_map(|service| service.method).filter_map(|method| method.name).collect()
-    });
-    let known = path.rsplit('/').next().and_then(|method| METHODS.get(method));
-    known.map_or("unknown", String::as_str)
-}
-
 /// The same stream of requests, which ends when the node stops: an idle one would hold up the shutdown.
 fn until_stopped(requests: Body, mut stopping: watch::Receiver<bool>) -> Body {
     let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
     Body::new(StreamBody::new(BodyStream::new(requests).take_until(stopped)))
-}
-
-/// Whose requests to a method are read at all.
-fn audience(path: &str) -> Audience {
-    let is_for_operators = path.starts_with(OPERATORS) && !FOR_ANY_KEY.contains(&path);
-    if is_for_operators { Audience::Operators } else { Audience::Anyone }
 }
 
 impl<Inner> Service<Request<Body>> for Gate<Inner>
@@ -128,24 +103,25 @@ where
             }
             let (mut parts, body) = request.into_parts();
             let metadata = MetadataMap::from_headers(mem::take(&mut parts.headers));
-            let path = parts.uri.path();
-            let caller = door.let_in(&metadata, audience(path)).await.and_then(|caller| {
-                if path.starts_with(DATA) && !IN_ANY_REGION.contains(&path) {
-                    door.check_residency(&caller)?;
-                }
-                Ok(caller)
-            });
+            let Some(rule) = policy::rule(parts.uri.path()) else {
+                // Strangers must not be able to make new labels.
+                let refused = door.let_in(&metadata, Audience::Anyone).await.err();
+                let status = refused.map(|failure| count_failure("unknown", failure));
+                return Ok(status.unwrap_or_else(|| Status::unimplemented("")).into_http());
+            };
+            let remote = parts.extensions.get::<RemoteAddress>().and_then(|remote| remote.0);
+            let attempt = Attempt { rule, remote };
+            let caller = door.authorize(attempt, &metadata).await;
             parts.headers = metadata.into_headers();
             match caller {
                 Ok(caller) => {
                     let account = caller.account().ok();
                     parts.extensions.insert(caller);
+                    parts.extensions.insert(attempt);
                     let answer = inner.call(Request::from_parts(parts, body)).await?;
                     Ok(answer.map(|body| door.core().unsent.count(account, body)))
                 }
-                Err(failure) => {
-                    Ok(count_failure(method_label(parts.uri.path()), failure).into_http())
-                }
+                Err(failure) => Ok(count_failure(rule.method, failure).into_http()),
             }
         })
     }

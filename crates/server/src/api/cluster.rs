@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_consensus::Trouble;
-use anchorhold_model::catalog::{CatalogState, NodeRecord, NodeState, Wish};
+use anchorhold_model::catalog::{AccessRole, CatalogState, NodeRecord, NodeState, Wish};
 use anchorhold_model::{AccountNumber, Key, KeyRange, NodeId, ShardId};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::cluster_service_server::ClusterService;
 use anchorhold_proto::convert::{
-    duration_to_wire, epoch_to_wire, key_from_wire, range_to_wire, role_to_wire, time_to_wire,
+    Scope, access_role_to_wire, duration_to_wire, epoch_to_wire, key_from_wire, range_to_wire,
+    role_to_wire, time_to_wire,
 };
 use anchorhold_proto::limits::page_size;
 use anchorhold_proto::text::uuid_text;
@@ -19,7 +20,7 @@ use futures::future::join;
 use tonic::{Request, Response, Status};
 
 use super::{Call, Door, debug};
-use crate::auth::{Audience, Caller};
+use crate::auth::{Audience, Caller, Grant};
 use crate::core::regions::nodes_in;
 use crate::protocol::{NoDigest, NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport};
@@ -513,18 +514,23 @@ fn server_info(call: &Call) -> wire::GetServerInfoResponse {
 }
 
 fn who(call: &Call) -> wire::WhoAmIResponse {
-    match &call.caller {
-        Caller::Admin => wire::WhoAmIResponse { admin: true, ..wire::WhoAmIResponse::default() },
-        Caller::Account { number, key_id } => {
-            let catalog = call.core.catalog();
-            let account = catalog.accounts.get(number);
-            wire::WhoAmIResponse {
-                admin: false,
-                account: number.0,
-                account_name: account.map(|account| account.name.clone()).unwrap_or_default(),
-                key_id: key_id.clone(),
-            }
-        }
+    let grant = match &call.caller {
+        Caller::Admin => return wire::WhoAmIResponse { admin: true, ..Default::default() },
+        Caller::Account { number, key_id } => Grant::of_key(*number, key_id, AccessRole::Owner),
+        Caller::Granted(grant) => Grant::clone(grant),
+    };
+    let catalog = call.core.catalog();
+    let account = catalog.accounts.get(&grant.account);
+    wire::WhoAmIResponse {
+        admin: false,
+        account: grant.account.0,
+        account_name: account.map(|account| account.name.clone()).unwrap_or_default(),
+        key_id: grant.key_id,
+        role: access_role_to_wire(grant.role).into(),
+        subject: grant.subject.as_deref().unwrap_or_default().to_owned(),
+        expire_time: grant.expire_time.map(time_to_wire),
+        scope: grant.scope.map(Scope::to_wire),
+        issuer: grant.issuer.unwrap_or_default(),
     }
 }
 

@@ -12,6 +12,7 @@ use anchorhold_proto::{Failure, FieldError, Reason, etag, v1};
 
 use super::Call;
 use super::anchor::{change_one, not_found};
+use super::confinement::{self, Change};
 use super::reply::{serving, session_token, session_token_of_read};
 use crate::auth::own;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
@@ -31,6 +32,7 @@ pub(super) async fn set(
         .offload
         .in_place(&mut || map = feature_map_from_wire(wire.take()).and_then(check_content));
     let write = Write::SetFeatureMap { id, map: Some(map?), if_version };
+    confinement::check_change(&call, id, Change::FeatureMap).await?;
     let (anchor, contributions) = change_one(&call, id, request_id, write).await?;
     Ok(v1::SetFeatureMapResponse {
         anchor,
@@ -64,6 +66,7 @@ pub(super) async fn get(
     call.core.check_unread(Some(account))?;
     let seen = session_token(&contributions);
     let (anchor, map) = found.ok_or_else(|| not_found().having_seen(&seen))?;
+    confinement::check_pose(&call, &anchor.pose)?;
     let missing = || {
         Failure::new(Reason::FeatureMapNotFound, "the anchor has no feature map").having_seen(&seen)
     };
@@ -85,6 +88,7 @@ pub(super) async fn delete(
     let write =
         Write::SetFeatureMap { id, map: None, if_version: etag::to_version(&request.etag)? };
     let request_id = request_id_from_wire(&request.request_id)?;
+    confinement::check_change(&call, id, Change::FeatureMap).await?;
     let (anchor, contributions) = change_one(&call, id, request_id, write).await?;
     Ok(v1::DeleteFeatureMapResponse {
         anchor,

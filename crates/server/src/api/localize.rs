@@ -10,7 +10,7 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::reply::{serving, session_token_of_read};
-use super::{Call, Door};
+use super::{Call, Door, confinement};
 use crate::auth::{Audience, own};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::coordinator::localize::Localization;
@@ -51,9 +51,11 @@ async fn localize(
         let message = "the node has too many calls of Localize in flight";
         Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE)
     })?;
-    let spec = localize_from_wire(request)?;
-    if let Prior::Anchors(ids) = &spec.prior {
-        ids.iter().try_for_each(|id| own(account, *id).map(drop))?;
+    let mut spec = localize_from_wire(request)?;
+    spec.filter.scope = call.caller.scope();
+    match &spec.prior {
+        Prior::Anchors(ids) => ids.iter().try_for_each(|id| own(account, *id).map(drop))?,
+        Prior::Position(near) => confinement::check_near(&call, near)?,
     }
     let mut observation = Err(FieldError::missing(""));
     // Megabytes are checked and copied: not on a thread that others wait for.

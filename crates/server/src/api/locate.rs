@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::anchor::read_one;
 use super::reply::{serving, session_token_of_read};
-use super::{Call, Door, response_limit};
+use super::{Call, Door, confinement, response_limit};
 use crate::auth::{Audience, own};
 use crate::coordinator::{Contributions, Near, PageQuery, Unanswered};
 
@@ -59,13 +59,20 @@ pub(super) async fn locate(
     request: v1::LocateRequest,
 ) -> Result<v1::LocateResponse, Failure> {
     let account = call.account()?;
-    let spec = locate_from_wire(request)?;
+    let mut spec = locate_from_wire(request)?;
+    spec.filter.scope = call.caller.scope();
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());
     let located = match spec.criterion.clone() {
         Criterion::Ids(ids) => by_ids(&call, account, ids, &spec).await?,
-        Criterion::Near(near) => by_distance(&call, account, near, None, spec).await,
+        Criterion::Near(near) => {
+            confinement::check_near(&call, &near)?;
+            by_distance(&call, account, near, None, spec).await
+        }
         Criterion::NearAnchor(near) => by_anchor(&call, account, near, spec).await?,
-        Criterion::Region(region) => by_region(&call, account, region, spec).await,
+        Criterion::Region(region) => {
+            confinement::check_region(&call, None, Some(&region))?;
+            by_region(&call, account, region, spec).await
+        }
     };
     // No retry with this token would be complete: the client must hear that it is to drop it.
     let is_lost = |one: &&Unanswered| one.failure.reason == Reason::SessionLost;
@@ -97,7 +104,8 @@ async fn by_distance(
     // One more than asked for tells whether the radius holds more.
     let asked = k + usize::from(radius.is_some()) + usize::from(except.is_some());
     let (filter, read) = (spec.filter, spec.read);
-    let near = Near { account, place, k: asked, radius, filter, read, horizontal };
+    let reach = confinement::radius(call, &near);
+    let near = Near { account, place, k: asked, radius: reach, filter, read, horizontal };
     let mut found = call.core.find_near(&near, &call.deadline).await;
     // A shard that could only have told whether there are more does not make the answer incomplete.
     let last = found.anchors.iter().filter(|(_, anchor)| Some(anchor.id) != except).nth(k - 1);
@@ -139,6 +147,9 @@ async fn by_ids(
     let (results, contributions) = call.core.get_all(&ids, &spec.read, &call.deadline).await;
     let mut located = Located { contributions, ..Located::default() };
     for (id, result) in ids.into_iter().zip(results) {
+        if let Ok(Some(anchor)) = &result {
+            confinement::check_pose(call, &anchor.pose)?;
+        }
         match result {
             Ok(Some(anchor)) if spec.filter.passes(&anchor) => located.anchors.push((None, anchor)),
             Ok(Some(_)) => {}

@@ -4,6 +4,7 @@
 //! call that is read is answered once, unless the client leaves; calls are read only while answers are
 //! asked for and few enough are open; an answer counts as unread from the moment when it is made.
 
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -23,8 +24,9 @@ use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::authorize::Attempt;
 use super::{Call, CallOptions, Door, anchor, caller_of, count_failure, locate, response_limit};
-use crate::auth::{Audience, Caller};
+use crate::auth::{Audience, Caller, policy};
 use crate::core::response_budget::Share;
 
 /// The service.
@@ -51,11 +53,12 @@ impl MultiplexService for Multiplexing {
     ) -> Result<Response<Answers>, Status> {
         let caller = caller_of(&request)?;
         caller.admit(Audience::Accounts)?;
+        let remote = request.extensions().get::<Attempt>().and_then(|attempt| attempt.remote);
         let (metadata, _, calls) = request.into_parts();
         let mut stopping = self.stopping.clone();
         let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
         Ok(Response::new(Answers {
-            line: Arc::new(Line { door: self.door.clone(), metadata, caller }),
+            line: Arc::new(Line { door: self.door.clone(), metadata, caller, remote }),
             calls: calls.take_until(stopped).boxed().fuse(),
             open: JoinSet::new(),
         }))
@@ -106,6 +109,7 @@ struct Line {
     metadata: MetadataMap,
     /// Who has opened it.
     caller: Caller,
+    remote: Option<SocketAddr>,
 }
 
 impl Line {
@@ -124,18 +128,37 @@ impl Line {
     async fn dispatch(&self, call: MultiplexRequest) -> Result<Bytes, Status> {
         match call.method() {
             MultiplexedMethod::CreateAnchor => {
-                Box::pin(self.call("CreateAnchor", call, anchor::create)).await
+                Box::pin(self.call(
+                    "/anchorhold.v1.AnchorService/CreateAnchor",
+                    call,
+                    anchor::create,
+                ))
+                .await
             }
             MultiplexedMethod::GetAnchor => {
-                Box::pin(self.call("GetAnchor", call, anchor::get)).await
+                Box::pin(self.call("/anchorhold.v1.AnchorService/GetAnchor", call, anchor::get))
+                    .await
             }
             MultiplexedMethod::UpdateAnchor => {
-                Box::pin(self.call("UpdateAnchor", call, anchor::update)).await
+                Box::pin(self.call(
+                    "/anchorhold.v1.AnchorService/UpdateAnchor",
+                    call,
+                    anchor::update,
+                ))
+                .await
             }
             MultiplexedMethod::DeleteAnchor => {
-                Box::pin(self.call("DeleteAnchor", call, anchor::delete)).await
+                Box::pin(self.call(
+                    "/anchorhold.v1.AnchorService/DeleteAnchor",
+                    call,
+                    anchor::delete,
+                ))
+                .await
             }
-            MultiplexedMethod::Locate => Box::pin(self.call("Locate", call, locate::locate)).await,
+            MultiplexedMethod::Locate => {
+                Box::pin(self.call("/anchorhold.v1.LocateService/Locate", call, locate::locate))
+                    .await
+            }
             MultiplexedMethod::Unspecified => {
                 Err(FieldError::invalid("method", "is none that this node knows").into())
             }
@@ -144,7 +167,7 @@ impl Line {
 
     async fn call<Question, Answer, Work>(
         &self,
-        method: &'static str,
+        path: &'static str,
         call: MultiplexRequest,
         work: impl FnOnce(Call, Question) -> Work,
     ) -> Result<Bytes, Status>
@@ -153,9 +176,10 @@ impl Line {
         Answer: Message,
         Work: Future<Output = Result<Answer, Failure>>,
     {
+        let rule = policy::rule(path).ok_or_else(|| Status::unimplemented(path))?;
+        let (method, attempt) = (rule.method, Attempt { rule, remote: self.remote });
         let refuse = |failure| count_failure(method, failure);
-        let caller = self.door.let_in(&self.metadata, Audience::Accounts).await.map_err(refuse)?;
-        self.door.check_residency(&caller).map_err(refuse)?;
+        let caller = self.door.authorize(attempt, &self.metadata).await.map_err(refuse)?;
         let response_bytes_max = response_limit::from_metadata(&self.metadata).map_err(refuse)?;
         let bytes_max = MULTIPLEXED_REQUEST_BYTES_MAX.min(self.door.core.limits.message_bytes_max);
         if bytes_max < call.request.len() {
@@ -166,7 +190,12 @@ impl Line {
             FieldError::invalid("request", format!("is no request message of {method}"))
         })?;
         let timeout = (call.timeout_ms != 0).then(|| Duration::from_millis(call.timeout_ms.into()));
-        let options = CallOptions { timeout, elapsed: Duration::ZERO, response_bytes_max };
+        let options = CallOptions {
+            attempt: Some(attempt),
+            timeout,
+            elapsed: Duration::ZERO,
+            response_bytes_max,
+        };
         let work = |call| work(call, question);
         let answer = self.door.answer(method, Audience::Accounts, caller, options, work).await?;
         Ok(answer.encode_to_vec().into())

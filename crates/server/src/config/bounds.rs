@@ -85,6 +85,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("limits.localize_queue_max", 1, COUNT_MAX),
     ("limits.map_cache_bytes_max", 0, BYTES_MAX),
     ("limits.deadline_ms_default", 1, MS_MAX),
+    ("limits.subject_calls_per_second", 0, COUNT_MAX),
     ("limits.deadline_ms_max", 1, MS_MAX),
 ];
 

@@ -53,11 +53,17 @@ impl PageQuery {
     /// The keys that can hold an answer, ascending and disjoint.
     pub fn ranges(&self) -> Vec<KeyRange> {
         let account = self.account;
-        let ranges = match (&self.region, self.space) {
+        let mut ranges = match (&self.region, self.space) {
             (Some(region), _) => ranges_of_region(account, region),
             (None, Some(space)) => vec![KeyRange::of_space(account, space)],
             (None, None) => vec![KeyRange::of_account(account)],
         };
+        if let Some(scope) = self.filter.scope {
+            let whole = || vec![KeyRange::of_space(account, scope.space())];
+            let allowed = scope.region().map_or_else(whole, |it| ranges_of_region(account, &it));
+            let both = ranges.iter().flat_map(|range| allowed.iter().map(|it| range.intersect(it)));
+            ranges = both.filter(|range| !range.is_empty()).collect();
+        }
         let Some(after) = self.after else { return ranges };
         let Some(first) = after.next() else { return Vec::new() };
         from(&ranges, first)

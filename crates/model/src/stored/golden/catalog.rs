@@ -5,10 +5,11 @@ use expect_test::expect_file;
 use super::Golden;
 use super::shard::{EPOCH, descriptor};
 use crate::catalog::{
-    AccountRecord, AccountState, ApiKey, CatalogChange, CatalogCommand, CatalogEntry,
-    CatalogOperation, CatalogOutcome, CatalogRejection, ClassKind, ClassRecord, ClusterRecord,
-    Counters, Failover, NodeRecord, NodeState, Operator, OperatorRecord, Reason, RegionChange,
-    RegionRecord, SchedulerRecord, Step, Wish, ZoneRecord,
+    AccessChange, AccessRole, AccountAccess, AccountRecord, AccountState, ApiKey, CatalogChange,
+    CatalogCommand, CatalogEntry, CatalogOperation, CatalogOutcome, CatalogRejection, ClassKind,
+    ClassRecord, ClusterRecord, Counters, Failover, Issuer, NamedKey, NodeRecord, NodeState,
+    Operator, OperatorRecord, Reason, RegionChange, RegionRecord, SchedulerRecord, Step, Wish,
+    ZoneRecord,
 };
 use crate::{AccountNumber, ClassId, Key, NodeId, RequestId, ShardId, Stamp, Timestamp};
 
@@ -27,6 +28,30 @@ fn text(text: &str) -> String {
 
 fn key() -> ApiKey {
     ApiKey { key_id: text("key"), hash: [7; 32], create_time: TIME }
+}
+
+fn named_key() -> NamedKey {
+    NamedKey { key: key(), name: text("name"), role: AccessRole::Contributor }
+}
+
+fn issuer() -> Issuer {
+    Issuer {
+        url: text("url"),
+        audience: text("audience"),
+        jwks_url: Some(text("jwks")),
+        ca_pem: Some(text("ca")),
+        role_claim: Some(text("claim")),
+        default_role: Some(AccessRole::Owner),
+    }
+}
+
+fn access_changes() -> Vec<AccessChange> {
+    vec![
+        AccessChange::AddKey(named_key()),
+        AccessChange::SetTokenKey { key_id: text("key"), public_key: [8; 32] },
+        AccessChange::SetIssuer(issuer()),
+        AccessChange::DeleteIssuer { url: text("url"), audience: text("audience") },
+    ]
 }
 
 fn operator() -> Operator {
@@ -86,6 +111,11 @@ fn commands() -> Vec<CatalogCommand> {
             },
         },
         C::FoundMissing { range: descriptor().range, voters: vec![node_id] },
+        C::ChangeAccess {
+            request_id: Some(request_id),
+            account,
+            change: access_changes().remove(0),
+        },
     ]
 }
 
@@ -109,6 +139,7 @@ fn outcomes() -> Vec<CatalogOutcome> {
         O::ShardReserved { shard_id: SHARD },
         O::RegionSet { class: CLASS },
         O::FailedOver,
+        O::AccessChanged,
     ]
 }
 
@@ -139,6 +170,9 @@ fn rejections() -> Vec<CatalogRejection> {
         R::NodeLeaving { node_id: NODE },
         R::RegionNotFound { name: text("name") },
         R::RegionChangeImpossible { reason: text("reason") },
+        R::IssuerNotFound,
+        R::AudienceTaken { account: ACCOUNT },
+        R::TooManyIssuers,
     ]
 }
 
@@ -203,6 +237,12 @@ fn changes() -> Vec<CatalogChange> {
         C::Scheduler(SCHEDULER),
         C::ShardMerged(SHARD, ShardId(1)),
         C::NodeSuspect(NODE, time),
+        C::Access(AccountAccess {
+            account: ACCOUNT,
+            named_keys: vec![named_key()],
+            token_keys: [(text("key"), [8; 32])].into(),
+            issuers: vec![issuer()],
+        }),
     ]
 }
 
@@ -276,5 +316,8 @@ fn stored_bytes_of_the_catalog_do_not_change() {
         RegionChange::Span { others: [text("other")].into() },
         RegionChange::SwitchOver { to: text("to") },
     ]);
+    golden.bytes("access key", &changes()[16].row().0);
+    golden.variants(&access_changes());
+    golden.variants(&[AccessRole::Reader, AccessRole::Contributor, AccessRole::Owner]);
     expect_file!["catalog.txt"].assert_eq(&golden.0);
 }

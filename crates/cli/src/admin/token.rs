@@ -1,0 +1,207 @@
+//! `anchorhold token create|show`.
+
+use std::time::Duration;
+
+use anchorhold_client::{admin_v1, v1};
+use anchorhold_proto::convert::duration_to_wire;
+use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
+
+use crate::context::{ClientArgs, Context, output, seconds};
+
+/// `anchorhold token`.
+#[derive(Args, Debug)]
+pub(crate) struct TokenArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(subcommand)]
+    command: TokenCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum TokenCommand {
+    /// Exchange the account's key for a token, and print only that
+    Create(CreateArgs),
+    /// Show whom the cluster takes the given key or token for, and what it allows
+    Show,
+}
+
+#[derive(Args, Debug)]
+struct CreateArgs {
+    /// Who uses the token, such as a user's or a device's id
+    subject: String,
+    /// What it may do, at most what the key may
+    #[arg(long, value_enum, default_value = "reader")]
+    role: Role,
+    /// How long it is valid, up to 24h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = seconds)]
+    lifetime: Duration,
+    /// Confine it to the anchors around this point
+    #[arg(
+        long,
+        value_name = "LAT,LON",
+        value_parser = lat_lon,
+        allow_hyphen_values = true,
+        requires = "radius_m"
+    )]
+    near: Option<v1::LatLon>,
+    /// The radius around --near in meters
+    #[arg(long, value_name = "METERS", requires = "near")]
+    radius_m: Option<f64>,
+    /// Confine it to this local space
+    #[arg(long, value_name = "NUMBER", conflicts_with = "near")]
+    space: Option<u32>,
+}
+
+/// What a key or token may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Role {
+    /// Read, search and localize
+    Reader,
+    /// Also create and update
+    Contributor,
+    /// Also delete
+    Owner,
+}
+
+impl Role {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Reader => "reader",
+            Self::Contributor => "contributor",
+            Self::Owner => "owner",
+        }
+    }
+
+    pub(super) fn to_wire(self) -> i32 {
+        i32::from(match self {
+            Self::Reader => v1::AccessRole::Reader,
+            Self::Contributor => v1::AccessRole::Contributor,
+            Self::Owner => v1::AccessRole::Owner,
+        })
+    }
+
+    pub(super) fn from_wire(role: i32) -> Option<Self> {
+        Self::value_variants().iter().copied().find(|known| known.to_wire() == role)
+    }
+}
+
+#[derive(Serialize)]
+struct Created {
+    token: String,
+    expire_time: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Identity {
+    admin: bool,
+    account: Option<u32>,
+    account_name: Option<String>,
+    role: Option<Role>,
+    key_id: Option<String>,
+    issuer: Option<String>,
+    subject: Option<String>,
+    expire_time: Option<String>,
+    area: Option<Area>,
+    space: Option<u32>,
+}
+
+#[derive(Serialize)]
+struct Area {
+    latitude_deg: f64,
+    longitude_deg: f64,
+    radius_m: f64,
+}
+
+/// Runs `anchorhold token`.
+///
+/// # Errors
+/// As the cluster says.
+pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
+    let context = Context::resolve(&args.client)?;
+    match args.command {
+        TokenCommand::Create(args) => create(&context, args).await,
+        TokenCommand::Show => {
+            let reply = context.any_caller()?.who_am_i(admin_v1::WhoAmIRequest {}).await?;
+            let identity = Identity::from(reply);
+            output::print(context.output, &identity, || identity.facts())
+        }
+    }
+}
+
+async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
+    let area = args.near.zip(args.radius_m).map(|(center, radius_m)| {
+        v1::token_scope::Kind::Area(v1::Circle { center: Some(center), radius_m })
+    });
+    let kind = area.or(args.space.map(v1::token_scope::Kind::LocalSpace));
+    let request = v1::CreateTokenRequest {
+        subject: args.subject,
+        role: args.role.to_wire(),
+        lifetime: Some(duration_to_wire(args.lifetime)),
+        scope: kind.map(|kind| v1::TokenScope { kind: Some(kind) }),
+    };
+    let reply = context.client().await?.create_token(request).await?;
+    let expire_time = reply.expire_time.map(|time| time.to_string());
+    let created = Created { token: reply.token, expire_time };
+    output::print(context.output, &created, || created.token.clone())?;
+    let until = created.expire_time.unwrap_or_default();
+    output::tell(&format!("role {}, valid until {until}", args.role.name()));
+    Ok(())
+}
+
+fn lat_lon(text: &str) -> Result<v1::LatLon, String> {
+    let parsed = text.split_once(',').and_then(|(latitude, longitude)| {
+        let (latitude_deg, longitude_deg) =
+            (latitude.trim().parse().ok()?, longitude.trim().parse().ok()?);
+        Some(v1::LatLon { latitude_deg, longitude_deg })
+    });
+    parsed.ok_or_else(|| "use LAT,LON, such as 47.4647,8.5492".to_owned())
+}
+
+impl From<admin_v1::WhoAmIResponse> for Identity {
+    fn from(reply: admin_v1::WhoAmIResponse) -> Self {
+        let given = |text: String| Some(text).filter(|text| !text.is_empty());
+        let (area, space) = match reply.scope.and_then(|scope| scope.kind) {
+            Some(v1::token_scope::Kind::Area(v1::Circle { center, radius_m })) => {
+                let v1::LatLon { latitude_deg, longitude_deg } = center.unwrap_or_default();
+                (Some(Area { latitude_deg, longitude_deg, radius_m }), None)
+            }
+            Some(v1::token_scope::Kind::LocalSpace(number)) => (None, Some(number)),
+            None => (None, None),
+        };
+        Self {
+            admin: reply.admin,
+            account: Some(reply.account).filter(|_| !reply.admin),
+            account_name: given(reply.account_name),
+            role: Role::from_wire(reply.role),
+            key_id: given(reply.key_id),
+            issuer: given(reply.issuer),
+            subject: given(reply.subject),
+            expire_time: reply.expire_time.map(|time| time.to_string()),
+            area,
+            space,
+        }
+    }
+}
+
+impl Identity {
+    fn facts(&self) -> String {
+        let account = self.account_name.as_ref().zip(self.account);
+        let role = self.role.map(Role::name).or(self.admin.then_some("administrator"));
+        let area = self.area.as_ref().map(|area| {
+            format!("{} m around {},{}", area.radius_m, area.latitude_deg, area.longitude_deg)
+        });
+        let facts = [
+            ("account", account.map(|(name, number)| format!("{name} ({number})"))),
+            ("role", role.map(str::to_owned)),
+            ("key id", self.key_id.clone()),
+            ("issuer", self.issuer.clone()),
+            ("subject", self.subject.clone()),
+            ("expires", self.expire_time.clone()),
+            ("confined to", area.or(self.space.map(|number| format!("local space {number}")))),
+        ];
+        let facts = facts.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        output::facts(&facts.collect::<Vec<_>>())
+    }
+}

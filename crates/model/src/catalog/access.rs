@@ -1,0 +1,209 @@
+//! An account's credentials beside its two primary keys: named keys, the public keys of its tokens,
+//! and the OIDC issuers that it trusts.
+//!
+//! Invariants: a key id is unique in the cluster; an issuer and audience belong to one account; a token
+//! key exists only while its API key is valid. Nothing here is a secret.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ApiKey, CatalogChange, CatalogOutcome, CatalogRejection, Draft, check_name};
+use crate::AccountNumber;
+
+/// Named keys of one account, at most.
+pub const NAMED_KEYS_MAX: usize = 100;
+/// Issuers that one account trusts, at most.
+pub const ISSUERS_MAX: usize = 8;
+
+/// What a credential may do with its account's anchors. Each role includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum AccessRole {
+    /// Reads, searches and localizes.
+    Reader,
+    /// Also creates and updates.
+    Contributor,
+    /// Also deletes.
+    Owner,
+}
+
+impl AccessRole {
+    /// Its name in tokens, logs and on the command line.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Reader => "reader",
+            Self::Contributor => "contributor",
+            Self::Owner => "owner",
+        }
+    }
+
+    /// The role with this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Reader, Self::Contributor, Self::Owner]
+            .into_iter()
+            .find(|role| role.as_str() == name)
+    }
+}
+
+/// An API key with a name and a role.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedKey {
+    /// Its id and hash.
+    pub key: ApiKey,
+    /// What it is used for. Two keys may share a name while one replaces the other.
+    pub name: String,
+    /// What it may do.
+    pub role: AccessRole,
+}
+
+/// An OpenID Connect issuer whose tokens an account accepts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issuer {
+    /// The `iss` claim of its tokens.
+    pub url: String,
+    /// The `aud` claim of the tokens that are meant for this account.
+    pub audience: String,
+    /// Where its keys are; `None` to read that from its discovery document.
+    pub jwks_url: Option<String>,
+    /// The CAs of its HTTPS server; `None` for the system's.
+    pub ca_pem: Option<String>,
+    /// The claim that names the role.
+    pub role_claim: Option<String>,
+    /// The role of a token that names none; `None` to refuse it.
+    pub default_role: Option<AccessRole>,
+}
+
+impl Issuer {
+    fn is(&self, url: &str, audience: &str) -> bool {
+        self.url == url && self.audience == audience
+    }
+}
+
+/// The catalog's row of an account's further credentials. An account without any has no row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountAccess {
+    /// Whose.
+    pub account: AccountNumber,
+    /// Oldest first.
+    pub named_keys: Vec<NamedKey>,
+    /// The Ed25519 public key that verifies the tokens of an API key, by key id.
+    pub token_keys: BTreeMap<String, [u8; 32]>,
+    /// Oldest first.
+    pub issuers: Vec<Issuer>,
+}
+
+impl AccountAccess {
+    /// An account's row without any credential.
+    pub fn empty(account: AccountNumber) -> Self {
+        Self { account, named_keys: Vec::new(), token_keys: BTreeMap::new(), issuers: Vec::new() }
+    }
+
+    /// Whether it holds nothing.
+    pub fn is_empty(&self) -> bool {
+        self.named_keys.is_empty() && self.token_keys.is_empty() && self.issuers.is_empty()
+    }
+}
+
+/// A change of an account's further credentials. `RevokeKey` revokes named keys too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessChange {
+    /// Add a named key.
+    AddKey(NamedKey),
+    /// Record the public key of an API key's tokens.
+    SetTokenKey {
+        /// The API key.
+        key_id: String,
+        /// Ed25519.
+        public_key: [u8; 32],
+    },
+    /// Trust an issuer, or replace the one with the same URL and audience.
+    SetIssuer(Issuer),
+    /// Stop trusting an issuer.
+    DeleteIssuer {
+        /// Its URL.
+        url: String,
+        /// Its audience.
+        audience: String,
+    },
+}
+
+impl Draft<'_> {
+    pub(super) fn change_access(
+        &mut self,
+        account: AccountNumber,
+        change: &AccessChange,
+    ) -> Result<CatalogOutcome, CatalogRejection> {
+        self.account(account)?;
+        let before = self.state.access.get(&account);
+        let mut access = before.cloned().unwrap_or_else(|| AccountAccess::empty(account));
+        let mut outcome = CatalogOutcome::AccessChanged;
+        match change {
+            AccessChange::AddKey(named) => {
+                self.add_named_key(&mut access, named)?;
+                outcome = CatalogOutcome::KeyAdded { revoked: None };
+            }
+            AccessChange::SetTokenKey { key_id, public_key } => {
+                let owner = self.state.account_by_key_id(key_id);
+                if owner.is_none_or(|owner| owner.account != account) {
+                    return Err(CatalogRejection::KeyNotFound);
+                }
+                access.token_keys.insert(key_id.clone(), *public_key);
+            }
+            AccessChange::SetIssuer(issuer) => self.set_issuer(&mut access, issuer)?,
+            AccessChange::DeleteIssuer { url, audience } => {
+                let position = access.issuers.iter().position(|issuer| issuer.is(url, audience));
+                access.issuers.remove(position.ok_or(CatalogRejection::IssuerNotFound)?);
+            }
+        }
+        if before != Some(&access) {
+            self.changes.push(CatalogChange::Access(access));
+        }
+        Ok(outcome)
+    }
+
+    /// Removes what the account's row holds of a revoked key.
+    pub(super) fn forget_key(&mut self, account: AccountNumber, key_id: &str) {
+        let Some(before) = self.state.access.get(&account) else { return };
+        let mut access = before.clone();
+        access.named_keys.retain(|named| named.key.key_id != key_id);
+        access.token_keys.remove(key_id);
+        if access != *before {
+            self.changes.push(CatalogChange::Access(access));
+        }
+    }
+
+    fn add_named_key(
+        &self,
+        access: &mut AccountAccess,
+        named: &NamedKey,
+    ) -> Result<(), CatalogRejection> {
+        check_name(&named.name)?;
+        if !self.is_free_key_id(&named.key.key_id) {
+            return Err(CatalogRejection::InvalidKeyId);
+        }
+        if NAMED_KEYS_MAX <= access.named_keys.len() {
+            return Err(CatalogRejection::TooManyKeys { keys: access.named_keys.len() });
+        }
+        let key = ApiKey { create_time: self.time, ..named.key.clone() };
+        access.named_keys.push(NamedKey { key, ..named.clone() });
+        Ok(())
+    }
+
+    fn set_issuer(
+        &self,
+        access: &mut AccountAccess,
+        issuer: &Issuer,
+    ) -> Result<(), CatalogRejection> {
+        let Issuer { url, audience, .. } = issuer;
+        if let Some(known) = access.issuers.iter_mut().find(|known| known.is(url, audience)) {
+            *known = issuer.clone();
+        } else if let Some((account, _)) = self.state.issuer(url, audience) {
+            return Err(CatalogRejection::AudienceTaken { account });
+        } else if ISSUERS_MAX <= access.issuers.len() {
+            return Err(CatalogRejection::TooManyIssuers);
+        } else {
+            access.issuers.push(issuer.clone());
+        }
+        Ok(())
+    }
+}

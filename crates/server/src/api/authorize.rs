@@ -1,0 +1,134 @@
+//! The one authorization step. Every call passes it before its message is read, and so does every call
+//! on a multiplexed stream: who calls, whether the method's rule lets them, and whether they may now.
+//!
+//! Not here: what depends on the message, such as an anchor's place (`confinement`).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_model::catalog::CatalogState;
+use anchorhold_proto::credential::token_of_metadata;
+use anchorhold_proto::{Failure, Reason};
+use metrics::counter;
+use tonic::metadata::MetadataMap;
+
+use super::{Door, audit_event, budget, timeout_of};
+use crate::auth::policy::Rule;
+use crate::auth::{self, Audience, Caller};
+use crate::core::regions;
+use crate::telemetry::name;
+
+/// Which method is called, and from where.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attempt {
+    pub(crate) rule: Rule,
+    pub(crate) remote: Option<SocketAddr>,
+}
+
+impl Door {
+    /// Who calls, if they may call the method now.
+    ///
+    /// # Errors
+    /// As [`Door::let_in`]; RATE_LIMITED; WRONG_REGION.
+    pub(crate) async fn authorize(
+        &self,
+        attempt: Attempt,
+        metadata: &MetadataMap,
+    ) -> Result<Caller, Failure> {
+        let caller = self.authenticate(metadata).await.inspect_err(|failure| {
+            self.audit_refusal(attempt, failure, || {
+                audit_event::claimed_caller(&self.core.catalog(), metadata)
+            });
+        })?;
+        self.check_rate(&caller, attempt.rule.cost)?;
+        caller.check(attempt.rule.permission).inspect_err(|failure| {
+            counter!(name::REFUSED_TOTAL, "reason" => "permission").increment(1);
+            self.audit_refusal(attempt, failure, || audit_event::caller(&caller));
+        })?;
+        self.core.check_unread(caller.account().ok())?;
+        if attempt.rule.carries_anchors {
+            self.check_residency(&caller)?;
+        }
+        Ok(caller)
+    }
+
+    /// Who calls, by the metadata of a request, if it is of the audience and there is room for the answer.
+    /// Does not look at the caller's role.
+    ///
+    /// # Errors
+    /// CREDENTIAL_MISSING, CREDENTIAL_INVALID, CREDENTIAL_EXPIRED or PERMISSION_DENIED; what keeps the
+    /// catalog or an issuer from answering; NODE_STOPPING; OVERLOADED.
+    pub async fn let_in(
+        &self,
+        metadata: &MetadataMap,
+        audience: Audience,
+    ) -> Result<Caller, Failure> {
+        let caller = self.authenticate(metadata).await?;
+        caller.admit(audience)?;
+        self.core.check_unread(caller.account().ok())?;
+        Ok(caller)
+    }
+
+    /// A caller whom the catalog here does not know may be in a newer one: nobody is turned away by an old
+    /// view.
+    async fn authenticate(&self, metadata: &MetadataMap) -> Result<Caller, Failure> {
+        let core = &self.core;
+        if core.host.has_left() {
+            // It hears of no key that is revoked.
+            let message = "this node has left the cluster: ask another one";
+            return Err(Failure::new(Reason::NodeStopping, message));
+        }
+        let known = core.catalog();
+        let caller = match self.identify(&known, metadata).await {
+            Err(failure) if auth::is_matter_of_catalog(&failure, metadata) => {
+                let deadline =
+                    core.deadline(budget(timeout_of(metadata), Duration::ZERO, &core.limits));
+                Box::pin(core.catch_up_with_catalog(&deadline)).await?;
+                let current = core.catalog();
+                if Arc::ptr_eq(&known, &current) {
+                    Err(failure)
+                } else {
+                    self.identify(&current, metadata).await
+                }
+            }
+            decided => decided,
+        };
+        caller.inspect_err(|_| {
+            counter!(name::REFUSED_TOTAL, "reason" => "credential").increment(1);
+        })
+    }
+
+    async fn identify(
+        &self,
+        catalog: &CatalogState,
+        metadata: &MetadataMap,
+    ) -> Result<Caller, Failure> {
+        let Some(token) = token_of_metadata(metadata) else {
+            return self.core.access.identify(catalog, metadata);
+        };
+        self.tokens.verify(catalog, token, self.core.clock.wall()).await.map(Caller::Granted)
+    }
+
+    fn check_rate(&self, caller: &Caller, cost: u32) -> Result<(), Failure> {
+        let Some(grant) = caller.grant() else { return Ok(()) };
+        let Some(subject) = &grant.subject else { return Ok(()) };
+        let now = self.core.clock.monotonic();
+        self.subjects.take((grant.account, subject), cost, now).map_err(|wait| {
+            counter!(name::REFUSED_TOTAL, "reason" => "subject_rate").increment(1);
+            let message = format!(
+                "the token's subject has made more than {} calls a second \
+                 (limits.subject_calls_per_second)",
+                self.core.limits.subject_calls_per_second
+            );
+            Failure::new(Reason::RateLimited, message).retry_after(wait)
+        })
+    }
+
+    /// Refuses a data call of an account that is pinned to another region.
+    fn check_residency(&self, caller: &Caller) -> Result<(), Failure> {
+        let Ok(account) = caller.account() else { return Ok(()) };
+        regions::check_residency(&self.core.catalog(), account, &self.core.place.region)
+            .inspect_err(|_| counter!(name::REFUSED_TOTAL, "reason" => "wrong_region").increment(1))
+    }
+}

@@ -1,0 +1,111 @@
+//! The checks of a caller's rights that need the message: a token's scope, and that a contributor does
+//! not delete by expiry.
+//!
+//! Searches carry the scope to the shards in their filter, so that limits, pages and neighbors count
+//! only what the token may see. A write by id reads the anchor first. That is not atomic: a write can
+//! reach an anchor that another caller moves out of the scope at the same moment.
+
+use anchorhold_geometry::{HEIGHT_M_MAX, HEIGHT_M_MIN, Meters, Orientation};
+use anchorhold_model::catalog::AccessRole;
+use anchorhold_model::{AnchorId, AnchorPatch, Pose, Space};
+use anchorhold_proto::convert::{NearSpec, Place, RegionSpec, Scope, read_from_wire};
+use anchorhold_proto::{Failure, Reason};
+
+use super::Call;
+use super::anchor::{lost, not_found};
+
+/// A change to an existing anchor.
+#[derive(Clone, Copy)]
+pub(super) enum Change<'a> {
+    Patch(&'a AnchorPatch),
+    FeatureMap,
+    Delete,
+}
+
+/// Refuses a pose outside the caller's scope.
+pub(super) fn check_pose(call: &Call, pose: &Pose) -> Result<(), Failure> {
+    match call.caller.scope() {
+        Some(scope) if !scope.contains(pose) => Err(outside("the anchor")),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Refuses a change that the caller may not make. Reads nothing for an owner without a scope.
+pub(super) async fn check_change(
+    call: &Call,
+    id: AnchorId,
+    change: Change<'_>,
+) -> Result<(), Failure> {
+    let mut expiry = None;
+    if let Change::Patch(patch) = change {
+        patch.pose.as_ref().map_or(Ok(()), |pose| check_pose(call, pose))?;
+        expiry =
+            patch.expire_time.flatten().filter(|_| call.caller.role() != Some(AccessRole::Owner));
+    }
+    if call.caller.scope().is_none() && expiry.is_none() {
+        return Ok(());
+    }
+    let (mut found, _) = call.core.get_all(&[id], &read_from_wire(None)?, &call.deadline).await;
+    let Some(stored) = found.pop().ok_or_else(lost)?? else {
+        // The retry of a delete gets its first outcome from the shard.
+        return if matches!(change, Change::Delete) { Ok(()) } else { Err(not_found()) };
+    };
+    check_pose(call, &stored.pose)?;
+    if expiry.is_some_and(|new| stored.expire_time.is_none_or(|old| new < old)) {
+        let message = "bringing an anchor's expiry forward deletes it, which needs the role owner";
+        return Err(Failure::new(Reason::PermissionDenied, message));
+    }
+    Ok(())
+}
+
+/// Refuses a listing of another space, or of a sphere that does not reach the scope.
+pub(super) fn check_region(
+    call: &Call,
+    space: Option<Space>,
+    region: Option<&RegionSpec>,
+) -> Result<(), Failure> {
+    let Some(scope) = call.caller.scope() else { return Ok(()) };
+    let reaches = match region {
+        Some(RegionSpec::Sphere { center, radius }) => gap_m(&scope, center) <= radius.get(),
+        Some(RegionSpec::Cylinder { center, extent }) => gap_m(&scope, center) <= extent.reach_m(),
+        Some(region) => region.space() == scope.space(),
+        None => space.is_none_or(|space| space == scope.space()),
+    };
+    if reaches { Ok(()) } else { Err(outside("the search")) }
+}
+
+/// Refuses a search that does not reach the scope; one without a radius must start inside it.
+pub(super) fn check_near(call: &Call, near: &NearSpec) -> Result<(), Failure> {
+    let radius_m = near.radius.map_or(0.0, Meters::get);
+    match call.caller.scope() {
+        Some(scope) if radius_m < gap_m(&scope, &near.place) => Err(outside("the search")),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The search's radius, cut to the distance beyond which no anchor of the scope lies.
+pub(super) fn radius(call: &Call, near: &NearSpec) -> Option<Meters> {
+    let Some(scope @ Scope::Area { radius, .. }) = call.caller.scope() else { return near.radius };
+    let across_m = gap_m(&scope, &near.place) + 2.0 * radius.get();
+    // Up from the ellipsoid to the search's place, and to the anchor.
+    let heights_m = 2.0 * HEIGHT_M_MAX.max(-HEIGHT_M_MIN);
+    let farthest_m = across_m + if near.horizontal.is_some() { 1.0 } else { heights_m };
+    Meters::new(near.radius.map_or(farthest_m, |radius| radius.get().min(farthest_m)))
+}
+
+/// The horizontal distance from a place to the scope in meters; infinite from another space.
+fn gap_m(scope: &Scope, place: &Place) -> f64 {
+    match (scope, place) {
+        _ if scope.space() != place.space() => f64::INFINITY,
+        (Scope::Area { center, radius }, Place::Geo(point)) => {
+            let pose = Pose::Geo { point: *point, orientation: Orientation::IDENTITY };
+            (pose.projection().distance_m(center.to_ecef()) - radius.get()).max(0.0)
+        }
+        (Scope::Area { .. } | Scope::LocalSpace(_), _) => 0.0,
+    }
+}
+
+fn outside(what: &str) -> Failure {
+    let message = format!("{what} lies outside the area or space that the token is confined to");
+    Failure::new(Reason::OutsideScope, message)
+}

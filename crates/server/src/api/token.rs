@@ -1,0 +1,89 @@
+//! `TokenService`: exchanges an API key for a short-lived token.
+
+use std::time::Duration;
+
+use anchorhold_model::Timestamp;
+use anchorhold_model::catalog::{AccessChange, AccessRole, CatalogCommand};
+use anchorhold_proto::convert::{Scope, access_role_from_wire, time_to_wire};
+use anchorhold_proto::v1::token_service_server::TokenService;
+use anchorhold_proto::{Credential, Failure, FieldError, Reason, v1};
+use tonic::{Request, Response, Status};
+
+use super::{Call, Door, account};
+use crate::auth::Audience;
+use crate::token::SUBJECT_BYTES_MAX;
+use crate::token::own::{SigningKey, Terms};
+
+const LIFETIME_DEFAULT: Duration = Duration::from_secs(60 * 60);
+const LIFETIME_MIN: Duration = Duration::from_secs(1);
+const LIFETIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The service.
+#[derive(Clone)]
+pub struct Tokens {
+    door: Door,
+}
+
+impl Tokens {
+    /// The service behind the node's admission.
+    pub fn new(door: Door) -> Self {
+        Self { door }
+    }
+}
+
+#[tonic::async_trait]
+impl TokenService for Tokens {
+    async fn create_token(
+        &self,
+        request: Request<v1::CreateTokenRequest>,
+    ) -> Result<Response<v1::CreateTokenResponse>, Status> {
+        let key = match Credential::of_metadata(request.metadata())? {
+            Credential::Account { key_id, secret } => SigningKey::derive(key_id, secret)?,
+            Credential::Admin { .. } => return Err(account::unexpected().into()),
+        };
+        let work = |call, request| create(call, request, key);
+        self.door.call("CreateToken", Audience::Accounts, request, work).await
+    }
+}
+
+async fn create(
+    call: Call,
+    request: v1::CreateTokenRequest,
+    key: SigningKey,
+) -> Result<v1::CreateTokenResponse, Failure> {
+    let account = call.account()?;
+    let terms = terms(request, call.core.clock.wall())?;
+    if call.caller.role() < Some(terms.role) {
+        let message =
+            format!("a key cannot create a token with the higher role {}", terms.role.as_str());
+        return Err(Failure::new(Reason::PermissionDenied, message));
+    }
+    let catalog = call.core.catalog();
+    if catalog.token_key(&key.key_id) != Some((account, &key.public_key)) {
+        // Once for each API key.
+        let change =
+            AccessChange::SetTokenKey { key_id: key.key_id.clone(), public_key: key.public_key };
+        let command = CatalogCommand::ChangeAccess { request_id: None, account, change };
+        account::propose(&call, command).await?;
+        account::shown(&call, |catalog| catalog.token_key(&key.key_id).is_some()).await;
+    }
+    let expire_time = Some(time_to_wire(Timestamp(terms.expire_time_s.saturating_mul(1_000))));
+    Ok(v1::CreateTokenResponse { token: key.sign(&catalog, terms)?, expire_time })
+}
+
+fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, FieldError> {
+    if request.subject.is_empty() || SUBJECT_BYTES_MAX < request.subject.len() {
+        return Err(FieldError::invalid("subject", "must have 1 to 255 bytes"));
+    }
+    let lifetime = request.lifetime.map_or(Ok(LIFETIME_DEFAULT), Duration::try_from).ok();
+    let lifetime = lifetime
+        .filter(|lifetime| (LIFETIME_MIN..=LIFETIME_MAX).contains(lifetime))
+        .ok_or_else(|| FieldError::invalid("lifetime", "must be from 1 second to 24 hours"))?;
+    let scope = request.scope.map(Scope::from_wire).transpose();
+    Ok(Terms {
+        role: access_role_from_wire("role", request.role)?.unwrap_or(AccessRole::Reader),
+        scope: scope.map_err(|error| error.within("scope"))?,
+        subject: request.subject,
+        expire_time_s: now.0.div_ceil(1_000) + lifetime.as_secs(),
+    })
+}

@@ -1,0 +1,177 @@
+//! What each method requires of its caller. A method that is not listed is not served.
+
+use anchorhold_model::catalog::AccessRole::{self, Contributor, Owner, Reader};
+
+use self::Permission::{Admin, AnyCredential, ApiKey, Role};
+
+/// Who may call a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Permission {
+    /// Any valid key or token.
+    AnyCredential,
+    /// A key or token of an account with at least this role.
+    Role(AccessRole),
+    /// A key of an account, not a token.
+    ApiKey,
+    /// The admin key.
+    Admin,
+}
+
+/// The rule of one method.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rule {
+    /// The method's name, without its service.
+    pub(crate) method: &'static str,
+    pub(crate) permission: Permission,
+    /// Whether it carries anchors: a pinned account may then call it only in its own region.
+    pub(crate) carries_anchors: bool,
+    /// How many calls it counts for in a subject's rate limit.
+    pub(crate) cost: u32,
+    /// Whether each call goes into the audit log.
+    pub(crate) is_audited: bool,
+}
+
+/// The cost of a call that carries many anchors or a feature map.
+const LARGE: u32 = 10;
+
+const fn plain(permission: Permission) -> Rule {
+    Rule { method: "", permission, carries_anchors: false, cost: 1, is_audited: false }
+}
+
+const fn anchors(role: AccessRole, cost: u32) -> Rule {
+    Rule { carries_anchors: true, cost, ..plain(Role(role)) }
+}
+
+const ADMIN: Rule = plain(Admin);
+/// An administrator's call that changes something or reads users' data.
+const AUDITED: Rule = Rule { is_audited: true, ..ADMIN };
+
+macro_rules! rules {
+    ($($service:literal { $($method:ident => $rule:expr,)+ })+) => {
+        /// The rule of the method at an HTTP/2 path.
+        pub(crate) fn rule(path: &str) -> Option<Rule> {
+            match path {
+                $($(concat!("/anchorhold.", $service, "/", stringify!($method)) => {
+                    Some(Rule { method: stringify!($method), ..$rule })
+                })+)+
+                _ => None,
+            }
+        }
+    };
+}
+
+rules! {
+    "v1.AnchorService" {
+        CreateAnchor => anchors(Contributor, 1),
+        BatchCreateAnchors => anchors(Contributor, LARGE),
+        GetAnchor => anchors(Reader, 1),
+        BatchGetAnchors => anchors(Reader, LARGE),
+        UpdateAnchor => anchors(Contributor, 1),
+        DeleteAnchor => anchors(Owner, 1),
+        SetFeatureMap => anchors(Contributor, LARGE),
+        GetFeatureMap => anchors(Reader, LARGE),
+        DeleteFeatureMap => anchors(Owner, 1),
+        ListAnchors => anchors(Reader, LARGE),
+    }
+    "v1.LocateService" {
+        Locate => anchors(Reader, 1),
+    }
+    "v1.LocalizationService" {
+        Localize => anchors(Reader, LARGE),
+    }
+    "v1.MultiplexService" {
+        // Each call on the stream is authorized by its own rule.
+        Multiplex => plain(Role(Reader)),
+    }
+    "v1.RoutingService" {
+        GetRoutes => plain(Role(Reader)),
+    }
+    "v1.TokenService" {
+        CreateToken => plain(ApiKey),
+    }
+    "admin.v1.AccountService" {
+        CreateAccount => AUDITED,
+        GetAccount => ADMIN,
+        ListAccounts => ADMIN,
+        CreateApiKey => AUDITED,
+        CreateNamedApiKey => AUDITED,
+        RotateApiKey => AUDITED,
+        RevokeApiKey => AUDITED,
+        SetIssuer => AUDITED,
+        DeleteIssuer => AUDITED,
+        LayOutAccount => AUDITED,
+    }
+    "admin.v1.ClusterService" {
+        GetClusterStatus => ADMIN,
+        ListNodes => ADMIN,
+        ReleaseBallast => AUDITED,
+        ListZones => ADMIN,
+        ListShards => ADMIN,
+        SplitShard => AUDITED,
+        GetReplicaDigest => ADMIN,
+        CompareReplicas => ADMIN,
+        GetServerInfo => plain(AnyCredential),
+        WhoAmI => plain(AnyCredential),
+    }
+    "admin.v1.DebugService" {
+        ListLogGroups => ADMIN,
+        ListLogEntries => AUDITED,
+        VerifyLogGroup => ADMIN,
+        VerifyReplica => ADMIN,
+        ListSnapshotFiles => ADMIN,
+        VerifySnapshotFile => ADMIN,
+    }
+    "admin.v1.PlacementService" {
+        DrainNode => AUDITED,
+        ResumeNode => AUDITED,
+        MaintainNode => AUDITED,
+        DecommissionNode => AUDITED,
+        ExplainNode => ADMIN,
+        ExplainShard => ADMIN,
+        ExplainPlan => ADMIN,
+        ListOperators => ADMIN,
+        CancelOperator => AUDITED,
+        GetScheduler => ADMIN,
+        UpdateScheduler => AUDITED,
+        GetHeadroom => ADMIN,
+        TransferShard => AUDITED,
+        MoveShard => AUDITED,
+        MergeShard => AUDITED,
+    }
+    "admin.v1.RegionService" {
+        ListRegions => ADMIN,
+        PinRegion => AUDITED,
+        PairRegions => AUDITED,
+        SpanRegions => AUDITED,
+        SwitchOverRegion => AUDITED,
+        FailOverRegion => AUDITED,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+    use prost_types::method_options::IdempotencyLevel;
+
+    use super::*;
+
+    #[test]
+    fn every_method_has_a_rule_and_every_change_by_an_administrator_is_audited() {
+        let descriptors = anchorhold_proto::FILE_DESCRIPTOR_SET;
+        let files = prost_types::FileDescriptorSet::decode(descriptors).unwrap().file;
+        for file in &files {
+            for service in &file.service {
+                for method in &service.method {
+                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                    let is_public = file.package() != "anchorhold.peer.v1";
+                    assert_eq!(rule(&path).is_some(), is_public, "{path}");
+                    let level = method.options.clone().unwrap_or_default().idempotency_level();
+                    let is_change = level != IdempotencyLevel::NoSideEffects;
+                    if file.package() == "anchorhold.admin.v1" && is_change {
+                        assert!(rule(&path).unwrap().is_audited, "{path}");
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Verifies bearer tokens: the cluster's own, and those of the OIDC issuers that accounts trust.
+//!
+//! Input is a JWT and the catalog, output is a [`Grant`] or a typed rejection. No other node is asked.
+//! A signature is checked once and remembered under the token's SHA-256. Every later call checks only
+//! the time and that the signer is still trusted, so a revocation needs no cache invalidation.
+//!
+//! Not here: what a grant allows (`auth`), the calls that create tokens and trust issuers (`api`).
+
+mod fetch;
+pub(crate) mod key_sets;
+mod oidc;
+pub(crate) mod own;
+mod provider;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use anchorhold_model::Timestamp;
+use anchorhold_model::catalog::CatalogState;
+use anchorhold_proto::{Failure, Reason};
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use lru::LruCache;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+
+pub(crate) use self::fetch::check_url;
+use self::key_sets::{KeySet, KeySets};
+use crate::auth::{self, Grant};
+
+/// Bytes of a token, at most.
+const TOKEN_BYTES_MAX: usize = 12 << 10;
+/// Bytes of a subject, at most, as in OpenID Connect Core section 2.
+pub(crate) const SUBJECT_BYTES_MAX: usize = 255;
+/// Verified tokens that are remembered, at most: about 25 MB.
+const CACHED_MAX: usize = 65_536;
+
+/// Verifies tokens for one node.
+pub(crate) struct Verifier {
+    cache: Mutex<LruCache<[u8; 32], Arc<Verified>>>,
+    pub(crate) key_sets: KeySets,
+}
+
+/// A token whose signature was right.
+struct Verified {
+    grant: Arc<Grant>,
+    not_before: Timestamp,
+    signer: Signer,
+}
+
+/// What made a signature right.
+enum Signer {
+    /// The token key of the grant's API key.
+    Key([u8; 32]),
+    /// An issuer's keys, as they were at one version.
+    Issuer { set: Arc<KeySet>, version: u64 },
+}
+
+impl Verifier {
+    pub(crate) fn new(key_sets: KeySets) -> Self {
+        Self { cache: Mutex::new(LruCache::unbounded()), key_sets }
+    }
+
+    /// What a token allows at `now`. Waits only if it is an issuer's and its signing key is not cached.
+    ///
+    /// # Errors
+    /// CREDENTIAL_INVALID, CREDENTIAL_EXPIRED, PERMISSION_DENIED or ISSUER_UNAVAILABLE. No message
+    /// repeats a part of the token.
+    pub(crate) async fn verify(
+        &self,
+        catalog: &CatalogState,
+        token: &str,
+        now: Timestamp,
+    ) -> Result<Arc<Grant>, Failure> {
+        if TOKEN_BYTES_MAX < token.len() {
+            return Err(invalid("the token is longer than 12 KiB"));
+        }
+        let digest = auth::digest(token.as_bytes());
+        let cached = self.cache.lock().get(&digest).cloned();
+        let verified = match cached.filter(|verified| verified.is_trusted(catalog)) {
+            Some(verified) => verified,
+            None => {
+                let verified = Arc::new(Box::pin(self.verify_signature(catalog, token)).await?);
+                let mut cache = self.cache.lock();
+                cache.put(digest, Arc::clone(&verified));
+                if CACHED_MAX < cache.len() {
+                    cache.pop_lru();
+                }
+                verified
+            }
+        };
+        if verified.grant.expire_time.is_some_and(|expiry| expiry <= now) {
+            return Err(Failure::new(Reason::CredentialExpired, "the token has expired"));
+        }
+        if now < verified.not_before {
+            return Err(invalid("the token is not valid yet"));
+        }
+        auth::check_active(catalog, verified.grant.account)?;
+        Ok(Arc::clone(&verified.grant))
+    }
+
+    async fn verify_signature(
+        &self,
+        catalog: &CatalogState,
+        token: &str,
+    ) -> Result<Verified, Failure> {
+        provider::install();
+        let header = jsonwebtoken::decode_header(token)
+            .map_err(|_| invalid("the token is no JWT, or is not signed"))?;
+        // Unverified, and used only to choose the key.
+        let claims: oidc::Claims = jsonwebtoken::dangerous::insecure_decode_claims(token)
+            .map_err(|_| invalid("the token is no JWT with `iss`, `aud`, `sub` and `exp`"))?;
+        if claims.iss == own::ISSUER {
+            own::verify(catalog, token, &header)
+        } else {
+            oidc::verify(catalog, &self.key_sets, token, &header, &claims).await
+        }
+    }
+}
+
+impl Verified {
+    fn is_trusted(&self, catalog: &CatalogState) -> bool {
+        let account = self.grant.account;
+        match &self.signer {
+            Signer::Key(public_key) => {
+                catalog.token_key(&self.grant.key_id) == Some((account, public_key))
+            }
+            Signer::Issuer { set, version } => {
+                let trusted = catalog.issuer(&set.issuer.url, &set.issuer.audience);
+                trusted == Some((account, &set.issuer)) && set.keys().version == *version
+            }
+        }
+    }
+}
+
+/// Checks a token's signature, issuer and audience. Times are left to the node's own clock.
+fn decode<Claims: DeserializeOwned>(
+    token: &str,
+    (algorithm, key): (Algorithm, &DecodingKey),
+    issuer: &str,
+    audience: &str,
+) -> Result<Claims, Failure> {
+    let mut validation = Validation::new(algorithm);
+    validation.validate_exp = false;
+    validation.set_issuer(&[issuer]);
+    validation.set_audience(&[audience]);
+    validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
+    let decoded = jsonwebtoken::decode(token, key, &validation).map_err(|error| {
+        if matches!(error.kind(), ErrorKind::InvalidSignature) {
+            invalid("the token's signature is wrong")
+        } else if matches!(error.kind(), ErrorKind::InvalidAudience) {
+            invalid("the token is meant for another audience")
+        } else {
+            invalid("the token's algorithm or claims are not supported")
+        }
+    })?;
+    Ok(decoded.claims)
+}
+
+fn invalid(message: &str) -> Failure {
+    Failure::new(Reason::CredentialInvalid, message)
+}
