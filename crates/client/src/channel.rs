@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use anchorhold_tls::Connector;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 use tonic::Code;
@@ -33,6 +34,8 @@ pub(crate) struct Node {
 pub(crate) struct Pool {
     config: RetryConfig,
     connections_per_node: usize,
+    /// `None` for plaintext.
+    tls: Option<Connector>,
     start: Instant,
     pub(crate) downloads: Arc<Downloads>,
     nodes: RwLock<BTreeMap<String, Arc<Node>>>,
@@ -57,9 +60,12 @@ impl Node {
 impl Pool {
     /// Knows the given endpoints. Connects to nobody yet. `turn` is where taking turns begins.
     pub(crate) fn new(config: &ClientConfig, turn: usize) -> Result<Self, ClientError> {
+        let tls = config.uses_tls().then(|| Connector::new(config.ca_file.as_deref())).transpose();
         let pool = Self {
             config: config.retry,
             connections_per_node: config.connections_per_node,
+            tls: tls
+                .map_err(|error| ClientError::local(Code::InvalidArgument, error.to_string()))?,
             start: Instant::now(),
             downloads: Arc::new(Downloads::new(&config.retry)),
             nodes: RwLock::default(),
@@ -67,8 +73,8 @@ impl Pool {
             next: AtomicUsize::new(turn),
         };
         for endpoint in &config.endpoints {
-            let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
-            let node = pool.node(address.trim_end_matches('/'))?;
+            let address = endpoint.strip_prefix("http://").or(endpoint.strip_prefix("https://"));
+            let node = pool.node(address.unwrap_or(endpoint).trim_end_matches('/'))?;
             pool.seeds.write().push(node);
         }
         Ok(pool)
@@ -109,7 +115,8 @@ impl Pool {
     }
 
     fn open(&self, address: &str) -> Result<Node, ClientError> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|error| {
             let message = format!("{address:?} is not host:port: {error}");
             ClientError::local(Code::InvalidArgument, message)
         })?;
@@ -120,7 +127,10 @@ impl Pool {
             .keep_alive_timeout(self.config.keepalive)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20);
-        let connections = (0..self.connections_per_node).map(|_| endpoint.connect_lazy());
+        let connections = (0..self.connections_per_node).map(|_| match &self.tls {
+            Some(tls) => tls.channel(endpoint.clone()),
+            None => endpoint.connect_lazy(),
+        });
         let link = || Link::new(&self.config, Arc::clone(&self.downloads));
         Ok(Node {
             address: address.to_owned(),

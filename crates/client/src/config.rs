@@ -1,5 +1,6 @@
 //! What a client must be told, and what it may be told.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tonic::Code;
@@ -9,9 +10,13 @@ use crate::ClientError;
 /// Where the cluster is, who is calling, and how patient the caller is.
 #[derive(Clone)]
 pub struct ClientConfig {
-    /// Client addresses of some of the cluster's nodes, `host:port` or `http://host:port`. One that
-    /// answers is enough: the others are learnt.
+    /// Client addresses of some of the cluster's nodes, `host:port`, `http://host:port` or, for TLS,
+    /// `https://host:port`. One that answers is enough: the others are learnt. Either all use TLS,
+    /// the learnt ones included, or none does.
     pub endpoints: Vec<String>,
+    /// A PEM file with the CAs to trust; unset means the system's. With it, endpoints without a scheme
+    /// use TLS too. It is read again for each new connection.
+    pub ca_file: Option<PathBuf>,
     /// The key: an account's `ahk_...` for [`crate::Client`], the operators' `aha_...` for
     /// [`crate::AdminClient`].
     pub api_key: String,
@@ -57,7 +62,7 @@ pub struct RetryConfig {
     pub pause_max: Duration,
     /// How long a node that failed is passed over while others are there.
     pub node_rest: Duration,
-    /// How long connecting may take.
+    /// How long connecting may take, and then as long again the TLS handshake.
     pub connect_timeout: Duration,
     /// A connection with requests in flight that is silent for this long is probed, and given up if
     /// it stays silent as long again. Large requests leave in pieces that take half of it each, so
@@ -70,6 +75,7 @@ impl Default for ClientConfig {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
+            ca_file: None,
             api_key: String::new(),
             deadline: Duration::from_secs(10),
             transfer_time_max: Duration::from_secs(300),
@@ -103,6 +109,8 @@ impl ClientConfig {
     /// # Errors
     /// INVALID_ARGUMENT without a reason, because nothing was sent.
     pub fn validate(&self) -> Result<(), ClientError> {
+        let any = |scheme| self.endpoints.iter().any(|endpoint| endpoint.starts_with(scheme));
+        let all = |scheme| self.endpoints.iter().all(|endpoint| endpoint.starts_with(scheme));
         let problem = if self.endpoints.is_empty() {
             "no endpoints given"
         } else if self.api_key.is_empty() {
@@ -111,12 +119,19 @@ impl ClientConfig {
             "connections_per_node must be at least 1"
         } else if self.deadline.is_zero() || self.retry.attempt_timeout.is_zero() {
             "deadline and attempt_timeout must be greater than 0"
-        } else if self.endpoints.iter().any(|endpoint| endpoint.starts_with("https://")) {
-            "TLS endpoints are not supported by this version"
+        } else if self.ca_file.is_some() && any("http://") {
+            "a CA file is given, but an http:// endpoint does not use TLS: write https://"
+        } else if self.ca_file.is_none() && any("https://") && !all("https://") {
+            "only some endpoints use TLS: write https:// before all of them, or before none"
         } else {
             return Ok(());
         };
         Err(ClientError::local(Code::InvalidArgument, problem))
+    }
+
+    /// Whether connections use TLS: a CA file is given, or the endpoints begin with `https://`.
+    pub fn uses_tls(&self) -> bool {
+        self.ca_file.is_some() || self.endpoints.iter().any(|it| it.starts_with("https://"))
     }
 }
 
@@ -125,6 +140,7 @@ impl std::fmt::Debug for ClientConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ClientConfig")
             .field("endpoints", &self.endpoints)
+            .field("ca_file", &self.ca_file)
             .field("deadline", &self.deadline)
             .field("transfer_time_max", &self.transfer_time_max)
             .field("retry", &self.retry)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anchorhold_proto::limits::MESSAGE_BYTES_MAX;
-use anchorhold_proto::{ReceivedFailure, v1};
+use anchorhold_proto::{ReceivedFailure, SendGate, v1};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
@@ -24,7 +24,7 @@ use crate::codec::{self, EncodedCodec};
 use crate::link::{self, Link};
 use crate::method::Method;
 use crate::multiplex::Multiplexer;
-use crate::retry::Origin;
+use crate::retry::{self, Origin};
 use crate::transfer::Flow;
 
 /// Made when it is first used, and again after a failure.
@@ -39,6 +39,7 @@ pub(crate) struct Connection {
 struct Exchange {
     channel: Channel,
     flow: Arc<Flow>,
+    gate: SendGate,
     request_bytes: usize,
     fetches_map: bool,
 }
@@ -55,11 +56,13 @@ impl Connection {
         authorization: &MetadataValue<Ascii>,
         body: Bytes,
         flow: &Arc<Flow>,
+        gate: &SendGate,
     ) -> Result<Reply, (Origin, ReceivedFailure)> {
         let fetches_map = method.fetches_map();
         let exchange = Exchange {
             channel: self.channel.clone(),
             flow: Arc::clone(flow),
+            gate: gate.clone(),
             request_bytes: body.len(),
             fetches_map,
         };
@@ -71,8 +74,7 @@ impl Connection {
         let mut grpc = Grpc::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let path = PathAndQuery::from_static(method.path);
         let reply = grpc.unary(request, path, EncodedCodec::default()).await;
-        let failed = |status| (Origin::of(&status), ReceivedFailure::of_status(&status));
-        let reply = reply.map_err(failed)?.into_inner();
+        let reply = reply.map_err(|status| retry::failed(&status))?.into_inner();
         if fetches_map {
             self.link.downloads.note_complete(begun);
         }
@@ -86,8 +88,10 @@ impl Connection {
         authorization: &MetadataValue<Ascii>,
         body: Bytes,
         end: Instant,
+        gate: &SendGate,
     ) -> Result<Reply, (Origin, ReceivedFailure)> {
-        let reply = self.multiplexer.call(&self.channel, authorization, method, body, end).await?;
+        let reply =
+            self.multiplexer.call(&self.channel, authorization, method, body, end, gate).await?;
         codec::decode(reply)
             .map_err(|status| (Origin::Answered, ReceivedFailure::of_status(&status)))
     }
@@ -105,7 +109,7 @@ impl Exchange {
                 let pieces = link::paced(whole, self.channel.clone(), self.flow.clone(), permit);
                 body = Body::new(StreamBody::new(pieces.map_ok(Frame::data)));
             }
-            let request = http::Request::from_parts(head, body);
+            let request = http::Request::from_parts(head, self.gate.body(body));
             let response = self.channel.clone().oneshot(request).await;
             let response = response.map_err(|error| Status::from_error(Box::new(error)))?;
             let begun = Instant::now();

@@ -10,22 +10,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_proto::ReceivedFailure;
 use anchorhold_proto::limits::MESSAGE_BYTES_MAX;
 use anchorhold_proto::v1::multiplex_response::Result as CallResult;
 use anchorhold_proto::v1::multiplex_service_client::MultiplexServiceClient;
 use anchorhold_proto::v1::{MultiplexRequest, MultiplexResponse, MultiplexedMethod};
+use anchorhold_proto::{ReceivedFailure, SendGate};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::retry::Origin;
+use crate::retry::{self, Origin};
 
 /// Calls that are not answered, at most: as many as a node reads unless it is told otherwise. More would lie
 /// in the connection, where they hold up other streams and cannot be taken back.
@@ -45,7 +46,7 @@ pub(crate) struct Multiplexer {
 /// One stream. Dropping it tells the node that no call follows.
 struct Line {
     /// Bounded by the places.
-    requests: mpsc::UnboundedSender<MultiplexRequest>,
+    requests: mpsc::UnboundedSender<(MultiplexRequest, SendGate)>,
     reader: JoinHandle<()>,
     /// Calls so far: the id of the last one.
     calls: u64,
@@ -74,6 +75,7 @@ impl Multiplexer {
         method: MultiplexedMethod,
         request: Bytes,
         end: Instant,
+        gate: &SendGate,
     ) -> Answer {
         let place = Arc::clone(&self.places).acquire_owned().await.expect("nobody closes it");
         let timeout = end.saturating_duration_since(Instant::now());
@@ -88,15 +90,18 @@ impl Multiplexer {
             line.calls += 1;
             let (call_id, method) = (line.calls, method.into());
             line.waiting.insert(call_id, Waiting { tell, _place: place });
+            let request = MultiplexRequest { call_id, method, request, timeout_ms };
             // If the stream has ended, the answer says why.
-            drop(line.requests.send(MultiplexRequest { call_id, method, request, timeout_ms }));
+            drop(line.requests.send((request, gate.clone())));
         }
         answer.await.map_err(|_| broken("the stream was dropped"))?
     }
 
     fn open(&self, channel: &Channel, authorization: &MetadataValue<Ascii>) -> Line {
         let (requests, queue) = mpsc::unbounded_channel();
-        let mut request = Request::new(UnboundedReceiverStream::new(queue));
+        // A cancelled call gets no answer: `end_when_idle` frees its place.
+        let pass = |(request, gate): (MultiplexRequest, SendGate)| gate.pass().then_some(request);
+        let mut request = Request::new(UnboundedReceiverStream::new(queue).filter_map(pass));
         request.metadata_mut().insert("authorization", authorization.clone());
         let (reader, channel) = (Reader(Arc::clone(&self.line)), channel.clone());
         let reader = tokio::spawn(async move {
@@ -117,13 +122,13 @@ impl Reader {
     async fn hand_out(
         &self,
         channel: Channel,
-        request: Request<UnboundedReceiverStream<MultiplexRequest>>,
+        request: Request<impl Stream<Item = MultiplexRequest> + Send + 'static>,
     ) -> (Origin, ReceivedFailure) {
         let mut client =
             MultiplexServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut answers = match client.multiplex(request).await {
             Ok(answers) => answers.into_inner(),
-            Err(status) => return (Origin::of(&status), ReceivedFailure::of_status(&status)),
+            Err(status) => return retry::failed(&status),
         };
         loop {
             match answers.message().await {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anchorhold_proto::failure::METADATA_LEADER;
 use anchorhold_proto::{NextMove, Reason, ReceivedFailure};
+use anchorhold_tls::HandshakeError;
 use tonic::{Code, ConnectError, Status};
 
 use crate::RetryConfig;
@@ -36,6 +37,19 @@ impl Origin {
     }
 }
 
+/// The key in a failure's metadata that says that TLS cannot be set up with a node, until a
+/// certificate or a setting changes. Its value is `certificate` or `protocol`.
+pub(crate) const METADATA_TLS: &str = "tls_failure";
+
+/// How a try failed that ended with this status.
+pub(crate) fn failed(status: &Status) -> (Origin, ReceivedFailure) {
+    let mut failure = ReceivedFailure::of_status(status);
+    if let Some(error) = HandshakeError::find(status).filter(|error| error.is_permanent()) {
+        failure.metadata.insert(METADATA_TLS.to_owned(), error.label().to_owned());
+    }
+    (Origin::of(status), failure)
+}
+
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -63,6 +77,8 @@ pub(crate) struct Tries {
     pub(crate) pauses: u32,
     /// Redirects in a row.
     pub(crate) redirects: u32,
+    /// Tries that failed with [`METADATA_TLS`].
+    pub(crate) tls_failures: u32,
     /// Nodes that are known.
     pub(crate) nodes: u32,
     /// Whether nodes can be asked at their own addresses.
@@ -90,6 +106,10 @@ pub(crate) fn judge(
     let pause = failure.retry_after.unwrap_or_else(|| backoff(tries.pauses, config, jitter));
     // Each node gets one quick try before anything is waited for.
     let quick = if tries.sent < tries.nodes { Duration::ZERO } else { pause };
+    // One node may have a bad certificate. If all have, waiting for the deadline mends nothing.
+    if tries.nodes <= tries.sent && tries.tls_failures == tries.sent {
+        return Verdict::GiveUp;
+    }
     if origin != Origin::Answered {
         return again(quick, true, false);
     }
@@ -129,7 +149,8 @@ mod tests {
 
     use super::*;
 
-    const FIRST: Tries = Tries { sent: 1, pauses: 0, redirects: 0, nodes: 1, is_direct: true };
+    const FIRST: Tries =
+        Tries { sent: 1, pauses: 0, redirects: 0, tls_failures: 0, nodes: 1, is_direct: true };
 
     fn verdict(failure: Failure, tries: Tries) -> Verdict {
         let received = ReceivedFailure::of_status(&Status::from(failure));

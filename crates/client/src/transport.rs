@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anchorhold_proto::failure::{METADATA_ENDPOINTS, METADATA_QUORUM};
 use anchorhold_proto::limits::MULTIPLEXED_REQUEST_BYTES_MAX;
-use anchorhold_proto::{Reason, ReceivedFailure, text, v1};
+use anchorhold_proto::{Reason, ReceivedFailure, SendGate, text, v1};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::OptionFuture;
@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use crate::channel::{Node, Pool};
 use crate::method::{self, Method};
 use crate::patience::Patience;
-use crate::retry::{self, Origin, Tries, Verdict};
+use crate::retry::{self, METADATA_TLS, Origin, Tries, Verdict};
 use crate::routes::{Routes, Target};
 use crate::transfer::{Deadline, Stop, Transfer};
 use crate::upload::{Upload, Uploads};
@@ -292,12 +292,12 @@ impl Transport {
     where
         Reply: Message + Default + Send + 'static,
     {
-        let begun = Instant::now();
+        let (begun, gate) = (Instant::now(), SendGate::default());
         let sent = loop {
             let end = self.try_end(call.method, upload, timeouts, transfer);
-            match self.attempt(&node, call, end, transfer).await {
-                Ok(sent) => break named(&node, Some(sent)),
-                Err(Stop::TimedOut) => break named(&node, None),
+            match self.attempt(&node, call, end, transfer, &gate).await {
+                Ok(sent) => break named(&node, Some(sent), &gate),
+                Err(Stop::TimedOut) => break named(&node, None, &gate),
                 Err(Stop::TooSlow(needed)) => transfer.allow(needed),
             }
         };
@@ -393,6 +393,7 @@ impl Transport {
         call: &Call<'_>,
         end: Instant,
         transfer: &Transfer,
+        gate: &SendGate,
     ) -> Result<Result<Reply, (Origin, ReceivedFailure)>, Stop>
     where
         Reply: Message + Default + Send + 'static,
@@ -400,12 +401,12 @@ impl Transport {
         let (connection, key, body) = (node.connection(), &self.authorization, call.body.clone());
         let is_small = self.config.multiplexed && body.len() <= MULTIPLEXED_REQUEST_BYTES_MAX;
         if let Some(method) = call.method.multiplexed.filter(|_| is_small) {
-            let answer = timeout_at(end, connection.multiplexed(method, key, body, end));
+            let answer = timeout_at(end, connection.multiplexed(method, key, body, end, gate));
             return answer.await.map_err(|_| Stop::TimedOut);
         }
         let flow = transfer.begin(&connection.link, end);
         // Boxed, or every call would carry its kilobytes about.
-        let sent = Box::pin(flow.run(connection.unary(call.method, key, body, &flow))).await;
+        let sent = Box::pin(flow.run(connection.unary(call.method, key, body, &flow, gate))).await;
         let is_lost = match &sent {
             Ok(Err((origin, it))) => *origin == Origin::NoAnswer || is_timeout(it),
             Err(Stop::TimedOut) => true,
@@ -468,7 +469,13 @@ impl Transport {
 fn named<Reply>(
     node: &Node,
     sent: Option<Result<Reply, (Origin, ReceivedFailure)>>,
+    gate: &SendGate,
 ) -> Result<Reply, (Origin, ReceivedFailure)> {
+    // Without an answer it may still have been waiting for its connection.
+    let checked = |origin| match origin {
+        Origin::NoAnswer if gate.cancel() => Origin::NotSent,
+        Origin::NoAnswer | Origin::NotSent | Origin::Answered => origin,
+    };
     match sent {
         Some(Ok(reply)) => Ok(reply),
         Some(Err((origin, mut failure))) if !is_timeout(&failure) => {
@@ -476,11 +483,11 @@ fn named<Reply>(
                 // What the transport says does not name whom it failed to reach.
                 failure.message = format!("{}: {}", node.address, failure.message);
             }
-            Err((origin, failure))
+            Err((checked(origin), failure))
         }
         Some(Err(_)) | None => {
             let status = Status::deadline_exceeded(format!("{} did not answer", node.address));
-            Err((Origin::NoAnswer, ReceivedFailure::of_status(&status)))
+            Err((checked(Origin::NoAnswer), ReceivedFailure::of_status(&status)))
         }
     }
 }
@@ -495,7 +502,7 @@ fn is_timeout(failure: &ReceivedFailure) -> bool {
 impl Progress {
     fn new(is_direct: bool) -> Self {
         Self {
-            tries: Tries { sent: 0, pauses: 0, redirects: 0, nodes: 1, is_direct },
+            tries: Tries { sent: 0, pauses: 0, redirects: 0, tls_failures: 0, nodes: 1, is_direct },
             timeouts: 0,
             is_maybe_written: false,
             tried: Vec::new(),
@@ -515,13 +522,12 @@ impl Progress {
         // Also if a node says so, of itself or of a shard: what it was asked for takes longer.
         let is_late =
             failure.code == Code::DeadlineExceeded || failure.reason == Some(Reason::Incomplete);
-        if origin != Origin::NotSent && is_late {
-            self.timeouts += 1;
-        }
+        self.timeouts += u32::from(is_late);
+        self.tries.tls_failures += u32::from(failure.metadata.contains_key(METADATA_TLS));
     }
 
     /// Keeps a failure for the report. That nodes do not answer, or that the last try had too little
-    /// time, says less than REGION_UNAVAILABLE or a lost quorum did.
+    /// time, says less than REGION_UNAVAILABLE, a lost quorum or a bad certificate did.
     fn remember(&mut self, origin: Origin, failure: ReceivedFailure) {
         // `is_maybe_written` keeps what COMMIT_UNKNOWN says.
         let says_little = origin != Origin::Answered
@@ -533,6 +539,7 @@ impl Progress {
         let names_cause = self.last.as_ref().is_some_and(|last| {
             last.reason == Some(Reason::RegionUnavailable)
                 || last.metadata.contains_key(METADATA_QUORUM)
+                || last.metadata.contains_key(METADATA_TLS) && origin != Origin::Answered
         });
         if !(says_little && names_cause) {
             self.last = Some(failure);

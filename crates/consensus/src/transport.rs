@@ -23,6 +23,7 @@ use std::time::Duration;
 use anchorhold_model::NodeId;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
+use anchorhold_proto::{Reason, SendGate, reason_of};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -313,7 +314,8 @@ impl Peers {
         let peer = self.get(node).ok_or(CallError::UnknownNode { node: node.0 })?;
         let permit = self.fencing.permit(node).map_err(|e| unreachable(false, e.to_string()))?;
         let channel = peer.channel(slot(&peer), &*self.dial).map_err(|e| unreachable(false, e))?;
-        let mut client = PeerClient::new(channel)
+        let gate = SendGate::default();
+        let mut client = PeerClient::new(gate.channel(channel))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let mut request = tonic::Request::new(CallRequest {
@@ -335,11 +337,11 @@ impl Peers {
             }
             Ok(Err(status)) => {
                 self.heed(&status);
-                // A refused connection never carried the call; anything else may have.
-                let sent = !status.message().contains("tcp connect error");
+                // A port that requires TLS passes no plaintext call on.
+                let sent = !gate.cancel() && reason_of(&status) != Some(Reason::TlsRequired);
                 Err(unreachable(sent, status.message().to_owned()))
             }
-            Err(_) => Err(unreachable(true, format!("no answer within {timeout:?}"))),
+            Err(_) => Err(unreachable(!gate.cancel(), format!("no answer within {timeout:?}"))),
         }
     }
 }

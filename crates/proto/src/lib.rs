@@ -21,6 +21,7 @@ mod field;
 pub mod limits;
 pub mod page_token;
 pub mod reason;
+mod send_gate;
 pub mod session_token;
 mod shorthand;
 pub mod text;
@@ -30,6 +31,7 @@ pub use failure::{Failure, ReceivedFailure, reason_of};
 pub use field::FieldError;
 pub use page_token::{PageToken, QueryHash};
 pub use reason::{NextMove, Reason};
+pub use send_gate::{Gated, SendGate};
 pub use session_token::{Demand, Moment, SessionToken};
 
 pub use generated::anchorhold::admin::v1 as admin_v1;

@@ -104,6 +104,9 @@ reasons! {
          operators' key on an account's.";
     WrongAccount = "WRONG_ACCOUNT", PermissionDenied, Change,
         "The anchor id belongs to another account. Whether such an anchor exists is not told.";
+    TlsRequired = "TLS_REQUIRED", PermissionDenied, Change,
+        "The request came in plaintext to a port that requires TLS, and nothing was done. Connect with \
+         `https://`. Its key has crossed the network unencrypted.";
 
     AnchorNotFound = "ANCHOR_NOT_FOUND", NotFound, Change,
         "There is no anchor with this id, or it has expired: forget the id. A read that may be stale can \

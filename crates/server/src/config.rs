@@ -6,6 +6,7 @@
 
 mod bounds;
 mod placement;
+pub(crate) mod tls;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,6 +18,7 @@ use anchorhold_proto::credential::{PART_BYTES_MAX, SECRET_BYTES_MIN};
 use serde::{Deserialize, Serialize};
 
 pub use self::placement::PlacementSettings;
+pub use self::tls::{TlsConfig, TlsMode};
 
 /// Everything that one node is told at its start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,7 +50,8 @@ pub struct NodeConfig {
     /// Answer reads on a node that a region failover has fenced, to export the writes that the failover
     /// lost. A node that is not fenced refuses to start with it.
     pub salvage: bool,
-    /// Listen beyond loopback although nothing is encrypted yet. For test networks only.
+    /// Listen beyond loopback although plaintext is accepted: without TLS, or while `tls.mode` is not
+    /// `required`. For test networks, and for moving a cluster to TLS.
     pub insecure: bool,
     /// Origins of web pages that may call the client port from a browser (gRPC-web), such as
     /// `https://maps.example`; `*` is any. Unset, pages must come from behind the same proxy.
@@ -56,6 +59,9 @@ pub struct NodeConfig {
     /// The key that opens the admin services, given at most one way. It is `aha_` and at least 16 letters and
     /// digits, the same on all nodes: one without it keeps these services closed.
     pub admin_key: AdminKey,
+    /// TLS on all ports, and mutual TLS between nodes, from PEM files. Changed files are in use within about
+    /// a second, without a restart; files that cannot work leave the last good ones in use, with a warning.
+    pub tls: TlsConfig,
     /// What the log looks like.
     pub log_format: LogFormat,
     /// Which log lines are written: an `EnvFilter` directive.
@@ -179,6 +185,7 @@ impl Default for NodeConfig {
             insecure: false,
             cors_origins: Vec::new(),
             admin_key: AdminKey::default(),
+            tls: TlsConfig::default(),
             log_format: LogFormat::default(),
             log_filter: "info,openraft=error".to_owned(),
             consensus: ConsensusConfig::default(),
@@ -254,6 +261,7 @@ impl NodeConfig {
     /// The first [`ConfigError`] found.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.validate_names()?;
+        self.tls.validate()?;
         self.validate_addresses()?;
         self.validate_membership()?;
         self.admin_key.validate()?;
@@ -297,15 +305,11 @@ impl NodeConfig {
             {
                 return Err(wrong(setting, format!("{other} is {address} too: use another port")));
             }
-            if !address.ip().is_loopback() && !self.insecure {
-                return Err(wrong(
-                    setting,
-                    format!(
-                        "{address} can be reached from other machines, and nothing is encrypted \
-                         yet: anyone on the network could read keys and anchors. Listen on \
-                         127.0.0.1, or pass --insecure on a test network"
-                    ),
-                ));
+            if !address.ip().is_loopback()
+                && !self.insecure
+                && let Some(problem) = self.tls.exposure(address)
+            {
+                return Err(wrong(setting, problem));
             }
         }
         let mut dialled =

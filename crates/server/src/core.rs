@@ -48,7 +48,7 @@ use crate::deadline::Deadline;
 use crate::index::Indexes;
 use crate::localizer::Localizer;
 use crate::protocol::{self, NodeReply, NodeRequest};
-use crate::report::{KnownReports, Ledger, Seen};
+use crate::report::{KnownReports, Ledger, Seen, TlsReport};
 
 // Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
 pub use crate::node::peer_calls::Calls;
@@ -86,6 +86,8 @@ pub struct Core {
     pub disk: Arc<Disk>,
     /// What the last round of scrubbing found damaged, for people.
     pub damage: Mutex<Vec<String>>,
+    /// What is wrong with the certificates.
+    pub(crate) tls_report: Mutex<TlsReport>,
     pub(crate) catalog_view: CatalogView,
     /// Timers and limits of moving replicas and leaders.
     pub placement: PlacementSettings,
@@ -187,6 +189,7 @@ impl Core {
             place: parts.place,
             disk: parts.disk,
             damage: Mutex::default(),
+            tls_report: Mutex::default(),
             catalog_view: CatalogView::default(),
             placement: parts.placement,
             load: LoadMeter::default(),

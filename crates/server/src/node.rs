@@ -19,6 +19,7 @@ mod ports;
 mod health;
 mod process_metrics;
 pub mod system;
+mod tls;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -36,7 +37,6 @@ use anchorhold_storage::RenewableState;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -44,6 +44,7 @@ use self::data_dir::DataDir;
 use self::dial_map::DialMap;
 use self::listen::{Listen, Listening};
 use self::peer_calls::Calls;
+use self::tls::Tls;
 use crate::auth::Access;
 use crate::config::NodeConfig;
 use crate::core::disk::Disk;
@@ -59,7 +60,7 @@ pub use crate::seams::{OpenStores, Stores};
 /// Everything that differs between a real node and a simulated one.
 #[derive(Clone)]
 pub struct NodeSeams {
-    /// Connects to peers.
+    /// Connects to peers, unless the node dials with TLS.
     pub dial: Arc<dyn Dial>,
     /// The clocks.
     pub clock: Arc<dyn Clock>,
@@ -113,7 +114,7 @@ const JOIN_PAUSE: Duration = Duration::from_millis(500);
 struct Bound {
     client: Listening,
     peer: Listening,
-    http: Option<TcpListener>,
+    http: Option<Listening>,
 }
 
 impl Node {
@@ -131,15 +132,16 @@ impl Node {
 
     async fn launch(config: NodeConfig, seams: NodeSeams) -> Result<Self, NodeError> {
         config.validate()?;
-        let seams = seams.with_peer_dial(&config);
+        let tls = Tls::load(&config)?;
+        let seams = tls.secure_dial(seams.with_peer_dial(&config), &config);
         let mut random = StdRng::from_seed(seams.seed);
         let data_dir = Arc::new(DataDir::open(&config.data_dir)?);
         if config.salvage && data_dir.identity()?.is_none() {
             return Err(NodeError::NotFenced);
         }
         let (disk, stores) = open_stores(&config, &seams).await?;
-        let bound = bind(&config, &*seams.listen).await?;
-        let registration = registration(&config, &bound.addresses(&config)?);
+        let bound = tls.secure_ports(bind(&config, &*seams.listen).await?);
+        let registration = registration(&config, &bound.addresses());
         let consensus_seams = seams.consensus(&stores, random.random());
         let (snapshots, exit) = (Arc::clone(&stores.snapshots), Arc::clone(&seams.exit));
         let (identity, peers) =
@@ -179,7 +181,9 @@ impl Node {
             random,
         }));
         calls.set_core(&core);
-        Self::serve(&config, core, bound, data_dir, exit, stores.renewable).await
+        let node = Self::serve(&config, core, bound, data_dir, exit, stores.renewable).await?;
+        node.upkeep.lock().extend(tls.follow_files(&node.core));
+        Ok(node)
     }
 
     /// Serves the ports and starts the background workers.
@@ -191,7 +195,7 @@ impl Node {
         exit: Arc<dyn Exit>,
         renewable: Option<Arc<RenewableState>>,
     ) -> Result<Self, NodeError> {
-        let addresses = bound.addresses(config)?;
+        let addresses = bound.addresses();
         let Bound { client, peer, http } = bound;
         // First, because nodes that start together ask each other.
         let peer_port = tokio::spawn(ports::serve_peers(Arc::clone(&core), peer));
@@ -295,17 +299,9 @@ impl NodeSeams {
 }
 
 impl Bound {
-    fn addresses(&self, config: &NodeConfig) -> Result<Addresses, NodeError> {
-        let local = |listener: &TcpListener, address| {
-            let setting = "http_address";
-            listener.local_addr().map_err(|source| NodeError::Listen { setting, address, source })
-        };
-        let http = self.http.as_ref().zip(config.http_address);
-        Ok(Addresses {
-            client: self.client.address,
-            peer: self.peer.address,
-            http: http.map(|(bound, address)| local(bound, address)).transpose()?,
-        })
+    fn addresses(&self) -> Addresses {
+        let http = self.http.as_ref().map(|http| http.address);
+        Addresses { client: self.client.address, peer: self.peer.address, http }
     }
 }
 
@@ -315,7 +311,7 @@ async fn bind(config: &NodeConfig, listen: &dyn Listen) -> Result<Bound, NodeErr
         bound.map_err(|source| NodeError::Listen { setting, address, source })
     };
     let bind_http = |address| async move {
-        let bound = TcpListener::bind(address).await;
+        let bound = listen::listen_http(address).await;
         bound.map_err(|source| NodeError::Listen { setting: "http_address", address, source })
     };
     Ok(Bound {

@@ -39,6 +39,8 @@ pub struct NodeReport {
     pub clock_offset_ms: Option<i64>,
     /// What the last round of scrubbing found damaged, for people.
     pub damage: Vec<String>,
+    /// What is wrong with its TLS.
+    pub tls: TlsReport,
     /// What it has seen over time, if it leads the catalog.
     pub seen: Seen,
     /// Fsyncs of the log since the process started.
@@ -49,6 +51,15 @@ pub struct NodeReport {
     pub fsync_p99_micros: Option<u64>,
     /// Its replicas, the catalog's first.
     pub replicas: BTreeMap<ShardId, Arc<ReplicaReport>>,
+}
+
+/// What is wrong with a node's TLS, for people. Empty as a rule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TlsReport {
+    /// What needs attention, such as a certificate that expires soon.
+    pub warnings: Vec<String>,
+    /// What makes new connections fail: an expired certificate.
+    pub problems: Vec<String>,
 }
 
 /// How one replica is.

@@ -58,6 +58,7 @@ pub fn metrics() -> Option<&'static PrometheusHandle> {
                 Ok(Ok(handle)) => {
                     describe();
                     describe_regions();
+                    describe_tls();
                     describe_conventional();
                     Some(handle)
                 }
@@ -214,6 +215,14 @@ pub mod name {
     pub const ACCOUNT_SYNC_LAG: &str = "anchorhold_account_sync_lag_seconds";
     /// Gauge by region.
     pub const SHARDS_WITHOUT_COPY: &str = "anchorhold_region_shards_without_copy";
+    /// Counter by port and reason.
+    pub const TLS_HANDSHAKE_FAILURES_TOTAL: &str = "anchorhold_tls_handshake_failures_total";
+    /// Counter by port.
+    pub const TLS_PLAINTEXT_CONNECTIONS_TOTAL: &str = "anchorhold_tls_plaintext_connections_total";
+    /// Gauge by certificate.
+    pub const TLS_EXPIRY: &str = "anchorhold_tls_certificate_expiry_timestamp_seconds";
+    /// Gauge.
+    pub const TLS_RELOAD_FAILING: &str = "anchorhold_tls_reload_failing";
     /// Gauge by version.
     pub const BUILD_INFO: &str = "anchorhold_build_info";
     /// Gauge.
@@ -326,6 +335,23 @@ fn describe_conventional() {
     gauge!(name::PROCESS_MAX_FDS, "Limit of open file descriptors");
     gauge!(name::PROCESS_THREADS, "Threads of the process; Linux only");
     gauge!(name::PROCESS_START, "Start of the process, since the Unix epoch; Linux only");
+}
+
+fn describe_tls() {
+    use metrics::{describe_counter as counter, describe_gauge as gauge};
+    counter!(
+        name::TLS_HANDSHAKE_FAILURES_TOTAL,
+        "Connections that failed to set up TLS, by port (client, peer, http, or outgoing to a peer) and reason"
+    );
+    counter!(
+        name::TLS_PLAINTEXT_CONNECTIONS_TOTAL,
+        "Plaintext connections accepted while tls.mode is allowed or preferred, by port"
+    );
+    gauge!(
+        name::TLS_EXPIRY,
+        "When a certificate in use expires, since the Unix epoch: node, ca (the node's issuer) or client_port"
+    );
+    gauge!(name::TLS_RELOAD_FAILING, "1 while the TLS files cannot be used and older ones serve");
 }
 
 fn describe_regions() {

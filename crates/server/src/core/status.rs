@@ -29,6 +29,7 @@ impl Core {
             troubles: fitness.troubles,
             clock_offset_ms: fitness.clock_offset_ms,
             damage: self.damage.lock().clone(),
+            tls: self.tls_report.lock().clone(),
             seen: self.seen.lock().clone(),
             fsyncs: log.fsyncs,
             fsync_micros: log.fsync_micros,

@@ -66,6 +66,7 @@ pub struct Connection {
     /// Its place among those that a port may have open, if they are counted.
     _place: Option<OwnedSemaphorePermit>,
     cutoff: Option<Cutoff>,
+    remote: Option<SocketAddr>,
 }
 
 impl Connection {
@@ -75,7 +76,24 @@ impl Connection {
             stream: BufWriter::with_capacity(WRITE_BYTES, Box::new(stream)),
             _place: None,
             cutoff: None,
+            remote: None,
         }
+    }
+
+    /// The address of the other end, if the network has one.
+    pub(super) fn remote(&self) -> Option<SocketAddr> {
+        self.remote
+    }
+
+    /// Replaces what carries a new connection by a layer on top of it, or closes the connection. Writes
+    /// are gathered above the layer, so a short answer is one TLS record.
+    pub(super) async fn layer<F: Future<Output = Option<Box<dyn Duplex>>>>(
+        mut self,
+        layer: impl FnOnce(Box<dyn Duplex>) -> F,
+    ) -> Option<Self> {
+        let carrier = std::mem::replace(self.stream.get_mut(), Box::new(tokio::io::empty()));
+        *self.stream.get_mut() = layer(carrier).await?;
+        Some(self)
     }
 
     pub(super) fn with_cutoff(self, cutoff: Cutoff) -> Self {
@@ -129,13 +147,23 @@ pub struct TcpListen;
 
 impl Listen for TcpListen {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Listening>> {
-        Box::pin(async move {
-            let listener = TcpListener::bind(address).await?;
-            let address = listener.local_addr()?;
-            let connections = accept(listener, open_files::connections_max());
-            Ok(Listening { address, connections })
-        })
+        Box::pin(listen_tcp(address, open_files::connections_max()))
     }
+}
+
+/// The HTTP port may have this part of the connections of another port: it serves only probes and
+/// scrapes, and its files are missing from those of the disk.
+const HTTP_SHARE: usize = 8;
+
+/// Listens to the address of the HTTP port.
+pub(super) async fn listen_http(address: SocketAddr) -> io::Result<Listening> {
+    listen_tcp(address, open_files::connections_max().div_ceil(HTTP_SHARE)).await
+}
+
+async fn listen_tcp(address: SocketAddr, connections_max: usize) -> io::Result<Listening> {
+    let listener = TcpListener::bind(address).await?;
+    let address = listener.local_addr()?;
+    Ok(Listening { address, connections: accept(listener, connections_max) })
 }
 
 /// After so long a silence the system asks whether the other end is still there: who vanished in the middle
@@ -156,8 +184,12 @@ fn accept(
         if place.is_none() {
             counter!(name::REFUSED_TOTAL, "reason" => "connections").increment(1);
         }
-        let connection =
-            place.map(|place| Connection { _place: Some(place), ..Connection::new(stream) });
+        let remote = stream.peer_addr().ok();
+        let connection = place.map(|place| Connection {
+            _place: Some(place),
+            remote,
+            ..Connection::new(stream)
+        });
         future::ready(io::Result::Ok(connection))
     });
     connections.boxed()

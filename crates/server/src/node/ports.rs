@@ -14,7 +14,7 @@ use anchorhold_proto::v1::localization_service_server::LocalizationServiceServer
 use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
 use anchorhold_proto::v1::multiplex_service_server::MultiplexServiceServer;
 use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
-use tokio::net::TcpListener;
+use futures::StreamExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -33,12 +33,14 @@ use crate::api::{
 use crate::api::{auth_layer, status_layer};
 use crate::config::NodeConfig;
 use crate::core::Core;
-use crate::node::listen::Listening;
+use crate::node::listen::{Connection, Listening};
 use crate::node::{fencing, http};
 
 /// Pings on an idle connection, and how long an answer may take.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause after the HTTP port has failed to accept a connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Flow-control windows of the peer port: entries and snapshots are large.
 const PEER_WINDOW_BYTES: u32 = 4 << 20;
 /// Streams that one peer connection may have open: calls of many clients share it.
@@ -64,7 +66,7 @@ const SERVICES: [&str; 10] = [
 pub(super) fn serve(
     core: &Arc<Core>,
     client: Listening,
-    http: Option<TcpListener>,
+    http: Option<Listening>,
     config: &NodeConfig,
     stopping: &watch::Receiver<bool>,
 ) -> Vec<JoinHandle<()>> {
@@ -82,7 +84,8 @@ pub(super) fn serve(
         let router = http::router(Arc::clone(core));
         let stopping = stopping.clone();
         tasks.push(tokio::spawn(async move {
-            let served = axum::serve(listener, router).with_graceful_shutdown(stopped(stopping));
+            let served =
+                axum::serve(HttpPort(listener), router).with_graceful_shutdown(stopped(stopping));
             tokio::select! {
                 served = served.into_future() => report("HTTP", served),
                 () = crate::telemetry::keep_small() => {}
@@ -90,6 +93,29 @@ pub(super) fn serve(
         }));
     }
     tasks
+}
+
+/// The HTTP port as axum takes it.
+struct HttpPort(Listening);
+
+impl axum::serve::Listener for HttpPort {
+    type Io = Connection;
+    type Addr = ();
+
+    async fn accept(&mut self) -> (Connection, ()) {
+        loop {
+            match self.0.connections.next().await {
+                Some(Ok(connection)) => return (connection, ()),
+                // Out of files, most likely.
+                Some(Err(_)) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    fn local_addr(&self) -> std::io::Result<()> {
+        Ok(())
+    }
 }
 
 async fn serve_clients(

@@ -32,17 +32,22 @@ pub struct TcpDial;
 
 impl Dial for TcpDial {
     fn channel(&self, _peer: NodeId, announced: &str) -> Result<Channel, String> {
-        let endpoint = Endpoint::from_shared(format!("http://{announced}"))
-            .map_err(|error| format!("{announced} is no address: {error}"))?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES);
-        Ok(endpoint.connect_lazy())
+        Ok(peer_endpoint("http", announced)?.connect_lazy())
     }
+}
+
+/// The time limits and windows of a connection to the peer at `address`.
+pub(super) fn peer_endpoint(scheme: &str, address: &str) -> Result<Endpoint, String> {
+    let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
+        .map_err(|error| format!("{address} is no address: {error}"))?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_while_idle(true)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES);
+    Ok(endpoint)
 }
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -421,6 +421,7 @@ pub(crate) mod tests {
                 troubles: Vec::new(),
                 clock_offset_ms: Some(0),
                 damage: Vec::new(),
+                tls: crate::report::TlsReport::default(),
                 seen: Seen::default(),
                 fsyncs: 0,
                 fsync_micros: 0,
@@ -638,6 +639,16 @@ pub(crate) mod tests {
         let expected = "the catalog and shard s1 are under-replicated: 2 of 3 voters are ready \
                         (n3 does not answer)";
         assert_eq!(survey(&[1, 2]).health().1[1], expected);
+    }
+
+    #[test]
+    fn a_warning_about_tls_is_a_notice_and_a_problem_with_it_degrades() {
+        let mut found = survey(&[1, 2, 3]);
+        found.reports.get_mut(&NodeId(2)).unwrap().tls.warnings.push("soon".to_owned());
+        assert_eq!(found.health(), (Health::Healthy, Vec::new()));
+        assert_eq!(found.notices(), ["node n2: soon"]);
+        found.reports.get_mut(&NodeId(3)).unwrap().tls.problems.push("expired".to_owned());
+        assert_eq!(found.health(), (Health::Degraded, vec!["node n3: expired".to_owned()]));
     }
 
     #[test]

@@ -22,9 +22,10 @@ and `renew_factor` 10^6, and other numbers 10^9. A larger value stands for the l
 ";
 
 /// Each section of the file, with the struct that it is read into and the source file of that.
-const SETTINGS: [(&str, &str, &str); 6] = [
+const SETTINGS: [(&str, &str, &str); 7] = [
     ("", "NodeConfig", "crates/server/src/config.rs"),
     ("admin_key", "AdminKey", "crates/server/src/config.rs"),
+    ("tls", "TlsConfig", "crates/server/src/config/tls.rs"),
     ("consensus", "ConsensusConfig", "crates/consensus/src/config.rs"),
     ("disk", "DiskConfig", "crates/server/src/config.rs"),
     ("placement", "PlacementSettings", "crates/server/src/config/placement.rs"),

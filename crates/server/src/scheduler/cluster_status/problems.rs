@@ -37,7 +37,7 @@ impl Survey {
         (health, problems)
     }
 
-    /// Drains, maintenances and decommissions that are in force.
+    /// Drains, maintenances and decommissions that are in force, and the nodes' warnings about TLS.
     pub(crate) fn notices(&self) -> Vec<String> {
         let notice = |node: &NodeRecord| {
             let id = node.node_id;
@@ -54,7 +54,10 @@ impl Survey {
                 ),
             })
         };
-        self.nodes().filter_map(notice).take(PROBLEMS_MAX).collect()
+        let warnings = self.reports.iter().flat_map(|(node, report)| {
+            report.tls.warnings.iter().map(move |warning| format!("node {node}: {warning}"))
+        });
+        self.nodes().filter_map(notice).chain(warnings).take(PROBLEMS_MAX).collect()
     }
 
     /// The shards that cannot commit writes.
@@ -158,13 +161,14 @@ impl Survey {
         }
     }
 
-    /// What the nodes say of their disks, clocks and replicas.
+    /// What the nodes say of their disks, clocks, certificates and replicas.
     fn node_problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for (node, report) in &self.reports {
             let damage = report.damage.iter();
             problems.extend(damage.map(|found| format!("node {node} has damaged data: {found}")));
             problems.extend(report.troubles.iter().map(|trouble| describe(report, *trouble)));
+            problems.extend(report.tls.problems.iter().map(|it| format!("node {node}: {it}")));
             for replica in report.replicas.values() {
                 let shard = replica.shard;
                 let words = |problem| format!("node {node}, replica of shard {shard}: {problem}");

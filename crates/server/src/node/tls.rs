@@ -1,0 +1,107 @@
+//! Puts TLS on a node's ports and on its connections to peers.
+//!
+//! Incoming connections come from the `Listen` seam and get their handshake here. The `Dial` seam
+//! returns finished channels, so a node that dials with TLS uses TCP in its place.
+//!
+//! Not here: certificates and what makes one a node's (the crate `anchorhold-tls`).
+
+mod accept;
+mod failures;
+mod reload;
+mod reject;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anchorhold_consensus::Dial;
+use anchorhold_model::NodeId;
+use anchorhold_tls::NodeTls;
+use tokio::task::JoinHandle;
+use tonic::transport::Channel;
+
+use self::failures::Failures;
+use super::listen::Listening;
+use super::system::peer_endpoint;
+use super::{Bound, NodeSeams};
+use crate::config::tls::host_of;
+use crate::config::{ConfigError, NodeConfig, TlsMode};
+use crate::core::Core;
+
+/// A node's TLS, if it has certificates. Without them each method does nothing.
+pub(super) struct Tls {
+    node: Option<NodeTls>,
+    mode: TlsMode,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Port {
+    Client,
+    Peer,
+    Http,
+}
+
+impl Port {
+    fn label(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Peer => "peer",
+            Self::Http => "http",
+        }
+    }
+}
+
+impl Tls {
+    /// Reads and checks the certificates.
+    pub(super) fn load(config: &NodeConfig) -> Result<Self, ConfigError> {
+        let node = config.tls_settings().map(NodeTls::load).transpose();
+        let node =
+            node.map_err(|error| ConfigError { setting: "tls", problem: error.to_string() })?;
+        Ok(Self { node, mode: config.tls.mode })
+    }
+
+    /// Makes the node dial its peers with TLS, if its mode says so.
+    pub(super) fn secure_dial(&self, mut seams: NodeSeams, config: &NodeConfig) -> NodeSeams {
+        if let Some(tls) = self.node.clone().filter(|_| self.mode != TlsMode::Allowed) {
+            let failures = Arc::new(Failures::new("outgoing"));
+            seams.dial = Arc::new(TlsDial { tls, addresses: config.peer_dial.clone(), failures });
+        }
+        seams
+    }
+
+    /// Makes the ports yield connections whose handshake is done.
+    pub(super) fn secure_ports(&self, bound: Bound) -> Bound {
+        let Some(tls) = &self.node else { return bound };
+        let secure = |listening: Listening, port| accept::secure(listening, tls, port, self.mode);
+        Bound {
+            client: secure(bound.client, Port::Client),
+            peer: secure(bound.peer, Port::Peer),
+            http: bound.http.map(|http| secure(http, Port::Http)),
+        }
+    }
+
+    /// Starts to follow the files, and to report on the certificates.
+    pub(super) fn follow_files(self, core: &Arc<Core>) -> Option<JoinHandle<()>> {
+        Some(tokio::spawn(reload::run(self.node?, self.mode, Arc::clone(core))))
+    }
+}
+
+/// Connects where `peer_dial` says, and verifies the host that the peer announced.
+struct TlsDial {
+    tls: NodeTls,
+    addresses: BTreeMap<String, String>,
+    failures: Arc<Failures>,
+}
+
+impl Dial for TlsDial {
+    fn channel(&self, _peer: NodeId, announced: &str) -> Result<Channel, String> {
+        let address = self.addresses.get(announced).map_or(announced, String::as_str);
+        let (failures, remote) = (Arc::clone(&self.failures), announced.to_owned());
+        Ok(self.tls.peer_channel(
+            peer_endpoint("https", address)?,
+            host_of(announced),
+            move |error| {
+                failures.note(error.label(), &remote, error);
+            },
+        ))
+    }
+}

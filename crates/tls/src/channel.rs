@@ -1,0 +1,54 @@
+//! A gRPC channel that connects over TCP and then runs a handshake.
+
+use std::sync::Arc;
+
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::net::TcpStream;
+use tonic::ConnectError;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tower::{ServiceExt as _, service_fn};
+
+use crate::{HandshakeError, READ_BUFFER_BYTES};
+
+/// Connects when it is used, and again after a failure. The endpoint's connect timeout applies to
+/// TCP and to the handshake, each by itself. `on_failure` is told of each failed handshake.
+pub(crate) fn lazy<F, S>(
+    endpoint: Endpoint,
+    handshake: impl Fn(BufReader<TcpStream>) -> F + Send + Sync + 'static,
+    on_failure: impl Fn(&HandshakeError) + Send + Sync + 'static,
+) -> Channel
+where
+    F: Future<Output = Result<S, HandshakeError>> + Send + 'static,
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let timeout = endpoint.get_connect_timeout();
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(timeout);
+    tcp.set_keepalive(endpoint.get_tcp_keepalive());
+    let shared = Arc::new((handshake, on_failure));
+    let connect = service_fn(move |uri: Uri| {
+        let (connecting, shared) = (tcp.clone().oneshot(uri), Arc::clone(&shared));
+        async move {
+            let (handshake, on_failure) = &*shared;
+            let stream = connecting.await.map_err(|error| ConnectError(error.into()))?;
+            let handshake =
+                handshake(BufReader::with_capacity(READ_BUFFER_BYTES, stream.into_inner()));
+            let stream = match timeout {
+                Some(timeout) => tokio::time::timeout(timeout, handshake)
+                    .await
+                    .unwrap_or_else(|_| Err(HandshakeError::timeout())),
+                None => handshake.await,
+            };
+            stream.map(TokioIo::new).map_err(|error| {
+                on_failure(&error);
+                ConnectError(error.into())
+            })
+        }
+    });
+    // Not `connect_with_connector_lazy`, whose timeout is no `ConnectError`.
+    Channel::new(connect, endpoint)
+}

@@ -1,0 +1,93 @@
+//! A certificate chain with its private key, checked before anybody is shown it.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use humantime::format_rfc3339_seconds;
+use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use crate::certificate::Bundle;
+use crate::connector::server_name;
+use crate::watched::File;
+use crate::{Certificate, TlsError, provider};
+
+pub(crate) struct Identity {
+    key: Arc<CertifiedKey>,
+    pub(crate) leaf: Certificate,
+    /// The certificate of the chain that expires first.
+    pub(crate) first_to_expire: Certificate,
+}
+
+impl Identity {
+    /// Checks that the key is the certificate's, that
+    /// the certificate is valid now, and that it names all of `hosts`.
+    pub(crate) fn parse(
+        (cert_file, cert_pem): File<'_>,
+        (key_file, key_pem): File<'_>,
+        hosts: &[&str],
+    ) -> Result<Self, TlsError> {
+        let Bundle { der, certificates } = Bundle::parse(cert_file, cert_pem)?;
+        let leaf = certificates[0].clone();
+        let wrong = |problem| TlsError::new(cert_file, problem);
+        let key = PrivateKeyDer::from_pem_slice(key_pem).map_err(|_| {
+            TlsError::new(
+                key_file,
+                "no unencrypted PEM private key found (PKCS #8, PKCS #1 or SEC1)",
+            )
+        })?;
+        let key = provider().key_provider.load_private_key(key).map_err(|_| {
+            let supported = "RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519";
+            TlsError::new(key_file, format!("the key is damaged or unsupported: use {supported}"))
+        })?;
+        let parsed = ParsedCertificate::try_from(&der[0])
+            .map_err(|error| wrong(format!("the certificate cannot be used for TLS: {error}")))?;
+        if key.public_key().is_some_and(|public| public != parsed.subject_public_key_info()) {
+            return Err(wrong(format!(
+                "the key in {} does not belong to this file's first certificate",
+                key_file.display()
+            )));
+        }
+        check_validity(&leaf).map_err(wrong)?;
+        let names = |host: &str| {
+            server_name(host).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
+        };
+        if let Some(host) = hosts.iter().find(|host| !names(host)) {
+            return Err(wrong(format!(
+                "this node advertises the host {host}, but the certificate's subject alternative \
+                 names are {:?}: issue one for {host}, or set `client_advertised` and \
+                 `peer_advertised` to hosts that it names",
+                leaf.hosts
+            )));
+        }
+        let first = certificates.into_iter().min_by_key(|certificate| certificate.not_after);
+        let first_to_expire = first.unwrap_or_else(|| leaf.clone());
+        Ok(Self { key: Arc::new(CertifiedKey::new(der, key)), leaf, first_to_expire })
+    }
+
+    pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.key.cert
+    }
+
+    /// Presents this identity in every handshake.
+    pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
+        Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
+    }
+}
+
+fn check_validity(certificate: &Certificate) -> Result<(), String> {
+    // The clock that rustls verifies by.
+    let now = SystemTime::UNIX_EPOCH + Duration::from_secs(UnixTime::now().as_secs());
+    if certificate.not_after < now {
+        let time = format_rfc3339_seconds(certificate.not_after);
+        Err(format!("the certificate expired at {time}: issue a new one"))
+    } else if now < certificate.not_before {
+        let time = format_rfc3339_seconds(certificate.not_before);
+        Err(format!("the certificate is not valid before {time}: check this machine's clock"))
+    } else {
+        Ok(())
+    }
+}
