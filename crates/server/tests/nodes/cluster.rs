@@ -103,6 +103,8 @@ pub(crate) struct Cluster {
     ahead_ms: Vec<Arc<AtomicU64>>,
     /// Which node's disk is far slower than the others'.
     pub(crate) slow_disk: SlowDisk,
+    /// What clients connect with; `None` for plaintext.
+    pub(crate) tls: Option<anchorhold_tls::Connector>,
     change: Box<dyn Fn(&mut NodeConfig) + Send + Sync>,
 }
 
@@ -179,6 +181,7 @@ impl Cluster {
             zones: Vec::new(),
             ahead_ms: Vec::new(),
             slow_disk: SlowDisk::default(),
+            tls: None,
             change,
         };
         for zone in zones {
@@ -253,7 +256,11 @@ impl Cluster {
 
     pub(crate) fn channel(&self, node: usize) -> Channel {
         let address = self.nodes[node].as_ref().unwrap().addresses().client;
-        Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy()
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+        match &self.tls {
+            Some(tls) => tls.channel(endpoint),
+            None => endpoint.connect_lazy(),
+        }
     }
 
     pub(crate) fn accounts(&self, node: usize) -> AccountServiceClient<Authorized> {
