@@ -108,6 +108,9 @@ reasons! {
         "The token is confined to an area or a local space, and the anchor or the search lies outside.";
     WrongAccount = "WRONG_ACCOUNT", PermissionDenied, Change,
         "The anchor id belongs to another account. Whether such an anchor exists is not told.";
+    TlsRequired = "TLS_REQUIRED", PermissionDenied, Change,
+        "The request came in plaintext to a port that requires TLS, and nothing was done. Connect with \
+         `https://`. Its key has crossed the network unencrypted.";
 
     AnchorNotFound = "ANCHOR_NOT_FOUND", NotFound, Change,
         "There is no anchor with this id, or it has expired: forget the id. A read that may be stale can \

@@ -5,7 +5,8 @@
 //! only what the token may see. A write by id reads the anchor first. That is not atomic: a write can
 //! reach an anchor that another caller moves out of the scope at the same moment.
 
-use anchorhold_geometry::{HEIGHT_M_MAX, HEIGHT_M_MIN, Meters, Orientation};
+use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
+use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
 use anchorhold_model::{AnchorId, AnchorPatch, Pose, Space};
 use anchorhold_proto::convert::{NearSpec, Place, RegionSpec, Scope, read_from_wire};
