@@ -152,6 +152,7 @@ struct Draft<'a> {
 }
 
 impl Draft<'_> {
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     fn run(&mut self, command: &CatalogCommand) -> Result<CatalogOutcome, CatalogRejection> {
         if let CatalogCommand::Bootstrap { cluster_id, name } = command {
             return self.bootstrap(*cluster_id, name);

@@ -3,6 +3,7 @@
 mod anchors;
 mod localize;
 mod search;
+mod tokens;
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

@@ -24,10 +24,10 @@ use crate::healing::{read_all, write};
 const HOST: &str = "127.0.0.1";
 
 /// The files that all nodes share.
-struct Files(TempDir);
+pub(crate) struct Files(TempDir);
 
 impl Files {
-    fn new(ca: &Authority, trusted: &[&Authority]) -> Self {
+    pub(crate) fn new(ca: &Authority, trusted: &[&Authority]) -> Self {
         let files = Self(tempfile::tempdir().unwrap());
         files.issue(ca, "first");
         files.trust(trusted);
@@ -52,7 +52,7 @@ impl Files {
         TlsConfig { cert_file, key_file, ca_file, mode, ..TlsConfig::default() }
     }
 
-    fn load(&self) -> NodeTls {
+    pub(crate) fn load(&self) -> NodeTls {
         let [cert_file, key_file, ca_file] = ["crt", "key", "ca"].map(|it| self.0.path().join(it));
         let (peer_host, client_host) = (HOST.to_owned(), HOST.to_owned());
         let client_port_files = None;

@@ -1,0 +1,195 @@
+//! An account trusts an issuer that the test runs on loopback, over HTTPS.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_proto::v1::AccessRole;
+use anchorhold_proto::{Reason, admin_v1, v1};
+use anchorhold_tls::generate::Authority;
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use parking_lot::Mutex;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+use crate::cluster::{Cluster, eventually, geo};
+use crate::credentials::reason;
+use crate::tls::Files;
+
+struct SigningKey(&'static str, EcdsaKeyPair);
+
+impl SigningKey {
+    fn new(id: &'static str) -> Self {
+        let random = SystemRandom::new();
+        let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ES256, &random).unwrap();
+        Self(id, EcdsaKeyPair::from_pkcs8(&ES256, pkcs8.as_ref(), &random).unwrap())
+    }
+
+    fn jwk(&self) -> Value {
+        let point = self.1.public_key().as_ref();
+        let (x, y) = (BASE64.encode(&point[1..33]), BASE64.encode(&point[33..]));
+        json!({"kty": "EC", "crv": "P-256", "kid": self.0, "x": x, "y": y})
+    }
+
+    fn sign_as(&self, algorithm: &str, claims: &Value) -> String {
+        let header = json!({"alg": algorithm, "kid": self.0});
+        let signed = [&header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
+        let signature = self.1.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
+        format!("{signed}.{}", BASE64.encode(signature))
+    }
+
+    fn sign(&self, claims: &Value) -> String {
+        self.sign_as("ES256", claims)
+    }
+}
+
+struct Issuer {
+    url: String,
+    ca_pem: String,
+    keys: Arc<Mutex<Vec<Value>>>,
+    server: JoinHandle<()>,
+}
+
+impl Issuer {
+    async fn start(keys: Vec<Value>) -> Self {
+        let ca = Authority::new("issuer", 30).unwrap();
+        let tls = Files::new(&ca, &[&ca]).load();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}/realm", listener.local_addr().unwrap());
+        let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
+        let keys = Arc::new(Mutex::new(keys));
+        let published = Arc::clone(&keys);
+        let server = tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let Ok(stream) = tls.accept_client(stream).await else { continue };
+                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                while stream.read_line(&mut head).await.is_ok_and(|read| 2 < read) {}
+                let body = match head.split(' ').nth(1) {
+                    Some("/realm/.well-known/openid-configuration") => discovery.to_string(),
+                    Some("/realm/keys") => json!({"keys": *published.lock()}).to_string(),
+                    _ => String::new(),
+                };
+                let response =
+                    format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                drop(stream.write_all(response.as_bytes()).await);
+                drop(stream.shutdown().await);
+            }
+        });
+        Self { url, ca_pem: ca.certificate_pem().to_owned(), keys, server }
+    }
+
+    fn settings(&self) -> admin_v1::Issuer {
+        admin_v1::Issuer {
+            url: self.url.clone(),
+            audience: "app".to_owned(),
+            ca_pem: self.ca_pem.clone(),
+            role_claim: "roles".to_owned(),
+            ..Default::default()
+        }
+    }
+
+    /// Valid claims, with these changed.
+    fn claims(&self, changes: Value) -> Value {
+        let mut claims = json!({"iss": self.url, "aud": ["account", "app"], "sub": "ann", "exp": 9e9, "roles": ["reader"]});
+        claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        claims
+    }
+}
+
+async fn trust(
+    cluster: &Cluster,
+    account: u32,
+    issuer: admin_v1::Issuer,
+) -> Result<admin_v1::SetIssuerResponse, Reason> {
+    let request =
+        admin_v1::SetIssuerRequest { account, issuer: Some(issuer), ..Default::default() };
+    cluster.accounts(0).set_issuer(request).await.map(tonic::Response::into_inner).map_err(reason)
+}
+
+/// What a node says to a token, once it could ask the issuer.
+async fn role(cluster: &Cluster, token: &str) -> Result<AccessRole, Reason> {
+    eventually("the issuer answers", || async {
+        let role = cluster.who(0, token).await.map(|who| who.role());
+        (role != Err(Reason::IssuerUnavailable)).then_some(role)
+    })
+    .await
+}
+
+async fn bad_tokens_are_refused(cluster: &Cluster, issuer: &Issuer, key: &SigningKey) {
+    let (valid, invalid) = (issuer.claims(json!({})), Reason::CredentialInvalid);
+    let with = |changes| key.sign(&issuer.claims(changes));
+    let unsigned = key.sign_as("none", &valid);
+    for (what, token, expected) in [
+        ("no signature", unsigned[..=unsigned.rfind('.').unwrap()].to_owned(), invalid),
+        ("alg none", unsigned, invalid),
+        ("a shared secret", key.sign_as("HS256", &valid), invalid),
+        ("another algorithm", key.sign_as("RS256", &valid), invalid),
+        ("another key", SigningKey::new(key.0).sign(&valid), invalid),
+        ("an unknown key", SigningKey::new("unknown").sign(&valid), invalid),
+        ("audience", with(json!({"aud": "other"})), invalid),
+        ("issuer", with(json!({"iss": "https://id.example"})), invalid),
+        ("no expiry", with(json!({"exp": null})), invalid),
+        ("no subject", with(json!({"sub": ""})), invalid),
+        ("not yet valid", with(json!({"nbf": 8e9})), invalid),
+        ("expired", with(json!({"exp": 1e9})), Reason::CredentialExpired),
+        ("no role", with(json!({"roles": ["admin"]})), Reason::PermissionDenied),
+    ] {
+        assert_eq!(role(cluster, &token).await, Err(expected), "{what}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_issuers_tokens_work_through_key_rotation_and_an_outage_until_trust_ends() {
+    let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
+    let unusable = [json!({"kty": "oct", "k": "c2VjcmV0"}), json!({"kty": "future"})];
+    let issuer = Issuer::start([old.jwk()].into_iter().chain(unusable).collect()).await;
+    let mut cluster =
+        Cluster::start_with(1, |config| config.limits.deadline_ms_default = 60_000).await;
+    let account = cluster.who(0, &cluster.account("mine", 1).await).await.unwrap().account;
+    let other = cluster.who(0, &cluster.account("other", 1).await).await.unwrap().account;
+
+    let ca_pem = Authority::new("another", 30).unwrap().certificate_pem().to_owned();
+    let set =
+        trust(&cluster, account, admin_v1::Issuer { ca_pem, ..issuer.settings() }).await.unwrap();
+    assert!(set.signing_keys == 0 && !set.fetch_error.is_empty(), "{set:?}");
+    let set = trust(&cluster, account, issuer.settings()).await.unwrap();
+    assert_eq!((set.signing_keys, &*set.fetch_error), (1, ""));
+    assert_eq!(trust(&cluster, other, issuer.settings()).await, Err(Reason::IssuerConflict));
+
+    let reader = old.sign(&issuer.claims(json!({})));
+    let who = cluster.who(0, &reader).await.unwrap();
+    assert_eq!((who.account, &*who.subject, &who.issuer), (account, "ann", &issuer.url));
+    let create = async |token: &str| {
+        let request = v1::CreateAnchorRequest::from(geo(47.0, 8.5, 0.0));
+        cluster.anchors(0, token).create_anchor(request).await.map(drop).map_err(reason)
+    };
+    assert_eq!(create(&reader).await, Err(Reason::PermissionDenied));
+    assert_eq!(create(&old.sign(&issuer.claims(json!({"roles": "contributor"})))).await, Ok(()));
+    bad_tokens_are_refused(&cluster, &issuer, &old).await;
+
+    // A token of the new key makes the node fetch again, which ends the old key's tokens.
+    *issuer.keys.lock() = vec![new.jwk()];
+    assert_eq!(role(&cluster, &new.sign(&issuer.claims(json!({})))).await, Ok(AccessRole::Reader));
+    assert_eq!(role(&cluster, &reader).await, Err(Reason::CredentialInvalid));
+
+    issuer.server.abort();
+    cluster.pass(Duration::from_secs(3_600));
+    let unknown = SigningKey::new("newer").sign(&issuer.claims(json!({})));
+    eventually("the issuer is down", || async {
+        (cluster.who(0, &unknown).await == Err(Reason::IssuerUnavailable)).then_some(())
+    })
+    .await;
+    let token = new.sign(&issuer.claims(json!({"sub": "bob", "roles": "owner"})));
+    assert_eq!(cluster.who(0, &token).await.unwrap().role(), AccessRole::Owner);
+
+    let (url, audience) = (issuer.url.clone(), "app".to_owned());
+    let request = admin_v1::DeleteIssuerRequest { account, url, audience, ..Default::default() };
+    cluster.accounts(0).delete_issuer(request).await.unwrap();
+    let refused = eventually("trust ends", || async { cluster.who(0, &token).await.err() }).await;
+    assert_eq!(refused, Reason::CredentialInvalid);
+    cluster.stop_all().await;
+}

@@ -1,0 +1,283 @@
+//! Every RPC against every kind of credential. The table is written apart from the server's own.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anchorhold_proto::v1::AccessRole::{self, Contributor, Owner, Reader};
+use anchorhold_proto::v1::MultiplexedMethod;
+use anchorhold_proto::v1::localize_request::Prior;
+use anchorhold_proto::{Reason, v1};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use prost::Message;
+use tonic::codegen::http;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+use tower::ServiceExt as _;
+
+use self::{Needs::*, Reach::*};
+use crate::cluster::{ADMIN_KEY, Cluster, geo};
+use crate::credentials::{area, local_space, reason, terms};
+use crate::localize;
+use crate::multiplex::Line;
+
+/// In the anchor's tags and its map: a response that holds it has shown the anchor.
+const MARKER: &str = "confidential";
+const HERE: (f64, f64) = (47.0, 8.5);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Needs {
+    Anything,
+    Role(AccessRole),
+    Key,
+    Admin,
+}
+
+/// How a request reaches the test's anchor.
+#[derive(Clone, Copy, PartialEq)]
+enum Reach {
+    ById,
+    ByPlace,
+    Not,
+}
+
+/// Methods by name, and a request to each, given the id of an anchor.
+type Row = (&'static str, Needs, Reach, fn(&str) -> Vec<u8>);
+
+const ANCHOR_METHODS: &[Row] = &[
+    ("CreateAnchor", Role(Contributor), ByPlace, |_| bytes::<v1::CreateAnchorRequest>(here())),
+    ("BatchCreateAnchors", Role(Contributor), ByPlace, |_| {
+        bytes::<v1::BatchCreateAnchorsRequest>(vec![here()])
+    }),
+    ("GetAnchor", Role(Reader), ById, |id| bytes::<v1::GetAnchorRequest>(id)),
+    ("BatchGetAnchors", Role(Reader), ById, |id| {
+        bytes::<v1::BatchGetAnchorsRequest>(vec![id.to_owned()])
+    }),
+    ("UpdateAnchor", Role(Contributor), ById, |id| {
+        let anchor = v1::Anchor { id: id.to_owned(), quality: Some(0.5), ..Default::default() };
+        bytes::<v1::UpdateAnchorRequest>(anchor)
+    }),
+    ("DeleteAnchor", Role(Owner), ById, |id| bytes::<v1::DeleteAnchorRequest>(id)),
+    ("SetFeatureMap", Role(Contributor), ById, |id| set_map(id).encode_to_vec()),
+    ("GetFeatureMap", Role(Reader), ById, |id| bytes::<v1::GetFeatureMapRequest>(id)),
+    ("DeleteFeatureMap", Role(Owner), ById, |id| bytes::<v1::DeleteFeatureMapRequest>(id)),
+    ("ListAnchors", Role(Reader), ByPlace, |_| {
+        let center = v1::sphere::Center::Horizontal(v1::HorizontalPoint::on_earth(HERE.0, HERE.1));
+        let sphere = v1::Sphere { center: Some(center), radius_m: 50.0 };
+        let region = Some(v1::Region { shape: Some(v1::region::Shape::Sphere(sphere)) });
+        v1::ListAnchorsRequest { region, ..Default::default() }.encode_to_vec()
+    }),
+    ("Locate", Role(Reader), ByPlace, |_| {
+        bytes::<v1::LocateRequest>(v1::NearPoint::on_earth(HERE.0, HERE.1, 0.0, 100))
+    }),
+    ("Localize", Role(Reader), ByPlace, |_| {
+        let prior = Prior::Position(v1::PositionPrior::on_earth(HERE.0, HERE.1, 20.0));
+        localize::request(&localize::recipe().scene(1).unwrap(), prior).encode_to_vec()
+    }),
+    ("Multiplex", Role(Reader), Not, |_| Vec::new()),
+    ("GetRoutes", Role(Reader), Not, |_| Vec::new()),
+    ("CreateToken", Key, Not, |_| terms("phone", Reader).encode_to_vec()),
+    ("GetServerInfo", Anything, Not, |_| Vec::new()),
+    ("WhoAmI", Anything, Not, |_| Vec::new()),
+];
+
+/// They get an empty request, which may be invalid.
+const ADMIN_METHODS: &str = "
+    CreateAccount GetAccount ListAccounts CreateApiKey CreateNamedApiKey RotateApiKey RevokeApiKey
+    SetIssuer DeleteIssuer LayOutAccount
+    GetClusterStatus ListNodes ReleaseBallast ListZones ListShards SplitShard GetReplicaDigest
+    CompareReplicas
+    ListLogGroups ListLogEntries VerifyLogGroup VerifyReplica ListSnapshotFiles VerifySnapshotFile
+    DrainNode ResumeNode MaintainNode DecommissionNode ExplainNode ExplainShard ExplainPlan
+    ListOperators CancelOperator GetScheduler UpdateScheduler GetHeadroom TransferShard MoveShard
+    MergeShard
+    ListRegions PinRegion PairRegions SpanRegions SwitchOverRegion FailOverRegion
+";
+
+fn bytes<Request: Message>(request: impl Into<Request>) -> Vec<u8> {
+    request.into().encode_to_vec()
+}
+
+fn here() -> v1::Anchor {
+    geo(HERE.0, HERE.1, 400.0)
+}
+
+fn set_map(id: &str) -> v1::SetFeatureMapRequest {
+    let feature_map = Some(v1::FeatureMap { format: "mine".to_owned(), content: MARKER.into() });
+    v1::SetFeatureMapRequest { id: id.to_owned(), feature_map, ..Default::default() }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Refused(Reason),
+    Key(AccessRole),
+    Token(AccessRole),
+    OtherAccount,
+    ConfinedElsewhere,
+    Administrator,
+}
+
+fn expected(kind: Kind, needs: Needs, reach: Reach) -> Result<(), Reason> {
+    let denied = Err(Reason::PermissionDenied);
+    match (kind, needs, reach) {
+        (Kind::Refused(reason), ..) => Err(reason),
+        (_, Anything, _) | (Kind::Administrator, Admin, _) => Ok(()),
+        (Kind::Administrator, ..) | (_, Admin, _) => denied,
+        (Kind::Token(_) | Kind::ConfinedElsewhere, Key, _) => denied,
+        (Kind::Key(role) | Kind::Token(role), Role(needed), _) if role < needed => denied,
+        (Kind::OtherAccount, _, ById) => Err(Reason::WrongAccount),
+        (Kind::ConfinedElsewhere, _, ById | ByPlace) => Err(Reason::OutsideScope),
+        _ => Ok(()),
+    }
+}
+
+async fn credentials(cluster: &Cluster, primary: &str) -> Vec<(Kind, String)> {
+    let invalid = Kind::Refused(Reason::CredentialInvalid);
+    let confined = async |scope| {
+        let terms = v1::CreateTokenRequest { scope, ..terms("phone", Owner) };
+        cluster.token(primary, terms).await.unwrap()
+    };
+    let lifetime = Some(prost_types::Duration { seconds: 1, nanos: 0 });
+    let expiring = v1::CreateTokenRequest { lifetime, ..terms("phone", Owner) };
+    let revoked = cluster.named_key(primary, Owner).await;
+    let orphan = cluster.token(&revoked, terms("phone", Owner)).await.unwrap();
+    cluster.who(0, &orphan).await.unwrap();
+    let mut all = vec![
+        (Kind::Refused(Reason::CredentialMissing), String::new()),
+        (Kind::Refused(Reason::CredentialExpired), cluster.token(primary, expiring).await.unwrap()),
+        (invalid, format!("{primary}0")),
+        (invalid, format!("{ADMIN_KEY}0")),
+        (invalid, revoked.clone()),
+        (invalid, orphan),
+        (Kind::Key(Owner), primary.to_owned()),
+        (Kind::Token(Owner), confined(area(HERE.0, HERE.1, 100.0)).await),
+        (Kind::ConfinedElsewhere, confined(area(HERE.0 + 0.1, HERE.1, 100.0)).await),
+        (Kind::ConfinedElsewhere, confined(local_space(3)).await),
+        (Kind::OtherAccount, cluster.account("other", 1).await),
+        (Kind::Administrator, ADMIN_KEY.to_owned()),
+    ];
+    for role in [Reader, Contributor, Owner] {
+        all.push((Kind::Key(role), cluster.named_key(primary, role).await));
+        all.push((Kind::Token(role), cluster.token(primary, terms("phone", role)).await.unwrap()));
+    }
+    cluster.revoke(&revoked).await;
+    cluster.pass(Duration::from_secs(3));
+    all
+}
+
+/// Sends one message to any method. Returns the first part of the response.
+async fn call(channel: Channel, path: &str, key: &str, message: Vec<u8>) -> Result<Bytes, Status> {
+    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    let body = Full::new(Bytes::from([&[0][..], &length, &message].concat()));
+    let mut request = http::Request::post(path).header("content-type", "application/grpc");
+    if !key.is_empty() {
+        request = request.header("authorization", format!("Bearer {key}"));
+    }
+    let request = request.body(tonic::body::Body::new(body)).unwrap();
+    let (head, mut body) = channel.oneshot(request).await.unwrap().into_parts();
+    let status = match Status::from_header_map(&head.headers) {
+        Some(status) => status,
+        None => match body.frame().await.unwrap().unwrap().into_data() {
+            Ok(data) => return Ok(data),
+            Err(frame) => Status::from_header_map(frame.trailers_ref().unwrap()).unwrap(),
+        },
+    };
+    if status.code() == Code::Ok { Ok(Bytes::new()) } else { Err(status) }
+}
+
+fn holds(response: &[u8], text: &str) -> bool {
+    response.windows(text.len()).any(|window| window == text.as_bytes())
+}
+
+/// A batch is refused item by item.
+fn outcome(result: &Result<Bytes, Reason>) -> Result<(), Reason> {
+    let response = result.as_ref().map_err(|reason| *reason)?;
+    let of_item = [Reason::WrongAccount, Reason::OutsideScope];
+    of_item.into_iter().find(|reason| holds(response, reason.as_str())).map_or(Ok(()), Err)
+}
+
+/// Every public method's path and name.
+fn methods() -> Vec<(String, String)> {
+    let files = prost_types::FileDescriptorSet::decode(anchorhold_proto::FILE_DESCRIPTOR_SET);
+    let mut methods = Vec::new();
+    for file in files.unwrap().file.iter().filter(|file| file.package() != "anchorhold.peer.v1") {
+        for service in &file.service {
+            methods.extend(service.method.iter().map(|method| {
+                let name = method.name().to_owned();
+                (format!("/{}.{}/{name}", file.package(), service.name()), name)
+            }));
+        }
+    }
+    methods
+}
+
+fn table() -> Vec<Row> {
+    let empty: fn(&str) -> Vec<u8> = |_| Vec::new();
+    let admin = ADMIN_METHODS.split_whitespace().map(|name| (name, Admin, Not, empty));
+    ANCHOR_METHODS.iter().copied().chain(admin).collect()
+}
+
+fn multiplexed(name: &str) -> Option<MultiplexedMethod> {
+    let all = (1..).map_while(|number| MultiplexedMethod::try_from(number).ok());
+    all.into_iter().find(|method| format!("{method:?}") == name)
+}
+
+async fn new_anchor(cluster: &Cluster, primary: &str) -> String {
+    let mut anchors = cluster.anchors(0, primary);
+    let anchor = v1::Anchor { tags: vec![MARKER.to_owned()], ..here() };
+    let created = anchors.create_anchor(v1::CreateAnchorRequest::from(anchor)).await.unwrap();
+    let id = created.into_inner().anchor.unwrap().id;
+    anchors.set_feature_map(set_map(&id)).await.unwrap();
+    id
+}
+
+#[test]
+fn the_table_has_every_method() {
+    let served: BTreeSet<String> = methods().into_iter().map(|(_, name)| name).collect();
+    assert_eq!(table().iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), served);
+    assert_eq!(table().len(), methods().len(), "two methods share a name");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_method_takes_exactly_the_credentials_that_the_table_says() {
+    let mut cluster = Cluster::start_with(1, |config| {
+        config.limits.deadline_ms_default = 60_000;
+        config.limits.subject_calls_per_second = 0;
+    })
+    .await;
+    let primary = cluster.account("mine", 1).await;
+    let (credentials, channel) = (credentials(&cluster, &primary).await, cluster.channel(0));
+    let mut id = new_anchor(&cluster, &primary).await;
+    for (path, name) in methods() {
+        let (_, needs, reach, request) = table().into_iter().find(|row| row.0 == name).unwrap();
+        for (kind, key) in &credentials {
+            let expected = expected(*kind, needs, reach);
+            let may_open_stream = self::expected(*kind, Role(Reader), Not).is_ok();
+            let on_stream = multiplexed(&name).filter(|_| may_open_stream);
+            for method in [None].into_iter().chain(on_stream.map(Some)) {
+                let result = match method {
+                    Some(method) => {
+                        Line::open(channel.clone(), key).await.call(method, request(&id)).await
+                    }
+                    None => call(channel.clone(), &path, key, request(&id)).await.map_err(reason),
+                };
+                let what = format!("{name} (multiplexed: {}) with {kind:?}", method.is_some());
+                if needs == Admin && expected.is_ok() {
+                    let code = result.err().map(Reason::code);
+                    assert!(
+                        !matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied)),
+                        "{what}"
+                    );
+                    continue;
+                }
+                assert_eq!(outcome(&result), expected, "{what}");
+                if expected.is_err() || matches!(kind, Kind::OtherAccount) {
+                    assert!(!holds(&result.unwrap_or_default(), MARKER), "{what}");
+                } else if needs == Role(Owner) {
+                    id = new_anchor(&cluster, &primary).await;
+                }
+            }
+        }
+    }
+    cluster.stop_all().await;
+}
