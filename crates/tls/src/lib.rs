@@ -32,6 +32,10 @@ pub use revocable::Revocable;
 pub const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// Passed explicitly, so that the process-wide default of an application does not matter.
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but builds with a C compiler alone"
+)]
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
