@@ -89,6 +89,8 @@ pub struct Call {
     pub deadline: Deadline,
     /// Bytes of the largest response that the client accepts, if it has said so.
     pub(crate) response_bytes_max: Option<usize>,
+    /// The limiter, if the caller is a token's subject.
+    subjects: Option<Arc<RateLimiter>>,
 }
 
 /// What a client has said about a call beside its message.
@@ -187,7 +189,9 @@ impl Door {
             (Ok(_slot), Ok(())) => {
                 let CallOptions { timeout, elapsed, response_bytes_max, .. } = options;
                 let deadline = core.deadline(budget(timeout, elapsed, &core.limits));
-                work(Call { core: Arc::clone(core), caller, deadline, response_bytes_max }).await
+                let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
+                let core = Arc::clone(core);
+                work(Call { core, caller, deadline, response_bytes_max, subjects }).await
             }
             (Err(failure), _) | (_, Err(failure)) => Err(failure),
         };
@@ -260,6 +264,14 @@ impl Call {
     /// PERMISSION_DENIED for operators.
     pub fn account(&self) -> Result<AccountNumber, Failure> {
         self.caller.account()
+    }
+
+    /// Counts further calls in the rate limit of a token's subject, once the size of this one is known.
+    fn charge(&self, calls: usize) {
+        if let Some((subjects, subject)) = self.subjects.as_ref().zip(self.caller.subject()) {
+            let calls = u32::try_from(calls).unwrap_or(u32::MAX);
+            subjects.charge(subject, calls, self.core.clock.monotonic());
+        }
     }
 
     /// The client's name for the request, or a fresh one for this try only.

@@ -205,6 +205,12 @@ impl Caller {
         }
     }
 
+    /// The account and the subject of the caller's token.
+    pub(crate) fn subject(&self) -> Option<(AccountNumber, &Arc<str>)> {
+        let grant = self.grant()?;
+        Some((grant.account, grant.subject.as_ref()?))
+    }
+
     /// What the caller's token is confined to.
     pub fn scope(&self) -> Option<Scope> {
         self.grant()?.scope

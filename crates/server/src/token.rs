@@ -128,7 +128,7 @@ impl Verified {
             }
             Signer::Issuer { set, version } => {
                 let trusted = catalog.issuer(&set.issuer.url, &set.issuer.audience);
-                trusted == Some((account, &set.issuer)) && set.keys().version == *version
+                trusted == Some((account, &set.issuer)) && set.is_current(*version)
             }
         }
     }

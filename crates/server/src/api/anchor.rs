@@ -136,6 +136,7 @@ async fn batch_create(
     let account = call.account()?;
     let request_id = call.request_id(request_id_from_wire(&request.request_id)?);
     check_batch("anchors", request.anchors.len())?;
+    call.charge(request.anchors.len());
     let ids: Vec<Result<Option<AnchorId>, Failure>> = match request.keep_ids {
         true => request.anchors.iter().enumerate().map(|one| kept_id(account, one)).collect(),
         false => request.anchors.iter().map(|_| Ok(None)).collect(),
@@ -222,7 +223,7 @@ async fn create_all(
                     taken.push((item, new));
                 }
             } else {
-                results[item] = created(id, outcome);
+                results[item] = created(call, id, outcome);
             }
         }
         open = taken;
@@ -234,9 +235,12 @@ async fn create_all(
 }
 
 /// The anchor that a create left. One that is gone again is an error, which no client takes for an anchor.
-fn created(id: Key, outcome: Result<Outcome, Failure>) -> Result<v1::Anchor, Failure> {
+fn created(call: &Call, id: Key, outcome: Result<Outcome, Failure>) -> Result<v1::Anchor, Failure> {
     match outcome? {
-        Outcome::Written { anchor: Some(anchor), .. } => Ok(anchor_to_wire(&anchor)),
+        // A retry gets the anchor as it is by then.
+        Outcome::Written { anchor: Some(anchor), .. } => {
+            confinement::check_pose(call, &anchor.pose).map(|()| anchor_to_wire(&anchor))
+        }
         Outcome::Written { anchor: None, .. } => {
             let message =
                 "an earlier try created the anchor, and it was deleted or has expired since";
@@ -419,7 +423,7 @@ async fn list(
     let mut spec = list_from_wire(account.0, request)?;
     confinement::check_region(&call, spec.space, spec.region.as_ref())?;
     spec.filter.scope = call.caller.scope();
-    let query = PageQuery {
+    let mut query = PageQuery {
         account,
         space: spec.space,
         region: spec.region,
@@ -429,7 +433,7 @@ async fn list(
         read: spec.read,
         passes_over: false,
     };
-    let page = call.core.page(&query, &call.deadline).await;
+    let page = confinement::page(&call, &mut query).await;
     call.core.check_unread(Some(account))?;
     let next = match (page.next, page.failure) {
         (next, None) => next,

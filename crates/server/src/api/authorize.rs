@@ -36,11 +36,7 @@ impl Door {
         attempt: Attempt,
         metadata: &MetadataMap,
     ) -> Result<Caller, Failure> {
-        let caller = self.authenticate(metadata).await.inspect_err(|failure| {
-            self.audit_refusal(attempt, failure, || {
-                audit_event::claimed_caller(&self.core.catalog(), metadata)
-            });
-        })?;
+        let caller = self.authenticate(Some(attempt), metadata).await?;
         self.check_rate(&caller, attempt.rule.cost)?;
         caller.check(attempt.rule.permission).inspect_err(|failure| {
             counter!(name::REFUSED_TOTAL, "reason" => "permission").increment(1);
@@ -64,7 +60,7 @@ impl Door {
         metadata: &MetadataMap,
         audience: Audience,
     ) -> Result<Caller, Failure> {
-        let caller = self.authenticate(metadata).await?;
+        let caller = self.authenticate(None, metadata).await?;
         caller.admit(audience)?;
         self.core.check_unread(caller.account().ok())?;
         Ok(caller)
@@ -72,7 +68,11 @@ impl Door {
 
     /// A caller whom the catalog here does not know may be in a newer one: nobody is turned away by an old
     /// view.
-    async fn authenticate(&self, metadata: &MetadataMap) -> Result<Caller, Failure> {
+    async fn authenticate(
+        &self,
+        attempt: Option<Attempt>,
+        metadata: &MetadataMap,
+    ) -> Result<Caller, Failure> {
         let core = &self.core;
         if core.host.has_left() {
             // It hears of no key that is revoked.
@@ -80,11 +80,20 @@ impl Door {
             return Err(Failure::new(Reason::NodeStopping, message));
         }
         let known = core.catalog();
+        let audit = |failure: &Failure| {
+            if let Some(attempt) = attempt {
+                self.audit_refusal(attempt, failure, || {
+                    audit_event::claimed_caller(&known, metadata)
+                });
+            }
+        };
         let caller = match self.identify(&known, metadata).await {
             Err(failure) if auth::is_matter_of_catalog(&failure, metadata) => {
                 let deadline =
                     core.deadline(budget(timeout_of(metadata), Duration::ZERO, &core.limits));
-                Box::pin(core.catch_up_with_catalog(&deadline)).await?;
+                let caught_up = Box::pin(core.catch_up_with_catalog(&deadline)).await;
+                // The caller is told to try again, and the log what the catalog here says.
+                caught_up.inspect_err(|_| audit(&failure))?;
                 let current = core.catalog();
                 if Arc::ptr_eq(&known, &current) {
                     Err(failure)
@@ -94,7 +103,8 @@ impl Door {
             }
             decided => decided,
         };
-        caller.inspect_err(|_| {
+        caller.inspect_err(|failure| {
+            audit(failure);
             counter!(name::REFUSED_TOTAL, "reason" => "credential").increment(1);
         })
     }
@@ -111,10 +121,9 @@ impl Door {
     }
 
     fn check_rate(&self, caller: &Caller, cost: u32) -> Result<(), Failure> {
-        let Some(grant) = caller.grant() else { return Ok(()) };
-        let Some(subject) = &grant.subject else { return Ok(()) };
+        let Some(subject) = caller.subject() else { return Ok(()) };
         let now = self.core.clock.monotonic();
-        self.subjects.take((grant.account, subject), cost, now).map_err(|wait| {
+        self.subjects.take(subject, cost, now).map_err(|wait| {
             counter!(name::REFUSED_TOTAL, "reason" => "subject_rate").increment(1);
             let message = format!(
                 "the token's subject has made more than {} calls a second \

@@ -13,7 +13,8 @@ use anchorhold_proto::convert::{NearSpec, Place, RegionSpec, Scope, read_from_wi
 use anchorhold_proto::{Failure, Reason};
 
 use super::Call;
-use super::anchor::{lost, not_found};
+use super::anchor::lost;
+use crate::coordinator::{Page, PageQuery};
 
 /// A change to an existing anchor.
 #[derive(Clone, Copy)]
@@ -47,10 +48,8 @@ pub(super) async fn check_change(
         return Ok(());
     }
     let (mut found, _) = call.core.get_all(&[id], &read_from_wire(None)?, &call.deadline).await;
-    let Some(stored) = found.pop().ok_or_else(lost)?? else {
-        // The retry of a delete gets its first outcome from the shard.
-        return if matches!(change, Change::Delete) { Ok(()) } else { Err(not_found()) };
-    };
+    // If it is gone, the shard says so, or repeats a retry's first outcome.
+    let Some(stored) = found.pop().ok_or_else(lost)?? else { return Ok(()) };
     check_pose(call, &stored.pose)?;
     if expiry.is_some_and(|new| stored.expire_time.is_none_or(|old| new < old)) {
         let message = "bringing an anchor's expiry forward deletes it, which needs the role owner";
@@ -73,6 +72,22 @@ pub(super) fn check_region(
         None => space.is_none_or(|space| space == scope.space()),
     };
     if reaches { Ok(()) } else { Err(outside("the search")) }
+}
+
+/// A page of a listing. A confined caller's page ends at an anchor that it may see: where a scan stopped
+/// would tell it the id, and so the place, of one that it may not.
+pub(super) async fn page(call: &Call, query: &mut PageQuery) -> Page {
+    loop {
+        let mut page = call.core.page(query, &call.deadline).await;
+        if call.caller.scope().is_none() || page.next.is_none() || page.failure.is_some() {
+            return page;
+        }
+        if let Some(last) = page.anchors.last() {
+            page.next = Some(last.id.key());
+            return page;
+        }
+        query.after = page.next;
+    }
 }
 
 /// Refuses a search that does not reach the scope; one without a radius must start inside it.

@@ -23,11 +23,16 @@ pub(super) async fn set(
     let issuer = from_wire(issuer).map_err(|error| error.within("issuer"))?;
     let change = AccessChange::SetIssuer(issuer.clone());
     propose(&call, request.account, &request.request_id, change).await?;
-    account::shown(&call, |catalog| {
+    let catalog = account::shown(&call, |catalog| {
         catalog.issuer(&issuer.url, &issuer.audience).is_some_and(|(_, known)| *known == issuer)
     })
     .await;
-    let set = key_sets.of(&issuer);
+    // Only the catalog's settings may replace the cached keys: this may be an old request's retry.
+    let Some((_, issuer)) = catalog.issuer(&issuer.url, &issuer.audience) else {
+        let fetch_error = "this node's catalog does not have the issuer".to_owned();
+        return Ok(wire::SetIssuerResponse { signing_keys: 0, fetch_error });
+    };
+    let set = key_sets.of(issuer);
     let Ok(keys) = tokio::time::timeout(call.deadline.remaining() / 2, set.fetch()).await else {
         let fetch_error = "the issuer did not answer in time".to_owned();
         return Ok(wire::SetIssuerResponse { signing_keys: 0, fetch_error });

@@ -42,6 +42,9 @@ impl LocateService for Locates {
     }
 }
 
+/// So many anchors in an answer count for one more call in a subject's rate limit.
+const ANCHORS_PER_CALL: usize = 100;
+
 /// What was found, before it is told.
 #[derive(Default)]
 struct Located {
@@ -87,6 +90,7 @@ pub(super) async fn locate(
         }
     }
     call.core.check_unread(Some(account))?;
+    call.charge(located.anchors.len() / ANCHORS_PER_CALL);
     let mut response = reply(&call, account, &demanded, located);
     response_limit::fit_located(&mut response, call.response_bytes_max);
     Ok(response)

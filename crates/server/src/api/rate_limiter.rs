@@ -51,6 +51,18 @@ impl RateLimiter {
         *paid_at = now + ahead + self.interval * cost;
         Ok(())
     }
+
+    /// Adds to the cost of a call that has passed. The subject's later calls wait for it.
+    pub(super) fn charge(
+        &self,
+        (account, subject): (AccountNumber, &Arc<str>),
+        cost: u32,
+        now: Duration,
+    ) {
+        if let Some(paid_at) = self.paid_at.lock().get_mut(&(account, Arc::clone(subject))) {
+            *paid_at = now.max(*paid_at) + self.interval * cost;
+        }
+    }
 }
 
 #[cfg(test)]
@@ -71,6 +83,9 @@ mod tests {
         assert_eq!(passed(&limiter, 1, "tablet", 10, 101), 2);
         assert_eq!(passed(&limiter, 2, "phone", 1, 101), 20);
         assert_eq!(passed(&limiter, 1, "phone", 1, 200), 20);
+        limiter.charge((AccountNumber(1), &Arc::from("phone")), 1_000, Duration::from_secs(200));
+        assert_eq!(passed(&limiter, 1, "phone", 1, 299), 0);
+        assert_eq!(passed(&limiter, 1, "phone", 1, 301), 10);
         assert_eq!(passed(&RateLimiter::new(0), 1, "phone", 1, 0), 1_000);
     }
 

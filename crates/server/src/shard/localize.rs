@@ -35,8 +35,10 @@ pub(super) async fn localize(
                 anchors.push(anchor);
                 continue;
             }
-            Some(_) => "the anchor does not pass the filter",
-            None => "there is no anchor with this id",
+            Some(anchor) if filter.scope.is_none_or(|scope| scope.contains(&anchor.pose)) => {
+                "the anchor does not pass the filter"
+            }
+            Some(_) | None => "there is no anchor with this id",
         };
         absent.push(miss(id, v1::MissReason::AnchorNotFound, why.to_owned()));
     }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anchorhold_consensus::Clock;
@@ -43,6 +44,7 @@ pub(crate) struct KeySet {
     pub(super) issuer: Issuer,
     clock: Arc<dyn Clock>,
     keys: ArcSwap<Keys>,
+    is_retired: AtomicBool,
     /// When the last fetch ended, by the monotonic clock. Locked during a fetch.
     fetched: Arc<tokio::sync::Mutex<Option<Duration>>>,
 }
@@ -79,6 +81,7 @@ impl KeySets {
             keys: ArcSwap::new(
                 known.filter(has_same_source).map(|set| set.keys()).unwrap_or_default(),
             ),
+            is_retired: AtomicBool::new(false),
             fetched: Arc::default(),
         });
         if let Some(replaced) = sets.insert(id, Arc::clone(&set)) {
@@ -106,6 +109,7 @@ impl KeySets {
                 is_trusted
             });
             tokio::select! {
+                biased;
                 changed = catalog.wait_for(|state| !Arc::ptr_eq(&state.access, &access)) => {
                     if changed.is_err() {
                         return;
@@ -118,7 +122,7 @@ impl KeySets {
 }
 
 impl KeySet {
-    pub(super) fn keys(&self) -> Arc<Keys> {
+    fn keys(&self) -> Arc<Keys> {
         self.keys.load_full()
     }
 
@@ -202,9 +206,14 @@ impl KeySet {
         }
     }
 
+    /// Whether the keys of this version are still the issuer's, as far as this node knows.
+    pub(super) fn is_current(&self, version: u64) -> bool {
+        !self.is_retired.load(Ordering::Relaxed) && self.keys.load().version == version
+    }
+
     /// Invalidates the tokens that were verified with this set: it is not refreshed any more.
     fn retire(&self) {
-        self.keys.rcu(|keys| Keys { version: keys.version + 1, ..Keys::clone(keys) });
+        self.is_retired.store(true, Ordering::Relaxed);
     }
 }
 

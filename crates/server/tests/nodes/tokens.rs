@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use serde_json::{Value, json};
 
-use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo};
+use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo, request_id};
 use crate::credentials::{area, local_space, reason, terms};
 use crate::localize;
 
@@ -96,6 +96,7 @@ async fn a_confined_token_sees_and_changes_only_its_part_on_every_node() {
     let mut client = LocalizationServiceClient::new(cluster.authorized(0, &token));
     let misses = client.localize(request).await.unwrap().into_inner().misses;
     assert_eq!(misses[0].reason(), v1::MissReason::AnchorNotFound);
+    assert_eq!(misses[0].message, "there is no anchor with this id");
 
     let moved = |index: usize, steps: f64| v1::Anchor {
         id: ids[index].clone(),
@@ -105,6 +106,7 @@ async fn a_confined_token_sees_and_changes_only_its_part_on_every_node() {
     assert_eq!(update(&cluster, &token, moved(2, 2.5)).await, Err(Reason::OutsideScope));
     assert_eq!(update(&cluster, &token, moved(3, 2.3)).await, Err(Reason::OutsideScope));
     contributors_only_postpone_an_expiry(&cluster, &key, &token, &ids[0]).await;
+    a_retried_create_shows_no_anchor_that_has_left(&cluster, &key, &token).await;
 
     // No other node is asked.
     eventually("the node knows the key", || async { cluster.who(3, &token).await.ok() }).await;
@@ -114,6 +116,20 @@ async fn a_confined_token_sees_and_changes_only_its_part_on_every_node() {
     }
     assert_eq!(cluster.who(3, &unseen).await.unwrap().subject, "phone");
     cluster.stop_all().await;
+}
+
+async fn a_retried_create_shows_no_anchor_that_has_left(
+    cluster: &Cluster,
+    owner: &str,
+    token: &str,
+) {
+    let at = |steps: f64| geo(47.0 + steps * STEP_DEG, 8.5, 400.0);
+    let request = v1::CreateAnchorRequest { request_id: request_id(1), ..at(2.2).into() };
+    let created = cluster.anchors(0, token).create_anchor(request.clone()).await.unwrap();
+    let id = created.into_inner().anchor.unwrap().id;
+    update(cluster, owner, v1::Anchor { id, ..at(2.6) }).await.unwrap();
+    let retried = cluster.anchors(0, token).create_anchor(request).await;
+    assert_eq!(retried.map(drop).map_err(reason), Err(Reason::OutsideScope));
 }
 
 async fn contributors_only_postpone_an_expiry(
