@@ -15,6 +15,7 @@ use anchorhold_model::{AccountNumber, AnchorId, KeyRange, RequestId, Version};
 use anchorhold_proto::failure::METADATA_LEADER;
 use anchorhold_proto::{Failure, SessionToken, convert};
 use futures::future::join_all;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tonic::Code;
 
@@ -382,14 +383,22 @@ async fn a_connection_that_breaks_leaves_the_outcome_unknown() {
     let mut config = config(&[]);
     config.endpoints = vec![listener.local_addr().unwrap().to_string()];
     config.direct = false;
-    config.deadline = Duration::from_millis(200);
+    config.deadline = Duration::from_secs(1);
     tokio::spawn(async move {
-        while let Ok((connection, _)) = listener.accept().await {
-            connection.readable().await.unwrap();
+        const EMPTY_SETTINGS_FRAME: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        while let Ok((mut connection, _)) = listener.accept().await {
+            connection.write_all(&EMPTY_SETTINGS_FRAME).await.unwrap();
+            // It breaks once the write has arrived. Before that, the client knows that it has not.
+            let mut received = Vec::new();
+            while !String::from_utf8_lossy(&received).contains("marker")
+                && connection.read_buf(&mut received).await.is_ok_and(|bytes| 0 < bytes)
+            {
+            }
         }
     });
     let client = Client::connect(config).await.unwrap();
-    let error = client.create_anchor(anchor()).await.unwrap_err();
+    let marked = v1::Anchor { tags: vec!["marker".to_owned()], ..anchor() };
+    let error = client.create_anchor(marked).await.unwrap_err();
     assert_eq!(error.reason(), Some(Reason::CommitUnknown), "{error:?}");
     assert!(error.unknown_request_id().is_some());
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anchorhold_tls::generate::{Authority, Kind, Request};
 use anchorhold_tls::{NodeSettings, NodeTls};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
