@@ -19,9 +19,12 @@ const TYPICAL_RATIO: f64 = 0.85;
 const TYPICAL_SIGMA: f64 = 0.3;
 /// Focal lengths over the longer side that are believed.
 const PLAUSIBLE_RATIOS: std::ops::RangeInclusive<f64> = 0.15..=100.0;
-/// No camera's sensor has fewer pixels along its longer side. A smaller size in EXIF was written by
-/// an editor, and the focal-plane resolution beside it is still the sensor's.
-const SENSOR_SIDE_PX_MIN: u32 = 2000;
+/// An editor that shrinks a photo rewrites its size in EXIF but keeps the sensor's focal-plane
+/// resolution, which then overstates the focal length by the same factor. So the resolution is
+/// believed only with a size that a sensor has (5 megapixels, above the usual export sizes), ...
+const SENSOR_SIDE_PX_MIN: u32 = 2592;
+/// ... or if it makes the photo as wide as an APS-C sensor, which a shrunken one is not.
+const SENSOR_SIDE_MM_MIN: f64 = 22.0;
 
 /// Where a photo was taken, by the device's own account.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -77,8 +80,9 @@ pub(super) struct Metadata {
     pub(super) gps: Option<Gps>,
     pub(super) rotation: Rotation,
     focal_35mm: Option<f64>,
-    /// In pixels of `original_px`.
-    focal_plane_px: Option<f64>,
+    focal_mm: Option<f64>,
+    /// Pixels of `original_px` to a millimeter of the sensor.
+    px_per_mm: Option<f64>,
     original_px: Option<[u32; 2]>,
 }
 
@@ -101,7 +105,8 @@ impl Metadata {
             gps: gps(&exif),
             rotation,
             focal_35mm: positive(&exif, Tag::FocalLengthIn35mmFilm),
-            focal_plane_px: focal_plane_px(&exif),
+            focal_mm: positive(&exif, Tag::FocalLength),
+            px_per_mm: px_per_mm(&exif),
             original_px: side(Tag::PixelXDimension).zip(side(Tag::PixelYDimension)).map(Into::into),
         })
     }
@@ -125,8 +130,11 @@ impl Metadata {
             let sigma = NOMINAL_SIGMA.hypot((by_width - by_diagonal) / mean).hypot(0.5 / mm);
             guess(mean, sigma, FocalSource::Equivalent35mm)
         });
-        let plane = self.focal_plane_px.filter(|_| original[0] >= SENSOR_SIDE_PX_MIN).map(|px| {
-            guess(px * long / f64::from(original[0]), NOMINAL_SIGMA, FocalSource::FocalPlane)
+        let sensor_mm = self.px_per_mm.map(|px_per_mm| f64::from(original[0]) / px_per_mm);
+        let sensor_mm =
+            sensor_mm.filter(|&mm| original[0] >= SENSOR_SIDE_PX_MIN || mm >= SENSOR_SIDE_MM_MIN);
+        let plane = self.focal_mm.zip(sensor_mm).map(|(focal_mm, sensor_mm)| {
+            guess(focal_mm / sensor_mm * long, NOMINAL_SIGMA, FocalSource::FocalPlane)
         });
         let mut guesses = equivalent.into_iter().chain(plane);
         guesses.find(|guess| PLAUSIBLE_RATIOS.contains(&(guess.length_px / long))).unwrap_or(guess(
@@ -137,7 +145,7 @@ impl Metadata {
     }
 }
 
-fn focal_plane_px(exif: &Exif) -> Option<f64> {
+fn px_per_mm(exif: &Exif) -> Option<f64> {
     let unit_mm = match integer(exif, Tag::FocalPlaneResolutionUnit) {
         None | Some(2) => 25.4,
         Some(3) => 10.0,
@@ -145,7 +153,7 @@ fn focal_plane_px(exif: &Exif) -> Option<f64> {
         Some(5) => 0.001,
         Some(_) => return None,
     };
-    Some(positive(exif, Tag::FocalLength)? * positive(exif, Tag::FocalPlaneXResolution)? / unit_mm)
+    Some(positive(exif, Tag::FocalPlaneXResolution)? / unit_mm)
 }
 
 fn gps(exif: &Exif) -> Option<Gps> {

@@ -161,6 +161,11 @@ fn the_focal_length_follows_a_resize_and_says_how_sure_it_is() {
     assert_eq!(guess(&sized(&plane, 6000, 4000), [6000, 4000]), "6000 0.03 FocalPlane");
     assert_eq!(guess(&sized(&plane, 6000, 4000), [900, 600]), "900 0.03 FocalPlane");
     assert_eq!(guess(&sized(&plane, 900, 600), [900, 600]), "765 0.30 Typical", "size rewritten");
+    assert_eq!(guess(&sized(&plane, 2048, 1365), [2048, 1365]), "1741 0.30 Typical", "exported");
+    // A camera that stores a small photo states the resolution of that photo.
+    let small = [plane[1].clone(), (Tag::FocalPlaneXResolution, ratios(&[(2032, 1)]))];
+    assert_eq!(guess(&sized(&small, 1920, 1280), [1920, 1280]), "1920 0.03 FocalPlane");
+    assert_eq!(guess(&small, [1920, 1280]), "1920 0.03 FocalPlane");
     assert_eq!(guess(&[], [900, 600]), "765 0.30 Typical");
     let camera = with_exif(&[]).unwrap().camera_guess().unwrap();
     assert_eq!(camera.to_string(), "SIMPLE_PINHOLE 16 8 13.6 8 4");
