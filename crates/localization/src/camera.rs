@@ -182,6 +182,24 @@ impl Camera {
         Self::new(self.model, width, height, &params)
     }
 
+    /// The same camera with the intrinsics that a [`Localization`](crate::Localization) reports.
+    /// Two focal lengths keep their ratio.
+    ///
+    /// # Errors
+    /// As [`Camera::new`].
+    pub fn refined(
+        &self,
+        focal_length_px: f64,
+        principal_point_px: [f64; 2],
+    ) -> Result<Self, CameraError> {
+        let scale = focal_length_px / self.focal_length_px();
+        let mut params = self.params.clone();
+        let (focals, rest) = params.split_at_mut(self.model.focal_count());
+        focals.iter_mut().for_each(|focal| *focal *= scale);
+        rest[..2].copy_from_slice(&principal_point_px);
+        Self::new(self.model, self.width, self.height, &params)
+    }
+
     /// Whether a pixel lies in the image.
     pub fn contains(&self, pixel: [f64; 2]) -> bool {
         (0.0..=f64::from(self.width)).contains(&pixel[0])

@@ -15,7 +15,7 @@ use nalgebra::{Isometry3, Matrix6, Rotation3, UnitQuaternion};
 
 use crate::matching::Match;
 use crate::pose::ransac::{self, Effort};
-use crate::pose::refine::{self, Fit, Matrix7};
+use crate::pose::refine::{self, Fit, Matrix9};
 use crate::pose::{GravityPrior, Pair, Problem};
 use crate::prepared_map::PreparedMap;
 use crate::query::{Gravity, Query};
@@ -33,7 +33,7 @@ pub struct Localization {
     /// Of `[x, y, z, rx, ry, rz]`, all along the anchor's axes: the error of the position in
     /// meters, and the rotation vector in radians by which `true = exp(r) * estimated`.
     ///
-    /// It includes the uncertainty of the focal length. It takes the inliers' errors as
+    /// It includes the uncertainty of a guessed camera. It takes the inliers' errors as
     /// independent, so it does not include an error that the whole map shares.
     pub covariance: Matrix6<f64>,
     /// `(keypoint, landmark)` indexes, surest match first.
@@ -44,6 +44,9 @@ pub struct Localization {
     pub rms_error_px: f64,
     /// The refined [`Camera::focal_length_px`](crate::Camera::focal_length_px).
     pub focal_length_px: f64,
+    /// The refined [`Camera::principal_point_px`](crate::Camera::principal_point_px). The pose
+    /// holds for the camera with this principal point and that focal length.
+    pub principal_point_px: [f64; 2],
 }
 
 /// Finds the pose of the query's camera in a map.
@@ -153,13 +156,14 @@ fn describe(
     problem: &Problem<'_>,
     matches: &[Match],
     fit: &Fit,
-    covariance: &Matrix7,
+    covariance: &Matrix9,
 ) -> Localization {
     let Fit { pose, inliers, .. } = fit;
     let rotation = Rotation3::from_matrix_unchecked(pose.camera_from_anchor.transpose());
     let mut rotation = UnitQuaternion::from_rotation_matrix(&rotation);
     rotation.renormalize();
     let squares: f64 = inliers.iter().map(|&at| problem.squared_residual(pose, at)).sum();
+    let given_px = problem.camera.principal_point_px();
     Localization {
         anchor_from_camera: Isometry3::from_parts(pose.centre.into(), rotation),
         covariance: Matrix6::from_fn(|a, b| (covariance[(a, b)] + covariance[(b, a)]) / 2.0),
@@ -167,5 +171,6 @@ fn describe(
         matches: matches.len(),
         rms_error_px: (squares / inliers.len() as f64).sqrt(),
         focal_length_px: pose.focal_scale * problem.camera.focal_length_px(),
+        principal_point_px: [0, 1].map(|axis| given_px[axis] + pose.principal_shift_px[axis]),
     }
 }

@@ -10,12 +10,17 @@ use nalgebra::{Matrix3, Vector3};
 
 use crate::camera::Camera;
 
-/// Where a camera is in the anchor's frame, and how its focal length differs from the given one.
+/// The standard deviation of a guessed principal point along each axis, over the image's longer
+/// side. Lenses are mounted, and moved by stabilizers, to within about this much of the centre.
+const PRINCIPAL_SIGMA: f64 = 0.01;
+
+/// Where a camera is in the anchor's frame, and how its intrinsics differ from the given ones.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pose {
     pub(crate) camera_from_anchor: Matrix3<f64>,
     pub(crate) centre: Vector3<f64>,
     pub(crate) focal_scale: f64,
+    pub(crate) principal_shift_px: [f64; 2],
 }
 
 /// A pixel and the point that it may show.
@@ -39,7 +44,8 @@ pub(crate) struct Problem<'a> {
     pub(crate) pairs: Vec<Pair>,
     /// An inlier's residual, at most.
     pub(crate) threshold_px: f64,
-    /// The standard deviation of the logarithm of [`Pose::focal_scale`]; 0 fixes the scale.
+    /// The standard deviation of the logarithm of [`Pose::focal_scale`]. 0 fixes the scale and the
+    /// principal point.
     pub(crate) focal_sigma: f64,
     pub(crate) gravity: Option<GravityPrior>,
 }
@@ -47,7 +53,13 @@ pub(crate) struct Problem<'a> {
 impl Pose {
     pub(crate) fn project(&self, camera: &Camera, point: &Vector3<f64>) -> Option<[f64; 2]> {
         let pixel = camera.project(&(self.camera_from_anchor * (point - self.centre)))?;
-        Some(zoom(camera, pixel, self.focal_scale))
+        Some(self.corrected(camera, pixel))
+    }
+
+    /// Where a pixel of the given camera lies with this pose's intrinsics.
+    fn corrected(&self, camera: &Camera, pixel: [f64; 2]) -> [f64; 2] {
+        let [x, y] = zoom(camera, pixel, self.focal_scale);
+        [x + self.principal_shift_px[0], y + self.principal_shift_px[1]]
     }
 
     /// The angle of the rotation between two poses, in radians.
@@ -64,6 +76,15 @@ impl GravityPrior {
 }
 
 impl Problem<'_> {
+    /// Whether the focal length and the principal point are refined with the pose.
+    pub(crate) fn is_camera_guessed(&self) -> bool {
+        self.focal_sigma > 0.0
+    }
+
+    fn principal_sigma_px(&self) -> f64 {
+        PRINCIPAL_SIGMA * f64::from(self.camera.width().max(self.camera.height()))
+    }
+
     /// In square pixels; infinite if the point is not in front of the camera.
     pub(crate) fn squared_residual(&self, pose: &Pose, pair: usize) -> f64 {
         let Pair { pixel, point } = &self.pairs[pair];
@@ -84,7 +105,7 @@ impl Problem<'_> {
         inliers.fold((0.0, 0), |(sum, count), residual| (sum + 1.0 - residual / limit, count + 1))
     }
 
-    fn with_fixed_focal(&self) -> Self {
+    fn with_fixed_camera(&self) -> Self {
         Self { pairs: self.pairs.clone(), focal_sigma: 0.0, ..*self }
     }
 

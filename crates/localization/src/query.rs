@@ -76,7 +76,8 @@ impl Query {
     pub const FOCAL_SIGMA_UNKNOWN: f64 = 0.5;
 
     /// * `focal_sigma`: the relative standard deviation of the camera's focal length, 0 to 1.
-    ///   With 0 it is taken as it is; otherwise it is refined with the pose.
+    ///   With 0 the camera is taken as it is. Otherwise the focal length is refined with the pose,
+    ///   and so is the principal point, which is taken to be within about 1 % of the longer side.
     /// * `gravity`: in the camera's frame. It is used for maps whose gravity is known too.
     ///
     /// # Errors

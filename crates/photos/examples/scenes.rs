@@ -15,8 +15,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use anchorhold_localization::{
-    Camera, DescriptorKind, Features, LandmarkMap, Localization, LocalizeConfig, PreparedMap,
-    Query, Rejection, localize,
+    Camera, CameraModel, DescriptorKind, Features, LandmarkMap, Localization, LocalizeConfig,
+    PreparedMap, Query, Rejection, localize,
 };
 use anchorhold_photos::{MapConfig, Model, Photo, build_map, extract};
 use nalgebra::{Matrix3, Vector3};
@@ -75,15 +75,20 @@ fn measure(scene: &Scene, scenes: &[Scene], verbose: bool) -> Result<()> {
     println!("{}: {} {} landmarks", scene.name, scene.map.len(), scene.map.kind());
     let map = PreparedMap::new(scene.map.clone());
     let foreign = || scenes.iter().filter(|other| other.name != scene.name).flat_map(|s| &s.shots);
-    for (focal, scale, sigma) in [
-        ("true focal length", 1.0, 0.0),
-        ("focal length 4 % long", 1.04, Query::FOCAL_SIGMA_EXIF),
-        ("focal length 4 % short", 0.96, Query::FOCAL_SIGMA_EXIF),
-        ("focal length 60 % long", 1.6, Query::FOCAL_SIGMA_UNKNOWN),
+    // A plain camera, as guessed from EXIF, has a central principal point, square pixels and no
+    // distortion.
+    for (camera, scale, sigma, is_plain) in [
+        ("true camera", 1.0, 0.0, false),
+        ("focal length 4 % long", 1.04, Query::FOCAL_SIGMA_EXIF, false),
+        ("focal length 4 % short", 0.96, Query::FOCAL_SIGMA_EXIF, false),
+        ("EXIF alone, focal length 4 % long", 1.04, Query::FOCAL_SIGMA_EXIF, true),
+        ("EXIF alone, focal length 4 % short", 0.96, Query::FOCAL_SIGMA_EXIF, true),
+        ("no EXIF, focal length 60 % long", 1.6, Query::FOCAL_SIGMA_UNKNOWN, true),
     ] {
-        println!("  {focal}");
+        println!("  {camera}");
         let run = |shot: &Shot, features: &Features, map: &PreparedMap| -> Result<Outcome> {
-            let query = Query::new(features.clone(), zoomed(&shot.camera, scale)?, sigma, None)?;
+            let camera = guess(&shot.camera, scale, is_plain)?;
+            let query = Query::new(features.clone(), camera, sigma, None)?;
             let outcome = localize(&query, map, None, &LocalizeConfig::default(), 0);
             if verbose {
                 println!("      {}: {}", shot.name, describe(shot, &outcome));
@@ -168,11 +173,14 @@ fn keep(map: &LandmarkMap, wanted: impl Fn(usize) -> bool) -> Result<LandmarkMap
     )?)
 }
 
-fn zoomed(camera: &Camera, scale: f64) -> Result<Camera> {
-    let params = camera.params().iter().zip(camera.model().param_names());
-    let params =
-        params.map(|(param, name)| param * if name.starts_with('f') { scale } else { 1.0 });
-    Ok(Camera::new(camera.model(), camera.width(), camera.height(), &params.collect::<Vec<_>>())?)
+fn guess(camera: &Camera, focal_scale: f64, is_plain: bool) -> Result<Camera> {
+    let (focal_px, width, height) =
+        (focal_scale * camera.focal_length_px(), camera.width(), camera.height());
+    if !is_plain {
+        return Ok(camera.refined(focal_px, camera.principal_point_px())?);
+    }
+    let params = [focal_px, f64::from(width) / 2.0, f64::from(height) / 2.0];
+    Ok(Camera::new(CameraModel::SimplePinhole, width, height, &params)?)
 }
 
 fn load(directory: &Path, options: &Options) -> Result<Scene> {

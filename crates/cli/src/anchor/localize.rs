@@ -47,7 +47,8 @@ pub(crate) struct LocalizeArgs {
     /// "PINHOLE 800 600 700 700 400 300" [default: a guess from EXIF, which is refined]
     #[arg(long, value_name = "MODEL WIDTH HEIGHT PARAMS...")]
     camera: Option<Camera>,
-    /// Refine the focal length, which is uncertain by this share, 0 to 1 [default: 0 with --camera]
+    /// Refine the focal length, which is uncertain by this share, 0 to 1, and the principal point
+    /// [default: 0 with --camera]
     #[arg(long, value_name = "SHARE")]
     focal_sigma: Option<f64>,
     /// The direction in which things fall, in the camera's frame: x right, y down, z forward
@@ -195,7 +196,9 @@ fn save_drawing(
     let keypoints = query.features().keypoints();
     let inliers = found.inlier_keypoints.iter().filter_map(|index| keypoints.get(*index as usize));
     let pose = transform_from_wire(found.anchor_from_camera.unwrap_or_default());
-    let camera = report::refined(query.camera(), found.focal_length_px)?;
+    let principal_px = <[f64; 2]>::try_from(found.principal_point_px.as_slice());
+    let principal_px = principal_px.unwrap_or(query.camera().principal_point_px());
+    let camera = query.camera().refined(found.focal_length_px, principal_px)?;
     draw(photo, &camera, &pose, &Vec::from_iter(inliers.copied()))?.save_png(path)?;
     output::tell(&format!("wrote {}", path.display()));
     Ok(())

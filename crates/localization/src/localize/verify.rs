@@ -7,7 +7,7 @@ use std::f64::consts::PI;
 
 use super::{Attempt, LocalizeConfig, Rejection};
 use crate::matching::Match;
-use crate::pose::refine::{Fit, Matrix7};
+use crate::pose::refine::{Fit, Matrix9};
 use crate::pose::{Pose, Problem, median, squared_gap};
 use crate::prepared_map::PreparedMap;
 
@@ -74,7 +74,7 @@ pub(super) fn beyond_chance(problem: &Problem<'_>, fit: &Fit) -> usize {
     };
     let near = sample.clone().map(neighbours).sum::<usize>() as f64 / sample.len().max(1) as f64;
     let alpha = (near / n / DENSITY_RADIUS.powi(2)).max(PI * problem.threshold_px.powi(2) / area);
-    let sample_size = if problem.focal_sigma > 0.0 { 4 } else { 3 };
+    let sample_size = if problem.is_camera_guessed() { 5 } else { 3 };
     let choices = |k: usize| ((n - k as f64) / (k + 1) as f64).ln();
     let mut log_alarms = 4_f64.ln() + (0..sample_size).map(choices).sum::<f64>();
     for k in sample_size..pairs.len() {
@@ -107,7 +107,7 @@ pub(super) fn check_precision(
     problem: &Problem<'_>,
     fit: &Fit,
     config: &LocalizeConfig,
-) -> Result<Matrix7, Rejection> {
+) -> Result<Matrix9, Rejection> {
     let cautious = fit.covariance_without_pivots(problem, PIVOTS);
     let sigma = |first: usize| {
         cautious

@@ -32,7 +32,8 @@ pub(super) fn solve(rays: &Triple, points: &Triple, focal_scale: f64, poses: &mu
             if let Some(camera_from_triangle) = frame(&seen) {
                 let camera_from_anchor = camera_from_triangle * anchor_from_triangle.transpose();
                 let centre = points[0] - camera_from_anchor.transpose() * seen[0];
-                poses.push(Pose { camera_from_anchor, centre, focal_scale });
+                let principal_shift_px = [0.0; 2];
+                poses.push(Pose { camera_from_anchor, centre, focal_scale, principal_shift_px });
             }
         }
     }

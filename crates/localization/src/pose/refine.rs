@@ -1,16 +1,17 @@
 //! Fits a pose to its inliers, and says how well they determine it.
 //!
 //! Levenberg-Marquardt on the pixel residuals under a Cauchy loss (Triggs et al., "Bundle
-//! Adjustment: A Modern Synthesis", 2000). The seven unknowns: the shift of the camera's centre
-//! and the rotation vector, both in the anchor's frame, and the logarithm of the focal scale,
-//! which has a Gaussian prior.
+//! Adjustment: A Modern Synthesis", 2000). The nine unknowns: the shift of the camera's centre
+//! and the rotation vector, both in the anchor's frame, then the intrinsics: the logarithm of the
+//! focal scale and the shift of the principal point. The intrinsics have Gaussian priors, and are
+//! held unless the camera is a guess.
 
 use nalgebra::{Matrix3, SMatrix, SVector, Vector3};
 
-use super::{Pair, Pose, Problem, median, zoom};
+use super::{Pair, Pose, Problem, median};
 
-type Vector7 = SVector<f64, 7>;
-pub(crate) type Matrix7 = SMatrix<f64, 7, 7>;
+type Vector9 = SVector<f64, 9>;
+pub(crate) type Matrix9 = SMatrix<f64, 9, 9>;
 
 /// The Cauchy scale in standard deviations of the noise: 95 % efficient if it is Gaussian.
 const LOSS_SCALE: f64 = 3.0;
@@ -39,7 +40,7 @@ pub(crate) struct Fit {
 /// at a wrong focal length just those are no inliers.
 pub(crate) fn polish_with_restarts(problem: &Problem<'_>, pose: Pose) -> Fit {
     let first = polish(problem, pose);
-    if problem.focal_sigma == 0.0 || first.inliers.is_empty() {
+    if !problem.is_camera_guessed() || first.inliers.is_empty() {
         return first;
     }
     let pose = first.pose;
@@ -50,8 +51,8 @@ pub(crate) fn polish_with_restarts(problem: &Problem<'_>, pose: Pose) -> Fit {
     [-RESTART_STEP, RESTART_STEP].into_iter().fold(first, |best, step| {
         let centre = pose.centre - forward * (step * depth);
         let focal_scale = pose.focal_scale * (1.0 + step);
-        // With the focal length held, the rest settles before inliers are chosen.
-        let (held, start) = (problem.with_fixed_focal(), Pose { centre, focal_scale, ..pose });
+        // With the intrinsics held, the rest settles before inliers are chosen.
+        let (held, start) = (problem.with_fixed_camera(), Pose { centre, focal_scale, ..pose });
         let other = polish(problem, minimize(&held, &best.inliers, start, problem.threshold_px, 3));
         // By more than one inlier, so that rounding does not choose.
         if score(&other) > score(&best) + 1.0 { other } else { best }
@@ -83,7 +84,7 @@ fn noise(problem: &Problem<'_>, inliers: &[usize], pose: &Pose) -> f64 {
 }
 
 fn unknowns(problem: &Problem<'_>) -> f64 {
-    if problem.focal_sigma > 0.0 { 7.0 } else { 6.0 }
+    if problem.is_camera_guessed() { 9.0 } else { 6.0 }
 }
 
 /// Lowers [`cost`] in at most `steps_max` steps.
@@ -99,7 +100,7 @@ pub(crate) fn minimize(
         let (information, gradient) = normal_equations(problem, pairs, &pose, noise_px);
         let better = (0..6).find_map(|_| {
             let mut damped = information;
-            (0..7).for_each(|at| damped[(at, at)] *= 1.0 + damping);
+            (0..9).for_each(|at| damped[(at, at)] *= 1.0 + damping);
             damping *= 30.0;
             let next = moved(&pose, &-damped.cholesky()?.solve(&gradient));
             let cost = cost(problem, pairs, &next, noise_px);
@@ -120,21 +121,25 @@ pub(crate) fn minimize(
 pub(crate) fn cost(problem: &Problem<'_>, pairs: &[usize], pose: &Pose, noise_px: f64) -> f64 {
     let scale = (LOSS_SCALE * noise_px).powi(2);
     let loss = |&pair: &usize| (1.0 + problem.squared_residual(pose, pair).min(1e12) / scale).ln();
-    let prior = focal_information(problem) * focal_offset(problem, pose).powi(2);
+    let (information, offsets) = prior(problem, pose);
+    let prior = information.dot(&offsets.component_mul(&offsets));
     LOSS_SCALE.powi(2) * pairs.iter().map(loss).sum::<f64>() + prior
 }
 
-/// Of a fixed focal length any positive number does, since no residual depends on it.
-fn focal_information(problem: &Problem<'_>) -> f64 {
-    problem.focal_sigma.max(1e-6).powi(-2)
+/// Each unknown's inverse prior variance, and its distance from the prior's mean.
+fn prior(problem: &Problem<'_>, pose: &Pose) -> (Vector9, Vector9) {
+    let intrinsics =
+        |[focal, x, y]: [f64; 3]| Vector9::from([0.0, 0.0, 0.0, 0.0, 0.0, 0.0, focal, x, y]);
+    if !problem.is_camera_guessed() {
+        // No residual depends on held intrinsics, so any positive information keeps them in place.
+        return (intrinsics([1.0; 3]), Vector9::zeros());
+    }
+    let (principal_px, [x, y]) = (problem.principal_sigma_px(), pose.principal_shift_px);
+    let sigmas = [problem.focal_sigma.max(1e-6), principal_px, principal_px];
+    (intrinsics(sigmas.map(|sigma| sigma.powi(-2))), intrinsics([pose.focal_scale.ln(), x, y]))
 }
 
-/// How far the prior pulls on the logarithm of the focal scale. A fixed one stays where it is.
-fn focal_offset(problem: &Problem<'_>, pose: &Pose) -> f64 {
-    if problem.focal_sigma > 0.0 { pose.focal_scale.ln() } else { 0.0 }
-}
-
-fn moved(pose: &Pose, step: &Vector7) -> Pose {
+fn moved(pose: &Pose, step: &Vector9) -> Pose {
     // Cayley's formula: a rotation that agrees with the exponential to second order.
     let half = Vector3::new(step[3], step[4], step[5]) * -0.5;
     let cross = half.cross_matrix();
@@ -144,6 +149,7 @@ fn moved(pose: &Pose, step: &Vector7) -> Pose {
         centre: pose.centre + Vector3::new(step[0], step[1], step[2]),
         focal_scale: (pose.focal_scale * step[6].exp())
             .clamp(1.0 / FOCAL_SCALE_MAX, FOCAL_SCALE_MAX),
+        principal_shift_px: [0, 1].map(|axis| pose.principal_shift_px[axis] + step[7 + axis]),
     }
 }
 
@@ -151,51 +157,62 @@ fn moved(pose: &Pose, step: &Vector7) -> Pose {
 /// times the root of the loss's weight.
 struct Term {
     residuals: [f64; 2],
-    rows: [Vector7; 2],
+    rows: [Vector9; 2],
     weight: f64,
 }
 
 fn term(problem: &Problem<'_>, pair: usize, pose: &Pose, noise_px: f64) -> Option<Term> {
     let (camera, Pair { pixel, point }) = (problem.camera, &problem.pairs[pair]);
     let offset = point - pose.centre;
-    let (at, gradients) = camera.project_with_gradients(&(pose.camera_from_anchor * offset))?;
-    let at = zoom(camera, at, pose.focal_scale);
+    let (given, gradients) = camera.project_with_gradients(&(pose.camera_from_anchor * offset))?;
+    let at = pose.corrected(camera, given);
     let weight = 1.0 / (1.0 + super::squared_gap(at, *pixel) / (LOSS_SCALE * noise_px).powi(2));
     let factor = weight.sqrt() / noise_px;
     let anchor_from_camera = pose.camera_from_anchor.transpose();
     let row = |axis: usize| {
         let along = anchor_from_camera * gradients[axis] * (pose.focal_scale * factor);
         let turn = along.cross(&offset);
-        let outward = (at[axis] - camera.principal_point_px()[axis]) * factor;
-        let focal = if problem.focal_sigma > 0.0 { outward } else { 0.0 };
-        Vector7::from([-along.x, -along.y, -along.z, turn.x, turn.y, turn.z, focal])
+        let outward = (given[axis] - camera.principal_point_px()[axis]) * pose.focal_scale;
+        let mut row = [-along.x, -along.y, -along.z, turn.x, turn.y, turn.z, 0.0, 0.0, 0.0];
+        if problem.is_camera_guessed() {
+            (row[6], row[7 + axis]) = (outward * factor, factor);
+        }
+        Vector9::from(row)
     };
     let residuals = [(at[0] - pixel[0]) * factor, (at[1] - pixel[1]) * factor];
     Some(Term { residuals, rows: [row(0), row(1)], weight })
 }
 
+/// Of the posterior: the pairs and the prior.
 fn normal_equations(
     problem: &Problem<'_>,
     pairs: &[usize],
     pose: &Pose,
     noise_px: f64,
-) -> (Matrix7, Vector7) {
-    let (mut information, mut gradient) = ([[0.0; 7]; 7], [0.0; 7]);
-    for term in pairs.iter().filter_map(|&pair| term(problem, pair, pose, noise_px)) {
-        let [u, v]: [[f64; 7]; 2] = term.rows.map(Into::into);
-        for (a, column) in information.iter_mut().enumerate() {
+) -> (Matrix9, Vector9) {
+    let terms = pairs.iter().filter_map(|&pair| term(problem, pair, pose, noise_px));
+    let (information, gradient) =
+        if problem.is_camera_guessed() { accumulate::<9>(terms) } else { accumulate::<6>(terms) };
+    let (prior, offsets) = prior(problem, pose);
+    (information + Matrix9::from_diagonal(&prior), gradient + prior.component_mul(&offsets))
+}
+
+/// The terms' normal equations in the first `FREE` unknowns, and zeros in the others.
+fn accumulate<const FREE: usize>(terms: impl Iterator<Item = Term>) -> (Matrix9, Vector9) {
+    let (mut information, mut gradient) = ([[0.0; 9]; 9], [0.0; 9]);
+    for term in terms {
+        let [u, v]: [[f64; 9]; 2] = term.rows.map(Into::into);
+        for (a, column) in information[..FREE].iter_mut().enumerate() {
             gradient[a] += u[a] * term.residuals[0] + v[a] * term.residuals[1];
-            (0..7).for_each(|b| column[b] += u[a] * u[b] + v[a] * v[b]);
+            (0..FREE).for_each(|b| column[b] += u[a] * u[b] + v[a] * v[b]);
         }
     }
-    information[6][6] += focal_information(problem);
-    gradient[6] += focal_information(problem) * focal_offset(problem, pose);
     (information.into(), gradient.into())
 }
 
 impl Fit {
-    /// The covariance of the seven unknowns. `None` if the inliers do not determine them.
-    pub(crate) fn covariance(&self, problem: &Problem<'_>) -> Option<Matrix7> {
+    /// The covariance of the nine unknowns. `None` if the inliers do not determine them.
+    pub(crate) fn covariance(&self, problem: &Problem<'_>) -> Option<Matrix9> {
         // The median is a rough estimate of the noise; the weighted mean is an efficient one.
         let (mut squares, mut weights) = (0.0, 0.0);
         for term in self.inliers.iter().filter_map(|&at| self.term(problem, at, self.noise_px)) {
@@ -204,12 +221,9 @@ impl Fit {
         }
         let variance_factor = squares / (2.0 * weights - unknowns(problem)).max(1.0);
         let floor = (NOISE_MIN * problem.threshold_px / self.noise_px).powi(2);
-        let (mut information, _) =
-            normal_equations(problem, &self.inliers, &self.pose, self.noise_px);
-        information[(6, 6)] -= focal_information(problem);
-        information /= variance_factor.max(floor);
-        information[(6, 6)] += focal_information(problem);
-        Some(information.cholesky()?.inverse())
+        let (information, _) = normal_equations(problem, &self.inliers, &self.pose, self.noise_px);
+        let prior = Matrix9::from_diagonal(&prior(problem, &self.pose).0);
+        Some(((information - prior) / variance_factor.max(floor) + prior).cholesky()?.inverse())
     }
 
     /// A cautious covariance, once the `dropped` inliers of most leverage are left out.
@@ -217,7 +231,7 @@ impl Fit {
         &self,
         problem: &Problem<'_>,
         dropped: usize,
-    ) -> Option<Matrix7> {
+    ) -> Option<Matrix9> {
         // A degenerate fit has small residuals, which say nothing for it.
         let noise_px = self.noise_px.max(problem.threshold_px / 4.0);
         let (mut information, _) = normal_equations(problem, &self.inliers, &self.pose, noise_px);
@@ -229,7 +243,7 @@ impl Fit {
             let leverages = terms.iter().map(leverage).enumerate();
             let (pivot, _) = leverages.max_by(|a: &(usize, f64), b| a.1.total_cmp(&b.1))?;
             for row in terms.swap_remove(pivot).rows {
-                information -= Matrix7::from_fn(|a, b| row[a] * row[b]);
+                information -= Matrix9::from_fn(|a, b| row[a] * row[b]);
             }
         }
         Some(information.cholesky()?.inverse())

@@ -117,6 +117,7 @@ pub fn localization_to_wire(anchor: &Anchor, found: &Localization) -> v1::Locali
         inlier_landmarks: found.inliers.iter().map(|(_, landmark)| index(*landmark)).collect(),
         rms_error_px: found.rms_error_px,
         focal_length_px: found.focal_length_px,
+        principal_point_px: found.principal_point_px.to_vec(),
         camera_pose: camera_pose(&anchor.pose, pose).as_ref().map(pose_to_wire),
     }
 }

@@ -190,10 +190,13 @@ fn real_queries(scene: &Path) -> Vec<RealQuery> {
     list(&listed["queries"]).iter().map(query).collect()
 }
 
-/// A JPEG whose EXIF says nothing but the focal length on 35 mm film, which is at least 4 % too long.
+/// A JPEG whose EXIF says nothing but the focal length on 35 mm film. That is a whole number of
+/// millimeters: the one that is nearest to 4 % off, and not less.
 fn with_wrong_exif(query: &RealQuery) -> Vec<u8> {
     let true_mm = query.focal_length_px / query.diagonal_px * 36_f64.hypot(24.0);
-    let stated_mm = (1..=u8::MAX).find(|mm| 1.04 * true_mm <= f64::from(*mm)).unwrap();
+    let error = |mm: &u8| (f64::from(*mm) / true_mm - 1.0).abs();
+    let wrong_mm = (1..=u8::MAX).filter(|mm| 0.04 <= error(mm));
+    let stated_mm = wrong_mm.min_by(|a, b| error(a).total_cmp(&error(b))).unwrap();
     // Source: CIPA DC-008. A first directory that points to a second one, which holds the tag.
     let mut exif = b"Exif\0\0MM\0*\0\0\0\x08".to_vec();
     exif.extend(b"\0\x01\x87\x69\0\x04\0\0\0\x01\0\0\0\x1a\0\0\0\0");
@@ -242,7 +245,8 @@ async fn real_photos_are_localized_in_their_own_scene_only() {
         std::fs::write(&file, with_wrong_exif(query)).unwrap();
         let found = shell.json(&["localize", name(&file), "--anchor", &ids[0]]);
         let sent: f64 = text(&found["camera"]).split(' ').nth(3).unwrap().parse().unwrap();
-        assert!((1.039..1.08).contains(&(sent / query.focal_length_px)), "{sent}");
+        assert!((0.04..0.045).contains(&(sent / query.focal_length_px - 1.0).abs()), "{sent}");
+        assert_eq!(numbers(&found["anchors"][0]["principal_point_px"]).len(), 2);
         errors(&found, &ids[0], &query.truth)
     };
     let by_exif: Vec<_> = church.iter().map(by_exif).collect();
@@ -253,8 +257,7 @@ async fn real_photos_are_localized_in_their_own_scene_only() {
         errors.iter().filter(|error| error.0 <= meters && error.1 <= degrees).count()
     };
     assert_eq!([&at_church, &in_street].map(|errors| within(errors, 0.25, 5.0)), [12, 7]);
-    // EXIF has no principal point, and it is not refined: one query is 26 cm off.
-    assert!(11 <= within(&by_exif, 0.25, 5.0) && within(&by_exif, 0.30, 5.0) == 12);
+    assert_eq!(within(&by_exif, 0.25, 5.0), 12);
     assert!(11 <= within(&at_church, 0.05, 2.0));
     // Position and focal length from the photo's own EXIF.
     assert_eq!(shell.json(&["localize", name(&street[0].file)])["anchors"][0]["id"], ids[1]);

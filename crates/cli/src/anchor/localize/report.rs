@@ -1,7 +1,7 @@
 //! The result of `anchorhold localize`, for programs and for people.
 
 use anchorhold_client::v1;
-use anchorhold_localization::{Camera, CameraError, Query};
+use anchorhold_localization::Query;
 use serde::Serialize;
 
 use crate::anchor::record::AnchorRecord;
@@ -36,6 +36,8 @@ struct Recognized {
     covariance: Vec<Vec<f64>>,
     rms_error_px: f64,
     focal_length_px: f64,
+    /// x, y.
+    principal_point_px: Vec<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     camera_pose: Option<CameraPose>,
     anchor: AnchorRecord,
@@ -151,6 +153,7 @@ impl From<v1::LocalizedAnchor> for Recognized {
             covariance: found.covariance.chunks(6).map(<[f64]>::to_vec).collect(),
             rms_error_px: found.rms_error_px,
             focal_length_px: found.focal_length_px,
+            principal_point_px: found.principal_point_px,
             camera_pose,
             anchor,
         }
@@ -190,15 +193,9 @@ impl Recognized {
             format!("{} of {keypoints} keypoints, {:.2} px RMS", self.inliers, self.rms_error_px),
         ));
         facts.push(("focal length", format!("{:.1} px", self.focal_length_px)));
+        if let [x, y] = self.principal_point_px[..] {
+            facts.push(("principal point", format!("{x:.1}, {y:.1} px")));
+        }
         output::facts(&facts)
     }
-}
-
-/// The camera with the focal length that localization has refined.
-pub(super) fn refined(camera: &Camera, focal_length_px: f64) -> Result<Camera, CameraError> {
-    let scale = focal_length_px / camera.focal_length_px();
-    let named = camera.model().param_names().iter().zip(camera.params());
-    let params =
-        named.map(|(name, value)| if name.starts_with('f') { value * scale } else { *value });
-    Camera::new(camera.model(), camera.width(), camera.height(), &params.collect::<Vec<_>>())
 }
