@@ -58,6 +58,7 @@ pub fn metrics() -> Option<&'static PrometheusHandle> {
                 Ok(Ok(handle)) => {
                     describe();
                     describe_regions();
+                    describe_tls();
                     describe_conventional();
                     Some(handle)
                 }
@@ -130,6 +131,10 @@ pub mod name {
     pub const RPC_OPEN: &str = "anchorhold_rpc_server_calls_open";
     /// Counter by reason.
     pub const REFUSED_TOTAL: &str = "anchorhold_admission_rejected_total";
+    /// Counter by result.
+    pub const AUDIT_EVENTS_TOTAL: &str = "anchorhold_audit_events_total";
+    /// Counter by result.
+    pub const ISSUER_FETCHES_TOTAL: &str = "anchorhold_oidc_key_fetches_total";
     /// Counter by kind.
     pub const FORWARDED_TOTAL: &str = "anchorhold_forwarded_total";
     /// Histogram.
@@ -214,6 +219,14 @@ pub mod name {
     pub const ACCOUNT_SYNC_LAG: &str = "anchorhold_account_sync_lag_seconds";
     /// Gauge by region.
     pub const SHARDS_WITHOUT_COPY: &str = "anchorhold_region_shards_without_copy";
+    /// Counter by port and reason.
+    pub const TLS_HANDSHAKE_FAILURES_TOTAL: &str = "anchorhold_tls_handshake_failures_total";
+    /// Counter by port.
+    pub const TLS_PLAINTEXT_CONNECTIONS_TOTAL: &str = "anchorhold_tls_plaintext_connections_total";
+    /// Gauge by certificate.
+    pub const TLS_EXPIRY: &str = "anchorhold_tls_certificate_expiry_timestamp_seconds";
+    /// Gauge.
+    pub const TLS_RELOAD_FAILING: &str = "anchorhold_tls_reload_failing";
     /// Gauge by version.
     pub const BUILD_INFO: &str = "anchorhold_build_info";
     /// Gauge.
@@ -248,6 +261,8 @@ fn describe() {
     describe_histogram!(name::RPC_SECONDS, "Time from request to answer");
     gauge!(name::RPC_OPEN, "Calls being worked on");
     counter!(name::REFUSED_TOTAL, "Calls and connections refused to protect the node, by reason");
+    counter!(name::AUDIT_EVENTS_TOTAL, "Audit events that were written, suppressed or lost");
+    counter!(name::ISSUER_FETCHES_TOTAL, "Fetches of an OIDC issuer's keys, by ok or failed");
     counter!(name::FORWARDED_TOTAL, "Requests sent on to another node");
     describe_histogram!(name::LOCATE_SHARDS, "Shards asked by one spatial query");
     counter!(name::LOCALIZATIONS_TOTAL, "Calls of Localize answered, by whether a pose was found");
@@ -326,6 +341,23 @@ fn describe_conventional() {
     gauge!(name::PROCESS_MAX_FDS, "Limit of open file descriptors");
     gauge!(name::PROCESS_THREADS, "Threads of the process; Linux only");
     gauge!(name::PROCESS_START, "Start of the process, since the Unix epoch; Linux only");
+}
+
+fn describe_tls() {
+    use metrics::{describe_counter as counter, describe_gauge as gauge};
+    counter!(
+        name::TLS_HANDSHAKE_FAILURES_TOTAL,
+        "Connections that failed to set up TLS, by port (client, peer, http, or outgoing to a peer) and reason"
+    );
+    counter!(
+        name::TLS_PLAINTEXT_CONNECTIONS_TOTAL,
+        "Plaintext connections accepted while tls.mode is allowed or preferred, by port"
+    );
+    gauge!(
+        name::TLS_EXPIRY,
+        "When a certificate in use expires, since the Unix epoch: node, ca (the node's issuer) or client_port"
+    );
+    gauge!(name::TLS_RELOAD_FAILING, "1 while the TLS files cannot be used and older ones serve");
 }
 
 fn describe_regions() {
