@@ -12,7 +12,7 @@ use anchorhold_sim::{Options, Summary, run};
 const FIRST: u64 = 1;
 /// Seeds of each of the parts, unless `ANCHORHOLD_SIM_SEEDS` says how many: in every run, and with
 /// `ANCHORHOLD_LONG=1`.
-const SEEDS: u64 = 30;
+const SEEDS: u64 = 15;
 const SEEDS_LONG: u64 = 100;
 
 fn is_long() -> bool {

@@ -131,14 +131,10 @@ async fn the_new_leader_is_found_when_every_voter_is_fenced_or_silent() {
         always(&nodes[NORTH], &north);
         report(&nodes, SOUTH, 5, AFTER);
         write_until_south_is_preferred(&client, &nodes).await;
-        let before = nodes[4].received_count();
-        // On a busy machine a hedged try elsewhere can win before the leader has read its own.
-        let mut writes = 0;
-        while nodes[4].received_count() == before {
-            assert!(writes < 20, "no write has reached the leader");
-            client.create_anchor(anchor()).await.unwrap();
-            writes += 1;
-        }
+        // Not who gets the next write: a leader that was slower than the hedge once is passed over.
+        let routes = client.transport().routes().unwrap();
+        let leader = routes.leader(KeyRange::of_account(AccountNumber(ACCOUNT)).start).unwrap();
+        assert_eq!(leader.address, nodes[4].address.to_string());
     }
 }
 
