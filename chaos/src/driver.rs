@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use anchorhold_client::{AdminClient, ClientConfig};
 use anchorhold_cluster::{
-    Event as ClusterEvent, LaunchConfig, NodeExtras, ProcessCluster, ProcessIdentity, Topology,
-    last_words, wait_until_ready,
+    Event as ClusterEvent, HttpPort, LaunchConfig, NodeExtras, ProcessCluster, ProcessIdentity,
+    Topology, last_words,
 };
 use anyhow::Context as _;
 use parking_lot::Mutex;
@@ -42,7 +42,7 @@ use crate::cut::Cut;
 use crate::mutants::NodeMutant;
 use crate::network::{Network, Party};
 use crate::proxy::Mesh;
-use crate::workload::{ClusterAccess, NodeAccess};
+use crate::workload::{Clients, ClusterAccess, NodeAccess, client_config};
 
 /// How to start a cluster to break.
 #[derive(Clone, Debug)]
@@ -120,6 +120,8 @@ pub struct ProcessDriver {
     seen_ids: Mutex<BTreeMap<u64, String>>,
     admins: BTreeMap<String, AdminClient>,
     admin_key: String,
+    /// The cluster's CA; `None` for plaintext.
+    ca_file: Option<PathBuf>,
     extras: BTreeMap<String, NodeExtras>,
     binary: PathBuf,
 }
@@ -138,6 +140,11 @@ impl ProcessDriver {
     /// # Errors
     /// If one does not start; nothing is left behind then.
     pub async fn start(config: DriverConfig) -> anyhow::Result<Self> {
+        Self::launch(config, false).await
+    }
+
+    /// As [`Self::start`]; with `has_tls`, every port speaks TLS.
+    pub(crate) async fn launch(config: DriverConfig, has_tls: bool) -> anyhow::Result<Self> {
         let mut cluster = ProcessCluster::prepare(LaunchConfig {
             binary: match config.kind {
                 DriverKind::Process => config.binary.clone(),
@@ -150,6 +157,9 @@ impl ProcessDriver {
             ready_timeout: READY_MAX,
             is_temporary: false,
         })?;
+        if has_tls {
+            cluster.enable_tls()?;
+        }
         let (nodes, fabric) = join_up(&config, &mut cluster).await?;
         let cuts = Cuts::new(Network::of(&config.topology));
         fabric.set(cuts.network())?;
@@ -163,7 +173,7 @@ impl ProcessDriver {
             } else {
                 None
             };
-            let given = extras_of(node, &nodes, &fabric, control.as_ref())?;
+            let given = extras_of(node, &nodes, &fabric, control.as_ref(), has_tls)?;
             cluster.set_extras(&node.name, given.clone());
             extras.insert(node.name.clone(), given);
             controls.extend(control.map(|control| (node.name.clone(), control)));
@@ -171,15 +181,11 @@ impl ProcessDriver {
         cluster.start_all(|_| {}).await?;
         // Canaries in good times: a one-way fault is seen on a connection that is there already.
         fabric.probe(&fabric.links(), READY_MAX).await;
-        let admin_key = cluster.admin_key()?;
+        let (admin_key, ca_file) = (cluster.admin_key()?, cluster.state()?.ca_file());
         let admin = |node: &NodeHandle| {
-            let client = AdminClient::new(ClientConfig {
-                endpoints: vec![node.client_address.to_string()],
-                api_key: admin_key.clone(),
-                deadline: ADMIN_DEADLINE,
-                direct: false,
-                ..ClientConfig::default()
-            });
+            let address = [node.client_address];
+            let config = client_config(address, ca_file.as_deref(), &admin_key, ADMIN_DEADLINE);
+            let client = AdminClient::new(ClientConfig { direct: false, ..config });
             client.map(|client| (node.name.clone(), client))
         };
         Ok(Self {
@@ -195,6 +201,7 @@ impl ProcessDriver {
             deaths: Mutex::default(),
             seen_ids: Mutex::default(),
             admin_key,
+            ca_file,
             extras,
             binary: config.binary,
             nodes,
@@ -261,6 +268,21 @@ impl ProcessDriver {
             // The nodes announce the proxies' addresses.
             is_direct: true,
         })
+    }
+
+    /// As [`Self::access`], with what TLS needs.
+    pub(crate) async fn clients(&self) -> anyhow::Result<Clients> {
+        Ok(Clients { access: self.access().await?, ca_file: self.ca_file.clone() })
+    }
+
+    /// The cluster's CA; `None` for plaintext.
+    pub(crate) fn ca_file(&self) -> Option<&Path> {
+        self.ca_file.as_deref()
+    }
+
+    /// A node's HTTP port.
+    pub(crate) fn http_port(&self, node: &NodeHandle) -> HttpPort {
+        HttpPort::new(node.http_address, self.ca_file.clone())
     }
 
     /// The process of a node, if it runs.
@@ -367,7 +389,7 @@ impl ProcessDriver {
         let Ok(node) = self.node(name) else { return false };
         let give_up = Instant::now() + wait;
         while Instant::now() < give_up {
-            if wait_until_ready(node.http_address, Duration::from_millis(250)).await.is_ok() {
+            if self.http_port(node).wait_until_ready(Duration::from_millis(250)).await.is_ok() {
                 return true;
             }
             if !matches!(self.process(name), Ok(Some(_))) {
@@ -599,6 +621,7 @@ fn extras_of(
     nodes: &[NodeHandle],
     fabric: &Fabric,
     control: Option<&Control>,
+    has_tls: bool,
 ) -> anyhow::Result<NodeExtras> {
     let path = |path: &Path| path.display().to_string();
     let environment = control.map(|control| (CONTROL_VARIABLE.to_owned(), path(control.path())));
@@ -607,7 +630,7 @@ fn extras_of(
         let namespace = (NAMESPACE_VARIABLE.to_owned(), holder.to_string());
         return Ok(NodeExtras {
             // The bridge is a network of the harness's own, which nobody else is on.
-            arguments: vec!["--insecure".to_owned()],
+            arguments: (!has_tls).then(|| "--insecure".to_owned()).into_iter().collect(),
             environment: environment.into_iter().chain([namespace]).collect(),
             joins: false,
         });

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientConfig, admin_v1, v1};
-use anchorhold_cluster::{LaunchConfig, NodeState, ProcessCluster, Topology, http_get};
+use anchorhold_cluster::{LaunchConfig, NodeState, ProcessCluster, Topology};
 use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -242,10 +242,8 @@ async fn busiest(nodes: &[NodeState]) -> anyhow::Result<(String, u64)> {
 async fn sum(nodes: &[NodeState], gauge: &str) -> anyhow::Result<u64> {
     let mut sum = 0;
     for node in nodes {
-        let metrics = http_get(node.http_address, "/metrics").await?.body;
-        let value = metrics.lines().find_map(|line| line.strip_prefix(gauge)?.strip_prefix(' '));
-        let value = value.with_context(|| format!("{} has no {gauge}", node.name))?;
-        sum += value.trim().parse::<u64>().with_context(|| format!("{gauge} is {value}"))?;
+        let value = node.http_port().metrics().await?.sum(gauge);
+        sum += value.with_context(|| format!("{} has no {gauge}", node.name))?;
     }
     Ok(sum)
 }

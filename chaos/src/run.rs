@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anchorhold_cluster::Topology;
+use anchorhold_cluster::{TLS_FOLDER, Topology};
 use anyhow::Context as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -38,7 +38,7 @@ use crate::judge;
 use crate::mutants::NodeMutant;
 use crate::run_directory::{AskedOfRun, RUN_FORMAT, RunDescription, RunDirectory};
 use crate::scenario::{CommandKind, Fault, Phase, Scenario, SwarmConfig};
-use crate::workload::{self, ClusterAccess, RunningWorkload};
+use crate::workload::{self, Clients, RunningWorkload};
 
 /// What to run.
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ pub struct RunConfig {
     pub time_max: Option<Duration>,
     /// Bugs that are put into nodes, to see that they are found.
     pub mutants: Vec<NodeMutant>,
-    /// What was asked for, to be written down.
+    /// What was asked for, to be written down. It also says whether the cluster speaks TLS.
     pub asked: AskedOfRun,
 }
 
@@ -188,22 +188,20 @@ async fn go(
     let scenario = &config.scenario;
     let mut rng = StdRng::seed_from_u64(config.seed);
     let data = Data::of(config, directory);
-    let driver = Arc::new(
-        ProcessDriver::start(DriverConfig {
-            kind: config.driver,
-            binary: config.binary.clone(),
-            topology: scenario.topology.clone(),
-            directory: directory.cluster(),
-            seed: rng.random(),
-            has_hooks: config.has_hooks,
-            holds_unsynced: loses_unsynced(scenario),
-            mutants: config.mutants.clone(),
-            node_arguments: [settings_of(scenario), config.node_arguments.clone()].concat(),
-        })
-        .await?,
-    );
-    let access = driver.access().await?;
-    let workloads = start_workloads(scenario, &access, clock, directory, &mut rng).await?;
+    let driver_config = DriverConfig {
+        kind: config.driver,
+        binary: config.binary.clone(),
+        topology: scenario.topology.clone(),
+        directory: directory.cluster(),
+        seed: rng.random(),
+        has_hooks: config.has_hooks,
+        holds_unsynced: loses_unsynced(scenario),
+        mutants: config.mutants.clone(),
+        node_arguments: [settings_of(scenario), config.node_arguments.clone()].concat(),
+    };
+    let driver = Arc::new(ProcessDriver::launch(driver_config, config.asked.tls).await?);
+    let clients = driver.clients().await?;
+    let workloads = start_workloads(scenario, &clients, clock, directory, &mut rng).await?;
     let (topology, directory) = (scenario.topology.clone(), directory.clone());
     let run = Run { driver, events: events.clone(), clock, workloads, topology, directory, data };
     let run = Arc::new(run);
@@ -229,8 +227,8 @@ async fn go(
         workload.stop().await?;
     }
     // Asked anew: a node that was wiped is another one now.
-    let access = driver.access().await?;
-    let collected = judge::collect(&access, &directory).await;
+    let clients = driver.clients().await?;
+    let collected = judge::collect_with(&clients, &directory).await;
     // Nobody watches any more: who ended over the last questions is found here.
     note_deaths(driver.look()?, events, &mut deaths)?;
     collected.context("reading everything back")?;
@@ -249,7 +247,7 @@ async fn go(
 
 async fn start_workloads(
     scenario: &Scenario,
-    access: &ClusterAccess,
+    clients: &Clients,
     clock: RunClock,
     directory: &RunDirectory,
     rng: &mut StdRng,
@@ -258,7 +256,7 @@ async fn start_workloads(
     for (index, workload) in scenario.workloads.iter().enumerate() {
         let region = scenario.workload_regions.get(&index).map(String::as_str);
         let (config, seed) = (workload.clone(), rng.random());
-        let started = workload::start_in(region, config, access.clone(), clock, directory, seed);
+        let started = workload::start_in(region, config, clients.clone(), clock, directory, seed);
         workloads.push(started.await.with_context(|| format!("workload {}", workload.kind()))?);
     }
     Ok(workloads)
@@ -319,7 +317,8 @@ impl Data {
             return Self(Vec::new());
         }
         let names = config.scenario.topology.nodes().into_iter().map(|node| node.name);
-        Self(names.chain(["admin.key".to_owned()]).map(|it| directory.cluster().join(it)).collect())
+        let keys = ["admin.key", TLS_FOLDER].map(str::to_owned);
+        Self(names.chain(keys).map(|it| directory.cluster().join(it)).collect())
     }
 }
 

@@ -63,6 +63,9 @@ pub struct AskedOfRun {
     pub minutes: Option<f64>,
     /// More settings of the nodes, as `key=value`.
     pub settings: Vec<String>,
+    /// Whether nodes and clients speak TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tls: bool,
 }
 
 /// Version of `run.json` that this code reads and writes.
@@ -176,6 +179,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_run_that_does_not_mention_tls_had_none() {
+        let stored = r#"{"system": null, "rounds": null, "minutes": null, "settings": []}"#;
+        assert_eq!(serde_json::from_str::<AskedOfRun>(stored).unwrap(), AskedOfRun::default());
+    }
+
+    #[test]
     fn a_directory_is_used_for_one_run_only_and_opened_again() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run");
@@ -199,6 +208,7 @@ mod tests {
             asked: AskedOfRun {
                 rounds: Some(3),
                 settings: vec!["a=1".to_owned()],
+                tls: true,
                 ..AskedOfRun::default()
             },
         };

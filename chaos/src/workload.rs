@@ -27,14 +27,14 @@ mod session;
 mod stage;
 mod wire;
 
+pub(crate) use self::access::{Clients, client_config, make_key, revoke_key};
 pub use self::access::{ClusterAccess, NodeAccess};
-pub(crate) use self::access::{make_key, revoke_key};
 pub(crate) use self::config::at_most;
 pub use self::config::{
     CLIENTS_MAX, ExpiryConfig, ListConfig, NearestConfig, RegisterConfig, SessionConfig, SetConfig,
     WorkloadConfig,
 };
 pub(crate) use self::pace::Pace;
-pub(crate) use self::running::make_account;
-pub use self::running::{Progress, RunningWorkload, start, start_in};
+pub use self::running::{Progress, RunningWorkload, start};
+pub(crate) use self::running::{make_account, start_in};
 pub(crate) use self::wire::rows_of_page;

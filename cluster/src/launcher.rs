@@ -234,6 +234,19 @@ impl ProcessCluster {
         self.wait_ready(&names, &mut progress).await
     }
 
+    /// Makes the cluster speak TLS, with a CA of its own ([`ClusterState::ca_file`]). Call it before
+    /// any node is started. It holds for later starts in this data directory too.
+    ///
+    /// # Errors
+    /// [`LaunchError`].
+    pub fn enable_tls(&mut self) -> Result<(), LaunchError> {
+        let Some(folder) = self.state()?.nodes.first().map(NodeState::tls_folder) else {
+            return Ok(());
+        };
+        crate::tls::create_ca(&folder)
+            .map_err(|source| file_error("create a CA in", &folder, source))
+    }
+
     /// A node listens at this address, at the ports it has, from its next start on. It has to be an
     /// address of whatever network the node's process runs in.
     ///
@@ -537,6 +550,8 @@ impl ProcessCluster {
             .arg("--admin-key-file")
             .arg(&state.admin_key_file)
             .args(["--exit-with-stdin", "--log-format", "json"]);
+        let tls_error = |source| file_error("issue a certificate in", &node.tls_folder(), source);
+        command.args(node.tls_arguments().map_err(tls_error)?);
         let extras = self.extras.get(&node.name).cloned().unwrap_or_default();
         if index == 0 && !extras.joins && !node.was_emptied() {
             command.arg(format!("--bootstrap={}", state.topology));

@@ -1,12 +1,28 @@
-//! Asking a node over HTTP whether it is ready, without an HTTP library.
+//! A node's HTTP port: whether the node is ready, and its metrics.
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use anchorhold_tls::{Connector, Protocol};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::header::{CONNECTION, HOST};
+use hyper::{Request, Uri};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::metrics::Metrics;
+
+/// Where a node serves `/metrics`, `/livez` and `/readyz`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpPort {
+    /// `http://HOST:PORT` or `https://HOST:PORT`.
+    url: String,
+    ca_file: Option<PathBuf>,
+}
 
 /// An answer to a plain GET.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,105 +47,163 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// For one question.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest answer that is read, in bytes.
-const ANSWER_BYTES_MAX: u64 = 8 << 20;
+const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-/// GETs a path from a node's HTTP port.
+impl HttpPort {
+    /// The port at an address: over TLS if there is a CA to trust.
+    pub fn new(address: SocketAddr, ca_file: Option<PathBuf>) -> Self {
+        Self { url: crate::url(address, ca_file.as_deref()), ca_file }
+    }
+
+    /// The port at `http://HOST:PORT` or `https://HOST:PORT`. Without a CA file, TLS trusts the
+    /// system's CAs.
+    pub fn at_url(url: String, ca_file: Option<PathBuf>) -> Self {
+        Self { url, ca_file }
+    }
+
+    /// Its URL, without a path.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// GETs a path.
+    ///
+    /// # Errors
+    /// If the node cannot be reached or verified, or does not answer in HTTP within two seconds.
+    pub async fn get(&self, path: &str) -> io::Result<HttpAnswer> {
+        let malformed = || io::Error::new(io::ErrorKind::InvalidInput, "that is not HOST:PORT");
+        let uri: Uri = self.url.parse().map_err(|_| malformed())?;
+        let authority = uri.authority().ok_or_else(malformed)?;
+        let request = Request::get(path).header(HOST, authority.as_str());
+        let request = request.header(CONNECTION, "close").body(String::new());
+        let request = request.map_err(io::Error::other)?;
+        let answer = async {
+            let stream = TcpStream::connect(authority.as_str()).await?;
+            if uri.scheme_str() != Some("https") {
+                return exchange(stream, request).await;
+            }
+            let connector = Connector::new(self.ca_file.as_deref()).map_err(io::Error::other)?;
+            let stream = connector.connect(authority.host(), stream, Protocol::Http1).await;
+            exchange(stream.map_err(io::Error::other)?, request).await
+        };
+        timeout(ANSWER_TIMEOUT, answer)
+            .await
+            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time"))?
+    }
+
+    /// Reads `/metrics`.
+    ///
+    /// # Errors
+    /// As [`Self::get`], or if the status is not 200.
+    pub async fn metrics(&self) -> io::Result<Metrics> {
+        match self.get("/metrics").await? {
+            HttpAnswer { status: 200, body } => Ok(Metrics(body)),
+            HttpAnswer { status, .. } => Err(io::Error::other(format!("HTTP status {status}"))),
+        }
+    }
+
+    /// Asks `/readyz` until it says yes, for `limit`, but at least once: a node that is ready is
+    /// found so however little time is left.
+    ///
+    /// # Errors
+    /// What the node said last, if it did not become ready.
+    pub async fn wait_until_ready(&self, limit: Duration) -> Result<(), String> {
+        self.poll(limit, |answer| (answer.status == 200).then_some(())).await
+    }
+
+    /// As [`Self::wait_until_ready`], but also ends when the node says that it is fenced.
+    ///
+    /// # Errors
+    /// What the node said last, if it became neither.
+    pub async fn wait_until_started(&self, limit: Duration) -> Result<Started, String> {
+        self.poll(limit, |answer| match answer.status {
+            200 => Some(Started::Ready),
+            _ => answer.body.contains("fenced").then_some(Started::Fenced),
+        })
+        .await
+    }
+
+    async fn poll<T>(
+        &self,
+        limit: Duration,
+        outcome: impl Fn(&HttpAnswer) -> Option<T>,
+    ) -> Result<T, String> {
+        let end = Instant::now() + limit;
+        loop {
+            let problem = match self.get("/readyz").await {
+                Ok(answer) => match outcome(&answer) {
+                    Some(outcome) => return Ok(outcome),
+                    None => answer.body.trim().to_owned(),
+                },
+                Err(error) => error.to_string(),
+            };
+            if end <= Instant::now() {
+                return Err(problem);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Sends one request over a new connection, and reads the whole response.
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: Request<String>,
+) -> io::Result<HttpAnswer> {
+    let no_http =
+        |error| io::Error::new(io::ErrorKind::InvalidData, format!("no HTTP answer: {error}"));
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(no_http)?;
+    let answer = async move {
+        let response = sender.send_request(request).await.map_err(no_http)?;
+        let status = response.status().as_u16();
+        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let body = body.map_err(io::Error::other)?.to_bytes();
+        Ok(HttpAnswer { status, body: String::from_utf8_lossy(&body).into_owned() })
+    };
+    // The connection ends with the response, and its errors reach the response too.
+    tokio::join!(answer, connection).0
+}
+
+/// [`HttpPort::get`] in plaintext.
 ///
 /// # Errors
 /// If the node cannot be reached or does not answer in HTTP within two seconds.
 pub async fn http_get(address: SocketAddr, path: &str) -> io::Result<HttpAnswer> {
-    let exchange = async {
-        let mut stream = TcpStream::connect(address).await?;
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut bytes = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).await?;
-        Ok::<Vec<u8>, io::Error>(bytes)
-    };
-    let bytes = timeout(ANSWER_TIMEOUT, exchange)
-        .await
-        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time"))??;
-    parse(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no HTTP answer"))
+    HttpPort::new(address, None).get(path).await
 }
 
-/// Asks a node's `/readyz` until it says yes, for `limit`, but at least once: a node that is ready
-/// is found so however little time is left.
+/// [`HttpPort::wait_until_ready`] in plaintext.
 ///
 /// # Errors
 /// What the node said last, if it did not become ready.
 pub async fn wait_until_ready(address: SocketAddr, limit: Duration) -> Result<(), String> {
-    poll(address, limit, |answer| (answer.status == 200).then_some(())).await
+    HttpPort::new(address, None).wait_until_ready(limit).await
 }
 
-/// As [`wait_until_ready`], but also ends when the node says that it is fenced.
+/// [`HttpPort::wait_until_started`] in plaintext.
 ///
 /// # Errors
 /// What the node said last, if it became neither.
 pub async fn wait_until_started(address: SocketAddr, limit: Duration) -> Result<Started, String> {
-    poll(address, limit, |answer| match answer.status {
-        200 => Some(Started::Ready),
-        _ => answer.body.contains("fenced").then_some(Started::Fenced),
-    })
-    .await
-}
-
-async fn poll<T>(
-    address: SocketAddr,
-    limit: Duration,
-    outcome: impl Fn(&HttpAnswer) -> Option<T>,
-) -> Result<T, String> {
-    let end = Instant::now() + limit;
-    loop {
-        let problem = match http_get(address, "/readyz").await {
-            Ok(answer) => match outcome(&answer) {
-                Some(outcome) => return Ok(outcome),
-                None => answer.body.trim().to_owned(),
-            },
-            Err(error) => error.to_string(),
-        };
-        if end <= Instant::now() {
-            return Err(problem);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn parse(bytes: &[u8]) -> Option<HttpAnswer> {
-    let text = String::from_utf8_lossy(bytes);
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    let mut lines = head.lines();
-    let status = lines.next()?.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
-    let chunked = lines.any(|line| line.to_ascii_lowercase().starts_with("transfer-encoding:"));
-    let body = if chunked { dechunk(body) } else { body.to_owned() };
-    Some(HttpAnswer { status, body })
-}
-
-/// Joins the chunks of an HTTP/1.1 chunked body.
-fn dechunk(mut body: &str) -> String {
-    let mut joined = String::with_capacity(body.len());
-    while let Some((size, rest)) = body.split_once("\r\n") {
-        let Ok(size) = usize::from_str_radix(size.split(';').next().unwrap_or(size).trim(), 16)
-        else {
-            break;
-        };
-        let Some(chunk) = rest.get(..size).filter(|chunk| !chunk.is_empty()) else { break };
-        joined.push_str(chunk);
-        body = rest.get(size..).and_then(|rest| rest.strip_prefix("\r\n")).unwrap_or_default();
-    }
-    joined
+    HttpPort::new(address, None).wait_until_started(limit).await
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
-    #[test]
-    fn plain_and_chunked_answers_are_understood() {
-        let plain = parse(b"HTTP/1.1 503 Service Unavailable\r\nA: b\r\n\r\nno leader\n").unwrap();
-        assert_eq!(plain, HttpAnswer { status: 503, body: "no leader\n".to_owned() });
-        let chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n";
-        assert_eq!(parse(chunked).unwrap().body, "abcde");
+    #[tokio::test]
+    async fn plain_and_chunked_answers_are_understood() {
+        let plain = serve("HTTP/1.1 503 Service Unavailable\r\nA: b\r\n\r\nno leader\n").await;
+        let expected = HttpAnswer { status: 503, body: "no leader\n".to_owned() };
+        assert_eq!(http_get(plain, "/").await.unwrap(), expected);
+        assert!(HttpPort::new(plain, None).metrics().await.is_err());
+        let chunked =
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n";
+        assert_eq!(http_get(serve(chunked).await, "/").await.unwrap().body, "abcde");
     }
 
     /// A server that gives one answer to whoever asks.
@@ -163,9 +237,11 @@ mod tests {
         assert!(wait_until_started(starting, Duration::ZERO).await.is_err());
     }
 
-    #[test]
-    fn other_protocols_are_not_taken_for_http() {
-        assert_eq!(parse(b"SSH-2.0-OpenSSH\r\n\r\n"), None);
-        assert_eq!(parse(b""), None);
+    #[tokio::test]
+    async fn other_protocols_are_not_taken_for_http() {
+        for answer in ["SSH-2.0-OpenSSH\r\n\r\n", ""] {
+            let error = http_get(serve(answer).await, "/").await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+        }
     }
 }

@@ -217,7 +217,7 @@ impl StateFile {
 impl ClusterState {
     /// Client addresses of all nodes, as the client library takes them.
     pub fn endpoints(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| format!("http://{}", node.client_address)).collect()
+        self.nodes.iter().map(NodeState::endpoint).collect()
     }
 
     /// Whether the process that starts and stops the nodes still runs.

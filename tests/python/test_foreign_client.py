@@ -7,8 +7,10 @@ tests/src/bin/test-cluster.rs); the generated modules are on PYTHONPATH.
 import json
 import math
 import os
+import ssl
 import time
 import unittest
+import urllib.request
 import uuid
 
 import grpc
@@ -71,7 +73,9 @@ def violations(error):
 class ForeignClient(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.channels = [grpc.insecure_channel(node["client"]) for node in CLUSTER["nodes"]]
+        with open(CLUSTER["ca_file"], "rb") as ca_file:
+            trust = grpc.ssl_channel_credentials(ca_file.read())
+        cls.channels = [grpc.secure_channel(node["client"], trust) for node in CLUSTER["nodes"]]
         cls.anchors = [anchor_grpc.AnchorServiceStub(channel) for channel in cls.channels]
         cls.locates = [locate_grpc.LocateServiceStub(channel) for channel in cls.channels]
 
@@ -269,6 +273,25 @@ class ForeignClient(unittest.TestCase):
                     health_pb2.HealthCheckRequest(service=service), timeout=TIMEOUT_S
                 )
                 self.assertEqual(reply.status, health_pb2.HealthCheckResponse.SERVING, service)
+
+    def test_a_client_without_tls_or_without_the_ca_gets_no_answer(self):
+        address = CLUSTER["nodes"][0]["client"]
+        untrusting = grpc.secure_channel(address, grpc.ssl_channel_credentials())
+        for channel in (grpc.insecure_channel(address), untrusting):
+            with channel, self.assertRaises(grpc.RpcError) as caught:
+                stub = health_pb2_grpc.HealthStub(channel)
+                stub.Check(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S)
+            self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAVAILABLE)
+
+    def test_the_http_port_passes_strict_verification(self):
+        context = ssl.create_default_context(cafile=CLUSTER["ca_file"])
+        context.verify_flags |= ssl.VERIFY_X509_STRICT  # The default from Python 3.13 on.
+        opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+        )
+        for node in CLUSTER["nodes"]:
+            with opener.open(f"https://{node['http']}/readyz", timeout=TIMEOUT_S) as reply:
+                self.assertEqual(reply.status, 200)
 
     def test_calls_share_a_stream_and_fail_one_by_one(self):
         create = anchor_pb.CreateAnchorRequest(

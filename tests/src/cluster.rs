@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anchorhold_cluster::{LaunchConfig, NodeState, ProcessCluster, Topology};
 use anchorhold_proto::admin_v1;
+use anchorhold_tls::Connector;
 use anyhow::Context as _;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use tonic::transport::{Channel, Endpoint};
@@ -91,6 +92,17 @@ impl TestCluster {
         Self::start_binary_in(binary, Topology::three_zones(1), directory, config).await
     }
 
+    /// As [`Self::start_in`], over TLS.
+    ///
+    /// # Errors
+    /// If the binary cannot be built or a node does not become ready.
+    pub async fn start_with_tls_in(directory: &Path, config: &str) -> anyhow::Result<Self> {
+        let binary = tokio::task::spawn_blocking(binary::anchorhold).await??;
+        let mut processes = Self::prepare(binary, Topology::three_zones(1), directory, config)?;
+        processes.enable_tls()?;
+        Self::start_prepared(processes).await
+    }
+
     /// As [`Self::start`], with every node on a disk of its own that is as small as said.
     ///
     /// # Errors
@@ -110,6 +122,15 @@ impl TestCluster {
         directory: &Path,
         config: &str,
     ) -> anyhow::Result<Self> {
+        Self::start_prepared(Self::prepare(binary, topology, directory, config)?).await
+    }
+
+    fn prepare(
+        binary: PathBuf,
+        topology: Topology,
+        directory: &Path,
+        config: &str,
+    ) -> anyhow::Result<ProcessCluster> {
         let mut node_arguments = Vec::new();
         if !config.is_empty() {
             let file = directory.join("node.toml");
@@ -125,7 +146,11 @@ impl TestCluster {
             ready_timeout: READY_TIMEOUT,
             is_temporary: false,
         };
-        let processes = ProcessCluster::start(launch, |_| {}).await?;
+        Ok(ProcessCluster::prepare(launch)?)
+    }
+
+    async fn start_prepared(mut processes: ProcessCluster) -> anyhow::Result<Self> {
+        processes.start_all(|_| {}).await?;
         let nodes = processes.state()?.nodes;
         let admin_key = processes.admin_key()?;
         Ok(Self { processes, nodes, admin_key, directory: None, permit: None })
@@ -143,12 +168,18 @@ impl TestCluster {
 
     /// The client addresses of all nodes as URLs.
     pub fn endpoints(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| format!("http://{}", node.client_address)).collect()
+        self.nodes.iter().map(NodeState::endpoint).collect()
     }
 
     /// Calls to one node, without a key.
+    ///
+    /// # Panics
+    /// If the cluster's CA cannot be read.
     pub fn rpc(&self, index: usize) -> Rpc {
-        Rpc::new(channel(self.nodes[index].client_address))
+        let node = &self.nodes[index];
+        let Some(ca_file) = node.ca_file() else { return Rpc::new(channel(node.client_address)) };
+        let endpoint = Endpoint::from_shared(node.endpoint()).expect("an address makes a URL");
+        Rpc::new(Connector::new(Some(&ca_file)).expect("the cluster's CA").channel(endpoint))
     }
 
     /// Calls to one node with the operators' key.

@@ -1,15 +1,19 @@
 // Opens src/index.html in a real, headless Chromium and calls every node of a running cluster from
-// it. The cluster is described by the JSON file that ANCHORHOLD_TEST_CLUSTER names (see
+// it, over TLS. The cluster is described by the JSON file that ANCHORHOLD_TEST_CLUSTER names (see
 // tests/src/bin/test-cluster.rs). Closes with "N passed, M failed".
 import { readFile } from "node:fs/promises";
-import { createServer, request as forward } from "node:http";
-import { randomUUID } from "node:crypto";
+import { createServer } from "node:http";
+import { request as forward } from "node:https";
+import { connect } from "node:tls";
+import { once } from "node:events";
+import { createHash, randomUUID } from "node:crypto";
 import { strict as assert } from "node:assert";
 import { existsSync } from "node:fs";
 import { build } from "esbuild";
 import { chromium } from "playwright-core";
 
 const cluster = JSON.parse(await readFile(process.env.ANCHORHOLD_TEST_CLUSTER, "utf8"));
+const ca = await readFile(cluster.ca_file);
 const browserPath =
   process.env.CHROMIUM ?? ["/usr/bin/chromium", "/usr/bin/chromium-browser", "/usr/bin/google-chrome"].find(existsSync);
 
@@ -20,13 +24,12 @@ const files = {
   "/": ["text/html", await readFile("src/index.html")],
   "/page.js": ["text/javascript", Buffer.from(bundle.outputFiles[0].contents)],
 };
-// The page's own origin passes /node/N/... on to node N untouched, as a reverse proxy would: nodes
-// send no CORS headers.
+// The page's own origin passes /node/N/... on to node N untouched, as a reverse proxy would.
 const server = createServer((request, response) => {
   const [, number, path] = request.url.match(/^\/node\/(\d)(\/.*)$/) ?? [];
   if (number) {
     const [host, port] = cluster.nodes[number].client.split(":");
-    const options = { host, port, path, method: request.method, headers: request.headers };
+    const options = { host, port, ca, path, method: request.method, headers: request.headers };
     const onward = forward(options, (reply) => {
       response.writeHead(reply.statusCode, reply.headers);
       reply.pipe(response);
@@ -42,13 +45,27 @@ const server = createServer((request, response) => {
 await new Promise((listening) => server.listen(0, "127.0.0.1", listening));
 const origin = `http://127.0.0.1:${server.address().port}`;
 
-const endpoints = cluster.nodes.map((_, number) => `${origin}/node/${number}`);
+// Chromium takes no CA file. So a node's certificate is verified here, and its key is pinned there.
+async function pin(node) {
+  const [host, port] = node.client.split(":");
+  const socket = connect({ host, port, ca });
+  await once(socket, "secureConnect");
+  const key = socket.getPeerX509Certificate().publicKey.export({ type: "spki", format: "der" });
+  socket.destroy();
+  return createHash("sha256").update(key).digest("base64");
+}
+
+// The browser calls two nodes itself. It reaches the third, whose key it lacks, through the proxy.
+const [first, second, third] = cluster.nodes;
+const pins = await Promise.all([first, second].map(pin));
+const endpoints = [`https://${first.client}`, `https://${second.client}`, `${origin}/node/2`];
 
 const browser = await chromium.launch({
   executablePath: browserPath,
   args: [
     "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
     "--disable-background-networking", "--disable-component-update", "--disable-sync",
+    `--ignore-certificate-errors-spki-list=${pins.join(",")}`,
   ],
 });
 const page = await browser.newPage();
@@ -117,6 +134,12 @@ await check("errors arrive with their code and details", async () => {
 await check("nothing left this machine and the browser had no complaint", () => {
   assert.deepEqual([...hosts], ["127.0.0.1"]);
   assert.deepEqual(complaints, []);
+});
+await check("the browser refuses a node whose certificate it does not trust", async () => {
+  const failure = page.waitForEvent("requestfailed");
+  const reply = await call("get", `https://${third.client}`, key, stored.id);
+  assert.equal(reply.anchor, undefined);
+  assert.match((await failure).failure().errorText, /ERR_CERT_AUTHORITY_INVALID/);
 });
 
 await browser.close();

@@ -7,9 +7,11 @@ use anchorhold_client::{AdminClient, ClientConfig, admin_v1};
 use anyhow::{Context as _, ensure};
 
 use super::{NodeHandle, ProcessDriver, READY_MAX};
+use crate::workload::client_config;
 
 /// What a node logs when it installs a snapshot that it received.
 const SNAPSHOT_LOG_LINE: &str = "loading a snapshot";
+const CA_FILE_VARIABLE: &str = "ANCHORHOLD_CA_FILE";
 
 impl ProcessDriver {
     /// Notes that a failover removed these nodes. What they say of the cluster is ignored from now on.
@@ -32,13 +34,21 @@ impl ProcessDriver {
         nodes: &[&NodeHandle],
         deadline: Duration,
     ) -> anyhow::Result<AdminClient> {
-        Ok(AdminClient::new(ClientConfig {
-            endpoints: nodes.iter().map(|node| node.client_address.to_string()).collect(),
-            api_key: self.admin_key.clone(),
-            deadline,
+        Ok(AdminClient::new(self.config_of(nodes, &self.admin_key, deadline))?)
+    }
+
+    /// The settings of a client that keeps to some nodes, past the proxies.
+    pub(crate) fn config_of(
+        &self,
+        nodes: &[&NodeHandle],
+        api_key: &str,
+        deadline: Duration,
+    ) -> ClientConfig {
+        let addresses = nodes.iter().map(|node| node.client_address);
+        ClientConfig {
             direct: false,
-            ..ClientConfig::default()
-        })?)
+            ..client_config(addresses, self.ca_file(), api_key, deadline)
+        }
     }
 
     /// The regions as one member sees them; `turn` says which.
@@ -92,6 +102,10 @@ impl ProcessDriver {
     ) -> anyhow::Result<()> {
         let mut command = std::process::Command::new(&self.binary);
         command.args(arguments).env("ANCHORHOLD_API_KEY", api_key);
+        match self.ca_file() {
+            Some(ca_file) => command.env(CA_FILE_VARIABLE, ca_file),
+            None => command.env_remove(CA_FILE_VARIABLE),
+        };
         let output = tokio::task::spawn_blocking(move || command.output()).await??;
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{}: {}", output.status, said.trim());

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, Client, ClientConfig, ClientError, Reason, admin_v1, v1};
+use anchorhold_client::{AdminClient, Client, ClientError, Reason, admin_v1, v1};
 use anchorhold_proto::SessionToken;
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use crate::history::{
 };
 use crate::run_directory::RunDirectory;
 use crate::workload::{
-    ClusterAccess, NodeAccess, WorkloadConfig, make_key, revoke_key, rows_of_page,
+    Clients, ClusterAccess, NodeAccess, WorkloadConfig, make_key, revoke_key, rows_of_page,
 };
 
 /// The cluster after the heal.
@@ -120,17 +120,25 @@ const PAGE_SIZE: u32 = 1_000;
 /// recorded and judged; so is how the cluster stands, even if an account cannot be read then: a broken
 /// promise may be why.
 pub async fn collect(access: &ClusterAccess, directory: &RunDirectory) -> anyhow::Result<()> {
-    let state = final_state(access).await.context("reading the cluster's shards")?;
-    let read = read_accounts(access, directory).await;
+    collect_with(&access.plaintext(), directory).await
+}
+
+/// As [`collect`], from a cluster that may speak TLS.
+pub(crate) async fn collect_with(
+    clients: &Clients,
+    directory: &RunDirectory,
+) -> anyhow::Result<()> {
+    let state = final_state(clients).await.context("reading the cluster's shards")?;
+    let read = read_accounts(clients, directory).await;
     // Last: a run that is broken off before it was not read back.
     save_final_state(directory, &state)?;
     read
 }
 
-async fn read_accounts(access: &ClusterAccess, directory: &RunDirectory) -> anyhow::Result<()> {
+async fn read_accounts(clients: &Clients, directory: &RunDirectory) -> anyhow::Result<()> {
     for path in histories(directory)? {
         let header = HistoryReader::open(&path)?.header().clone();
-        read_back(access, directory, &header)
+        read_back(clients, directory, &header)
             .await
             .with_context(|| format!("reading back {}", header.name))?;
     }
@@ -175,21 +183,16 @@ pub(crate) fn read_back_file(directory: &RunDirectory, name: &str) -> PathBuf {
     directory.last().join(format!("{name}.bin"))
 }
 
-async fn final_state(access: &ClusterAccess) -> anyhow::Result<FinalState> {
-    let admin = access.admin(CALL_DEADLINE)?;
+async fn final_state(clients: &Clients) -> anyhow::Result<FinalState> {
+    let admin = clients.admin(CALL_DEADLINE)?;
     let mut admins = BTreeMap::new();
-    for node in &access.nodes {
-        let config = ClientConfig {
-            endpoints: vec![node.endpoint.clone()],
-            api_key: access.admin_key.clone(),
-            deadline: CALL_DEADLINE,
-            ..ClientConfig::default()
-        };
-        admins.insert(node.node_id, AdminClient::new(config)?);
+    for node in &clients.access.nodes {
+        let address = std::slice::from_ref(&node.endpoint);
+        admins.insert(node.node_id, clients.admin_at(address, CALL_DEADLINE)?);
     }
     let begun = Instant::now();
     let shards = settled_shards(|| list_shards(&admin, &admins)).await?;
-    let nodes = access.nodes.iter().map(FinalNode::of).collect();
+    let nodes = clients.access.nodes.iter().map(FinalNode::of).collect();
     let waited_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
     let accounts = list_accounts(&admin).await?;
     Ok(FinalState { nodes, accounts, shards, waited_ms })
@@ -353,7 +356,7 @@ impl FinalNode {
 /// Lists an account through the API and at every node. Client 0 of the record is the API, client
 /// `i + 1` the node `i`; one operation a page.
 async fn read_back(
-    access: &ClusterAccess,
+    clients: &Clients,
     directory: &RunDirectory,
     header: &Header,
 ) -> anyhow::Result<()> {
@@ -361,13 +364,13 @@ async fn read_back(
     if matches!(config, WorkloadConfig::Expiry(_)) {
         return Ok(()); // What is visible changes while it is read.
     }
-    let admin = access.admin(CALL_DEADLINE)?;
+    let admin = clients.admin(CALL_DEADLINE)?;
     // A key of its own, which ends with the reading: the run's directory holds no secrets.
     let (key_id, api_key) = make_key(&admin, header.account).await?;
     let path = read_back_file(directory, &header.name);
     remove_earlier(&path)?;
     let recorder = Recorder::create(&path, header)?;
-    let read = read_all(access, &api_key, &recorder).await;
+    let read = read_all(clients, &api_key, &recorder).await;
     recorder.finish()?;
     revoke_key(&admin, header.account, key_id).await?;
     read
@@ -380,18 +383,14 @@ fn remove_earlier(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-async fn read_all(
-    access: &ClusterAccess,
-    api_key: &str,
-    recorder: &Recorder,
-) -> anyhow::Result<()> {
+async fn read_all(clients: &Clients, api_key: &str, recorder: &Recorder) -> anyhow::Result<()> {
     let clock = RunClock::start();
-    let client = access.client(api_key, CALL_DEADLINE).await?;
+    let client = clients.client(api_key, CALL_DEADLINE).await?;
     let (pages, token) = list(&client, v1::ReadOptions::default()).await.context("listing")?;
     record(recorder, clock, 0, Served::default(), Level::Linearizable, Ok(pages))?;
-    for (number, node) in (1..).zip(&access.nodes) {
+    for (number, node) in (1..).zip(&clients.access.nodes) {
         let read = v1::ReadOptions { session_token: token.clone(), ..v1::ReadOptions::local() };
-        let listed = match access.client_of_node(node, api_key, CALL_DEADLINE).await {
+        let listed = match clients.client_of_node(node, api_key, CALL_DEADLINE).await {
             Ok(client) => list(&client, read).await.map(|(pages, _)| pages),
             Err(error) => Err(error),
         };

@@ -13,7 +13,7 @@ mod probe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, Client, ClientConfig, ClientError, admin_v1, v1};
+use anchorhold_client::{AdminClient, Client, ClientError, admin_v1, v1};
 use anyhow::Context as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -178,12 +178,6 @@ async fn new_account(
 ) -> anyhow::Result<(Client, String)> {
     let (_, api_key) = make_account(&admin(run)?, region, 1, Some(region), rng).await?;
     let at_home = run.driver.members().into_iter().filter(|node| node.region == region);
-    let config = ClientConfig {
-        endpoints: at_home.map(|node| node.client_address.to_string()).collect(),
-        api_key: api_key.clone(),
-        deadline: CALL_DEADLINE,
-        direct: false,
-        ..ClientConfig::default()
-    };
+    let config = run.driver.config_of(&at_home.collect::<Vec<_>>(), &api_key, CALL_DEADLINE);
     Ok((Client::connect(config).await?, api_key))
 }

@@ -123,7 +123,7 @@ impl Phases {
         let reshaping = if phase.reshape == Reshape::default() {
             None
         } else {
-            let (access, seed) = (self.run.driver.access().await?, self.seed ^ round as u64);
+            let (access, seed) = (self.run.driver.clients().await?, self.seed ^ round as u64);
             Some(Reshaping::start(&self.run, &access, phase.reshape, seed)?)
         };
         let (struck, commanded) = tokio::join!(

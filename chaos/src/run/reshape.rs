@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use super::Run;
 use crate::events::EventKind;
 use crate::scenario::Reshape;
-use crate::workload::ClusterAccess;
+use crate::workload::Clients;
 
 /// How long one change may take, from asking for it to seeing it.
 const CHANGE_MAX: Duration = Duration::from_secs(15);
@@ -49,7 +49,7 @@ enum Change {
 impl Reshaping {
     pub(super) fn start(
         run: &Run,
-        access: &ClusterAccess,
+        access: &Clients,
         wanted: Reshape,
         seed: u64,
     ) -> anyhow::Result<Self> {

@@ -1,5 +1,6 @@
 //! The way into a cluster.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientConfig, ClientError, admin_v1};
@@ -34,23 +35,21 @@ pub struct NodeAccess {
     pub endpoint: String,
 }
 
+/// Makes the clients of a cluster that may speak TLS.
+#[derive(Clone, Debug)]
+pub(crate) struct Clients {
+    pub(crate) access: ClusterAccess,
+    /// The cluster's CA; `None` for plaintext.
+    pub(crate) ca_file: Option<PathBuf>,
+}
+
 impl ClusterAccess {
     /// A client of an account, which may use every node.
     ///
     /// # Errors
     /// If no node answers, or the key is refused.
     pub async fn client(&self, api_key: &str, deadline: Duration) -> Result<Client, ClientError> {
-        let endpoints = self.nodes.iter().map(|node| node.endpoint.clone()).collect();
-        let direct = self.is_direct;
-        let api_key = api_key.to_owned();
-        Client::connect(ClientConfig {
-            endpoints,
-            api_key,
-            deadline,
-            direct,
-            ..ClientConfig::default()
-        })
-        .await
+        self.plaintext().client(api_key, deadline).await
     }
 
     /// A client of an account that talks to one node only.
@@ -63,14 +62,7 @@ impl ClusterAccess {
         api_key: &str,
         deadline: Duration,
     ) -> Result<Client, ClientError> {
-        Client::connect(ClientConfig {
-            endpoints: vec![node.endpoint.clone()],
-            api_key: api_key.to_owned(),
-            deadline,
-            direct: false,
-            ..ClientConfig::default()
-        })
-        .await
+        self.plaintext().client_of_node(node, api_key, deadline).await
     }
 
     /// A client for the operators' calls.
@@ -78,12 +70,67 @@ impl ClusterAccess {
     /// # Errors
     /// If an address is none.
     pub fn admin(&self, deadline: Duration) -> Result<AdminClient, ClientError> {
-        AdminClient::new(ClientConfig {
-            endpoints: self.admin_endpoints.clone(),
-            api_key: self.admin_key.clone(),
-            deadline,
-            ..ClientConfig::default()
-        })
+        self.plaintext().admin(deadline)
+    }
+
+    pub(crate) fn plaintext(&self) -> Clients {
+        Clients { access: self.clone(), ca_file: None }
+    }
+}
+
+impl Clients {
+    /// As [`ClusterAccess::client`].
+    pub(crate) async fn client(
+        &self,
+        api_key: &str,
+        deadline: Duration,
+    ) -> Result<Client, ClientError> {
+        let addresses = self.access.nodes.iter().map(|node| &node.endpoint);
+        let config = client_config(addresses, self.ca_file.as_deref(), api_key, deadline);
+        Client::connect(ClientConfig { direct: self.access.is_direct, ..config }).await
+    }
+
+    /// As [`ClusterAccess::client_of_node`].
+    pub(crate) async fn client_of_node(
+        &self,
+        node: &NodeAccess,
+        api_key: &str,
+        deadline: Duration,
+    ) -> Result<Client, ClientError> {
+        let config = client_config([&node.endpoint], self.ca_file.as_deref(), api_key, deadline);
+        Client::connect(ClientConfig { direct: false, ..config }).await
+    }
+
+    /// As [`ClusterAccess::admin`].
+    pub(crate) fn admin(&self, deadline: Duration) -> Result<AdminClient, ClientError> {
+        self.admin_at(&self.access.admin_endpoints, deadline)
+    }
+
+    /// An administrator's client of these addresses.
+    pub(crate) fn admin_at(
+        &self,
+        addresses: &[String],
+        deadline: Duration,
+    ) -> Result<AdminClient, ClientError> {
+        let ca_file = self.ca_file.as_deref();
+        AdminClient::new(client_config(addresses, ca_file, &self.access.admin_key, deadline))
+    }
+}
+
+/// The settings of a client of these addresses, `host:port`: over TLS if there is a CA to trust.
+pub(crate) fn client_config(
+    addresses: impl IntoIterator<Item = impl std::fmt::Display>,
+    ca_file: Option<&Path>,
+    api_key: &str,
+    deadline: Duration,
+) -> ClientConfig {
+    let scheme = if ca_file.is_some() { "https://" } else { "" };
+    ClientConfig {
+        endpoints: addresses.into_iter().map(|address| format!("{scheme}{address}")).collect(),
+        ca_file: ca_file.map(Path::to_owned),
+        api_key: api_key.to_owned(),
+        deadline,
+        ..ClientConfig::default()
     }
 }
 

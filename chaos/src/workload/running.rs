@@ -16,7 +16,9 @@ use super::config::Common;
 use super::pace::Pace;
 use super::resolver;
 use super::stage::{Counters, Stage};
-use super::{ClusterAccess, WorkloadConfig, make_key, population, register, revoke_key, session};
+use super::{
+    Clients, ClusterAccess, WorkloadConfig, make_key, population, register, revoke_key, session,
+};
 use crate::clock::RunClock;
 use crate::history::{Header, Recorder};
 use crate::run_directory::RunDirectory;
@@ -73,17 +75,17 @@ pub async fn start(
     directory: &RunDirectory,
     seed: u64,
 ) -> anyhow::Result<RunningWorkload> {
-    start_in(None, config, access, clock, directory, seed).await
+    start_in(None, config, access.plaintext(), clock, directory, seed).await
 }
 
 /// As [`start`], with the account in a region; `None` is the default one.
 ///
 /// # Errors
 /// As [`start`].
-pub async fn start_in(
+pub(crate) async fn start_in(
     region: Option<&str>,
     config: WorkloadConfig,
-    access: ClusterAccess,
+    clients: Clients,
     clock: RunClock,
     directory: &RunDirectory,
     seed: u64,
@@ -92,12 +94,12 @@ pub async fn start_in(
     let common = config.common();
     let mut rng = StdRng::seed_from_u64(seed);
     let (name, path) = free_file(directory, config.kind())?;
-    let admin = access.admin(PREPARE_DEADLINE)?;
+    let admin = clients.admin(PREPARE_DEADLINE)?;
     let (account, api_key) = make_account(&admin, &name, common.shards, region, &mut rng).await?;
-    let client = access.client(&api_key, PREPARE_DEADLINE).await.context("connecting")?;
+    let client = clients.client(&api_key, PREPARE_DEADLINE).await.context("connecting")?;
     let mut nodes = Vec::new();
-    for node in &access.nodes {
-        nodes.push(access.client_of_node(node, &api_key, NODE_DEADLINE).await?);
+    for node in &clients.access.nodes {
+        nodes.push(clients.client_of_node(node, &api_key, NODE_DEADLINE).await?);
     }
     let header =
         Header { name: name.clone(), config: serde_json::to_string(&config)?, account, seed };

@@ -250,3 +250,23 @@ fn a_cluster_is_continued_on_its_ports_and_only_in_its_shape() {
     let error = taken_over(state, &config).unwrap_err();
     assert!(matches!(error, LaunchError::OtherTopology { .. }), "{error}");
 }
+
+#[test]
+fn a_directory_keeps_its_ca_and_a_certificate_follows_its_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = unready(directory.path());
+    assert_eq!(cluster.state().unwrap().ca_file(), None);
+    cluster.enable_tls().unwrap();
+    let ca_file = cluster.state().unwrap().ca_file().unwrap();
+    let ca = fs::read(&ca_file).unwrap();
+    drop(cluster);
+
+    let mut continued = unready(directory.path());
+    assert!(continued.state().unwrap().endpoints()[0].starts_with("https://"));
+    continued.enable_tls().unwrap();
+    assert_eq!(fs::read(&ca_file).unwrap(), ca);
+    continued.move_to("b1", [127, 0, 0, 9].into()).unwrap();
+    continued.start_node("b1").unwrap();
+    let issued = anchorhold_tls::Certificate::read_all(&ca_file.with_file_name("b1.crt")).unwrap();
+    assert_eq!(issued[0].hosts, ["127.0.0.9", "localhost"]);
+}

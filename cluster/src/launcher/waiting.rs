@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{LaunchError, ProcessCluster, Progress, position};
-use crate::ready::{Started, wait_until_started};
+use crate::ready::Started;
 use crate::state::NodeState;
 
 /// Lines of a log that an error shows.
@@ -60,7 +60,7 @@ impl ProcessCluster {
         loop {
             self.check_alive(index, &node)?;
             let left = deadline.saturating_duration_since(Instant::now());
-            match wait_until_started(node.http_address, left.min(ALIVE_INTERVAL)).await {
+            match node.http_port().wait_until_started(left.min(ALIVE_INTERVAL)).await {
                 Ok(started) => return Ok(started),
                 Err(reason) if left.is_zero() => {
                     return Err(LaunchError::NotReady {

@@ -2,6 +2,7 @@
 //! `operator`, `scheduler`, `account` and `plan`.
 
 pub(crate) mod account;
+pub(crate) mod cert;
 pub(crate) mod cluster;
 mod compare;
 mod node;

@@ -1,12 +1,11 @@
 //! `anchorhold bench write|read|locate|localize|split`: loads a cluster and measures it.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_client::{Client, ClientConfig, ClientError, v1};
-use anchorhold_cluster::ProcessIdentity;
+use anchorhold_cluster::{HttpPort, NodeState, ProcessIdentity};
 use anchorhold_proto::limits::{NEIGHBOURS_MAX, PROPERTIES_BYTES_MAX};
 use anyhow::bail;
 use clap::builder::RangedU64ValueParser;
@@ -64,8 +63,8 @@ struct LoadArgs {
     unary: bool,
     /// HTTP address of a node to read counters from; may be given several times [default: the
     /// demo's nodes]
-    #[arg(long, global = true, value_name = "HOST:PORT")]
-    metrics: Vec<SocketAddr>,
+    #[arg(long, global = true, value_name = "HOST:PORT", value_parser = http_address)]
+    metrics: Vec<String>,
     /// Makes places and choices repeatable
     #[arg(long, global = true, default_value_t = 1)]
     seed: u64,
@@ -172,11 +171,15 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
             return split::run(&context, client, load, plan).await;
         }
     };
-    let (addresses, processes) = nodes(&context, &args.load.metrics);
+    let (ports, processes) = nodes(&context, &args.load.metrics);
+    let read_counters = async || {
+        let read = node_counters::read(&ports, &processes).await;
+        read.inspect_err(|error| output::tell(&format!("no node counters: {error:#}"))).ok()
+    };
     let (anchors, seed) = (Arc::new(AtomicU64::new(0)), args.load.seed);
     let mut before = (None, 0);
     let begin = async {
-        before.0 = node_counters::read(&addresses, &processes).await.ok();
+        before.0 = read_counters().await;
         before.1 = anchors.load(Ordering::Relaxed);
     };
     let counted = anchors.clone();
@@ -190,9 +193,9 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
         }
     });
     let measured = measured.await?;
-    let after = node_counters::read(&addresses, &processes).await.ok();
+    let after = if before.0.is_some() { read_counters().await } else { None };
     let done = anchors.load(Ordering::Relaxed) - before.1;
-    let counters = after.zip(before.0).filter(|_| !addresses.is_empty());
+    let counters = after.zip(before.0).filter(|_| !ports.is_empty());
     let counters = counters.map(|(after, before)| after.since(before));
     let report = Report::new(kind, load, batch, done, measured, counters);
     output::print(context.output, &report, || report.table())?;
@@ -330,15 +333,23 @@ fn point(anchor: &v1::Anchor) -> Option<v1::GeoPoint> {
 }
 
 /// The nodes whose counters are read, and their processes if they run here.
-fn nodes(context: &Context, named: &[SocketAddr]) -> (Vec<SocketAddr>, Vec<ProcessIdentity>) {
+fn nodes(context: &Context, named: &[String]) -> (Vec<HttpPort>, Vec<ProcessIdentity>) {
     match &context.demo {
         Some(demo) if named.is_empty() => {
             let running = || demo.nodes.iter().filter(|node| node.is_alive());
-            let addresses = running().map(|node| node.http_address).collect();
-            (addresses, running().filter_map(|node| node.process.clone()).collect())
+            let ports = running().map(NodeState::http_port).collect();
+            (ports, running().filter_map(|node| node.process.clone()).collect())
         }
-        Some(_) | None => (named.to_vec(), Vec::new()),
+        Some(_) | None => (named.iter().map(|it| context.http_port(it)).collect(), Vec::new()),
     }
+}
+
+/// `HOST:PORT`, with or without a scheme.
+fn http_address(text: &str) -> Result<String, &'static str> {
+    let parts = crate::context::without_scheme(text).rsplit_once(':');
+    let has_port =
+        parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    if has_port { Ok(text.to_owned()) } else { Err("write HOST:PORT, such as 127.0.0.1:6482") }
 }
 
 fn one_of<'a, T>(rng: &mut StdRng, all: &'a [T]) -> &'a T {

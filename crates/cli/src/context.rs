@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientConfig, admin_v1};
-use anchorhold_cluster::{ClusterState, StateFile};
+use anchorhold_cluster::{ClusterState, HttpPort, StateFile};
 use anyhow::Context as _;
 use clap::Args;
 
@@ -29,8 +29,8 @@ use self::output::Format;
 /// Flags of every command that talks to a cluster.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
-    /// Client address of a node; may be given several times [default: the demo that runs here, else
-    /// 127.0.0.1:6480]
+    /// Client address of a node, after https:// for TLS; may be given several times [default: the demo
+    /// that runs here, else 127.0.0.1:6480]
     #[arg(
         long,
         global = true,
@@ -40,6 +40,9 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     endpoint: Vec<String>,
+    /// The CAs to trust (PEM); turns TLS on for endpoints without a scheme [default: the system's]
+    #[arg(long, global = true, value_name = "FILE", env = CA_FILE_VARIABLE, help_heading = "Cluster")]
+    ca_file: Option<PathBuf>,
     /// The account's key
     #[arg(
         long,
@@ -102,6 +105,7 @@ pub(crate) struct ClientArgs {
 }
 
 const ENDPOINTS_VARIABLE: &str = "ANCHORHOLD_ENDPOINTS";
+const CA_FILE_VARIABLE: &str = "ANCHORHOLD_CA_FILE";
 const DEMO_VARIABLE: &str = "ANCHORHOLD_DEMO";
 const KEY_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY";
 const KEY_FILE_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY_FILE";
@@ -113,6 +117,7 @@ const ENDPOINT_DEFAULT: &str = "127.0.0.1:6480";
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
     endpoints: Vec<String>,
+    ca_file: Option<PathBuf>,
     api_key: Option<String>,
     admin_key: Option<String>,
     /// Where it is instead: read when it is needed.
@@ -134,6 +139,7 @@ impl Context {
     pub(crate) fn resolve(args: &ClientArgs) -> anyhow::Result<Self> {
         let mut context = Self {
             endpoints: args.endpoint.clone(),
+            ca_file: args.ca_file.clone(),
             api_key: args.api_key.clone(),
             admin_key: args.admin_key.clone(),
             admin_key_file: args.admin_key_file.clone(),
@@ -169,6 +175,9 @@ impl Context {
         let serving =
             state.nodes.iter().zip(state.endpoints()).filter(|(it, _)| !it.is_salvaging());
         self.endpoints = serving.map(|(_, endpoint)| endpoint).collect();
+        if is_from(CA_FILE_VARIABLE, &self.ca_file) {
+            self.ca_file = state.ca_file();
+        }
         let is_other = is_from(KEY_VARIABLE, &self.admin_key)
             && is_from(KEY_FILE_VARIABLE, &self.admin_key_file);
         if is_other {
@@ -184,6 +193,23 @@ impl Context {
     /// The client addresses that are asked.
     pub(crate) fn endpoints(&self) -> &[String] {
         &self.endpoints
+    }
+
+    /// An address of one of the cluster's ports. Without a scheme it speaks TLS if the endpoints do.
+    fn url(&self, address: &str) -> String {
+        let has_tls = |endpoint: &String| {
+            endpoint.starts_with("https://")
+                || (self.ca_file.is_some() && !endpoint.contains("://"))
+        };
+        if address.contains("://") {
+            return address.to_owned();
+        }
+        format!("{}://{address}", if self.endpoints.iter().any(has_tls) { "https" } else { "http" })
+    }
+
+    /// The HTTP port of one of the cluster's nodes.
+    pub(crate) fn http_port(&self, address: &str) -> HttpPort {
+        HttpPort::at_url(self.url(address), self.ca_file.clone())
     }
 
     /// Whether the admin key is known.
@@ -251,6 +277,7 @@ impl Context {
     /// # Errors
     /// If there is no admin key.
     pub(crate) fn admin_at(&self, endpoints: Vec<String>) -> anyhow::Result<AdminClient> {
+        let endpoints = endpoints.iter().map(|address| self.url(address)).collect();
         Self { endpoints, ..self.clone() }.admin()
     }
 
@@ -278,8 +305,12 @@ impl Context {
     }
 
     fn config(&self, api_key: String) -> ClientConfig {
-        let config =
-            ClientConfig { endpoints: self.endpoints.clone(), api_key, ..ClientConfig::default() };
+        let config = ClientConfig {
+            endpoints: self.endpoints.clone(),
+            ca_file: self.ca_file.clone(),
+            api_key,
+            ..ClientConfig::default()
+        };
         match self.timeout {
             // A limit that was asked for holds on a slow link too.
             Some(deadline) => {
@@ -317,6 +348,7 @@ impl ClientArgs {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let given = [
             ("--endpoint", ENDPOINTS_VARIABLE, endpoints),
+            ("--ca-file", CA_FILE_VARIABLE, path(&self.ca_file)),
             ("--admin-key-file", KEY_FILE_VARIABLE, path(&self.admin_key_file)),
             ("--demo", DEMO_VARIABLE, path(&self.demo)),
         ];
@@ -335,7 +367,7 @@ impl ClientArgs {
         let file = find_demo(self.demo.as_deref())?;
         let own = file.read()?.map(|state| state.endpoints()).unwrap_or_default();
         let is_own =
-            |named: &String| own.contains(named) || own.contains(&format!("http://{named}"));
+            |named: &String| own.iter().any(|it| without_scheme(it) == without_scheme(named));
         let is_unnamed = is_from(DEMO_VARIABLE, &self.demo);
         match self.endpoint.iter().find(|named| is_unnamed && !is_own(named)) {
             Some(other) => {
@@ -346,6 +378,14 @@ impl ClientArgs {
             None => Ok(file),
         }
     }
+}
+
+/// `HOST:PORT` of an endpoint.
+pub(crate) fn without_scheme(endpoint: &str) -> &str {
+    endpoint
+        .strip_prefix("https://")
+        .or_else(|| endpoint.strip_prefix("http://"))
+        .unwrap_or(endpoint)
 }
 
 /// A word as a shell takes it.

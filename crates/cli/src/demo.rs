@@ -56,6 +56,9 @@ pub(crate) struct DemoArgs {
     /// region, recover, and compare the loss with the promise
     #[arg(long)]
     once: bool,
+    /// Let all ports speak TLS, with a CA that is made for the demo; a --data-dir keeps to it
+    #[arg(long)]
+    tls: bool,
     /// More settings for every node, such as consensus.heartbeat_ms=50
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
@@ -203,7 +206,7 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
         is_temporary: args.data_dir.is_none(),
         topology,
     };
-    let (cluster, fenced) = launch(config).await?;
+    let (cluster, fenced) = launch(config, args.tls).await?;
     if !fenced.is_empty() {
         let problem = format!("a failover has fenced {}", fenced.join(", "));
         let next = "`anchorhold region start REGION` in a running demo shows the ways back";
@@ -216,11 +219,17 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
 }
 
 /// Starts all nodes. Also returns those that a failover has fenced in an earlier run.
-async fn launch(config: LaunchConfig) -> anyhow::Result<(ProcessCluster, Vec<String>)> {
+async fn launch(
+    config: LaunchConfig,
+    has_tls: bool,
+) -> anyhow::Result<(ProcessCluster, Vec<String>)> {
     let names: Vec<String> = config.topology.nodes().into_iter().map(|node| node.name).collect();
     tell(&format!("starting {}", counted(names.len() as u64, "node")));
     let mut progress = Progress::new("nodes", names.len() as u64);
     let mut cluster = ProcessCluster::prepare(config)?;
+    if has_tls {
+        cluster.enable_tls()?;
+    }
     for node in cluster.state()?.nodes {
         node.set_salvaging(false)?;
         cluster.start_node(&node.name)?;

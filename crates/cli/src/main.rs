@@ -12,7 +12,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::admin::{account, cluster, placement, plan, region, shard};
+use crate::admin::{account, cert, cluster, placement, plan, region, shard};
 use crate::anchor::{localize, locate};
 use crate::context::{exit, output};
 use crate::node::{debug, start};
@@ -52,6 +52,8 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Run one node
     Start(Box<start::StartArgs>),
+    /// Create a CA and the nodes' certificates for TLS
+    Cert(cert::CertArgs),
     /// Show how the cluster is
     Cluster(cluster::ClusterArgs),
     /// List and drain zones, and kill and start those of the demo
@@ -141,6 +143,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Demo(args) => demo::run(args).await,
         Command::Start(args) => start::run(*args).await,
+        Command::Cert(args) => cert::run(args),
         Command::Cluster(args) => cluster::cluster(args).await,
         Command::Zone(args) => cluster::zone(args).await,
         Command::Region(args) => region::run(args).await,

@@ -1,10 +1,11 @@
 //! Runs a cluster for clients in other languages: `test-cluster FILE`.
 //!
-//! Starts three zones, makes two accounts, writes what a client needs to know to FILE as JSON, and
-//! ends the cluster when its standard input ends.
+//! Starts three zones over TLS, makes two accounts, writes what a client needs to know to FILE as
+//! JSON, and ends the cluster when its standard input ends.
 
 use std::path::Path;
 
+use anchorhold_cluster::NodeState;
 use anchorhold_tests::cluster::TestCluster;
 use anyhow::Context as _;
 
@@ -12,7 +13,8 @@ use anyhow::Context as _;
 async fn main() -> anyhow::Result<()> {
     let file = std::env::args_os().nth(1).context("usage: test-cluster FILE")?;
     let directory = tempfile::tempdir()?;
-    let cluster = TestCluster::start_in(directory.path(), "").await?;
+    let cluster =
+        TestCluster::start_with_tls_in(directory.path(), r#"cors_origins = ["*"]"#).await?;
     let account = cluster.account(4).await?;
     let other = cluster.account(0).await?;
     let nodes = cluster.nodes().iter().map(|node| {
@@ -24,6 +26,7 @@ async fn main() -> anyhow::Result<()> {
     });
     let description = serde_json::json!({
         "nodes": nodes.collect::<Vec<_>>(),
+        "ca_file": cluster.nodes().first().and_then(NodeState::ca_file),
         "admin_key": cluster.admin_key(),
         "account_key": account.key,
         "other_account_key": other.key,

@@ -8,6 +8,7 @@
 mod access;
 mod bad_input;
 mod blocked;
+mod certificates;
 mod closed;
 mod commands;
 mod docs;

@@ -49,7 +49,7 @@ impl Canary {
 
         let mut found = CanarySearch { region: region.to_owned(), ..CanarySearch::default() };
         for node in run.driver.members().into_iter().filter(|node| node.region != region) {
-            let mut probe = Probe::new(node.client_address, &api_key)?;
+            let mut probe = Probe::new(node.client_address, run.driver.ca_file(), &api_key)?;
             let (create, set) = (probe.request(create.clone()), probe.request(set.clone()));
             let list = probe.request(v1::ListAnchorsRequest::default());
             let calls = [

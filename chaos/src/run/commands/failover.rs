@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anchorhold_client::admin_v1::{FailOverRegionRequest, FailOverRegionResponse, Shard};
-use anchorhold_client::{Client, ClientConfig, Reason};
+use anchorhold_client::{Client, Reason};
 use anyhow::{Context as _, bail, ensure};
 use tokio::time::{Instant, sleep};
 
@@ -196,14 +196,8 @@ async fn write_to_every_shard(
         if failover.accounts.iter().all(|promise| promise.account != workload.account()) {
             continue;
         }
-        let client = Client::connect(ClientConfig {
-            endpoints: pair.iter().map(|node| node.client_address.to_string()).collect(),
-            api_key: workload.api_key().to_owned(),
-            deadline: CALL_DEADLINE,
-            direct: false,
-            ..ClientConfig::default()
-        })
-        .await?;
+        let config = run.driver.config_of(pair, workload.api_key(), CALL_DEADLINE);
+        let client = Client::connect(config).await?;
         let ids = shards.iter().filter_map(|shard| unused_id_in(shard, workload.account()));
         writes.extend(ids.map(|id| (client.clone(), id)));
     }

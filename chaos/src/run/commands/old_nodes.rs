@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anchorhold_cluster::{Started, wait_until_started};
+use anchorhold_cluster::{HttpPort, Started, url};
 use anyhow::Context as _;
 use tokio::time::{Instant, sleep};
 
@@ -24,11 +24,12 @@ fn nodes<'a>(run: &'a Run, failover: &FailoverEvent) -> Vec<&'a NodeHandle> {
 /// Records when each node reports that it is fenced, and whether it answers calls afterwards.
 pub(super) async fn check_fenced(run: &Run, failover: &FailoverEvent) -> anyhow::Result<()> {
     let check = async |node: &NodeHandle| {
-        let fenced_ns = until_fenced(node).await.then(|| run.clock.now_ns());
+        let fenced_ns = until_fenced(run.driver.http_port(node)).await.then(|| run.clock.now_ns());
         let mut answered = Vec::new();
         for workload in &run.workloads {
             let id = unused_id(u128::from(workload.account()) << 96, None).context("no id")?;
-            let mut probe = Probe::new(node.client_address, workload.api_key())?;
+            let mut probe =
+                Probe::new(node.client_address, run.driver.ca_file(), workload.api_key())?;
             if probe.answers_read(&id).await {
                 answered.push(format!("a read of {}", workload.name()));
             }
@@ -47,9 +48,9 @@ pub(super) async fn check_fenced(run: &Run, failover: &FailoverEvent) -> anyhow:
     futures::future::try_join_all(checks).await.map(drop)
 }
 
-async fn until_fenced(node: &NodeHandle) -> bool {
+async fn until_fenced(port: HttpPort) -> bool {
     let give_up = Instant::now() + FENCED_MAX;
-    while wait_until_started(node.http_address, Duration::ZERO).await != Ok(Started::Fenced) {
+    while port.wait_until_started(Duration::ZERO).await != Ok(Started::Fenced) {
         if give_up <= Instant::now() {
             return false;
         }
@@ -73,7 +74,8 @@ pub(super) async fn salvage(run: &Run, failover: &FailoverEvent) -> anyhow::Resu
             format!("--timeout={}", CALL_DEADLINE.as_secs()),
         ];
         let endpoints = nodes(run, failover).into_iter();
-        let endpoints = endpoints.map(|node| format!("--endpoint={}", node.client_address));
+        let endpoints = endpoints.map(|node| url(node.client_address, run.driver.ca_file()));
+        let endpoints = endpoints.map(|url| format!("--endpoint={url}"));
         let mut arguments = vec![OsString::from("export"), file.into()];
         arguments.extend(flags.into_iter().chain(endpoints).map(OsString::from));
         let exported = run.driver.run_client(workload.api_key(), arguments).await;

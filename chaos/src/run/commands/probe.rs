@@ -1,12 +1,14 @@
 //! Single calls to one node, without the SDK's retries and redirects.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use anchorhold_client::v1;
 use anchorhold_model::{AnchorId, Key};
 use anchorhold_proto::text::uuid_text;
 use anchorhold_proto::v1::anchor_service_client::AnchorServiceClient;
+use anchorhold_tls::Connector;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
@@ -21,9 +23,17 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    pub(super) fn new(address: SocketAddr, api_key: &str) -> anyhow::Result<Self> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-        let channel = endpoint.timeout(CALL_DEADLINE).connect_timeout(CALL_DEADLINE).connect_lazy();
+    pub(super) fn new(
+        address: SocketAddr,
+        ca_file: Option<&Path>,
+        api_key: &str,
+    ) -> anyhow::Result<Self> {
+        let endpoint = Endpoint::from_shared(anchorhold_cluster::url(address, ca_file))?;
+        let endpoint = endpoint.timeout(CALL_DEADLINE).connect_timeout(CALL_DEADLINE);
+        let channel = match ca_file {
+            Some(_) => Connector::new(ca_file)?.channel(endpoint),
+            None => endpoint.connect_lazy(),
+        };
         let authorization = format!("Bearer {api_key}").parse()?;
         Ok(Self { anchors: AnchorServiceClient::new(channel), authorization })
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anchorhold_client::admin_v1;
-use anchorhold_cluster::{Started, StateError, Wanted, wait_until_started};
+use anchorhold_cluster::{Started, StateError, Wanted};
 use anchorhold_model::NodeId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -379,13 +379,13 @@ async fn start_zone(client: &ClientArgs, zone: &str) -> anyhow::Result<()> {
         let nodes = state.zone_mut(zone)?.into_iter();
         let started = nodes.map(|node| {
             node.wanted = Wanted::Running;
-            (node.name.clone(), node.region.clone(), node.http_address)
+            (node.name.clone(), node.region.clone(), node.http_port())
         });
         Ok(started.collect::<Vec<_>>())
     });
     let mut changes = Vec::new();
-    for (node, region, address) in or_not_found(nodes)? {
-        match wait_until_started(address, ZONE_START_TIMEOUT).await {
+    for (node, region, port) in or_not_found(nodes)? {
+        match port.wait_until_started(ZONE_START_TIMEOUT).await {
             Ok(Started::Ready) => {}
             Ok(Started::Fenced) => {
                 let problem = format!("a failover has fenced {node}");

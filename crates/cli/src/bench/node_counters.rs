@@ -1,10 +1,9 @@
 //! What the nodes counted: from `/metrics`, and their processor time where they run here.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use anchorhold_cluster::{ProcessIdentity, http_get};
-use anyhow::{Context as _, bail};
+use anchorhold_cluster::{HttpPort, ProcessIdentity};
+use anyhow::Context as _;
 
 /// Sums over all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,19 +21,15 @@ pub(crate) struct NodeCounters {
 /// # Errors
 /// If one of them does not answer.
 pub(crate) async fn read(
-    addresses: &[SocketAddr],
+    ports: &[HttpPort],
     processes: &[ProcessIdentity],
 ) -> anyhow::Result<NodeCounters> {
     let mut sum = NodeCounters { cpu: cpu(processes), ..NodeCounters::default() };
-    for address in addresses {
-        let answer = http_get(*address, "/metrics")
-            .await
-            .with_context(|| format!("cannot read the metrics of {address}"))?;
-        if answer.status != 200 {
-            bail!("{address} answers /metrics with status {}", answer.status);
-        }
-        sum.log_entries += counter(&answer.body, "anchorhold_log_entries_total");
-        sum.fsyncs += counter(&answer.body, "anchorhold_log_fsyncs_total");
+    for port in ports {
+        let problem = || format!("cannot read {}/metrics", port.url());
+        let metrics = port.metrics().await.with_context(problem)?;
+        sum.log_entries += metrics.sum("anchorhold_log_entries_total").unwrap_or_default();
+        sum.fsyncs += metrics.sum("anchorhold_log_fsyncs_total").unwrap_or_default();
     }
     Ok(sum)
 }
@@ -59,36 +54,9 @@ fn cpu(processes: &[ProcessIdentity]) -> Option<Duration> {
     processes.iter().map(ProcessIdentity::cpu_time).sum()
 }
 
-/// The sum of a counter over its labels, in Prometheus' text format.
-fn counter(text: &str, name: &str) -> u64 {
-    let samples = text.lines().filter_map(|line| {
-        let rest = line.strip_prefix(name)?;
-        let value = match rest.strip_prefix('{') {
-            Some(labelled) => labelled.rsplit_once('}')?.1,
-            None => rest.strip_prefix(' ')?,
-        };
-        value.trim().parse::<f64>().ok()
-    });
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "counters are whole and not negative"
-    )]
-    let sum = samples.sum::<f64>() as u64;
-    sum
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_counter_is_summed_over_its_labels_and_not_over_its_namesakes() {
-        let text = "# HELP a_total x\na_total 3\nb_total{k=\"v\"} 4\nb_total{k=\"} w\"} 5\na_total_more 9\n";
-        assert_eq!(counter(text, "a_total"), 3);
-        assert_eq!(counter(text, "b_total"), 9);
-        assert_eq!(counter(text, "c_total"), 0);
-    }
 
     #[test]
     fn the_difference_of_two_readings_is_what_happened_between() {

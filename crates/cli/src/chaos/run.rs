@@ -72,6 +72,9 @@ pub(super) struct HowArgs {
     /// The node binary [default: this one; `etcd` for etcd]
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Option<PathBuf>,
+    /// Let nodes and clients speak TLS, with a CA that is made for the run
+    #[arg(long)]
+    pub(super) tls: bool,
     /// Keep the nodes' data too
     #[arg(long)]
     pub(super) keep_data: bool,
@@ -104,6 +107,7 @@ impl HowArgs {
             rounds: self.rounds,
             minutes: self.minutes,
             settings: self.settings.clone(),
+            tls: self.tls,
         }
     }
 
@@ -121,6 +125,7 @@ impl HowArgs {
         if self.settings.is_empty() {
             self.settings = before.settings;
         }
+        self.tls |= before.tls;
         self
     }
 }
@@ -258,6 +263,7 @@ pub(super) async fn one(
     }
     if how.system == ETCD {
         ensure!(time_max.is_none(), "--minutes is not for etcd: say how many --rounds");
+        ensure!(!how.tls, "--tls is not for etcd");
         return on_etcd(scenario, scenario_text, seed, named, how, interrupt).await;
     }
     let driver = if how.driver == NETNS { DriverKind::Namespaces } else { DriverKind::Process };
@@ -338,6 +344,9 @@ fn replay_command(named: &str, seed: u64, how: &HowArgs, rounds: usize) -> Strin
     }
     if how.driver == NETNS {
         command.push_str(&format!(" --driver {NETNS}"));
+    }
+    if how.tls {
+        command.push_str(" --tls");
     }
     how.settings.iter().for_each(|setting| command.push_str(&format!(" --set {setting}")));
     how.mutants.iter().for_each(|mutant| command.push_str(&format!(" --mutant {mutant}")));
@@ -494,17 +503,18 @@ mod tests {
             driver: NETNS.to_owned(),
             system: "anchorhold".to_owned(),
             rounds: Some(3),
+            tls: true,
             settings: vec!["a=1".to_owned()],
             ..HowArgs::default()
         };
         assert_eq!(
             replay_command("calm", 5, &asked, 3),
-            "anchorhold chaos run calm --seed 5 --rounds 3 --driver netns --set a=1"
+            "anchorhold chaos run calm --seed 5 --rounds 3 --driver netns --tls --set a=1"
         );
         let plain = || HowArgs { driver: "process".to_owned(), ..HowArgs::default() };
         let again = plain().or_as(asked.asked(), asked.driver.clone());
         assert_eq!((again.rounds, again.driver.as_str()), (Some(3), NETNS));
-        assert_eq!(again.settings, asked.settings);
+        assert_eq!((&again.settings, again.tls), (&asked.settings, true));
         let shorter = HowArgs { minutes: Some(1.0), ..plain() };
         let shorter = shorter.or_as(asked.asked(), asked.driver.clone());
         assert_eq!((shorter.rounds, shorter.minutes), (None, Some(1.0)));

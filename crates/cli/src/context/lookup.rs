@@ -79,7 +79,7 @@ fn pick_node(
     name: &str,
 ) -> anyhow::Result<admin_v1::Node> {
     let (id, counter) = (parse_node(name).ok(), name.parse().ok());
-    let address = name.trim_start_matches("http://").trim_end_matches('/');
+    let address = super::without_scheme(name).trim_end_matches('/');
     let mut in_demo = demo.into_iter().flat_map(|demo| &demo.nodes);
     let in_demo = in_demo.find(|it| it.name == name || it.http_address.to_string() == address);
     let address = in_demo.map_or(address.to_owned(), |it| it.client_address.to_string());

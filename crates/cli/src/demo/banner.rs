@@ -18,6 +18,9 @@ pub(super) struct View {
     data_dir: PathBuf,
     admin_key_file: PathBuf,
     api_key_file: Option<PathBuf>,
+    /// With TLS: the certificate that clients must trust.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ca_file: Option<PathBuf>,
     first_query: Found,
     /// Without --regions: the camera that was found in a rendered scene.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -43,6 +46,7 @@ impl View {
     /// If the cluster's state cannot be read.
     pub(super) fn new(demo: &Demo, first_query: Found) -> anyhow::Result<Self> {
         let state = demo.cluster.state()?;
+        let ca_file = state.ca_file();
         let nodes = state.nodes.into_iter().map(|node| NodeView {
             name: node.name,
             region: node.region,
@@ -56,6 +60,7 @@ impl View {
             data_dir: demo.cluster.data_dir().to_owned(),
             admin_key_file: state.admin_key_file,
             api_key_file: state.api_key_file,
+            ca_file,
             first_query,
             localization: None,
             proof: None,
@@ -69,24 +74,28 @@ impl View {
 /// If the cluster's state cannot be read.
 pub(super) fn text(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Result<String> {
     let state = demo.cluster.state()?;
+    let ca_file = state.ca_file();
     let has_regions = state.nodes.iter().any(|node| node.region != state.nodes[0].region);
     let nodes = state.nodes.iter().map(|node| {
-        let [client, http] = [node.client_address, node.http_address];
+        let client =
+            if ca_file.is_some() { node.endpoint() } else { node.client_address.to_string() };
         let region = if has_regions { format!("{}, ", node.region) } else { String::new() };
         let name = format!("{} ({region}zone {})", node.name, node.zone);
-        [name, client.to_string(), format!("http://{http}/metrics")]
+        [name, client, format!("{}/metrics", node.http_port().url())]
     });
     let count = counted(state.nodes.len() as u64, "node");
     let nodes = table(["NODE", "CLIENTS", "METRICS"], nodes);
     let kept = if is_temporary { " (removed at the end; keep it by --data-dir)" } else { "" };
     let data_dir = format!("{}{kept}", demo.cluster.data_dir().display());
     let api_key = state.api_key_file.map_or(String::new(), |path| path.display().to_string());
-    let places = facts(&[
+    let mut places = vec![
         ("anchors", thousands(demo.scanned.rows)),
         ("data", data_dir),
         ("admin key", state.admin_key_file.display().to_string()),
         ("API key", api_key),
-    ]);
+    ];
+    places.extend(ca_file.map(|path| ("CA", path.display().to_string())));
+    let places = facts(&places);
     let query = format!("{},{}", demo.near.latitude_deg, demo.near.longitude_deg);
     Ok(format!(
         "\nAnchorhold runs here: {count}, not for production.\n\n{nodes}\n\n{places}\n\n\

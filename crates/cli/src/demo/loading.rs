@@ -24,6 +24,7 @@ pub(super) async fn load(
     let state = cluster.state()?;
     let config = |api_key: String| ClientConfig {
         endpoints: state.endpoints(),
+        ca_file: state.ca_file(),
         api_key,
         deadline: CALL_DEADLINE,
         ..ClientConfig::default()

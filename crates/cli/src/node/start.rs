@@ -57,7 +57,19 @@ pub(crate) struct StartArgs {
     /// Answer reads on a node that a region failover has fenced, to export the writes that were lost
     #[arg(long)]
     salvage: bool,
-    /// Listen beyond loopback although nothing is encrypted yet; for test networks only
+    /// The node's certificate (PEM), followed by any intermediates; turns TLS on
+    #[arg(long, value_name = "FILE", env = "ANCHORHOLD_TLS_CERT_FILE")]
+    tls_cert_file: Option<PathBuf>,
+    /// The private key of that certificate (PEM)
+    #[arg(long, value_name = "FILE", env = "ANCHORHOLD_TLS_KEY_FILE")]
+    tls_key_file: Option<PathBuf>,
+    /// The CAs whose node certificates open the peer port (PEM)
+    #[arg(long, value_name = "FILE", env = "ANCHORHOLD_TLS_CA_FILE")]
+    tls_ca_file: Option<PathBuf>,
+    /// required, or while a cluster moves to TLS: allowed, then preferred [default: required]
+    #[arg(long, value_name = "MODE", env = "ANCHORHOLD_TLS_MODE")]
+    tls_mode: Option<String>,
+    /// Listen beyond loopback although plaintext is accepted; for trusted networks only
     #[arg(long)]
     insecure: bool,
     /// Origin of web pages that may call the client port from a browser, or * for any; may be given
@@ -190,12 +202,17 @@ fn merged(args: &StartArgs) -> anyhow::Result<Settings> {
         ("client_advertised", args.client_advertised.clone()),
         ("peer_advertised", args.peer_advertised.clone()),
         ("bootstrap", args.bootstrap.clone()),
+        ("tls.cert_file", args.tls_cert_file.as_ref().map(path)),
+        ("tls.key_file", args.tls_key_file.as_ref().map(path)),
+        ("tls.ca_file", args.tls_ca_file.as_ref().map(path)),
+        ("tls.mode", args.tls_mode.clone()),
         ("log_format", args.log_format.clone()),
         ("log_filter", args.log_filter.clone()),
     ];
     for (key, text) in texts {
         if let Some(text) = text {
-            let origin = origin(&key.replace('_', "-"), &key.to_uppercase(), &text);
+            let name = key.replace('.', "_");
+            let origin = origin(&name.replace('_', "-"), &name.to_uppercase(), &text);
             settings.set(key, Value::String(text), origin)?;
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anchorhold_client::admin_v1::ListRegionsRequest;
-use anchorhold_cluster::{NodeState, Started, StateFile, Wanted, wait_until_started};
+use anchorhold_cluster::{NodeState, Started, StateFile, Wanted};
 use anyhow::Context as _;
 use clap::Args;
 use prost_types::Timestamp;
@@ -99,12 +99,11 @@ fn want_running(file: &StateFile, region: &str) -> anyhow::Result<Vec<NodeState>
 async fn wait_started(nodes: &[NodeState]) -> anyhow::Result<Vec<NodeState>> {
     let mut fenced = Vec::new();
     for node in nodes {
-        let started =
-            wait_until_started(node.http_address, START_TIMEOUT).await.map_err(|why| {
-                let limit = START_TIMEOUT.as_secs();
-                let problem = format!("{} was not ready after {limit} s: {why}", node.name);
-                Failure::new(Exit::Unavailable, problem, "its log is in the demo's data directory")
-            })?;
+        let started = node.http_port().wait_until_started(START_TIMEOUT).await.map_err(|why| {
+            let limit = START_TIMEOUT.as_secs();
+            let problem = format!("{} was not ready after {limit} s: {why}", node.name);
+            Failure::new(Exit::Unavailable, problem, "its log is in the demo's data directory")
+        })?;
         if started == Started::Fenced || node.is_salvaging() {
             fenced.push(node.clone());
         }
@@ -156,15 +155,18 @@ async fn salvage_advice(
     let since =
         Timestamp { seconds: (last_sync_time.seconds - SALVAGE_MARGIN_SECONDS).max(0), nanos: 0 };
     let endpoints: Vec<String> = fenced.iter().map(|it| it.client_address.to_string()).collect();
+    let ca_file = fenced.first().and_then(NodeState::ca_file);
+    let ca_file = ca_file.map(|path| format!(" --ca-file {}", quoted(&path.to_string_lossy())));
     let key_file = file.read()?.and_then(|state| state.api_key_file);
     let key =
         key_file.map(|path| format!(" --api-key \"$(cat {})\"", quoted(&path.to_string_lossy())));
     Ok(format!(
         "export what may be missing, restore it, and then let {region} join again:\n  \
-         anchorhold export lost.ndjson --changed-since {since} --endpoint {}{}\n  \
+         anchorhold export lost.ndjson --changed-since {since} --endpoint {}{}{}\n  \
          anchorhold import lost.ndjson --keep-ids\n  \
          anchorhold region start {region} --empty",
         endpoints.join(","),
+        ca_file.unwrap_or_default(),
         key.unwrap_or_default()
     ))
 }

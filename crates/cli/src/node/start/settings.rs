@@ -128,7 +128,7 @@ fn wrong(origin: &str, problem: String) -> Failure {
 /// Names the setting too, unless its origin does so already.
 fn wrong_setting(origin: &str, key: &str, problem: &str) -> Failure {
     let is_named =
-        origin == format!("--set {key}") || origin == format!("--{}", key.replace('_', "-"));
+        origin == format!("--set {key}") || origin == format!("--{}", key.replace(['_', '.'], "-"));
     wrong(origin, if is_named { problem.to_owned() } else { format!("{key}: {problem}") })
 }
 
