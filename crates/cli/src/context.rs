@@ -197,14 +197,11 @@ impl Context {
 
     /// An address of one of the cluster's ports. Without a scheme it speaks TLS if the endpoints do.
     fn url(&self, address: &str) -> String {
-        let has_tls = |endpoint: &String| {
-            endpoint.starts_with("https://")
-                || (self.ca_file.is_some() && !endpoint.contains("://"))
-        };
         if address.contains("://") {
             return address.to_owned();
         }
-        format!("{}://{address}", if self.endpoints.iter().any(has_tls) { "https" } else { "http" })
+        let scheme = if self.config(String::new()).uses_tls() { "https" } else { "http" };
+        format!("{scheme}://{address}")
     }
 
     /// The HTTP port of one of the cluster's nodes.

@@ -11,6 +11,7 @@ use anchorhold_tests::binary;
 use anchorhold_tests::cluster::own_turn;
 use serde_json::{Value, json};
 
+const FAILED: i32 = 1;
 const USAGE: i32 = 2;
 const NOT_FOUND: i32 = 4;
 const CONFLICT: i32 = 5;
@@ -121,6 +122,6 @@ async fn commands_reach_a_node_over_tls() {
         UNAVAILABLE,
         "--ca-file",
     );
-    shell.says(&format!("{list} --endpoint {client}"), UNAVAILABLE, "https://");
+    shell.says(&format!("{list} --endpoint {client}"), FAILED, "https://");
     shell.says(&format!("{list} --endpoint {client} --ca-file absent.crt"), USAGE, "absent.crt");
 }

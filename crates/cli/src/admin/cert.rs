@@ -86,7 +86,7 @@ struct CertificateView {
     hosts: Vec<String>,
     not_before: String,
     not_after: String,
-    /// `valid`, `expired` or `not yet valid`.
+    /// `valid`, `expires soon`, `expired` or `not yet valid`.
     state: &'static str,
 }
 
@@ -213,6 +213,7 @@ fn read(file: &Path) -> Result<Vec<CertificateView>, Failure> {
         state: match (now < it.not_before, it.not_after < now) {
             (_, true) => "expired",
             (true, false) => "not yet valid",
+            (false, false) if it.expires_soon(now) => "expires soon",
             (false, false) => "valid",
         },
         subject: it.subject,

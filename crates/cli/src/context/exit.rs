@@ -98,9 +98,30 @@ pub(crate) fn of_client(error: &ClientError) -> Exit {
     of_code(error.code())
 }
 
+/// Where the SDK says why TLS could not be set up: `certificate` or `protocol`.
+const METADATA_TLS: &str = "tls_failure";
+
 /// What to do about a failed call, if its own message does not say enough.
 pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
     let call = error.chain().find_map(|link| link.downcast_ref::<ClientError>())?;
+    match call.metadata().get(METADATA_TLS).map(String::as_str) {
+        Some("certificate") => {
+            return Some(
+                "give the cluster's CA by --ca-file or ANCHORHOLD_CA_FILE; `anchorhold cert show \
+                 FILE` lists the hosts and the expiry of a node's certificate",
+            );
+        }
+        Some(_) => {
+            return Some(
+                "check that --endpoint names a client port; for one without TLS leave out \
+                 https://, --ca-file and ANCHORHOLD_CA_FILE",
+            );
+        }
+        None => {}
+    }
+    if call.reason() == Some(Reason::TlsRequired) {
+        return Some("pass --ca-file with the cluster's CA, or write --endpoint https://HOST:PORT");
+    }
     if call.metadata().contains_key(METADATA_PAIR) {
         return Some("`anchorhold region failover REGION` shows what a failover would lose");
     }
