@@ -267,6 +267,6 @@ fn a_directory_keeps_its_ca_and_a_certificate_follows_its_node() {
     assert_eq!(fs::read(&ca_file).unwrap(), ca);
     continued.move_to("b1", [127, 0, 0, 9].into()).unwrap();
     continued.start_node("b1").unwrap();
-    let issued = anchorhold_tls::Certificate::read_all(&ca_file.with_file_name("b1.crt")).unwrap();
+    let issued = anchorhold_tls::Certificate::read_all(ca_file.with_file_name("b1.crt")).unwrap();
     assert_eq!(issued[0].hosts, ["127.0.0.9", "localhost"]);
 }
