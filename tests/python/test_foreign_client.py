@@ -274,14 +274,19 @@ class ForeignClient(unittest.TestCase):
                 )
                 self.assertEqual(reply.status, health_pb2.HealthCheckResponse.SERVING, service)
 
-    def test_a_client_without_tls_or_without_the_ca_gets_no_answer(self):
+    def test_a_client_without_tls_or_without_the_ca_is_not_served(self):
         address = CLUSTER["nodes"][0]["client"]
-        untrusting = grpc.secure_channel(address, grpc.ssl_channel_credentials())
-        for channel in (grpc.insecure_channel(address), untrusting):
-            with channel, self.assertRaises(grpc.RpcError) as caught:
+
+        def check(channel):
+            with channel:
                 stub = health_pb2_grpc.HealthStub(channel)
                 stub.Check(health_pb2.HealthCheckRequest(), timeout=TIMEOUT_S)
-            self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAVAILABLE)
+
+        plaintext = grpc.insecure_channel(address)
+        self.fails(grpc.StatusCode.PERMISSION_DENIED, "TLS_REQUIRED", lambda: check(plaintext))
+        with self.assertRaises(grpc.RpcError) as caught:
+            check(grpc.secure_channel(address, grpc.ssl_channel_credentials()))
+        self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAVAILABLE)
 
     def test_the_http_port_passes_strict_verification(self):
         context = ssl.create_default_context(cafile=CLUSTER["ca_file"])

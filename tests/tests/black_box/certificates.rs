@@ -111,7 +111,7 @@ async fn commands_reach_a_node_over_tls() {
     let (client, http) = (node.client_address, node.http_address);
     let named = format!("--endpoint {client} --ca-file demo/tls/ca.crt");
     let key = account["api_key"].as_str().unwrap();
-    let load = format!("--clients 1 --warm-up 0 --duration 500ms --metrics {http} --api-key {key}");
+    let load = format!("--clients 1 --warm-up 1ms --duration 500ms --metrics {http} --api-key {key}");
     let (report, words) = shell.run(&format!("bench write {named} {load}"), 0);
     assert!(report.contains("fsync") && !words.contains("no node counters"), "{report}{words}");
 
