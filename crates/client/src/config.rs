@@ -17,7 +17,7 @@ pub struct ClientConfig {
     /// A PEM file with the CAs to trust; unset means the system's. With it, endpoints without a scheme
     /// use TLS too. It is read again for each new connection.
     pub ca_file: Option<PathBuf>,
-    /// The key: an account's `ahk_...` for [`crate::Client`], the operators' `aha_...` for
+    /// The key: an account's `ahk_...` or a token for [`crate::Client`], the operators' `aha_...` for
     /// [`crate::AdminClient`].
     pub api_key: String,
     /// How long a call may take, retries included. At most 10 minutes.

@@ -59,6 +59,9 @@ pub struct NodeConfig {
     /// The key that opens the admin services, given at most one way. It is `aha_` and at least 16 letters and
     /// digits, the same on all nodes: one without it keeps these services closed.
     pub admin_key: AdminKey,
+    /// File to which administrators' actions and refused credentials are appended, as JSON lines. Unset,
+    /// there is no audit log.
+    pub audit_log: Option<PathBuf>,
     /// TLS on all ports, and mutual TLS between nodes, from PEM files. Changed files are in use within about
     /// a second, without a restart; files that cannot work leave the last good ones in use, with a warning.
     pub tls: TlsConfig,
@@ -144,6 +147,9 @@ pub struct Limits {
     /// Bytes of answers that clients have yet to read; beyond it RESOURCE_EXHAUSTED for each account that has
     /// left more than a 64th of it unread.
     pub unsent_bytes_max: usize,
+    /// Calls a second that the subject of a token may make on this node, and twice as many at once; beyond it
+    /// RATE_LIMITED. A batch, list, feature map or Localize counts for 10. 0 means no limit.
+    pub subject_calls_per_second: u32,
     /// Shards that one request talks to at once, at most.
     pub fan_out_max: usize,
     /// Lists and filtered searches that read shards of this node at once, at most, and half of it
@@ -185,6 +191,7 @@ impl Default for NodeConfig {
             insecure: false,
             cors_origins: Vec::new(),
             admin_key: AdminKey::default(),
+            audit_log: None,
             tls: TlsConfig::default(),
             log_format: LogFormat::default(),
             log_filter: "info,openraft=error".to_owned(),
@@ -225,6 +232,7 @@ impl Default for Limits {
             connection_requests_max: 1_024,
             requests_max: 8_192,
             unsent_bytes_max: 256 << 20,
+            subject_calls_per_second: 100,
             fan_out_max: 16,
             scans_max: 16,
             localize_threads: 0,

@@ -132,6 +132,7 @@ impl Node {
 
     async fn launch(config: NodeConfig, seams: NodeSeams) -> Result<Self, NodeError> {
         config.validate()?;
+        config.audit_log.as_deref().map_or(Ok(()), crate::audit::check)?;
         let tls = Tls::load(&config)?;
         let seams = tls.secure_dial(seams.with_peer_dial(&config), &config);
         let mut random = StdRng::from_seed(seams.seed);

@@ -21,6 +21,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::transport::server::{Connected, TcpIncoming};
 
+use crate::api::RemoteAddress;
 use crate::node::fencing::Cutoff;
 use crate::node::open_files;
 use crate::telemetry::name;
@@ -106,9 +107,11 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = ();
+    type ConnectInfo = RemoteAddress;
 
-    fn connect_info(&self) -> Self::ConnectInfo {}
+    fn connect_info(&self) -> Self::ConnectInfo {
+        RemoteAddress(self.remote)
+    }
 }
 
 impl AsyncRead for Connection {
