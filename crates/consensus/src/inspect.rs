@@ -101,6 +101,7 @@ impl Reader {
                     }
                 }
                 Record::Operation => self.summary.operations += 1,
+                Record::Claim => {}
                 Record::FeatureMap(..) => self.summary.feature_maps += 1,
             },
             None => return Err(damaged("a row lies where none belongs")),

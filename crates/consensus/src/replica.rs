@@ -1,6 +1,7 @@
 //! One replica: its Raft instance, its way into the log, and the views that reads are served from.
 
-pub(crate) mod append_guard;
+pub(crate) mod alias;
+mod append_guard;
 mod campaign;
 mod candidacy;
 mod digest;
@@ -231,7 +232,9 @@ fn had_a_leader(log: &dyn LogStore, group: GroupId) -> bool {
 /// Whether a command makes the shard larger. Everything else is how a full disk gets room.
 fn adds_data(command: &Command) -> bool {
     match command.write {
+        Write::Alias(ref step) => matches!(step, anchorhold_model::AliasStep::Claim { .. }),
         Write::Create(_)
+        | Write::Claimed { .. }
         | Write::Update { .. }
         | Write::Edit { .. }
         | Write::SetFeatureMap { map: Some(_), .. } => true,
@@ -651,20 +654,20 @@ impl Replica {
             row::RowKey::Anchor(_) => {
                 row::decode_anchor(value).map(|anchor| visit(Arc::new(anchor))).map_err(damaged)
             }
-            row::RowKey::Operation(..) | row::RowKey::FeatureMap(_) => {
+            row::RowKey::Operation(..) | row::RowKey::FeatureMap(_) | row::RowKey::Claim(_) => {
                 Ok(ControlFlow::Continue(()))
             }
         })
     }
 
-    /// Visits the ids of stored anchors of a range in order until `visit` breaks.
+    /// Visits the ids of stored anchors and aliases of a range in order until `visit` breaks.
     pub(crate) fn scan_ids(
         &self,
         range: KeyRange,
         visit: &mut dyn FnMut(AnchorId) -> ControlFlow<()>,
     ) -> Result<(), StateError> {
         self.scan_rows(range, &mut |key, _| match key {
-            row::RowKey::Anchor(id) => Ok(visit(id)),
+            row::RowKey::Anchor(id) | row::RowKey::Claim(id) => Ok(visit(id)),
             row::RowKey::Operation(..) | row::RowKey::FeatureMap(_) => {
                 Ok(ControlFlow::Continue(()))
             }
@@ -697,7 +700,7 @@ impl Replica {
                     let record = row::decode_operation(value).map_err(damaged)?;
                     visit_operation(id, operation, record.time);
                 }
-                row::RowKey::FeatureMap(_) => {}
+                row::RowKey::FeatureMap(_) | row::RowKey::Claim(_) => {}
             }
             Ok(ControlFlow::Continue(()))
         })

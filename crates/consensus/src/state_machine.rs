@@ -236,6 +236,11 @@ impl Records for StoredRecords<'_> {
         row.map(|row| row::decode_operation(&row).map_err(damaged)).transpose()
     }
 
+    fn claim(&self, slot: AnchorId) -> Result<Option<anchorhold_model::AliasClaim>, StateError> {
+        let row = self.state.get(&keys::record(&row::claim_key(slot)))?;
+        row.map(|row| row::decode_claim(&row).map_err(damaged)).transpose()
+    }
+
     fn totals(&self, range: KeyRange) -> Result<RowTotals, StateError> {
         match self.count.lock().as_mut().filter(|count| count.range == range) {
             Some(count) => count.finish(self.state),

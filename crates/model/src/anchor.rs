@@ -1,11 +1,13 @@
 //! What an anchor is.
 
+mod encoding;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
 use serde::{Deserialize, Serialize};
 
-use crate::{AnchorId, FeatureMapSummary, OperationId, Timestamp};
+use crate::{Alias, AnchorId, FeatureMapSummary, OperationId, Timestamp};
 
 /// A frame of reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -53,7 +55,7 @@ pub struct Version {
 }
 
 /// A spatial anchor as it is stored.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Anchor {
     /// Its id, which is its key.
     pub id: AnchorId,
@@ -82,6 +84,8 @@ pub struct Anchor {
     pub created_by: Option<OperationId>,
     /// The feature map that it has, in a row of its own; set by `apply`.
     pub feature_map: Option<FeatureMapSummary>,
+    /// The client's own id for it. Only a [`crate::Write::Claimed`] may set one.
+    pub alias: Option<Alias>,
 }
 
 /// What an update changes: `None` keeps, `Some` replaces.

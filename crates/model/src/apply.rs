@@ -18,6 +18,7 @@
 //!
 //! Not here: what is acceptable from a client (`server`), when to sweep (`consensus`).
 
+mod alias;
 mod merge;
 mod overlay;
 pub mod split;
@@ -30,8 +31,8 @@ use serde::{Deserialize, Serialize};
 
 use self::overlay::Overlay;
 use crate::{
-    Anchor, AnchorId, Entry, FeatureMap, Frozen, KeyRange, OperationId, Outcome, ShardState,
-    Timestamp,
+    AliasClaim, Anchor, AnchorId, Entry, FeatureMap, Frozen, KeyRange, OperationId, Outcome,
+    ShardState, Timestamp,
 };
 
 /// How long a dedup entry is kept, in milliseconds of shard time. Clients stop retrying before.
@@ -66,6 +67,14 @@ pub trait Records {
         id: AnchorId,
         operation: OperationId,
     ) -> Result<Option<OperationRecord>, Self::Error>;
+
+    /// The claim in an alias's slot. Records without aliases need not implement it.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    fn claim(&self, _slot: AnchorId) -> Result<Option<AliasClaim>, Self::Error> {
+        Ok(None)
+    }
 
     /// What the rows of a part of the shard's range add up to.
     ///
@@ -106,6 +115,8 @@ pub struct Changes {
     pub operations: BTreeMap<(AnchorId, OperationId), Option<OperationRecord>>,
     /// Feature maps, by anchor.
     pub feature_maps: BTreeMap<AnchorId, Option<FeatureMap>>,
+    /// Claims of aliases, by slot.
+    pub claims: BTreeMap<AnchorId, Option<AliasClaim>>,
     /// The shard's state after the entry.
     pub shard: ShardState,
     /// The state in which a child begins, if the entry has split the shard. Its rows are those that

@@ -5,7 +5,7 @@
 //! makes the change: each changed entity is one row on disk ([`CatalogChange::row`]), and
 //! [`CatalogState::from_rows`] reads them back.
 //!
-//! Invariants: ids, account numbers and shard ids are never reused; an account's shards cover its
+//! Invariants: ids and shard ids are never reused, nor account numbers unless asked for; an account's shards cover its
 //! key range without gap or overlap; a shard's descriptor is replaced only by a newer epoch.
 //!
 //! Not here: what nodes report every second (soft state), where replicas should be (`placement`).
@@ -13,6 +13,7 @@
 mod account;
 mod change;
 mod command;
+mod deletion;
 mod node;
 mod operator;
 mod record;
@@ -22,6 +23,7 @@ mod state;
 
 pub use change::CatalogChange;
 pub use command::{CatalogCommand, CatalogEntry, CatalogOutcome, CatalogRejection};
+pub use deletion::DeletedAccount;
 pub use operator::{OPERATORS_MAX, Operator, OperatorRecord, Reason, SchedulerRecord, Step};
 pub use record::{
     AccountRecord, AccountState, ApiKey, CatalogOperation, ClassKind, ClassRecord, ClusterRecord,
@@ -211,6 +213,9 @@ impl Draft<'_> {
             CatalogCommand::FailOver { failover } => Ok(self.fail_over(failover)),
             CatalogCommand::FoundMissing { range, voters } => {
                 self.found_missing(cluster_epoch, *range, voters)
+            }
+            CatalogCommand::DeleteAccount { account, .. } => {
+                self.delete_account(cluster_epoch, *account)
             }
         }
     }

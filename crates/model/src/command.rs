@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Anchor, AnchorId, AnchorPatch, Epoch, FeatureMap, FieldEdit, Key, ShardDescriptor, ShardId,
-    ShardState, Version,
+    AliasOutcome, AliasStep, Anchor, AnchorId, AnchorPatch, Epoch, FeatureMap, FieldEdit, Key,
+    ShardDescriptor, ShardId, ShardState, Version,
 };
 
 /// Milliseconds since the Unix epoch.
@@ -133,6 +133,17 @@ pub enum Write {
         /// Only if this is the anchor's current version.
         if_version: Option<Version>,
     },
+    /// A step of the alias protocol.
+    Alias(AliasStep),
+    /// A write that gives an anchor an alias, whose slot the same operation has claimed.
+    Claimed {
+        /// The anchor.
+        id: AnchorId,
+        /// As in the claim.
+        write_before: Timestamp,
+        /// The write.
+        write: Box<Write>,
+    },
 }
 
 /// A step towards one shard of two neighbours, in the log of one of them. The target's log decides
@@ -244,6 +255,8 @@ pub enum Outcome {
     },
     /// A step of a merge was taken.
     Merged(Merged),
+    /// A step of the alias protocol was taken.
+    Alias(AliasOutcome),
 }
 
 /// Why a command changed nothing.
@@ -302,5 +315,10 @@ pub enum Rejection {
         entries: u64,
         /// Bytes of their keys and values.
         bytes: u64,
+    },
+    /// The claim of the alias does not permit the write at this time; claim it again.
+    ClaimExpired {
+        /// The time of the anchor's shard.
+        shard_time: Timestamp,
     },
 }

@@ -53,7 +53,7 @@ pub enum HomeCell {
     Earth(u32),
     /// A local space's 28-bit number.
     Local(u32),
-    /// Face code 7, kept for aliases.
+    /// Face code 7: the slot of an alias.
     Reserved(u32),
 }
 
@@ -95,6 +95,8 @@ const ACCOUNT_SHIFT: u32 = 96;
 const VERSION_SHIFT: u32 = 76;
 const VARIANT_SHIFT: u32 = 62;
 const FINE_SHIFT: u32 = 42;
+/// The first cell index with face code 7.
+const ALIAS_INDEX_START: u64 = 7 << 44;
 /// Ones at the hash's bits.
 const HASH_MASK: u128 = (1 << FINE_SHIFT) - 1;
 /// What the keys of one home cell of an account share: the first of them is a key of these bits.
@@ -121,6 +123,14 @@ impl AnchorId {
         let digest: [u8; 32] = hasher.finalize().into();
         let hash = digest.iter().take(16).fold(0_u128, |hash, byte| hash << 8 | u128::from(*byte));
         Self(spread(account, cell::of_pose(pose)) | hash & HASH_MASK)
+    }
+
+    /// The slot of an alias: face code 7, and a hash in the rest of the cell index and in the hash bits.
+    pub(crate) fn of_alias(account: AccountNumber, alias: &[u8]) -> Self {
+        let digest: [u8; 32] = Sha256::digest(alias).into();
+        let index = digest[..8].iter().fold(0_u64, |index, byte| index << 8 | u64::from(*byte));
+        let hash = digest[8..16].iter().fold(0_u128, |hash, byte| hash << 8 | u128::from(*byte));
+        Self(spread(account, CellIndex(ALIAS_INDEX_START | index >> 20)) | hash & HASH_MASK)
     }
 
     /// The id that a key is.
@@ -277,6 +287,12 @@ impl KeyRange {
     pub fn of_account(account: AccountNumber) -> Self {
         let end = account.0.checked_add(1).map(|next| Key::account_start(AccountNumber(next)));
         Self { start: Key::account_start(account), end }
+    }
+
+    /// The slots of all aliases of an account: the end of its keys, behind all of its anchors.
+    pub fn of_aliases(account: AccountNumber) -> Self {
+        let start = Key(spread(account, CellIndex(ALIAS_INDEX_START)));
+        Self { start, ..Self::of_account(account) }
     }
 
     /// All ids of an account in a space, whatever their cell.

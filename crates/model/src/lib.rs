@@ -7,6 +7,7 @@
 //! Not here: storing changes (`storage`), agreeing on commands (`consensus`), search
 //! (`localization`), where replicas live (`placement`).
 
+pub mod alias;
 pub mod anchor;
 pub mod apply;
 pub mod catalog;
@@ -23,6 +24,7 @@ pub mod stored;
 #[cfg(test)]
 mod testing;
 
+pub use alias::{Alias, AliasClaim, AliasOutcome, AliasStep};
 pub use anchor::{Accuracy, Anchor, AnchorPatch, LocalPosition, Pose, Space, Version};
 pub use apply::{Changes, OperationRecord, Records, RowTotals, apply};
 pub use cell::SPACE_NUMBER_MAX;

@@ -5,6 +5,7 @@
 //! | anchor | id (16), `0x00` | [`Anchor`] |
 //! | dedup entry | id (16), `0x01`, request id (16), item (4) | [`OperationRecord`] |
 //! | feature map | id (16), `0x02` | [`FeatureMapSummary`], then the map's bytes as they are |
+//! | claim of an alias | slot (16), `0x03` | [`AliasClaim`] |
 //!
 //! Numbers in keys are big-endian, so keys sort as ids do and dedup entries follow their anchor.
 //! A value is one byte of format version, then a [`stored`] record. Values are not chunked here (`storage`).
@@ -13,8 +14,8 @@ use crate::apply::OperationRecord;
 use crate::catalog::{CatalogChange, CatalogEntry};
 use crate::stored::{self, Stored};
 use crate::{
-    Anchor, AnchorId, Changes, Entry, FeatureMap, FeatureMapSummary, KeyRange, OperationId,
-    RequestId, ShardState, id::AnchorIdError,
+    AliasClaim, Anchor, AnchorId, Changes, Entry, FeatureMap, FeatureMapSummary, KeyRange,
+    OperationId, RequestId, ShardState, id::AnchorIdError,
 };
 
 /// The format that is written.
@@ -30,6 +31,7 @@ pub const FEATURE_MAP_KEY_LENGTH: usize = 17;
 const ANCHOR_KIND: u8 = 0;
 const OPERATION_KIND: u8 = 1;
 const FEATURE_MAP_KIND: u8 = 2;
+const CLAIM_KIND: u8 = 3;
 
 /// A row as it is stored: its key, and its value, `None` to remove it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -43,6 +45,8 @@ pub enum RowKey {
     Operation(AnchorId, OperationId),
     /// An anchor's feature map.
     FeatureMap(AnchorId),
+    /// The claim in an alias's slot.
+    Claim(AnchorId),
 }
 
 /// Why bytes are not what was written.
@@ -93,6 +97,7 @@ pub enum DecodeError {
 
 impl Stored for Anchor {}
 impl Stored for OperationRecord {}
+impl Stored for AliasClaim {}
 impl Stored for ShardState {}
 impl Stored for Entry {}
 impl Stored for CatalogEntry {}
@@ -123,6 +128,13 @@ pub fn feature_map_key(id: AnchorId) -> [u8; FEATURE_MAP_KEY_LENGTH] {
     key
 }
 
+/// The row key of the claim in an alias's slot.
+pub fn claim_key(slot: AnchorId) -> [u8; ANCHOR_KEY_LENGTH] {
+    let mut key = [CLAIM_KIND; ANCHOR_KEY_LENGTH];
+    key[..16].copy_from_slice(&slot.to_bytes());
+    key
+}
+
 /// First row key of a range of ids, and the first one after it; no end means up to the last.
 pub fn key_range(range: KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
     (range.start.to_bytes().to_vec(), range.end.map(|end| end.to_bytes().to_vec()))
@@ -140,6 +152,7 @@ impl RowKey {
         match rest.split_first() {
             Some((&ANCHOR_KIND, [])) => Ok(Self::Anchor(id)),
             Some((&FEATURE_MAP_KIND, [])) => Ok(Self::FeatureMap(id)),
+            Some((&CLAIM_KIND, [])) => Ok(Self::Claim(id)),
             Some((&OPERATION_KIND, rest)) => {
                 let (request_id, item) = rest.split_first_chunk::<16>().ok_or_else(unknown)?;
                 let request_id = RequestId(u128::from_be_bytes(*request_id));
@@ -174,6 +187,14 @@ pub fn encode_operation(record: &OperationRecord) -> Vec<u8> {
 /// # Errors
 /// [`DecodeError`] if the bytes are not what was written.
 pub fn decode_operation(value: &[u8]) -> Result<OperationRecord, DecodeError> {
+    decode(value)
+}
+
+/// The claim of a row.
+///
+/// # Errors
+/// [`DecodeError`] if the bytes are not what was written.
+pub fn decode_claim(value: &[u8]) -> Result<AliasClaim, DecodeError> {
     decode(value)
 }
 
@@ -244,6 +265,11 @@ pub fn operation_row_bytes(record: &OperationRecord) -> u64 {
     row_bytes(OPERATION_KEY_LENGTH, record)
 }
 
+/// Bytes of a claim's row, key included.
+pub(crate) fn claim_row_bytes(claim: &AliasClaim) -> u64 {
+    row_bytes(ANCHOR_KEY_LENGTH, claim)
+}
+
 /// Bytes of the row of the feature map that an anchor names, key included.
 pub fn feature_map_row_bytes(summary: &FeatureMapSummary) -> u64 {
     row_bytes(FEATURE_MAP_KEY_LENGTH, summary) + u64::from(summary.bytes)
@@ -263,7 +289,10 @@ impl Changes {
             .feature_maps
             .iter()
             .map(|(id, map)| (feature_map_key(*id).to_vec(), map.as_ref().map(encode_feature_map)));
-        anchors.chain(operations).chain(feature_maps)
+        let claims = self.claims.iter();
+        let claims =
+            claims.map(|(slot, claim)| (claim_key(*slot).to_vec(), claim.as_ref().map(encode)));
+        anchors.chain(operations).chain(feature_maps).chain(claims)
     }
 }
 

@@ -11,8 +11,8 @@ use proptest::test_runner::RngSeed;
 use crate::digest::{StateDigest, StateDigester};
 use crate::row::{self, RowKey};
 use crate::{
-    AccountNumber, Accuracy, Anchor, AnchorId, AnchorPatch, Changes, ClassId, Command, Entry,
-    Epoch, FeatureMap, Frozen, KeyRange, LocalPosition, MergeStep, NodeId, OperationId,
+    AccountNumber, Accuracy, AliasClaim, Anchor, AnchorId, AnchorPatch, Changes, ClassId, Command,
+    Entry, Epoch, FeatureMap, Frozen, KeyRange, LocalPosition, MergeStep, NodeId, OperationId,
     OperationRecord, Outcome, Pose, Records, RequestId, RowTotals, ShardDescriptor, ShardId,
     ShardState, Stamp, Timestamp, Version, Write,
 };
@@ -40,6 +40,7 @@ pub(crate) struct MemoryShard {
     pub(crate) anchors: BTreeMap<AnchorId, Arc<Anchor>>,
     pub(crate) operations: BTreeMap<(AnchorId, OperationId), OperationRecord>,
     pub(crate) feature_maps: BTreeMap<AnchorId, FeatureMap>,
+    pub(crate) claims: BTreeMap<AnchorId, AliasClaim>,
 }
 
 impl Records for MemoryShard {
@@ -61,6 +62,10 @@ impl Records for MemoryShard {
         Ok(self.operations.get(&(id, operation)).cloned())
     }
 
+    fn claim(&self, slot: AnchorId) -> Result<Option<AliasClaim>, Infallible> {
+        Ok(self.claims.get(&slot).copied())
+    }
+
     fn totals(&self, range: KeyRange) -> Result<RowTotals, Infallible> {
         let mut totals = RowTotals::default();
         for (key, value) in self.rows() {
@@ -73,8 +78,13 @@ impl Records for MemoryShard {
                     totals.operations += 1;
                     (key.len() + value.len()) as u64
                 }
-                RowKey::FeatureMap(id) if range.contains_id(id) => (key.len() + value.len()) as u64,
-                RowKey::Anchor(_) | RowKey::Operation(..) | RowKey::FeatureMap(_) => 0,
+                RowKey::FeatureMap(id) | RowKey::Claim(id) if range.contains_id(id) => {
+                    (key.len() + value.len()) as u64
+                }
+                RowKey::Anchor(_)
+                | RowKey::Operation(..)
+                | RowKey::FeatureMap(_)
+                | RowKey::Claim(_) => 0,
             };
         }
         Ok(totals)
@@ -89,6 +99,7 @@ impl MemoryShard {
             anchors: BTreeMap::new(),
             operations: BTreeMap::new(),
             feature_maps: BTreeMap::new(),
+            claims: BTreeMap::new(),
         }
     }
 
@@ -123,7 +134,10 @@ impl MemoryShard {
             let (feature_maps, left) =
                 std::mem::take(&mut self.feature_maps).into_iter().partition(|(id, _)| inside(id));
             self.feature_maps = left;
-            Self { state: *state, anchors, operations, feature_maps }
+            let (claims, left) =
+                std::mem::take(&mut self.claims).into_iter().partition(|(id, _)| inside(id));
+            self.claims = left;
+            Self { state: *state, anchors, operations, feature_maps, claims }
         });
         (outcomes, child)
     }
@@ -133,6 +147,7 @@ impl MemoryShard {
         self.anchors.extend(other.anchors);
         self.operations.extend(other.operations);
         self.feature_maps.extend(other.feature_maps);
+        self.claims.extend(other.claims);
     }
 
     /// Applies one command at a time.
@@ -162,6 +177,12 @@ impl MemoryShard {
                 None => self.feature_maps.remove(&id),
             };
         }
+        for (slot, claim) in changes.claims {
+            match claim {
+                Some(claim) => self.claims.insert(slot, claim),
+                None => self.claims.remove(&slot),
+            };
+        }
         self.state = changes.shard;
     }
 
@@ -177,7 +198,10 @@ impl MemoryShard {
             .feature_maps
             .iter()
             .map(|(id, map)| (row::feature_map_key(*id).to_vec(), row::encode_feature_map(map)));
-        anchors.chain(operations).chain(feature_maps).collect()
+        let claims = self.claims.iter();
+        let claims =
+            claims.map(|(slot, claim)| (row::claim_key(*slot).to_vec(), row::encode(claim)));
+        anchors.chain(operations).chain(feature_maps).chain(claims).collect()
     }
 
     /// The shard that a snapshot's rows make.
@@ -191,6 +215,9 @@ impl MemoryShard {
                 RowKey::Operation(id, operation) => {
                     let record = row::decode_operation(value).unwrap();
                     shard.operations.insert((id, operation), record);
+                }
+                RowKey::Claim(slot) => {
+                    shard.claims.insert(slot, row::decode_claim(value).unwrap());
                 }
                 RowKey::FeatureMap(id) => {
                     shard.feature_maps.insert(id, row::decode_feature_map(value).unwrap());
@@ -247,6 +274,7 @@ pub(crate) fn anchor(number: u32) -> Anchor {
         version: Version::default(),
         created_by: None,
         feature_map: None,
+        alias: None,
     }
 }
 

@@ -5,6 +5,7 @@
 //!
 //! Not here: whether an anchor exists, whose it is, whether its expiry has passed: those need state.
 
+mod alias;
 mod anchor;
 mod feature_map;
 mod horizontal;
@@ -16,6 +17,7 @@ mod query;
 mod region;
 mod shard;
 
+pub use alias::{ALIAS_PREFIX, AnchorRef, alias_from_wire, alias_ref};
 pub use anchor::{
     AnchorDraft, AnchorUpdate, anchor_from_wire, anchor_id_from_wire, anchor_ids_from_wire,
     anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,

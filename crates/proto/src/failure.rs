@@ -57,6 +57,8 @@ pub const METADATA_SESSION_TOKEN: &str = "session_token";
 pub const METADATA_CURRENT_ETAG: &str = "current_etag";
 /// The id of the anchor that the error is about.
 pub const METADATA_ANCHOR_ID: &str = "anchor_id";
+/// With ACCOUNT_NOT_FOUND: the number of the account, if it existed and was deleted.
+pub const METADATA_DELETED_ACCOUNT: &str = "deleted_account";
 /// The metadata key of the region that serves an account, in WRONG_REGION and REGION_UNAVAILABLE.
 pub const METADATA_REGION: &str = "region";
 /// The metadata key of that region's client addresses, separated by commas, in WRONG_REGION.

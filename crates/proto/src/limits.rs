@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 // What the stored state is held to as well, and so has its one place there.
+pub use anchorhold_model::alias::ALIAS_BYTES_MAX;
 pub use anchorhold_model::catalog::{
     ACCOUNT_KEYS_MAX as API_KEYS_MAX, NAME_LENGTH_MAX as ACCOUNT_NAME_BYTES_MAX,
 };

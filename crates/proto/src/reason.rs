@@ -133,6 +133,8 @@ reasons! {
     AnchorExists = "ANCHOR_EXISTS", AlreadyExists, Change,
         "Another request made an anchor with the id that this one would get: send it again with a new \
          request id. Or the request keeps ids, and the anchor is there already.";
+    AliasExists = "ALIAS_EXISTS", AlreadyExists, Change,
+        "Another anchor of the account has this alias. `anchor_id` names it. Nothing was created.";
     AccountExists = "ACCOUNT_EXISTS", AlreadyExists, Change,
         "There is an account with this name, or the wanted number is not free any more.";
 
@@ -186,6 +188,9 @@ reasons! {
     CommitUnknown = "COMMIT_UNKNOWN", Unavailable, Retry,
         "The write was proposed, but whether it was committed is not known. Send it again with the \
          same request id: it has one effect.";
+    AliasBusy = "ALIAS_BUSY", Unavailable, Retry,
+        "Another create has claimed this alias and has not finished. If its node has crashed, the alias is \
+         free 15 seconds after the claim. Nothing was created.";
     StalenessUnmet = "STALENESS_UNMET", Unavailable, Retry,
         "No replica within reach could be proven fresh enough for the read.";
     SessionBehind = "SESSION_BEHIND", Unavailable, Retry,

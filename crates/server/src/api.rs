@@ -374,6 +374,7 @@ pub fn refused(rejection: &Rejection) -> Failure {
             Failure::new(Reason::ShardUnavailable, "the shard is being merged; nothing was written")
                 .retry_after(Duration::from_millis(50))
         }
+        Rejection::ClaimExpired { .. } => crate::coordinator::alias::busy(),
         // Name another key.
         Rejection::InvalidSplit => {
             Failure::new(Reason::SplitImpossible, "the shard cannot be split at this key")

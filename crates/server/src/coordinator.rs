@@ -3,6 +3,7 @@
 //! Each answer says which shards contributed. A shard that has changed meanwhile is routed anew;
 //! one that does not answer fails its own items only.
 
+pub mod alias;
 pub(crate) mod failure;
 mod feature_map;
 mod nearest;
@@ -69,6 +70,11 @@ impl Contributions {
             .is_some_and(|known| served.staleness.is_none_or(|staleness| known < staleness));
         let shown = if is_staler { served } else { *known };
         *known = Served { revision, shard_time, ..shown };
+    }
+
+    /// Notes all of another answer.
+    pub fn merge(&mut self, other: &Self) {
+        other.iter().for_each(|served| self.note(*served));
     }
 
     /// In key order.
@@ -183,9 +189,25 @@ impl Core {
         read: &ReadSpec,
         deadline: &Deadline,
     ) -> (Vec<Result<Option<Arc<Anchor>>, Failure>>, Contributions) {
+        let request = |ids, read| ShardRequest::Get { ids, read };
+        let items = |reply| {
+            let ShardReply::Got { anchors, served } = reply else { return None };
+            Some((anchors, served))
+        };
+        self.read_all(ids, Lookup { request, items }, read, deadline).await
+    }
+
+    /// Reads one item per id, each at its shard. Results are in the order of the ids.
+    async fn read_all<T: Send>(
+        &self,
+        ids: &[AnchorId],
+        lookup: Lookup<T>,
+        read: &ReadSpec,
+        deadline: &Deadline,
+    ) -> (Vec<Result<T, Failure>>, Contributions) {
+        let lookup = &lookup;
         let mut contributions = Contributions::default();
-        let mut results: Vec<Option<Result<Option<Arc<Anchor>>, Failure>>> =
-            (0..ids.len()).map(|_| None).collect();
+        let mut results: Vec<Option<Result<T, Failure>>> = (0..ids.len()).map(|_| None).collect();
         let mut open: Vec<usize> = (0..ids.len()).collect();
         for _ in 0..ROUTINGS_MAX {
             let table = self.routes.table();
@@ -201,7 +223,7 @@ impl Core {
             }
             let asked = by_shard.into_values().map(|(shard, items)| async move {
                 let wanted = items.iter().map(|item| ids[*item]).collect();
-                (items, self.get_at(&shard, wanted, read, deadline).await)
+                (items, self.get_at(&shard, wanted, lookup, read, deadline).await)
             });
             let answers: Vec<_> =
                 stream::iter(asked).buffer_unordered(self.limits.fan_out_max).collect().await;
@@ -260,18 +282,18 @@ impl Core {
         }
     }
 
-    async fn get_at(
+    async fn get_at<T>(
         &self,
         shard: &Arc<ShardDescriptor>,
         ids: Vec<AnchorId>,
+        lookup: &Lookup<T>,
         read: &ReadSpec,
         deadline: &Deadline,
-    ) -> Result<(Vec<Option<Arc<Anchor>>>, Served), Asked> {
+    ) -> Result<(Vec<T>, Served), Asked> {
         let read = read_at(shard, read)?;
-        match self.ask(shard, ShardRequest::Get { ids, read }, deadline).await {
-            Ok(ShardReply::Got { anchors, served }) => Ok((anchors, served)),
-            answer => Err(self.asked(shard, answer, read)),
-        }
+        let reply = self.ask(shard, (lookup.request)(ids, read), deadline).await;
+        let items = reply.and_then(|reply| (lookup.items)(reply).ok_or_else(unexpected));
+        items.map_err(|error| self.asked(shard, Err(error), read))
     }
 
     /// Why an answer is none.
@@ -288,6 +310,15 @@ impl Core {
         }
     }
 }
+
+/// A read of one item per id: how to ask a shard, and how to take the items from its reply.
+struct Lookup<T> {
+    request: fn(Vec<AnchorId>, Read) -> ShardRequest,
+    items: fn(ShardReply) -> Option<Items<T>>,
+}
+
+/// What one shard has read, and who served.
+type Items<T> = (Vec<T>, Served);
 
 /// Why a shard gave no answer to a read.
 enum Asked {
@@ -356,6 +387,7 @@ fn size(write: &Write) -> usize {
     };
     match write {
         Write::Create(anchor) => FIXED + text(anchor),
+        Write::Claimed { write, .. } => FIXED + size(write),
         Write::Update { patch, .. } => {
             let properties = patch.properties.iter().flatten();
             let properties = properties.map(|(key, value)| key.len() + value.len());
@@ -367,6 +399,7 @@ fn size(write: &Write) -> usize {
             FIXED + map.as_ref().map_or(0, |map| map.content().len())
         }
         Write::Delete { .. }
+        | Write::Alias(_)
         | Write::Tick
         | Write::Retire { .. }
         | Write::Sweep { .. }

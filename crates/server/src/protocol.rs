@@ -222,6 +222,13 @@ pub enum ShardRequest {
     Merge(MergeStep),
     /// A camera's pose in the maps of some anchors.
     Localize(LocalizeQuery),
+    /// The anchors that the claims of some aliases name.
+    GetClaims {
+        /// The slots of the aliases; answered in this order.
+        slots: Vec<AnchorId>,
+        /// How to read.
+        read: Read,
+    },
 }
 
 /// A photo, and the anchors of one shard and account in whose maps to look for it.
@@ -387,6 +394,13 @@ pub enum ShardReply {
         /// Who served.
         served: Served,
     },
+    /// One for each slot.
+    GotClaims {
+        /// The anchor that the claim names, which need not exist; `None` if there is no claim.
+        anchors: Vec<Option<AnchorId>>,
+        /// Who served.
+        served: Served,
+    },
 }
 
 /// Which view of which replica an answer came from.
@@ -493,6 +507,7 @@ impl ShardRequest {
             Self::Write { .. } | Self::Tick { .. } | Self::Split { .. } | Self::Merge(_) => true,
             Self::Get { .. }
             | Self::GetFeatureMap { .. }
+            | Self::GetClaims { .. }
             | Self::List(_)
             | Self::Nearest(_)
             | Self::Localize(_) => false,
@@ -508,7 +523,9 @@ impl ShardRequest {
     pub fn read(&self) -> Option<&Read> {
         match self {
             Self::Write { .. } | Self::Tick { .. } | Self::Split { .. } | Self::Merge(_) => None,
-            Self::Get { read, .. } | Self::GetFeatureMap { read, .. } => Some(read),
+            Self::Get { read, .. }
+            | Self::GetFeatureMap { read, .. }
+            | Self::GetClaims { read, .. } => Some(read),
             Self::List(query) => Some(&query.read),
             Self::Nearest(query) => Some(&query.read),
             Self::Localize(query) => Some(&query.read),
@@ -522,6 +539,7 @@ impl ShardRequest {
             Self::Tick { .. } => "tick",
             Self::Get { .. } => "get",
             Self::GetFeatureMap { .. } => "get_feature_map",
+            Self::GetClaims { .. } => "get_aliases",
             Self::List(_) => "list",
             Self::Nearest(_) => "nearest",
             Self::Localize(_) => "localize",
@@ -539,6 +557,7 @@ impl ShardReply {
             Self::Written { served, .. }
             | Self::Got { served, .. }
             | Self::GotFeatureMap { served, .. }
+            | Self::GotClaims { served, .. }
             | Self::Listed { served, .. }
             | Self::Localized { served, .. }
             | Self::Found { served, .. } => Some(served),
@@ -558,7 +577,11 @@ impl ShardReply {
             Self::GotFeatureMap { found, .. } => found.as_ref().map(|(anchor, _)| anchor),
             Self::Listed { anchors, .. } => anchors.get(anchors.len() / 2),
             Self::Found { anchors, .. } => anchors.first().map(|(_, anchor)| anchor),
-            Self::Ticked | Self::Split { .. } | Self::Merged(_) | Self::Localized { .. } => None,
+            Self::Ticked
+            | Self::Split { .. }
+            | Self::Merged(_)
+            | Self::Localized { .. }
+            | Self::GotClaims { .. } => None,
         };
         anchor.map(|anchor| anchor.id)
     }

@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use anchorhold_consensus::{MergeError, ProposeError, ReadError, Replica, SplitDone, SplitError};
 use anchorhold_model::{
-    Command, Epoch, Key, KeyRange, MergeStep, NodeId, OperationId, Outcome, Rejection, ReplicaRole,
-    RequestId, ShardDescriptor, ShardId, ShardState, Timestamp, Write,
+    AliasOutcome, Command, Epoch, Key, KeyRange, MergeStep, NodeId, OperationId, Outcome,
+    Rejection, ReplicaRole, RequestId, ShardDescriptor, ShardId, ShardState, Timestamp, Write,
 };
 
 use crate::core::Core;
@@ -83,6 +83,9 @@ impl Core {
             }
             ShardRequest::GetFeatureMap { id, read } => {
                 self.get_feature_map(replica, id, &read, routed, deadline).await
+            }
+            ShardRequest::GetClaims { slots, read } => {
+                self.get_claims(replica, &slots, &read, routed, deadline).await
             }
             ShardRequest::List(query) => self.list(replica, &query, routed, deadline).await,
             ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
@@ -294,7 +297,9 @@ fn check_merging(replica: &Replica) -> Result<(), ShardError> {
 fn revision_of(outcome: &Outcome) -> Option<u64> {
     match outcome {
         Outcome::Written { version, .. } | Outcome::Deleted { version } => Some(version.revision),
+        Outcome::Alias(AliasOutcome::Claimed(version)) => Some(version.revision),
         Outcome::Ticked
+        | Outcome::Alias(_)
         | Outcome::Retired { .. }
         | Outcome::Swept { .. }
         | Outcome::SplitPrepared

@@ -47,6 +47,7 @@ pub(crate) fn normal_payload(encoded: &[u8]) -> Payload {
 pub(crate) enum Record {
     Anchor(Box<Anchor>),
     Operation,
+    Claim,
     FeatureMap(AnchorId, FeatureMap),
 }
 
@@ -57,6 +58,7 @@ pub(crate) fn read_record(key: &[u8], value: &[u8]) -> Result<Record, StateError
             row::decode_anchor(value).map(|anchor| Record::Anchor(Box::new(anchor)))
         }
         row::RowKey::Operation(..) => row::decode_operation(value).map(|_| Record::Operation),
+        row::RowKey::Claim(_) => row::decode_claim(value).map(|_| Record::Claim),
         row::RowKey::FeatureMap(id) => {
             row::decode_feature_map(value).map(|map| Record::FeatureMap(id, map))
         }

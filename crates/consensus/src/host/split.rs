@@ -117,11 +117,12 @@ impl Host {
             | Outcome::Swept { .. }
             | Outcome::SplitPrepared
             | Outcome::Merged(_)
+            | Outcome::Alias(_)
             | Outcome::Rejected(_) => Err(ProposeError::OutcomeUnknown { shard }.into()),
         }
     }
 
-    /// The key in the middle of a shard's anchors.
+    /// The key in the middle of a shard's anchors and aliases.
     async fn middle_of(&self, replica: &Arc<Replica>) -> Result<Option<Key>, SplitError> {
         let (done, found) = tokio::sync::oneshot::channel();
         let scanned = Arc::clone(replica);

@@ -119,8 +119,13 @@ impl Proposer {
 
 /// Bytes that a command takes in an entry, about.
 fn weight(command: &Command) -> usize {
+    write_weight(&command.write)
+}
+
+fn write_weight(write: &Write) -> usize {
     const FIXED: usize = 160;
-    match &command.write {
+    match write {
+        Write::Claimed { write, .. } => FIXED + write_weight(write),
         Write::Create(anchor) => {
             let properties = anchor.properties.iter().map(|(key, value)| key.len() + value.len());
             FIXED
@@ -140,6 +145,7 @@ fn weight(command: &Command) -> usize {
             FIXED + map.as_ref().map_or(0, |map| map.content().len())
         }
         Write::Delete { .. }
+        | Write::Alias(_)
         | Write::Tick
         | Write::Retire { .. }
         | Write::PrepareSplit { .. }

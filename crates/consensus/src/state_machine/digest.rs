@@ -154,6 +154,7 @@ impl RowCounts {
                     self.map_due = anchor.feature_map.map(|map| (anchor.id, map));
                 }
                 Record::Operation => self.operations += 1,
+                Record::Claim => {}
                 Record::FeatureMap(id, map) => {
                     if self.map_due.take() != Some((id, map.summary())) {
                         return Err(damaged("a feature map is not the one that its anchor names"));

@@ -98,7 +98,7 @@ impl RowCount {
         let kind = match row::RowKey::parse(&key[1..]).map_err(damaged)? {
             row::RowKey::Anchor(_) => Some(&mut self.totals.anchors),
             row::RowKey::Operation(..) => Some(&mut self.totals.operations),
-            row::RowKey::FeatureMap(_) => None,
+            row::RowKey::FeatureMap(_) | row::RowKey::Claim(_) => None,
         };
         if let Some(kind) = kind {
             *kind = if comes { *kind + 1 } else { kind.saturating_sub(1) };

@@ -569,6 +569,7 @@ pub(crate) fn anchor(item: u64) -> Anchor {
         version: Version::default(),
         created_by: None,
         feature_map: None,
+        alias: None,
     }
 }
 

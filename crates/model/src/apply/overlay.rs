@@ -3,7 +3,8 @@ use std::sync::Arc;
 
 use super::{Changes, OperationRecord, Records};
 use crate::{
-    Anchor, AnchorId, KeyRange, OperationId, RowTotals, ShardState, Timestamp, Version, row,
+    AliasClaim, Anchor, AnchorId, KeyRange, OperationId, RowTotals, ShardState, Timestamp, Version,
+    row,
 };
 
 /// What the shard holds after the commands so far: their changes, and the records beneath.
@@ -21,6 +22,7 @@ impl<'a, R: Records> Overlay<'a, R> {
             anchors: BTreeMap::new(),
             operations: BTreeMap::new(),
             feature_maps: BTreeMap::new(),
+            claims: BTreeMap::new(),
             shard,
             child: None,
             absorbed: None,
@@ -78,6 +80,25 @@ impl<'a, R: Records> Overlay<'a, R> {
         }
     }
 
+    pub(super) fn claim(&self, slot: AnchorId) -> Result<Option<AliasClaim>, R::Error> {
+        match self.changes.claims.get(&slot) {
+            Some(changed) => Ok(*changed),
+            None => self.records.claim(slot),
+        }
+    }
+
+    /// Puts a claim in the place of `old`, or removes it.
+    pub(super) fn replace_claim(
+        &mut self,
+        slot: AnchorId,
+        old: Option<AliasClaim>,
+        new: Option<AliasClaim>,
+    ) {
+        let shard = &mut self.changes.shard;
+        shard.bytes = shard.bytes.saturating_sub(claim_bytes(old)).saturating_add(claim_bytes(new));
+        self.changes.claims.insert(slot, new);
+    }
+
     /// What the rows of a range add up to, after the changes so far.
     pub(super) fn totals(&self, range: KeyRange) -> Result<RowTotals, R::Error> {
         let mut totals = self.records.totals(range)?;
@@ -102,6 +123,10 @@ impl<'a, R: Records> Overlay<'a, R> {
                 totals.operations = totals.operations.saturating_add(1);
                 totals.bytes = totals.bytes.saturating_add(row::operation_row_bytes(new));
             }
+        }
+        for (slot, new) in self.changes.claims.iter().filter(|(slot, _)| is_inside(slot)) {
+            let old = claim_bytes(self.records.claim(*slot)?);
+            totals.bytes = totals.bytes.saturating_sub(old).saturating_add(claim_bytes(*new));
         }
         Ok(totals)
     }
@@ -161,4 +186,8 @@ impl<'a, R: Records> Overlay<'a, R> {
 fn anchor_bytes(anchor: &Anchor) -> u64 {
     let map = anchor.feature_map.as_ref().map_or(0, row::feature_map_row_bytes);
     row::anchor_row_bytes(anchor).saturating_add(map)
+}
+
+fn claim_bytes(claim: Option<AliasClaim>) -> u64 {
+    claim.as_ref().map_or(0, row::claim_row_bytes)
 }

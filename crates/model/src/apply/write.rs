@@ -20,6 +20,10 @@ impl<R: Records> Overlay<'_, R> {
             | Write::Edit { id, .. }
             | Write::Delete { id, .. }
             | Write::SetFeatureMap { id, .. } => self.run_keyed(command, *id),
+            Write::Alias(step) => self.alias_step(command, step),
+            Write::Claimed { id, write_before, write } => {
+                self.run_claimed(command, (*id, *write_before), write)
+            }
             // Time has moved on already, whoever asked for it.
             Write::Tick => Ok(Outcome::Ticked),
             Write::Retire { only_asks } => Ok(self.retire(command, *only_asks)),
@@ -79,6 +83,8 @@ impl<R: Records> Overlay<'_, R> {
             | Write::PrepareSplit { .. }
             | Write::Split { .. }
             | Write::Incarnate { .. }
+            | Write::Alias(_)
+            | Write::Claimed { .. }
             | Write::Merge(_) => Ok(Outcome::Ticked),
         };
         match effect {
@@ -110,7 +116,8 @@ impl<R: Records> Overlay<'_, R> {
             return Outcome::Retired { revision };
         }
         let (anchors, operations) = (shard.anchors, shard.operations);
-        if 0 < anchors + operations {
+        // Claims of aliases are counted in the bytes only.
+        if 0 < anchors + operations || 0 < shard.bytes {
             return Outcome::Rejected(Rejection::NotEmpty { anchors, operations });
         }
         if shard.merging.is_some() {
@@ -144,6 +151,7 @@ impl<R: Records> Overlay<'_, R> {
             | Outcome::SplitPrepared
             | Outcome::Split { .. }
             | Outcome::Merged(_)
+            | Outcome::Alias(_)
             | Outcome::Rejected(_)) => outcome.clone(),
         }
     }
@@ -297,7 +305,7 @@ fn creation_record(anchor: &Anchor) -> OperationRecord {
 }
 
 /// Digest of what the client asked for, to tell a retry from another write under its name.
-fn write_digest(write: &Write) -> u64 {
+pub(super) fn write_digest(write: &Write) -> u64 {
     match write {
         Write::Create(anchor) => create_digest(anchor),
         // The map's own hash stands for its content.
@@ -313,6 +321,8 @@ fn write_digest(write: &Write) -> u64 {
         | Write::PrepareSplit { .. }
         | Write::Merge(_)
         | Write::Incarnate { .. }
+        | Write::Alias(_)
+        | Write::Claimed { .. }
         | Write::Split { .. } => digest::content_digest(write),
     }
 }
@@ -343,6 +353,7 @@ fn without_anchor(outcome: &Outcome) -> Outcome {
         | Outcome::Swept { .. }
         | Outcome::SplitPrepared
         | Outcome::Merged(_)
+        | Outcome::Alias(_)
         | Outcome::Split { .. }
         | Outcome::Rejected(_) => outcome.clone(),
     }

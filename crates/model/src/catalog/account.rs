@@ -99,7 +99,7 @@ impl Draft<'_> {
     }
 
     /// The class's next free account number, from a new block if its own is used up; or the one that is
-    /// wanted, if nobody had it and no other class has accounts in its block.
+    /// wanted, if nobody has it and no other class has accounts in its block.
     fn take_account_number(
         &mut self,
         class: ClassId,
@@ -110,7 +110,7 @@ impl Draft<'_> {
         if let Some(account) = wanted {
             let block = account.0 / ACCOUNT_BLOCK * ACCOUNT_BLOCK;
             let is_of_class = self.accounts_in(block).all(|other| other.class == class);
-            // Accounts are never forgotten.
+            // The number of a deleted account may be asked for, to restore its backup.
             return if account.0 == 0 || self.state.accounts.contains_key(&account) || !is_of_class {
                 Err(CatalogRejection::AccountNumberTaken { account })
             } else {
@@ -133,7 +133,9 @@ impl Draft<'_> {
             }
             let account = AccountNumber(record.account_next);
             record.account_next += 1;
-            if !self.state.accounts.contains_key(&account) {
+            if !self.state.accounts.contains_key(&account)
+                && !self.state.deleted_accounts.contains_key(&account)
+            {
                 self.changes.push(CatalogChange::Class(record));
                 return Ok(account);
             }

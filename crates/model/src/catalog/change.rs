@@ -1,11 +1,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountRecord, CatalogOperation, ClassRecord, ClusterRecord, Counters, NodeRecord,
-    OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
+    AccountRecord, CatalogOperation, ClassRecord, ClusterRecord, Counters, DeletedAccount,
+    NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
 };
 use crate::row::{self, DecodeError, Row};
-use crate::{NodeId, RequestId, ShardDescriptor, ShardId, Timestamp};
+use crate::{AccountNumber, NodeId, RequestId, ShardDescriptor, ShardId, Timestamp};
 
 /// One changed entity of the catalog: one row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,10 @@ pub enum CatalogChange {
     ShardMerged(ShardId, ShardId),
     /// A node is suspect since then, or was.
     NodeSuspect(NodeId, Timestamp),
+    /// An account's row is removed.
+    AccountRemoved(AccountNumber),
+    /// An account's tombstone, in a row of its own.
+    AccountDeleted(DeletedAccount),
 }
 
 impl CatalogChange {
@@ -49,7 +53,9 @@ impl CatalogChange {
     /// value, `None` to remove the row.
     pub fn row(&self) -> Row {
         let value = match self {
-            Self::OperationForgotten(_) | Self::OperatorFinished(_) => None,
+            Self::OperationForgotten(_) | Self::OperatorFinished(_) | Self::AccountRemoved(_) => {
+                None
+            }
             // As it is without a row.
             Self::Scheduler(scheduler) if *scheduler == SchedulerRecord::default() => None,
             Self::Cluster(_)
@@ -59,6 +65,7 @@ impl CatalogChange {
             | Self::Node(_)
             | Self::Class(_)
             | Self::Account(_)
+            | Self::AccountDeleted(_)
             | Self::Shard(_)
             | Self::ShardRemoved(_)
             | Self::ShardMerged(..)
@@ -94,6 +101,8 @@ impl CatalogChange {
             Self::Node(node) => with(4, &node.node_id.0.to_be_bytes()),
             Self::Class(class) => with(5, &class.class_id.0.to_be_bytes()),
             Self::Account(account) => with(6, &account.account.0.to_be_bytes()),
+            Self::AccountRemoved(account) => with(6, &account.0.to_be_bytes()),
+            Self::AccountDeleted(deleted) => with(20, &deleted.account.0.to_be_bytes()),
             Self::Shard(shard) => with(7, &shard.shard_id.0.to_be_bytes()),
             Self::ShardRemoved(shard_id) | Self::ShardMerged(shard_id, _) => {
                 with(7, &shard_id.0.to_be_bytes())

@@ -185,6 +185,13 @@ pub enum CatalogCommand {
         /// The voters' nodes; the first one is the preferred first leader.
         voters: Vec<NodeId>,
     },
+    /// Remove an account with its keys and its shards.
+    DeleteAccount {
+        /// Names the request.
+        request_id: RequestId,
+        /// Which.
+        account: AccountNumber,
+    },
 }
 
 /// What a command did.
@@ -250,6 +257,8 @@ pub enum CatalogOutcome {
     },
     /// The failover is recorded.
     FailedOver,
+    /// The account is deleted, by this command or an earlier one.
+    AccountDeleted,
 }
 
 /// Why a command changed nothing.
@@ -393,6 +402,7 @@ impl CatalogCommand {
             | Self::RotateKey { request_id, .. }
             | Self::RevokeKey { request_id, .. }
             | Self::LayOut { request_id, .. }
+            | Self::DeleteAccount { request_id, .. }
             | Self::ReserveShard { request_id } => Some(*request_id),
             Self::Bootstrap { .. }
             | Self::RegisterNode { .. }

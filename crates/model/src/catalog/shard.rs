@@ -171,6 +171,10 @@ impl Draft<'_> {
         if self.counters.next_shard <= shard_id.counter() && !is_of_lost_catalog {
             return Err(CatalogRejection::ShardNotFound { shard_id });
         }
+        if self.state.is_of_deleted_account(descriptor) {
+            self.changes.push(CatalogChange::ShardRemoved(shard_id));
+            return Ok(CatalogOutcome::ShardUpdated);
+        }
         let owner = self.state.shard_of(descriptor.range.start);
         if let Some(owner) = owner.filter(|owner| owner.supersedes(descriptor)) {
             // Heard of after its end only.

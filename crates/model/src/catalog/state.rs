@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use super::{
     AccountRecord, CatalogChange, CatalogOperation, ClassRecord, ClusterRecord, Counters,
-    DEFAULT_CLASS, DEFAULT_CLASS_NAME, NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord,
-    ZoneRecord,
+    DEFAULT_CLASS, DEFAULT_CLASS_NAME, DeletedAccount, NodeRecord, OperatorRecord, RegionRecord,
+    SchedulerRecord, ZoneRecord,
 };
 use crate::row::{DecodeError, Row};
 use crate::{
@@ -32,6 +32,8 @@ pub struct CatalogState {
     pub classes: BTreeMap<ClassId, ClassRecord>,
     /// Accounts.
     pub accounts: Arc<BTreeMap<AccountNumber, AccountRecord>>,
+    /// Tombstones of deleted accounts.
+    pub deleted_accounts: Arc<BTreeMap<AccountNumber, DeletedAccount>>,
     /// Shards.
     pub shards: Arc<BTreeMap<ShardId, ShardDescriptor>>,
     /// Shards that are no more: their replicas are to be removed.
@@ -89,6 +91,7 @@ impl CatalogState {
         let tail = tail.chain(scheduler.map(Change::Scheduler));
         let suspects = self.suspect_since.iter();
         let tail = tail.chain(suspects.map(|(id, since)| Change::NodeSuspect(*id, *since)));
+        let tail = tail.chain(self.deleted_accounts.values().cloned().map(Change::AccountDeleted));
         head.map(|change| change.row()).chain(shards).chain(tail.map(|change| change.row()))
     }
 
@@ -111,6 +114,10 @@ impl CatalogState {
                 self.classes.insert(class.class_id, class.clone());
             }
             CatalogChange::Account(account) => self.absorb_account(account),
+            CatalogChange::AccountRemoved(account) => self.forget_account(*account),
+            CatalogChange::AccountDeleted(deleted) => {
+                Arc::make_mut(&mut self.deleted_accounts).insert(deleted.account, deleted.clone());
+            }
             CatalogChange::Shard(shard) => self.absorb_shard(shard),
             CatalogChange::ShardRemoved(shard_id) => {
                 self.forget_shard(*shard_id);
@@ -142,18 +149,21 @@ impl CatalogState {
     }
 
     fn absorb_account(&mut self, account: &AccountRecord) {
+        self.forget_account(account.account);
         let by_name = Arc::make_mut(&mut self.accounts_by_name);
         let by_key_id = Arc::make_mut(&mut self.accounts_by_key_id);
-        let old = Arc::make_mut(&mut self.accounts).insert(account.account, account.clone());
-        if let Some(old) = old {
-            by_name.remove(&old.name);
-            for key in &old.keys {
-                by_key_id.remove(&key.key_id);
-            }
-        }
+        Arc::make_mut(&mut self.accounts).insert(account.account, account.clone());
         by_name.insert(account.name.clone(), account.account);
         for key in &account.keys {
             by_key_id.insert(key.key_id.clone(), account.account);
+        }
+    }
+
+    fn forget_account(&mut self, account: AccountNumber) {
+        let Some(old) = Arc::make_mut(&mut self.accounts).remove(&account) else { return };
+        Arc::make_mut(&mut self.accounts_by_name).remove(&old.name);
+        for key in &old.keys {
+            Arc::make_mut(&mut self.accounts_by_key_id).remove(&key.key_id);
         }
     }
 

@@ -8,6 +8,7 @@ use anchorhold_model::{
     Version,
 };
 
+use super::alias::alias_from_wire;
 use super::feature_map::{summary_from_wire, summary_to_wire};
 use super::mask::Mask;
 use crate::field::{Within, check_length};
@@ -47,6 +48,8 @@ pub struct AnchorUpdate {
     pub edits: Vec<FieldEdit>,
     /// The creator, if the mask names it. It cannot change, so it must be the stored one.
     pub creator: Option<String>,
+    /// The alias, if the mask names it. It cannot change either.
+    pub alias: Option<String>,
     /// Only if this is its current version.
     pub if_version: Option<Version>,
     /// The client's name for the request; `None` if it gave none.
@@ -54,12 +57,14 @@ pub struct AnchorUpdate {
 }
 
 impl AnchorDraft {
-    /// Checks an anchor that a client sent. Its output-only fields are not looked at.
+    /// Checks an anchor that a client sent. Its output-only fields are not looked at. Its alias is
+    /// checked, but is no part of the draft: see [`alias_from_wire`].
     ///
     /// # Errors
     /// [`FieldError`] with a path within the anchor.
     pub fn from_wire(anchor: v1::Anchor) -> Result<Self, FieldError> {
         check_length("creator", anchor.creator.len(), CREATOR_BYTES_MAX, "bytes")?;
+        alias_from_wire(&anchor.alias)?;
         Ok(Self {
             pose: pose_from_wire(anchor.pose).within("pose")?,
             accuracy: accuracy_from_wire(anchor.accuracy).within("accuracy")?,
@@ -91,6 +96,7 @@ impl AnchorDraft {
             version: Version::default(),
             created_by: None,
             feature_map: None,
+            alias: None,
         }
     }
 }
@@ -134,6 +140,7 @@ pub fn anchor_into_wire(anchor: Anchor) -> v1::Anchor {
         revision: anchor.version.revision,
         quality: anchor.quality,
         feature_map: anchor.feature_map.map(summary_to_wire),
+        alias: anchor.alias.map(|alias| alias.to_string()).unwrap_or_default(),
     }
 }
 
@@ -150,8 +157,9 @@ pub fn anchor_from_wire(anchor: v1::Anchor) -> Result<Anchor, FieldError> {
     let version = etag::to_version(&anchor.etag)?.ok_or_else(|| FieldError::missing("etag"))?;
     let feature_map =
         anchor.feature_map.clone().map(summary_from_wire).transpose().within("feature_map")?;
+    let alias = alias_from_wire(&anchor.alias)?;
     let draft = AnchorDraft::from_wire(anchor)?;
-    Ok(Anchor { create_time, update_time, version, feature_map, ..draft.into_anchor(id) })
+    Ok(Anchor { create_time, update_time, version, feature_map, alias, ..draft.into_anchor(id) })
 }
 
 /// Checks a request for an update, mask included.
@@ -168,8 +176,9 @@ pub fn anchor_update_from_wire(
     let mask = Mask::from_wire(request.update_mask, &anchor)?;
     let edits = edits_from_wire(&mask, &anchor).within("anchor")?;
     let creator = mask.creator.then(|| anchor.creator.clone());
+    let alias = mask.alias.then(|| anchor.alias.clone());
     let patch = patch_from_wire(&mask, anchor).within("anchor")?;
-    Ok(AnchorUpdate { id, patch, edits, creator, if_version, request_id })
+    Ok(AnchorUpdate { id, patch, edits, creator, alias, if_version, request_id })
 }
 
 /// The single fields that a mask names, but for those whose whole part it names too.

@@ -20,6 +20,8 @@ pub(super) struct Mask {
     pub(super) quality: bool,
     /// It cannot change, so it must be what is stored.
     pub(super) creator: bool,
+    /// As `creator`.
+    pub(super) alias: bool,
     pub(super) property_keys: BTreeSet<String>,
     pub(super) horizontal_accuracy: bool,
     pub(super) vertical_accuracy: bool,
@@ -64,6 +66,7 @@ impl Mask {
             "expire_time" => self.expire_time = true,
             "quality" => self.quality = true,
             "creator" => self.creator = true,
+            "alias" => self.alias = true,
             "*" => {
                 (self.pose, self.accuracy, self.properties) = (true, true, true);
                 (self.tags, self.expire_time, self.quality) = (true, true, true);

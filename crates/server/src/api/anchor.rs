@@ -249,6 +249,7 @@ fn created(id: Key, outcome: Result<Outcome, Failure>) -> Result<v1::Anchor, Fai
         | Outcome::Swept { .. }
         | Outcome::SplitPrepared
         | Outcome::Merged(_)
+        | Outcome::Alias(_)
         | Outcome::Split { .. } => Err(lost()),
     }
 }
@@ -363,6 +364,7 @@ pub(super) async fn delete(
         | Outcome::Swept { .. }
         | Outcome::SplitPrepared
         | Outcome::Merged(_)
+        | Outcome::Alias(_)
         | Outcome::Split { .. } => Err(lost()),
     }
 }
@@ -388,6 +390,7 @@ pub(super) async fn change_one(
         | Outcome::Swept { .. }
         | Outcome::SplitPrepared
         | Outcome::Merged(_)
+        | Outcome::Alias(_)
         | Outcome::Split { .. } => Err(lost()),
     }
 }

@@ -186,6 +186,7 @@ async fn retire(call: &Call, shard: &ShardDescriptor, only_asks: bool) -> Result
         ShardReply::Ticked
         | ShardReply::Got { .. }
         | ShardReply::GotFeatureMap { .. }
+        | ShardReply::GotClaims { .. }
         | ShardReply::Listed { .. }
         | ShardReply::Found { .. }
         | ShardReply::Localized { .. }

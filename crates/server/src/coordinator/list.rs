@@ -56,7 +56,10 @@ impl PageQuery {
         let ranges = match (&self.region, self.space) {
             (Some(region), _) => ranges_of_region(account, region),
             (None, Some(space)) => vec![KeyRange::of_space(account, space)],
-            (None, None) => vec![KeyRange::of_account(account)],
+            (None, None) => {
+                let end = Some(KeyRange::of_aliases(account).start);
+                vec![KeyRange { end, ..KeyRange::of_account(account) }]
+            }
         };
         let Some(after) = self.after else { return ranges };
         let Some(first) = after.next() else { return Vec::new() };

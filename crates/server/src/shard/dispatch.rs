@@ -362,6 +362,7 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         | ShardRequest::Tick { .. }
         | ShardRequest::Get { .. }
         | ShardRequest::GetFeatureMap { .. }
+        | ShardRequest::GetClaims { .. }
         | ShardRequest::List(_)
         | ShardRequest::Nearest(_) => share(left),
     }

@@ -82,6 +82,25 @@ impl Core {
         Ok(ShardReply::Got { anchors, served })
     }
 
+    pub(super) async fn get_claims(
+        &self,
+        replica: &Arc<Replica>,
+        slots: &[AnchorId],
+        read: &Read,
+        routed: &Routed,
+        deadline: &Deadline,
+    ) -> Result<ShardReply, ShardError> {
+        let view = self.view(replica, read, routed, deadline).await?;
+        let mut claims = Ok(Vec::new());
+        self.read_records(slots.len(), &mut || {
+            claims = slots.iter().map(|slot| replica.claim(*slot)).collect::<Result<Vec<_>, _>>();
+        });
+        let claims = claims.map_err(failed)?.into_iter();
+        let anchors = claims.map(|claim| claim.map(|claim| claim.anchor)).collect();
+        let served = self.served(replica, &replica.state(), view.staleness, read.level);
+        Ok(ShardReply::GotClaims { anchors, served })
+    }
+
     pub(super) async fn get_feature_map(
         &self,
         replica: &Arc<Replica>,

@@ -86,6 +86,7 @@ fn commands() -> Vec<CatalogCommand> {
             },
         },
         C::FoundMissing { range: descriptor().range, voters: vec![node_id] },
+        C::DeleteAccount { request_id: REQUEST, account },
     ]
 }
 
@@ -109,6 +110,7 @@ fn outcomes() -> Vec<CatalogOutcome> {
         O::ShardReserved { shard_id: SHARD },
         O::RegionSet { class: CLASS },
         O::FailedOver,
+        O::AccountDeleted,
     ]
 }
 
@@ -203,6 +205,12 @@ fn changes() -> Vec<CatalogChange> {
         C::Scheduler(SCHEDULER),
         C::ShardMerged(SHARD, ShardId(1)),
         C::NodeSuspect(NODE, time),
+        C::AccountRemoved(ACCOUNT),
+        C::AccountDeleted(crate::catalog::DeletedAccount {
+            account: ACCOUNT,
+            name: text("name"),
+            next_shard: SHARD,
+        }),
     ]
 }
 

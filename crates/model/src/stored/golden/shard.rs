@@ -4,10 +4,10 @@ use expect_test::expect_file;
 
 use super::Golden;
 use crate::{
-    Accuracy, Anchor, AnchorPatch, ClassId, Command, Entry, Epoch, Frozen, Key, KeyRange,
-    MergeStep, Merged, Merging, NodeId, OperationRecord, Outcome, Rejection, Replica, ReplicaId,
-    ReplicaRole, RequestId, ShardDescriptor, ShardId, ShardState, Stamp, Timestamp, Version, Write,
-    row, testing,
+    Accuracy, Alias, AliasClaim, AliasOutcome, AliasStep, Anchor, AnchorPatch, ClassId, Command,
+    Entry, Epoch, Frozen, Key, KeyRange, MergeStep, Merged, Merging, NodeId, OperationRecord,
+    Outcome, Rejection, Replica, ReplicaId, ReplicaRole, RequestId, ShardDescriptor, ShardId,
+    ShardState, Stamp, Timestamp, Version, Write, row, testing,
 };
 
 pub(super) const EPOCH: Epoch = Epoch { incarnation: 1, version: 2, conf_version: 3 };
@@ -57,7 +57,28 @@ fn anchor() -> Anchor {
         version: VERSION,
         created_by: Some(testing::operation(9)),
         feature_map: Some(testing::feature_map(7, 3).summary()),
+        alias: None,
     }
+}
+
+fn alias() -> Alias {
+    "door-7".parse().unwrap()
+}
+
+fn claim() -> AliasClaim {
+    let (anchor, operation) = (anchor().id, testing::operation(9));
+    AliasClaim { anchor, operation, write_before: Timestamp(26), version: VERSION }
+}
+
+/// The bytes of the samples include the hash that makes a slot.
+fn alias_steps() -> Vec<AliasStep> {
+    let (slot, anchor) = (alias().slot(testing::ACCOUNT), anchor().id);
+    vec![
+        AliasStep::Claim { slot, anchor, write_before: Timestamp(26), replaces: Some(VERSION) },
+        AliasStep::Check { slot, claim: claim() },
+        AliasStep::Release { slot, version: VERSION },
+        AliasStep::Pin { slot },
+    ]
 }
 
 fn writes() -> Vec<Write> {
@@ -84,6 +105,8 @@ fn writes() -> Vec<Write> {
         Write::SetFeatureMap { id, map: Some(testing::feature_map(7, 3)), if_version },
         Write::Incarnate { incarnation: 2 },
         Write::Edit { id, patch: Box::default(), edits: edits(), if_version },
+        Write::Alias(AliasStep::Pin { slot: id }),
+        Write::Claimed { id, write_before: Timestamp(26), write: Box::new(Write::Tick) },
     ]
 }
 
@@ -110,6 +133,7 @@ fn outcomes() -> Vec<Outcome> {
         Outcome::SplitPrepared,
         Outcome::Split { parent: Box::new(descriptor()), child },
         Outcome::Merged(Merged::Forgone),
+        Outcome::Alias(AliasOutcome::Released),
     ]
 }
 
@@ -131,6 +155,7 @@ fn rejections() -> Vec<Rejection> {
         Rejection::InvalidMerge,
         Rejection::FeatureMapNotFound,
         Rejection::PropertiesTooLarge { entries: 65, bytes: 2 },
+        Rejection::ClaimExpired { shard_time: Timestamp(1) },
     ]
 }
 
@@ -167,5 +192,15 @@ fn stored_bytes_of_a_shard_do_not_change() {
     golden.variants(&[Merged::Ready, absorbed, Merged::Forgone]);
     golden.variants(&rejections());
     golden.variants(&edits());
+    golden.record("Anchor+alias", &Anchor { alias: Some(alias()), ..anchor() });
+    golden.record("AliasClaim", &claim());
+    golden.variants(&alias_steps());
+    golden.variants(&[
+        AliasOutcome::Claimed(VERSION),
+        AliasOutcome::Taken(claim()),
+        AliasOutcome::Checked { is_held: true, is_pending: false },
+        AliasOutcome::Released,
+        AliasOutcome::Pinned(Some(anchor().id)),
+    ]);
     expect_file!["shard.txt"].assert_eq(&golden.0);
 }
