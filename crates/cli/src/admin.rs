@@ -2,6 +2,7 @@
 //! `operator`, `scheduler`, `account` and `plan`.
 
 pub(crate) mod account;
+mod account_deletion;
 pub(crate) mod cluster;
 mod compare;
 mod node;

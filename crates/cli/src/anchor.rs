@@ -1,4 +1,4 @@
-//! `anchorhold anchor create|update|put|get|list|rm|map`.
+//! `anchorhold anchor create|update|put|get|list|count|rm|map`.
 
 mod feature_map;
 pub(crate) mod localize;
@@ -6,18 +6,20 @@ pub(crate) mod locate;
 mod map_build;
 pub(crate) mod query;
 pub(crate) mod record;
+mod remove;
+mod selection;
 mod write;
 
 use anchorhold_client::v1;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use serde::Serialize;
 
 use self::feature_map::MapCommand;
-use self::query::{DistanceArgs, FilterArgs, Point, ReadLevel, Rectangle};
+use self::query::ReadLevel;
 use self::record::AnchorRecord;
+use self::remove::RemoveArgs;
+use self::selection::{CountArgs, Selection};
 use self::write::{CreateArgs, PutArgs, UpdateArgs};
-use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, counted, tell};
 use crate::context::{ClientArgs, Context};
 
@@ -42,7 +44,7 @@ enum AnchorCommand {
     Put(Box<PutArgs>),
     /// Show anchors by id
     Get {
-        /// Their ids
+        /// Their ids, or alias:TEXT
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
         /// How fresh: linearizable, bounded:SECONDS or local
@@ -52,16 +54,13 @@ enum AnchorCommand {
     /// List anchors in the order of their ids, which keeps neighbours together
     #[command(visible_alias = "ls")]
     List(ListArgs),
-    /// Remove anchors by id
+    /// Count anchors: all, or those that pass a filter
+    Count(CountArgs),
+    /// Remove anchors by id, or all that pass a filter
+    ///
+    /// With a filter it counts them and asks first. After an interruption, run it again.
     #[command(visible_alias = "delete")]
-    Rm {
-        /// Their ids
-        #[arg(required = true, value_name = "ID")]
-        ids: Vec<String>,
-        /// Only if the anchor is still in this state
-        #[arg(long)]
-        etag: Option<String>,
-    },
+    Rm(RemoveArgs),
     /// Give an anchor a feature map, by which a camera finds it again; read it or take it away
     #[command(subcommand)]
     Map(MapCommand),
@@ -70,30 +69,7 @@ enum AnchorCommand {
 #[derive(Args, Debug)]
 struct ListArgs {
     #[command(flatten)]
-    filter: FilterArgs,
-    #[command(flatten)]
-    distance: DistanceArgs,
-    /// Only anchors in this rectangle; with --space, X_MIN,Y_MIN,X_MAX,Y_MAX
-    #[arg(
-        long,
-        value_name = "SOUTH,WEST,NORTH,EAST",
-        value_parser = Rectangle::parse,
-        allow_hyphen_values = true,
-        conflicts_with = "near"
-    )]
-    within: Option<Rectangle>,
-    /// Only anchors near this point, with --radius-m: horizontally, unless it has a height
-    #[arg(
-        long,
-        value_name = "LAT,LON[,HEIGHT]",
-        value_parser = Point::parse,
-        allow_hyphen_values = true,
-        requires = "radius_m"
-    )]
-    near: Option<Point>,
-    /// With --near: how near, in meters
-    #[arg(long, requires = "near", value_name = "METERS")]
-    radius_m: Option<f64>,
+    selection: Selection,
     /// Anchors to list, at most
     #[arg(long, default_value_t = 100)]
     limit: usize,
@@ -115,7 +91,8 @@ pub(crate) async fn run(args: AnchorArgs) -> anyhow::Result<()> {
         AnchorCommand::Put(args) => show_one(write::put(&context, *args).await?),
         AnchorCommand::Get { ids, consistency } => get(&context, ids, consistency).await,
         AnchorCommand::List(list_args) => list(&context, list_args).await,
-        AnchorCommand::Rm { ids, etag } => remove(&context, ids, etag).await,
+        AnchorCommand::Count(args) => selection::count(&context, args).await,
+        AnchorCommand::Rm(args) => remove::run(&context, args).await,
         AnchorCommand::Map(map_command) => match feature_map::run(&context, map_command).await? {
             Some(anchor) => show_one(anchor),
             None => Ok(()),
@@ -148,21 +125,7 @@ async fn get(context: &Context, ids: Vec<String>, level: ReadLevel) -> anyhow::R
 }
 
 async fn list(context: &Context, args: ListArgs) -> anyhow::Result<()> {
-    let distance = args.distance;
-    if distance.heights.is_some() && args.near.is_none() && args.within.is_none() {
-        let next = "add --near with --radius-m, or --within";
-        return Err(Failure::new(Exit::Usage, "--heights needs an area", next).into());
-    }
-    let sphere =
-        args.near.zip(args.radius_m).map(|(center, meters)| distance.sphere(center, meters));
-    let space = distance.space.map(|space| v1::Space { kind: Some(v1::space::Kind::Local(space)) });
-    let mut request = v1::ListAnchorsRequest {
-        space,
-        region: sphere.or(args.within.map(|rectangle| distance.rectangle(rectangle))),
-        filter: Some(args.filter.to_wire()),
-        read: Some(args.consistency.to_wire()),
-        ..v1::ListAnchorsRequest::default()
-    };
+    let mut request = args.selection.request(args.consistency)?;
     let client = context.client().await?;
     let mut records: Vec<AnchorRecord> = Vec::new();
     loop {
@@ -182,36 +145,6 @@ async fn list(context: &Context, args: ListArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn remove(context: &Context, ids: Vec<String>, etag: Option<String>) -> anyhow::Result<()> {
-    if etag.is_some() && 1 < ids.len() {
-        return Err(
-            Failure::new(Exit::Usage, "an etag belongs to one anchor", "give one id").into()
-        );
-    }
-    let client = context.client().await?;
-    let mut view = Removed::default();
-    let removing = async {
-        for id in ids {
-            let etag = etag.clone().unwrap_or_default();
-            let request = v1::DeleteAnchorRequest { id: id.clone(), etag, ..Default::default() };
-            client.delete_anchor(request).await.with_context(|| format!("cannot remove {id}"))?;
-            tell(&format!("removed {id}"));
-            view.removed.push(id);
-        }
-        anyhow::Ok(())
-    };
-    let outcome = removing.await;
-    // Also after a failure: those before it are gone.
-    output::print_data(context.output, &view)?;
-    outcome
-}
-
-/// The result of `anchor rm`.
-#[derive(Default, Serialize)]
-struct Removed {
-    removed: Vec<String>,
-}
-
 /// Prints anchors: one as an object and as lines, several as a list and as a table.
 fn show(context: &Context, records: &[AnchorRecord], is_single: bool) -> anyhow::Result<()> {
     match records {
@@ -227,7 +160,11 @@ fn show(context: &Context, records: &[AnchorRecord], is_single: bool) -> anyhow:
 
 /// One anchor for people.
 fn lines(record: &AnchorRecord) -> String {
-    let mut facts = vec![("id", record.id.clone()), ("position", record.position())];
+    let mut facts = vec![("id", record.id.clone())];
+    if !record.alias.is_empty() {
+        facts.push(("alias", record.alias.clone()));
+    }
+    facts.push(("position", record.position()));
     let orientation = record.orientation.map(|q| format!("{q:?}"));
     facts.extend(orientation.map(|text| ("orientation", text)));
     if !record.tags.is_empty() {

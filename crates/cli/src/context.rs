@@ -4,6 +4,7 @@
 //! is meant, with its keys: a second terminal just works. When none runs, a node on the default
 //! port of this machine.
 
+pub(crate) mod confirm;
 pub(crate) mod demo_pointer;
 pub(crate) mod duration;
 pub(crate) mod exit;

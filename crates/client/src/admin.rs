@@ -74,6 +74,8 @@ impl AdminClient {
     writes! {
         /// Creates an account with one API key.
         create_account(CreateAccountRequest) -> CreateAccountResponse = CREATE_ACCOUNT;
+        /// Deletes an account with its credentials and anchors.
+        delete_account(DeleteAccountRequest) -> DeleteAccountResponse = DELETE_ACCOUNT;
         /// Makes an API key.
         create_api_key(CreateApiKeyRequest) -> CreateApiKeyResponse = CREATE_API_KEY;
         /// Makes an API key in place of the older of two.

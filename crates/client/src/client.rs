@@ -24,6 +24,9 @@ use crate::{AnchorPages, ClientConfig, ClientError};
 /// without a request id gets one, so that its retries have one effect. Methods return a
 /// [`ClientError`] when the node refuses, or when the deadline is over.
 ///
+/// Wherever a request takes the id of an existing anchor, [`alias_ref`](crate::alias_ref) of its alias
+/// names it too.
+///
 /// # Request ids
 /// A request id names one write. Sending the same request again with its id, within 10 minutes and
 /// from any process, has no second effect. Using the id for anything else fails with
@@ -77,7 +80,7 @@ macro_rules! served {
 served! {
     CreateAnchorResponse BatchCreateAnchorsResponse GetAnchorResponse BatchGetAnchorsResponse
     UpdateAnchorResponse DeleteAnchorResponse ListAnchorsResponse LocateResponse LocalizeResponse
-    SetFeatureMapResponse GetFeatureMapResponse DeleteFeatureMapResponse
+    SetFeatureMapResponse GetFeatureMapResponse DeleteFeatureMapResponse BatchDeleteAnchorsResponse
 }
 
 impl Client {
@@ -219,6 +222,24 @@ impl Client {
         let subject = Subject::Anchor(&request.id);
         let naming = Naming { request_id: &request.request_id, is_given, subject };
         self.write(method::DELETE_ANCHOR, target, &request, naming).await
+    }
+
+    /// Removes up to 1,000 anchors; each succeeds or fails by itself. To send items that failed with
+    /// COMMIT_UNKNOWN again with one effect, the request needs a `request_id` of the caller's own.
+    ///
+    /// # Errors
+    /// As [`Client`] says, if the request fails as a whole.
+    pub async fn batch_delete_anchors(
+        &self,
+        request: impl Into<v1::BatchDeleteAnchorsRequest>,
+    ) -> Result<v1::BatchDeleteAnchorsResponse, ClientError> {
+        let mut request = request.into();
+        let is_given = self.name(&mut request.request_id);
+        let key = request.items.first().and_then(|item| key_of_id(&item.id));
+        let subject = Subject::Deleted(&request.items);
+        let naming = Naming { request_id: &request.request_id, is_given, subject };
+        let target = key.map_or(Target::Any, Target::Leader);
+        self.write(method::BATCH_DELETE_ANCHORS, target, &request, naming).await
     }
 
     /// Gives an anchor a feature map, in place of the one that it has.

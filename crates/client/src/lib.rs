@@ -80,6 +80,7 @@ pub use error::ClientError;
 pub use escape::{escape_controls, is_display_control};
 pub use pages::AnchorPages;
 
+pub use anchorhold_proto::convert::alias_ref;
 pub use anchorhold_proto::{Reason, admin_v1, v1};
 
 #[cfg(test)]

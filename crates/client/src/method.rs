@@ -82,6 +82,7 @@ methods! {
     BATCH_GET_ANCHORS = Read "/anchorhold.v1.AnchorService/BatchGetAnchors";
     UPDATE_ANCHOR = Write "/anchorhold.v1.AnchorService/UpdateAnchor" or UpdateAnchor;
     DELETE_ANCHOR = Write "/anchorhold.v1.AnchorService/DeleteAnchor" or DeleteAnchor;
+    BATCH_DELETE_ANCHORS = Write "/anchorhold.v1.AnchorService/BatchDeleteAnchors";
     SET_FEATURE_MAP = Write "/anchorhold.v1.AnchorService/SetFeatureMap";
     GET_FEATURE_MAP = Read "/anchorhold.v1.AnchorService/GetFeatureMap";
     DELETE_FEATURE_MAP = Write "/anchorhold.v1.AnchorService/DeleteFeatureMap";
@@ -92,6 +93,7 @@ methods! {
     CREATE_ACCOUNT = MakeSecret "/anchorhold.admin.v1.AccountService/CreateAccount";
     GET_ACCOUNT = Read "/anchorhold.admin.v1.AccountService/GetAccount";
     LIST_ACCOUNTS = Read "/anchorhold.admin.v1.AccountService/ListAccounts";
+    DELETE_ACCOUNT = LongWrite "/anchorhold.admin.v1.AccountService/DeleteAccount";
     CREATE_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/CreateApiKey";
     ROTATE_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/RotateApiKey";
     REVOKE_API_KEY = Write "/anchorhold.admin.v1.AccountService/RevokeApiKey";

@@ -31,8 +31,10 @@ pub(crate) enum Subject<'a> {
     Places(&'a [v1::Anchor]),
     /// New anchors that keep their ids.
     Restored(&'a [v1::Anchor]),
-    /// The anchor with this id.
+    /// The anchor with this id or alias.
     Anchor(&'a str),
+    /// The anchors of a batch of deletes.
+    Deleted(&'a [v1::BatchDeleteAnchorsItem]),
 }
 
 /// The request ids of a client and its clones.
@@ -62,7 +64,10 @@ impl Subject<'_> {
             Self::Restored(anchors) => {
                 anchors.iter().for_each(|anchor| text::uuid_number(&anchor.id).hash(&mut hasher));
             }
-            Self::Anchor(id) => text::uuid_number(id).hash(&mut hasher),
+            Self::Anchor(id) => text::uuid_number(id).ok_or(id).hash(&mut hasher),
+            Self::Deleted(items) => {
+                items.iter().for_each(|item| Self::Anchor(&item.id).digest().hash(&mut hasher));
+            }
         }
         hasher.finish()
     }

@@ -8,7 +8,7 @@ mod values;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use anchorhold_model::AnchorId;
+use anchorhold_model::{AccountNumber, Alias, AnchorId};
 use anchorhold_proto::v1;
 
 use crate::columns::{Columns, NAME_THEM, Role, Shape};
@@ -29,12 +29,15 @@ pub(crate) struct Anchors<'a> {
     names: Vec<String>,
     shape: Option<Shape>,
     roles: Vec<Role>,
+    /// The line of each alias so far, by its hash.
+    aliases: BTreeMap<AnchorId, u64>,
 }
 
 impl<'a> Anchors<'a> {
     pub(crate) fn new(columns: Columns<'a>, numbers: Numbers) -> Self {
         let findings = Findings::new(columns.wanted());
-        Self { columns, numbers, findings, names: Vec::new(), shape: None, roles: Vec::new() }
+        let (names, roles, aliases) = (Vec::new(), Vec::new(), BTreeMap::new());
+        Self { columns, numbers, findings, names, shape: None, roles, aliases }
     }
 
     /// The anchor of the record on this line.
@@ -47,6 +50,7 @@ impl<'a> Anchors<'a> {
         let shape = Shape {
             geometry: record.geometry.as_ref().map(|_| has_height),
             is_export: has_export_id || record.has_export_header,
+            is_feature: record.is_feature,
         };
         let names = record.cells.iter().map(|(name, _)| name.as_ref());
         if self.shape != Some(shape) || !names.clone().eq(&self.names) {
@@ -77,7 +81,17 @@ impl<'a> Anchors<'a> {
             fields.events.push(Event::Copy);
         }
         fields.sort()?;
-        fields.into_anchor(point?)
+        let alias = fields.alias()?;
+        let anchor = fields.into_anchor(point?)?;
+        let Some(alias) = alias else { return Ok(anchor) };
+        match self.aliases.entry(alias.slot(AccountNumber(0))) {
+            Entry::Vacant(entry) => drop(entry.insert(line)),
+            Entry::Occupied(first) => {
+                let (alias, first) = (quoted(alias.as_str()), first.get());
+                return Err(Fault::row(format!("line {first} has the alias {alias} already")));
+            }
+        }
+        Ok(v1::Anchor { alias: alias.to_string(), ..anchor })
     }
 }
 
@@ -218,6 +232,16 @@ impl<'r> Fields<'r, '_> {
             self.findings.count_with(event, self.line, String::new);
         }
         Ok(v1::Anchor { properties: self.properties, ..anchor })
+    }
+
+    fn alias(&mut self) -> Result<Option<Alias>, Fault> {
+        let cell = self.take(Field::Alias).filter(|(_, value)| !value.as_str().trim().is_empty());
+        let is_wanted =
+            self.columns.is_given(Field::Alias) && !self.columns.is_unused(Field::Alias);
+        if cell.is_none() && is_wanted {
+            self.events.push(Event::NoAlias);
+        }
+        cell.map(|(name, value)| values::alias(name, value)).transpose()
     }
 
     fn take(&mut self, field: Field) -> Option<Cell<'r>> {

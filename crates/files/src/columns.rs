@@ -26,6 +26,8 @@ pub(crate) struct Shape {
     pub(crate) geometry: Option<bool>,
     /// Whether `export` wrote the record.
     pub(crate) is_export: bool,
+    /// Whether the record is a GeoJSON feature.
+    pub(crate) is_feature: bool,
 }
 
 type Claim = Option<(Field, Rank)>;
@@ -101,6 +103,14 @@ impl<'a> Columns<'a> {
             if name == "magType" && shape.geometry == Some(true) && !self.is_given(Field::Height) {
                 findings.note(|| DEPTHS.to_owned());
             }
+            let may_be_meant = !shape.is_export && !self.is_given(Field::Alias);
+            if role == Role::Property && may_be_meant && names::is_alias(name) {
+                findings.note(|| {
+                    format!(
+                        "{name} stays a property; --column alias={name} makes it the unique alias"
+                    )
+                });
+            }
             findings.note_role(name, role, shape);
             roles.push(role);
         }
@@ -159,7 +169,10 @@ impl<'a> Columns<'a> {
 
     fn claim(&self, name: &str, shape: Shape, is_reserved_only: bool) -> Claim {
         let is_in_feet = self.mapping.height_unit == Some(HeightUnit::Ft);
+        let is_alias =
+            if shape.is_feature { name == names::FEATURE_ALIAS } else { names::is_alias(name) };
         let (field, rank) = match names::claim(name) {
+            _ if is_alias && shape.is_export => (Field::Alias, Rank::Reserved),
             _ if is_reserved_only => (names::reserved(name)?, Rank::Reserved),
             None if is_in_feet && names::is_height_in_feet(name) => (Field::Height, Rank::Implied),
             claim => claim?,

@@ -46,6 +46,7 @@ pub(crate) enum Event {
     OwnValue,
     ForeignMember,
     Angles,
+    NoAlias,
 }
 
 #[derive(Debug)]
@@ -223,6 +224,11 @@ impl Findings {
             Event::OwnValue => format!("the file's own {detail} is kept over --property in {rows}"),
             Event::ForeignMember => {
                 format!("members outside `properties`, such as {detail}, are left out in {rows}")
+            }
+            Event::NoAlias => {
+                format!(
+                    "no alias in {rows}: only the progress file keeps them from being stored twice"
+                )
             }
             Event::Angles => {
                 format!("angles stays a property in {rows}: only a quaternion is an orientation")

@@ -22,6 +22,7 @@ pub(crate) enum Field {
     Quality,
     FeatureMap,
     Id,
+    Alias,
     /// Set by the cluster.
     OutputOnly,
 }
@@ -64,6 +65,9 @@ const RESERVED: &[(Field, &[&str])] = &[
     (Field::OutputOnly, &["etag", "revision", "create_time", "update_time"]),
 ];
 
+/// The name of the alias in an exported GeoJSON feature, where `alias` is an ordinary property.
+pub(crate) const FEATURE_ALIAS: &str = "anchorhold_alias";
+
 /// What people put between the words of a heading.
 const WORD_GAPS: [char; 6] = [' ', '-', '(', ')', '[', ']'];
 /// What may precede the name of a coordinate, as a [`key`].
@@ -97,13 +101,13 @@ impl Field {
 
     /// The field that `--column FIELD=` means.
     pub(crate) fn named(name: &str) -> Option<Self> {
-        claim(name).map(|(field, _)| field)
+        claim(name).map(|(field, _)| field).or_else(|| is_alias(name).then_some(Self::Alias))
     }
 
     /// Its own name.
     pub(crate) fn name(self) -> &'static str {
         let found = RESERVED.iter().find(|(field, _)| *field == self);
-        found.map_or("geometry", |(_, names)| names[0])
+        found.map_or(if self == Self::Alias { "alias" } else { "geometry" }, |(_, names)| names[0])
     }
 }
 
@@ -148,6 +152,11 @@ pub(crate) fn claim(name: &str) -> Option<(Field, Rank)> {
         _ => return None,
     };
     Some((field, Rank::Usual))
+}
+
+/// Whether a name is `alias`. Many files mean a nickname by it, so it is a field only in an export.
+pub(crate) fn is_alias(name: &str) -> bool {
+    name.eq_ignore_ascii_case("alias")
 }
 
 /// Whether a name may stand for one of these fields.

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct AnchorRecord {
     pub id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub alias: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latitude: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,6 +83,7 @@ impl From<v1::Anchor> for AnchorRecord {
         let time = |time: Option<prost_types::Timestamp>| time.map(|time| time.to_string());
         let mut record = Self {
             id: anchor.id,
+            alias: anchor.alias,
             latitude: None,
             longitude: None,
             height_m: None,

@@ -41,7 +41,8 @@ impl<'a> Table<'a> {
     ) -> Result<Self, Error> {
         let header = Header::read(text, dialect, columns, findings)?;
         let column = |name: &str| header.names.iter().position(|it| it.eq_ignore_ascii_case(name));
-        let is_export = COLUMNS.iter().all(|name| column(name).is_some());
+        // Exports of release c85054f have no alias.
+        let is_export = COLUMNS.iter().all(|name| *name == "alias" || column(name).is_some());
         Ok(Self {
             dialect,
             export_etag: column("etag").filter(|_| is_export),
@@ -145,7 +146,11 @@ impl<'a> Table<'a> {
             let cell = cell.strip_prefix(ESCAPE).filter(|_| is_escaped).unwrap_or(cell);
             (name.into(), Value::Text(cell.into()))
         });
-        Ok(Record { cells: cells.collect(), geometry: None, has_export_header: etag.is_some() })
+        Ok(Record {
+            cells: cells.collect(),
+            has_export_header: etag.is_some(),
+            ..Record::default()
+        })
     }
 
     fn check_width(&self) -> Result<(), Fault> {

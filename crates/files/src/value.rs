@@ -16,6 +16,8 @@ pub(crate) struct Record<'a> {
     pub(crate) geometry: Option<Value<'a>>,
     /// Whether it stands under the header that `export` writes.
     pub(crate) has_export_header: bool,
+    /// Whether it is a GeoJSON feature or geometry.
+    pub(crate) is_feature: bool,
 }
 
 /// Names and values, in the order of the file.

@@ -9,7 +9,7 @@ use crate::options::FileFormat;
 use crate::record::AnchorRecord;
 
 /// Columns of an exported CSV file.
-pub(crate) const COLUMNS: [&str; 21] = [
+pub(crate) const COLUMNS: [&str; 22] = [
     "id",
     "latitude",
     "longitude",
@@ -31,10 +31,11 @@ pub(crate) const COLUMNS: [&str; 21] = [
     "expire_time",
     "etag",
     "revision",
+    "alias",
 ];
 
-/// Stands before a creator that a spreadsheet would take for a formula, and then before the row's etag
-/// too. No etag begins with it, so a creator's own apostrophe is never taken for this one, whichever
+/// Stands before the creator and the alias if a spreadsheet would take either for a formula, and then
+/// before the row's etag too. No etag begins with it, so a creator's own apostrophe is never taken for this one, whichever
 /// release wrote the file.
 pub(crate) const ESCAPE: char = '\'';
 
@@ -109,10 +110,12 @@ impl<'a> Writer<'a> {
 
 fn cells(record: &AnchorRecord) -> serde_json::Result<[String; COLUMNS.len()]> {
     let value = serde_json::to_value(record)?;
-    let is_escaped = is_formula(&record.creator);
+    let is_escaped = is_formula(&record.creator) || is_formula(&record.alias);
     Ok(COLUMNS.map(|column| match (column, &value[column]) {
         (_, Value::Null) => String::new(),
-        ("creator" | "etag", Value::String(text)) if is_escaped => format!("{ESCAPE}{text}"),
+        ("creator" | "alias" | "etag", Value::String(text)) if is_escaped => {
+            format!("{ESCAPE}{text}")
+        }
         (_, Value::String(text)) => text.clone(),
         ("tags", _) if record.tags.iter().all(|tag| is_plain(tag)) => record.tags.join(";"),
         (_, other) => other.to_string(),
@@ -147,9 +150,13 @@ fn feature(record: &AnchorRecord) -> serde_json::Result<Value> {
     for name in ["id", "latitude", "longitude", "height_m", "properties"] {
         properties.remove(name);
     }
+    if let Some(alias) = properties.remove("alias") {
+        properties.insert(names::FEATURE_ALIAS.to_owned(), alias);
+    }
     let mut reserved = Map::new();
     for (name, value) in &record.properties {
-        let is_reserved = value.is_empty() || names::reserved(name).is_some();
+        let is_reserved =
+            value.is_empty() || names::reserved(name).is_some() || name == names::FEATURE_ALIAS;
         let target = if is_reserved { &mut reserved } else { &mut properties };
         target.insert(name.clone(), Value::String(value.clone()));
     }

@@ -248,7 +248,14 @@ impl<'a> Shard<'a> {
     pub(crate) fn split_need(&self) -> Option<Reason> {
         let (status, config) = (&self.entry.status, self.survey.config);
         let is_large = config.split_bytes < status.bytes || config.split_anchors < status.anchors;
-        if is_large && 2 <= status.anchors {
+        // Aliases are not counted as anchors: they show as more bytes than one anchor can have.
+        let has_aliases = || {
+            let aliases = anchorhold_model::KeyRange::of_aliases(status.range.start.account());
+            let anchor_bytes_max = 2 * anchorhold_model::FEATURE_MAP_BYTES_MAX as u64;
+            status.range.overlaps(&aliases)
+                && config.split_bytes + status.anchors * anchor_bytes_max < status.bytes
+        };
+        if is_large && (2 <= status.anchors || has_aliases()) {
             return Some(Reason::SplitSize);
         }
         let is_busy = config.split_load < status.load

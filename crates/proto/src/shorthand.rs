@@ -41,6 +41,14 @@ impl From<&str> for v1::DeleteAnchorRequest {
     }
 }
 
+/// By ids, whatever their states.
+impl From<Vec<String>> for v1::BatchDeleteAnchorsRequest {
+    fn from(ids: Vec<String>) -> Self {
+        let item = |id| v1::BatchDeleteAnchorsItem { id, etag: String::new() };
+        Self { items: ids.into_iter().map(item).collect(), request_id: String::new() }
+    }
+}
+
 /// By the anchor's id.
 impl From<&str> for v1::GetFeatureMapRequest {
     fn from(id: &str) -> Self {

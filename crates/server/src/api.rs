@@ -5,14 +5,17 @@
 //! place where what a shard says becomes what a client is told.
 
 mod account;
+mod account_deletion;
 mod anchor;
 pub(crate) mod auth_layer;
+mod batch_delete;
 mod cluster;
 mod debug;
 mod feature_map;
 mod localize;
 mod locate;
 mod multiplex;
+mod names;
 mod placement;
 mod presplit;
 mod region;

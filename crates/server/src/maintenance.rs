@@ -10,4 +10,5 @@ pub mod consistency_check;
 pub mod compaction;
 mod compaction_turn;
 pub mod expiry;
+pub(crate) mod alias_sweep;
 pub mod inspect;

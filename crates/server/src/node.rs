@@ -336,6 +336,10 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         tokio::spawn(Arc::clone(core).confirm_catalog_first()),
         tokio::spawn(remember_peers(catalog, Arc::downgrade(data_dir), offload)),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).sweep_forever()),
+        fencing::spawn_until_fenced(
+            &core.host,
+            crate::maintenance::alias_sweep::run(Arc::clone(core)),
+        ),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).settle_merges_forever()),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).schedule_forever()),
         tokio::spawn(crate::scheduler::last_sync::poll::run(Arc::clone(core))),

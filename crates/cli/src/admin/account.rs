@@ -41,6 +41,12 @@ enum AccountCommand {
     /// List the accounts
     #[command(visible_alias = "ls")]
     List,
+    /// Delete an account with its keys, anchors and feature maps, for good
+    ///
+    /// Its name is free at once. Waits until the nodes have dropped its replicas; after an interruption,
+    /// run it again.
+    #[command(visible_alias = "rm")]
+    Delete(super::account_deletion::DeleteArgs),
     /// Make and revoke API keys
     Key {
         #[command(subcommand)]
@@ -122,6 +128,7 @@ pub(crate) async fn run(args: AccountArgs) -> anyhow::Result<()> {
             Ok(())
         }
         AccountCommand::List => list(&context, &admin).await,
+        AccountCommand::Delete(args) => super::account_deletion::run(&context, &admin, args).await,
         AccountCommand::Key { command } => key(&context, &admin, command).await,
     }
 }

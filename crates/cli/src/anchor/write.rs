@@ -22,11 +22,14 @@ pub(super) struct CreateArgs {
     /// Who created it; stays as it was first
     #[arg(long)]
     creator: Option<String>,
+    /// Your own id for it, unique in the account; alias:TEXT then stands for its id. Cannot be changed
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    alias: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct UpdateArgs {
-    /// The anchor's id
+    /// The anchor's id, or alias:TEXT
     id: String,
     /// Only if the anchor is still in this state
     #[arg(long)]
@@ -48,7 +51,7 @@ pub(super) struct UpdateArgs {
 pub(super) struct PutArgs {
     /// Change this anchor instead of creating one; only what is given changes. Tags replace those that it
     /// has, properties are added to them
-    #[arg(long, conflicts_with = "creator")]
+    #[arg(long, conflicts_with_all = ["creator", "alias"])]
     id: Option<String>,
     /// With --id: only if the anchor is still in this state
     #[arg(long, requires = "id")]
@@ -121,7 +124,9 @@ fn expiry(text: &str) -> Result<Expiry, String> {
 /// # Errors
 /// If the flags describe no anchor, or as the cluster says.
 pub(super) async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<v1::Anchor> {
-    let mut request = v1::CreateAnchorRequest::from(args.fields.anchor(args.creator, false)?);
+    let (anchor, alias) =
+        (args.fields.anchor(args.creator, false)?, args.alias.unwrap_or_default());
+    let mut request = v1::CreateAnchorRequest::from(v1::Anchor { alias, ..anchor });
     request.request_id = args.fields.request_id.unwrap_or_default();
     Ok(context.client().await?.create_anchor(request).await?.anchor.unwrap_or_default())
 }

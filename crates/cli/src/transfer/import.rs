@@ -3,14 +3,15 @@
 //! Two passes. The first reads everything, finds bad rows before anything is written, and draws the
 //! sample that a new account is cut by. The second sends batches. A batch's request id is derived
 //! from the file's contents and the batch's number, so a batch that is sent again has one effect;
-//! the progress file says what need not be sent again.
+//! the progress file says what need not be sent again. A file whose rows all have an id to keep, or an
+//! alias, needs neither: it is sent whole, and the cluster says what it has already.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientError, Reason, admin_v1, v1};
 use anchorhold_files::{Mapping, counted};
-use anchorhold_model::{AccountNumber, AnchorId, Pose, RequestId};
+use anchorhold_model::{AccountNumber, Alias, AnchorId, Pose, RequestId};
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
@@ -124,6 +125,15 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     if args.keep_ids {
         return restore(&context, client, &args, source, &scanned).await;
     }
+    if scanned.aliases != 0 && scanned.aliases == scanned.rows {
+        lay_out(&context, &client, &scanned, args.shards).await?;
+        let started = tokio::time::Instant::now();
+        let sender = Sender::new(client, rand::random(), args.parallel)?.by_alias();
+        let sent = sender.send(source.clone(), &scanned, None).await;
+        let sent = sent.map_err(|error| broken_off(error, &source, "imported"))?;
+        report_left_out(sent);
+        return print(&context, &scanned, sent, started.elapsed());
+    }
     let mut ledger = args.ledger(&context, &client, &source, &scanned).await?;
     // An earlier run may have stored the anchors without their maps.
     if ledger.is_complete() && scanned.maps == 0 {
@@ -147,7 +157,7 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     let sent = sender.send(source.clone(), &scanned, Some(&mut ledger)).await;
     let sent = sent.map_err(|error| broken_off(error, &source, "imported"))?;
     ledger.note_complete()?;
-    report_expired(sent);
+    report_left_out(sent);
     print(&context, &scanned, sent, started.elapsed())
 }
 
@@ -175,15 +185,15 @@ async fn restore(
     let sender = Sender::new(client, rand::random(), args.parallel)?.keeping_ids();
     let sent = sender.send(source.clone(), scanned, None).await;
     let sent = sent.map_err(|error| broken_off(error, &source, "restored"))?;
-    report_expired(sent);
-    if sent.without_map != 0 {
-        output::tell(&format!(
-            "no feature map was set for {} changed since being stored; `anchorhold anchor map put` \
-             sets the one that the file names",
-            counted(sent.without_map, "anchor")
-        ));
-    }
+    report_left_out(sent);
     print(context, scanned, sent, started.elapsed())?;
+    if sent.alias_conflicts != 0 {
+        let count = counted(sent.alias_conflicts, "anchor");
+        let problem = format!("{count} not restored: an anchor with another id has the alias");
+        let next = "remove the other anchors and run this again, or add --column alias= to restore \
+                    without aliases";
+        return Err(Failure::new(Exit::Conflict, problem, next).into());
+    }
     if sent.not_yet_gone != 0 {
         let count = thousands(sent.not_yet_gone);
         let problem = format!("{count} anchors have expired in the cluster within the last day");
@@ -234,9 +244,22 @@ fn broken_off(error: anyhow::Error, source: &Source, what: &str) -> anyhow::Erro
     error.context(format!("{} is not {what} completely; run it again to continue", source.name))
 }
 
-fn report_expired(sent: Sent) {
+fn report_left_out(sent: Sent) {
     if sent.expired != 0 {
         tell(&format!("{} left out: the expiry has passed", counted(sent.expired, "anchor")));
+    }
+    if sent.known_aliases != 0 {
+        let count = counted(sent.known_aliases, "row");
+        tell(&format!(
+            "{count} not stored again: an anchor has the alias already, and stays as it is"
+        ));
+    }
+    if sent.without_map != 0 {
+        tell(&format!(
+            "no feature map was set for {} changed since being stored; `anchorhold anchor map put` \
+             sets the one that the file names",
+            counted(sent.without_map, "anchor")
+        ));
     }
 }
 
@@ -297,7 +320,12 @@ pub(crate) async fn cut(
     scanned: &Scan,
     shards: u32,
 ) -> Result<usize, ClientError> {
-    let keys = scanned.sample.iter().map(|pose| key(account, pose).into()).collect();
+    // Aliases spread evenly over keys of their own, and take about half the room of an anchor.
+    let aliases = scanned.sample.len() as u64 * scanned.aliases / scanned.rows.max(1) / 2;
+    let aliases = (0..aliases).filter_map(|number| number.to_string().parse::<Alias>().ok());
+    let slots = aliases.map(|alias| alias.slot(account).to_bytes().to_vec());
+    let keys = scanned.sample.iter().map(|pose| key(account, pose)).chain(slots);
+    let keys = keys.map(Into::into).collect();
     let sample = admin_v1::LayoutSample { keys, shards };
     let request = admin_v1::LayOutAccountRequest {
         account: account.0,
@@ -332,7 +360,7 @@ impl Imported {
     /// What was done in this time.
     pub(crate) fn new(scanned: &Scan, sent: Sent, elapsed: Duration) -> Self {
         let seconds = elapsed.as_secs_f64();
-        let left_out = sent.expired + sent.not_yet_gone;
+        let left_out = sent.expired + sent.not_yet_gone + sent.alias_conflicts;
         let anchors = scanned.rows.saturating_sub(left_out);
         #[expect(clippy::cast_precision_loss, reason = "shown with few digits")]
         let written = anchors.saturating_sub(sent.stored_before) as f64;

@@ -19,6 +19,7 @@ Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an
   tags                                 text with ';' between, or a list
   properties                           a JSON object
   feature_map                          as `export` writes it, for --feature-maps
+  alias                                your own unique id; only in an export, or by --column alias=NAME
 Case and blanks or brackets between the words do not count: `Height (m)` is height_m.
 Everything else becomes a property under its own name; empty values are left out. Rename by
 --column, such as --column latitude=Y --column longitude=X.
@@ -29,7 +30,7 @@ Anchors get new ids, unless --keep-ids restores those of an export. Ids begin wi
 number: a new cluster's account needs the same one (`account create NAME --number N`).
 
 A re-run continues where the last one stopped and never stores an anchor twice, as long as the
-progress file beside the import's is there.";
+progress file beside the import's is there. If every row has an alias, no progress file is needed.";
 
 const HEADING: &str = "Reading";
 

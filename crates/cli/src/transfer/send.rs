@@ -33,6 +33,8 @@ pub(crate) struct Sender {
     digest: [u8; 32],
     parallel: usize,
     keeps_ids: bool,
+    /// Whether every row has an alias, by which its anchor is found.
+    is_by_alias: bool,
 }
 
 /// What was sent.
@@ -48,6 +50,10 @@ pub(crate) struct Sent {
     /// Anchors with kept ids that were changed since they were stored, and have no feature map
     /// although the file names one.
     pub(crate) without_map: u64,
+    /// Of those that were there already, the ones that were found by their alias.
+    pub(crate) known_aliases: u64,
+    /// Anchors with kept ids whose alias another anchor has.
+    pub(crate) alias_conflicts: u64,
 }
 
 impl Sent {
@@ -56,6 +62,18 @@ impl Sent {
         self.expired += other.expired;
         self.not_yet_gone += other.not_yet_gone;
         self.without_map += other.without_map;
+        self.known_aliases += other.known_aliases;
+        self.alias_conflicts += other.alias_conflicts;
+    }
+
+    /// Counts a row that failed with ALIAS_EXISTS.
+    fn note_alias(&mut self, keeps_ids: bool) {
+        if keeps_ids {
+            self.alias_conflicts += 1;
+        } else {
+            self.known_aliases += 1;
+            self.stored_before += 1;
+        }
     }
 }
 
@@ -84,13 +102,25 @@ impl Sender {
     /// If the client does not know its account.
     pub(crate) fn new(client: Client, digest: [u8; 32], parallel: usize) -> anyhow::Result<Self> {
         let account = account_of(&client)?;
-        Ok(Self { client, account, digest, parallel: parallel.max(1), keeps_ids: false })
+        Ok(Self {
+            client,
+            account,
+            digest,
+            parallel: parallel.max(1),
+            keeps_ids: false,
+            is_by_alias: false,
+        })
     }
 
     /// A sender whose anchors keep their ids. Its digest must be another one each time: what was deleted
     /// since the last run is to come back.
     pub(crate) fn keeping_ids(self) -> Self {
         Self { keeps_ids: true, ..self }
+    }
+
+    /// A sender for rows that all have an alias. Its digest must be another one each time, too.
+    pub(crate) fn by_alias(self) -> Self {
+        Self { is_by_alias: true, ..self }
     }
 
     /// Sends every batch that is not done of a source that was found good.
@@ -219,7 +249,9 @@ impl Sender {
         let Some(ledger) = ledger else { return Ok(None) };
         let sent = self.deliver(first).await?;
         let ids = self.ids(first, |item| (self.batch_id(first), item))?;
-        if sent.expired == ids.len() as u64 || !self.found(ids).await?.is_empty() {
+        if sent.expired + sent.known_aliases == ids.len() as u64
+            || !self.found(ids).await?.is_empty()
+        {
             return Ok(Some(sent));
         }
         ledger.forget()?;
@@ -267,6 +299,10 @@ impl Sender {
                 // The id is made from file and line, or kept: whatever has it, is this row.
                 if error.reason() == Some(Reason::AnchorExists) {
                     stored.push(anchor);
+                    continue;
+                }
+                if error.reason() == Some(Reason::AliasExists) {
+                    sent.note_alias(self.keeps_ids);
                     continue;
                 }
                 if error.reason() == Some(Reason::AlreadyExpired) {
@@ -328,6 +364,7 @@ impl Sender {
             match self.client.create_anchor(request).await {
                 Err(error) if error.reason() == Some(Reason::AlreadyExpired) => sent.expired += 1,
                 Err(error) if error.reason() == Some(Reason::AnchorDeleted) => {}
+                Err(error) if error.reason() == Some(Reason::AliasExists) => sent.note_alias(false),
                 created => drop(created.with_context(|| format!("line {line}"))?),
             }
         }
@@ -349,8 +386,9 @@ impl Sender {
         let by_batch = self.ids(batch, |item| (self.batch_id(batch), item))?;
         let by_row = self.ids(batch, |item| (self.row_id(batch, item), 0))?;
         let client = self.client.with_deadline(MAP_DEADLINE);
-        // Ids that are kept are the same either way.
-        let ways = if self.keeps_ids { 1 } else { 2 };
+        // Ids that are kept, and aliases, are the same either way.
+        let is_named = self.keeps_ids || self.is_by_alias;
+        let ways = if is_named { 1 } else { 2 };
         for ids in [by_batch, by_row].into_iter().take(ways) {
             let ids: BTreeMap<String, u32> =
                 ids.into_iter().zip(0..).filter(|(_, item)| wanted.contains_key(item)).collect();
@@ -361,14 +399,14 @@ impl Sender {
                     continue;
                 };
                 // What is restored leaves alone what was there, a map that was taken away included.
-                let is_changed = self.keeps_ids && found.update_time != found.create_time;
+                let is_changed = is_named && found.update_time != found.create_time;
                 if found.feature_map.is_some() || is_changed {
                     sent.without_map += u64::from(found.feature_map.is_none());
                     continue;
                 }
                 let at = || format!("line {line}");
                 let request = v1::SetFeatureMapRequest {
-                    id,
+                    id: found.id,
                     feature_map: Some(maps.read(map).with_context(at)?),
                     etag: String::new(),
                     request_id: uuid_text(request_id(&self.digest, "map", batch.row(*item))),
@@ -388,6 +426,9 @@ impl Sender {
         let id = |((anchor, _), item): ((&v1::Anchor, u64), u32)| {
             if self.keeps_ids {
                 return Ok(anchor.id.clone());
+            }
+            if self.is_by_alias {
+                return Ok(convert::alias_ref(&anchor.alias));
             }
             let pose = convert::pose_from_wire(anchor.pose)?;
             let (request_id, item) = request(item);

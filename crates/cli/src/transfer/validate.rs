@@ -16,6 +16,8 @@ pub(crate) struct Scan<S = Survey> {
     pub(crate) survey: S,
     /// Good rows.
     pub(crate) rows: u64,
+    /// Good rows with an alias.
+    pub(crate) aliases: u64,
     /// Bad rows.
     pub(crate) bad_rows: u64,
     /// Good rows with a feature map that is to be stored, and with one that is left out.
@@ -47,16 +49,37 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) fn scan(source: &Source) -> anyhow::Result<Scan> {
     let surveyed = survey(&source.open, &source.options, |rows| scan_rows(source, rows));
     let (found, survey) = surveyed.map_err(|error| source.error(error))?;
-    let Scan { survey: (), rows, bad_rows, maps, maps_left_out, maps_missing, bad, first, sample } =
-        found;
-    Ok(Scan { survey, rows, bad_rows, maps, maps_left_out, maps_missing, bad, first, sample })
+    let Scan {
+        survey: (),
+        rows,
+        aliases,
+        bad_rows,
+        maps,
+        maps_left_out,
+        maps_missing,
+        bad,
+        first,
+        sample,
+    } = found;
+    Ok(Scan {
+        survey,
+        rows,
+        aliases,
+        bad_rows,
+        maps,
+        maps_left_out,
+        maps_missing,
+        bad,
+        first,
+        sample,
+    })
 }
 
 fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error> {
     let mut sample = Sample { poses: Vec::new(), stride: 1, seen: 0 };
     let (mut rows, mut bad_rows, mut bad, mut first) = (0_u64, 0, Vec::new(), Vec::new());
     let (mut maps, mut maps_left_out, mut maps_missing) = (0, 0, Vec::new());
-    let mut told = Instant::now();
+    let (mut aliases, mut told) = (0, Instant::now());
     for row in reader {
         let row = row?;
         if (rows + bad_rows).is_multiple_of(1_000) && PROGRESS_INTERVAL <= told.elapsed() {
@@ -65,6 +88,7 @@ fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error
         }
         let map = row.anchor.as_ref().ok().and_then(|anchor| anchor.feature_map.clone());
         let shown = row.anchor.as_ref().ok().filter(|_| first.len() < FIRST_MAX).cloned();
+        let has_alias = row.anchor.as_ref().is_ok_and(|anchor| !anchor.alias.is_empty());
         // The same checks that a node makes.
         let draft = row
             .anchor
@@ -72,6 +96,7 @@ fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error
         match draft {
             Ok(draft) => {
                 rows += 1;
+                aliases += u64::from(has_alias);
                 match (&source.maps, map) {
                     (_, None) => {}
                     (None, Some(_)) => maps_left_out += 1,
@@ -94,7 +119,18 @@ fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error
         }
     }
     let sample = sample.poses;
-    Ok(Scan { survey: (), rows, bad_rows, maps, maps_left_out, maps_missing, bad, first, sample })
+    Ok(Scan {
+        survey: (),
+        rows,
+        aliases,
+        bad_rows,
+        maps,
+        maps_left_out,
+        maps_missing,
+        bad,
+        first,
+        sample,
+    })
 }
 
 /// Every n-th pose, n doubling as more come.

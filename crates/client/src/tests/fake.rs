@@ -333,6 +333,13 @@ impl AnchorService for Node {
         Err(Status::unimplemented("no test needs it"))
     }
 
+    async fn batch_delete_anchors(
+        &self,
+        _: Request<v1::BatchDeleteAnchorsRequest>,
+    ) -> Result<Response<v1::BatchDeleteAnchorsResponse>, Status> {
+        Err(Status::unimplemented("no test needs it"))
+    }
+
     async fn batch_get_anchors(
         &self,
         request: Request<v1::BatchGetAnchorsRequest>,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anchorhold_model::AnchorId;
+use anchorhold_model::{Alias, AnchorId};
 use anchorhold_proto::{limits, v1};
 use prost_types::Timestamp;
 
@@ -45,6 +45,7 @@ pub(super) fn is_meant_as(field: Field, value: &Value<'_>) -> Option<bool> {
         | Field::Z
         | Field::Creator
         | Field::Id
+        | Field::Alias
         | Field::OutputOnly => return None,
     })
 }
@@ -52,6 +53,18 @@ pub(super) fn is_meant_as(field: Field, value: &Value<'_>) -> Option<bool> {
 pub(super) fn id(text: &str) -> Result<String, Fault> {
     let parsed: Result<AnchorId, _> = text.parse();
     parsed.map(|id| id.to_string()).map_err(|it| Fault::row(format!("id {}: {it}", quoted(text))))
+}
+
+/// Text or a number, exactly as the file spells it.
+pub(super) fn alias(name: &str, value: &Value<'_>) -> Result<Alias, Fault> {
+    let text = value.as_str().trim();
+    let bad = |problem: &dyn std::fmt::Display| {
+        Fault::row(format!("{} {}: {problem}", shown(name), quoted(text)))
+    };
+    if matches!(value, Value::Json(json) if json.starts_with(['[', '{'])) {
+        return Err(bad(&"an alias is text or a number"));
+    }
+    text.parse::<Alias>().map_err(|error| bad(&error))
 }
 
 /// A list `[x, y, z, w]`, or an object with these members.

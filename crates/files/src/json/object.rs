@@ -81,7 +81,12 @@ pub(super) fn record<'a>(
     }
     let geometry =
         if is_feature { member(&object, "geometry").cloned() } else { Some(Value::Json(json)) };
-    Ok(Record { cells: flatten(cells, mapping, false), geometry, has_export_header: false })
+    Ok(Record {
+        cells: flatten(cells, mapping, false),
+        geometry,
+        has_export_header: false,
+        is_feature: true,
+    })
 }
 
 fn parse(json: &str, line: u64) -> Result<Members<'_>, Fault> {

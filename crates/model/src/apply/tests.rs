@@ -62,6 +62,7 @@ fn revision(outcome: &Outcome) -> u64 {
         | Outcome::Swept { .. }
         | Outcome::SplitPrepared
         | Outcome::Merged(_)
+        | Outcome::Alias(_)
         | Outcome::Split { .. }
         | Outcome::Rejected(_) => panic!("{outcome:?}"),
     }

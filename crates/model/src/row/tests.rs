@@ -132,6 +132,7 @@ fn changes_become_rows() {
         anchors: [(anchor.id, Some(Arc::new(anchor.clone()))), (gone.id, None)].into(),
         operations: [((gone.id, testing::operation(1)), None)].into(),
         feature_maps: [(anchor.id, Some(testing::feature_map(1, 5))), (gone.id, None)].into(),
+        claims: [].into(),
         shard,
         child: None,
         absorbed: None,

@@ -1,5 +1,7 @@
 //! Aliases, and the two ways to name an anchor.
 
+use std::fmt;
+
 use anchorhold_model::{Alias, AnchorId};
 
 use super::anchor_id_from_wire;
@@ -35,6 +37,16 @@ impl AnchorRef {
                     format_args!("{error}; write an alias as {ALIAS_PREFIX}TEXT"),
                 )
             }),
+        }
+    }
+}
+
+/// As [`AnchorRef::from_wire`] reads it.
+impl fmt::Display for AnchorRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Id(id) => id.fmt(f),
+            Self::Alias(alias) => write!(f, "{ALIAS_PREFIX}{alias}"),
         }
     }
 }

@@ -62,6 +62,7 @@ prop_compose! {
             version: Version { incarnation, revision },
             created_by: None,
             feature_map: map.map(|map| FeatureMap::new("test/1".to_owned(), &map).summary()),
+            alias: (request % 2 == 0).then(|| request.to_string().parse().unwrap()),
         }
     }
 }

@@ -19,7 +19,7 @@ use anchorhold_proto::limits::{ACCOUNT_SHARDS_MAX, page_size};
 use anchorhold_proto::{Failure, FieldError, PageToken, QueryHash, Reason};
 use tonic::{Request, Response, Status};
 
-use super::{Call, Door, region};
+use super::{Call, Door, account_deletion, region};
 use crate::auth::{Audience, account_digest, account_key, digest, to_hex};
 use crate::core::quorum::QuorumLoss;
 use crate::scheduler::presplit;
@@ -65,6 +65,15 @@ impl AccountService for Accounts {
         request: Request<wire::ListAccountsRequest>,
     ) -> Result<Response<wire::ListAccountsResponse>, Status> {
         self.door.call("ListAccounts", Audience::Operators, request, list).await
+    }
+
+    async fn delete_account(
+        &self,
+        request: Request<wire::DeleteAccountRequest>,
+    ) -> Result<Response<wire::DeleteAccountResponse>, Status> {
+        self.door
+            .call("DeleteAccount", Audience::Operators, request, account_deletion::delete)
+            .await
     }
 
     async fn create_api_key(
@@ -168,7 +177,8 @@ async fn get(
     let wanted = request.account.ok_or_else(missing)?;
     let is_there = |catalog: &CatalogState| find(catalog, &wanted).is_some();
     let catalog = call.core.catalog_with(is_there, &call.deadline).await?;
-    let account = find(&catalog, &wanted).ok_or_else(no_account)?;
+    let account =
+        find(&catalog, &wanted).ok_or_else(|| account_deletion::not_found(&catalog, &wanted))?;
     Ok(wire::GetAccountResponse { account: Some(to_wire(&catalog, account)) })
 }
 

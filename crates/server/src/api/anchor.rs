@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use anchorhold_model::{
-    AccountNumber, Anchor, AnchorId, Key, OperationId, Outcome, Rejection, RequestId, Write,
+    AccountNumber, Alias, Anchor, AnchorId, Key, OperationId, Outcome, Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
-    AnchorDraft, ReadSpec, anchor_id_from_wire, anchor_ids_from_wire, anchor_to_wire,
+    AnchorDraft, ReadSpec, alias_from_wire, anchor_id_from_wire, anchor_to_wire,
     anchor_update_from_wire, check_batch, drafts_from_wire, list_from_wire, read_from_wire,
     request_id_from_wire,
 };
@@ -15,9 +15,12 @@ use anchorhold_proto::v1::anchor_service_server::AnchorService;
 use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
 use tonic::{Request, Response, Status};
 
+use super::batch_delete::batch_delete;
+use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
 use super::{Call, Door, feature_map, refused, response_limit};
 use crate::auth::{Audience, own};
+use crate::coordinator::alias::Aliases;
 use crate::coordinator::{Contributions, PageQuery, RoutedWrite};
 
 /// The service.
@@ -80,6 +83,13 @@ impl AnchorService for Anchors {
         self.door.call("DeleteAnchor", Audience::Accounts, request, delete).await
     }
 
+    async fn batch_delete_anchors(
+        &self,
+        request: Request<v1::BatchDeleteAnchorsRequest>,
+    ) -> Result<Response<v1::BatchDeleteAnchorsResponse>, Status> {
+        self.door.call("BatchDeleteAnchors", Audience::Accounts, request, batch_delete).await
+    }
+
     async fn set_feature_map(
         &self,
         request: Request<v1::SetFeatureMapRequest>,
@@ -116,8 +126,9 @@ pub(super) async fn create(
     let account = call.account()?;
     let request_id = call.request_id(request_id_from_wire(&request.request_id)?);
     let wire = request.anchor.ok_or_else(|| FieldError::missing("anchor"))?;
+    let alias = alias_from_wire(&wire.alias).map_err(|error| error.within("anchor"))?;
     let draft = AnchorDraft::from_wire(wire).map_err(|error| error.within("anchor"))?;
-    let item = Ok(NewAnchor { draft, id: None });
+    let item = Ok(NewAnchor { draft, id: None, alias });
     let (mut results, contributions) = create_all(&call, account, request_id, vec![item]).await;
     let anchor = results.pop().ok_or_else(lost)??;
     Ok(v1::CreateAnchorResponse {
@@ -139,8 +150,11 @@ async fn batch_create(
         true => request.anchors.iter().enumerate().map(|one| kept_id(account, one)).collect(),
         false => request.anchors.iter().map(|_| Ok(None)).collect(),
     };
-    let drafts = drafts_from_wire(request.anchors)?.into_iter().zip(ids);
-    let items = drafts.map(|(draft, id)| Ok(NewAnchor { draft: draft?, id: id? })).collect();
+    let aliases: Vec<_> = request.anchors.iter().map(|one| alias_from_wire(&one.alias)).collect();
+    let drafts = drafts_from_wire(request.anchors)?.into_iter().zip(ids).zip(aliases);
+    let items = drafts
+        .map(|((draft, id), alias)| Ok(NewAnchor { draft: draft?, id: id?, alias: alias? }))
+        .collect();
     let (results, contributions) = create_all(&call, account, request_id, items).await;
     let results = results.into_iter().map(|result| {
         let item = match result {
@@ -165,6 +179,7 @@ struct NewAnchor {
     draft: AnchorDraft,
     /// The id that it had before and keeps; `None`: it gets one.
     id: Option<AnchorId>,
+    alias: Option<Alias>,
 }
 
 /// The id that an item of a batch keeps.
@@ -198,21 +213,21 @@ async fn create_all(
         }
     }
     for attempt in 0..ATTEMPTS_MAX {
-        let writes = open.iter().map(|(item, NewAnchor { draft, id })| {
+        let writes = open.iter().map(|(item, NewAnchor { draft, id, alias })| {
             // Batches are at most 1,000 items.
             let number = u32::try_from(*item).unwrap_or(u32::MAX);
             let derive = || AnchorId::derive(account, &draft.pose, request_id, number, attempt);
             let id = id.unwrap_or_else(derive);
-            RoutedWrite {
-                key: id.key(),
-                operation: OperationId { request_id, item: number },
-                write: Write::Create(Box::new(draft.clone().into_anchor(id))),
-            }
+            let anchor = Anchor { alias: alias.clone(), ..draft.clone().into_anchor(id) };
+            let operation = OperationId { request_id, item: number };
+            let write = Write::Create(Box::new(anchor));
+            (RoutedWrite { key: id.key(), operation, write }, alias.clone())
         });
         let writes: Vec<_> = writes.collect();
-        let ids: Vec<Key> = writes.iter().map(|write| write.key).collect();
-        let (outcomes, contributions) = call.core.write_all(writes, &call.deadline).await;
-        contributions.iter().for_each(|served| all.note(*served));
+        let ids: Vec<Key> = writes.iter().map(|(write, _)| write.key).collect();
+        let (outcomes, contributions) =
+            Aliases::new(&call.core, &call.deadline).write_all(writes).await;
+        all.merge(&contributions);
         let mut taken = Vec::new();
         for (((item, new), id), outcome) in open.into_iter().zip(ids).zip(outcomes) {
             if matches!(outcome, Ok(Outcome::Rejected(Rejection::AnchorExists))) {
@@ -258,11 +273,10 @@ pub(super) async fn get(
     call: Call,
     request: v1::GetAnchorRequest,
 ) -> Result<v1::GetAnchorResponse, Failure> {
-    let account = call.account()?;
-    let id = anchor_id_from_wire(&request.id).map_err(|error| error.within("id"))?;
-    let id = own(account, id)?;
     let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
-    let (anchor, contributions) = read_one(&call, id, &read).await?;
+    let (id, asked) = names::resolve_one(&call, ("id", &request.id), Purpose::Read(&read)).await?;
+    let (anchor, mut contributions) = read_one(&call, id, &read).await?;
+    contributions.merge(&asked);
     Ok(v1::GetAnchorResponse {
         anchor: Some(anchor_to_wire(&anchor)),
         serving: Some(serving(&call.core, &contributions)),
@@ -288,20 +302,23 @@ async fn batch_get(
 ) -> Result<v1::BatchGetAnchorsResponse, Failure> {
     use v1::batch_get_anchors_result::Result as Item;
     let account = call.account()?;
-    let ids = anchor_ids_from_wire(&request.ids)?;
+    check_batch("ids", request.ids.len())?;
+    let parsed = names::parse(request.ids.iter(), |item| format!("ids[{item}]"))?;
     let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
-    let owned: Vec<_> = ids.iter().copied().filter(|id| own(account, *id).is_ok()).collect();
-    let (results, contributions) = call.core.get_all(&owned, &read, &call.deadline).await;
+    let (ids, asked) = names::resolve(&call, &parsed, Purpose::Read(&read)).await?;
+    let owned: Vec<_> = ids.iter().flatten().copied().collect();
+    let (results, mut contributions) = call.core.get_all(&owned, &read, &call.deadline).await;
+    contributions.merge(&asked);
     call.core.check_unread(Some(account))?;
     let mut results = results.into_iter();
-    let items = ids.into_iter().map(|id| {
-        let result = own(account, id).and_then(|_| results.next().unwrap_or_else(|| Err(lost())));
+    let items = parsed.iter().zip(ids).map(|(name, id)| {
+        let result = id.and_then(|_| results.next().unwrap_or_else(|| Err(lost())));
         let item = match result {
             Ok(Some(anchor)) => Item::Anchor(anchor_to_wire(&anchor)),
             Ok(None) => Item::Error(not_found().into()),
             Err(failure) => Item::Error(failure.into()),
         };
-        v1::BatchGetAnchorsResult { id: id.to_string(), result: Some(item) }
+        v1::BatchGetAnchorsResult { id: name.to_string(), result: Some(item) }
     });
     let mut response = v1::BatchGetAnchorsResponse {
         results: items.collect(),
@@ -314,17 +331,31 @@ async fn batch_get(
 
 pub(super) async fn update(
     call: Call,
-    request: v1::UpdateAnchorRequest,
+    mut request: v1::UpdateAnchorRequest,
 ) -> Result<v1::UpdateAnchorResponse, Failure> {
     let account = call.account()?;
+    if let Some(anchor) = &mut request.anchor {
+        let purpose = Purpose::Write(request_id_from_wire(&request.request_id)?);
+        let (id, _) = names::resolve_one(&call, ("anchor.id", &anchor.id), purpose).await?;
+        anchor.id = anchorhold_proto::text::uuid_text(id.key().0);
+    }
     let update = anchor_update_from_wire(request)?;
     let id = own(account, update.id)?;
-    if let Some(creator) = update.creator {
-        // It never changes, so the check need not be atomic with the write. If the anchor is gone,
+    if update.creator.is_some() || update.alias.is_some() {
+        // They never change, so the check need not be atomic with the write. If the anchor is gone,
         // the write says so, or repeats its first outcome.
         let (mut found, _) = call.core.get_all(&[id], &read_from_wire(None)?, &call.deadline).await;
-        if found.pop().ok_or_else(lost)??.is_some_and(|stored| stored.creator != creator) {
-            return Err(FieldError::invalid("anchor.creator", "cannot be changed").into());
+        if let Some(stored) = found.pop().ok_or_else(lost)?? {
+            let alias = stored.alias.as_ref().map_or("", Alias::as_str);
+            let fixed = [
+                ("anchor.creator", update.creator, stored.creator.as_str()),
+                ("anchor.alias", update.alias, alias),
+            ];
+            for (field, given, stored) in fixed {
+                if given.is_some_and(|given| given != stored) {
+                    return Err(FieldError::invalid(field, "cannot be changed").into());
+                }
+            }
         }
     }
     let (patch, if_version) = (Box::new(update.patch), update.if_version);
@@ -344,11 +375,10 @@ pub(super) async fn delete(
     call: Call,
     request: v1::DeleteAnchorRequest,
 ) -> Result<v1::DeleteAnchorResponse, Failure> {
-    let account = call.account()?;
-    let id = anchor_id_from_wire(&request.id).map_err(|error| error.within("id"))?;
-    let id = own(account, id)?;
-    let write = Write::Delete { id, if_version: etag::to_version(&request.etag)? };
     let request_id = request_id_from_wire(&request.request_id)?;
+    let (id, _) =
+        names::resolve_one(&call, ("id", &request.id), Purpose::Write(request_id)).await?;
+    let write = Write::Delete { id, if_version: etag::to_version(&request.etag)? };
     let (outcome, contributions) = write_one(&call, id, request_id, write).await?;
     match outcome {
         Outcome::Deleted { .. } => Ok(v1::DeleteAnchorResponse {

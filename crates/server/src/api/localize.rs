@@ -9,6 +9,7 @@ use metrics::counter;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
+use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
 use super::{Call, Door};
 use crate::auth::{Audience, own};
@@ -41,7 +42,7 @@ impl LocalizationService for Localizations {
 
 async fn localize(
     call: Call,
-    request: v1::LocalizeRequest,
+    mut request: v1::LocalizeRequest,
 ) -> Result<v1::LocalizeResponse, Failure> {
     let account = call.account()?;
     // Before megabytes are copied. A node also passes on calls for the shards of others.
@@ -51,6 +52,11 @@ async fn localize(
         let message = "the node has too many calls of Localize in flight";
         Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE)
     })?;
+    let mut replaced = Replaced::default();
+    if let Some(v1::localize_request::Prior::Anchors(anchors)) = &mut request.prior {
+        let field = |item| format!("anchors.ids[{item}]");
+        replaced = Replaced::within(&call, &mut anchors.ids, field, request.read.as_ref()).await?;
+    }
     let spec = localize_from_wire(request)?;
     if let Prior::Anchors(ids) = &spec.prior {
         ids.iter().try_for_each(|id| own(account, *id).map(drop))?;
@@ -70,7 +76,9 @@ async fn localize(
         read: &spec.read,
         deadline: &call.deadline,
     };
-    let (response, contributions) = localization.run(spec.prior).await?;
+    let (mut response, mut contributions) = localization.run(spec.prior).await?;
+    contributions.merge(&replaced.seen);
+    response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
     let result = if response.anchors.is_empty() { "not_found" } else { "found" };
     counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(1);
     Ok(v1::LocalizeResponse {

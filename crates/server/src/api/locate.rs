@@ -14,6 +14,7 @@ use anchorhold_proto::{Failure, Reason, SessionToken, v1};
 use tonic::{Request, Response, Status};
 
 use super::anchor::read_one;
+use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
 use super::{Call, Door, response_limit};
 use crate::auth::{Audience, own};
@@ -56,12 +57,13 @@ struct Located {
 
 pub(super) async fn locate(
     call: Call,
-    request: v1::LocateRequest,
+    mut request: v1::LocateRequest,
 ) -> Result<v1::LocateResponse, Failure> {
     let account = call.account()?;
+    let replaced = replace_aliases(&call, &mut request).await?;
     let spec = locate_from_wire(request)?;
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());
-    let located = match spec.criterion.clone() {
+    let mut located = match spec.criterion.clone() {
         Criterion::Ids(ids) => by_ids(&call, account, ids, &spec).await?,
         Criterion::Near(near) => by_distance(&call, account, near, None, spec).await,
         Criterion::NearAnchor(near) => by_anchor(&call, account, near, spec).await?,
@@ -80,9 +82,29 @@ pub(super) async fn locate(
         }
     }
     call.core.check_unread(Some(account))?;
+    located.contributions.merge(&replaced.seen);
     let mut response = reply(&call, account, &demanded, located);
+    response.ids_not_found.iter_mut().for_each(|id| replaced.restore(id));
     response_limit::fit_located(&mut response, call.response_bytes_max);
     Ok(response)
+}
+
+async fn replace_aliases(
+    call: &Call,
+    request: &mut v1::LocateRequest,
+) -> Result<Replaced, Failure> {
+    use v1::locate_request::Criterion::{Ids, NearAnchor, NearPoint, Region};
+    let read = request.read.as_ref();
+    match &mut request.criterion {
+        Some(Ids(ids)) => {
+            Replaced::within(call, &mut ids.ids, |item| format!("ids.ids[{item}]"), read).await
+        }
+        Some(NearAnchor(near)) => {
+            let names = std::slice::from_mut(&mut near.id);
+            Replaced::within(call, names, |_| "near_anchor.id".to_owned(), read).await
+        }
+        Some(NearPoint(_) | Region(_)) | None => Ok(Replaced::default()),
+    }
 }
 
 /// The nearest anchors, without the one that `except` names.

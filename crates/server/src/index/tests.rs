@@ -95,6 +95,7 @@ fn no_changes(shard: &ShardState) -> Changes {
         anchors,
         operations,
         feature_maps: BTreeMap::new(),
+        claims: BTreeMap::new(),
         shard: shard.clone(),
         child: None,
         absorbed: None,

@@ -1,0 +1,187 @@
+//! `anchorhold anchor rm`: by id, or by filter.
+//!
+//! By filter it lists the anchors twice: to count them, and to delete them page by page. Each delete
+//! names the etag that was listed, so an anchor that changes in between, and may have left the filter,
+//! stays. Nothing is remembered: another run finds what is left.
+
+use std::time::Duration;
+
+use anchorhold_client::{Client, ClientError, Reason, v1};
+use anchorhold_proto::{NextMove, text};
+use anyhow::Context as _;
+use clap::Args;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::query::ReadLevel;
+use super::record::AnchorRecord;
+use super::selection::{Selection, tally};
+use crate::context::Context;
+use crate::context::confirm::confirm;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format, counted, tell};
+use crate::context::progress::Progress;
+
+/// How long the items of a batch are retried: through elections and a busy disk.
+const BATCH_DEADLINE: Duration = Duration::from_secs(60);
+/// Between two tries of a batch, unless the node names a pause.
+const PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Args, Debug)]
+pub(super) struct RemoveArgs {
+    /// Their ids, or alias:TEXT
+    #[arg(value_name = "ID")]
+    ids: Vec<String>,
+    /// Only if the anchor is still in this state
+    #[arg(long, requires = "ids")]
+    etag: Option<String>,
+    #[command(flatten)]
+    selection: Selection,
+    /// Remove every anchor of the account
+    #[arg(long)]
+    all: bool,
+    /// Count the anchors that pass the filter, show the first ten, and remove none
+    #[arg(long, conflicts_with = "ids")]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+/// The result of `anchor rm` with ids.
+#[derive(Default, Serialize)]
+struct Removed {
+    removed: Vec<String>,
+}
+
+/// The result of `anchor rm` with a filter.
+#[derive(Default, Serialize)]
+struct Filtered {
+    dry_run: bool,
+    /// Anchors that passed the filter when they were counted.
+    matched: u64,
+    anchors_removed: u64,
+    /// Anchors that stay because they changed after they were listed.
+    anchors_changed: u64,
+    /// Only in a dry run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    first_anchors: Vec<AnchorRecord>,
+}
+
+/// Runs `anchor rm`.
+pub(super) async fn run(context: &Context, args: RemoveArgs) -> anyhow::Result<()> {
+    let request = args.selection.request(ReadLevel::Linearizable)?;
+    let ways = [!args.ids.is_empty(), !args.selection.is_everything(), args.all];
+    if ways.iter().filter(|is_given| **is_given).count() != 1 {
+        let next = "give exactly one of: ids, a filter such as --tag or --within, or --all";
+        return Err(Failure::new(Exit::Usage, "which anchors is not clear", next).into());
+    }
+    if !args.ids.is_empty() {
+        return by_ids(context, args.ids, args.etag).await;
+    }
+    let client = context.client().await?;
+    let (matched, first_anchors) = tally(&client, request.clone()).await?;
+    let mut result = Filtered { dry_run: args.dry_run, matched, ..Filtered::default() };
+    if args.dry_run {
+        if context.output == Format::Table && matched != 0 {
+            super::show(context, &first_anchors, false)?;
+        }
+        tell(&format!("{} would be removed; nothing was changed", counted(matched, "anchor")));
+        return output::print_data(context.output, &Filtered { first_anchors, ..result });
+    }
+    if matched != 0 && !args.yes {
+        confirm(&format!("remove {}", counted(matched, "anchor")), "yes").await?;
+    }
+    let client = client.with_deadline(BATCH_DEADLINE);
+    let outcome =
+        if matched == 0 { Ok(()) } else { by_filter(&client, request, &mut result).await };
+    tell(&format!("removed {}", counted(result.anchors_removed, "anchor")));
+    output::print_data(context.output, &result)?;
+    outcome.context("not all anchors are removed; run it again to continue")?;
+    if result.anchors_changed != 0 {
+        let problem =
+            format!("{} changed meanwhile and stayed", counted(result.anchors_changed, "anchor"));
+        let next = "run it again to remove those that still pass the filter";
+        return Err(Failure::new(Exit::Conflict, problem, next).into());
+    }
+    Ok(())
+}
+
+async fn by_filter(
+    client: &Client,
+    request: v1::ListAnchorsRequest,
+    result: &mut Filtered,
+) -> anyhow::Result<()> {
+    let mut progress = Progress::new("anchors", result.matched);
+    let mut pages = client.list_all(request);
+    while !pages.is_at_end() {
+        let item =
+            |anchor: v1::Anchor| v1::BatchDeleteAnchorsItem { id: anchor.id, etag: anchor.etag };
+        let items: Vec<_> = pages.next_page().await?.into_iter().map(item).collect();
+        let count = items.len() as u64;
+        if count != 0 {
+            delete_batch(client, items, result).await?;
+            progress.add(count);
+        }
+    }
+    Ok(())
+}
+
+/// Sends a batch under one request id until every item is settled.
+async fn delete_batch(
+    client: &Client,
+    items: Vec<v1::BatchDeleteAnchorsItem>,
+    result: &mut Filtered,
+) -> Result<(), ClientError> {
+    let request =
+        v1::BatchDeleteAnchorsRequest { items, request_id: text::uuid_text(rand::random()) };
+    let deadline = Instant::now() + BATCH_DEADLINE;
+    let may_pass = |error: &ClientError| {
+        let may_pass =
+            |it: Reason| it == Reason::DeadlineExceeded || it.next_move() != NextMove::Change;
+        error.reason().is_some_and(may_pass) && Instant::now() < deadline
+    };
+    loop {
+        let (mut removed, mut changed, mut failed) = (0, 0, None);
+        for item in client.batch_delete_anchors(request.clone()).await?.results {
+            match item.error.as_ref().map(ClientError::from) {
+                None => removed += 1,
+                Some(error) if error.reason() == Some(Reason::EtagMismatch) => changed += 1,
+                // Somebody else has deleted it, or it has expired.
+                Some(error) if error.reason() == Some(Reason::AnchorNotFound) => {}
+                Some(error) => failed = Some(error),
+            }
+        }
+        if let Some(error) = failed.as_ref().filter(|error| may_pass(error)) {
+            sleep(error.retry_after().unwrap_or(PAUSE)).await;
+            continue;
+        }
+        result.anchors_removed += removed;
+        result.anchors_changed += changed;
+        return failed.map_or(Ok(()), Err);
+    }
+}
+
+async fn by_ids(context: &Context, ids: Vec<String>, etag: Option<String>) -> anyhow::Result<()> {
+    if etag.is_some() && 1 < ids.len() {
+        return Err(
+            Failure::new(Exit::Usage, "an etag belongs to one anchor", "give one id").into()
+        );
+    }
+    let client = context.client().await?;
+    let mut view = Removed::default();
+    let removing = async {
+        for id in ids {
+            let etag = etag.clone().unwrap_or_default();
+            let request = v1::DeleteAnchorRequest { id: id.clone(), etag, ..Default::default() };
+            client.delete_anchor(request).await.with_context(|| format!("cannot remove {id}"))?;
+            tell(&format!("removed {id}"));
+            view.removed.push(id);
+        }
+        anyhow::Ok(())
+    };
+    let outcome = removing.await;
+    // Also after a failure: those before it are gone.
+    output::print_data(context.output, &view)?;
+    outcome
+}

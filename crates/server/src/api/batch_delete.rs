@@ -1,0 +1,52 @@
+//! `BatchDeleteAnchors`.
+
+use anchorhold_model::{Outcome, Write};
+use anchorhold_proto::convert::{check_batch, request_id_from_wire};
+use anchorhold_proto::{Failure, Reason, etag, v1};
+
+use super::names::{self, Purpose};
+use super::reply::{serving, session_token};
+use super::{Call, refused};
+use crate::coordinator::RoutedWrite;
+
+pub(super) async fn batch_delete(
+    call: Call,
+    request: v1::BatchDeleteAnchorsRequest,
+) -> Result<v1::BatchDeleteAnchorsResponse, Failure> {
+    let given = request_id_from_wire(&request.request_id)?;
+    let (items, request_id) = (request.items, call.request_id(given));
+    check_batch("items", items.len())?;
+    let parsed = names::parse(items.iter().map(|it| &it.id), |item| format!("items[{item}].id"))?;
+    let mut versions = Vec::with_capacity(items.len());
+    for (item, one) in items.iter().enumerate() {
+        let version = etag::to_version(&one.etag);
+        versions.push(version.map_err(|error| error.within(format_args!("items[{item}]")))?);
+    }
+    let (ids, _) = names::resolve(&call, &parsed, Purpose::Write(given)).await?;
+    let mut writes = Vec::with_capacity(ids.len());
+    for (item, (id, if_version)) in ids.iter().zip(versions).enumerate() {
+        let Ok(id) = id else { continue };
+        let (operation, write) =
+            (names::operation(request_id, item), Write::Delete { id: *id, if_version });
+        writes.push(RoutedWrite { key: id.key(), operation, write });
+    }
+    let (outcomes, contributions) = call.core.write_all(writes, &call.deadline).await;
+    let mut outcomes = outcomes.into_iter();
+    let results = items.into_iter().zip(ids).map(|(item, id)| {
+        let error = id.and_then(|_| deleted(outcomes.next())).err().map(Into::into);
+        v1::BatchDeleteAnchorsResult { id: item.id, error }
+    });
+    Ok(v1::BatchDeleteAnchorsResponse {
+        results: results.collect(),
+        serving: Some(serving(&call.core, &contributions)),
+        session_token: session_token(&contributions),
+    })
+}
+
+fn deleted(outcome: Option<Result<Outcome, Failure>>) -> Result<(), Failure> {
+    match outcome.transpose()? {
+        Some(Outcome::Deleted { .. }) => Ok(()),
+        Some(Outcome::Rejected(rejection)) => Err(refused(&rejection)),
+        Some(_) | None => Err(Failure::new(Reason::Internal, "unexpected response to a delete")),
+    }
+}
