@@ -1,6 +1,7 @@
 //! The command line against a real cluster: what it prints for programs, and how it ends.
 
 mod anchors;
+mod housekeeping;
 mod localize;
 mod search;
 

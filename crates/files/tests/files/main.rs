@@ -6,6 +6,7 @@ mod cases;
 mod tables;
 mod json;
 mod fields;
+mod aliases;
 mod limits;
 mod round_trip;
 mod mutation;
@@ -114,6 +115,7 @@ fn render(row: Row) -> String {
         record.horizontal_accuracy_m.map(|it| format!("±{it}")),
         record.quality.map(|it| format!("quality:{it}")),
         record.expire_time,
+        Some(format!("alias:{}", record.alias)).filter(|_| !record.alias.is_empty()),
         Some(format!("by:{}", record.creator)).filter(|_| !record.creator.is_empty()),
     ];
     let tags = record.tags.iter().map(|tag| format!("#{tag}"));

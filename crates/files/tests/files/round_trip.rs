@@ -20,7 +20,7 @@ const PIECES: &[&str] = &[
     "null", "NA", "{\"a\":1}", "[\"a\"]", "{'a'", "\n1,2,3\n", "id", "ID", "etag", "lat", "long",
     "Height (m)", "height_m", "altitude", "elevation_ft", "X", "Y", "x", "space", "tags", "properties",
     "quality", "type", "Feature", "FeatureCollection", "features", "geometry", "coordinates", "crs",
-    "position", "expireTime", "createTime", "feature.id",
+    "position", "expireTime", "createTime", "feature.id", "alias", "anchorhold_alias",
 ];
 
 fn text(rng: &mut StdRng) -> String {
@@ -70,8 +70,11 @@ fn anchor(rng: &mut StdRng) -> v1::Anchor {
     let qualities = [rng.random(), 7.038_531e-26, -0.0, 1.0];
     let map =
         v1::FeatureMapSummary { format: text(rng), size_bytes: 9, sha256: vec![7; 32].into() };
+    let alias = Some(format!("{}{id}", text(rng)));
+    let alias = alias.filter(|alias| convert::alias_from_wire(alias).is_ok() && rng.random());
     v1::Anchor {
         id,
+        alias: alias.unwrap_or_default(),
         pose,
         accuracy: Some(accuracy).filter(|_| rng.random()),
         properties,

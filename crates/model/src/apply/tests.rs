@@ -1,3 +1,4 @@
+mod alias;
 mod merge;
 mod split;
 

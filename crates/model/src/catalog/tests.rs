@@ -1,3 +1,4 @@
+mod deletion;
 mod layout;
 mod regions;
 mod requests;

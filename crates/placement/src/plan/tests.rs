@@ -569,6 +569,18 @@ fn shards_split_by_size_count_and_load() {
 }
 
 #[test]
+fn a_shard_that_is_full_of_aliases_is_split() {
+    check(
+        SIX,
+        "s1 c1 n1* n2 n3 size=65 anchors=0\ns2 c1 n4 n5* n6 size=70 anchors=1",
+        expect![[r#"
+            s1@1.1.1 split: too large
+            s2@1.1.1 split: too large
+        "#]],
+    );
+}
+
+#[test]
 fn what_cannot_be_cut_is_not_split() {
     check(
         SIX,

@@ -93,6 +93,15 @@ async fn a_photo_is_found_in_its_own_map_and_misses_say_why() {
     let opaque = v1::FeatureMap { format: "mine/1".to_owned(), content: "anything".into() };
     let (opaque, bare) =
         (account.create(47.0, Some(opaque)).await, account.create(-47.0, None).await);
+    let mut client = account.cluster.anchors(0, &account.key);
+    let door = v1::Anchor { alias: "door".to_owned(), ..geo(-20.0, 8.5, 400.0) };
+    client.create_anchor(v1::CreateAnchorRequest::from(door)).await.unwrap();
+    let [door, nobody] = ["alias:door", "alias:nobody"].map(str::to_owned);
+    account.set_map(&door, map(12)).await.unwrap();
+    let response =
+        account.localize(1, request(&scenes[12], named(&[&door, &nobody]))).await.unwrap();
+    assert_eq!(response.anchors[0].anchor.as_ref().unwrap().alias, "door");
+    assert_eq!(response.misses[0].anchor_id, nobody);
     let near = |latitude_deg| Prior::Position(v1::PositionPrior::on_earth(latitude_deg, 8.5, 20.0));
 
     for node in 0..4 {
