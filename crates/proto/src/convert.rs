@@ -5,6 +5,7 @@
 //!
 //! Not here: whether an anchor exists, whose it is, whether its expiry has passed: those need state.
 
+mod access;
 mod alias;
 mod anchor;
 mod feature_map;
@@ -17,6 +18,7 @@ mod query;
 mod region;
 mod shard;
 
+pub use access::{Scope, access_role_from_wire, access_role_to_wire};
 pub use alias::{ALIAS_PREFIX, AnchorRef, alias_from_wire, alias_ref};
 pub use anchor::{
     AnchorDraft, AnchorUpdate, anchor_from_wire, anchor_id_from_wire, anchor_ids_from_wire,

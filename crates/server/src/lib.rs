@@ -20,6 +20,8 @@ pub mod shard;
 pub mod core;
 mod localizer;
 pub mod index;
+mod audit;
+mod token;
 
 pub mod auth;
 pub mod config;
@@ -36,7 +38,8 @@ mod compat;
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{
-    AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NodeConfig, PlacementSettings,
+    AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NodeConfig, PlacementSettings, TlsConfig,
+    TlsMode,
 };
 pub use error::NodeError;
 pub use node::listen::{Connection, Listen, Listening};

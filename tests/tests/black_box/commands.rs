@@ -4,6 +4,7 @@ mod anchors;
 mod housekeeping;
 mod localize;
 mod search;
+mod tokens;
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

@@ -1,3 +1,4 @@
+mod access;
 mod deletion;
 mod layout;
 mod regions;

@@ -6,7 +6,7 @@ use anchorhold_proto::{Failure, Reason, etag, v1};
 
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token};
-use super::{Call, refused};
+use super::{Call, confinement, refused};
 use crate::coordinator::RoutedWrite;
 
 pub(super) async fn batch_delete(
@@ -22,7 +22,8 @@ pub(super) async fn batch_delete(
         let version = etag::to_version(&one.etag);
         versions.push(version.map_err(|error| error.within(format_args!("items[{item}]")))?);
     }
-    let (ids, _) = names::resolve(&call, &parsed, Purpose::Write(given)).await?;
+    let (mut ids, _) = names::resolve(&call, &parsed, Purpose::Write(given)).await?;
+    confinement::check_deletes(&call, &mut ids).await?;
     let mut writes = Vec::with_capacity(ids.len());
     for (item, (id, if_version)) in ids.iter().zip(versions).enumerate() {
         let Ok(id) = id else { continue };

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
-use super::{Call, Door};
+use super::{Call, Door, confinement};
 use crate::auth::{Audience, own};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::coordinator::localize::Localization;
@@ -57,9 +57,11 @@ async fn localize(
         let field = |item| format!("anchors.ids[{item}]");
         replaced = Replaced::within(&call, &mut anchors.ids, field, request.read.as_ref()).await?;
     }
-    let spec = localize_from_wire(request)?;
-    if let Prior::Anchors(ids) = &spec.prior {
-        ids.iter().try_for_each(|id| own(account, *id).map(drop))?;
+    let mut spec = localize_from_wire(request)?;
+    spec.filter.scope = call.caller.scope();
+    match &spec.prior {
+        Prior::Anchors(ids) => ids.iter().try_for_each(|id| own(account, *id).map(drop))?,
+        Prior::Position(near) => confinement::check_near(&call, near)?,
     }
     let mut observation = Err(FieldError::missing(""));
     // Megabytes are checked and copied: not on a thread that others wait for.

@@ -39,6 +39,8 @@ fn route(entry: &Entry, parent: &MemoryShard, child: &MemoryShard) -> (Entry, En
             | Write::PrepareSplit { .. }
             | Write::Incarnate { .. }
             | Write::Merge(_)
+            | Write::Alias(_)
+            | Write::Claimed { .. }
             | Write::Split { .. } => true,
         };
         let commands = entry.commands.iter().filter(|command| is_mine(&command.write));
@@ -253,6 +255,8 @@ proptest! {
             | Write::PrepareSplit { .. }
             | Write::Incarnate { .. }
             | Write::Merge(_)
+            | Write::Alias(_)
+            | Write::Claimed { .. }
             | Write::Split { .. } => return Ok(()),
         };
         let (_, child) = split(&mut shard, at.key());
