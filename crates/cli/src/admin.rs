@@ -3,6 +3,7 @@
 
 pub(crate) mod account;
 pub(crate) mod cert;
+mod account_deletion;
 pub(crate) mod cluster;
 mod compare;
 mod node;

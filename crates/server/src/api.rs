@@ -5,10 +5,12 @@
 //! place where what a shard says becomes what a client is told.
 
 mod account;
+mod account_deletion;
 mod anchor;
 mod audit_event;
 pub(crate) mod auth_layer;
 mod authorize;
+mod batch_delete;
 mod cluster;
 mod confinement;
 mod debug;
@@ -17,6 +19,7 @@ mod issuer;
 mod localize;
 mod locate;
 mod multiplex;
+mod names;
 mod placement;
 mod presplit;
 mod rate_limiter;
@@ -383,6 +386,7 @@ pub fn refused(rejection: &Rejection) -> Failure {
             Failure::new(Reason::ShardUnavailable, "the shard is being merged; nothing was written")
                 .retry_after(Duration::from_millis(50))
         }
+        Rejection::ClaimExpired { .. } => crate::coordinator::alias::busy(),
         // Name another key.
         Rejection::InvalidSplit => {
             Failure::new(Reason::SplitImpossible, "the shard cannot be split at this key")

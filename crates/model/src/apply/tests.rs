@@ -1,3 +1,4 @@
+mod alias;
 mod merge;
 mod split;
 
@@ -62,6 +63,7 @@ fn revision(outcome: &Outcome) -> u64 {
         | Outcome::Swept { .. }
         | Outcome::SplitPrepared
         | Outcome::Merged(_)
+        | Outcome::Alias(_)
         | Outcome::Split { .. }
         | Outcome::Rejected(_) => panic!("{outcome:?}"),
     }

@@ -2,10 +2,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AccountAccess, AccountRecord, CatalogOperation, ClassRecord, ClusterRecord, Counters,
-    NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
+    DeletedAccount, NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
 };
 use crate::row::{self, DecodeError, Row};
-use crate::{NodeId, RequestId, ShardDescriptor, ShardId, Timestamp};
+use crate::{AccountNumber, NodeId, RequestId, ShardDescriptor, ShardId, Timestamp};
 
 /// One changed entity of the catalog: one row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,10 @@ pub enum CatalogChange {
     NodeSuspect(NodeId, Timestamp),
     /// An account's named keys, token keys and issuers.
     Access(AccountAccess),
+    /// An account's row is removed.
+    AccountRemoved(AccountNumber),
+    /// An account's tombstone, in a row of its own.
+    AccountDeleted(DeletedAccount),
 }
 
 impl CatalogChange {
@@ -51,7 +55,9 @@ impl CatalogChange {
     /// value, `None` to remove the row.
     pub fn row(&self) -> Row {
         let value = match self {
-            Self::OperationForgotten(_) | Self::OperatorFinished(_) => None,
+            Self::OperationForgotten(_) | Self::OperatorFinished(_) | Self::AccountRemoved(_) => {
+                None
+            }
             // As it is without a row.
             Self::Scheduler(scheduler) if *scheduler == SchedulerRecord::default() => None,
             Self::Access(access) if access.is_empty() => None,
@@ -63,6 +69,7 @@ impl CatalogChange {
             | Self::Node(_)
             | Self::Class(_)
             | Self::Account(_)
+            | Self::AccountDeleted(_)
             | Self::Shard(_)
             | Self::ShardRemoved(_)
             | Self::ShardMerged(..)
@@ -98,6 +105,8 @@ impl CatalogChange {
             Self::Node(node) => with(4, &node.node_id.0.to_be_bytes()),
             Self::Class(class) => with(5, &class.class_id.0.to_be_bytes()),
             Self::Account(account) => with(6, &account.account.0.to_be_bytes()),
+            Self::AccountRemoved(account) => with(6, &account.0.to_be_bytes()),
+            Self::AccountDeleted(deleted) => with(20, &deleted.account.0.to_be_bytes()),
             Self::Shard(shard) => with(7, &shard.shard_id.0.to_be_bytes()),
             Self::ShardRemoved(shard_id) | Self::ShardMerged(shard_id, _) => {
                 with(7, &shard_id.0.to_be_bytes())

@@ -195,6 +195,13 @@ pub enum CatalogCommand {
         /// What changes.
         change: AccessChange,
     },
+    /// Remove an account with its keys and its shards.
+    DeleteAccount {
+        /// Names the request.
+        request_id: RequestId,
+        /// Which.
+        account: AccountNumber,
+    },
 }
 
 /// What a command did.
@@ -262,6 +269,8 @@ pub enum CatalogOutcome {
     FailedOver,
     /// The account's token key or issuer is as it was asked for.
     AccessChanged,
+    /// The account is deleted, by this command or an earlier one.
+    AccountDeleted,
 }
 
 /// Why a command changed nothing.
@@ -417,6 +426,7 @@ impl CatalogCommand {
             | Self::RotateKey { request_id, .. }
             | Self::RevokeKey { request_id, .. }
             | Self::LayOut { request_id, .. }
+            | Self::DeleteAccount { request_id, .. }
             | Self::ReserveShard { request_id } => Some(*request_id),
             Self::ChangeAccess { request_id, .. } => *request_id,
             Self::Bootstrap { .. }

@@ -3,8 +3,8 @@ use std::sync::Arc;
 
 use super::{
     AccountAccess, AccountRecord, CatalogChange, CatalogOperation, ClassRecord, ClusterRecord,
-    Counters, DEFAULT_CLASS, DEFAULT_CLASS_NAME, Issuer, NamedKey, NodeRecord, OperatorRecord,
-    RegionRecord, SchedulerRecord, ZoneRecord,
+    Counters, DEFAULT_CLASS, DEFAULT_CLASS_NAME, DeletedAccount, Issuer, NamedKey, NodeRecord,
+    OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
 };
 use crate::row::{DecodeError, Row};
 use crate::{
@@ -34,6 +34,8 @@ pub struct CatalogState {
     pub accounts: Arc<BTreeMap<AccountNumber, AccountRecord>>,
     /// Named keys, token keys and issuers of the accounts that have any.
     pub access: Arc<BTreeMap<AccountNumber, AccountAccess>>,
+    /// Tombstones of deleted accounts.
+    pub deleted_accounts: Arc<BTreeMap<AccountNumber, DeletedAccount>>,
     /// Shards.
     pub shards: Arc<BTreeMap<ShardId, ShardDescriptor>>,
     /// Shards that are no more: their replicas are to be removed.
@@ -94,6 +96,7 @@ impl CatalogState {
         let suspects = self.suspect_since.iter();
         let tail = tail.chain(suspects.map(|(id, since)| Change::NodeSuspect(*id, *since)));
         let tail = tail.chain(self.access.values().cloned().map(Change::Access));
+        let tail = tail.chain(self.deleted_accounts.values().cloned().map(Change::AccountDeleted));
         head.map(|change| change.row()).chain(shards).chain(tail.map(|change| change.row()))
     }
 
@@ -117,6 +120,10 @@ impl CatalogState {
             }
             CatalogChange::Account(account) => self.absorb_account(account),
             CatalogChange::Access(access) => self.absorb_access(access),
+            CatalogChange::AccountRemoved(account) => self.forget_account(*account),
+            CatalogChange::AccountDeleted(deleted) => {
+                Arc::make_mut(&mut self.deleted_accounts).insert(deleted.account, deleted.clone());
+            }
             CatalogChange::Shard(shard) => self.absorb_shard(shard),
             CatalogChange::ShardRemoved(shard_id) => {
                 self.forget_shard(*shard_id);
@@ -148,15 +155,10 @@ impl CatalogState {
     }
 
     fn absorb_account(&mut self, account: &AccountRecord) {
+        self.forget_account(account.account);
         let by_name = Arc::make_mut(&mut self.accounts_by_name);
         let by_key_id = Arc::make_mut(&mut self.accounts_by_key_id);
-        let old = Arc::make_mut(&mut self.accounts).insert(account.account, account.clone());
-        if let Some(old) = old {
-            by_name.remove(&old.name);
-            for key in &old.keys {
-                by_key_id.remove(&key.key_id);
-            }
-        }
+        Arc::make_mut(&mut self.accounts).insert(account.account, account.clone());
         by_name.insert(account.name.clone(), account.account);
         for key in &account.keys {
             by_key_id.insert(key.key_id.clone(), account.account);
@@ -184,6 +186,14 @@ impl CatalogState {
         }
         if !access.is_empty() {
             rows.insert(access.account, access.clone());
+        }
+    }
+
+    fn forget_account(&mut self, account: AccountNumber) {
+        let Some(old) = Arc::make_mut(&mut self.accounts).remove(&account) else { return };
+        Arc::make_mut(&mut self.accounts_by_name).remove(&old.name);
+        for key in &old.keys {
+            Arc::make_mut(&mut self.accounts_by_key_id).remove(&key.key_id);
         }
     }
 

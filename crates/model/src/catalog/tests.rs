@@ -1,4 +1,5 @@
 mod access;
+mod deletion;
 mod layout;
 mod regions;
 mod requests;

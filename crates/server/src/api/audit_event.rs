@@ -138,6 +138,7 @@ fn target(request: &dyn Any) -> Fields {
     }
     copy! {
         CreateAccountRequest { name, placement_class }
+        DeleteAccountRequest { account, validate_only }
         CreateApiKeyRequest { account }
         RotateApiKeyRequest { account }
         DeleteIssuerRequest { account, url, audience }

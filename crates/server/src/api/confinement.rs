@@ -8,7 +8,7 @@
 use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
 use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
-use anchorhold_model::{AnchorId, AnchorPatch, Pose, Space};
+use anchorhold_model::{Alias, AnchorId, AnchorPatch, Pose, Space};
 use anchorhold_proto::convert::{NearSpec, Place, RegionSpec, Scope, read_from_wire};
 use anchorhold_proto::{Failure, Reason};
 
@@ -30,6 +30,35 @@ pub(super) fn check_pose(call: &Call, pose: &Pose) -> Result<(), Failure> {
         Some(scope) if !scope.contains(pose) => Err(outside("the anchor")),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Refuses a new alias to a caller with a scope. Aliases are unique in the whole account, so the answer
+/// would tell of anchors outside it.
+pub(super) fn check_alias(call: &Call, alias: Option<&Alias>) -> Result<(), Failure> {
+    if alias.is_none() || call.caller.scope().is_none() {
+        return Ok(());
+    }
+    let message = "a token that is confined to an area or a space cannot give an anchor an alias";
+    Err(Failure::new(Reason::PermissionDenied, message))
+}
+
+/// As [`check_change`] for a batch of deletes: replaces each id that the caller may not delete by why not.
+pub(super) async fn check_deletes(
+    call: &Call,
+    ids: &mut [Result<AnchorId, Failure>],
+) -> Result<(), Failure> {
+    if call.caller.scope().is_none() {
+        return Ok(());
+    }
+    let named: Vec<_> = ids.iter().flatten().copied().collect();
+    let (found, _) = call.core.get_all(&named, &read_from_wire(None)?, &call.deadline).await;
+    for (id, found) in ids.iter_mut().filter(|id| id.is_ok()).zip(found) {
+        let allowed = found.and_then(|found| found.map_or(Ok(()), |it| check_pose(call, &it.pose)));
+        if let Err(failure) = allowed {
+            *id = Err(failure);
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a change that the caller may not make. Reads nothing for an owner without a scope.

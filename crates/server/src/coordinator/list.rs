@@ -56,7 +56,10 @@ impl PageQuery {
         let mut ranges = match (&self.region, self.space) {
             (Some(region), _) => ranges_of_region(account, region),
             (None, Some(space)) => vec![KeyRange::of_space(account, space)],
-            (None, None) => vec![KeyRange::of_account(account)],
+            (None, None) => {
+                let end = Some(KeyRange::of_aliases(account).start);
+                vec![KeyRange { end, ..KeyRange::of_account(account) }]
+            }
         };
         if let Some(scope) = self.filter.scope {
             let whole = || vec![KeyRange::of_space(account, scope.space())];

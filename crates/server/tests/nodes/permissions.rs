@@ -58,6 +58,9 @@ const ANCHOR_METHODS: &[Row] = &[
         bytes::<v1::UpdateAnchorRequest>(anchor)
     }),
     ("DeleteAnchor", Role(Owner), ById, |id| bytes::<v1::DeleteAnchorRequest>(id)),
+    ("BatchDeleteAnchors", Role(Owner), ById, |id| {
+        bytes::<v1::BatchDeleteAnchorsRequest>(vec![id.to_owned()])
+    }),
     ("SetFeatureMap", Role(Contributor), ById, |id| set_map(id).encode_to_vec()),
     ("GetFeatureMap", Role(Reader), ById, |id| bytes::<v1::GetFeatureMapRequest>(id)),
     ("DeleteFeatureMap", Role(Owner), ById, |id| bytes::<v1::DeleteFeatureMapRequest>(id)),
@@ -84,7 +87,7 @@ const ANCHOR_METHODS: &[Row] = &[
 /// They get an empty request, which may be invalid.
 const ADMIN_METHODS: &str = "
     CreateAccount GetAccount ListAccounts CreateApiKey CreateNamedApiKey RotateApiKey RevokeApiKey
-    SetIssuer DeleteIssuer LayOutAccount
+    SetIssuer DeleteIssuer LayOutAccount DeleteAccount
     GetClusterStatus ListNodes ReleaseBallast ListZones ListShards SplitShard GetReplicaDigest
     CompareReplicas
     ListLogGroups ListLogEntries VerifyLogGroup VerifyReplica ListSnapshotFiles VerifySnapshotFile

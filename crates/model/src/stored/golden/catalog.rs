@@ -116,6 +116,7 @@ fn commands() -> Vec<CatalogCommand> {
             account,
             change: access_changes().remove(0),
         },
+        C::DeleteAccount { request_id: REQUEST, account },
     ]
 }
 
@@ -140,6 +141,7 @@ fn outcomes() -> Vec<CatalogOutcome> {
         O::RegionSet { class: CLASS },
         O::FailedOver,
         O::AccessChanged,
+        O::AccountDeleted,
     ]
 }
 
@@ -242,6 +244,12 @@ fn changes() -> Vec<CatalogChange> {
             named_keys: vec![named_key()],
             token_keys: [(text("key"), [8; 32])].into(),
             issuers: vec![issuer()],
+        }),
+        C::AccountRemoved(ACCOUNT),
+        C::AccountDeleted(crate::catalog::DeletedAccount {
+            account: ACCOUNT,
+            name: text("name"),
+            next_shard: SHARD,
         }),
     ]
 }
