@@ -17,6 +17,7 @@ mod snapshot_receiver;
 pub(crate) mod status;
 pub(crate) mod stored_state;
 mod transfer_leader;
+pub(crate) mod view;
 
 use self::candidacy::Candidacy;
 pub use self::feature_map::MappedAnchor;
@@ -148,6 +149,7 @@ fn open_shared(parts: &NodeParts, group: GroupId) -> Result<MachineShared, State
         exit: parts.seams.exit.clone(),
         bulk: parts.bulk.clone(),
         cut: Mutex::new(None),
+        views: crate::state_machine::view::Views::default(),
         builds: watch::Sender::new(0),
         wanted: Mutex::new(None),
         count: Mutex::new(None),

@@ -12,6 +12,7 @@ pub(crate) mod pending_splits;
 mod row_count;
 pub(crate) mod snapshot;
 pub(crate) mod throttle;
+pub(crate) mod view;
 
 use std::io;
 use std::sync::Arc;
@@ -51,6 +52,7 @@ use crate::state_machine::pending_splits::Births;
 use crate::state_machine::row_count::RowCount;
 use crate::state_machine::snapshot::{Cut, ROOM_PAUSE, SnapshotBuilder};
 use crate::state_machine::throttle::Bulk;
+use crate::state_machine::view::Views;
 
 /// How long a count for a split is kept right when no split comes, in milliseconds of shard time.
 const PREPARATION_KEEP_MS: u64 = 60_000;
@@ -81,6 +83,8 @@ pub(crate) struct MachineShared {
     /// Guards every commit of this replica's rows against a snapshot's cut. A commit that waits for
     /// a slow disk holds it, and `count`: whoever else wants them waits off the async threads.
     pub(crate) cut: Mutex<Option<Cut>>,
+    /// Point-in-time views that clients read. Opened under the lock of `cut`.
+    pub(crate) views: Views,
     /// Snapshot files that are being built. Whoever waits is told of refusals, too.
     pub(crate) builds: watch::Sender<usize>,
     /// Who waits for a cut at an index to come.
@@ -129,6 +133,7 @@ impl MachineShared {
     fn write(&self, batch: Batch, header: &Header) -> Result<(), StateError> {
         if let Some(mut cut) = self.cut.try_lock()
             && cut.is_none()
+            && self.views.is_empty()
             && self.count.try_lock().is_some_and(|count| count.is_none())
             && !self.state.commit_may_wait()
         {
@@ -142,6 +147,9 @@ impl MachineShared {
             let mut cut = self.cut.lock();
             if let (Some(cut), Some(batch)) = (cut.as_mut(), batch.as_ref()) {
                 result = cut.keep_before_images(&*self.state, &batch.rows);
+            }
+            if let (Ok(()), Some(batch)) = (&result, batch.as_ref()) {
+                result = self.views.keep(&*self.state, &batch.rows);
             }
             let mut count = self.count.lock();
             if let (Ok(()), Some(count), Some(batch)) = (&result, count.as_mut(), batch.as_ref()) {

@@ -112,6 +112,7 @@ fn shared(dir: &Path, log: Arc<dyn LogStore>, state: Arc<dyn StateStore>) -> Mac
         exit: Arc::new(Silent),
         bulk: Arc::new(Bulk::new(Arc::new(Silent), 0)),
         cut: Mutex::new(None),
+        views: crate::state_machine::view::Views::default(),
         builds: watch::Sender::new(0),
         wanted: Mutex::new(None),
         count: Mutex::new(None),
