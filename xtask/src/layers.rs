@@ -39,6 +39,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "anchorhold",
         &[
+            "backup",
             "chaos",
             "client",
             "cluster",

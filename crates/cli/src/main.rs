@@ -16,7 +16,7 @@ use crate::admin::{account, cluster, placement, plan, region, shard};
 use crate::anchor::{localize, locate};
 use crate::context::{exit, output};
 use crate::node::{debug, start};
-use crate::transfer::{export, import};
+use crate::transfer::{backup, export, import};
 
 mod admin;
 mod anchor;
@@ -78,6 +78,8 @@ enum Command {
     Import(import::ImportArgs),
     /// Write all anchors to a CSV, GeoJSON or NDJSON file
     Export(export::ExportArgs),
+    /// Back accounts up to a directory or to S3, verify backups, and restore them
+    Backup(backup::BackupArgs),
     /// Measure writes, reads and searches
     Bench(bench::BenchArgs),
     /// Say what the planner would do now, or try it on a simulated cluster
@@ -154,6 +156,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Localize(args) => localize::run(*args).await,
         Command::Import(args) => import::run(args).await,
         Command::Export(args) => export::run(args).await,
+        Command::Backup(args) => backup::run(args).await,
         Command::Bench(args) => bench::run(args).await,
         Command::Plan(args) => plan::run(&args).await,
         Command::Chaos(args) => return chaos::run(args).await,

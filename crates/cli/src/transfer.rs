@@ -1,4 +1,4 @@
-//! `anchorhold import` and `anchorhold export`: anchors between files and a cluster.
+//! `anchorhold import`, `export` and `backup`: anchors between files and a cluster.
 
 pub(crate) mod import;
 mod reading;
@@ -9,3 +9,4 @@ pub(crate) mod send;
 pub(crate) mod checkpoint;
 pub(crate) mod export;
 pub(crate) mod map_dir;
+pub(crate) mod backup;

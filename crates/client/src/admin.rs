@@ -177,6 +177,30 @@ impl AdminClient {
         fail_over_region(FailOverRegionRequest) -> FailOverRegionResponse = FAIL_OVER_REGION;
     }
 
+    // What the crate `anchorhold-backup` is made of.
+    reads! {
+        /// Lists one page of accounts with the hashes of their keys.
+        list_backup_accounts(ListBackupAccountsRequest) -> ListBackupAccountsResponse
+            = LIST_BACKUP_ACCOUNTS;
+        /// Reads one page of a shard as of one moment.
+        read_shard(ReadShardRequest) -> ReadShardResponse = READ_SHARD;
+        /// Reads a feature map as of that moment.
+        read_shard_feature_map(ReadShardFeatureMapRequest) -> ReadShardFeatureMapResponse
+            = READ_SHARD_FEATURE_MAP;
+        /// Creates an account of a backup.
+        begin_restore(BeginRestoreRequest) -> BeginRestoreResponse = BEGIN_RESTORE;
+        /// Reads anchors, to compare them with a backup.
+        get_stored_anchors(GetStoredAnchorsRequest) -> GetStoredAnchorsResponse
+            = GET_STORED_ANCHORS;
+        /// Opens restored accounts to their keys.
+        finish_restore(FinishRestoreRequest) -> FinishRestoreResponse = FINISH_RESTORE;
+    }
+
+    writes! {
+        /// Writes anchors of a backup.
+        restore_anchors(RestoreAnchorsRequest) -> RestoreAnchorsResponse = RESTORE_ANCHORS;
+    }
+
     /// Gives the space of a node's ballast back. Needs no request id: twice is as good as once.
     ///
     /// # Errors

@@ -96,6 +96,13 @@ methods! {
     ROTATE_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/RotateApiKey";
     REVOKE_API_KEY = Write "/anchorhold.admin.v1.AccountService/RevokeApiKey";
     LAY_OUT_ACCOUNT = LongWrite "/anchorhold.admin.v1.AccountService/LayOutAccount";
+    LIST_BACKUP_ACCOUNTS = Read "/anchorhold.admin.v1.BackupService/ListBackupAccounts";
+    READ_SHARD = LongRead "/anchorhold.admin.v1.BackupService/ReadShard";
+    READ_SHARD_FEATURE_MAP = LongRead "/anchorhold.admin.v1.BackupService/ReadShardFeatureMap";
+    BEGIN_RESTORE = LongWrite "/anchorhold.admin.v1.BackupService/BeginRestore";
+    GET_STORED_ANCHORS = LongRead "/anchorhold.admin.v1.BackupService/GetStoredAnchors";
+    RESTORE_ANCHORS = LongWrite "/anchorhold.admin.v1.BackupService/RestoreAnchors";
+    FINISH_RESTORE = Write "/anchorhold.admin.v1.BackupService/FinishRestore";
     GET_CLUSTER_STATUS = Read "/anchorhold.admin.v1.ClusterService/GetClusterStatus";
     LIST_NODES = Read "/anchorhold.admin.v1.ClusterService/ListNodes";
     RELEASE_BALLAST = Write "/anchorhold.admin.v1.ClusterService/ReleaseBallast";
@@ -198,6 +205,16 @@ mod tests {
         alone.extend(
             [COMPARE_REPLICAS, LAY_OUT_ACCOUNT, FAIL_OVER_REGION, LOCALIZE]
                 .map(|one| one.path.to_owned()),
+        );
+        alone.extend(
+            [
+                READ_SHARD,
+                READ_SHARD_FEATURE_MAP,
+                BEGIN_RESTORE,
+                GET_STORED_ANCHORS,
+                RESTORE_ANCHORS,
+            ]
+            .map(|one| one.path.to_owned()),
         );
         let mut listed: Vec<_> =
             ALL.iter().filter(|one| !one.may_be_hedged()).map(|one| one.path.to_owned()).collect();

@@ -237,6 +237,7 @@ fn adds_data(command: &Command) -> bool {
         Write::Alias(ref step) => matches!(step, anchorhold_model::AliasStep::Claim { .. }),
         Write::Create(_)
         | Write::Claimed { .. }
+        | Write::Restore(_)
         | Write::Update { .. }
         | Write::Edit { .. }
         | Write::SetFeatureMap { map: Some(_), .. } => true,

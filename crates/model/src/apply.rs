@@ -11,7 +11,7 @@
 //! and becomes a dedup entry with the first change; all others become one at once.
 //!
 //! Invariants: one operation has one effect while it is kept; `revision` rises by one
-//! with each write that took effect, and with each sweep that erased an anchor; `anchors`, `bytes`
+//! with each write that took effect, and with each sweep that erased an anchor, and jumps at a restore; `anchors`, `bytes`
 //! and `operations` are those of the rows; an id is not given to another anchor while its row
 //! stands, expired or not; a feature map's row stands iff its anchor's row names it. What a map's row
 //! takes follows from that, so that no map is ever read here.
@@ -21,6 +21,7 @@
 mod alias;
 mod merge;
 mod overlay;
+mod restore;
 pub mod split;
 mod write;
 

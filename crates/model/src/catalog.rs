@@ -18,6 +18,7 @@ mod node;
 mod operator;
 mod record;
 mod region;
+mod restore;
 mod shard;
 mod state;
 
@@ -213,6 +214,12 @@ impl Draft<'_> {
             CatalogCommand::FailOver { failover } => Ok(self.fail_over(failover)),
             CatalogCommand::FoundMissing { range, voters } => {
                 self.found_missing(cluster_epoch, *range, voters)
+            }
+            CatalogCommand::BeginRestore { account, cuts, placements } => {
+                self.begin_restore(cluster_epoch, account, (cuts, placements))
+            }
+            CatalogCommand::FinishRestore { accounts, backup } => {
+                self.finish_restore(accounts, *backup)
             }
             CatalogCommand::DeleteAccount { account, .. } => {
                 self.delete_account(cluster_epoch, *account)

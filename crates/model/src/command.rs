@@ -144,6 +144,8 @@ pub enum Write {
         /// The write.
         write: Box<Write>,
     },
+    /// Put an anchor of a backup back.
+    Restore(Box<crate::Restore>),
 }
 
 /// A step towards one shard of two neighbours, in the log of one of them. The target's log decides

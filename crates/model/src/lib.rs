@@ -18,6 +18,7 @@ pub mod digest;
 pub mod edit;
 pub mod feature_map;
 pub mod id;
+pub mod restore;
 pub mod row;
 pub mod shard;
 pub mod stored;
@@ -35,6 +36,7 @@ pub use command::{
 pub use edit::FieldEdit;
 pub use feature_map::{FEATURE_MAP_BYTES_MAX, FeatureMap, FeatureMapSummary};
 pub use id::{AccountNumber, AnchorId, AnchorIdError, HomeCell, Key, KeyRange};
+pub use restore::{Restore, RestoreMode};
 pub use shard::{
     ClassId, Epoch, Merging, NodeId, Replica, ReplicaId, ReplicaRole, ShardDescriptor, ShardId,
     ShardState, apply_membership,

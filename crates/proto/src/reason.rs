@@ -143,6 +143,9 @@ reasons! {
     StaleEpoch = "STALE_EPOCH", Aborted, RefreshRoutes,
         "The shard's bounds or members changed while the request was on its way. Nothing was \
          written.";
+    ViewLost = "VIEW_LOST", Aborted, Reread,
+        "The view that a backup reads has ended: its shard was split, merged or moved, its node is gone, or \
+         it was read too slowly. Drop its pages and read the range again.";
     FailoverIncomplete = "FAILOVER_INCOMPLETE", Aborted, Reread,
         "The failover has begun and is not complete; the message says what is left. Run it again.";
 
@@ -163,6 +166,9 @@ reasons! {
         "The shard cannot be split at this key, or holds too little to be split at all.";
     MergeImpossible = "MERGE_IMPOSSIBLE", FailedPrecondition, Change,
         "The shard has no left neighbour that it could become part of.";
+    RestoreMismatch = "RESTORE_MISMATCH", FailedPrecondition, Change,
+        "The account is being restored from another backup than the request names, or from none. Nothing \
+         was written.";
     NodeLeaving = "NODE_LEAVING", FailedPrecondition, Change,
         "The node is to leave the cluster, which does not wait for it. `ResumeNode` lets it stay.";
     ApiKeysFull = "API_KEYS_FULL", FailedPrecondition, Change,

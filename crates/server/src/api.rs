@@ -7,6 +7,7 @@
 mod account;
 mod anchor;
 pub(crate) mod auth_layer;
+mod backup;
 mod cluster;
 mod debug;
 mod feature_map;
@@ -46,6 +47,7 @@ use crate::telemetry::{MethodMetrics, name};
 
 pub use self::account::Accounts;
 pub use self::anchor::Anchors;
+pub use self::backup::Backups;
 pub use self::cluster::Cluster;
 pub use self::debug::Debugging;
 pub use self::localize::Localizations;

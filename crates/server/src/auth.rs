@@ -88,6 +88,9 @@ impl Access {
                     AccountState::Disabled => {
                         Err(Failure::new(Reason::PermissionDenied, "the account is disabled"))
                     }
+                    AccountState::Restoring { .. } => {
+                        Err(Failure::new(Reason::PermissionDenied, "the account is being restored"))
+                    }
                 }
             }
         }

@@ -4,6 +4,7 @@
 //! one that does not answer fails its own items only.
 
 pub mod alias;
+pub(crate) mod backup;
 pub(crate) mod failure;
 mod feature_map;
 mod nearest;
@@ -387,6 +388,7 @@ fn size(write: &Write) -> usize {
     };
     match write {
         Write::Create(anchor) => FIXED + text(anchor),
+        Write::Restore(restore) => FIXED + restore.content_bytes(),
         Write::Claimed { write, .. } => FIXED + size(write),
         Write::Update { patch, .. } => {
             let properties = patch.properties.iter().flatten();

@@ -12,6 +12,7 @@ pub mod request_limiter;
 pub mod response_budget;
 pub mod routes;
 pub mod scan_limiter;
+pub(crate) mod shard_views;
 mod status;
 pub(crate) mod suspects;
 pub(crate) mod sync_state;
@@ -121,6 +122,8 @@ pub struct Core {
     /// Calls of Localize that clients have sent to this node.
     pub(crate) localize_calls: Slots,
     pub(crate) localizer: Localizer,
+    /// What backups read.
+    pub(crate) views: shard_views::ShardViews,
     catalog: watch::Receiver<Arc<CatalogState>>,
     random: Mutex<StdRng>,
 }
@@ -206,6 +209,7 @@ impl Core {
             localize_slots: Slots::default(),
             localize_calls: Slots::default(),
             localizer,
+            views: shard_views::ShardViews::default(),
             random: Mutex::new(parts.random),
         };
         let catalog = core.catalog();

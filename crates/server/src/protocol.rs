@@ -68,6 +68,39 @@ pub enum NodeRequest {
         /// That node.
         to: NodeId,
     },
+    /// Read a point-in-time view of a shard.
+    View(ViewRequest),
+}
+
+/// What a backup asks of the node that holds a view.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum ViewRequest {
+    /// Open a view, and read its first page.
+    Open {
+        /// Its keys, as far as the shard owns them.
+        range: KeyRange,
+        /// A linearizable read on that node; the view must not be older.
+        seen: Served,
+    },
+    /// Read a page.
+    Page {
+        /// The view's id.
+        view: u64,
+        /// The page's first key.
+        from: Key,
+    },
+    /// Read an anchor's feature map.
+    FeatureMap {
+        /// The view's id.
+        view: u64,
+        /// The anchor.
+        id: AnchorId,
+    },
+    /// Close a view.
+    Close {
+        /// Its id.
+        view: u64,
+    },
 }
 
 /// The answer to a [`NodeRequest`].
@@ -91,6 +124,8 @@ pub enum NodeReply {
     SyncTimes(Vec<ReplicaSync>),
     /// The round trip; `None` if the other node does not answer.
     RoundTrip(Option<Duration>),
+    /// A serialized response of `BackupService`, or why the view has ended.
+    View(Result<Vec<u8>, String>),
 }
 
 /// Where a replica's log ends.

@@ -12,6 +12,7 @@ pub mod dispatch;
 mod localize;
 mod read;
 mod region;
+pub(crate) mod view;
 
 pub(crate) use self::read::{LIST_BYTES_MAX, millis, size};
 

@@ -36,7 +36,7 @@ Exit codes:
   4  not found
   5  conflict: it exists already, or has changed since
   6  unavailable: nobody answered in time
-  7  damaged: what `debug` inspected is not what was written
+  7  damaged: what `debug` or `backup` read is not what was written
  70  `start`: the node ended itself to keep a promise; start it again
 `chaos` has codes of its own: `anchorhold chaos --help`";
 

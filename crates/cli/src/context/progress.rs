@@ -44,9 +44,19 @@ impl Progress {
         Self { what: what.to_owned(), total, done: 0, start, form }
     }
 
+    /// Says a line without breaking the bar.
+    pub(crate) fn tell(&self, words: &str) {
+        match &self.form {
+            Form::Bar(bar) => bar.suspend(|| tell(words)),
+            Form::Lines { .. } => tell(words),
+        }
+    }
+
     /// Counts on.
     pub(crate) fn add(&mut self, count: u64) {
         self.done += count;
+        // The total may have been an estimate.
+        self.total = self.total.max(self.done);
         match &mut self.form {
             Form::Bar(bar) => bar.inc(count),
             Form::Lines { last } if LINE_INTERVAL <= last.elapsed() => {

@@ -152,6 +152,7 @@ fn write_weight(write: &Write) -> usize {
         | Write::Incarnate { .. }
         | Write::Merge(_)
         | Write::Split { .. } => FIXED,
+        Write::Restore(restore) => FIXED + restore.content_bytes(),
         Write::Sweep { anchors, operations } => FIXED + 17 * anchors.len() + 40 * operations.len(),
     }
 }

@@ -93,7 +93,9 @@ impl OldRows {
 /// What a full key names, if it is an anchor or a feature map.
 pub(crate) fn row_key(key: &[u8]) -> Option<RowKey> {
     let Some(Place::Record(record)) = keys::place(key) else { return None };
-    RowKey::parse(record).ok().filter(|key| matches!(key, RowKey::Anchor(_) | RowKey::FeatureMap(_)))
+    RowKey::parse(record)
+        .ok()
+        .filter(|key| matches!(key, RowKey::Anchor(_) | RowKey::FeatureMap(_)))
 }
 
 fn size(key: &[u8], value: Option<&[u8]>) -> usize {

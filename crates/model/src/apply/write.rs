@@ -16,6 +16,7 @@ impl<R: Records> Overlay<'_, R> {
     pub(super) fn run(&mut self, command: &Command) -> Result<Outcome, R::Error> {
         match &command.write {
             Write::Create(anchor) => self.run_keyed(command, anchor.id),
+            Write::Restore(restore) => self.run_keyed(command, restore.anchor.id),
             Write::Update { id, .. }
             | Write::Edit { id, .. }
             | Write::Delete { id, .. }
@@ -61,10 +62,10 @@ impl<R: Records> Overlay<'_, R> {
         if self.shard().retired {
             return Ok(Outcome::Rejected(Rejection::Retired));
         }
-        let is_create = matches!(command.write, Write::Create(_));
+        let has_entry = needs_dedup_entry(&command.write);
         let operations = self.shard().operations;
         // A change keeps its own entry and, the first time, its anchor's create.
-        if !is_create && self.operations_max < operations.saturating_add(2) {
+        if has_entry && self.operations_max < operations.saturating_add(2) {
             return Ok(Outcome::Rejected(Rejection::OperationsFull { operations }));
         }
         let effect = match &command.write {
@@ -74,6 +75,7 @@ impl<R: Records> Overlay<'_, R> {
                 self.edit(stored, patch, edits, *if_version)
             }
             Write::Delete { if_version, .. } => self.delete(stored, *if_version),
+            Write::Restore(restore) => self.restore(stored, restore),
             Write::SetFeatureMap { map, if_version, .. } => {
                 self.set_feature_map(stored, map.as_ref(), *if_version)
             }
@@ -88,8 +90,7 @@ impl<R: Records> Overlay<'_, R> {
             | Write::Merge(_) => Ok(Outcome::Ticked),
         };
         match effect {
-            // The anchor's row names its create.
-            Ok(outcome) if is_create => Ok(outcome),
+            Ok(outcome) if !has_entry => Ok(outcome),
             Ok(outcome) => {
                 let time = self.shard().shard_time;
                 let outcome_kept = without_anchor(&outcome);
@@ -158,7 +159,7 @@ impl<R: Records> Overlay<'_, R> {
 
     /// Keeps an anchor's create as a dedup entry, before the row that names it is changed. It is
     /// kept from now on, not from when it was applied: so entries come in the order of their time.
-    fn keep_creation(&mut self, anchor: &Anchor) {
+    pub(super) fn keep_creation(&mut self, anchor: &Anchor) {
         let Some(operation) = anchor.created_by else { return };
         let record = creation_record(anchor);
         let now = self.shard().shard_time;
@@ -297,6 +298,14 @@ impl<R: Records> Overlay<'_, R> {
     }
 }
 
+/// Whether a write that takes effect leaves a dedup entry. The anchor's row names its create.
+fn needs_dedup_entry(write: &Write) -> bool {
+    if let Write::Restore(restore) = write {
+        return restore.is_deduplicated();
+    }
+    !matches!(write, Write::Create(_))
+}
+
 /// What the create of an anchor did, read from the anchor as it was created.
 fn creation_record(anchor: &Anchor) -> OperationRecord {
     let (version, time) = (anchor.version, anchor.create_time);
@@ -312,6 +321,7 @@ pub(super) fn write_digest(write: &Write) -> u64 {
         Write::SetFeatureMap { id, map, if_version } => {
             digest::content_digest(&(id, map.as_ref().map(FeatureMap::summary), if_version))
         }
+        Write::Restore(restore) => digest::content_digest(&(&restore.anchor, restore.mode)),
         Write::Update { .. }
         | Write::Edit { .. }
         | Write::Delete { .. }
@@ -359,7 +369,7 @@ fn without_anchor(outcome: &Outcome) -> Outcome {
     }
 }
 
-fn check_version(anchor: &Anchor, if_version: Option<Version>) -> Result<(), Rejection> {
+pub(super) fn check_version(anchor: &Anchor, if_version: Option<Version>) -> Result<(), Rejection> {
     match if_version {
         Some(version) if version != anchor.version => {
             Err(Rejection::VersionMismatch { current: anchor.version })
@@ -369,12 +379,15 @@ fn check_version(anchor: &Anchor, if_version: Option<Version>) -> Result<(), Rej
 }
 
 /// A pose must stay near the home that the id tells: coverings rely on it.
-fn check_home(id: AnchorId, pose: &Pose) -> Result<(), Rejection> {
+pub(super) fn check_home(id: AnchorId, pose: &Pose) -> Result<(), Rejection> {
     let distance_m = id.home_distance_m(pose).ok_or(Rejection::SpaceChanged)?;
     if distance_m <= DRIFT_M_MAX { Ok(()) } else { Err(Rejection::DriftTooFar { distance_m }) }
 }
 
-fn check_expiry(expire_time: Option<Timestamp>, shard_time: Timestamp) -> Result<(), Rejection> {
+pub(super) fn check_expiry(
+    expire_time: Option<Timestamp>,
+    shard_time: Timestamp,
+) -> Result<(), Rejection> {
     match expire_time {
         Some(expire_time) if expire_time <= shard_time => Err(Rejection::AlreadyExpired),
         Some(_) | None => Ok(()),

@@ -192,6 +192,22 @@ pub enum CatalogCommand {
         /// Which.
         account: AccountNumber,
     },
+    /// Create an account of a backup.
+    BeginRestore {
+        /// The account as it is stored, in the state `Restoring`.
+        account: Box<super::AccountRecord>,
+        /// As for `CreateAccount`.
+        cuts: Vec<Key>,
+        /// As for `CreateAccount`.
+        placements: Vec<Vec<NodeId>>,
+    },
+    /// Activate accounts that are being restored.
+    FinishRestore {
+        /// Which.
+        accounts: Vec<AccountNumber>,
+        /// As in their state.
+        backup: Timestamp,
+    },
 }
 
 /// What a command did.
@@ -416,6 +432,8 @@ impl CatalogCommand {
             | Self::UpdateShards { .. }
             | Self::SetRegion { .. }
             | Self::FailOver { .. }
+            | Self::BeginRestore { .. }
+            | Self::FinishRestore { .. }
             | Self::FoundMissing { .. } => None,
         }
     }

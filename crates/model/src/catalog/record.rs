@@ -147,6 +147,11 @@ pub enum AccountState {
     Active,
     /// Refused, its anchors are kept.
     Disabled,
+    /// Refused until all of its anchors are restored.
+    Restoring {
+        /// When the backup began, which identifies it.
+        backup: Timestamp,
+    },
 }
 
 /// A valid API key of an account, without the key.

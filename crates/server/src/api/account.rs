@@ -311,7 +311,10 @@ fn make_key(call: &Call, request_id: RequestId) -> (ApiKey, String) {
 }
 
 /// A catalog that has the named class, if there is one. A region's class is created on first use.
-async fn catalog_with_class(call: &Call, name: &str) -> Result<Arc<CatalogState>, Failure> {
+pub(super) async fn catalog_with_class(
+    call: &Call,
+    name: &str,
+) -> Result<Arc<CatalogState>, Failure> {
     let has_class = |catalog: &CatalogState| class_of(catalog, name).is_ok();
     let catalog = call.core.catalog_with(has_class, &call.deadline).await?;
     if has_class(&catalog) || !catalog.regions.contains_key(name) {
@@ -321,7 +324,10 @@ async fn catalog_with_class(call: &Call, name: &str) -> Result<Arc<CatalogState>
     call.core.catalog_with(has_class, &call.deadline).await
 }
 
-fn class_of<'a>(catalog: &'a CatalogState, name: &str) -> Result<&'a ClassRecord, Failure> {
+pub(super) fn class_of<'a>(
+    catalog: &'a CatalogState,
+    name: &str,
+) -> Result<&'a ClassRecord, Failure> {
     let class = if name.is_empty() {
         catalog.classes.get(&DEFAULT_CLASS)
     } else {

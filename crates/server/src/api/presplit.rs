@@ -199,7 +199,7 @@ fn laid_out(shards: &[ShardId]) -> wire::LayOutAccountResponse {
     wire::LayOutAccountResponse { shard_ids: shards.iter().map(|shard| shard.0).collect() }
 }
 
-fn cuts_of(
+pub(super) fn cuts_of(
     account: AccountNumber,
     layout: Option<wire::lay_out_account_request::Layout>,
 ) -> Result<Vec<Key>, Failure> {

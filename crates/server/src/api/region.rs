@@ -5,7 +5,7 @@
 
 mod checks;
 mod failover;
-mod status;
+pub(super) mod status;
 
 use anchorhold_model::Stamp;
 use anchorhold_model::catalog::{self, CatalogCommand, CatalogOutcome, CatalogState, RegionChange};

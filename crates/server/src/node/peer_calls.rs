@@ -53,6 +53,9 @@ impl Calls {
             (Some(core), Ok(NodeRequest::RoundTrip { to })) => {
                 NodeReply::RoundTrip(round_trip::measure(&core, to).await)
             }
+            (Some(core), Ok(NodeRequest::View(request))) => {
+                NodeReply::View(crate::shard::view::serve(&core, &request))
+            }
             (Some(core), Ok(NodeRequest::Operate { shard, number })) => {
                 NodeReply::Operated(core.operate(shard, number))
             }

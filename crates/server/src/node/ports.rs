@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_proto::admin_v1::account_service_server::AccountServiceServer;
+use anchorhold_proto::admin_v1::backup_service_server::BackupServiceServer;
 use anchorhold_proto::admin_v1::cluster_service_server::ClusterServiceServer;
 use anchorhold_proto::admin_v1::debug_service_server::DebugServiceServer;
 use anchorhold_proto::admin_v1::placement_service_server::PlacementServiceServer;
@@ -27,8 +28,8 @@ use tower::util::option_layer;
 use super::cors;
 use super::health::Health;
 use crate::api::{
-    Accounts, Anchors, Cluster, Debugging, Door, Localizations, Locates, Multiplexing, Placement,
-    Regions, Routing,
+    Accounts, Anchors, Backups, Cluster, Debugging, Door, Localizations, Locates, Multiplexing,
+    Placement, Regions, Routing,
 };
 use crate::api::{auth_layer, status_layer};
 use crate::config::NodeConfig;
@@ -47,13 +48,14 @@ const PEER_STREAMS_MAX: u32 = 65_536;
 const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What the client port serves beside health and reflection.
-const SERVICES: [&str; 10] = [
+const SERVICES: [&str; 11] = [
     AnchorServiceServer::<Anchors>::NAME,
     LocalizationServiceServer::<Localizations>::NAME,
     LocateServiceServer::<Locates>::NAME,
     MultiplexServiceServer::<Multiplexing>::NAME,
     RoutingServiceServer::<Routing>::NAME,
     AccountServiceServer::<Accounts>::NAME,
+    BackupServiceServer::<Backups>::NAME,
     ClusterServiceServer::<Cluster>::NAME,
     DebugServiceServer::<Debugging>::NAME,
     PlacementServiceServer::<Placement>::NAME,
@@ -160,6 +162,7 @@ async fn serve_clients(
         .add_service(multiplexing)
         .add_service(sized!(RoutingServiceServer, Routing::new(door.clone())))
         .add_service(sized!(AccountServiceServer, Accounts::new(door.clone())))
+        .add_service(sized!(BackupServiceServer, Backups::new(door.clone())))
         .add_service(sized!(ClusterServiceServer, Cluster::new(door.clone())))
         .add_service(sized!(PlacementServiceServer, Placement::new(door.clone())))
         .add_service(sized!(RegionServiceServer, Regions::new(door.clone())))

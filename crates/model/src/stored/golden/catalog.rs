@@ -87,6 +87,19 @@ fn commands() -> Vec<CatalogCommand> {
         },
         C::FoundMissing { range: descriptor().range, voters: vec![node_id] },
         C::DeleteAccount { request_id: REQUEST, account },
+        C::BeginRestore {
+            account: Box::new(AccountRecord {
+                account,
+                name: text("name"),
+                class: CLASS,
+                state: AccountState::Restoring { backup: Timestamp(1) },
+                keys: vec![key()],
+                create_time: TIME,
+            }),
+            cuts: vec![Key(1)],
+            placements: vec![vec![node_id]],
+        },
+        C::FinishRestore { accounts: vec![account], backup: TIME },
     ]
 }
 
@@ -267,7 +280,8 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     golden.variants(&rejections());
     golden.variants(&[Joining, Up, Suspect, Down, Returning, Draining, Decommissioning, Removed]);
     golden.variants(&[Wish::Serve, Wish::Drain, Wish::Leave]);
-    golden.variants(&[AccountState::Active, AccountState::Disabled]);
+    let restoring = AccountState::Restoring { backup: Timestamp(1) };
+    golden.variants(&[AccountState::Active, AccountState::Disabled, restoring]);
     golden.variants(&[
         ClassKind::Zonal,
         ClassKind::Paired { pair: text("pair"), witness: Some(text("witness")) },

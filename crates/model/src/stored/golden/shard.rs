@@ -6,8 +6,8 @@ use super::Golden;
 use crate::{
     Accuracy, Alias, AliasClaim, AliasOutcome, AliasStep, Anchor, AnchorPatch, ClassId, Command,
     Entry, Epoch, Frozen, Key, KeyRange, MergeStep, Merged, Merging, NodeId, OperationRecord,
-    Outcome, Rejection, Replica, ReplicaId, ReplicaRole, RequestId, ShardDescriptor, ShardId,
-    ShardState, Stamp, Timestamp, Version, Write, row, testing,
+    Outcome, Rejection, Replica, ReplicaId, ReplicaRole, RequestId, RestoreMode, ShardDescriptor,
+    ShardId, ShardState, Stamp, Timestamp, Version, Write, row, testing,
 };
 
 pub(super) const EPOCH: Epoch = Epoch { incarnation: 1, version: 2, conf_version: 3 };
@@ -107,6 +107,11 @@ fn writes() -> Vec<Write> {
         Write::Edit { id, patch: Box::default(), edits: edits(), if_version },
         Write::Alias(AliasStep::Pin { slot: id }),
         Write::Claimed { id, write_before: Timestamp(26), write: Box::new(Write::Tick) },
+        Write::Restore(Box::new(crate::Restore {
+            anchor: anchor(),
+            map: Some(testing::feature_map(7, 3)),
+            mode: RestoreMode::IfMissing,
+        })),
     ]
 }
 
@@ -201,6 +206,11 @@ fn stored_bytes_of_a_shard_do_not_change() {
         AliasOutcome::Checked { is_held: true, is_pending: false },
         AliasOutcome::Released,
         AliasOutcome::Pinned(Some(anchor().id)),
+    ]);
+    golden.variants(&[
+        RestoreMode::Original,
+        RestoreMode::IfMissing,
+        RestoreMode::Replace(VERSION),
     ]);
     expect_file!["shard.txt"].assert_eq(&golden.0);
 }

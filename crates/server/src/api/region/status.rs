@@ -139,7 +139,7 @@ impl View<'_> {
 }
 
 /// A class's policy, and the regions beside its home that hold its accounts.
-fn policy(class: &ClassRecord) -> (wire::RegionPolicy, Vec<String>) {
+pub(crate) fn policy(class: &ClassRecord) -> (wire::RegionPolicy, Vec<String>) {
     match &class.kind {
         ClassKind::Zonal => (wire::RegionPolicy::Single, Vec::new()),
         ClassKind::Pinned { .. } => (wire::RegionPolicy::Pinned, Vec::new()),

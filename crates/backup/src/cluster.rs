@@ -1,0 +1,113 @@
+//! What backups and restores need to know of a cluster, and their patience with it.
+
+use std::time::Duration;
+
+use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
+use anchorhold_model::{Key, Timestamp};
+use anchorhold_proto::convert::{key_from_wire, time_from_wire};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use tonic::Code;
+
+use crate::{BackupError, Event, Observer};
+
+/// Calls for one request, at most. Each has the SDK's deadline and its retries.
+const CALLS_MAX: u32 = 6;
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A cluster's catalog at one time.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Cluster {
+    pub(crate) id: String,
+    /// Before it was read.
+    pub(crate) time: Timestamp,
+    pub(crate) regions: Vec<admin_v1::BackupRegion>,
+    /// By number.
+    pub(crate) accounts: Vec<ClusterAccount>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClusterAccount {
+    pub(crate) account: admin_v1::BackupAccount,
+    /// Where its shards meet.
+    pub(crate) cuts: Vec<Key>,
+    /// The beginning of the backup that it is being restored from.
+    pub(crate) restoring: Option<Timestamp>,
+}
+
+impl Cluster {
+    pub(crate) async fn read(admin: &AdminClient) -> Result<Self, BackupError> {
+        let mut cluster = Self::default();
+        loop {
+            let after_number = cluster.accounts.last().map_or(0, |last| last.account.number);
+            let request = admin_v1::ListBackupAccountsRequest { after_number };
+            let page = admin.list_backup_accounts(request).await;
+            let page = page.map_err(failed("list the accounts"))?;
+            if after_number == 0 {
+                (cluster.id, cluster.regions) = (page.cluster_id, page.regions);
+                cluster.time = time(page.time).ok_or(BackupError::InvalidAnswer("no time"))?;
+            }
+            if page.accounts.is_empty() {
+                return Ok(cluster);
+            }
+            for listed in page.accounts {
+                let account = listed.account.filter(|account| after_number < account.number);
+                cluster.accounts.push(ClusterAccount {
+                    account: account.ok_or(BackupError::InvalidAnswer("accounts out of order"))?,
+                    cuts: listed.cuts.iter().filter_map(|cut| key_from_wire(cut).ok()).collect(),
+                    restoring: time(listed.restoring),
+                });
+            }
+        }
+    }
+}
+
+/// The name of the region, if it is pinned and the endpoints are not all inside it.
+pub(crate) fn pinned_elsewhere<'a>(
+    region: Option<&'a admin_v1::BackupRegion>,
+    endpoints_region: Option<&str>,
+) -> Option<&'a str> {
+    let pinned = region.filter(|region| region.policy() == admin_v1::RegionPolicy::Pinned);
+    pinned.map(|region| region.name.as_str()).filter(|name| Some(*name) != endpoints_region)
+}
+
+/// Repeats a call that may succeed later: long work should outlast an election or a restart.
+pub(crate) async fn patiently<T, Call: Future<Output = Result<T, ClientError>>>(
+    observer: Observer<'_>,
+    call: impl Fn() -> Call,
+) -> Result<T, ClientError> {
+    for _ in 1..CALLS_MAX {
+        match call().await {
+            Err(error) if is_transient(&error) => {
+                observer(Event::Note(format!("trying again after {}", error.message())));
+                tokio::time::sleep(error.retry_after().unwrap_or_default().max(PAUSE)).await;
+            }
+            result => return result,
+        }
+    }
+    call().await
+}
+
+fn is_transient(error: &ClientError) -> bool {
+    matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
+        || matches!(
+            error.reason(),
+            Some(Reason::Overloaded | Reason::OperationsFull | Reason::StaleEpoch)
+        )
+}
+
+/// Says what a failed call was for.
+pub(crate) fn failed(action: impl Into<String>) -> impl FnOnce(ClientError) -> BackupError {
+    move |source| BackupError::Cluster { action: action.into(), source }
+}
+
+pub(crate) fn time(time: Option<prost_types::Timestamp>) -> Option<Timestamp> {
+    time_from_wire(time?).ok()
+}
+
+pub(crate) fn random<T>() -> T
+where
+    rand::distr::StandardUniform: rand::distr::Distribution<T>,
+{
+    StdRng::from_os_rng().random()
+}

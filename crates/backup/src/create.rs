@@ -1,0 +1,283 @@
+//! Takes a backup.
+//!
+//! ```text
+//! unfinished.json ─▶ for each shard: maps, anchors, progress/… ─▶ accounts.pb ─▶ manifest.json ─▶ clean up
+//! ```
+//!
+//! Not here: reading one shard (`shard`).
+
+mod shard;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_model::{AccountNumber, Key, KeyRange};
+use futures::{StreamExt as _, stream};
+use prost::Message as _;
+
+use self::shard::Copier;
+use crate::cluster::{Cluster, ClusterAccount, pinned_elsewhere, random};
+use crate::listing::{self, Status};
+use crate::manifest::{
+    self, ACCOUNTS, Account, Header, LeftOut, MANIFEST, Manifest, PROGRESS, Sha256, Shard,
+    UNFINISHED,
+};
+use crate::{Backup, BackupError, Event, Location, Observer};
+
+/// Shards that are read at once.
+const SHARDS_MAX: usize = 4;
+
+/// What to back up.
+#[derive(Clone, Debug, Default)]
+pub struct CreateOptions {
+    /// Only the account with this name.
+    pub account: Option<String>,
+    /// The region that all of the client's endpoints are in. Accounts pinned to another are left out.
+    pub endpoints_region: Option<String>,
+    /// Go on with the newest backup of the same cluster and accounts, if it is unfinished.
+    pub resume: bool,
+}
+
+/// A backup that was just finished.
+#[derive(Clone, Debug)]
+pub struct Created {
+    /// The backup.
+    pub backup: Backup,
+    /// Shards that an interrupted run had finished.
+    pub shards_resumed: u64,
+    /// Feature maps that the location did not hold yet.
+    pub feature_maps_written: u64,
+}
+
+/// Takes a backup while the cluster serves. After an error it stays unfinished, and can be resumed.
+///
+/// # Errors
+/// If the cluster or the location fails, or the account cannot be backed up through these endpoints.
+pub async fn create(
+    admin: &AdminClient,
+    location: &Location,
+    options: &CreateOptions,
+    observer: Observer<'_>,
+) -> Result<Created, BackupError> {
+    let cluster = Cluster::read(admin).await?;
+    let (mut accounts, mut left_out) = choose_accounts(&cluster, options)?;
+    let (name, header, mut shards) = begin(location, &cluster, options, observer).await?;
+    let numbers: BTreeSet<u32> = accounts.iter().map(|one| one.account.number).collect();
+    shards.retain(|start, _| numbers.contains(&start.account().0));
+    let shards_resumed = shards.len() as u64;
+    let total = estimate_anchors(admin, &numbers).await;
+    observer(Event::Begin { what: "anchors copied", total });
+    let files = shards.values().flat_map(|shard| &shard.files);
+    observer(Event::Advance(files.map(|file| file.anchors).sum()));
+
+    let ranges: Vec<_> = accounts.iter().flat_map(|one| missing_ranges(one, &shards)).collect();
+    let maps_written = AtomicU64::new(0);
+    let copier = Copier { admin, location, backup: &name, observer, maps_written: &maps_written };
+    let mut copies = stream::iter(ranges)
+        .map(|range| async move { (range, copier.copy_range(range).await) })
+        .buffer_unordered(SHARDS_MAX);
+    while let Some((range, copied)) = copies.next().await {
+        if let Some(copied) = copied? {
+            shards.extend(copied.into_iter().map(|shard| (shard.start.0, shard)));
+            continue;
+        }
+        let number = range.start.account().0;
+        let Some(at) = accounts.iter().position(|one| one.account.number == number) else {
+            continue;
+        };
+        let (account, reason) = (accounts.remove(at).account.name.clone(), "was deleted meanwhile");
+        if options.account.is_some() {
+            return Err(BackupError::NotFound(format!("the account {account} {reason}")));
+        }
+        left_out.push(LeftOut { account, reason: reason.to_owned() });
+    }
+    drop(copies);
+
+    let accounts = accounts.into_iter().map(|one| one.account.clone()).collect();
+    let manifest = finish(location, &name, header, accounts, &shards, left_out).await?;
+    let backup = Backup { name, manifest };
+    if let Err(error) = clean_up(location, &backup).await {
+        observer(Event::Note(format!("the backup is finished, but has files to spare: {error}")));
+    }
+    let feature_maps_written = maps_written.load(Ordering::Relaxed);
+    Ok(Created { backup, shards_resumed, feature_maps_written })
+}
+
+/// The accounts to copy, and those that cannot be.
+pub(crate) fn choose_accounts<'a>(
+    cluster: &'a Cluster,
+    options: &CreateOptions,
+) -> Result<(Vec<&'a ClusterAccount>, Vec<LeftOut>), BackupError> {
+    let (mut chosen, mut left_out) = (Vec::new(), Vec::new());
+    for one in &cluster.accounts {
+        let admin_v1::BackupAccount { name, region, .. } = &one.account;
+        if options.account.as_ref().is_some_and(|wanted| wanted != name) {
+            continue;
+        }
+        let reason = match pinned_elsewhere(region.as_ref(), options.endpoints_region.as_deref()) {
+            Some(region) => {
+                format!("is pinned to {region}: back it up there, with endpoints in {region} only")
+            }
+            None if one.restoring.is_some() => "is being restored".to_owned(),
+            None => {
+                chosen.push(one);
+                continue;
+            }
+        };
+        left_out.push(LeftOut { account: name.clone(), reason });
+    }
+    match (chosen.is_empty(), left_out.first(), &options.account) {
+        (true, Some(LeftOut { account, reason }), _) => Err(BackupError::Conflict(format!(
+            "nothing can be backed up: the account {account} {reason}"
+        ))),
+        (true, None, Some(name)) => {
+            Err(BackupError::NotFound(format!("there is no account {name}")))
+        }
+        // It would become the newest backup, and hide the one that an empty cluster is waiting for.
+        (true, None, None) => Err(BackupError::NotFound("the cluster has no accounts".to_owned())),
+        (false, ..) => Ok((chosen, left_out)),
+    }
+}
+
+/// Begins a backup or finds the one to resume: its name, its header and its finished shards.
+async fn begin(
+    location: &Location,
+    cluster: &Cluster,
+    options: &CreateOptions,
+    observer: Observer<'_>,
+) -> Result<(String, Header, BTreeMap<Key, Shard>), BackupError> {
+    let header = Header {
+        cluster_id: cluster.id.clone(),
+        begin_time_ms: cluster.time.0,
+        only_account: options.account.clone(),
+    };
+    let is_alike = |other: &Header| {
+        (&other.cluster_id, &other.only_account) == (&header.cluster_id, &header.only_account)
+    };
+    let names = if options.resume { listing::names(location).await? } else { Vec::new() };
+    for name in names.into_iter().rev().filter(|name| manifest::is_dated(name)) {
+        match listing::status(location, &name).await? {
+            Some(Status::Finished(manifest)) if is_alike(&manifest.header) => break,
+            Some(Status::Unfinished(header)) if is_alike(&header) => {
+                observer(Event::Note(format!("resuming {name}")));
+                let shards = finished_shards(location, &name).await?;
+                return Ok((name, header, shards));
+            }
+            Some(_) | None => {}
+        }
+    }
+    let name = manifest::backup_name(header.begin_time_ms, random());
+    manifest::write_json(location, &manifest::path(&name, UNFINISHED), &header).await?;
+    Ok((name, header, BTreeMap::new()))
+}
+
+/// The shards that an earlier run has finished and whose files are intact, by their first keys.
+pub(crate) async fn finished_shards(
+    location: &Location,
+    name: &str,
+) -> Result<BTreeMap<Key, Shard>, BackupError> {
+    let mut shards: BTreeMap<Key, Shard> = BTreeMap::new();
+    // In key order, as their names are.
+    for path in location.files(&manifest::path(name, PROGRESS)).await?.into_keys() {
+        let read = async {
+            let shard: Option<Shard> = manifest::read_json(location, &path).await?;
+            for file in shard.iter().flat_map(|shard| &shard.files) {
+                location.read_checked(&file.path(name), file.bytes, file.sha256).await?;
+            }
+            Ok(shard)
+        };
+        let shard = match read.await {
+            Ok(Some(shard)) => shard,
+            Ok(None) | Err(BackupError::Damaged(_)) => continue,
+            Err(error) => return Err(error),
+        };
+        let follows = |last: &Shard| last.end.is_some_and(|end| end.0 <= shard.start.0);
+        if shards.values().next_back().is_none_or(follows) {
+            shards.insert(shard.start.0, shard);
+        }
+    }
+    Ok(shards)
+}
+
+/// The ranges of an account that no finished shard covers, cut where its shards meet.
+pub(crate) fn missing_ranges(one: &ClusterAccount, done: &BTreeMap<Key, Shard>) -> Vec<KeyRange> {
+    let whole = KeyRange::of_account(AccountNumber(one.account.number));
+    let done = done.range(whole.start..).take_while(|(start, _)| whole.contains(**start));
+    let done: BTreeMap<Key, KeyRange> =
+        done.map(|(start, shard)| (*start, shard.range())).collect();
+    let bounds = done.values().flat_map(|range| [Some(range.start), range.end]).flatten();
+    let starts = bounds.chain(one.cuts.iter().copied()).chain([whole.start]);
+    let starts: BTreeSet<Key> = starts.filter(|key| whole.contains(*key)).collect();
+    let ends = starts.iter().skip(1).map(|key| Some(*key)).chain([whole.end]);
+    let is_done = |key: Key| done.range(..=key).next_back().is_some_and(|it| it.1.contains(key));
+    let ranges = starts.iter().zip(ends).map(|(start, end)| KeyRange { start: *start, end });
+    ranges.filter(|range| !is_done(range.start)).collect()
+}
+
+/// How many anchors some accounts hold, as far as the cluster can tell: for progress only.
+async fn estimate_anchors(admin: &AdminClient, accounts: &BTreeSet<u32>) -> u64 {
+    let only = accounts.first().copied().filter(|_| accounts.len() == 1);
+    let mut request = admin_v1::ListShardsRequest {
+        account: only.unwrap_or_default(),
+        page_size: 1_000,
+        page_token: String::new(),
+    };
+    let is_meant = |shard: &&admin_v1::Shard| {
+        let number = shard.range.as_ref().and_then(|range| range.start.first_chunk());
+        number.is_some_and(|number| accounts.contains(&u32::from_be_bytes(*number)))
+    };
+    let mut total = 0;
+    while let Ok(page) = admin.list_shards(request.clone()).await {
+        total += page.shards.iter().filter(is_meant).map(|shard| shard.anchors).sum::<u64>();
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+    total
+}
+
+/// Writes the accounts, and then the manifest.
+pub(crate) async fn finish(
+    location: &Location,
+    name: &str,
+    header: Header,
+    accounts: Vec<admin_v1::BackupAccount>,
+    shards: &BTreeMap<Key, Shard>,
+    left_out: Vec<LeftOut>,
+) -> Result<Manifest, BackupError> {
+    let path = manifest::path(name, MANIFEST);
+    if location.size(&path).await?.is_some() {
+        return Err(BackupError::Conflict(format!("another run has finished the backup {name}")));
+    }
+    let entries = accounts.iter().map(|account| {
+        let whole = KeyRange::of_account(AccountNumber(account.number));
+        let shards = shards.range(whole.start..).take_while(|(start, _)| whole.contains(**start));
+        let shards = shards.map(|(_, shard)| shard.clone()).collect();
+        Account { number: account.number, name: account.name.clone(), shards }
+    });
+    let entries = entries.collect();
+    let file = admin_v1::BackupAccounts { accounts }.encode_to_vec();
+    let (accounts_bytes, accounts_sha256) = (file.len() as u64, Sha256::of(&file));
+    location.write(&manifest::path(name, ACCOUNTS), file.into()).await?;
+    let manifest =
+        Manifest { header, accounts_bytes, accounts_sha256, accounts: entries, left_out };
+    manifest::write_json(location, &path, &manifest).await?;
+    Ok(manifest)
+}
+
+/// Removes the marks of progress, and the files of shards that were read again.
+async fn clean_up(
+    location: &Location,
+    Backup { name, manifest }: &Backup,
+) -> Result<(), BackupError> {
+    let mut needed: BTreeSet<String> = manifest.files().map(|file| file.path(name)).collect();
+    needed.extend([MANIFEST, ACCOUNTS].map(|file| manifest::path(name, file)));
+    for path in location.files(&manifest::path(name, "")).await?.into_keys() {
+        if !needed.contains(&path) {
+            location.remove(&path).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! Copies a range of keys to a location, each shard of it from one point-in-time view.
+//!
+//! A view that is lost is read again from its beginning: pages of two moments are never mixed.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anchorhold_client::{AdminClient, Reason, admin_v1};
+use anchorhold_model::KeyRange;
+use anchorhold_proto::convert::{key_from_wire, range_to_wire};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use prost::Message as _;
+
+use crate::cluster::{self, failed, patiently};
+use crate::manifest::{self, AnchorFile, HexKey, PROGRESS, Sha256, Shard};
+use crate::verify::map_of;
+use crate::{BackupError, Event, Location, Observer};
+
+/// Views of one shard that may be lost in a row. Each leaves fewer feature maps to be copied.
+const VIEWS_LOST_MAX: u32 = 20;
+/// The pause after the first lost view; it grows by as much with each.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Feature maps of one shard that are copied at once.
+const MAPS_MAX: usize = 4;
+
+/// What all shards of one backup share.
+#[derive(Clone, Copy)]
+pub(super) struct Copier<'a> {
+    pub(super) admin: &'a AdminClient,
+    pub(super) location: &'a Location,
+    pub(super) backup: &'a str,
+    pub(super) observer: Observer<'a>,
+    pub(super) maps_written: &'a AtomicU64,
+}
+
+/// Counts each anchor of a range once, however often it is read.
+#[derive(Default)]
+struct Tally {
+    read: u64,
+    told: u64,
+}
+
+impl Copier<'_> {
+    /// The shards of the range as they are found; `None` if its account was deleted.
+    pub(super) async fn copy_range(
+        &self,
+        mut range: KeyRange,
+    ) -> Result<Option<Vec<Shard>>, BackupError> {
+        let (mut shards, mut lost, mut tally) = (Vec::new(), 0, Tally::default());
+        loop {
+            let read_before = tally.read;
+            let shard = match self.copy_shard(range, &mut tally).await {
+                Ok(shard) => shard,
+                Err(error) if is(&error, Reason::AccountNotFound) => return Ok(None),
+                Err(error) if is(&error, Reason::ViewLost) && lost < VIEWS_LOST_MAX => {
+                    (lost, tally.read) = (lost + 1, read_before);
+                    tokio::time::sleep(PAUSE * lost).await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            if !shard.files.is_empty() {
+                let file = format!("{PROGRESS}/{}.json", String::from(shard.start));
+                let path = manifest::path(self.backup, &file);
+                manifest::write_json(self.location, &path, &shard).await?;
+            }
+            let next = shard.range().end.filter(|end| range.contains(*end));
+            shards.push(shard);
+            let Some(next) = next else { return Ok(Some(shards)) };
+            (range.start, lost) = (next, 0);
+        }
+    }
+
+    /// Copies what the shard that owns the range's first key holds of the range.
+    async fn copy_shard(&self, range: KeyRange, tally: &mut Tally) -> Result<Shard, BackupError> {
+        let wire = range_to_wire(&range);
+        let mut request =
+            admin_v1::ReadShardRequest { start: wire.start, end: wire.end, cursor: Bytes::new() };
+        let mut page = self.read(&request, range).await?;
+        let mut shard = shard_of(range, &page)?;
+        loop {
+            request.cursor = page.next_cursor;
+            if !page.anchors.is_empty() {
+                shard.files.push(self.copy_page(page.anchors, &request.cursor, tally).await?);
+            }
+            if request.cursor.is_empty() {
+                return Ok(shard);
+            }
+            page = self.read(&request, range).await?;
+        }
+    }
+
+    async fn read(
+        &self,
+        request: &admin_v1::ReadShardRequest,
+        range: KeyRange,
+    ) -> Result<admin_v1::ReadShardResponse, BackupError> {
+        let page = patiently(self.observer, || self.admin.read_shard(request.clone())).await;
+        page.map_err(failed(format!("read the keys {range}")))
+    }
+
+    /// Writes the feature maps of a page that the location lacks, and then the page as it came.
+    async fn copy_page(
+        &self,
+        content: Bytes,
+        cursor: &Bytes,
+        tally: &mut Tally,
+    ) -> Result<AnchorFile, BackupError> {
+        let page = admin_v1::BackupAnchors::decode(content.clone());
+        let anchors = page.map_err(|_| BackupError::InvalidAnswer("an unreadable page"))?.anchors;
+        let mapped = || anchors.iter().filter_map(|anchor| Some((map_of(anchor)?, &anchor.id)));
+        let file = AnchorFile {
+            sha256: Sha256::of(&content),
+            bytes: content.len() as u64,
+            anchors: anchors.len() as u64,
+            feature_maps: mapped().count() as u64,
+            feature_map_bytes: mapped().map(|((_, bytes), _)| bytes).sum(),
+        };
+        let maps: BTreeMap<_, _> = mapped().map(|(map, id)| (map, id.clone())).collect();
+        let rest = (anchors.len() - maps.len()) as u64;
+        drop(anchors);
+        let copies = stream::iter(maps).map(|(map, id)| self.copy_map(map, id, cursor));
+        let mut copies = copies.buffer_unordered(MAPS_MAX);
+        while copies.try_next().await?.is_some() {
+            self.count(tally, 1);
+        }
+        self.location.write(&file.path(self.backup), content).await?;
+        self.count(tally, rest);
+        Ok(file)
+    }
+
+    async fn copy_map(
+        &self,
+        (sha256, bytes): (Sha256, u64),
+        id: String,
+        cursor: &Bytes,
+    ) -> Result<(), BackupError> {
+        let path = manifest::map_path(sha256);
+        if self.location.size(&path).await? == Some(bytes) {
+            return Ok(());
+        }
+        let request = admin_v1::ReadShardFeatureMapRequest { cursor: cursor.clone(), id };
+        let read = patiently(self.observer, || self.admin.read_shard_feature_map(request.clone()));
+        let map = read.await.map_err(failed(format!("read the feature map of {}", request.id)))?;
+        if Sha256::of(&map.content) != sha256 {
+            return Err(BackupError::InvalidAnswer("a feature map with a wrong checksum"));
+        }
+        self.location.write(&path, map.content).await?;
+        self.maps_written.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn count(&self, tally: &mut Tally, anchors: u64) {
+        tally.read += anchors;
+        (self.observer)(Event::Advance(tally.read.saturating_sub(tally.told)));
+        tally.told = tally.told.max(tally.read);
+    }
+}
+
+/// What the first page of a view says about it.
+fn shard_of(asked: KeyRange, page: &admin_v1::ReadShardResponse) -> Result<Shard, BackupError> {
+    let shard = Shard {
+        shard_id: page.shard_id,
+        start: HexKey(asked.start),
+        end: key_from_wire(&page.end).ok().map(HexKey),
+        time_ms: cluster::time(page.time).unwrap_or_default().0,
+        incarnation: page.incarnation,
+        revision: page.revision,
+        files: Vec::new(),
+    };
+    if shard.range().is_empty() || !asked.contains_range(&shard.range()) {
+        return Err(BackupError::InvalidAnswer("a view of other keys than were asked for"));
+    }
+    Ok(shard)
+}
+
+fn is(error: &BackupError, reason: Reason) -> bool {
+    matches!(error, BackupError::Cluster { source, .. } if source.reason() == Some(reason))
+}

@@ -1,0 +1,275 @@
+//! Writes a backup into a cluster.
+//!
+//! ```text
+//! plan ─▶ verify the files ─▶ create the missing accounts ─▶ send anchors ─▶ open the accounts
+//! ```
+//!
+//! A restore keeps no state of its own. Run again, it compares the backup with what the cluster holds
+//! and sends the rest.
+//!
+//! Not here: which account goes where (`plan`), the anchors of one file (`send`).
+
+pub(crate) mod plan;
+pub(crate) mod send;
+
+use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_model::Timestamp;
+use anchorhold_proto::convert::time_to_wire;
+use anchorhold_proto::limits::BATCH_ITEMS_MAX;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+
+use self::plan::{Layout, Planned, Target};
+use self::send::Sender;
+use crate::cluster::{Cluster, failed, patiently};
+use crate::verify::{Check, read_accounts};
+use crate::{Backup, BackupError, Event, Location, Observer, Selection};
+
+/// Files that are sent at once.
+const FILES_MAX: usize = 8;
+/// Anchors of one account that a report names, at most.
+const NAMED_MAX: usize = 100;
+
+/// What to restore, and how.
+#[derive(Clone, Debug, Default)]
+pub struct RestoreOptions {
+    /// Only the account with this name.
+    pub account: Option<String>,
+    /// Only these anchors.
+    pub selection: Selection,
+    /// What to do in an account that the cluster has.
+    pub existing: Existing,
+    /// The region for accounts that are created, instead of the one that they had.
+    pub region: Option<String>,
+    /// The region that all of the client's endpoints are in. A pinned account needs its own.
+    pub endpoints_region: Option<String>,
+    /// Count what would be done, and write nothing.
+    pub dry_run: bool,
+}
+
+/// What a restore does in an account that the cluster has. Its keys always stay as they are, and so do
+/// anchors that the backup does not hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Existing {
+    /// Nothing: it fails.
+    #[default]
+    Refuse,
+    /// It writes the anchors that are missing.
+    MissingOnly,
+    /// It also replaces those that differ, unless they were changed after the restore began.
+    Overwrite,
+}
+
+/// What a restore did.
+#[derive(Clone, Debug, Serialize)]
+pub struct Restored {
+    /// By number.
+    pub accounts: Vec<AccountReport>,
+}
+
+/// What a restore did in one account.
+#[derive(Clone, Debug, Serialize)]
+pub struct AccountReport {
+    /// Its name.
+    pub name: String,
+    /// Its number.
+    pub number: u32,
+    /// Whether this restore, or an interrupted one, created it with its keys.
+    pub created: bool,
+    /// Its anchors.
+    #[serde(flatten)]
+    pub counts: Counts,
+}
+
+/// What became of one anchor of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fate {
+    /// It was missing, and is stored.
+    Restored,
+    /// It replaced a stored anchor that differed.
+    Overwritten,
+    /// The stored anchor is the same.
+    Unchanged,
+    /// The stored anchor differs, and only missing ones were asked for.
+    Kept,
+    /// It has expired since the backup.
+    Expired,
+    /// A client wrote or deleted it during the restore, and that stands.
+    Changed,
+    /// Another anchor has its alias, so it is not stored.
+    AliasTaken,
+}
+
+/// How many anchors met each [`Fate`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Counts {
+    /// See [`Fate::Restored`].
+    pub restored: u64,
+    /// See [`Fate::Overwritten`].
+    pub overwritten: u64,
+    /// See [`Fate::Unchanged`].
+    pub unchanged: u64,
+    /// See [`Fate::Kept`].
+    pub kept: u64,
+    /// See [`Fate::Expired`].
+    pub expired: u64,
+    /// See [`Fate::Changed`].
+    pub changed: u64,
+    /// See [`Fate::AliasTaken`].
+    pub alias_taken: u64,
+    /// Up to 100 ids for which the cluster held something else than the backup.
+    pub differences: std::collections::BTreeMap<String, Fate>,
+}
+
+/// Restores a backup. After an error, accounts that it has created refuse their keys until it is run
+/// again.
+///
+/// # Errors
+/// [`BackupError::Damaged`], [`BackupError::Conflict`] and [`BackupError::NotFound`] before anything is
+/// written; at any time, what the cluster or the location fails with.
+pub async fn restore(
+    admin: &AdminClient,
+    location: &Location,
+    backup: &Backup,
+    options: &RestoreOptions,
+    observer: Observer<'_>,
+) -> Result<Restored, BackupError> {
+    let cluster = Cluster::read(admin).await?;
+    let backup_time = Timestamp(backup.manifest.header.begin_time_ms);
+    let accounts = read_accounts(location, backup).await?;
+    let planned = plan::accounts(accounts, backup_time, &cluster, options)?;
+    let layouts = check(location, backup, &planned, &options.selection, observer).await?;
+    for (one, layout) in planned.iter().zip(&layouts) {
+        one.note.iter().for_each(|note| observer(Event::Note(note.clone())));
+        if one.target == Target::New && !options.dry_run {
+            begin(admin, one, layout, backup_time, observer).await?;
+        }
+    }
+
+    let total = layouts.iter().flat_map(|layout| &layout.files).map(|file| file.anchors).sum();
+    let what = if options.dry_run { "anchors compared" } else { "anchors restored" };
+    observer(Event::Begin { what, total });
+    let sender = Sender { admin, location, backup, options, observer, begun: cluster.time };
+    let files = layouts.iter().enumerate().flat_map(|(at, layout)| {
+        let (sender, account) = (&sender, &planned[at]);
+        let send = move |file| async move { sender.file(account, file).await.map(|it| (at, it)) };
+        layout.files.iter().map(|checked| &checked.file).map(send)
+    });
+    let mut sent = stream::iter(files).buffer_unordered(FILES_MAX);
+    let mut accounts: Vec<AccountReport> = planned.iter().map(AccountReport::new).collect();
+    while let Some((at, counts)) = sent.try_next().await? {
+        accounts[at].counts.add(counts);
+    }
+
+    let created = accounts.iter().filter(|account| account.created && !options.dry_run);
+    let numbers: Vec<u32> = created.map(|account| account.number).collect();
+    for numbers in numbers.chunks(BATCH_ITEMS_MAX) {
+        let backup_time = Some(time_to_wire(backup_time));
+        let request = admin_v1::FinishRestoreRequest { accounts: numbers.to_vec(), backup_time };
+        let finished = patiently(observer, || admin.finish_restore(request.clone())).await;
+        finished.map_err(failed("open the restored accounts"))?;
+    }
+    Ok(Restored { accounts })
+}
+
+/// Verifies all that will be read, and lays each account out by what was found.
+async fn check(
+    location: &Location,
+    backup: &Backup,
+    planned: &[Planned],
+    selection: &Selection,
+    observer: Observer<'_>,
+) -> Result<Vec<Layout>, BackupError> {
+    let accounts: Vec<_> = planned.iter().map(|one| &backup.manifest.accounts[one.index]).collect();
+    let (mut check, mut layouts) = (Check::new(location, backup, &accounts, observer), Vec::new());
+    for account in accounts {
+        layouts.push(plan::layout(check.account(account, selection).await?));
+    }
+    check.finish()?;
+    if let Some(id) = selection.ids.difference(&check.found).next() {
+        return Err(BackupError::NotFound(format!(
+            "{id} is not among the chosen anchors of the backup"
+        )));
+    }
+    if !selection.is_everything() && layouts.iter().all(|layout| layout.files.is_empty()) {
+        return Err(BackupError::NotFound("no anchor of the backup passes the filter".to_owned()));
+    }
+    Ok(layouts)
+}
+
+async fn begin(
+    admin: &AdminClient,
+    planned: &Planned,
+    layout: &Layout,
+    backup_time: Timestamp,
+    observer: Observer<'_>,
+) -> Result<(), BackupError> {
+    let request = admin_v1::BeginRestoreRequest {
+        account: Some(planned.account.clone()),
+        backup_time: Some(time_to_wire(backup_time)),
+        cuts: layout.cuts.iter().map(|key| Bytes::copy_from_slice(&key.to_bytes())).collect(),
+    };
+    let name = &planned.account.name;
+    let begun = patiently(observer, || admin.begin_restore(request.clone())).await;
+    begun.map_err(failed(format!("create the account {name}")))?;
+    observer(Event::Note(format!("created the account {name}")));
+    Ok(())
+}
+
+impl AccountReport {
+    fn new(Planned { account, target, .. }: &Planned) -> Self {
+        let (name, created) = (account.name.clone(), *target != Target::InUse);
+        Self { name, number: account.number, created, counts: Counts::default() }
+    }
+}
+
+impl Counts {
+    fn note(&mut self, id: &str, fate: Fate) {
+        let (count, is_difference) = match fate {
+            Fate::Restored => (&mut self.restored, false),
+            Fate::Unchanged => (&mut self.unchanged, false),
+            Fate::Expired => (&mut self.expired, false),
+            Fate::Overwritten => (&mut self.overwritten, true),
+            Fate::Kept => (&mut self.kept, true),
+            Fate::Changed => (&mut self.changed, true),
+            Fate::AliasTaken => (&mut self.alias_taken, true),
+        };
+        *count += 1;
+        if is_difference {
+            self.name(id.to_owned(), fate);
+        }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.restored += other.restored;
+        self.overwritten += other.overwritten;
+        self.unchanged += other.unchanged;
+        self.kept += other.kept;
+        self.expired += other.expired;
+        self.changed += other.changed;
+        self.alias_taken += other.alias_taken;
+        other.differences.into_iter().for_each(|(id, fate)| self.name(id, fate));
+    }
+
+    /// When the list is full, an anchor that could not be restored displaces one that went as asked.
+    fn name(&mut self, id: String, fate: Fate) {
+        if NAMED_MAX <= self.differences.len() {
+            if !fate.is_conflict() {
+                return;
+            }
+            let displaced = self.differences.iter().find(|(_, fate)| !fate.is_conflict());
+            let Some(displaced) = displaced.map(|(id, _)| id.clone()) else { return };
+            self.differences.remove(&displaced);
+        }
+        self.differences.insert(id, fate);
+    }
+}
+
+impl Fate {
+    /// Whether the anchor should have been written, and was not.
+    pub fn is_conflict(self) -> bool {
+        matches!(self, Self::Changed | Self::AliasTaken)
+    }
+}

@@ -1,0 +1,194 @@
+//! Decides where each account of a backup goes, and how a new one is pre-split. Pure.
+
+use std::collections::BTreeMap;
+
+use anchorhold_client::admin_v1::{BackupAccount, BackupRegion, RegionPolicy};
+use anchorhold_model::{Key, KeyRange, Timestamp};
+use anchorhold_proto::limits::ACCOUNT_SHARDS_MAX;
+
+use super::{Existing, RestoreOptions};
+use crate::cluster::{Cluster, ClusterAccount, pinned_elsewhere};
+use crate::verify::CheckedFile;
+use crate::{BackupError, manifest};
+
+/// Anchors and bytes after which a new shard begins: a quarter of what splits a shard by default.
+const SHARD_ANCHORS: u64 = 50_000;
+const SHARD_BYTES: u64 = 16 << 20;
+/// Aliases for one shard: their rows are small.
+const SHARD_ALIASES: u64 = 100_000;
+
+/// What the cluster has of an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// Nothing.
+    New,
+    /// What an interrupted restore of the same backup has written.
+    Interrupted,
+    /// An account that clients use.
+    InUse,
+}
+
+/// An account that will be restored.
+#[derive(Clone, Debug)]
+pub(crate) struct Planned {
+    /// Its place in the backup.
+    pub(crate) index: usize,
+    /// With the region that it has in the cluster.
+    pub(crate) account: BackupAccount,
+    pub(crate) target: Target,
+    /// What the user should know about it.
+    pub(crate) note: Option<String>,
+}
+
+/// The shards of a new account, and its files in the order in which they are sent.
+#[derive(Clone, Debug)]
+pub(crate) struct Layout {
+    pub(crate) cuts: Vec<Key>,
+    pub(crate) files: Vec<CheckedFile>,
+}
+
+/// Plans the chosen accounts, or says why one of them cannot be restored.
+pub(crate) fn accounts(
+    accounts: Vec<BackupAccount>,
+    backup_time: Timestamp,
+    cluster: &Cluster,
+    options: &RestoreOptions,
+) -> Result<Vec<Planned>, BackupError> {
+    let by_number: BTreeMap<_, _> =
+        cluster.accounts.iter().map(|it| (it.account.number, it)).collect();
+    let by_name: BTreeMap<_, _> =
+        cluster.accounts.iter().map(|it| (&it.account.name, it)).collect();
+    let ids = &options.selection.ids;
+    let mut planned = Vec::new();
+    for (index, mut account) in accounts.into_iter().enumerate() {
+        let has_ids = ids.is_empty() || ids.iter().any(|id| id.account().0 == account.number);
+        if !has_ids || options.account.as_ref().is_some_and(|name| *name != account.name) {
+            continue;
+        }
+        let conflict = |why| BackupError::Conflict(format!("the account {} {why}", account.name));
+        let present = by_number.get(&account.number).or_else(|| by_name.get(&account.name));
+        let (target, region, note) = match present {
+            Some(present) => {
+                let target =
+                    target_of(&account, present, backup_time, options).map_err(conflict)?;
+                (target, present.account.region.clone(), None)
+            }
+            None => {
+                let had = account.region.clone().unwrap_or_default();
+                let region = region_for(&had, cluster, options).map_err(conflict)?;
+                let note = (*region != had).then(|| {
+                    let (from, to) = (describe(&had), describe(region));
+                    format!("the account {} was in {from} and goes to {to}", account.name)
+                });
+                (Target::New, Some(region.clone()), note)
+            }
+        };
+        if let Some(name) = pinned_elsewhere(region.as_ref(), options.endpoints_region.as_deref()) {
+            return Err(conflict(format!(
+                "is pinned to {name}: restore it there, with endpoints in {name} only"
+            )));
+        }
+        account.region = region;
+        planned.push(Planned { index, account, target, note });
+    }
+    if planned.is_empty() {
+        let what = options.account.as_ref().filter(|_| ids.is_empty());
+        let what = what.map_or("such anchors".to_owned(), |name| format!("account {name}"));
+        return Err(BackupError::NotFound(format!("the backup holds no {what}")));
+    }
+    Ok(planned)
+}
+
+/// An error goes on after "the account NAME".
+fn target_of(
+    account: &BackupAccount,
+    present: &ClusterAccount,
+    backup_time: Timestamp,
+    options: &RestoreOptions,
+) -> Result<Target, String> {
+    let BackupAccount { number, name, .. } = &present.account;
+    if (*number, name) != (account.number, &account.name) {
+        return Err(format!(
+            "has number {}, with which its ids begin, and the cluster has an account {name} with \
+             number {number}: restore into another cluster, or choose other accounts by --account",
+            account.number
+        ));
+    }
+    match (present.restoring, options.existing) {
+        (Some(time), _) if time == backup_time => Ok(Target::Interrupted),
+        (Some(time), _) => Err(format!(
+            "is being restored from the backup {}…: finish that, or delete the account",
+            manifest::backup_name(time.0, 0).trim_end_matches('0')
+        )),
+        (None, Existing::Refuse) => Err(
+            "exists: pass --missing-only to bring deleted anchors back, or --overwrite to undo changes too"
+                .to_owned(),
+        ),
+        (None, Existing::MissingOnly | Existing::Overwrite) => Ok(Target::InUse),
+    }
+}
+
+/// The region for a new account. A pinned one loses its pin only if the user names a region.
+fn region_for<'a>(
+    had: &BackupRegion,
+    cluster: &'a Cluster,
+    options: &RestoreOptions,
+) -> Result<&'a BackupRegion, String> {
+    let named = |name: &str| cluster.regions.iter().find(|region| region.name == name);
+    let lacks = |name: &str| {
+        let names: Vec<_> = cluster.regions.iter().map(|region| region.name.as_str()).collect();
+        format!("needs the region {name}, and the cluster has {}: pass --region", names.join(", "))
+    };
+    if let Some(name) = &options.region {
+        return named(name).ok_or_else(|| format!("{} with one of them", lacks(name)));
+    }
+    let is_pinned = |region: &BackupRegion| region.policy() == RegionPolicy::Pinned;
+    match (named(&had.name), cluster.regions.as_slice()) {
+        (Some(region), _) if is_pinned(had) && !is_pinned(region) => Err(format!(
+            "was pinned: run `anchorhold region pin {0}` first, or pass --region {0} to do without",
+            had.name
+        )),
+        (Some(region), _) => Ok(region),
+        (None, [only]) if !is_pinned(had) => Ok(only),
+        (None, _) => Err(lacks(&had.name)),
+    }
+}
+
+fn describe(region: &BackupRegion) -> String {
+    let policy = match region.policy() {
+        RegionPolicy::Unspecified | RegionPolicy::Single => "single",
+        RegionPolicy::Paired => "paired",
+        RegionPolicy::Pinned => "pinned",
+        RegionPolicy::Spanned => "spanned",
+    };
+    format!("{} ({policy})", region.name)
+}
+
+/// Cuts an account between its files, which are in key order. The shards take turns in the result, so
+/// that files which are sent together go to different leaders.
+pub(crate) fn layout(files: Vec<CheckedFile>) -> Layout {
+    let sum = |of: fn(&CheckedFile) -> u64| files.iter().map(of).sum::<u64>();
+    // Anchors, bytes and aliases may each take a quarter of the shards that an account can begin with.
+    let share = u64::from(ACCOUNT_SHARDS_MAX) / 4;
+    let anchors_max = SHARD_ANCHORS.max(sum(|file| file.anchors) / share);
+    let bytes_max = SHARD_BYTES.max(sum(|file| file.bytes) / share);
+    let alias_shards = (sum(|file| file.aliases) / SHARD_ALIASES).min(share);
+    let aliases = files.first().map(|file| KeyRange::of_aliases(file.first.account()));
+    let (mut cuts, mut turns) = (Vec::new(), Vec::new());
+    let (mut anchors, mut bytes, mut turn) = (0, 0, 0);
+    for file in files {
+        if anchors_max <= anchors || bytes_max <= bytes {
+            cuts.push(file.first);
+            (anchors, bytes, turn) = (0, 0, 0);
+        }
+        (anchors, bytes, turn) = (anchors + file.anchors, bytes + file.bytes, turn + 1);
+        turns.push((turn, file));
+    }
+    if let Some(KeyRange { start, end }) = aliases {
+        let width = end.map_or(u128::MAX, |end| end.0) - start.0;
+        let cut = |at: u64| Key(start.0 + width / u128::from(alias_shards) * u128::from(at));
+        cuts.extend((0..alias_shards).map(cut));
+    }
+    turns.sort_by_key(|(turn, _)| *turn);
+    Layout { cuts, files: turns.into_iter().map(|(_, file)| file).collect() }
+}

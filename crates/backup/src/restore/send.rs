@@ -1,0 +1,165 @@
+//! Sends the anchors of one file that the cluster lacks, with their feature maps.
+//!
+//! Invariant: a stored anchor is replaced only under the etag at which it was compared.
+
+use std::collections::BTreeMap;
+
+use anchorhold_client::admin_v1::{self, AnchorToRestore, RestoreResult};
+use anchorhold_client::{AdminClient, v1};
+use anchorhold_model::Timestamp;
+use anchorhold_proto::convert::{anchor_from_wire, time_to_wire};
+use anchorhold_proto::limits::BATCH_ITEMS_MAX;
+use anchorhold_proto::text::uuid_text;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use prost::Message as _;
+
+use super::plan::{Planned, Target};
+use super::{Counts, Existing, Fate, RestoreOptions};
+use crate::cluster::{failed, patiently, random, time};
+use crate::manifest::AnchorFile;
+use crate::verify::{map_of, read_anchors, read_map};
+use crate::{Backup, BackupError, Event, Location, Observer};
+
+/// Bytes of anchors and maps in one request, about.
+const REQUEST_BYTES_MAX: u64 = 2 << 20;
+/// Feature maps of one request that are read at once.
+const MAPS_MAX: usize = 4;
+
+/// What all files of one restore share.
+pub(super) struct Sender<'a> {
+    pub(super) admin: &'a AdminClient,
+    pub(super) location: &'a Location,
+    pub(super) backup: &'a Backup,
+    pub(super) options: &'a RestoreOptions,
+    pub(super) observer: Observer<'a>,
+    /// When the restore began, by the cluster's clock.
+    pub(super) begun: Timestamp,
+}
+
+/// An anchor to write, and the etag that it replaces, or an empty one.
+type Item = (v1::Anchor, String);
+
+impl Sender<'_> {
+    pub(super) async fn file(
+        &self,
+        account: &Planned,
+        file: &AnchorFile,
+    ) -> Result<Counts, BackupError> {
+        let mut anchors = read_anchors(self.location, &self.backup.name, file).await?;
+        let selection = &self.options.selection;
+        if !selection.is_everything() {
+            anchors.retain(|it| anchor_from_wire(it.clone()).is_ok_and(|it| selection.holds(&it)));
+        }
+        let (mut anchors, mut counts) = (anchors.into_iter().peekable(), Counts::default());
+        while anchors.peek().is_some() {
+            let batch: Vec<_> = anchors.by_ref().take(BATCH_ITEMS_MAX).collect();
+            let stored = self.stored(account, &batch).await?;
+            let (mut items, mut bytes, mut settled) = (Vec::new(), 0, 0);
+            for anchor in batch {
+                let stored = stored.get(&anchor.id);
+                let fate = decide(&anchor, stored, self.options.existing, self.begun);
+                if self.options.dry_run || !matches!(fate, Fate::Restored | Fate::Overwritten) {
+                    counts.note(&anchor.id, fate);
+                    settled += 1;
+                    continue;
+                }
+                bytes += anchor.encoded_len() as u64 + map_of(&anchor).map_or(0, |map| map.1);
+                items.push((anchor, stored.map(|stored| stored.etag.clone()).unwrap_or_default()));
+                if REQUEST_BYTES_MAX <= bytes {
+                    self.write(account, std::mem::take(&mut items), &mut counts).await?;
+                    bytes = 0;
+                }
+            }
+            (self.observer)(Event::Advance(settled));
+            self.write(account, items, &mut counts).await?;
+        }
+        Ok(counts)
+    }
+
+    /// What the cluster holds under the ids of some anchors.
+    async fn stored(
+        &self,
+        account: &Planned,
+        anchors: &[v1::Anchor],
+    ) -> Result<BTreeMap<String, v1::Anchor>, BackupError> {
+        if account.target == Target::New {
+            return Ok(BTreeMap::new());
+        }
+        let ids = anchors.iter().map(|anchor| anchor.id.clone()).collect();
+        let request = admin_v1::GetStoredAnchorsRequest { ids };
+        let read =
+            patiently(self.observer, || self.admin.get_stored_anchors(request.clone())).await;
+        let stored = read.map_err(failed(format!("read anchors of {}", account.account.name)))?;
+        Ok(stored.anchors.into_iter().map(|anchor| (anchor.id.clone(), anchor)).collect())
+    }
+
+    async fn write(
+        &self,
+        account: &Planned,
+        items: Vec<Item>,
+        counts: &mut Counts,
+    ) -> Result<(), BackupError> {
+        if items.is_empty() {
+            return Ok(());
+        }
+        let with_maps = stream::iter(items).map(|(anchor, replaces_etag)| async move {
+            let feature_map = match map_of(&anchor) {
+                Some(map) => read_map(self.location, map).await?,
+                None => bytes::Bytes::new(),
+            };
+            Ok::<_, BackupError>(AnchorToRestore {
+                anchor: Some(anchor),
+                feature_map,
+                replaces_etag,
+            })
+        });
+        let backup_time = time_to_wire(Timestamp(self.backup.manifest.header.begin_time_ms));
+        let request = admin_v1::RestoreAnchorsRequest {
+            anchors: with_maps.buffered(MAPS_MAX).try_collect().await?,
+            backup_time: (account.target != Target::InUse).then_some(backup_time),
+            request_id: uuid_text(random()),
+        };
+        let written =
+            patiently(self.observer, || self.admin.restore_anchors(request.clone())).await;
+        let written =
+            written.map_err(failed(format!("write anchors of {}", account.account.name)))?;
+        let mut results = written.results();
+        for item in &request.anchors {
+            let fate = match results.next() {
+                Some(RestoreResult::Restored) if item.replaces_etag.is_empty() => Fate::Restored,
+                Some(RestoreResult::Restored) => Fate::Overwritten,
+                Some(RestoreResult::Changed) => Fate::Changed,
+                Some(RestoreResult::Expired) => Fate::Expired,
+                Some(RestoreResult::AliasTaken) => Fate::AliasTaken,
+                Some(RestoreResult::Unspecified) | None => {
+                    return Err(BackupError::InvalidAnswer("no result for an anchor"));
+                }
+            };
+            counts.note(item.anchor.as_ref().map_or("", |anchor| &anchor.id), fate);
+        }
+        (self.observer)(Event::Advance(request.anchors.len() as u64));
+        Ok(())
+    }
+}
+
+/// What is to become of an anchor of the backup, if nothing changes until it is written.
+pub(crate) fn decide(
+    anchor: &v1::Anchor,
+    stored: Option<&v1::Anchor>,
+    existing: Existing,
+    begun: Timestamp,
+) -> Fate {
+    let is_same = |stored: &v1::Anchor| {
+        // An earlier restore may have given it another version.
+        let (etag, revision) = (anchor.etag.clone(), anchor.revision);
+        *anchor == v1::Anchor { etag, revision, ..stored.clone() }
+    };
+    match stored {
+        Some(stored) if is_same(stored) => Fate::Unchanged,
+        Some(_) if existing != Existing::Overwrite => Fate::Kept,
+        _ if time(anchor.expire_time).is_some_and(|expiry| expiry <= begun) => Fate::Expired,
+        Some(stored) if Some(begun) < time(stored.update_time) => Fate::Changed,
+        Some(_) => Fate::Overwritten,
+        None => Fate::Restored,
+    }
+}

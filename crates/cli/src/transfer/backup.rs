@@ -1,0 +1,259 @@
+//! `anchorhold backup`: create, list, verify and restore.
+//!
+//! Not here: the work itself and the stored format (the crate `backup`).
+
+mod report;
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use anchorhold_backup::{
+    Access, BackupError, CreateOptions, Event, Existing, Location, RestoreOptions, Selection,
+};
+use anchorhold_client::{AdminClient, admin_v1, v1};
+use anchorhold_model::AnchorId;
+use anchorhold_proto::convert::FilterSpec;
+use clap::{Args, Subcommand};
+
+use crate::anchor::query::FilterArgs;
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format};
+use crate::context::progress::Progress;
+use crate::context::{ClientArgs, Context};
+
+/// How long an endpoint may take to name its region.
+const REGION_TIMEOUT: Duration = Duration::from_secs(3);
+
+const LOCATION_HELP: &str = "\
+LOCATION is a directory or s3://BUCKET/PREFIX. S3 is set up by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
+AWS_SESSION_TOKEN and AWS_REGION, and for other providers by AWS_ENDPOINT_URL.";
+
+/// Flags of `backup`.
+#[derive(Args, Debug)]
+#[command(after_help = LOCATION_HELP)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    /// Back up the accounts with their keys, anchors and feature maps, while the cluster serves
+    Create {
+        #[command(flatten)]
+        location: LocationArgs,
+        /// Only this account
+        #[arg(long, value_name = "NAME")]
+        account: Option<String>,
+        /// Finish the last backup if it was interrupted, instead of beginning a new one
+        #[arg(long)]
+        resume: bool,
+    },
+    /// List the backups of a location, oldest first
+    #[command(visible_alias = "ls")]
+    List {
+        #[command(flatten)]
+        location: LocationArgs,
+    },
+    /// Read every file of a backup, and name those that are damaged; needs no cluster
+    Verify {
+        #[command(flatten)]
+        location: LocationArgs,
+        /// The backup's name [default: the newest finished one]
+        backup: Option<String>,
+    },
+    /// Verify a backup and write it into the cluster; run it again to resume
+    Restore(Box<RestoreArgs>),
+}
+
+#[derive(Args, Debug)]
+struct LocationArgs {
+    /// A directory, or s3://BUCKET/PREFIX with credentials in the AWS_* variables
+    location: String,
+    /// Ask the EC2 instance metadata service for S3 credentials if no variable has any
+    #[arg(long)]
+    instance_credentials: bool,
+}
+
+#[derive(Args, Debug)]
+struct RestoreArgs {
+    #[command(flatten)]
+    location: LocationArgs,
+    /// The backup's name [default: the newest finished one]
+    backup: Option<String>,
+    /// Only this account
+    #[arg(long, value_name = "NAME")]
+    account: Option<String>,
+    /// In accounts that exist, bring back the anchors that are missing
+    #[arg(long, conflicts_with = "overwrite")]
+    missing_only: bool,
+    /// In accounts that exist, also replace anchors that were changed since the backup
+    #[arg(long)]
+    overwrite: bool,
+    /// Only the anchor with this id; may be given several times
+    #[arg(long, value_name = "ID")]
+    id: Vec<AnchorId>,
+    #[command(flatten)]
+    filter: FilterArgs,
+    /// Create accounts in this region [default: the one that they were in]
+    #[arg(long, value_name = "NAME")]
+    region: Option<String>,
+    /// Count what would be done, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Shows the events of long work.
+#[derive(Default)]
+struct Display(Mutex<Option<Progress>>);
+
+/// Runs the command.
+///
+/// # Errors
+/// If the location, the backup or the cluster fails.
+pub(crate) async fn run(args: BackupArgs) -> anyhow::Result<()> {
+    let format = args.client.output;
+    match args.command {
+        Command::Create { location, account, resume } => {
+            let context = Context::resolve(&args.client)?;
+            let admin = context.admin()?;
+            let location = location.open(true)?;
+            let endpoints_region = endpoints_region(&context, &admin).await?;
+            let (options, display) =
+                (CreateOptions { account, endpoints_region, resume }, Display::default());
+            let show = |event| display.show(event);
+            let created = anchorhold_backup::create(&admin, &location, &options, &show).await;
+            let next = "`backup create --resume` keeps the shards that were finished";
+            report::created(format, &display.finish(created, next)?)
+        }
+        Command::List { location } => {
+            let listed = anchorhold_backup::list(&location.open(false)?).await;
+            report::listed(format, &listed.map_err(with_exit_code)?)
+        }
+        Command::Verify { location, backup } => {
+            verify(format, &location.open(false)?, backup.as_deref()).await
+        }
+        Command::Restore(restore) => restore.run(&Context::resolve(&args.client)?).await,
+    }
+}
+
+async fn verify(format: Format, location: &Location, name: Option<&str>) -> anyhow::Result<()> {
+    let display = Display::default();
+    let show = |event| display.show(event);
+    let checked = async {
+        let backup = anchorhold_backup::find(location, name, &show).await?;
+        anchorhold_backup::verify(location, &backup, &show).await.map(|()| backup)
+    };
+    let checked = checked.await;
+    if let Err(BackupError::Damaged(problems)) = &checked {
+        report::damaged(format, problems)?;
+    }
+    report::verified(format, &display.finish(checked, "")?)
+}
+
+impl RestoreArgs {
+    async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let (admin, location) = (context.admin()?, self.location.open(false)?);
+        let display = Display::default();
+        let show = |event| display.show(event);
+        let found = anchorhold_backup::find(&location, self.backup.as_deref(), &show).await;
+        let backup = found.map_err(with_exit_code)?;
+        output::tell(&format!("reading the backup {}", backup.name));
+        report::warn_of_left_out(&backup.manifest);
+        let v1::Filter { properties, tags_all, tags_any } = self.filter.to_wire();
+        let filter = FilterSpec { properties, tags_all, tags_any, ..FilterSpec::default() };
+        let options = RestoreOptions {
+            account: self.account,
+            selection: Selection { ids: self.id.into_iter().collect(), filter },
+            existing: match (self.missing_only, self.overwrite) {
+                (_, true) => Existing::Overwrite,
+                (true, false) => Existing::MissingOnly,
+                (false, false) => Existing::Refuse,
+            },
+            region: self.region,
+            endpoints_region: endpoints_region(context, &admin).await?,
+            dry_run: self.dry_run,
+        };
+        let restored =
+            anchorhold_backup::restore(&admin, &location, &backup, &options, &show).await;
+        let next =
+            "run the command again to resume; accounts that it has created are closed until then";
+        report::restored(context.output, &backup, &display.finish(restored, next)?, self.dry_run)
+    }
+}
+
+impl LocationArgs {
+    fn open(&self, creates: bool) -> anyhow::Result<Location> {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let instance_credentials = self.instance_credentials;
+        let access = Access { creates, variables: variables.collect(), instance_credentials };
+        Location::open(&self.location, &access).map_err(with_exit_code)
+    }
+}
+
+impl Display {
+    fn show(&self, event: Event) {
+        let Ok(mut progress) = self.0.lock() else { return };
+        match event {
+            Event::Begin { what, total } => {
+                // The old bar goes before the new one is drawn.
+                *progress = None;
+                *progress = Some(Progress::new(what, total));
+            }
+            Event::Advance(count) => progress.iter_mut().for_each(|progress| progress.add(count)),
+            Event::Note(note) => match progress.as_ref() {
+                Some(progress) => progress.tell(&note),
+                None => output::tell(&note),
+            },
+        }
+    }
+
+    /// Ends the progress. If the work was interrupted, says how to go on.
+    fn finish<T>(&self, result: Result<T, BackupError>, next: &str) -> anyhow::Result<T> {
+        let has_begun = self.0.lock().is_ok_and(|mut progress| progress.take().is_some());
+        let is_interrupted =
+            matches!(result, Err(BackupError::Cluster { .. } | BackupError::Storage { .. }));
+        if has_begun && is_interrupted && !next.is_empty() {
+            output::tell(&format!("interrupted: {next}"));
+        }
+        result.map_err(with_exit_code)
+    }
+}
+
+/// The region of the endpoints, if those that answer are all in one. Only pinned accounts need it.
+async fn endpoints_region(
+    context: &Context,
+    admin: &AdminClient,
+) -> anyhow::Result<Option<String>> {
+    let request = admin_v1::ListBackupAccountsRequest { after_number: u32::MAX };
+    let regions = admin.list_backup_accounts(request).await?.regions;
+    if regions.iter().all(|region| region.policy() != admin_v1::RegionPolicy::Pinned) {
+        return Ok(None);
+    }
+    let mut asked = tokio::task::JoinSet::new();
+    for endpoint in context.endpoints() {
+        let node = context.admin_of(endpoint.clone())?.with_deadline(REGION_TIMEOUT);
+        asked.spawn(async move { node.get_server_info(admin_v1::GetServerInfoRequest {}).await });
+    }
+    let answers = asked.join_all().await.into_iter().flatten();
+    let mut regions: BTreeSet<String> = answers.map(|info| info.region).collect();
+    Ok(regions.pop_first().filter(|_| regions.is_empty()))
+}
+
+fn with_exit_code(error: BackupError) -> anyhow::Error {
+    let exit = match &error {
+        BackupError::Damaged(problems) => return report::damage(problems).into(),
+        BackupError::InvalidLocation(_) => Exit::Usage,
+        BackupError::NotFound(_) => Exit::NotFound,
+        BackupError::Conflict(_) => Exit::Conflict,
+        BackupError::Storage { .. }
+        | BackupError::Cluster { .. }
+        | BackupError::InvalidAnswer(_)
+        | BackupError::UnknownFormat { .. } => return error.into(),
+    };
+    Failure::new(exit, error.to_string(), "").into()
+}

@@ -1,0 +1,215 @@
+//! What the `backup` commands print.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use anchorhold_backup::manifest::{AnchorFile, Header, LeftOut, Manifest};
+use anchorhold_backup::{AccountReport, Backup, Created, Fate, Listed, Problem, Restored, Status};
+use anchorhold_proto::limits::TIME_MS_MAX;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::{self, Format, counted, thousands};
+
+/// A backup in a few figures.
+#[derive(Default, Serialize)]
+struct Summary {
+    name: String,
+    /// `finished`, `unfinished` or `unreadable`.
+    state: &'static str,
+    begin_time: Option<String>,
+    cluster_id: Option<String>,
+    /// Set if one account was asked for.
+    only_account: Option<String>,
+    accounts: Vec<String>,
+    left_out: Vec<LeftOut>,
+    shards: u64,
+    anchors: u64,
+    feature_maps: u64,
+    /// Of anchors and maps, whether or not other backups share the maps.
+    bytes: u64,
+    /// Why it is unreadable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
+}
+
+impl Summary {
+    fn begun(name: &str, header: &Header) -> Self {
+        let time = UNIX_EPOCH + Duration::from_millis(header.begin_time_ms.min(TIME_MS_MAX));
+        Self {
+            name: name.to_owned(),
+            state: "unfinished",
+            begin_time: Some(humantime::format_rfc3339_millis(time).to_string()),
+            cluster_id: Some(header.cluster_id.clone()),
+            only_account: header.only_account.clone(),
+            ..Self::default()
+        }
+    }
+
+    fn finished(name: &str, manifest: &Manifest) -> Self {
+        let sum =
+            |of: fn(&AnchorFile) -> u64| manifest.files().map(of).fold(0, u64::saturating_add);
+        Self {
+            state: "finished",
+            accounts: manifest.accounts.iter().map(|account| account.name.clone()).collect(),
+            left_out: manifest.left_out.clone(),
+            shards: manifest.accounts.iter().map(|account| account.shards.len() as u64).sum(),
+            anchors: sum(|file| file.anchors),
+            feature_maps: sum(|file| file.feature_maps),
+            bytes: sum(|file| file.bytes.saturating_add(file.feature_map_bytes)),
+            ..Self::begun(name, &manifest.header)
+        }
+    }
+
+    fn contents(&self) -> String {
+        format!(
+            "{}, {}, {}, {}",
+            counted(self.accounts.len() as u64, "account"),
+            counted(self.anchors, "anchor"),
+            counted(self.feature_maps, "feature map"),
+            output::bytes(self.bytes)
+        )
+    }
+
+    fn row(&self) -> [String; 6] {
+        let (name, state) = (self.name.clone(), self.state.to_owned());
+        if self.state != "finished" {
+            let none = || "-".to_owned();
+            return [
+                name,
+                state,
+                self.only_account.clone().unwrap_or_else(none),
+                none(),
+                none(),
+                none(),
+            ];
+        }
+        let accounts = match (&self.only_account, self.accounts.len(), self.left_out.len()) {
+            (Some(account), ..) => account.clone(),
+            (None, held, 0) => format!("all {held}"),
+            (None, held, left_out) => format!("{held} of {}", held + left_out),
+        };
+        let (anchors, maps) = (thousands(self.anchors), thousands(self.feature_maps));
+        [name, state, accounts, anchors, maps, output::bytes(self.bytes)]
+    }
+}
+
+pub(super) fn created(format: Format, created: &Created) -> anyhow::Result<()> {
+    #[derive(Serialize)]
+    struct Shown<'a> {
+        #[serde(flatten)]
+        summary: &'a Summary,
+        shards_resumed: u64,
+        feature_maps_written: u64,
+    }
+    let Created { ref backup, shards_resumed, feature_maps_written } = *created;
+    let summary = &Summary::finished(&backup.name, &backup.manifest);
+    warn_of_left_out(&backup.manifest);
+    output::print(format, &Shown { summary, shards_resumed, feature_maps_written }, || {
+        output::facts(&[
+            ("backup", backup.name.clone()),
+            ("holds", summary.contents()),
+            ("new maps", thousands(feature_maps_written)),
+        ])
+    })
+}
+
+pub(super) fn warn_of_left_out(manifest: &Manifest) {
+    for LeftOut { account, reason } in &manifest.left_out {
+        output::tell(&format!("warning: not in this backup: the account {account} {reason}"));
+    }
+}
+
+pub(super) fn listed(format: Format, listed: &[Listed]) -> anyhow::Result<()> {
+    let summary = |Listed { name, status }: &Listed| match status {
+        Status::Finished(manifest) => Summary::finished(name, manifest),
+        Status::Unfinished(header) => Summary::begun(name, header),
+        Status::Unreadable(error) => {
+            output::tell(&format!("warning: {error}"));
+            let (name, problem) = (name.clone(), Some(error.to_string()));
+            Summary { name, state: "unreadable", problem, ..Summary::default() }
+        }
+    };
+    let summaries: Vec<Summary> = listed.iter().map(summary).collect();
+    output::print(format, &summaries, || {
+        let header = ["BACKUP", "STATE", "ACCOUNTS", "ANCHORS", "MAPS", "SIZE"];
+        output::table(header, summaries.iter().map(Summary::row))
+    })
+}
+
+pub(super) fn verified(format: Format, Backup { name, manifest }: &Backup) -> anyhow::Result<()> {
+    let summary = Summary::finished(name, manifest);
+    warn_of_left_out(manifest);
+    output::print(format, &json!({"intact": true, "backup": summary, "damaged": []}), || {
+        output::facts(&[("intact", name.clone()), ("holds", summary.contents())])
+    })
+}
+
+/// The result of `verify` for programs. People read the error.
+pub(super) fn damaged(format: Format, problems: &[Problem]) -> anyhow::Result<()> {
+    output::print_data(format, &json!({"intact": false, "damaged": problems}))
+}
+
+/// The error that names damaged files, one on each line.
+pub(super) fn damage(problems: &[Problem]) -> Failure {
+    let line = |problem: &Problem| {
+        format!("\n  {}", anchorhold_client::escape_controls(&problem.to_string()))
+    };
+    let problem =
+        format!("the backup is damaged:{}", problems.iter().map(line).collect::<String>());
+    let next = "use another backup (`anchorhold backup list`); remove a damaged file under maps/, so \
+                that the next backup writes it again";
+    Failure::new(Exit::Damaged, problem, next)
+}
+
+/// Prints the counts. Fails if an anchor that should have been written was not.
+pub(super) fn restored(
+    format: Format,
+    backup: &Backup,
+    Restored { accounts }: &Restored,
+    dry_run: bool,
+) -> anyhow::Result<()> {
+    let row = |AccountReport { name, created, counts, .. }: &AccountReport| {
+        [
+            name.clone(),
+            if *created { "restored" } else { "kept" }.to_owned(),
+            thousands(counts.restored),
+            thousands(counts.overwritten),
+            thousands(counts.unchanged),
+            thousands(counts.kept),
+            thousands(counts.expired),
+            thousands(counts.changed + counts.alias_taken),
+        ]
+    };
+    let value = json!({"backup": backup.name, "dry_run": dry_run, "accounts": accounts});
+    output::print(format, &value, || {
+        let header = [
+            "ACCOUNT",
+            "KEYS",
+            "RESTORED",
+            "OVERWRITTEN",
+            "UNCHANGED",
+            "KEPT",
+            "EXPIRED",
+            "CONFLICTS",
+        ];
+        output::table(header, accounts.iter().map(row))
+    })?;
+    if dry_run {
+        output::tell("dry run: nothing was written");
+    }
+    for (id, fate) in accounts.iter().flat_map(|account| &account.counts.differences) {
+        match fate {
+            Fate::Changed => output::tell(&format!("{id}: a client changed it during the restore")),
+            Fate::AliasTaken => output::tell(&format!("{id}: another anchor has its alias")),
+            Fate::Restored | Fate::Overwritten | Fate::Unchanged | Fate::Kept | Fate::Expired => {}
+        }
+    }
+    let conflicts = accounts.iter().map(|it| it.counts.changed + it.counts.alias_taken).sum();
+    if conflicts == 0 {
+        return Ok(());
+    }
+    let problem = format!("the restore has finished without {}", counted(conflicts, "anchor"));
+    let next = "free the alias if one is taken, and restore with --overwrite --id ID";
+    Err(Failure::new(Exit::Conflict, problem, next).into())
+}

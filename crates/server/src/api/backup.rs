@@ -1,0 +1,149 @@
+//! `BackupService`: reads accounts and shards for a backup, and writes them back.
+//!
+//! Not here: files, manifests and what to restore (the crate `backup`).
+
+mod account;
+mod restore;
+
+use std::sync::Arc;
+
+use anchorhold_model::catalog::CatalogState;
+use anchorhold_model::{AccountNumber, KeyRange};
+use anchorhold_proto::admin_v1 as wire;
+use anchorhold_proto::admin_v1::backup_service_server::BackupService;
+use anchorhold_proto::convert::{anchor_id_from_wire, range_from_wire};
+use anchorhold_proto::{Failure, FieldError, Reason, v1};
+use tonic::{Request, Response, Status};
+
+use super::account::no_account;
+use super::{Call, Door};
+use crate::auth::Audience;
+use crate::coordinator::backup;
+use crate::core::regions::check_residency;
+use crate::protocol::ViewRequest;
+use crate::shard::view::Cursor;
+
+/// The service.
+#[derive(Clone)]
+pub struct Backups {
+    door: Door,
+}
+
+impl Backups {
+    /// The service behind a door.
+    pub fn new(door: Door) -> Self {
+        Self { door }
+    }
+}
+
+#[tonic::async_trait]
+impl BackupService for Backups {
+    async fn list_backup_accounts(
+        &self,
+        request: Request<wire::ListBackupAccountsRequest>,
+    ) -> Result<Response<wire::ListBackupAccountsResponse>, Status> {
+        self.door.call("ListBackupAccounts", Audience::Operators, request, account::list).await
+    }
+
+    async fn read_shard(
+        &self,
+        request: Request<wire::ReadShardRequest>,
+    ) -> Result<Response<wire::ReadShardResponse>, Status> {
+        self.door.call("ReadShard", Audience::Operators, request, read_shard).await
+    }
+
+    async fn read_shard_feature_map(
+        &self,
+        request: Request<wire::ReadShardFeatureMapRequest>,
+    ) -> Result<Response<wire::ReadShardFeatureMapResponse>, Status> {
+        self.door.call("ReadShardFeatureMap", Audience::Operators, request, read_map).await
+    }
+
+    async fn begin_restore(
+        &self,
+        request: Request<wire::BeginRestoreRequest>,
+    ) -> Result<Response<wire::BeginRestoreResponse>, Status> {
+        self.door.call("BeginRestore", Audience::Operators, request, account::begin).await
+    }
+
+    async fn get_stored_anchors(
+        &self,
+        request: Request<wire::GetStoredAnchorsRequest>,
+    ) -> Result<Response<wire::GetStoredAnchorsResponse>, Status> {
+        self.door.call("GetStoredAnchors", Audience::Operators, request, restore::get).await
+    }
+
+    async fn restore_anchors(
+        &self,
+        request: Request<wire::RestoreAnchorsRequest>,
+    ) -> Result<Response<wire::RestoreAnchorsResponse>, Status> {
+        self.door.call("RestoreAnchors", Audience::Operators, request, restore::write).await
+    }
+
+    async fn finish_restore(
+        &self,
+        request: Request<wire::FinishRestoreRequest>,
+    ) -> Result<Response<wire::FinishRestoreResponse>, Status> {
+        self.door.call("FinishRestore", Audience::Operators, request, account::finish).await
+    }
+}
+
+async fn read_shard(
+    call: Call,
+    request: wire::ReadShardRequest,
+) -> Result<wire::ReadShardResponse, Failure> {
+    if request.cursor.is_empty() {
+        let range = range_from_wire(&v1::KeyRange { start: request.start, end: request.end })?;
+        let account = range.start.account();
+        if range.is_empty() {
+            return Err(FieldError::invalid("end", "must lie after `start`").into());
+        }
+        catalog_serving(&call, account).await?;
+        let range = range.intersect(&KeyRange::of_account(account));
+        return backup::open(&call.core, range, &call.deadline).await;
+    }
+    let Cursor { node, view, from, is_at_end } = cursor_from_wire(&request.cursor)?;
+    catalog_serving(&call, from.account()).await?;
+    if is_at_end {
+        // Everything was read. A view that is not closed here is closed when it has been idle.
+        drop(
+            backup::ask::<()>(&call.core, node, ViewRequest::Close { view }, &call.deadline).await,
+        );
+        return Ok(wire::ReadShardResponse::default());
+    }
+    backup::ask(&call.core, node, ViewRequest::Page { view, from }, &call.deadline).await
+}
+
+async fn read_map(
+    call: Call,
+    request: wire::ReadShardFeatureMapRequest,
+) -> Result<wire::ReadShardFeatureMapResponse, Failure> {
+    let Cursor { node, view, .. } = cursor_from_wire(&request.cursor)?;
+    let id = anchor_id_from_wire(&request.id).map_err(|error| error.within("id"))?;
+    catalog_serving(&call, id.account()).await?;
+    let response: wire::ReadShardFeatureMapResponse =
+        backup::ask(&call.core, node, ViewRequest::FeatureMap { view, id }, &call.deadline).await?;
+    if response.content.is_empty() {
+        let message = "the view has no feature map of this anchor";
+        return Err(Failure::new(Reason::FeatureMapNotFound, message));
+    }
+    Ok(response)
+}
+
+fn cursor_from_wire(cursor: &[u8]) -> Result<Cursor, FieldError> {
+    Cursor::decode(cursor).ok_or_else(|| FieldError::invalid("cursor", "not made by ReadShard"))
+}
+
+/// A catalog that has the account, if this node may handle the account's anchors.
+async fn catalog_serving(
+    call: &Call,
+    account: AccountNumber,
+) -> Result<Arc<CatalogState>, Failure> {
+    let has_account = |catalog: &CatalogState| catalog.accounts.contains_key(&account);
+    let catalog = call.core.catalog_with(has_account, &call.deadline).await?;
+    if !has_account(&catalog) {
+        return Err(no_account());
+    }
+    check_residency(&catalog, account, &call.core.place.region)?;
+    Ok(catalog)
+}

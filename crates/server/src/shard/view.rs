@@ -1,0 +1,129 @@
+//! Executes a request to a point-in-time view on this node.
+//!
+//! An answer is the serialized response of the API, so that the node which the client talks to only
+//! passes it on. An error is a text for people, and always means the same: open another view.
+//!
+//! Not here: choosing the node (`coordinator::backup`).
+
+use anchorhold_consensus::PointInTimeView;
+use anchorhold_model::{AnchorId, Key, KeyRange, NodeId};
+use anchorhold_proto::admin_v1 as wire;
+use anchorhold_proto::convert::{anchor_into_wire, range_to_wire, time_to_wire};
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::core::Core;
+use crate::core::shard_views::OpenView;
+use crate::protocol::{Served, ViewRequest};
+
+/// Anchors in one page, at most.
+const PAGE_ANCHORS_MAX: usize = 8_192;
+const CLOSED: &str = "the view was closed, or its node has restarted";
+
+/// Names a page of a view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cursor {
+    /// The node that holds the view.
+    pub(crate) node: NodeId,
+    pub(crate) view: u64,
+    /// The page's first key; the view's first key if no page is left.
+    pub(crate) from: Key,
+    pub(crate) is_at_end: bool,
+}
+
+impl Cursor {
+    fn encode(self) -> Bytes {
+        let (node, view) = (self.node.0.to_be_bytes(), self.view.to_be_bytes());
+        [&node[..], &view, &self.from.to_bytes(), &[u8::from(self.is_at_end)]].concat().into()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (node, rest) = bytes.split_first_chunk()?;
+        let (view, rest) = rest.split_first_chunk()?;
+        let (from, rest) = rest.split_first_chunk()?;
+        matches!(rest, [0 | 1]).then(|| Self {
+            node: NodeId(u64::from_be_bytes(*node)),
+            view: u64::from_be_bytes(*view),
+            from: Key(u128::from_be_bytes(*from)),
+            is_at_end: rest == [1],
+        })
+    }
+}
+
+/// Executes a request.
+pub(crate) fn serve(core: &Core, request: &ViewRequest) -> Result<Vec<u8>, String> {
+    let mut answer = Err(CLOSED.to_owned());
+    core.offload.in_place(&mut || {
+        answer = match *request {
+            ViewRequest::Open { range, seen } => {
+                open(core, range, &seen).and_then(|view| page(core, view, range.start))
+            }
+            ViewRequest::Page { view, from } => page(core, view, from),
+            ViewRequest::FeatureMap { view, id } => feature_map(core, view, id),
+            ViewRequest::Close { view } => {
+                core.views.close(view);
+                Ok(Vec::new())
+            }
+        };
+    });
+    answer
+}
+
+/// Opens a view that is at least as new as what a linearizable read has seen here.
+fn open(core: &Core, range: KeyRange, seen: &Served) -> Result<u64, String> {
+    let moved = || "the shard was split, merged or moved".to_owned();
+    let replica = core.host.replica(seen.shard).ok_or_else(moved)?;
+    let time = core.clock.wall();
+    let view = PointInTimeView::open(replica, range).map_err(|error| error.to_string())?;
+    let shard = view.shard();
+    let is_current = shard.descriptor.range == seen.range
+        && shard.descriptor.epoch.incarnation == seen.incarnation
+        && seen.revision <= shard.revision;
+    if !is_current || !view.range().contains(range.start) {
+        return Err(moved());
+    }
+    let id = core.random();
+    core.views.insert(id, OpenView { view, time });
+    Ok(id)
+}
+
+fn page(core: &Core, id: u64, from: Key) -> Result<Vec<u8>, String> {
+    let open = core.views.get(id).ok_or(CLOSED)?;
+    let (shard, range) = (open.view.shard(), open.view.range());
+    if !range.contains(from) {
+        return Err(CLOSED.to_owned());
+    }
+    let (anchors, next) = open.view.page(from, PAGE_ANCHORS_MAX).map_err(|error| {
+        core.views.close(id);
+        error.to_string()
+    })?;
+    let visible = anchors.into_iter().filter(|anchor| anchor.is_visible(shard.shard_time));
+    let anchors: Vec<_> = visible.map(anchor_into_wire).collect();
+    // The maps of the last page are still to be read.
+    let stays_open = next.is_some() || anchors.iter().any(|anchor| anchor.feature_map.is_some());
+    if !stays_open {
+        core.views.close(id);
+    }
+    let (node, from) = (core.place.node, next.unwrap_or(range.start));
+    let cursor = Cursor { node, view: id, from, is_at_end: next.is_none() };
+    let response = wire::ReadShardResponse {
+        anchors: wire::BackupAnchors { anchors }.encode_to_vec().into(),
+        next_cursor: if stays_open { cursor.encode() } else { Bytes::new() },
+        shard_id: shard.descriptor.shard_id.0,
+        incarnation: shard.descriptor.epoch.incarnation,
+        revision: shard.revision,
+        time: Some(time_to_wire(open.time)),
+        end: range_to_wire(&range).end,
+    };
+    Ok(response.encode_to_vec())
+}
+
+fn feature_map(core: &Core, view: u64, id: AnchorId) -> Result<Vec<u8>, String> {
+    let open = core.views.get(view).ok_or(CLOSED)?;
+    let map = open.view.feature_map(id).map_err(|error| {
+        core.views.close(view);
+        error.to_string()
+    })?;
+    let content = map.map(|map| Bytes::copy_from_slice(map.content())).unwrap_or_default();
+    Ok(wire::ReadShardFeatureMapResponse { content }.encode_to_vec())
+}
