@@ -13,6 +13,7 @@
 pub mod binary;
 pub mod cluster;
 pub mod rpc;
+pub mod s3;
 pub mod skip;
 pub mod small_disks;
 pub mod wait;

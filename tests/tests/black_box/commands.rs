@@ -2,6 +2,7 @@
 
 mod anchors;
 mod housekeeping;
+mod backup;
 mod localize;
 mod search;
 

@@ -22,4 +22,5 @@ mod quiescence;
 mod reads;
 mod seeding;
 mod split;
+mod views;
 mod writes;

@@ -1,5 +1,6 @@
 mod alias;
 mod merge;
+mod restore;
 mod split;
 
 use proptest::prelude::*;

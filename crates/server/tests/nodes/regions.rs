@@ -105,6 +105,7 @@ async fn a_pinned_account_is_served_only_in_its_region_and_impossible_changes_ar
     assert_refused(pair(&cluster, "north", "south").await, impossible, "south is pinned");
 
     check_wrong_region(&cluster, &key).await;
+    check_backup_stays_in_region(&cluster, account.number, &ids[0]).await;
     read_all(&cluster, 1, &key, &ids).await;
     let lay_out = admin::LayOutAccountRequest { account: account.number, ..Default::default() };
     let laid_out = cluster.accounts(0).lay_out_account(lay_out).await;
@@ -139,6 +140,22 @@ async fn check_refusals(cluster: &Cluster) {
     let unknown = cluster.accounts(0).create_account(in_region("west")).await;
     assert_refused(unknown, Reason::ClassNotFound, "north, south");
     assert_eq!((&catalog().classes, &catalog().regions), (&before.classes, &before.regions));
+}
+
+async fn check_backup_stays_in_region(cluster: &Cluster, account: u32, id: &str) {
+    use admin::backup_service_client::BackupServiceClient;
+    let through = |node| BackupServiceClient::new(cluster.authorized(node, ADMIN_KEY));
+    let start = (u128::from(account) << 96).to_be_bytes().to_vec().into();
+    let read = admin::ReadShardRequest { start, ..Default::default() };
+    through(1).read_shard(read.clone()).await.unwrap();
+    assert_refused(through(0).read_shard(read).await, Reason::WrongRegion, "south");
+    let get = admin::GetStoredAnchorsRequest { ids: vec![id.to_owned()] };
+    let anchor =
+        through(1).get_stored_anchors(get.clone()).await.unwrap().into_inner().anchors.pop();
+    assert_refused(through(0).get_stored_anchors(get).await, Reason::WrongRegion, "south");
+    let anchors = vec![admin::AnchorToRestore { anchor, ..Default::default() }];
+    let write = admin::RestoreAnchorsRequest { anchors, ..Default::default() };
+    assert_refused(through(0).restore_anchors(write).await, Reason::WrongRegion, "south");
 }
 
 /// The requests are empty, and so invalid: WRONG_REGION shows that nothing has looked at them.

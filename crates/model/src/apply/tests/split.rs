@@ -38,6 +38,7 @@ fn route(entry: &Entry, parent: &MemoryShard, child: &MemoryShard) -> (Entry, En
             | Write::Sweep { .. }
             | Write::PrepareSplit { .. }
             | Write::Incarnate { .. }
+            | Write::Restore(_)
             | Write::Merge(_)
             | Write::Split { .. } => true,
         };
@@ -252,6 +253,7 @@ proptest! {
             | Write::Sweep { .. }
             | Write::PrepareSplit { .. }
             | Write::Incarnate { .. }
+            | Write::Restore(_)
             | Write::Merge(_)
             | Write::Split { .. } => return Ok(()),
         };

@@ -1,0 +1,121 @@
+//! What is backed up and restored, and where.
+
+use anchorhold_client::admin_v1::RegionPolicy::{self, Pinned, Single};
+
+use super::*;
+use crate::cluster::Cluster;
+use crate::restore::plan::{self, Target};
+use crate::restore::send::decide;
+use crate::verify::CheckedFile;
+use crate::{CreateOptions, Existing, Fate, RestoreOptions};
+
+const BACKUP: Timestamp = Timestamp(9);
+
+fn region((name, policy): (&str, RegionPolicy)) -> admin_v1::BackupRegion {
+    admin_v1::BackupRegion { name: name.to_owned(), policy: policy.into() }
+}
+
+fn placed(number: u32, name: &str, place: (&str, RegionPolicy)) -> ClusterAccount {
+    let account = admin_v1::BackupAccount { region: Some(region(place)), ..account(number, name) };
+    ClusterAccount { account, ..ClusterAccount::default() }
+}
+
+#[test]
+fn a_pinned_account_is_left_out_unless_the_endpoints_are_in_its_region() {
+    let restoring = ClusterAccount { restoring: Some(BACKUP), ..placed(3, "half", ("us", Single)) };
+    let accounts =
+        vec![placed(1, "app", ("us", Single)), placed(2, "eu-app", ("eu", Pinned)), restoring];
+    let cluster = Cluster { accounts, ..Cluster::default() };
+    let left_out = |endpoints: Option<&str>, account: Option<&str>| {
+        let (endpoints_region, account) =
+            (endpoints.map(str::to_owned), account.map(str::to_owned));
+        let options = CreateOptions { account, endpoints_region, resume: false };
+        let chosen = create::choose_accounts(&cluster, &options).map_err(|it| it.to_string())?;
+        Ok::<Vec<_>, String>(chosen.1.into_iter().map(|it| it.account).collect())
+    };
+    assert_eq!(left_out(Some("eu"), None).unwrap(), ["half"]);
+    assert_eq!(left_out(Some("us"), None).unwrap(), ["eu-app", "half"]);
+    assert_eq!(left_out(None, None).unwrap(), ["eu-app", "half"]);
+    assert!(left_out(Some("us"), Some("eu-app")).unwrap_err().contains("pinned to eu"));
+    assert!(left_out(None, Some("other")).unwrap_err().contains("no account other"));
+}
+
+#[test]
+fn a_new_account_goes_to_its_region_and_keeps_its_pin_unless_told_otherwise() {
+    let goes_to = |had, regions: &[(&str, RegionPolicy)], flag: Option<&str>, endpoints: &str| {
+        let regions = regions.iter().copied().map(region).collect();
+        let (region, endpoints_region) = (flag.map(str::to_owned), Some(endpoints.to_owned()));
+        let options = RestoreOptions { region, endpoints_region, ..RestoreOptions::default() };
+        let (accounts, cluster) =
+            (vec![placed(1, "app", had).account], Cluster { regions, ..Cluster::default() });
+        match plan::accounts(accounts, BACKUP, &cluster, &options) {
+            Ok(mut planned) => planned.remove(0).account.region.unwrap().name,
+            Err(error) => error.to_string(),
+        }
+    };
+    let (us, eu, pinned) = (("us", Single), ("eu", Single), ("eu", Pinned));
+    assert_eq!(goes_to(eu, &[us, eu], None, "us"), "eu");
+    assert_eq!(goes_to(eu, &[us], None, "us"), "us");
+    assert!(goes_to(("asia", Single), &[us, eu], None, "us").contains("has us, eu: pass --region"));
+    assert_eq!(goes_to(pinned, &[us, pinned], None, "eu"), "eu");
+    assert!(goes_to(pinned, &[us, pinned], None, "us").contains("endpoints in eu only"));
+    assert!(goes_to(pinned, &[eu], None, "eu").contains("region pin eu"));
+    assert!(goes_to(pinned, &[us], None, "us").contains("needs the region eu"));
+    assert_eq!(goes_to(pinned, &[us], Some("us"), "us"), "us");
+}
+
+#[test]
+fn anchors_never_go_into_another_tenants_account() {
+    let target = |present: ClusterAccount, existing| {
+        let cluster = Cluster { accounts: vec![present], ..Cluster::default() };
+        let options = RestoreOptions { existing, ..RestoreOptions::default() };
+        let planned = plan::accounts(vec![account(1, "app")], BACKUP, &cluster, &options);
+        planned.ok().map(|planned| planned[0].target)
+    };
+    let present = |number, name| placed(number, name, ("us", Single));
+    let restoring = |time| ClusterAccount { restoring: Some(time), ..present(1, "app") };
+    assert_eq!(target(present(1, "app"), Existing::Refuse), None);
+    assert_eq!(target(present(1, "app"), Existing::Overwrite), Some(Target::InUse));
+    assert_eq!(target(present(1, "other"), Existing::Overwrite), None);
+    assert_eq!(target(present(2, "app"), Existing::Overwrite), None);
+    assert_eq!(target(restoring(BACKUP), Existing::Refuse), Some(Target::Interrupted));
+    assert_eq!(target(restoring(Timestamp(8)), Existing::Overwrite), None);
+}
+
+#[test]
+fn an_overwrite_spares_what_was_written_after_it_began() {
+    let changed_at =
+        |time| v1::Anchor { update_time: Some(time_to_wire(Timestamp(time))), ..anchor() };
+    let fate =
+        |stored: v1::Anchor, existing| decide(&anchor(), Some(&stored), existing, Timestamp(100));
+    assert_eq!(fate(changed_at(100), Existing::Overwrite), Fate::Overwritten);
+    assert_eq!(fate(changed_at(101), Existing::Overwrite), Fate::Changed);
+    assert_eq!(fate(changed_at(100), Existing::MissingOnly), Fate::Kept);
+    let restored_before = v1::Anchor { etag: "1-9".to_owned(), revision: 9, ..anchor() };
+    assert_eq!(fate(restored_before, Existing::Overwrite), Fate::Unchanged);
+    let expired = v1::Anchor { expire_time: Some(time_to_wire(Timestamp(100))), ..anchor() };
+    assert_eq!(decide(&expired, None, Existing::Refuse, Timestamp(100)), Fate::Expired);
+}
+
+#[test]
+fn a_large_account_is_pre_split_and_its_shards_take_turns() {
+    let start = Key::account_start(ACCOUNT).0;
+    let layout = |files: u128, anchors, aliases, bytes| {
+        let sha256 = Sha256([0; 32]);
+        let file = AnchorFile { sha256, bytes, anchors, feature_maps: 0, feature_map_bytes: 0 };
+        let checked = |at| CheckedFile {
+            file: file.clone(),
+            first: Key(start + at),
+            anchors,
+            aliases,
+            bytes,
+        };
+        plan::layout((1..=files).map(checked).collect())
+    };
+    let small = layout(5, 30_000, 0, 1);
+    assert_eq!(small.cuts, [Key(start + 3), Key(start + 5)]);
+    assert!(small.files.iter().map(|file| file.first.0 - start).eq([1, 3, 5, 2, 4]));
+    let cuts = layout(100_000, 8_000, 8_000, 30 << 20).cuts;
+    assert!(cuts.len() < 4_096 && cuts.is_sorted_by(|a, b| a < b), "{}", cuts.len());
+    assert!(cuts.contains(&KeyRange::of_aliases(ACCOUNT).start));
+}
