@@ -12,7 +12,7 @@ use anchorhold_server::NodeConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Request, Status};
 
-use crate::cluster::{Cluster, eventually, geo, request_id};
+use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo, request_id};
 use crate::healing::{read_all, write};
 use crate::multiplex::Line;
 
