@@ -10,3 +10,5 @@ pub(crate) mod placement;
 pub(crate) mod plan;
 pub(crate) mod region;
 pub(crate) mod shard;
+mod issuer;
+pub(crate) mod token;

@@ -5,6 +5,7 @@ mod housekeeping;
 mod backup;
 mod localize;
 mod search;
+mod tokens;
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

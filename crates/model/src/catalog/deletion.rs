@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CatalogChange, CatalogOutcome, CatalogRejection, CatalogState, Draft};
+use super::{AccountAccess, CatalogChange, CatalogOutcome, CatalogRejection, CatalogState, Draft};
 use crate::{AccountNumber, KeyRange, ShardDescriptor, ShardId};
 
 /// What the catalog keeps of a deleted account. It stays if the number is asked for again.
@@ -51,6 +51,7 @@ impl Draft<'_> {
             }
         }
         let next_shard = ShardId::new(cluster_epoch, self.counters.next_shard);
+        self.changes.push(CatalogChange::Access(AccountAccess::empty(account)));
         self.changes.push(CatalogChange::AccountRemoved(account));
         let deleted = DeletedAccount { account, name, next_shard };
         self.changes.push(CatalogChange::AccountDeleted(deleted));

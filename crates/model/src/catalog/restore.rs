@@ -7,7 +7,10 @@
 //! So no client sees half of an account, and none writes to it while a restore may still be repeated.
 
 use super::shard::Layout;
-use super::{AccountRecord, AccountState, CatalogChange, CatalogOutcome, CatalogRejection, Draft};
+use super::{
+    AccountAccess, AccountRecord, AccountState, CatalogChange, CatalogOutcome, CatalogRejection,
+    Draft,
+};
 use crate::restore::revision_floor;
 use crate::{AccountNumber, Key, NodeId, Timestamp};
 
@@ -17,6 +20,7 @@ impl Draft<'_> {
         &mut self,
         cluster_epoch: u16,
         record: &AccountRecord,
+        access: &AccountAccess,
         (cuts, placements): (&[Key], &[Vec<NodeId>]),
     ) -> Result<CatalogOutcome, CatalogRejection> {
         let AccountRecord { account, name, class, state, keys, .. } = record;
@@ -31,6 +35,14 @@ impl Draft<'_> {
             self.create_account(cluster_epoch, name, (*class, Some(*account)), keys, layout)?;
         self.changes.retain(|change| !matches!(change, CatalogChange::Account(_)));
         self.changes.push(CatalogChange::Account(record.clone()));
+        let mut checked = AccountAccess::empty(*account);
+        access.named_keys.iter().try_for_each(|named| self.add_named_key(&mut checked, named))?;
+        access.issuers.iter().try_for_each(|issuer| self.set_issuer(&mut checked, issuer))?;
+        self.changes.push(CatalogChange::Access(AccountAccess {
+            named_keys: access.named_keys.clone(),
+            token_keys: access.token_keys.clone(),
+            ..checked
+        }));
         Ok(outcome)
     }
 

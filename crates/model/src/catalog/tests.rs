@@ -1,7 +1,9 @@
+mod access;
 mod deletion;
 mod layout;
 mod regions;
 mod requests;
+mod restore;
 mod sharing;
 mod wishes;
 

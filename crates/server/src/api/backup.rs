@@ -5,13 +5,14 @@
 mod account;
 mod restore;
 
+use std::any::Any;
 use std::sync::Arc;
 
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{AccountNumber, KeyRange};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::backup_service_server::BackupService;
-use anchorhold_proto::convert::{anchor_id_from_wire, range_from_wire};
+use anchorhold_proto::convert::{anchor_id_from_wire, key_from_wire, range_from_wire};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 use tonic::{Request, Response, Status};
 
@@ -128,6 +129,22 @@ async fn read_map(
         return Err(Failure::new(Reason::FeatureMapNotFound, message));
     }
     Ok(response)
+}
+
+/// The account that a request of this service is about, for the audit log.
+pub(super) fn account_of(request: &dyn Any) -> Option<AccountNumber> {
+    if let Some(request) = request.downcast_ref::<wire::ReadShardRequest>() {
+        let from = Cursor::decode(&request.cursor).map(|cursor| cursor.from);
+        return Some(from.or_else(|| key_from_wire(&request.start).ok())?.account());
+    }
+    if let Some(request) = request.downcast_ref::<wire::BeginRestoreRequest>() {
+        return Some(AccountNumber(request.account.as_ref()?.number));
+    }
+    let id = match request.downcast_ref::<wire::RestoreAnchorsRequest>() {
+        Some(request) => &request.anchors.first()?.anchor.as_ref()?.id,
+        None => request.downcast_ref::<wire::GetStoredAnchorsRequest>()?.ids.first()?,
+    };
+    Some(anchor_id_from_wire(id).ok()?.account())
 }
 
 fn cursor_from_wire(cursor: &[u8]) -> Result<Cursor, FieldError> {

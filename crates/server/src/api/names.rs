@@ -10,8 +10,8 @@ use anchorhold_model::{Alias, Anchor, AnchorId, OperationId, RequestId};
 use anchorhold_proto::convert::{ALIAS_PREFIX, AnchorRef, ReadSpec, check_batch, read_from_wire};
 use anchorhold_proto::{Failure, Reason, v1};
 
-use super::Call;
 use super::reply::session_token;
+use super::{Call, confinement};
 use crate::auth::own;
 use crate::coordinator::Contributions;
 use crate::coordinator::alias::Aliases;
@@ -91,12 +91,17 @@ pub(super) async fn resolve(
     }
     let named: Vec<_> = claimed.iter().map(|(_, _, id)| *id).collect();
     let (anchors, read_from) = call.core.get_all(&named, read, &call.deadline).await;
-    seen.merge(&read_from);
+    // A confined caller does not learn in which shard an anchor is, or was.
+    let is_confined = call.caller.scope().is_some();
+    if !is_confined {
+        seen.merge(&read_from);
+    }
+    let may_be_retry = !is_confined && matches!(purpose, Purpose::Write(Some(_)));
     for ((item, alias, id), anchor) in claimed.into_iter().zip(anchors) {
         match anchor {
-            Ok(Some(anchor)) if answers_to(&anchor, alias) => ids[item] = Ok(id),
+            Ok(Some(anchor)) if answers_to(call, &anchor, alias) => ids[item] = Ok(id),
             // The write finds nothing, or repeats the outcome of its first try.
-            Ok(None) if matches!(purpose, Purpose::Write(Some(_))) => ids[item] = Ok(id),
+            Ok(None) if may_be_retry => ids[item] = Ok(id),
             Ok(_) => {}
             Err(failure) => ids[item] = Err(failure),
         }
@@ -104,8 +109,8 @@ pub(super) async fn resolve(
     Ok((ids, seen))
 }
 
-fn answers_to(anchor: &Anchor, alias: &Alias) -> bool {
-    anchor.alias.as_ref() == Some(alias)
+fn answers_to(call: &Call, anchor: &Anchor, alias: &Alias) -> bool {
+    anchor.alias.as_ref() == Some(alias) && confinement::check_pose(call, &anchor.pose).is_ok()
 }
 
 /// The operation of an item of a batch, which has at most 1,000.

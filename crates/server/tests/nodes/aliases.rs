@@ -20,6 +20,7 @@ use prost_types::FieldMask;
 use tonic::{Response, Status};
 
 use crate::cluster::{Cluster, eventually, geo, request_id};
+use crate::credentials::{area, terms};
 
 const ACCOUNT: AccountNumber = AccountNumber(1);
 /// An id of another service.
@@ -85,6 +86,7 @@ async fn aliases_are_unique_name_anchors_everywhere_and_go_with_their_account() 
     let mut account = Account { cluster, key };
     let winner = one_of_concurrent_creates_succeeds(&account).await;
     an_alias_stands_for_the_id(&account, &winner).await;
+    a_confined_token_learns_nothing_from_an_alias(&account, &winner).await;
     a_retried_delete_spares_the_next_holder(&account).await;
     an_abandoned_claim_runs_out(&account).await;
     batches_survive_a_split_and_their_claims_are_swept(&account).await;
@@ -167,6 +169,32 @@ async fn an_alias_stands_for_the_id(account: &Account, anchor: &v1::Anchor) {
     assert_eq!(answer(map).unwrap().feature_map, feature_map);
     let bare = client.delete_feature_map(v1::DeleteFeatureMapRequest::from(&*name)).await;
     assert_eq!(answer(bare).unwrap().anchor.unwrap().feature_map, None);
+}
+
+async fn a_confined_token_learns_nothing_from_an_alias(account: &Account, anchor: &v1::Anchor) {
+    let Some(v1::pose::Frame::Geo(at)) = anchor.pose.unwrap().frame else { panic!("{anchor:?}") };
+    let confined = async |latitude_deg| {
+        let scope = area(latitude_deg, at.longitude_deg, 100.0);
+        let terms = v1::CreateTokenRequest { scope, ..terms("phone", v1::AccessRole::Owner) };
+        account.cluster.anchors(0, &account.cluster.token(&account.key, terms).await.unwrap())
+    };
+    let (mut here, mut elsewhere) = (confined(at.latitude_deg).await, confined(-30.0).await);
+    here.get_anchor(v1::GetAnchorRequest::from(&*alias_ref(AZURE))).await.unwrap();
+    let mut answers = Vec::new();
+    for name in [alias_ref(AZURE), alias_ref("nobody")] {
+        let got = elsewhere.get_anchor(v1::GetAnchorRequest::from(&*name)).await.unwrap_err();
+        let delete = v1::DeleteAnchorRequest { request_id: request_id(19), ..name.as_str().into() };
+        let deleted = elsewhere.delete_anchor(delete).await.unwrap_err();
+        let batch =
+            elsewhere.batch_delete_anchors(v1::BatchDeleteAnchorsRequest::from(vec![name])).await;
+        let shown = |status: Status| (reason_of(&status), status.message().to_owned());
+        answers.push((shown(got), shown(deleted), answer(batch).unwrap().results.remove(0).error));
+    }
+    assert_eq!(answers[0], answers[1]);
+    let new = v1::Anchor { alias: AZURE.into(), ..geo(-30.0, at.longitude_deg, 0.0) };
+    let created = elsewhere.create_anchor(v1::CreateAnchorRequest::from(new)).await;
+    assert_eq!(answer(created), Err(Reason::PermissionDenied));
+    assert_eq!(account.get(0, AZURE).await.unwrap().id, anchor.id);
 }
 
 async fn a_retried_delete_spares_the_next_holder(account: &Account) {
@@ -255,6 +283,9 @@ async fn a_deleted_account_leaves_nothing(account: &mut Account) {
     let mut admin = account.cluster.accounts(0);
     let held = answer(admin.delete_account(delete(true)).await).unwrap();
     assert!(held.anchors == 2 && 0 < held.replicas, "{held:?}");
+    let named = account.cluster.named_key(&account.key, v1::AccessRole::Owner).await;
+    let token = account.cluster.token(&named, terms("phone", v1::AccessRole::Owner)).await.unwrap();
+    account.cluster.who(0, &token).await.unwrap();
     account.cluster.stop(3).await;
     let deleted = eventually("the catalog has a leader", || async {
         admin.clone().delete_account(delete(false)).await.ok()
@@ -276,6 +307,12 @@ async fn a_deleted_account_leaves_nothing(account: &mut Account) {
     };
     account.key = answer(admin.create_account(again).await).unwrap().api_key;
     account.cluster.wait_healthy().await;
+    for credential in [named, token] {
+        assert_eq!(
+            account.cluster.who(0, &credential).await.err(),
+            Some(Reason::CredentialInvalid)
+        );
+    }
     assert_eq!(account.get(3, AZURE).await, Err(Reason::AnchorNotFound));
     let listed = account
         .cluster

@@ -25,10 +25,14 @@ struct Source {
     main: TestAccount,
     small: TestAccount,
     anchors: Anchors,
+    /// A named key of the main account.
+    reader_key: String,
+    /// The accounts, with all of their credentials.
+    accounts: Vec<admin_v1::BackupAccount>,
     /// Anchors whose maps were replaced while the backup ran, as they were afterwards.
     changed: Anchors,
-    /// The small account as the backup has it, and one of its anchors.
-    begun: (admin_v1::BackupAccount, v1::Anchor),
+    /// An anchor of the small account.
+    first: v1::Anchor,
 }
 
 fn sample(number: u32) -> v1::Anchor {
@@ -76,6 +80,29 @@ async fn fill(client: &Client, anchors: u32, maps: u32) -> Anchors {
     filled
 }
 
+/// Gives an account a named key that has signed a token, and returns the key.
+async fn add_credentials(cluster: &TestCluster, account: &TestAccount) -> String {
+    let (name, role) = ("viewer".to_owned(), v1::AccessRole::Reader.into());
+    let request = admin_v1::CreateNamedApiKeyRequest {
+        account: account.number,
+        name,
+        role,
+        ..Default::default()
+    };
+    let key = operator(cluster).create_named_api_key(request).await.unwrap().api_key;
+    let reader = client(cluster, &TestAccount { key: key.clone(), ..account.clone() }).await;
+    let token = v1::CreateTokenRequest { subject: "phone".to_owned(), role, ..Default::default() };
+    reader.create_token(token).await.unwrap();
+    key
+}
+
+/// Without their regions.
+async fn accounts_of(cluster: &TestCluster) -> Vec<admin_v1::BackupAccount> {
+    let listed = operator(cluster).list_backup_accounts(Default::default()).await.unwrap().accounts;
+    let accounts = listed.into_iter().filter_map(|listed| listed.account);
+    accounts.map(|account| admin_v1::BackupAccount { region: None, ..account }).collect()
+}
+
 /// Runs the backup, and holds it still in the middle of a shard while the faults happen.
 async fn back_up_under_faults(location: &str) -> Source {
     let mut cluster = TestCluster::start("").await.unwrap();
@@ -84,8 +111,8 @@ async fn back_up_under_faults(location: &str) -> Source {
     let (shell, admin) = (Shell::new(&cluster, &main), operator(&cluster));
     let anchors = fill(&app, 2_000, MAPS).await;
     let first = fill(&other, 10, 0).await.pop_first().unwrap().1;
-    let request = admin_v1::ListBackupAccountsRequest { after_number: main.number };
-    let listed = admin.list_backup_accounts(request).await.unwrap().accounts.remove(0);
+    let reader_key = add_credentials(&cluster, &main).await;
+    let accounts = accounts_of(&cluster).await;
 
     // A file in the place of the maps' directory interrupts the first run.
     let maps = Path::new(location).join("maps");
@@ -121,7 +148,7 @@ async fn back_up_under_faults(location: &str) -> Source {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let created: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&created["name"], &created["feature_maps"]), (&unfinished["name"], &json!(MAPS)));
-    Source { main, small, anchors, changed, begun: (listed.account.unwrap(), first) }
+    Source { main, small, anchors, reader_key, accounts, changed, first }
 }
 
 /// A process that is not left stopped if the test fails.
@@ -164,7 +191,8 @@ async fn check_damage_stops_a_restore(target: &TestCluster, shell: &Shell, locat
 
 /// Leaves the small account as a restore does that was interrupted after one anchor.
 async fn begin_to_restore(target: &TestCluster, source: &Source, verified: &Value) {
-    let (admin, (account, anchor)) = (operator(target), source.begun.clone());
+    let (admin, anchor) = (operator(target), source.first.clone());
+    let account = source.accounts[1].clone();
     let backup_time = Some(text(&verified["backup"]["begin_time"]).parse().unwrap());
     let begin = admin_v1::BeginRestoreRequest { account: Some(account), backup_time, cuts: vec![] };
     admin.begin_restore(begin).await.unwrap();
@@ -219,10 +247,14 @@ async fn a_backup_under_writes_splits_and_a_zone_kill_is_restored_into_a_smaller
     let small = &restored["accounts"][1];
     assert_eq!((&small["restored"], &small["unchanged"]), (&json!(9), &json!(1)));
 
+    assert_eq!(accounts_of(&target).await, source.accounts);
+    assert_eq!(source.accounts[0].named_keys[0].key.as_ref().unwrap().token_key.len(), 32);
+
     // With the old keys.
+    let reader = TestAccount { key: source.reader_key.clone(), ..source.main.clone() };
     let app = client(&target, &source.main).await;
     assert_eq!(stored(&client(&target, &source.small).await).await.len(), 10);
-    let all = stored(&app).await;
+    let all = stored(&client(&target, &reader).await).await;
     for (id, anchor) in &source.anchors {
         assert!(all[id] == *anchor || source.changed.get(id) == Some(&all[id]), "{anchor:?}");
     }

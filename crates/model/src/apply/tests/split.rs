@@ -40,6 +40,8 @@ fn route(entry: &Entry, parent: &MemoryShard, child: &MemoryShard) -> (Entry, En
             | Write::Incarnate { .. }
             | Write::Restore(_)
             | Write::Merge(_)
+            | Write::Alias(_)
+            | Write::Claimed { .. }
             | Write::Split { .. } => true,
         };
         let commands = entry.commands.iter().filter(|command| is_mine(&command.write));
@@ -255,6 +257,8 @@ proptest! {
             | Write::Incarnate { .. }
             | Write::Restore(_)
             | Write::Merge(_)
+            | Write::Alias(_)
+            | Write::Claimed { .. }
             | Write::Split { .. } => return Ok(()),
         };
         let (_, child) = split(&mut shard, at.key());
