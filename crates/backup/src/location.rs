@@ -181,8 +181,13 @@ fn open_bucket(address: &str, access: &Access) -> Result<Box<dyn ObjectStore>, B
     let variables: BTreeMap<&str, &str> =
         variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()).collect();
     check_variables(&variables, access.instance_credentials)?;
+    #[expect(
+        deprecated,
+        reason = "ring lacks post-quantum key exchange, but builds with a C compiler alone"
+    )]
+    let provider = rustls::crypto::ring::default_provider();
     // Fails only if one is installed already.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(provider.install_default());
     let mut builder = AmazonS3Builder::new()
         .with_client_options(ClientOptions::new().with_timeout(REQUEST_TIMEOUT))
         .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() });

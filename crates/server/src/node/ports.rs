@@ -122,6 +122,16 @@ impl axum::serve::Listener for HttpPort {
     }
 }
 
+/// Services are named one by one: the descriptors hold the peer service too, which is not served here.
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    let described = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(anchorhold_proto::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+        .with_service_name("grpc.health.v1.Health");
+    SERVICES.into_iter().fold(described, |described, name| described.with_service_name(name))
+}
+
 async fn serve_clients(
     core: Arc<Core>,
     listener: Listening,
@@ -152,15 +162,6 @@ async fn serve_clients(
             .accept_compressed(Gzip)
             .max_decoding_message_size(2 * MULTIPLEXED_REQUEST_BYTES_MAX);
     let streams_max = u32::try_from(config.limits.connection_requests_max).unwrap_or(u32::MAX);
-    // Named one by one: the descriptors hold the peer service too, which is not served here.
-    let reflection = || {
-        let described = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(anchorhold_proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
-            .with_service_name("grpc.health.v1.Health");
-        SERVICES.into_iter().fold(described, |described, name| described.with_service_name(name))
-    };
     let (v1, v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => (
             Some(v1.accept_compressed(Gzip).max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX)),

@@ -117,21 +117,25 @@ fn commands() -> Vec<CatalogCommand> {
             change: access_changes().remove(0),
         },
         C::DeleteAccount { request_id: REQUEST, account },
-        C::BeginRestore {
-            account: Box::new(AccountRecord {
-                account,
-                name: text("name"),
-                class: CLASS,
-                state: AccountState::Restoring { backup: Timestamp(1) },
-                keys: vec![key()],
-                create_time: TIME,
-            }),
-            access: Box::new(crate::catalog::AccountAccess::empty(account)),
-            cuts: vec![Key(1)],
-            placements: vec![vec![node_id]],
-        },
+        begin_restore(),
         C::FinishRestore { accounts: vec![account], backup: TIME },
     ]
+}
+
+fn begin_restore() -> CatalogCommand {
+    CatalogCommand::BeginRestore {
+        account: Box::new(AccountRecord {
+            account: ACCOUNT,
+            name: text("name"),
+            class: CLASS,
+            state: AccountState::Restoring { backup: Timestamp(1) },
+            keys: vec![key()],
+            create_time: TIME,
+        }),
+        access: Box::new(crate::catalog::AccountAccess::empty(ACCOUNT)),
+        cuts: vec![Key(1)],
+        placements: vec![vec![NODE]],
+    }
 }
 
 fn outcomes() -> Vec<CatalogOutcome> {
