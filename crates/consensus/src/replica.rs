@@ -18,6 +18,7 @@ mod snapshot_receiver;
 pub(crate) mod status;
 pub(crate) mod stored_state;
 mod transfer_leader;
+pub(crate) mod view;
 
 use self::candidacy::Candidacy;
 pub use self::feature_map::MappedAnchor;
@@ -149,6 +150,7 @@ fn open_shared(parts: &NodeParts, group: GroupId) -> Result<MachineShared, State
         exit: parts.seams.exit.clone(),
         bulk: parts.bulk.clone(),
         cut: Mutex::new(None),
+        views: crate::state_machine::view::Views::default(),
         builds: watch::Sender::new(0),
         wanted: Mutex::new(None),
         count: Mutex::new(None),
@@ -235,6 +237,7 @@ fn adds_data(command: &Command) -> bool {
         Write::Alias(ref step) => matches!(step, anchorhold_model::AliasStep::Claim { .. }),
         Write::Create(_)
         | Write::Claimed { .. }
+        | Write::Restore(_)
         | Write::Update { .. }
         | Write::Edit { .. }
         | Write::SetFeatureMap { map: Some(_), .. } => true,

@@ -19,6 +19,7 @@ mod node;
 mod operator;
 mod record;
 mod region;
+mod restore;
 mod shard;
 mod state;
 
@@ -223,6 +224,12 @@ impl Draft<'_> {
             CatalogCommand::FailOver { failover } => Ok(self.fail_over(failover)),
             CatalogCommand::FoundMissing { range, voters } => {
                 self.found_missing(cluster_epoch, *range, voters)
+            }
+            CatalogCommand::BeginRestore { account, access, cuts, placements } => {
+                self.begin_restore(cluster_epoch, account, access, (cuts, placements))
+            }
+            CatalogCommand::FinishRestore { accounts, backup } => {
+                self.finish_restore(accounts, *backup)
             }
             CatalogCommand::ChangeAccess { account, change, .. } => {
                 self.change_access(*account, change)

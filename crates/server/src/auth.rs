@@ -94,7 +94,7 @@ impl Access {
     /// Decides who calls, by a key.
     ///
     /// # Errors
-    /// CREDENTIAL_MISSING, CREDENTIAL_INVALID, or PERMISSION_DENIED for an account that is disabled.
+    /// CREDENTIAL_MISSING, CREDENTIAL_INVALID, or PERMISSION_DENIED for an account that is disabled, or being restored.
     pub fn identify(
         &self,
         catalog: &CatalogState,
@@ -138,6 +138,9 @@ impl Access {
 pub(crate) fn check_active(catalog: &CatalogState, account: AccountNumber) -> Result<(), Failure> {
     match catalog.accounts.get(&account).map(|account| account.state) {
         Some(AccountState::Active) => Ok(()),
+        Some(AccountState::Restoring { .. }) => {
+            Err(Failure::new(Reason::PermissionDenied, "the account is being restored"))
+        }
         Some(_) | None => Err(Failure::new(Reason::PermissionDenied, "the account is disabled")),
     }
 }

@@ -172,7 +172,7 @@ impl Draft<'_> {
         }
     }
 
-    fn add_named_key(
+    pub(super) fn add_named_key(
         &self,
         access: &mut AccountAccess,
         named: &NamedKey,
@@ -189,7 +189,7 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn set_issuer(
+    pub(super) fn set_issuer(
         &self,
         access: &mut AccountAccess,
         issuer: &Issuer,

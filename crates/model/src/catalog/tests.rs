@@ -3,6 +3,7 @@ mod deletion;
 mod layout;
 mod regions;
 mod requests;
+mod restore;
 mod sharing;
 mod wishes;
 

@@ -143,6 +143,7 @@ fn target(request: &dyn Any) -> Fields {
         RotateApiKeyRequest { account }
         DeleteIssuerRequest { account, url, audience }
         LayOutAccountRequest { account }
+        FinishRestoreRequest { accounts }
         ReleaseBallastRequest { node_id }
         SplitShardRequest { shard_id }
         ListLogEntriesRequest { shard_id }
@@ -159,6 +160,9 @@ fn target(request: &dyn Any) -> Fields {
         SpanRegionsRequest { region, others }
         SwitchOverRegionRequest { region, to }
         FailOverRegionRequest { region, apply, without_node_ids, allow_missing }
+    }
+    if let Some(account) = super::backup::account_of(request) {
+        return fields!(account: account.0);
     }
     nested_target(request).unwrap_or_default()
 }

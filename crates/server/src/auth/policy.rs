@@ -103,6 +103,16 @@ rules! {
         DeleteIssuer => AUDITED,
         LayOutAccount => AUDITED,
     }
+    "admin.v1.BackupService" {
+        ListBackupAccounts => AUDITED,
+        ReadShard => AUDITED,
+        // Only within a view, which `ReadShard` has opened.
+        ReadShardFeatureMap => ADMIN,
+        BeginRestore => AUDITED,
+        GetStoredAnchors => AUDITED,
+        RestoreAnchors => AUDITED,
+        FinishRestore => AUDITED,
+    }
     "admin.v1.ClusterService" {
         GetClusterStatus => ADMIN,
         ListNodes => ADMIN,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_proto::admin_v1::account_service_server::AccountServiceServer;
+use anchorhold_proto::admin_v1::backup_service_server::BackupServiceServer;
 use anchorhold_proto::admin_v1::cluster_service_server::ClusterServiceServer;
 use anchorhold_proto::admin_v1::debug_service_server::DebugServiceServer;
 use anchorhold_proto::admin_v1::placement_service_server::PlacementServiceServer;
@@ -28,8 +29,8 @@ use tower::util::option_layer;
 use super::cors;
 use super::health::Health;
 use crate::api::{
-    Accounts, Anchors, Cluster, Debugging, Door, Localizations, Locates, Multiplexing, Placement,
-    Regions, Routing, Tokens,
+    Accounts, Anchors, Backups, Cluster, Debugging, Door, Localizations, Locates, Multiplexing,
+    Placement, Regions, Routing, Tokens,
 };
 use crate::api::{auth_layer, status_layer};
 use crate::config::NodeConfig;
@@ -50,7 +51,7 @@ const PEER_STREAMS_MAX: u32 = 65_536;
 const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What the client port serves beside health and reflection.
-const SERVICES: [&str; 11] = [
+const SERVICES: [&str; 12] = [
     AnchorServiceServer::<Anchors>::NAME,
     LocalizationServiceServer::<Localizations>::NAME,
     LocateServiceServer::<Locates>::NAME,
@@ -58,6 +59,7 @@ const SERVICES: [&str; 11] = [
     RoutingServiceServer::<Routing>::NAME,
     TokenServiceServer::<Tokens>::NAME,
     AccountServiceServer::<Accounts>::NAME,
+    BackupServiceServer::<Backups>::NAME,
     ClusterServiceServer::<Cluster>::NAME,
     DebugServiceServer::<Debugging>::NAME,
     PlacementServiceServer::<Placement>::NAME,
@@ -120,6 +122,16 @@ impl axum::serve::Listener for HttpPort {
     }
 }
 
+/// Services are named one by one: the descriptors hold the peer service too, which is not served here.
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    let described = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(anchorhold_proto::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+        .with_service_name("grpc.health.v1.Health");
+    SERVICES.into_iter().fold(described, |described, name| described.with_service_name(name))
+}
+
 async fn serve_clients(
     core: Arc<Core>,
     listener: Listening,
@@ -150,15 +162,6 @@ async fn serve_clients(
             .accept_compressed(Gzip)
             .max_decoding_message_size(2 * MULTIPLEXED_REQUEST_BYTES_MAX);
     let streams_max = u32::try_from(config.limits.connection_requests_max).unwrap_or(u32::MAX);
-    // Named one by one: the descriptors hold the peer service too, which is not served here.
-    let reflection = || {
-        let described = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(anchorhold_proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
-            .with_service_name("grpc.health.v1.Health");
-        SERVICES.into_iter().fold(described, |described, name| described.with_service_name(name))
-    };
     let (v1, v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => (
             Some(v1.accept_compressed(Gzip).max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX)),
@@ -190,6 +193,7 @@ async fn serve_clients(
         .add_service(sized!(RoutingServiceServer, Routing::new(door.clone())))
         .add_service(sized!(TokenServiceServer, Tokens::new(door.clone())))
         .add_service(sized!(AccountServiceServer, Accounts::new(door.clone())))
+        .add_service(sized!(BackupServiceServer, Backups::new(door.clone())))
         .add_service(sized!(ClusterServiceServer, Cluster::new(door.clone())))
         .add_service(sized!(PlacementServiceServer, Placement::new(door.clone())))
         .add_service(sized!(RegionServiceServer, Regions::new(door.clone())))

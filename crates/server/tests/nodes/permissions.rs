@@ -88,6 +88,8 @@ const ANCHOR_METHODS: &[Row] = &[
 const ADMIN_METHODS: &str = "
     CreateAccount GetAccount ListAccounts CreateApiKey CreateNamedApiKey RotateApiKey RevokeApiKey
     SetIssuer DeleteIssuer LayOutAccount DeleteAccount
+    ListBackupAccounts ReadShard ReadShardFeatureMap BeginRestore GetStoredAnchors RestoreAnchors
+    FinishRestore
     GetClusterStatus ListNodes ReleaseBallast ListZones ListShards SplitShard GetReplicaDigest
     CompareReplicas
     ListLogGroups ListLogEntries VerifyLogGroup VerifyReplica ListSnapshotFiles VerifySnapshotFile

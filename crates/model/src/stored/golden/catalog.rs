@@ -117,7 +117,25 @@ fn commands() -> Vec<CatalogCommand> {
             change: access_changes().remove(0),
         },
         C::DeleteAccount { request_id: REQUEST, account },
+        begin_restore(),
+        C::FinishRestore { accounts: vec![account], backup: TIME },
     ]
+}
+
+fn begin_restore() -> CatalogCommand {
+    CatalogCommand::BeginRestore {
+        account: Box::new(AccountRecord {
+            account: ACCOUNT,
+            name: text("name"),
+            class: CLASS,
+            state: AccountState::Restoring { backup: Timestamp(1) },
+            keys: vec![key()],
+            create_time: TIME,
+        }),
+        access: Box::new(crate::catalog::AccountAccess::empty(ACCOUNT)),
+        cuts: vec![Key(1)],
+        placements: vec![vec![NODE]],
+    }
 }
 
 fn outcomes() -> Vec<CatalogOutcome> {
@@ -307,7 +325,8 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     golden.variants(&rejections());
     golden.variants(&[Joining, Up, Suspect, Down, Returning, Draining, Decommissioning, Removed]);
     golden.variants(&[Wish::Serve, Wish::Drain, Wish::Leave]);
-    golden.variants(&[AccountState::Active, AccountState::Disabled]);
+    let restoring = AccountState::Restoring { backup: Timestamp(1) };
+    golden.variants(&[AccountState::Active, AccountState::Disabled, restoring]);
     golden.variants(&[
         ClassKind::Zonal,
         ClassKind::Paired { pair: text("pair"), witness: Some(text("witness")) },
