@@ -10,6 +10,7 @@
 //! | [`Presence`] | anchors that are created and deleted: reads, lists, nearest neighbours | O(n log n + queries · anchors) |
 //! | [`expiry`] | anchors that expire | O(n log n) |
 //! | [`sessions`] | reads of sessions | O(n) |
+//! | [`watch`] | the events of watchers | O(n log n + starts · writes) |
 //! | [`failover`] | what a failover may lose, and what it lost | O(n log n) |
 //! | [`convergence`] | the cluster after the heal | – |
 //!
@@ -23,6 +24,7 @@ pub mod convergence;
 pub mod expiry;
 pub mod failover;
 pub mod sessions;
+pub mod watch;
 pub mod wgl;
 
 pub use self::findings::{Evidence, Findings, Violation};

@@ -10,6 +10,7 @@
 mod operation;
 mod reader;
 mod recorder;
+pub mod watch;
 
 pub use self::operation::{
     Action, Level, Operation, Outcome, Position, Row, Served, UNWRITTEN_REASONS, value_of,

@@ -13,6 +13,7 @@
 //! | [`WorkloadConfig::Expiry`] | creates anchors that expire, reads them | visible until then, and no longer |
 //! | [`WorkloadConfig::Session`] | writes and reads any replica with a session token | read-your-writes, monotonic reads |
 //! | [`WorkloadConfig::List`] | lists by page while anchors come and go | what stayed is listed exactly once |
+//! | [`WorkloadConfig::Watch`] | writes, while watchers mirror the account | every change arrives, in order; the mirrors equal the store |
 //!
 //! Not here: judging (`checker`, `judge`), faults.
 
@@ -25,6 +26,7 @@ mod resolver;
 mod running;
 mod session;
 mod stage;
+mod watch;
 mod wire;
 
 pub use self::access::{ClusterAccess, NodeAccess};
@@ -32,7 +34,7 @@ pub(crate) use self::access::{make_key, revoke_key};
 pub(crate) use self::config::at_most;
 pub use self::config::{
     CLIENTS_MAX, ExpiryConfig, ListConfig, NearestConfig, RegisterConfig, SessionConfig, SetConfig,
-    WorkloadConfig,
+    WatchConfig, WorkloadConfig,
 };
 pub(crate) use self::pace::Pace;
 pub(crate) use self::running::make_account;

@@ -222,7 +222,10 @@ impl Rpc {
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut grpc = tonic::client::Grpc::new(self.channel());
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(grpc.client_streaming(self.request(messages), path, BytesCodec).await?.into_inner())
+        // Only the first reply: a stream of them may have no end.
+        let mut replies =
+            grpc.streaming(self.request(messages), path, BytesCodec).await?.into_inner();
+        replies.message().await?.ok_or_else(|| Status::internal("the call ended without a reply"))
     }
 }
 

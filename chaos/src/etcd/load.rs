@@ -112,6 +112,7 @@ impl EtcdWorkload {
             WorkloadConfig::Nearest(_)
             | WorkloadConfig::Expiry(_)
             | WorkloadConfig::Session(_)
+            | WorkloadConfig::Watch(_)
             | WorkloadConfig::List(_) => anyhow::bail!("etcd has no workload {}", config.kind()),
         };
         let mut clients = Vec::new();
@@ -142,6 +143,7 @@ impl EtcdWorkload {
             WorkloadConfig::Nearest(_)
             | WorkloadConfig::Expiry(_)
             | WorkloadConfig::Session(_)
+            | WorkloadConfig::Watch(_)
             | WorkloadConfig::List(_) => Vec::new(),
         };
         Ok(Self { header, stage, clients })

@@ -358,7 +358,7 @@ async fn read_back(
     header: &Header,
 ) -> anyhow::Result<()> {
     let config: WorkloadConfig = serde_json::from_str(&header.config)?;
-    if matches!(config, WorkloadConfig::Expiry(_)) {
+    if matches!(config, WorkloadConfig::Expiry(_) | WorkloadConfig::Watch(_)) {
         return Ok(()); // What is visible changes while it is read.
     }
     let admin = access.admin(CALL_DEADLINE)?;

@@ -42,6 +42,9 @@ invariants! {
     NearestExact "nearest_exact" "The nearest anchors are those that a search of every anchor finds.";
     ExpiryOnTime "expiry_on_time" "An anchor is visible until it expires and not afterwards, within the stated tolerance of clocks.";
     ListedOnce "listed_once" "A list by page holds everything that was there throughout exactly once.";
+    WatchComplete "watch_complete" "A watch delivers every acknowledged change, or ends with an error that says to start again.";
+    WatchOrdered "watch_ordered" "A watch delivers each change once, in order for its anchor, and none that nobody made.";
+    WatchMirrorEqual "watch_mirror_equal" "After the heal a mirror that was built from a watch equals the store.";
     OneLeader "one_leader" "After the heal each shard has one leader and all its replicas.";
     ReplicasEqual "replicas_equal" "After the heal all replicas of a shard hold the same state, bit by bit.";
     KeysCoveredOnce "keys_covered_once" "After the heal each key of every account belongs to exactly one shard.";
@@ -90,6 +93,7 @@ impl Invariant {
                 &[Self::NothingLost, Self::NothingDoubled, Self::ReplicasComplete, Self::ListedOnce]
             }
             "expiry" => &[Self::ExpiryOnTime],
+            "watch" => &[Self::WatchComplete, Self::WatchOrdered, Self::WatchMirrorEqual],
             _ => &[],
         }
     }

@@ -8,8 +8,10 @@ use super::traffic::{Share, Traffic};
 use crate::checker::expiry::Expiry;
 use crate::checker::failover::{Failovers, Loss};
 use crate::checker::sessions::Sessions;
+use crate::checker::watch::Watches;
 use crate::checker::wgl::{Limits, Sampler};
 use crate::checker::{Findings, Presence, ReadBack, VersionOrder};
+use crate::history::watch::read_watched;
 use crate::history::{Action, End, HistoryReader, Level, Operation, Outcome, Row, Served};
 use crate::judge::Invariant;
 use crate::workload::WorkloadConfig;
@@ -26,18 +28,19 @@ pub(super) struct Judged {
 }
 
 /// The checkers that a workload needs.
+#[derive(Default)]
 struct Checkers {
     order: Option<VersionOrder>,
     sampler: Option<Sampler>,
     sessions: Option<Sessions>,
     presence: Option<Presence>,
     expiry: Option<Expiry>,
+    watches: Option<Watches>,
 }
 
 impl Checkers {
     fn new(config: &WorkloadConfig, shards_merge: bool) -> Self {
-        let mut checkers =
-            Self { order: None, sampler: None, sessions: None, presence: None, expiry: None };
+        let mut checkers = Self::default();
         match config {
             WorkloadConfig::Register(_) => {
                 checkers.order = Some(VersionOrder::new(shards_merge));
@@ -54,6 +57,7 @@ impl Checkers {
                 let off_ns = config.clock_off_ms_max.saturating_mul(1_000_000);
                 checkers.expiry = Some(Expiry::new(off_ns));
             }
+            WorkloadConfig::Watch(_) => checkers.watches = Some(Watches::default()),
         }
         checkers
     }
@@ -74,6 +78,9 @@ impl Checkers {
         if let Some(expiry) = &mut self.expiry {
             expiry.add(operation);
         }
+        if let Some(watches) = &mut self.watches {
+            watches.add(operation);
+        }
     }
 
     fn add_in_doubt(&mut self, operation: &Operation) {
@@ -89,6 +96,10 @@ impl Checkers {
         if let Some(presence) = &mut self.presence {
             presence.add_in_doubt(operation);
         }
+        // A failover ends every watch that may have lost the write.
+        if let Some(watches) = &mut self.watches {
+            watches.add(operation);
+        }
     }
 
     fn finish(self) -> Findings {
@@ -99,6 +110,7 @@ impl Checkers {
             self.sessions.map(Sessions::finish),
             self.presence.map(Presence::finish),
             self.expiry.map(Expiry::finish),
+            self.watches.map(Watches::finish),
         ];
         all.into_iter().flatten().for_each(|one| findings.extend(one));
         findings
@@ -139,6 +151,9 @@ pub(super) fn judge(
         } else {
             checkers.add(&operation);
         }
+    }
+    if let Some(watches) = &mut checkers.watches {
+        read_watched(history, |watched| watches.add_watched(watched))?;
     }
     let end = reader.end().unwrap_or(End::Torn);
     let sources = if back.exists() { read_back(back, nodes, last_ns)? } else { Vec::new() };

@@ -30,6 +30,8 @@ pub enum WorkloadConfig {
     Session(SessionConfig),
     /// Lists by page, while anchors come and go.
     List(ListConfig),
+    /// Writes, and watchers that mirror them.
+    Watch(WatchConfig),
 }
 
 macro_rules! configs {
@@ -123,6 +125,16 @@ configs! {
         /// Share of operations that list everything, in [0, 1); the others create and delete.
         list_share: f64 = 0.1;
     }
+
+    /// Writes, and watchers that mirror them.
+    WatchConfig {
+        /// Watchers. Of every three, one has a filter and one keeps starting again.
+        watchers: u32 = 3;
+        /// Anchors that all clients update.
+        keys: u32 = 4;
+        /// Share of the new anchors that expire within seconds, in [0, 1).
+        expire_share: f64 = 0.2;
+    }
 }
 
 /// What every workload has.
@@ -149,7 +161,7 @@ macro_rules! common {
 
 impl WorkloadConfig {
     pub(super) fn common(&self) -> Common {
-        common!(self, Register Set Nearest Expiry Session List)
+        common!(self, Register Set Nearest Expiry Session List Watch)
     }
 
     /// The kind, as scenarios write it.
@@ -161,6 +173,7 @@ impl WorkloadConfig {
             Self::Expiry(_) => "expiry",
             Self::Session(_) => "session",
             Self::List(_) => "list",
+            Self::Watch(_) => "watch",
         }
     }
 
@@ -225,6 +238,11 @@ impl WorkloadConfig {
                 at_most("anchors", c.anchors, ANCHORS_MAX)?;
                 in_unit(&[("list_share", c.list_share)])
             }
+            Self::Watch(c) => {
+                count("watchers", c.watchers, CLIENTS_MAX)?;
+                count("keys", c.keys, ANCHORS_MAX)?;
+                in_unit(&[("expire_share", c.expire_share)])
+            }
         }
     }
 }
@@ -276,7 +294,7 @@ mod tests {
 
     #[test]
     fn every_whole_number_of_every_workload_has_a_bound() {
-        for kind in ["register", "set", "nearest", "expiry", "session", "list"] {
+        for kind in ["register", "set", "nearest", "expiry", "session", "list", "watch"] {
             let usual = parse(&format!(r#"{{"kind": "{kind}"}}"#)).unwrap();
             let usual = serde_json::to_value(usual).unwrap();
             for (name, _) in usual.as_object().unwrap().iter().filter(|(_, it)| it.is_u64()) {

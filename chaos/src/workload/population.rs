@@ -145,7 +145,7 @@ pub(super) async fn expiry(mut task: ClientTask, config: ExpiryConfig) -> anyhow
 }
 
 #[expect(clippy::disallowed_methods, reason = "an expiry is given in wall-clock time")]
-fn wall_time_in(live: Duration) -> prost_types::Timestamp {
+pub(super) fn wall_time_in(live: Duration) -> prost_types::Timestamp {
     (SystemTime::now() + live).into()
 }
 

@@ -16,6 +16,7 @@ use super::config::Common;
 use super::pace::Pace;
 use super::resolver;
 use super::stage::{Counters, Stage};
+use super::watch::{self, Watchers};
 use super::{ClusterAccess, WorkloadConfig, make_key, population, register, revoke_key, session};
 use crate::clock::RunClock;
 use crate::history::{Header, Recorder};
@@ -29,6 +30,7 @@ pub struct RunningWorkload {
     stage: Arc<Stage>,
     clients: Vec<JoinHandle<anyhow::Result<()>>>,
     resolver: JoinHandle<anyhow::Result<()>>,
+    watchers: Watchers,
 }
 
 /// How a workload is doing.
@@ -112,8 +114,13 @@ pub async fn start_in(
         open: sender,
     });
     let resolver = tokio::spawn(resolver::run(stage.clone(), receiver));
+    let watchers = if let WorkloadConfig::Watch(config) = &config {
+        Watchers::start(config, &stage, &path, seed)?
+    } else {
+        Watchers::default()
+    };
     let clients = start_clients(&config, common, &stage, seed).await.context("preparing")?;
-    Ok(RunningWorkload { name, account, api_key, stage, clients, resolver })
+    Ok(RunningWorkload { name, account, api_key, stage, clients, resolver, watchers })
 }
 
 /// The first free name and file of a kind.
@@ -204,6 +211,12 @@ async fn start_clients(
             let share = c.anchors / common.clients;
             numbers.map(|n| tokio::spawn(population::list(client(n), c.clone(), share))).collect()
         }
+        WorkloadConfig::Watch(c) => {
+            let keys = register::prepare(&mut first, c.keys).await?;
+            numbers
+                .map(|n| tokio::spawn(watch::write(client(n), c.clone(), keys.clone())))
+                .collect()
+        }
     })
 }
 
@@ -247,6 +260,7 @@ impl RunningWorkload {
         }
         self.stage.open.send(None).await.ok().context("the resolver has ended")?;
         let resolved = (&mut self.resolver).await.context("the resolver panicked")?;
+        let ended = ended.and(self.watchers.finish().await);
         self.stage.recorder.finish()?;
         ended.and(resolved).with_context(|| format!("workload {}", self.name))
     }

@@ -6,6 +6,8 @@ pub(crate) mod locate;
 mod map_build;
 pub(crate) mod query;
 pub(crate) mod record;
+mod selection;
+mod watch;
 mod write;
 
 use anchorhold_client::v1;
@@ -14,8 +16,9 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use self::feature_map::MapCommand;
-use self::query::{DistanceArgs, FilterArgs, Point, ReadLevel, Rectangle};
+use self::query::ReadLevel;
 use self::record::AnchorRecord;
+use self::selection::Selection;
 use self::write::{CreateArgs, PutArgs, UpdateArgs};
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, counted, tell};
@@ -65,35 +68,17 @@ enum AnchorCommand {
     /// Give an anchor a feature map, by which a camera finds it again; read it or take it away
     #[command(subcommand)]
     Map(MapCommand),
+    /// Print the changes of anchors as they happen, until Ctrl-C
+    ///
+    /// With `-o json` each event is one line. After each group of events, and after 5 s of silence, comes a
+    /// line of type `progress` with the token for --resume. Exit code 5 means that changes are missing.
+    Watch(watch::WatchArgs),
 }
 
 #[derive(Args, Debug)]
 struct ListArgs {
     #[command(flatten)]
-    filter: FilterArgs,
-    #[command(flatten)]
-    distance: DistanceArgs,
-    /// Only anchors in this rectangle; with --space, X_MIN,Y_MIN,X_MAX,Y_MAX
-    #[arg(
-        long,
-        value_name = "SOUTH,WEST,NORTH,EAST",
-        value_parser = Rectangle::parse,
-        allow_hyphen_values = true,
-        conflicts_with = "near"
-    )]
-    within: Option<Rectangle>,
-    /// Only anchors near this point, with --radius-m: horizontally, unless it has a height
-    #[arg(
-        long,
-        value_name = "LAT,LON[,HEIGHT]",
-        value_parser = Point::parse,
-        allow_hyphen_values = true,
-        requires = "radius_m"
-    )]
-    near: Option<Point>,
-    /// With --near: how near, in meters
-    #[arg(long, requires = "near", value_name = "METERS")]
-    radius_m: Option<f64>,
+    selection: Selection,
     /// Anchors to list, at most
     #[arg(long, default_value_t = 100)]
     limit: usize,
@@ -120,6 +105,7 @@ pub(crate) async fn run(args: AnchorArgs) -> anyhow::Result<()> {
             Some(anchor) => show_one(anchor),
             None => Ok(()),
         },
+        AnchorCommand::Watch(args) => watch::run(&context, args).await,
     }
 }
 
@@ -148,21 +134,7 @@ async fn get(context: &Context, ids: Vec<String>, level: ReadLevel) -> anyhow::R
 }
 
 async fn list(context: &Context, args: ListArgs) -> anyhow::Result<()> {
-    let distance = args.distance;
-    if distance.heights.is_some() && args.near.is_none() && args.within.is_none() {
-        let next = "add --near with --radius-m, or --within";
-        return Err(Failure::new(Exit::Usage, "--heights needs an area", next).into());
-    }
-    let sphere =
-        args.near.zip(args.radius_m).map(|(center, meters)| distance.sphere(center, meters));
-    let space = distance.space.map(|space| v1::Space { kind: Some(v1::space::Kind::Local(space)) });
-    let mut request = v1::ListAnchorsRequest {
-        space,
-        region: sphere.or(args.within.map(|rectangle| distance.rectangle(rectangle))),
-        filter: Some(args.filter.to_wire()),
-        read: Some(args.consistency.to_wire()),
-        ..v1::ListAnchorsRequest::default()
-    };
+    let mut request = args.selection.request(args.consistency)?;
     let client = context.client().await?;
     let mut records: Vec<AnchorRecord> = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! `anchorhold bench write|read|locate|localize|split`: loads a cluster and measures it.
+//! `anchorhold bench write|read|locate|localize|split|watch`: loads a cluster and measures it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ mod localize;
 mod node_counters;
 mod report;
 mod split;
+mod watch;
 
 use load::Load;
 use report::Report;
@@ -115,6 +116,9 @@ enum BenchCommand {
         #[arg(long)]
         merge: bool,
     },
+    /// Measure what idle watches cost the nodes, then how soon an event follows its acknowledgement
+    /// [default rate: 100]
+    Watch(watch::WatchArgs),
 }
 
 /// What one request does.
@@ -171,6 +175,7 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
             let plan = split::Plan { anchors, merge, seed: args.load.seed };
             return split::run(&context, client, load, plan).await;
         }
+        BenchCommand::Watch(plan) => return watch::run(&context, client, &args.load, plan).await,
     };
     let (addresses, processes) = nodes(&context, &args.load.metrics);
     let (anchors, seed) = (Arc::new(AtomicU64::new(0)), args.load.seed);

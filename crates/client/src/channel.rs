@@ -23,6 +23,7 @@ use crate::{ClientConfig, ClientError, RetryConfig};
 pub(crate) struct Node {
     /// `host:port`.
     pub(crate) address: String,
+    /// The last one is for server streams.
     connections: Vec<Connection>,
     next: AtomicUsize,
     /// Milliseconds since the pool's start until which it is passed over; 0 since it has answered.
@@ -45,7 +46,13 @@ pub(crate) struct Pool {
 impl Node {
     /// A connection; they take turns.
     pub(crate) fn connection(&self) -> &Connection {
-        &self.connections[self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len()]
+        &self.connections[self.next.fetch_add(1, Ordering::Relaxed) % (self.connections.len() - 1)]
+    }
+
+    /// The connection of server streams. Unread ones fill its flow-control window, which must not hold
+    /// up calls.
+    pub(crate) fn stream_connection(&self) -> &Connection {
+        &self.connections[self.connections.len() - 1]
     }
 
     /// Whether it has not answered since it last failed.
@@ -120,7 +127,7 @@ impl Pool {
             .keep_alive_timeout(self.config.keepalive)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20);
-        let connections = (0..self.connections_per_node).map(|_| endpoint.connect_lazy());
+        let connections = (0..=self.connections_per_node).map(|_| endpoint.connect_lazy());
         let link = || Link::new(&self.config, Arc::clone(&self.downloads));
         Ok(Node {
             address: address.to_owned(),

@@ -16,7 +16,7 @@ use crate::routes::{self, Target};
 use crate::session::Session;
 use crate::transfer::Deadline;
 use crate::transport::{Call, Transport};
-use crate::{AnchorPages, ClientConfig, ClientError};
+use crate::{AnchorPages, ClientConfig, ClientError, Watch};
 
 /// A handle on the anchors of the account that an API key belongs to. Cheap to clone.
 ///
@@ -281,6 +281,11 @@ impl Client {
     /// Lists all anchors, page by page.
     pub fn list_all(&self, request: v1::ListAnchorsRequest) -> AnchorPages {
         AnchorPages::new(self.clone(), request)
+    }
+
+    /// Follows the changes of anchors. Nothing is sent before the first [`Watch::next`].
+    pub fn watch(&self, request: v1::WatchRequest) -> Watch {
+        Watch::new(Arc::clone(&self.transport), self.deadline, request)
     }
 
     /// Finds anchors.

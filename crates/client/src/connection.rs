@@ -17,7 +17,7 @@ use tonic::codegen::http;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Request, Status, Streaming};
 use tower::{ServiceExt, service_fn};
 
 use crate::codec::{self, EncodedCodec};
@@ -90,6 +90,24 @@ impl Connection {
         let reply = self.multiplexer.call(&self.channel, authorization, method, body, end).await?;
         codec::decode(reply)
             .map_err(|status| (Origin::Answered, ReceivedFailure::of_status(&status)))
+    }
+
+    /// Opens a server stream, and waits for its first reply.
+    pub(crate) async fn stream<Reply: Message + Default + 'static>(
+        &self,
+        method: Method,
+        authorization: MetadataValue<Ascii>,
+        body: &Bytes,
+    ) -> Result<(Reply, Streaming<Reply>), Status> {
+        let mut request = Request::new(body.clone());
+        request.metadata_mut().insert("authorization", authorization);
+        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
+        let path = PathAndQuery::from_static(method.path);
+        let response = grpc.server_streaming(request, path, EncodedCodec::default()).await?;
+        let mut replies = response.into_inner();
+        let first = replies.message().await?;
+        Ok((first.ok_or_else(|| Status::unavailable("the stream ended at once"))?, replies))
     }
 }
 

@@ -78,6 +78,14 @@ impl ClientError {
         &self.0.failure.violations
     }
 
+    /// Whether a watch has missed changes and cannot go on: see [`crate::Watch::restart`].
+    pub fn needs_watch_restart(&self) -> bool {
+        matches!(
+            self.reason(),
+            Some(Reason::ResumeTokenExpired | Reason::ResumeTokenLost | Reason::WatchFellBehind)
+        )
+    }
+
     /// What the node had seen when it refused.
     pub(crate) fn session_token(&self) -> Option<Vec<u8>> {
         self.0.failure.session_token()

@@ -14,6 +14,7 @@
 //!   timed out (see [`ClientConfig::transfer_time_max`]).
 //! * A client follows its account through a switchover or failover between regions, and keeps to
 //!   the region of a pinned account once a node has named it.
+//! * A [`Watch`] follows the changes of anchors, and resumes by itself when its node fails.
 //! * A [`ClientError`] says by a stable [`Reason`] what happened, and of a write whether it may have
 //!   been done.
 //!
@@ -72,6 +73,7 @@ mod session;
 mod transfer;
 mod transport;
 mod upload;
+mod watch;
 
 pub use admin::AdminClient;
 pub use client::Client;
@@ -79,6 +81,7 @@ pub use config::{ClientConfig, RetryConfig};
 pub use error::ClientError;
 pub use escape::{escape_controls, is_display_control};
 pub use pages::AnchorPages;
+pub use watch::Watch;
 
 pub use anchorhold_proto::{Reason, admin_v1, v1};
 

@@ -88,6 +88,7 @@ methods! {
     LIST_ANCHORS = Read "/anchorhold.v1.AnchorService/ListAnchors";
     LOCATE = Read "/anchorhold.v1.LocateService/Locate" or Locate;
     LOCALIZE = LongRead "/anchorhold.v1.LocalizationService/Localize";
+    WATCH = Read "/anchorhold.v1.WatchService/Watch";
     GET_ROUTES = Read "/anchorhold.v1.RoutingService/GetRoutes";
     CREATE_ACCOUNT = MakeSecret "/anchorhold.admin.v1.AccountService/CreateAccount";
     GET_ACCOUNT = Read "/anchorhold.admin.v1.AccountService/GetAccount";

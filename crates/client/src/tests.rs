@@ -5,6 +5,7 @@ mod multiplex;
 mod regions;
 mod request_ids;
 mod slow_link;
+mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

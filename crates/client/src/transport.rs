@@ -2,6 +2,8 @@
 //!
 //! Which node is asked follows from the routes; what a failure means is decided by `retry`.
 
+pub(crate) mod stream;
+
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;

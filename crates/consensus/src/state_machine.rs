@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 #[cfg(debug_assertions)]
 use anchorhold_model::Key;
-use anchorhold_model::apply::OperationRecord;
+use anchorhold_model::apply::{AnchorChange, OperationRecord, apply_journaled};
 use anchorhold_model::catalog::{self, CatalogState};
 use anchorhold_model::{
     Anchor, AnchorId, Changes, KeyRange, NodeId, OperationId, Outcome, Records, Replica, ReplicaId,
@@ -251,7 +251,7 @@ impl Hooks {
         &self,
         records: &StoredRecords<'_>,
         entry: &anchorhold_model::Entry,
-    ) -> Result<(Vec<Outcome>, Changes), StateError> {
+    ) -> Result<anchorhold_model::apply::Journaled, StateError> {
         let is_of_anchor = |write: &Write| {
             matches!(
                 write,
@@ -261,20 +261,22 @@ impl Hooks {
         if !self.has(Mutant::EpochUnchecked)
             || !entry.commands.iter().all(|command| is_of_anchor(&command.write))
         {
-            return anchorhold_model::apply(records, entry);
+            return apply_journaled(records, entry);
         }
         let (mut entry, mut shard) = (entry.clone(), ShardState::clone(records.shard));
         entry.commands.iter_mut().for_each(|command| command.epoch = shard.descriptor.epoch);
         shard.descriptor.range = KeyRange { start: Key(0), end: None };
-        let (outcomes, mut changes) =
-            anchorhold_model::apply(&StoredRecords { shard: &shard, ..*records }, &entry)?;
+        let (outcomes, mut changes, journal) =
+            apply_journaled(&StoredRecords { shard: &shard, ..*records }, &entry)?;
         changes.shard.descriptor.range = records.shard.descriptor.range;
-        Ok((outcomes, changes))
+        Ok((outcomes, changes, journal))
     }
 }
 
 /// Receives the changes that a state machine makes. Called on the apply path, in log order.
 pub(crate) trait ApplyObserver: Send + Sync + 'static {
+    /// Called just before `applied`, with the state before the entry and its changes of anchors.
+    fn journaled(&self, _before: &ShardState, _changes: &Changes, _journal: &[AnchorChange]) {}
     /// An entry was applied and committed to the state.
     fn applied(&self, shard: ShardId, changes: &Changes);
     /// The shard's records are being replaced by a snapshot.
@@ -379,7 +381,7 @@ impl Machine {
         #[cfg(debug_assertions)]
         let mut run = || applied = Some(self.shared.hooks.apply(&records, &entry));
         #[cfg(not(debug_assertions))]
-        let mut run = || applied = Some(anchorhold_model::apply(&records, &entry));
+        let mut run = || applied = Some(apply_journaled(&records, &entry));
         if entry.commands.iter().any(|command| matches!(command.write, Write::Split { .. })) {
             // It may have to count rows: that takes a while.
             self.shared.offload.in_place(&mut run);
@@ -387,7 +389,7 @@ impl Machine {
             run();
         }
         let applied = applied.ok_or_else(|| io::Error::other("nothing was applied"))?;
-        let (outcomes, changes) = applied.map_err(|error| self.shared.fail(&error))?;
+        let (outcomes, changes, journal) = applied.map_err(|error| self.shared.fail(&error))?;
         header.shard = Some(changes.shard.clone());
         let mut rows: Vec<_> =
             changes.rows().map(|(key, value)| (keys::record(&key), value)).collect();
@@ -417,6 +419,7 @@ impl Machine {
         // Known before the parent's range shrinks: nobody else may take the child's keys.
         birth.into_iter().for_each(|birth| self.shared.births.add(birth));
         self.shared.commit(rows, header)?;
+        self.listener.journaled(&shard, &changes, &journal);
         self.listener.applied(self.shared.shard_id, &changes);
         if is_split {
             *self.shared.count.lock() = None;

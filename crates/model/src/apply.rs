@@ -115,6 +115,22 @@ pub struct Changes {
     pub absorbed: Option<Box<Frozen>>,
 }
 
+/// One change of an anchor's row. [`Changes`] keeps only the last of each anchor in an entry.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AnchorChange {
+    /// The anchor.
+    pub id: AnchorId,
+    /// The shard's revision after the command that made the change.
+    pub revision: u64,
+    /// The row before, visible or not.
+    pub before: Option<Arc<Anchor>>,
+    /// The row after.
+    pub after: Option<Arc<Anchor>>,
+}
+
+/// What [`apply()`] returns, and every change of an anchor's row in order.
+pub type Journaled = (Vec<Outcome>, Changes, Vec<AnchorChange>);
+
 /// Decides what one committed entry changes. Deterministic and total: every command has an outcome
 /// on every state, and the outcome depends on nothing but the arguments.
 ///
@@ -125,6 +141,14 @@ pub struct Changes {
 /// Only if `records` cannot be read.
 pub fn apply<R: Records>(records: &R, entry: &Entry) -> Result<(Vec<Outcome>, Changes), R::Error> {
     apply_bounded(records, entry, OPERATIONS_MAX)
+}
+
+/// As [`apply()`], with every change of an anchor's row.
+///
+/// # Errors
+/// Only if `records` cannot be read.
+pub fn apply_journaled<R: Records>(records: &R, entry: &Entry) -> Result<Journaled, R::Error> {
+    run_entry(records, entry, OPERATIONS_MAX)
 }
 
 /// Whether a sweep may erase an anchor's row: it expired a grace ago.
@@ -143,11 +167,25 @@ fn apply_bounded<R: Records>(
     entry: &Entry,
     operations_max: u64,
 ) -> Result<(Vec<Outcome>, Changes), R::Error> {
+    run_entry(records, entry, operations_max).map(|(outcomes, changes, _)| (outcomes, changes))
+}
+
+fn run_entry<R: Records>(
+    records: &R,
+    entry: &Entry,
+    operations_max: u64,
+) -> Result<Journaled, R::Error> {
     let mut overlay = Overlay::new(records, operations_max);
     overlay.advance_time(entry.stamp.time);
-    let outcomes: Result<Vec<Outcome>, R::Error> =
-        entry.commands.iter().map(|command| overlay.run(command)).collect();
-    Ok((outcomes?, overlay.changes))
+    let mut outcomes = Vec::with_capacity(entry.commands.len());
+    for command in &entry.commands {
+        let first = overlay.journal.len();
+        outcomes.push(overlay.run(command)?);
+        // A command may raise the revision before or after it changes a row.
+        let revision = overlay.shard().revision;
+        overlay.journal[first..].iter_mut().for_each(|change| change.revision = revision);
+    }
+    Ok((outcomes, overlay.changes, overlay.journal))
 }
 
 #[cfg(test)]

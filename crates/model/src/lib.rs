@@ -24,7 +24,7 @@ pub mod stored;
 mod testing;
 
 pub use anchor::{Accuracy, Anchor, AnchorPatch, LocalPosition, Pose, Space, Version};
-pub use apply::{Changes, OperationRecord, Records, RowTotals, apply};
+pub use apply::{AnchorChange, Changes, OperationRecord, Records, RowTotals, apply};
 pub use cell::SPACE_NUMBER_MAX;
 pub use command::{
     Command, Entry, Frozen, MergeStep, Merged, OperationId, Outcome, Rejection, RequestId, Stamp,

@@ -15,6 +15,7 @@ mod mask;
 mod query;
 mod region;
 mod shard;
+mod watch;
 
 pub use anchor::{
     AnchorDraft, AnchorUpdate, anchor_from_wire, anchor_id_from_wire, anchor_ids_from_wire,
@@ -38,6 +39,7 @@ pub use shard::{
     epoch_from_wire, epoch_to_wire, key_from_wire, range_from_wire, range_to_wire, role_from_wire,
     role_to_wire,
 };
+pub use watch::{WatchSpec, watch_from_wire};
 
 #[cfg(test)]
 mod tests;

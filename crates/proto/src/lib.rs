@@ -6,7 +6,7 @@
 //! * [`v1`], [`admin_v1`], [`peer_v1`]: generated from the `.proto` files at the top of the
 //!   workspace, which are the reference of the API.
 //! * [`limits`]: its bounds. [`Reason`]: its errors. [`Failure`]: errors on their way to the wire.
-//! * [`etag`], [`PageToken`], [`SessionToken`], [`Credential`]: its opaque values.
+//! * [`etag`], [`PageToken`], [`SessionToken`], [`ResumeToken`], [`Credential`]: its opaque values.
 //! * [`convert`]: messages to and from model types.
 //!
 //! Not here: services (`server`), retries and routing (`client`), the content of peer messages
@@ -21,6 +21,7 @@ mod field;
 pub mod limits;
 pub mod page_token;
 pub mod reason;
+mod resume_token;
 pub mod session_token;
 mod shorthand;
 pub mod text;
@@ -30,6 +31,7 @@ pub use failure::{Failure, ReceivedFailure, reason_of};
 pub use field::FieldError;
 pub use page_token::{PageToken, QueryHash};
 pub use reason::{NextMove, Reason};
+pub use resume_token::{ExpiryCursor, ResumeToken, WatchPosition};
 pub use session_token::{Demand, Moment, SessionToken};
 
 pub use generated::anchorhold::admin::v1 as admin_v1;

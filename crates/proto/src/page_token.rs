@@ -19,7 +19,7 @@ pub struct PageToken {
 
 /// A hash of what a listing asks for, without its paging and read options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QueryHash(u64);
+pub struct QueryHash(pub(crate) u64);
 
 const FORMAT: u8 = 1;
 const BYTES: usize = 1 + 8 + 16 + 8;

@@ -92,6 +92,8 @@ reasons! {
         "The page token belongs to another query. Only `page_size` and `read` may differ.";
     SessionTokenInvalid = "SESSION_TOKEN_INVALID", InvalidArgument, Change,
         "The session token is damaged or was not made by this service.";
+    ResumeTokenInvalid = "RESUME_TOKEN_INVALID", InvalidArgument, Change,
+        "The resume token is damaged, or belongs to a watch of another area, filter, account or cluster.";
     EtagInvalid = "ETAG_INVALID", InvalidArgument, Change,
         "The etag was not made by this service.";
 
@@ -177,6 +179,16 @@ reasons! {
     RegionChangeImpossible = "REGION_CHANGE_IMPOSSIBLE", FailedPrecondition, Change,
         "The regions cannot be pinned, paired, spanned, switched over or failed over as asked: the \
          message says why. Nothing was changed.";
+
+    ResumeTokenExpired = "RESUME_TOKEN_EXPIRED", OutOfRange, Reread,
+        "No replica keeps the changes since the resume token any more. Discard what was built from the \
+         stream, and watch again with `include_existing` and no token.";
+    ResumeTokenLost = "RESUME_TOKEN_LOST", FailedPrecondition, Reread,
+        "A region failover may have undone changes that the watch has delivered. Discard what was built \
+         from the stream, and watch again with `include_existing` and no token.";
+    WatchFellBehind = "WATCH_FELL_BEHIND", ResourceExhausted, Reread,
+        "The stream was read too slowly, or its replicas restarted, and the next changes are not kept any \
+         more. Discard what was built from it, and watch again with `include_existing` and no token.";
 
     NotLeader = "NOT_LEADER", Unavailable, Retry,
         "The node does not lead the shard and could not forward the request. `leader` names the \

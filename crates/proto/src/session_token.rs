@@ -279,24 +279,24 @@ impl SessionToken {
 }
 
 /// A key without its trailing zeros: most bounds are cells, whose low bytes are 0.
-fn put_key(buffer: &mut BytesMut, key: u128) {
+pub(crate) fn put_key(buffer: &mut BytesMut, key: u128) {
     let length = 16 - (key.trailing_zeros() / 8).min(16) as usize;
     buffer.put_u8(u8::try_from(length).unwrap_or(16));
     buffer.put_slice(&key.to_be_bytes()[..length]);
 }
 
-fn get_key(buffer: &mut &[u8]) -> Option<u128> {
+pub(crate) fn get_key(buffer: &mut &[u8]) -> Option<u128> {
     let length = usize::from(buffer.try_get_u8().ok()?);
     let mut bytes = [0; 16];
     buffer.try_copy_to_slice(bytes.get_mut(..length)?).ok()?;
     Some(u128::from_be_bytes(bytes))
 }
 
-fn put_varint(buffer: &mut BytesMut, value: u64) {
+pub(crate) fn put_varint(buffer: &mut BytesMut, value: u64) {
     prost::encoding::encode_varint(value, buffer);
 }
 
-fn get_varint(buffer: &mut &[u8]) -> Option<u64> {
+pub(crate) fn get_varint(buffer: &mut &[u8]) -> Option<u64> {
     prost::encoding::decode_varint(buffer).ok()
 }
 

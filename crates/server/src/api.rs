@@ -21,6 +21,7 @@ mod response_limit;
 mod routing;
 mod salvage;
 pub(crate) mod status_layer;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -54,6 +55,7 @@ pub use self::multiplex::Multiplexing;
 pub use self::placement::Placement;
 pub use self::region::Regions;
 pub use self::routing::Routing;
+pub(crate) use self::watch::Watches;
 
 /// What every service holds: the way in.
 #[derive(Clone)]

@@ -150,6 +150,13 @@ pub struct Limits {
     pub localize_queue_max: usize,
     /// Bytes of decoded landmark maps that are kept in memory.
     pub map_cache_bytes_max: usize,
+    /// Watch streams that this node serves at once, at most, and three quarters of it for one account;
+    /// beyond it RESOURCE_EXHAUSTED.
+    pub watches_max: usize,
+    /// Bytes of recent changes that this node keeps in memory for watches that lag or resume.
+    pub watch_history_bytes_max: usize,
+    /// Seconds that a change is kept for watches, at most.
+    pub watch_history_s: u64,
     /// Milliseconds that a request may take if the client sets no deadline.
     pub deadline_ms_default: u64,
     /// Milliseconds that a request may take, whatever the client says.
@@ -223,6 +230,9 @@ impl Default for Limits {
             localize_threads: 0,
             localize_queue_max: 32,
             map_cache_bytes_max: 256 << 20,
+            watches_max: 8_192,
+            watch_history_bytes_max: 64 << 20,
+            watch_history_s: 60 * 60,
             deadline_ms_default: 5_000,
             deadline_ms_max: 60_000,
         }

@@ -8,6 +8,7 @@ mod feature_map;
 mod nearest;
 mod list;
 pub(crate) mod localize;
+pub(crate) mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

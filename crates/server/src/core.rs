@@ -49,6 +49,7 @@ use crate::index::Indexes;
 use crate::localizer::Localizer;
 use crate::protocol::{self, NodeReply, NodeRequest};
 use crate::report::{KnownReports, Ledger, Seen};
+use crate::watch::Histories;
 
 // Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
 pub use crate::node::peer_calls::Calls;
@@ -121,6 +122,8 @@ pub struct Core {
     /// Calls of Localize that clients have sent to this node.
     pub(crate) localize_calls: Slots,
     pub(crate) localizer: Localizer,
+    /// The recent changes of the replicas here.
+    pub(crate) histories: Arc<Histories>,
     catalog: watch::Receiver<Arc<CatalogState>>,
     random: Mutex<StdRng>,
 }
@@ -171,7 +174,9 @@ impl Core {
     pub fn new(mut parts: CoreParts) -> Self {
         let scan_room = ScanRoom::new(parts.limits.scans_max);
         let localizer = Localizer::new(&parts.limits, Arc::clone(&parts.offload));
+        let histories = Arc::new(Histories::new(&parts.limits, Arc::clone(&parts.clock)));
         let core = Self {
+            histories,
             catalog: parts.host.catalog(),
             host: parts.host,
             indexes: parts.indexes,
@@ -211,6 +216,11 @@ impl Core {
         let catalog = core.catalog();
         core.take_catalog(&catalog);
         core
+    }
+
+    /// The same core with the histories that its host feeds.
+    pub(crate) fn with_histories(self, histories: Arc<Histories>) -> Self {
+        Self { histories, ..self }
     }
 
     /// The catalog as applied here.

@@ -22,8 +22,8 @@ use anchorhold_consensus::{Listener, Offload, Replica};
 use anchorhold_geometry::Ecef;
 use anchorhold_localization::{ForestConfig, Neighbor, PositionError};
 use anchorhold_model::{
-    AccountNumber, Anchor, AnchorId, Changes, Frozen, KeyRange, OperationId, ShardId, ShardState,
-    Space, Timestamp,
+    AccountNumber, Anchor, AnchorId, Changes, Frozen, Key, KeyRange, OperationId, ShardId,
+    ShardState, Space, Timestamp,
 };
 use anchorhold_storage::StateError;
 use metrics::gauge;
@@ -388,6 +388,19 @@ impl ShardIndex {
     /// The first expiry after a shard time; `None` if there is none, or the index is not built yet.
     pub fn next_expiry(&self, shard_time: Timestamp) -> Option<Timestamp> {
         self.contents.lock().next_expiry(shard_time)
+    }
+
+    /// How far the index has come, and up to `count_max` anchors that have expired by then, after a
+    /// time and key and in that order. `None` while it is being built.
+    pub(crate) fn expired_after(
+        &self,
+        after: (Timestamp, Key),
+        count_max: usize,
+    ) -> Option<(Reached, Vec<(Timestamp, Key)>)> {
+        let contents = self.contents.lock();
+        let reached = *self.reached.borrow();
+        let past = contents.expiries_after(after).take_while(|it| it.0 <= reached.shard_time);
+        (!contents.is_building()).then(|| (reached, past.take(count_max).collect()))
     }
 
     /// Forgets dedup entries that were due and that no sweep finds stored any more.

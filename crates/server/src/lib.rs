@@ -20,6 +20,7 @@ pub mod shard;
 pub mod core;
 mod localizer;
 pub mod index;
+mod watch;
 
 pub mod auth;
 pub mod config;

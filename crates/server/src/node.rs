@@ -13,6 +13,7 @@ pub mod fault_injection;
 mod fencing;
 pub mod http;
 pub mod listen;
+mod listeners;
 pub mod open_files;
 pub(crate) mod peer_calls;
 mod ports;
@@ -29,7 +30,6 @@ use anchorhold_consensus::{
     Clock, Dial, Exit, Host, HostStart, Identity, Joined, NodeRegistration, Offload, Seams,
     founder, join_with_failovers, runs_at,
 };
-use anchorhold_localization::ForestConfig;
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_storage::RenewableState;
@@ -43,12 +43,12 @@ use tokio::task::JoinHandle;
 use self::data_dir::DataDir;
 use self::dial_map::DialMap;
 use self::listen::{Listen, Listening};
+use self::listeners::Listeners;
 use self::peer_calls::Calls;
 use crate::auth::Access;
 use crate::config::NodeConfig;
 use crate::core::disk::Disk;
 use crate::core::{Core, CoreParts, Place};
-use crate::index::Indexes;
 use crate::maintenance::compaction::Renewal;
 use crate::maintenance::scrub::Scrub;
 use crate::scheduler::quorum_watch;
@@ -144,7 +144,7 @@ impl Node {
         let (snapshots, exit) = (Arc::clone(&stores.snapshots), Arc::clone(&seams.exit));
         let (identity, peers) =
             identify(&config, &data_dir, &registration, &consensus_seams, &mut random).await?;
-        let indexes = Arc::new(Indexes::new(Arc::clone(&seams.offload), ForestConfig::default()));
+        let derived = Listeners::new(&config.limits, &seams.offload, &seams.clock);
         let calls = Calls::default();
         let start = HostStart {
             identity: identity.clone(),
@@ -153,15 +153,15 @@ impl Node {
             peers,
             config: config.consensus.clone(),
         };
-        let listener = Arc::clone(&indexes) as Arc<dyn anchorhold_consensus::Listener>;
+        let listener = Arc::new(derived.clone());
         let (failovers, handler) = (fencing::load(&data_dir)?, Arc::new(calls.clone()));
         let host = Host::start_with_failovers(start, consensus_seams, failovers, listener, handler)
             .await?;
         disk.tell(&host);
         host.search_peers(config.join.clone());
-        let core = Arc::new(Core::new(CoreParts {
+        let core = Core::new(CoreParts {
             host,
-            indexes,
+            indexes: derived.indexes,
             access: Access::new(config.admin_key.digest()?),
             clock: seams.clock,
             offload: seams.offload,
@@ -177,7 +177,8 @@ impl Node {
             },
             disk,
             random,
-        }));
+        });
+        let core = Arc::new(core.with_histories(derived.histories));
         calls.set_core(&core);
         Self::serve(&config, core, bound, data_dir, exit, stores.renewable).await
     }
@@ -334,6 +335,7 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
     vec![
         tokio::spawn(Arc::clone(core).follow_catalog()),
         tokio::spawn(Arc::clone(core).confirm_catalog_first()),
+        tokio::spawn(Arc::clone(&core.histories).run()),
         tokio::spawn(remember_peers(catalog, Arc::downgrade(data_dir), offload)),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).sweep_forever()),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).settle_merges_forever()),

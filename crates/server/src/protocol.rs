@@ -5,6 +5,8 @@
 //! routed by, the time left. Encoded by postcard behind one byte of format version;
 //! an unknown version is refused, never guessed at.
 
+pub mod changes;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,6 +70,8 @@ pub enum NodeRequest {
         /// That node.
         to: NodeId,
     },
+    /// The changes of some keys after a position.
+    Changes(changes::ChangesCall),
 }
 
 /// The answer to a [`NodeRequest`].
@@ -91,6 +95,8 @@ pub enum NodeReply {
     SyncTimes(Vec<ReplicaSync>),
     /// The round trip; `None` if the other node does not answer.
     RoundTrip(Option<Duration>),
+    /// The changes, or why there are none.
+    Changes(changes::ChangesReply),
 }
 
 /// Where a replica's log ends.

@@ -8,7 +8,9 @@
 //! Not here: choosing the replica (`dispatch`), merging shards (`coordinator`), errors for clients
 //! (`coordinator`, `api`).
 
+pub(crate) mod changes;
 pub mod dispatch;
+pub(crate) mod follow;
 mod localize;
 mod read;
 mod region;

@@ -141,6 +141,14 @@ pub mod name {
     /// Gauge.
     pub const MAP_CACHE_BYTES: &str = "anchorhold_map_cache_bytes";
     /// Gauge.
+    pub const WATCHES_OPEN: &str = "anchorhold_watches_open";
+    /// Counter.
+    pub const WATCH_EVENTS_TOTAL: &str = "anchorhold_watch_events_total";
+    /// Counter by reason.
+    pub const WATCHES_ENDED_TOTAL: &str = "anchorhold_watches_ended_total";
+    /// Gauge.
+    pub const WATCH_HISTORY_BYTES: &str = "anchorhold_watch_history_bytes";
+    /// Gauge.
     pub const INDEX_POINTS: &str = "anchorhold_index_points";
     /// Gauge.
     pub const INDEX_BUILDS: &str = "anchorhold_index_builds_open";
@@ -253,6 +261,13 @@ fn describe() {
     counter!(name::LOCALIZATIONS_TOTAL, "Calls of Localize answered, by whether a pose was found");
     counter!(name::MAP_CACHE_LOOKUPS_TOTAL, "Lookups of decoded landmark maps, by hit or miss");
     gauge!(name::MAP_CACHE_BYTES, "Memory of the decoded landmark maps that are cached");
+    gauge!(name::WATCHES_OPEN, "Watch streams that this node serves");
+    counter!(name::WATCH_EVENTS_TOTAL, "Events sent on watch streams");
+    counter!(
+        name::WATCHES_ENDED_TOTAL,
+        "Watch streams that this node ended, by the error's reason"
+    );
+    gauge!(name::WATCH_HISTORY_BYTES, "Memory of the recent changes that are kept for watches");
     gauge!(name::INDEX_POINTS, "Points in the position indexes of this node");
     gauge!(name::INDEX_BUILDS, "Position indexes being built");
     gauge!(name::REPLICAS, "Replicas on this node");

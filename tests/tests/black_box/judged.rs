@@ -19,13 +19,14 @@ use anchorhold_tests::wait::until;
 
 /// Together far less than unoptimised nodes can do, which share two processors with other tests: under more
 /// than that they spend their time on elections.
-const WORKLOADS: [&str; 6] = [
+const WORKLOADS: [&str; 7] = [
     r#"{"kind": "register", "clients": 4, "keys": 12, "rate": 60}"#,
     r#"{"kind": "set", "clients": 3, "rate": 40}"#,
     r#"{"kind": "nearest", "clients": 2, "anchors": 120, "rate": 20}"#,
     r#"{"kind": "expiry", "clients": 2, "live_ms_max": 2000, "rate": 20}"#,
     r#"{"kind": "session", "clients": 3, "keys": 6, "rate": 40}"#,
     r#"{"kind": "list", "clients": 2, "anchors": 150, "page_size": 20, "rate": 20}"#,
+    r#"{"kind": "watch", "clients": 2, "shards": 2, "rate": 20}"#,
 ];
 
 async fn access(cluster: &TestCluster) -> ClusterAccess {

@@ -27,16 +27,36 @@ pub(crate) async fn read(
 ) -> anyhow::Result<NodeCounters> {
     let mut sum = NodeCounters { cpu: cpu(processes), ..NodeCounters::default() };
     for address in addresses {
-        let answer = http_get(*address, "/metrics")
-            .await
-            .with_context(|| format!("cannot read the metrics of {address}"))?;
-        if answer.status != 200 {
-            bail!("{address} answers /metrics with status {}", answer.status);
-        }
-        sum.log_entries += counter(&answer.body, "anchorhold_log_entries_total");
-        sum.fsyncs += counter(&answer.body, "anchorhold_log_fsyncs_total");
+        let text = metrics(*address).await?;
+        sum.log_entries += counter(&text, "anchorhold_log_entries_total");
+        sum.fsyncs += counter(&text, "anchorhold_log_fsyncs_total");
     }
     Ok(sum)
+}
+
+/// The replicas of all nodes that are not quiesced; `None` without an address.
+///
+/// # Errors
+/// If a node does not answer.
+pub(crate) async fn replicas_awake(addresses: &[SocketAddr]) -> anyhow::Result<Option<u64>> {
+    let mut sum = None;
+    for address in addresses {
+        let text = metrics(*address).await?;
+        let quiesced = counter(&text, "anchorhold_raft_replicas_quiesced");
+        *sum.get_or_insert(0) +=
+            counter(&text, "anchorhold_raft_replicas").saturating_sub(quiesced);
+    }
+    Ok(sum)
+}
+
+async fn metrics(address: SocketAddr) -> anyhow::Result<String> {
+    let answer = http_get(address, "/metrics")
+        .await
+        .with_context(|| format!("cannot read the metrics of {address}"))?;
+    if answer.status != 200 {
+        bail!("{address} answers /metrics with status {}", answer.status);
+    }
+    Ok(answer.body)
 }
 
 impl NodeCounters {

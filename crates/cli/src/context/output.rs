@@ -67,6 +67,28 @@ pub(crate) fn print_text(text: &str) -> anyhow::Result<()> {
     }
 }
 
+/// One record of a result that has no end, with its line break: a line of JSON, which is a document of
+/// YAML too.
+///
+/// # Errors
+/// If the value cannot be serialized.
+pub(crate) fn data_line<T: Serialize>(format: Format, value: &T) -> anyhow::Result<String> {
+    let start = if format == Format::Yaml { "--- " } else { "" };
+    Ok(format!("{start}{}\n", escape_controls(&serde_json::to_string(value)?)))
+}
+
+/// Prints the next lines, if there are any, of a result that has no end. False once nobody reads it.
+///
+/// # Errors
+/// If standard output cannot be written.
+pub(crate) fn print_more(lines: &str) -> anyhow::Result<bool> {
+    match (!lines.is_empty()).then(|| write_line(&escape_lines(lines))) {
+        Some(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        Some(Err(error)) => Err(error.into()),
+        Some(Ok(())) | None => Ok(true),
+    }
+}
+
 /// Says one line on standard error, where `eprintln!` would panic: a terminal that was closed takes no
 /// words. A line break in it is shown escaped.
 pub(crate) fn tell(words: &str) {

@@ -117,6 +117,7 @@ fn serve(node: Node, listener: TcpListener) {
         .add_service(AnchorServiceServer::new(node.clone()))
         .add_service(LocateServiceServer::new(node.clone()))
         .add_service(MultiplexServiceServer::new(node.clone()))
+        .add_service(v1::watch_service_server::WatchServiceServer::new(node.clone()))
         .add_service(RoutingServiceServer::new(node))
         .serve_with_incoming(incoming);
     tokio::spawn(server);

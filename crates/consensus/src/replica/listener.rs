@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anchorhold_model::{Changes, ShardId};
+use anchorhold_model::{AnchorChange, Changes, ShardId, ShardState};
 
 use super::Replica;
 use crate::state_machine::ApplyObserver;
@@ -13,6 +13,9 @@ pub trait Listener: Send + Sync + 'static {
     /// A replica is open: its records are as `replica.scan_anchors` gives them, and every later
     /// change will be reported.
     fn opened(&self, replica: &Arc<Replica>);
+    /// Called just before [`Self::applied`], with the shard's state before the entry and every change
+    /// of an anchor's row in order.
+    fn journaled(&self, _before: &ShardState, _changes: &Changes, _journal: &[AnchorChange]) {}
     /// An entry was applied and committed to the state.
     fn applied(&self, shard: ShardId, changes: &Changes);
     /// The records were replaced as a whole (a snapshot was installed): derived state is void.
@@ -25,6 +28,10 @@ pub trait Listener: Send + Sync + 'static {
 pub(crate) struct ListenerAdapter(pub(crate) Arc<dyn Listener>);
 
 impl ApplyObserver for ListenerAdapter {
+    fn journaled(&self, before: &ShardState, changes: &Changes, journal: &[AnchorChange]) {
+        self.0.journaled(before, changes, journal);
+    }
+
     fn applied(&self, shard: ShardId, changes: &Changes) {
         self.0.applied(shard, changes);
     }

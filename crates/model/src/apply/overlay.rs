@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Changes, OperationRecord, Records};
+use super::{AnchorChange, Changes, OperationRecord, Records};
 use crate::{
     Anchor, AnchorId, KeyRange, OperationId, RowTotals, ShardState, Timestamp, Version, row,
 };
@@ -12,6 +12,8 @@ pub(super) struct Overlay<'a, R> {
     /// Dedup entries that the shard may hold.
     pub(super) operations_max: u64,
     pub(super) changes: Changes,
+    /// Every change of an anchor's row, in order.
+    pub(super) journal: Vec<AnchorChange>,
 }
 
 impl<'a, R: Records> Overlay<'a, R> {
@@ -25,7 +27,7 @@ impl<'a, R: Records> Overlay<'a, R> {
             child: None,
             absorbed: None,
         };
-        Self { records, operations_max, changes }
+        Self { records, operations_max, changes, journal: Vec::new() }
     }
 
     pub(super) fn shard(&self) -> &ShardState {
@@ -127,6 +129,8 @@ impl<'a, R: Records> Overlay<'a, R> {
         if old.is_some_and(has_map) && !new.as_deref().is_some_and(has_map) {
             self.changes.feature_maps.insert(id, None);
         }
+        let (revision, before) = (self.shard().revision, old.cloned().map(Arc::new));
+        self.journal.push(AnchorChange { id, revision, before, after: new.clone() });
         self.changes.anchors.insert(id, new);
     }
 

@@ -106,6 +106,21 @@ fn commands_of_one_entry_see_each_other() {
 }
 
 #[test]
+fn the_journal_has_every_change_of_an_entry_in_order() {
+    let shard = MemoryShard::new();
+    let epoch = shard.state.descriptor.epoch;
+    let writes = [create(1), create(1), update(1, expiry(None), None), delete(1)];
+    let command = |(number, write)| Command { operation: operation(number), epoch, write };
+    let commands = (0..).zip(writes).map(command).collect();
+    let entry = Entry { stamp: Stamp { time: Timestamp(1) }, commands };
+    let (_, _, journal) = apply_journaled(&shard, &entry).unwrap();
+    let of = |row: &Option<Arc<Anchor>>| row.as_ref().map(|anchor| anchor.version.revision);
+    let rows: Vec<_> =
+        journal.iter().map(|it| (it.revision, of(&it.before), of(&it.after))).collect();
+    assert_eq!(rows, [(1, None, Some(1)), (2, Some(1), Some(2)), (3, Some(2), None)]);
+}
+
+#[test]
 fn epoch_must_match_in_incarnation_and_version_only() {
     let mut shard = MemoryShard::new();
     let mut try_with = |change: fn(&mut crate::Epoch)| {

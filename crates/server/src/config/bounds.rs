@@ -84,6 +84,9 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("limits.localize_threads", 0, 256),
     ("limits.localize_queue_max", 1, COUNT_MAX),
     ("limits.map_cache_bytes_max", 0, BYTES_MAX),
+    ("limits.watches_max", 0, COUNT_MAX),
+    ("limits.watch_history_bytes_max", 1, BYTES_MAX),
+    ("limits.watch_history_s", 1, SECONDS_MAX),
     ("limits.deadline_ms_default", 1, MS_MAX),
     ("limits.deadline_ms_max", 1, MS_MAX),
 ];

@@ -5,6 +5,7 @@
 //! of their time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use anchorhold_geometry::Ecef;
@@ -329,6 +330,14 @@ impl Contents {
     pub fn next_expiry(&self, shard_time: Timestamp) -> Option<Timestamp> {
         let after = (Timestamp(shard_time.0.saturating_add(1)), Key::FIRST);
         self.expiries.queue.range(after..).next().map(|(time, _)| *time)
+    }
+
+    /// The expiries after a time and key, in that order.
+    pub(super) fn expiries_after(
+        &self,
+        after: (Timestamp, Key),
+    ) -> impl Iterator<Item = (Timestamp, Key)> {
+        self.expiries.queue.range((Bound::Excluded(after), Bound::Unbounded)).copied()
     }
 
     /// Forgets dedup entries that [`Self::due`] named and that are not stored any more. They were the first

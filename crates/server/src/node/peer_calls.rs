@@ -65,6 +65,9 @@ impl Calls {
                     core.digest(shard, Some(index), patience, bytes_per_second).await,
                 )
             }
+            (Some(core), Ok(NodeRequest::Changes(call))) => {
+                NodeReply::Changes(crate::shard::changes::serve(&core, call).await)
+            }
             (Some(core), Ok(NodeRequest::Shard(call))) => {
                 let deadline = core.deadline(Duration::from_millis(call.budget_ms));
                 NodeReply::Shard(core.serve(*call, &deadline).await)

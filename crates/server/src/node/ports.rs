@@ -14,6 +14,7 @@ use anchorhold_proto::v1::localization_service_server::LocalizationServiceServer
 use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
 use anchorhold_proto::v1::multiplex_service_server::MultiplexServiceServer;
 use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
+use anchorhold_proto::v1::watch_service_server::WatchServiceServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -28,7 +29,7 @@ use super::cors;
 use super::health::Health;
 use crate::api::{
     Accounts, Anchors, Cluster, Debugging, Door, Localizations, Locates, Multiplexing, Placement,
-    Regions, Routing,
+    Regions, Routing, Watches,
 };
 use crate::api::{auth_layer, status_layer};
 use crate::config::NodeConfig;
@@ -47,12 +48,13 @@ const PEER_STREAMS_MAX: u32 = 65_536;
 const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What the client port serves beside health and reflection.
-const SERVICES: [&str; 10] = [
+const SERVICES: [&str; 11] = [
     AnchorServiceServer::<Anchors>::NAME,
     LocalizationServiceServer::<Localizations>::NAME,
     LocateServiceServer::<Locates>::NAME,
     MultiplexServiceServer::<Multiplexing>::NAME,
     RoutingServiceServer::<Routing>::NAME,
+    WatchServiceServer::<Watches>::NAME,
     AccountServiceServer::<Accounts>::NAME,
     ClusterServiceServer::<Cluster>::NAME,
     DebugServiceServer::<Debugging>::NAME,
@@ -158,6 +160,7 @@ async fn serve_clients(
         .add_service(sized!(LocateServiceServer, Locates::new(door.clone())))
         .add_service(sized!(LocalizationServiceServer, Localizations::new(door.clone())))
         .add_service(multiplexing)
+        .add_service(sized!(WatchServiceServer, Watches::new(door.clone(), stopping.clone())))
         .add_service(sized!(RoutingServiceServer, Routing::new(door.clone())))
         .add_service(sized!(AccountServiceServer, Accounts::new(door.clone())))
         .add_service(sized!(ClusterServiceServer, Cluster::new(door.clone())))

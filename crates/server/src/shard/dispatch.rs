@@ -402,6 +402,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::IsRenewing(_)
             | NodeReply::LastIndexes(_)
             | NodeReply::SyncTimes(_)
+            | NodeReply::Changes(_)
             | NodeReply::RoundTrip(_),
         ) => Err(misunderstood("something else for a shard's answer")),
         // The other node may have acted: only its words were not understood.

@@ -27,3 +27,4 @@ mod stalled_clients;
 mod stock_clients;
 mod switchover;
 mod taking_over;
+mod watch;

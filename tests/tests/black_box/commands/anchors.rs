@@ -81,3 +81,28 @@ async fn stored_text_cannot_control_a_terminal() {
         assert!(shown.contains(SHOWN) && !is_raw, "{line:?}: {shown:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_prints_lines_and_continues_from_its_token_file() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, &cluster.account(2).await.unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let file = format!("--token-file={}", dir.path().join("token").display());
+    let watch = ["anchor", "watch", "--tag=a", "--existing", "--limit=1", &file];
+    let name = format!("--property=name={HOSTILE}");
+    let created = shell.json(&["anchor", "create", "--lat=1", "--lon=2", "--tag=a", &name]);
+    let output = shell.run(&watch);
+    assert!(output.status.success(), "{output:?}");
+    let lines = String::from_utf8(output.stdout).unwrap();
+    let lines: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let [.., event, progress] = &lines[..] else { panic!("{lines:?}") };
+    assert_eq!((text(&event["type"]), &event["anchor"]), ("existing", &created));
+    let token = text(&progress["resume_token"]);
+
+    shell.json(&["anchor", "create", "--lat=1", "--lon=2", "--tag=b"]);
+    shell.json(&["anchor", "rm", text(&created["id"])]);
+    let shown = for_people(&shell, &watch);
+    let rows: Vec<&str> = shown.lines().collect();
+    assert!(rows.len() == 2 && rows[1].contains("deleted") && rows[1].ends_with(SHOWN), "{shown}");
+    shell.fails(&["anchor", "watch", "--tag=b", "--resume", token], USAGE, "RESUME_TOKEN_INVALID");
+}

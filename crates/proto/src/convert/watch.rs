@@ -1,0 +1,51 @@
+//! Requests to watch.
+
+use anchorhold_model::Space;
+use prost::Message;
+
+use super::query::{FilterSpec, list_from_wire};
+use super::region::RegionSpec;
+use crate::{FieldError, QueryHash, ResumeToken, v1};
+
+/// A checked request to watch.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WatchSpec {
+    /// Only this space.
+    pub space: Option<Space>,
+    /// Only this region.
+    pub region: Option<RegionSpec>,
+    /// Which anchors count.
+    pub filter: FilterSpec,
+    /// Whether a new watch sends the anchors that exist already.
+    pub include_existing: bool,
+    /// Where to go on; `None` starts a new watch.
+    pub resume_token: Option<ResumeToken>,
+    /// What resume tokens must be encoded for.
+    pub query: QueryHash,
+}
+
+/// Checks a request to watch the anchors of an account. Tokens are bound to the cluster too: a
+/// cluster that was restored from a backup has the same accounts, but other revisions.
+///
+/// # Errors
+/// [`FieldError`] with a path within the request.
+pub fn watch_from_wire(
+    cluster_id: u128,
+    account: u32,
+    request: v1::WatchRequest,
+) -> Result<WatchSpec, FieldError> {
+    let v1::WatchRequest { space, region, filter, include_existing, resume_token } = request;
+    let filter = filter.filter(|filter| *filter != v1::Filter::default());
+    let list = v1::ListAnchorsRequest { space, region, filter, ..Default::default() };
+    let conditions = [cluster_id.to_be_bytes().to_vec(), list.encode_to_vec()].concat();
+    let query = QueryHash::of("Watch", account, &conditions);
+    let list = list_from_wire(account, list)?;
+    Ok(WatchSpec {
+        space: list.space,
+        region: list.region,
+        filter: list.filter,
+        include_existing,
+        resume_token: ResumeToken::decode(&resume_token, query)?,
+        query,
+    })
+}

@@ -1,0 +1,157 @@
+//! `WatchService`: admits a stream, and ends it when its caller or this node may not go on.
+//!
+//! A stream is a task that makes one response at a time. A client that does not read holds it up, and
+//! nothing queues for it: it lags in the replicas' histories until they end.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_model::AccountNumber;
+use anchorhold_proto::convert::{WatchSpec, watch_from_wire};
+use anchorhold_proto::v1::watch_service_server::WatchService;
+use anchorhold_proto::{Failure, Reason, v1};
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use metrics::{counter, gauge};
+use tokio::sync::{mpsc, watch};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use super::Door;
+use crate::auth::Audience;
+use crate::coordinator::watch::Watcher;
+use crate::core::request_limiter::{Full, Slots};
+use crate::deadline::Deadline;
+use crate::shard::follow::Polls;
+use crate::telemetry::name;
+
+/// Time without events after which a progress mark is sent.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Age of the last check of the credential at which a response waits for another.
+const AUTHORIZED_MAX: Duration = Duration::from_secs(1);
+/// How long a client may leave a response unread before what was fetched for it is dropped.
+const UNREAD_MAX: Duration = Duration::from_secs(1);
+/// When a client that found no room may come back.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
+
+type Responses = mpsc::Sender<Result<v1::WatchResponse, Failure>>;
+
+/// The service.
+#[derive(Clone)]
+pub(crate) struct Watches {
+    door: Door,
+    polls: Arc<Polls>,
+    slots: Arc<Slots>,
+    stopping: watch::Receiver<bool>,
+}
+
+/// An admitted request.
+struct Opening {
+    account: AccountNumber,
+    spec: WatchSpec,
+    /// Holds the credential, which may be revoked or expire while the stream lasts.
+    metadata: MetadataMap,
+    /// For the first response.
+    deadline: Deadline,
+}
+
+#[tonic::async_trait]
+impl WatchService for Watches {
+    type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let metadata = request.metadata().clone();
+        let work = |call: super::Call, request: v1::WatchRequest| async move {
+            let account = call.account()?;
+            let spec = watch_from_wire(call.core.host.identity().cluster_id, account.0, request)?;
+            let opening = Opening { account, spec, metadata, deadline: call.deadline };
+            let (sender, mut receiver) = mpsc::channel(1);
+            tokio::spawn(self.clone().run(opening, sender));
+            let broken = || Failure::new(Reason::Internal, "the watch ended without a response");
+            let first = receiver.recv().await.ok_or_else(broken)??;
+            let rest = stream::poll_fn(move |context| receiver.poll_recv(context));
+            let all = stream::iter([Ok(first)]).chain(rest);
+            Ok(all.map(|response| response.map_err(Status::from)).boxed())
+        };
+        self.door.call("Watch", Audience::Accounts, request, work).await
+    }
+}
+
+impl Watches {
+    /// The service behind a door. Its streams end once `stopping` says so.
+    pub(crate) fn new(door: Door, stopping: watch::Receiver<bool>) -> Self {
+        let polls = Arc::new(Polls::new(Arc::clone(&door.core)));
+        Self { door, polls, slots: Arc::default(), stopping }
+    }
+
+    /// Serves one stream to its end.
+    async fn run(self, opening: Opening, responses: Responses) {
+        let core = &self.door.core;
+        let slot = match self.slots.take(Some(opening.account), core.limits.watches_max) {
+            Ok(slot) => slot,
+            Err(full) => return drop(responses.send(Err(no_room(full))).await),
+        };
+        gauge!(name::WATCHES_OPEN).increment(1);
+        let mut stopping = self.stopping.clone();
+        let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
+        let leave = |why: &str| {
+            let message = format!("this node {why}: resume the watch at another one");
+            Some(Failure::new(Reason::NodeStopping, message))
+        };
+        let failure = tokio::select! {
+            biased;
+            () = responses.closed() => None,
+            () = stopped => leave("stops"),
+            _ = core.host.fenced() => leave("is fenced by a region failover"),
+            Err(failure) = self.stream(opening, &responses) => Some(failure),
+        };
+        if let Some(failure) = failure {
+            counter!(name::WATCHES_ENDED_TOTAL, "reason" => failure.reason.as_str()).increment(1);
+            // A client that has left needs no reason.
+            let _ = responses.send(Err(failure)).await;
+        }
+        drop(slot);
+        gauge!(name::WATCHES_OPEN).decrement(1);
+    }
+
+    async fn stream(&self, opening: Opening, responses: &Responses) -> Result<Infallible, Failure> {
+        let Opening { account, spec, metadata, deadline } = opening;
+        let (clock, events) = (&self.door.core.clock, counter!(name::WATCH_EVENTS_TOTAL));
+        let mut authorized = clock.monotonic();
+        let mut watcher = Watcher::start(Arc::clone(&self.polls), account, spec, &deadline).await?;
+        let mut response = watcher.mark();
+        loop {
+            let room = match tokio::time::timeout(UNREAD_MAX, responses.reserve()).await {
+                Ok(room) => room,
+                Err(_) => {
+                    watcher.pause();
+                    responses.reserve().await
+                }
+            };
+            let room = room.map_err(|_| Failure::new(Reason::Internal, "the client has left"))?;
+            if authorized + AUTHORIZED_MAX <= clock.monotonic() {
+                let caller = self.door.let_in(&metadata, Audience::Accounts).await?;
+                self.door.check_residency(&caller)?;
+                authorized = clock.monotonic();
+            }
+            events.increment(response.events.len() as u64);
+            room.send(Ok(response));
+            response = watcher.next(SILENCE_MAX).await?;
+        }
+    }
+}
+
+fn no_room(full: Full) -> Failure {
+    let (reason, message) = match full {
+        Full::Node => ("watches_max", "the node serves as many watches as it may"),
+        Full::Account => {
+            ("account_watches", "the node serves as many watches of this account as it may")
+        }
+    };
+    counter!(name::REFUSED_TOTAL, "reason" => reason).increment(1);
+    Failure::new(Reason::Overloaded, message).retry_after(FULL_PAUSE)
+}

@@ -1,0 +1,305 @@
+//! One watch across shards: follows each shard that overlaps its area, and lists the existing anchors.
+//!
+//! Its whole state is its resume token. Changes are followed from the start, also while the existing
+//! anchors are listed; those of keys that are not listed yet are dropped, because a later page has them.
+//!
+//! Invariant: each key has one position, and only the poll from that position moves it. So a change is
+//! delivered once, and in order for its anchor.
+
+mod events;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_model::{AccountNumber, Key, KeyRange};
+use anchorhold_proto::convert::{ReadLevel, ReadSpec, WatchSpec};
+use anchorhold_proto::limits::PAGE_SIZE_MAX;
+use anchorhold_proto::{
+    ExpiryCursor, Failure, FieldError, QueryHash, Reason, ResumeToken, SessionToken, WatchPosition,
+    v1,
+};
+use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
+use futures::stream::{self, FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _};
+
+use self::events::{Events, HeldPage};
+use super::{Asked, PageQuery, ROUTINGS_MAX};
+use crate::core::Core;
+use crate::deadline::Deadline;
+use crate::protocol::{Level, Read, Served, ShardReply, ShardRequest};
+use crate::shard::follow::{Cursor, Polled, Polls, cut};
+
+/// Bytes of events after which a response takes no further batch.
+const RESPONSE_BYTES: usize = 512 << 10;
+/// How long one page of existing anchors may take.
+const PAGE_TIME: Duration = Duration::from_secs(10);
+/// A token may tell this many ranges apart beyond two for each shard: each costs a poll.
+const SPARE_SPANS_MAX: usize = 256;
+
+/// One watch.
+pub(crate) struct Watcher {
+    polls: Arc<Polls>,
+    /// Which anchors count.
+    scope: PageQuery,
+    /// The keys that can hold them, ascending and disjoint.
+    ranges: Vec<KeyRange>,
+    query: QueryHash,
+    token: ResumeToken,
+    /// The token that the client sent.
+    resumed: ResumeToken,
+    page: Option<HeldPage>,
+    open: BTreeMap<Cursor, AbortHandle>,
+    answers: FuturesUnordered<Abortable<BoxFuture<'static, (Cursor, Polled)>>>,
+}
+
+impl Watcher {
+    /// Starts a watch at its token, or else at the present.
+    ///
+    /// # Errors
+    /// If the token does not fit, or a shard does not answer.
+    pub(crate) async fn start(
+        polls: Arc<Polls>,
+        account: AccountNumber,
+        spec: WatchSpec,
+        deadline: &Deadline,
+    ) -> Result<Self, Failure> {
+        let WatchSpec { space, region, filter, include_existing, resume_token, query } = spec;
+        let scope = PageQuery {
+            account,
+            space,
+            region,
+            filter,
+            after: None,
+            limit: PAGE_SIZE_MAX as usize,
+            read: ReadSpec { level: ReadLevel::Linearizable, session: SessionToken::default() },
+            passes_over: false,
+        };
+        let (keys, ranges) = (KeyRange::of_account(account), scope.ranges());
+        let token = match &resume_token {
+            Some(token) => {
+                check_token(polls.core(), &keys, &ranges, token).map(|()| token.clone())?
+            }
+            None => {
+                let mut token = present(polls.core(), &keys, &ranges, deadline).await?;
+                token.unlisted = include_existing.then_some(keys.start);
+                token
+            }
+        };
+        Ok(Self {
+            polls,
+            scope,
+            ranges,
+            query,
+            token,
+            resumed: resume_token.unwrap_or_default(),
+            page: None,
+            open: BTreeMap::new(),
+            answers: FuturesUnordered::new(),
+        })
+    }
+
+    /// A response without events.
+    pub(crate) fn mark(&self) -> v1::WatchResponse {
+        v1::WatchResponse {
+            events: Vec::new(),
+            resume_token: self.token.encode(self.query),
+            existing_pending: self.token.unlisted.is_some(),
+        }
+    }
+
+    /// The next response; a progress mark if there is no event within `silence_max`.
+    ///
+    /// # Errors
+    /// Why the watch ends. It must not be used after an error, or after this future was dropped.
+    pub(crate) async fn next(
+        &mut self,
+        silence_max: Duration,
+    ) -> Result<v1::WatchResponse, Failure> {
+        let mut silence = std::pin::pin!(tokio::time::sleep(silence_max));
+        let mut events = Events::default();
+        loop {
+            self.start_polls();
+            if let Some(first) = self.token.unlisted.filter(|_| self.page.is_none()) {
+                self.page = Some(self.fetch_page(first).await?);
+            }
+            if !self.page.as_ref().is_some_and(|page| page.is_exact(&self.token)) {
+                tokio::select! {
+                    biased;
+                    Some(answer) = self.answers.next() => {
+                        if let Ok((cursor, polled)) = answer {
+                            self.take(cursor, polled, &mut events)?;
+                        }
+                    }
+                    () = &mut silence => break,
+                }
+            }
+            while events.bytes() < RESPONSE_BYTES
+                && let Some(Some(answer)) = self.answers.next().now_or_never()
+            {
+                if let Ok((cursor, polled)) = answer {
+                    self.take(cursor, polled, &mut events)?;
+                }
+            }
+            if let Some(page) = self.page.take_if(|page| page.is_exact(&self.token)) {
+                self.token.unlisted = page.release(&mut events);
+                break;
+            }
+            if 0 < events.bytes() || silence.is_elapsed() {
+                break;
+            }
+        }
+        Ok(v1::WatchResponse { events: events.into_wire(), ..self.mark() })
+    }
+
+    /// Lets go of all that is fetched and not delivered, while the client does not read.
+    pub(crate) fn pause(&mut self) {
+        self.open.clear();
+        self.answers.clear();
+        self.page = None;
+    }
+
+    /// Has one poll open for each part of a shard with one position, and no other.
+    fn start_polls(&mut self) {
+        let table = self.polls.core().routes.table();
+        let spans = self.token.spans().iter();
+        let parts = spans.flat_map(|(span, at)| cut(&table, span).into_iter().map(|it| (it, *at)));
+        let (wanted, outside): (BTreeSet<Cursor>, BTreeSet<Cursor>) =
+            parts.partition(|(part, _)| overlaps(&self.ranges, part));
+        for (part, _) in outside {
+            self.token.set(part, None);
+        }
+        self.open.retain(|cursor, poll| {
+            let is_wanted = wanted.contains(cursor);
+            if !is_wanted {
+                poll.abort();
+            }
+            is_wanted
+        });
+        for cursor in wanted {
+            self.open.entry(cursor).or_insert_with(|| {
+                let polled = Arc::clone(&self.polls).next(cursor);
+                let (answer, poll) = abortable(polled.map(move |polled| (cursor, polled)).boxed());
+                self.answers.push(answer);
+                poll
+            });
+        }
+    }
+
+    /// Takes in how a poll ended.
+    fn take(&mut self, cursor: Cursor, polled: Polled, events: &mut Events) -> Result<(), Failure> {
+        self.open.remove(&cursor);
+        let (range, position) = cursor;
+        let batch = match polled {
+            Polled::Batch(batch) => batch,
+            Polled::Split => return Ok(()),
+            Polled::Failed(failure) => return Err(failure),
+            Polled::Gone if self.resumed.overlapping(&range).iter().any(|it| it.1 == position) => {
+                return Err(token_expired());
+            }
+            Polled::Gone => {
+                let message = "this watch fell behind the changes that the replicas keep: start \
+                               again with the existing anchors and no resume token";
+                return Err(Failure::new(Reason::WatchFellBehind, message));
+            }
+        };
+        let damaged = || Failure::new(Reason::Internal, "a change cannot be decoded");
+        for change in batch.changes().ok_or_else(damaged)? {
+            let Some(event) = events::of_change(&self.scope, position.expired, change) else {
+                continue;
+            };
+            if self.token.unlisted.is_none_or(|first| event.anchor.id.key() < first) {
+                events.push(&event);
+            } else if let Some(page) = &mut self.page {
+                page.apply(event);
+            }
+        }
+        self.token.set(range, Some(batch.reached()));
+        Ok(())
+    }
+
+    /// Reads the existing anchors from a key on. No position moves meanwhile, so the page has every change
+    /// that was dropped.
+    async fn fetch_page(&self, first: Key) -> Result<HeldPage, Failure> {
+        let core = self.polls.core();
+        let query = PageQuery { after: first.0.checked_sub(1).map(Key), ..self.scope.clone() };
+        let page = Box::pin(core.page(&query, &core.deadline(PAGE_TIME))).await;
+        match page.failure {
+            Some((_, failure)) => Err(failure),
+            None => Ok(HeldPage::new(first, page)),
+        }
+    }
+}
+
+/// Whether one of some ascending and disjoint ranges overlaps another.
+fn overlaps(ranges: &[KeyRange], other: &KeyRange) -> bool {
+    let first = ranges.partition_point(|range| range.end.is_some_and(|end| end <= other.start));
+    ranges.get(first).is_some_and(|range| range.overlaps(other))
+}
+
+fn token_expired() -> Failure {
+    let message = "the changes since the resume token are not kept any more: start again with the \
+                   existing anchors and no resume token";
+    Failure::new(Reason::ResumeTokenExpired, message)
+}
+
+/// Checks that a token names all keys of the area, and none of another account.
+fn check_token(
+    core: &Core,
+    keys: &KeyRange,
+    ranges: &[KeyRange],
+    token: &ResumeToken,
+) -> Result<(), Failure> {
+    let is_own = token.spans().iter().all(|(span, _)| keys.contains_range(span));
+    if !is_own || !ranges.iter().all(|range| token.covers(range)) {
+        let problem = "does not name the keys of this watch";
+        return Err(FieldError::because(Reason::ResumeTokenInvalid, "resume_token", problem).into());
+    }
+    let shards = core.routes.table().overlapping(keys).count();
+    if 2 * shards + SPARE_SPANS_MAX < token.spans().len() {
+        return Err(token_expired());
+    }
+    Ok(())
+}
+
+/// The position after every acknowledged write, for the account's keys in each shard that overlaps the
+/// area. Whole shards, so that watches of different areas share their polls.
+async fn present(
+    core: &Core,
+    keys: &KeyRange,
+    ranges: &[KeyRange],
+    deadline: &Deadline,
+) -> Result<ResumeToken, Failure> {
+    let mut token = ResumeToken::default();
+    for _ in 0..ROUTINGS_MAX {
+        let mut parts = cut(&core.routes.table(), keys);
+        parts.retain(|part| overlaps(ranges, part) && !token.covers(part));
+        let heads = parts.into_iter().map(|part| head(core, part.start, deadline));
+        let mut heads = stream::iter(heads).buffer_unordered(core.limits.fan_out_max);
+        while let Some(head) = heads.next().await {
+            match head {
+                Ok(Served { range, incarnation, revision, shard_time, .. }) => {
+                    let expired = ExpiryCursor::through(shard_time);
+                    let position = WatchPosition { incarnation, revision, expired };
+                    token.set(range.intersect(keys), Some(position));
+                }
+                Err(Asked::Moved) => {}
+                Err(Asked::Failed(failure)) => return Err(failure),
+            }
+        }
+        if ranges.iter().all(|range| token.covers(range)) {
+            return Ok(token);
+        }
+    }
+    Err(Failure::new(Reason::StaleEpoch, "the shards keep changing; try again"))
+}
+
+/// The state of a key's shard, by a linearizable read of nothing.
+async fn head(core: &Core, key: Key, deadline: &Deadline) -> Result<Served, Asked> {
+    let shard = core.routes.table().of_key(key).cloned().ok_or(Asked::Moved)?;
+    let read = Read { level: Level::Linearizable, at_least: None };
+    match Box::pin(core.ask(&shard, ShardRequest::Get { ids: Vec::new(), read }, deadline)).await {
+        Ok(ShardReply::Got { served, .. }) => Ok(served),
+        answer => Err(core.asked(&shard, answer, read)),
+    }
+}

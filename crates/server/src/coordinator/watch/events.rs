@@ -1,0 +1,136 @@
+//! What a change of a row means to one watch, and how a page of existing anchors joins the changes.
+//! Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anchorhold_model::{Anchor, Key, KeyRange, Timestamp};
+use anchorhold_proto::convert::{anchor_to_wire, time_to_wire};
+use anchorhold_proto::v1::WatchEventType as Type;
+use anchorhold_proto::{ExpiryCursor, ResumeToken, v1};
+use prost::Message as _;
+
+use crate::coordinator::{Page, PageQuery};
+use crate::shard::follow::Change;
+
+/// Bytes of events after which a page is cut; the rest is read again.
+const PAGE_BYTES_MAX: usize = 2 << 20;
+
+/// What happened to an anchor, as one watch sees it.
+pub(super) struct Event {
+    pub(super) kind: Type,
+    pub(super) anchor: Arc<Anchor>,
+    time: Timestamp,
+}
+
+/// The events of one response.
+#[derive(Default)]
+pub(super) struct Events {
+    list: Vec<v1::WatchEvent>,
+    bytes: usize,
+}
+
+/// A page of existing anchors that is not sent yet. It is newer than the watch's positions, and of no
+/// single moment. So it waits until they have passed it, and takes their changes in: then it is exact.
+pub(super) struct HeldPage {
+    keys: KeyRange,
+    anchors: BTreeMap<Key, Arc<Anchor>>,
+    /// The revisions that the page may show.
+    seen: Vec<(KeyRange, u64)>,
+}
+
+/// The event of a change, for a watch that has delivered the expiries up to `expired`.
+pub(super) fn of_change(
+    scope: &PageQuery,
+    expired: ExpiryCursor,
+    change: &Change,
+) -> Option<Event> {
+    let matches = |anchor: &&Arc<Anchor>| {
+        scope.space.is_none_or(|space| space == anchor.pose.space())
+            && scope.region.is_none_or(|region| region.holds(anchor))
+            && scope.filter.passes(anchor)
+    };
+    let before = change.before.as_ref().filter(|anchor| !expired.has_passed(anchor));
+    let after = change.after.as_ref().filter(|anchor| anchor.is_visible(change.time));
+    let (kind, anchor) = match (before.filter(matches), after.filter(matches)) {
+        (None, None) => return None,
+        (Some(_), Some(after)) => (Type::Updated, after),
+        (None, Some(after)) if before.is_some() => (Type::Entered, after),
+        (None, Some(after)) => (Type::Created, after),
+        (Some(before), None) if !before.is_visible(change.time) => (Type::Expired, before),
+        (Some(before), None) if after.is_some() => (Type::Left, before),
+        (Some(before), None) => (Type::Deleted, before),
+    };
+    let time = anchor.expire_time.filter(|_| kind == Type::Expired).unwrap_or(change.time);
+    Some(Event { kind, anchor: Arc::clone(anchor), time })
+}
+
+impl Events {
+    pub(super) fn push(&mut self, event: &Event) {
+        let event = v1::WatchEvent {
+            r#type: event.kind.into(),
+            anchor: Some(anchor_to_wire(&event.anchor)),
+            event_time: Some(time_to_wire(event.time)),
+        };
+        self.bytes += event.encoded_len();
+        self.list.push(event);
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn into_wire(self) -> Vec<v1::WatchEvent> {
+        self.list
+    }
+}
+
+impl HeldPage {
+    /// A page that begins at a key.
+    pub(super) fn new(start: Key, page: Page) -> Self {
+        let keys = KeyRange { start, end: page.next.and_then(Key::next) };
+        let seen = page.contributions.iter().map(|served| {
+            // A row is stored a moment before its revision is published.
+            let rows = page.anchors.iter().filter(|anchor| {
+                served.range.contains_id(anchor.id)
+                    && anchor.version.incarnation == served.incarnation
+            });
+            let revision = rows.map(|it| it.version.revision).fold(served.revision, u64::max);
+            (served.range.intersect(&keys), revision)
+        });
+        let seen = seen.filter(|(range, _)| !range.is_empty()).collect();
+        let anchors = page.anchors.into_iter().map(|anchor| (anchor.id.key(), anchor)).collect();
+        Self { keys, anchors, seen }
+    }
+
+    /// Takes in an event of a key that is not listed yet.
+    pub(super) fn apply(&mut self, event: Event) {
+        let key = event.anchor.id.key();
+        if matches!(event.kind, Type::Deleted | Type::Expired | Type::Left) {
+            self.anchors.remove(&key);
+        } else if self.keys.contains(key) {
+            self.anchors.insert(key, event.anchor);
+        }
+    }
+
+    /// Whether the positions have passed everything that the page shows.
+    pub(super) fn is_exact(&self, token: &ResumeToken) -> bool {
+        self.seen.iter().all(|(range, revision)| {
+            token.overlapping(range).iter().all(|(_, position)| *revision <= position.revision)
+        })
+    }
+
+    /// Adds its anchors to a response. Returns the first key that is still to be listed.
+    pub(super) fn release(self, events: &mut Events) -> Option<Key> {
+        for (key, anchor) in self.anchors {
+            if PAGE_BYTES_MAX <= events.bytes {
+                return Some(key);
+            }
+            events.push(&Event { kind: Type::Existing, time: anchor.update_time, anchor });
+        }
+        self.keys.end
+    }
+}
+
+#[cfg(test)]
+mod tests;
