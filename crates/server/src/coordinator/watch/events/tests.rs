@@ -1,5 +1,5 @@
 use anchorhold_model::{AccountNumber, AnchorId, NodeId, ReplicaRole, RequestId, ShardId, Version};
-use anchorhold_proto::convert::{FilterSpec, ReadLevel, ReadSpec, anchor_from_wire};
+use anchorhold_proto::convert::{AnchorDraft, FilterSpec, ReadLevel, ReadSpec, pose_from_wire};
 use anchorhold_proto::{SessionToken, WatchPosition};
 
 use super::*;
@@ -7,9 +7,15 @@ use crate::protocol::{Level, Served};
 
 /// A state of one of some anchors. The watch's filter wants the tag `in`.
 fn anchor(item: u32, revision: u64, tag: &str, expire_time: Option<u64>) -> Arc<Anchor> {
-    let pose = Some(v1::Pose::on_earth(1.0, 2.0, 3.0));
-    let wire = v1::Anchor { pose, tags: vec![tag.to_owned()], ..v1::Anchor::default() };
-    let draft = anchor_from_wire(wire).unwrap();
+    let draft = AnchorDraft {
+        pose: pose_from_wire(Some(v1::Pose::on_earth(1.0, 2.0, 3.0))).unwrap(),
+        accuracy: anchorhold_model::Accuracy::default(),
+        properties: BTreeMap::new(),
+        tags: [tag.to_owned()].into(),
+        expire_time: None,
+        creator: String::new(),
+        quality: None,
+    };
     let id = AnchorId::derive(AccountNumber(1), &draft.pose, RequestId(1), item, 0);
     let (version, expire_time) = (Version { incarnation: 1, revision }, expire_time.map(Timestamp));
     Arc::new(Anchor { version, expire_time, ..draft.into_anchor(id) })
