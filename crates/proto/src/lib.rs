@@ -22,6 +22,7 @@ pub mod limits;
 pub mod page_token;
 pub mod reason;
 mod resume_token;
+mod send_gate;
 pub mod session_token;
 mod shorthand;
 pub mod text;
@@ -32,6 +33,7 @@ pub use field::FieldError;
 pub use page_token::{PageToken, QueryHash};
 pub use reason::{NextMove, Reason};
 pub use resume_token::{ExpiryCursor, ResumeToken, WatchPosition};
+pub use send_gate::{Gated, SendGate};
 pub use session_token::{Demand, Moment, SessionToken};
 
 pub use generated::anchorhold::admin::v1 as admin_v1;

@@ -155,7 +155,7 @@ impl ResumeToken {
         };
         match Self::parse(token) {
             Some((hash, token)) if hash == query.0 => Ok(Some(token)),
-            Some(_) => Err(invalid("belongs to another area, filter, account or cluster")),
+            Some(_) => Err(invalid("belongs to another area, filter, scope, account or cluster")),
             None => Err(invalid("damaged, or not made by this service")),
         }
     }

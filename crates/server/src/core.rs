@@ -48,7 +48,7 @@ use crate::deadline::Deadline;
 use crate::index::Indexes;
 use crate::localizer::Localizer;
 use crate::protocol::{self, NodeReply, NodeRequest};
-use crate::report::{KnownReports, Ledger, Seen};
+use crate::report::{KnownReports, Ledger, Seen, TlsReport};
 use crate::watch::Histories;
 
 // Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
@@ -87,6 +87,8 @@ pub struct Core {
     pub disk: Arc<Disk>,
     /// What the last round of scrubbing found damaged, for people.
     pub damage: Mutex<Vec<String>>,
+    /// What is wrong with the certificates.
+    pub(crate) tls_report: Mutex<TlsReport>,
     pub(crate) catalog_view: CatalogView,
     /// Timers and limits of moving replicas and leaders.
     pub placement: PlacementSettings,
@@ -192,6 +194,7 @@ impl Core {
             place: parts.place,
             disk: parts.disk,
             damage: Mutex::default(),
+            tls_report: Mutex::default(),
             catalog_view: CatalogView::default(),
             placement: parts.placement,
             load: LoadMeter::default(),

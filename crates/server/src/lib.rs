@@ -20,6 +20,8 @@ pub mod shard;
 pub mod core;
 mod localizer;
 pub mod index;
+mod audit;
+mod token;
 mod watch;
 
 pub mod auth;
@@ -37,7 +39,8 @@ mod compat;
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{
-    AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NodeConfig, PlacementSettings,
+    AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NodeConfig, PlacementSettings, TlsConfig,
+    TlsMode,
 };
 pub use error::NodeError;
 pub use node::listen::{Connection, Listen, Listening};

@@ -10,7 +10,7 @@ use tonic::{Status, Streaming};
 use super::{Call, Progress, Transport};
 use crate::ClientError;
 use crate::channel::Node;
-use crate::retry::Origin;
+use crate::retry::{self, Origin};
 
 /// An open stream.
 pub(crate) struct OpenStream<Reply> {
@@ -35,17 +35,19 @@ impl Transport {
             let time =
                 self.config.retry.attempt_timeout.saturating_mul(1 << progress.timeouts.min(8));
             let try_end = Instant::now().checked_add(time).map_or(end, |at| at.min(end));
-            let authorization = self.authorization.clone();
+            let authorization = self.authorization.read().clone();
             let opening = node.stream_connection().stream(call.method, authorization, &call.body);
-            let (origin, status) = match timeout_at(try_end, opening).await {
+            let (origin, mut failure) = match timeout_at(try_end, opening).await {
                 Ok(Ok((first, replies))) => {
                     self.pool.wake(&node);
                     return Ok((first, OpenStream { node, replies }));
                 }
-                Ok(Err(status)) => (Origin::of(&status), status),
-                Err(_) => (Origin::NoAnswer, Status::deadline_exceeded("no answer")),
+                Ok(Err(status)) => retry::failed(&status),
+                Err(_) => {
+                    let status = Status::deadline_exceeded("no answer");
+                    (Origin::NoAnswer, ReceivedFailure::of_status(&status))
+                }
             };
-            let mut failure = ReceivedFailure::of_status(&status);
             if origin != Origin::Answered {
                 failure.message = format!("{}: {}", node.address, failure.message);
             }

@@ -1,3 +1,4 @@
+mod access;
 mod layout;
 mod regions;
 mod requests;

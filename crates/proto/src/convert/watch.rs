@@ -3,6 +3,7 @@
 use anchorhold_model::Space;
 use prost::Message;
 
+use super::Scope;
 use super::query::{FilterSpec, list_from_wire};
 use super::region::RegionSpec;
 use crate::{FieldError, QueryHash, ResumeToken, v1};
@@ -24,26 +25,35 @@ pub struct WatchSpec {
     pub query: QueryHash,
 }
 
-/// Checks a request to watch the anchors of an account. Tokens are bound to the cluster too: a
-/// cluster that was restored from a backup has the same accounts, but other revisions.
+/// Checks a request to watch the anchors of an account within the caller's scope. Tokens are bound to
+/// the cluster too: one that was restored from a backup has the same accounts, but other revisions.
 ///
 /// # Errors
 /// [`FieldError`] with a path within the request.
 pub fn watch_from_wire(
     cluster_id: u128,
     account: u32,
+    scope: Option<Scope>,
     request: v1::WatchRequest,
 ) -> Result<WatchSpec, FieldError> {
     let v1::WatchRequest { space, region, filter, include_existing, resume_token } = request;
     let filter = filter.filter(|filter| *filter != v1::Filter::default());
     let list = v1::ListAnchorsRequest { space, region, filter, ..Default::default() };
-    let conditions = [cluster_id.to_be_bytes().to_vec(), list.encode_to_vec()].concat();
+    let confined = scope.map_or([0.0; 4], |scope| match scope {
+        Scope::Area { center, radius } => {
+            [1.0, center.latitude_deg(), center.longitude_deg(), radius.get()]
+        }
+        Scope::LocalSpace(space) => [2.0, space.into(), 0.0, 0.0],
+    });
+    let mut conditions = list.encode_to_vec();
+    conditions.extend(cluster_id.to_be_bytes());
+    conditions.extend(confined.into_iter().flat_map(f64::to_be_bytes));
     let query = QueryHash::of("Watch", account, &conditions);
     let list = list_from_wire(account, list)?;
     Ok(WatchSpec {
         space: list.space,
         region: list.region,
-        filter: list.filter,
+        filter: FilterSpec { scope, ..list.filter },
         include_existing,
         resume_token: ResumeToken::decode(&resume_token, query)?,
         query,

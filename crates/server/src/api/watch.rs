@@ -18,7 +18,8 @@ use tokio::sync::{mpsc, watch};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::Door;
+use super::authorize::Attempt;
+use super::{Call, Door, confinement};
 use crate::auth::Audience;
 use crate::coordinator::watch::Watcher;
 use crate::core::request_limiter::{Full, Slots};
@@ -52,6 +53,7 @@ struct Opening {
     spec: WatchSpec,
     /// Holds the credential, which may be revoked or expire while the stream lasts.
     metadata: MetadataMap,
+    attempt: Attempt,
     /// For the first response.
     deadline: Deadline,
 }
@@ -65,10 +67,15 @@ impl WatchService for Watches {
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let metadata = request.metadata().clone();
-        let work = |call: super::Call, request: v1::WatchRequest| async move {
+        let attempt = request.extensions().get::<Attempt>().copied();
+        let work = |call: Call, request: v1::WatchRequest| async move {
             let account = call.account()?;
-            let spec = watch_from_wire(call.core.host.identity().cluster_id, account.0, request)?;
-            let opening = Opening { account, spec, metadata, deadline: call.deadline };
+            let cluster_id = call.core.host.identity().cluster_id;
+            let spec = watch_from_wire(cluster_id, account.0, call.caller.scope(), request)?;
+            confinement::check_region(&call, spec.space, spec.region.as_ref())?;
+            let unchecked = || Failure::new(Reason::Internal, "nobody has authorized the call");
+            let attempt = attempt.ok_or_else(unchecked)?;
+            let opening = Opening { account, spec, metadata, attempt, deadline: call.deadline };
             let (sender, mut receiver) = mpsc::channel(1);
             tokio::spawn(self.clone().run(opening, sender));
             let broken = || Failure::new(Reason::Internal, "the watch ended without a response");
@@ -119,7 +126,9 @@ impl Watches {
     }
 
     async fn stream(&self, opening: Opening, responses: &Responses) -> Result<Infallible, Failure> {
-        let Opening { account, spec, metadata, deadline } = opening;
+        let Opening { account, spec, metadata, mut attempt, deadline } = opening;
+        // The stream has paid its subject's rate limit once.
+        attempt.rule.cost = 0;
         let (clock, events) = (&self.door.core.clock, counter!(name::WATCH_EVENTS_TOTAL));
         let mut authorized = clock.monotonic();
         let mut watcher = Watcher::start(Arc::clone(&self.polls), account, spec, &deadline).await?;
@@ -134,8 +143,7 @@ impl Watches {
             };
             let room = room.map_err(|_| Failure::new(Reason::Internal, "the client has left"))?;
             if authorized + AUTHORIZED_MAX <= clock.monotonic() {
-                let caller = self.door.let_in(&metadata, Audience::Accounts).await?;
-                self.door.check_residency(&caller)?;
+                self.door.authorize(attempt, &metadata).await?;
                 authorized = clock.monotonic();
             }
             events.increment(response.events.len() as u64);

@@ -88,6 +88,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("limits.watch_history_bytes_max", 1, BYTES_MAX),
     ("limits.watch_history_s", 1, SECONDS_MAX),
     ("limits.deadline_ms_default", 1, MS_MAX),
+    ("limits.subject_calls_per_second", 0, COUNT_MAX),
     ("limits.deadline_ms_max", 1, MS_MAX),
 ];
 

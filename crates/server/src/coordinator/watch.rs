@@ -121,7 +121,7 @@ impl Watcher {
         loop {
             self.start_polls();
             if let Some(first) = self.token.unlisted.filter(|_| self.page.is_none()) {
-                self.page = Some(self.fetch_page(first).await?);
+                self.page = Some(fetch_page(self.polls.core(), &self.scope, first).await?);
             }
             if !self.page.as_ref().is_some_and(|page| page.is_exact(&self.token)) {
                 tokio::select! {
@@ -217,17 +217,16 @@ impl Watcher {
         self.token.set(range, Some(batch.reached()));
         Ok(())
     }
+}
 
-    /// Reads the existing anchors from a key on. No position moves meanwhile, so the page has every change
-    /// that was dropped.
-    async fn fetch_page(&self, first: Key) -> Result<HeldPage, Failure> {
-        let core = self.polls.core();
-        let query = PageQuery { after: first.0.checked_sub(1).map(Key), ..self.scope.clone() };
-        let page = Box::pin(core.page(&query, &core.deadline(PAGE_TIME))).await;
-        match page.failure {
-            Some((_, failure)) => Err(failure),
-            None => Ok(HeldPage::new(first, page)),
-        }
+/// Reads the existing anchors from a key on. No position moves meanwhile, so the page has every change that
+/// was dropped.
+async fn fetch_page(core: &Core, scope: &PageQuery, first: Key) -> Result<HeldPage, Failure> {
+    let query = PageQuery { after: first.0.checked_sub(1).map(Key), ..scope.clone() };
+    let page = Box::pin(core.page(&query, &core.deadline(PAGE_TIME))).await;
+    match page.failure {
+        Some((_, failure)) => Err(failure),
+        None => Ok(HeldPage::new(first, page)),
     }
 }
 

@@ -14,8 +14,9 @@ use anchorhold_proto::v1::localization_service_server::LocalizationServiceServer
 use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
 use anchorhold_proto::v1::multiplex_service_server::MultiplexServiceServer;
 use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
+use anchorhold_proto::v1::token_service_server::TokenServiceServer;
 use anchorhold_proto::v1::watch_service_server::WatchServiceServer;
-use tokio::net::TcpListener;
+use futures::StreamExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -29,17 +30,19 @@ use super::cors;
 use super::health::Health;
 use crate::api::{
     Accounts, Anchors, Cluster, Debugging, Door, Localizations, Locates, Multiplexing, Placement,
-    Regions, Routing, Watches,
+    Regions, Routing, Tokens, Watches,
 };
 use crate::api::{auth_layer, status_layer};
 use crate::config::NodeConfig;
 use crate::core::Core;
-use crate::node::listen::Listening;
+use crate::node::listen::{Connection, Listening};
 use crate::node::{fencing, http};
 
 /// Pings on an idle connection, and how long an answer may take.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause after the HTTP port has failed to accept a connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Flow-control windows of the peer port: entries and snapshots are large.
 const PEER_WINDOW_BYTES: u32 = 4 << 20;
 /// Streams that one peer connection may have open: calls of many clients share it.
@@ -48,12 +51,13 @@ const PEER_STREAMS_MAX: u32 = 65_536;
 const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What the client port serves beside health and reflection.
-const SERVICES: [&str; 11] = [
+const SERVICES: [&str; 12] = [
     AnchorServiceServer::<Anchors>::NAME,
     LocalizationServiceServer::<Localizations>::NAME,
     LocateServiceServer::<Locates>::NAME,
     MultiplexServiceServer::<Multiplexing>::NAME,
     RoutingServiceServer::<Routing>::NAME,
+    TokenServiceServer::<Tokens>::NAME,
     WatchServiceServer::<Watches>::NAME,
     AccountServiceServer::<Accounts>::NAME,
     ClusterServiceServer::<Cluster>::NAME,
@@ -66,7 +70,7 @@ const SERVICES: [&str; 11] = [
 pub(super) fn serve(
     core: &Arc<Core>,
     client: Listening,
-    http: Option<TcpListener>,
+    http: Option<Listening>,
     config: &NodeConfig,
     stopping: &watch::Receiver<bool>,
 ) -> Vec<JoinHandle<()>> {
@@ -84,7 +88,8 @@ pub(super) fn serve(
         let router = http::router(Arc::clone(core));
         let stopping = stopping.clone();
         tasks.push(tokio::spawn(async move {
-            let served = axum::serve(listener, router).with_graceful_shutdown(stopped(stopping));
+            let served =
+                axum::serve(HttpPort(listener), router).with_graceful_shutdown(stopped(stopping));
             tokio::select! {
                 served = served.into_future() => report("HTTP", served),
                 () = crate::telemetry::keep_small() => {}
@@ -92,6 +97,29 @@ pub(super) fn serve(
         }));
     }
     tasks
+}
+
+/// The HTTP port as axum takes it.
+struct HttpPort(Listening);
+
+impl axum::serve::Listener for HttpPort {
+    type Io = Connection;
+    type Addr = ();
+
+    async fn accept(&mut self) -> (Connection, ()) {
+        loop {
+            match self.0.connections.next().await {
+                Some(Ok(connection)) => return (connection, ()),
+                // Out of files, most likely.
+                Some(Err(_)) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    fn local_addr(&self) -> std::io::Result<()> {
+        Ok(())
+    }
 }
 
 async fn serve_clients(
@@ -104,7 +132,8 @@ async fn serve_clients(
     let watching = tokio::spawn(poll);
     let health = HealthServer::new(health).accept_compressed(Gzip);
     let clock = Arc::clone(&core.clock);
-    let door = Door::new(core);
+    let door = Door::new(core).with_audit_log(config.audit_log.clone());
+    let refreshing = tokio::spawn(door.clone().refresh_issuer_keys());
     let bytes_max = config.limits.message_bytes_max;
     // Who takes small requests only has answers as large as anybody's.
     let answer_bytes_max = bytes_max.max(MESSAGE_BYTES_MAX);
@@ -162,6 +191,7 @@ async fn serve_clients(
         .add_service(multiplexing)
         .add_service(sized!(WatchServiceServer, Watches::new(door.clone(), stopping.clone())))
         .add_service(sized!(RoutingServiceServer, Routing::new(door.clone())))
+        .add_service(sized!(TokenServiceServer, Tokens::new(door.clone())))
         .add_service(sized!(AccountServiceServer, Accounts::new(door.clone())))
         .add_service(sized!(ClusterServiceServer, Cluster::new(door.clone())))
         .add_service(sized!(PlacementServiceServer, Placement::new(door.clone())))
@@ -170,6 +200,7 @@ async fn serve_clients(
         .serve_with_incoming_shutdown(listener.connections, stopped(stopping))
         .await;
     watching.abort();
+    refreshing.abort();
     report("client", served);
 }
 

@@ -15,12 +15,12 @@ use tonic::{Code, Status};
 
 use crate::cluster::{Cluster, eventually, geo};
 
-fn recipe() -> Recipe {
+pub(crate) fn recipe() -> Recipe {
     let camera = "PINHOLE 1280 960 1000 1000 640 480".parse().unwrap();
     Recipe { outliers: 150, clutter: 500, ..Recipe::new(camera) }
 }
 
-fn request(scene: &Scene, prior: Prior) -> v1::LocalizeRequest {
+pub(crate) fn request(scene: &Scene, prior: Prior) -> v1::LocalizeRequest {
     let query = Query::new(scene.features.clone(), recipe().camera, 0.0, None).unwrap();
     let observation = Some(observation_to_wire(&query));
     v1::LocalizeRequest { observation, prior: Some(prior), ..Default::default() }

@@ -14,6 +14,7 @@ use prost::Message as _;
 use tonic::{Status, Streaming};
 
 use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo};
+use crate::credentials::{area, terms};
 use crate::healing::write;
 use crate::splitting::{core, quick};
 
@@ -188,6 +189,21 @@ async fn follows_anchors_into_and_out_of_an_area_until_they_expire(cluster: &Clu
     assert_eq!(reason, Some(Reason::ResumeTokenInvalid), "it belongs to the area");
 }
 
+async fn shows_a_token_its_scope_until_it_expires(cluster: &Cluster, key: &str) {
+    let terms = terms("phone", v1::AccessRole::Reader);
+    let lifetime = Some(prost_types::Duration { seconds: 600, nanos: 0 });
+    let terms = v1::CreateTokenRequest { scope: area(30.0, 40.0, 100.0), lifetime, ..terms };
+    let token = cluster.token(key, terms).await.unwrap();
+    let request = v1::WatchRequest { include_existing: true, ..Default::default() };
+    let mut stream = Stream::open(cluster, 0, &token, request).await.unwrap();
+    let ids = create(cluster, key, vec![geo(30.01, 40.0, 0.0), geo(30.0, 40.0, 0.0)]).await;
+    assert_eq!(stream.next().await.1, ids[1]);
+    let reason = failure(cluster, key, resuming(&stream.token)).await;
+    assert_eq!(reason, Some(Reason::ResumeTokenInvalid), "it belongs to the scope");
+    cluster.pass(Duration::from_secs(700));
+    assert_eq!(reason_of(&stream.try_next().await.unwrap_err()), Some(Reason::CredentialExpired));
+}
+
 async fn never_leaves_a_gap_without_an_error(cluster: &Cluster) {
     let key = cluster.account("busy", 1).await;
     let mut unread = Stream::open(cluster, 1, &key, v1::WatchRequest::default()).await.unwrap();
@@ -207,7 +223,7 @@ async fn never_leaves_a_gap_without_an_error(cluster: &Cluster) {
 
     let id: anchorhold_model::AnchorId = ids[0].parse().unwrap();
     let cluster_id = core(cluster, 0).host.identity().cluster_id;
-    let spec = watch_from_wire(cluster_id, id.account().0, resuming(&again.token)).unwrap();
+    let spec = watch_from_wire(cluster_id, id.account().0, None, resuming(&again.token)).unwrap();
     let mut token = spec.resume_token.unwrap();
     let (range, position) = token.spans()[0];
     token.set(range, Some(WatchPosition { incarnation: 0, ..position }));
@@ -294,6 +310,7 @@ async fn a_watch_delivers_every_change_or_says_how_to_go_on() {
     let ids = write(&cluster, &key, 1, 1).await;
     tokio::task::block_in_place(|| watch_over_grpc_web(&cluster, &key, &ids[0]));
     follows_anchors_into_and_out_of_an_area_until_they_expire(&cluster, &key).await;
+    shows_a_token_its_scope_until_it_expires(&cluster, &key).await;
     never_leaves_a_gap_without_an_error(&cluster).await;
     is_limited_and_ends_with_its_key(&cluster).await;
     resumes_elsewhere_when_its_node_stops(&mut cluster).await;
