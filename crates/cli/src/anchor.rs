@@ -8,6 +8,7 @@ pub(crate) mod query;
 pub(crate) mod record;
 mod remove;
 mod selection;
+mod watch;
 mod write;
 
 use anchorhold_client::v1;
@@ -64,6 +65,11 @@ enum AnchorCommand {
     /// Give an anchor a feature map, by which a camera finds it again; read it or take it away
     #[command(subcommand)]
     Map(MapCommand),
+    /// Print the changes of anchors as they happen, until Ctrl-C
+    ///
+    /// With `-o json` each event is one line. After each group of events, and after 5 s of silence, comes a
+    /// line of type `progress` with the token for --resume. Exit code 5 means that changes are missing.
+    Watch(watch::WatchArgs),
 }
 
 #[derive(Args, Debug)]
@@ -97,6 +103,7 @@ pub(crate) async fn run(args: AnchorArgs) -> anyhow::Result<()> {
             Some(anchor) => show_one(anchor),
             None => Ok(()),
         },
+        AnchorCommand::Watch(args) => watch::run(&context, args).await,
     }
 }
 

@@ -1,4 +1,4 @@
-//! `anchorhold bench write|read|locate|localize|split`: loads a cluster and measures it.
+//! `anchorhold bench write|read|locate|localize|split|watch`: loads a cluster and measures it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +24,7 @@ mod localize;
 mod node_counters;
 mod report;
 mod split;
+mod watch;
 
 use load::Load;
 use report::Report;
@@ -114,6 +115,9 @@ enum BenchCommand {
         #[arg(long)]
         merge: bool,
     },
+    /// Measure what idle watches cost the nodes, then how soon an event follows its acknowledgement
+    /// [default rate: 100]
+    Watch(watch::WatchArgs),
 }
 
 /// What one request does.
@@ -170,6 +174,7 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
             let plan = split::Plan { anchors, merge, seed: args.load.seed };
             return split::run(&context, client, load, plan).await;
         }
+        BenchCommand::Watch(plan) => return watch::run(&context, client, &args.load, plan).await,
     };
     let (ports, processes) = nodes(&context, &args.load.metrics);
     let read_counters = async || {

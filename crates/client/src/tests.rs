@@ -6,6 +6,7 @@ mod regions;
 mod request_ids;
 mod slow_link;
 mod tls;
+mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -27,7 +27,7 @@ mod testing;
 
 pub use alias::{Alias, AliasClaim, AliasOutcome, AliasStep};
 pub use anchor::{Accuracy, Anchor, AnchorPatch, LocalPosition, Pose, Space, Version};
-pub use apply::{Changes, OperationRecord, Records, RowTotals, apply};
+pub use apply::{AnchorChange, Changes, OperationRecord, Records, RowTotals, apply};
 pub use cell::SPACE_NUMBER_MAX;
 pub use command::{
     Command, Entry, Frozen, MergeStep, Merged, OperationId, Outcome, Rejection, RequestId, Stamp,

@@ -17,6 +17,7 @@ mod mask;
 mod query;
 mod region;
 mod shard;
+mod watch;
 
 pub use access::{Scope, access_role_from_wire, access_role_to_wire};
 pub use alias::{ALIAS_PREFIX, AnchorRef, alias_from_wire, alias_ref};
@@ -42,6 +43,7 @@ pub use shard::{
     epoch_from_wire, epoch_to_wire, key_from_wire, range_from_wire, range_to_wire, role_from_wire,
     role_to_wire,
 };
+pub use watch::{WatchSpec, watch_from_wire};
 
 #[cfg(test)]
 mod tests;

@@ -31,6 +31,7 @@ mod routing;
 mod salvage;
 pub(crate) mod status_layer;
 mod token;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -73,6 +74,7 @@ pub use self::placement::Placement;
 pub use self::region::Regions;
 pub use self::routing::Routing;
 pub use self::token::Tokens;
+pub(crate) use self::watch::Watches;
 
 /// What every service holds: the way in.
 #[derive(Clone)]

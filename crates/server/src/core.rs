@@ -50,6 +50,7 @@ use crate::index::Indexes;
 use crate::localizer::Localizer;
 use crate::protocol::{self, NodeReply, NodeRequest};
 use crate::report::{KnownReports, Ledger, Seen, TlsReport};
+use crate::watch::Histories;
 
 // Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
 pub use crate::node::peer_calls::Calls;
@@ -126,6 +127,8 @@ pub struct Core {
     pub(crate) localizer: Localizer,
     /// What backups read.
     pub(crate) views: shard_views::ShardViews,
+    /// The recent changes of the replicas here.
+    pub(crate) histories: Arc<Histories>,
     catalog: watch::Receiver<Arc<CatalogState>>,
     random: Mutex<StdRng>,
 }
@@ -176,7 +179,9 @@ impl Core {
     pub fn new(mut parts: CoreParts) -> Self {
         let scan_room = ScanRoom::new(parts.limits.scans_max);
         let localizer = Localizer::new(&parts.limits, Arc::clone(&parts.offload));
+        let histories = Arc::new(Histories::new(&parts.limits, Arc::clone(&parts.clock)));
         let core = Self {
+            histories,
             catalog: parts.host.catalog(),
             host: parts.host,
             indexes: parts.indexes,
@@ -218,6 +223,11 @@ impl Core {
         let catalog = core.catalog();
         core.take_catalog(&catalog);
         core
+    }
+
+    /// The same core with the histories that its host feeds.
+    pub(crate) fn with_histories(self, histories: Arc<Histories>) -> Self {
+        Self { histories, ..self }
     }
 
     /// The catalog as applied here.

@@ -22,6 +22,7 @@ mod localizer;
 pub mod index;
 mod audit;
 mod token;
+mod watch;
 
 pub mod auth;
 pub mod config;

@@ -34,6 +34,22 @@ pub(crate) async fn read(
     Ok(sum)
 }
 
+/// The replicas of all nodes that are not quiesced; `None` without a port.
+///
+/// # Errors
+/// If a node does not answer.
+pub(crate) async fn replicas_awake(ports: &[HttpPort]) -> anyhow::Result<Option<u64>> {
+    let mut sum = None;
+    for port in ports {
+        let problem = || format!("cannot read {}/metrics", port.url());
+        let metrics = port.metrics().await.with_context(problem)?;
+        let [all, quiesced] = ["anchorhold_raft_replicas", "anchorhold_raft_replicas_quiesced"]
+            .map(|name| metrics.sum(name).unwrap_or_default());
+        *sum.get_or_insert(0) += all.saturating_sub(quiesced);
+    }
+    Ok(sum)
+}
+
 impl NodeCounters {
     /// What was counted since an earlier reading.
     pub(crate) fn since(self, earlier: Self) -> Self {

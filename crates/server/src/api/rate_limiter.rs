@@ -36,7 +36,7 @@ impl RateLimiter {
         cost: u32,
         now: Duration,
     ) -> Result<(), Duration> {
-        if self.interval.is_zero() {
+        if self.interval.is_zero() || cost == 0 {
             return Ok(());
         }
         let mut subjects = self.paid_at.lock();

@@ -90,6 +90,9 @@ rules! {
     "v1.TokenService" {
         CreateToken => plain(ApiKey),
     }
+    "v1.WatchService" {
+        Watch => anchors(Reader, LARGE),
+    }
     "admin.v1.AccountService" {
         CreateAccount => AUDITED,
         GetAccount => ADMIN,

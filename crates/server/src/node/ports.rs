@@ -16,6 +16,7 @@ use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
 use anchorhold_proto::v1::multiplex_service_server::MultiplexServiceServer;
 use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
 use anchorhold_proto::v1::token_service_server::TokenServiceServer;
+use anchorhold_proto::v1::watch_service_server::WatchServiceServer;
 use futures::StreamExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -30,7 +31,7 @@ use super::cors;
 use super::health::Health;
 use crate::api::{
     Accounts, Anchors, Backups, Cluster, Debugging, Door, Localizations, Locates, Multiplexing,
-    Placement, Regions, Routing, Tokens,
+    Placement, Regions, Routing, Tokens, Watches,
 };
 use crate::api::{auth_layer, status_layer};
 use crate::config::NodeConfig;
@@ -51,13 +52,14 @@ const PEER_STREAMS_MAX: u32 = 65_536;
 const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What the client port serves beside health and reflection.
-const SERVICES: [&str; 12] = [
+const SERVICES: [&str; 13] = [
     AnchorServiceServer::<Anchors>::NAME,
     LocalizationServiceServer::<Localizations>::NAME,
     LocateServiceServer::<Locates>::NAME,
     MultiplexServiceServer::<Multiplexing>::NAME,
     RoutingServiceServer::<Routing>::NAME,
     TokenServiceServer::<Tokens>::NAME,
+    WatchServiceServer::<Watches>::NAME,
     AccountServiceServer::<Accounts>::NAME,
     BackupServiceServer::<Backups>::NAME,
     ClusterServiceServer::<Cluster>::NAME,
@@ -190,6 +192,7 @@ async fn serve_clients(
         .add_service(sized!(LocateServiceServer, Locates::new(door.clone())))
         .add_service(sized!(LocalizationServiceServer, Localizations::new(door.clone())))
         .add_service(multiplexing)
+        .add_service(sized!(WatchServiceServer, Watches::new(door.clone(), stopping.clone())))
         .add_service(sized!(RoutingServiceServer, Routing::new(door.clone())))
         .add_service(sized!(TokenServiceServer, Tokens::new(door.clone())))
         .add_service(sized!(AccountServiceServer, Accounts::new(door.clone())))

@@ -33,3 +33,4 @@ mod switchover;
 mod tokens;
 mod taking_over;
 mod tls;
+mod watch;

@@ -65,10 +65,10 @@ const ANCHOR_METHODS: &[Row] = &[
     ("GetFeatureMap", Role(Reader), ById, |id| bytes::<v1::GetFeatureMapRequest>(id)),
     ("DeleteFeatureMap", Role(Owner), ById, |id| bytes::<v1::DeleteFeatureMapRequest>(id)),
     ("ListAnchors", Role(Reader), ByPlace, |_| {
-        let center = v1::sphere::Center::Horizontal(v1::HorizontalPoint::on_earth(HERE.0, HERE.1));
-        let sphere = v1::Sphere { center: Some(center), radius_m: 50.0 };
-        let region = Some(v1::Region { shape: Some(v1::region::Shape::Sphere(sphere)) });
-        v1::ListAnchorsRequest { region, ..Default::default() }.encode_to_vec()
+        v1::ListAnchorsRequest { region: Some(around_here()), ..Default::default() }.encode_to_vec()
+    }),
+    ("Watch", Role(Reader), ByPlace, |_| {
+        v1::WatchRequest { region: Some(around_here()), ..Default::default() }.encode_to_vec()
     }),
     ("Locate", Role(Reader), ByPlace, |_| {
         bytes::<v1::LocateRequest>(v1::NearPoint::on_earth(HERE.0, HERE.1, 0.0, 100))
@@ -105,6 +105,12 @@ fn bytes<Request: Message>(request: impl Into<Request>) -> Vec<u8> {
 
 fn here() -> v1::Anchor {
     geo(HERE.0, HERE.1, 400.0)
+}
+
+fn around_here() -> v1::Region {
+    let center = v1::sphere::Center::Horizontal(v1::HorizontalPoint::on_earth(HERE.0, HERE.1));
+    let sphere = v1::Sphere { center: Some(center), radius_m: 50.0 };
+    v1::Region { shape: Some(v1::region::Shape::Sphere(sphere)) }
 }
 
 fn set_map(id: &str) -> v1::SetFeatureMapRequest {
