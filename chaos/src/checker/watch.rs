@@ -142,7 +142,7 @@ impl Watches {
                     (_, None) => (false, false),
                     (None, Some(it)) => (it.last.0 == EventKind::Deleted, false),
                     (Some(value), Some(it)) => {
-                        let is_passed = write.version.is_some_and(|own| own < it.last.1.version);
+                        let is_passed = write.version.is_some_and(|own| own <= it.last.1.version);
                         (it.values.contains(&value), is_passed)
                     }
                 };
@@ -254,6 +254,7 @@ mod tests {
     fn a_run_that_ends_early_may_lack_only_its_last_changes() {
         assert_eq!(broken(&[(Created, 1)], None), [0, 0, 0]);
         assert_eq!(broken(&[(Created, 1), (Updated, 3)], None), [1, 0, 0]);
+        assert_eq!(broken(&[(Deleted, 1)], None), [1, 0, 0]);
         assert_eq!(broken(&[(Created, 1), (Deleted, 2)], None), [1, 1, 0]);
     }
 }

@@ -51,18 +51,23 @@ pub async fn list(location: &Location) -> Result<Vec<Listed>, BackupError> {
     read.buffered(READS_MAX).try_filter_map(|listed| async { Ok(listed) }).try_collect().await
 }
 
-/// The backup with this name, or the newest finished one.
+/// The backup with this name, or the newest finished one; of those that hold `account`, if it is given.
 ///
 /// # Errors
 /// If there is none, or it is unfinished, or its manifest cannot be read.
 pub async fn find(
     location: &Location,
     name: Option<&str>,
+    account: Option<&str>,
     observer: Observer<'_>,
 ) -> Result<Backup, BackupError> {
     let is_meant = |other: &String| name.map_or(manifest::is_dated(other), |name| name == other);
+    let lacks_account = |manifest: &Manifest| {
+        account.is_some_and(|name| manifest.accounts.iter().all(|account| account.name != name))
+    };
     for found in names(location).await?.into_iter().rev().filter(is_meant) {
         match status(location, &found).await? {
+            Some(Status::Finished(manifest)) if name.is_none() && lacks_account(&manifest) => {}
             Some(Status::Finished(manifest)) => return Ok(Backup { name: found, manifest }),
             Some(Status::Unreadable(error)) => return Err(error),
             Some(Status::Unfinished(_)) if name.is_some() => {
@@ -74,7 +79,8 @@ pub async fn find(
             None => {}
         }
     }
-    let what = name.map_or("finished backup".to_owned(), |name| format!("backup {name}"));
+    let of_account = account.map(|name| format!(" of the account {name}")).unwrap_or_default();
+    let what = name.map_or(format!("finished backup{of_account}"), |name| format!("backup {name}"));
     Err(BackupError::NotFound(format!("there is no {what} in {}", location.name())))
 }
 

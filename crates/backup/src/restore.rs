@@ -98,7 +98,8 @@ pub enum Fate {
     Expired,
     /// A client wrote or deleted it during the restore, and that stands.
     Changed,
-    /// Another anchor has its alias, so it is not stored.
+    /// Another anchor has its alias. It is stored without the alias in an account that the restore has
+    /// created, and not stored in one that is in use.
     AliasTaken,
 }
 
@@ -139,6 +140,10 @@ pub async fn restore(
     let cluster = Cluster::read(admin).await?;
     let backup_time = Timestamp(backup.manifest.header.begin_time_ms);
     let accounts = read_accounts(location, backup).await?;
+    for name in plan::left_absent(&accounts, &cluster, options) {
+        let note = format!("the cluster lacks the account {name}: --account {name} restores it");
+        observer(Event::Note(note));
+    }
     let planned = plan::accounts(accounts, backup_time, &cluster, options)?;
     let layouts = check(location, backup, &planned, &options.selection, observer).await?;
     for (one, layout) in planned.iter().zip(&layouts) {

@@ -72,7 +72,7 @@ async fn write_backup(location: &Location, time_ms: u64) -> (String, [String; 4]
 }
 
 async fn verify_newest(location: &Location) -> Result<String, BackupError> {
-    let backup = find(location, None, &drop).await?;
+    let backup = find(location, None, None, &drop).await?;
     verify(location, &backup, &drop).await.map(|()| backup.name)
 }
 
@@ -120,8 +120,13 @@ async fn an_unfinished_or_renamed_backup_is_never_the_newest_and_a_later_format_
     let mark = manifest::path(&begun, manifest::UNFINISHED);
     manifest::write_json(&location, &mark, &header(3_000)).await.unwrap();
     assert_eq!(verify_newest(&location).await.unwrap(), finished);
-    assert!(matches!(find(&location, Some(&begun), &drop).await, Err(BackupError::Conflict(_))));
-    verify(&location, &find(&location, Some("keep"), &drop).await.unwrap(), &drop).await.unwrap();
+    assert!(matches!(
+        find(&location, Some(&begun), None, &drop).await,
+        Err(BackupError::Conflict(_))
+    ));
+    verify(&location, &find(&location, Some("keep"), None, &drop).await.unwrap(), &drop)
+        .await
+        .unwrap();
     assert!(matches!(list(&location).await.unwrap()[1].status, Status::Unfinished(_)));
 
     let file = directory.path().join(path);

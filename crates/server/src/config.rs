@@ -149,7 +149,7 @@ pub struct Limits {
     pub unsent_bytes_max: usize,
     /// Calls a second that the subject of a token may make on this node, and twice as many at once; beyond it
     /// RATE_LIMITED. A batch, list, feature map or Localize counts for 10. 0 means no limit.
-    pub subject_calls_per_second: u32,
+    pub subject_calls_per_second: u64,
     /// Shards that one request talks to at once, at most.
     pub fan_out_max: usize,
     /// Lists and filtered searches that read shards of this node at once, at most, and half of it

@@ -28,6 +28,7 @@ use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::protocol::{Level, Read, Seen, Served, ShardError, ShardReply, ShardRequest};
 
+pub(crate) use self::list::scoped_page;
 pub use self::list::{Page, PageQuery};
 pub use self::nearest::{Found, Near, Unanswered};
 

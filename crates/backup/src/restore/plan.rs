@@ -1,6 +1,6 @@
 //! Decides where each account of a backup goes, and how a new one is pre-split. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_client::admin_v1::{BackupAccount, BackupRegion, RegionPolicy};
 use anchorhold_model::{Key, KeyRange, Timestamp};
@@ -59,10 +59,11 @@ pub(crate) fn accounts(
     let by_name: BTreeMap<_, _> =
         cluster.accounts.iter().map(|it| (&it.account.name, it)).collect();
     let ids = &options.selection.ids;
-    let mut planned = Vec::new();
+    let (absent, mut planned) = (left_absent(&accounts, cluster, options), Vec::new());
     for (index, mut account) in accounts.into_iter().enumerate() {
         let has_ids = ids.is_empty() || ids.iter().any(|id| id.account().0 == account.number);
-        if !has_ids || options.account.as_ref().is_some_and(|name| *name != account.name) {
+        let is_other = options.account.as_ref().is_some_and(|name| *name != account.name);
+        if !has_ids || is_other || absent.contains(&account.name) {
             continue;
         }
         let conflict = |why| BackupError::Conflict(format!("the account {} {why}", account.name));
@@ -83,6 +84,11 @@ pub(crate) fn accounts(
                 (Target::New, Some(region.clone()), note)
             }
         };
+        if target != Target::InUse && !options.selection.is_everything() {
+            return Err(conflict(
+                "is not whole in the cluster: restore it without a filter".to_owned(),
+            ));
+        }
         if let Some(name) = pinned_elsewhere(region.as_ref(), options.endpoints_region.as_deref()) {
             return Err(conflict(format!(
                 "is pinned to {name}: restore it there, with endpoints in {name} only"
@@ -99,6 +105,23 @@ pub(crate) fn accounts(
     Ok(planned)
 }
 
+/// The accounts that the cluster lacks, if the restore is to repair others: they may have been deleted
+/// on purpose, and their keys must not come back unasked.
+pub(crate) fn left_absent(
+    accounts: &[BackupAccount],
+    cluster: &Cluster,
+    options: &RestoreOptions,
+) -> BTreeSet<String> {
+    let numbers: BTreeMap<u32, bool> =
+        cluster.accounts.iter().map(|it| (it.account.number, it.restoring.is_none())).collect();
+    let has_one_in_use = accounts.iter().any(|it| numbers.get(&it.number) == Some(&true));
+    if options.account.is_some() || options.existing == Existing::Refuse || !has_one_in_use {
+        return BTreeSet::new();
+    }
+    let absent = accounts.iter().filter(|it| !numbers.contains_key(&it.number));
+    absent.map(|account| account.name.clone()).collect()
+}
+
 /// An error goes on after "the account NAME".
 fn target_of(
     account: &BackupAccount,
@@ -112,6 +135,18 @@ fn target_of(
             "has number {}, with which its ids begin, and the cluster has an account {name} with \
              number {number}: restore into another cluster, or choose other accounts by --account",
             account.number
+        ));
+    }
+    let pin = account.region.as_ref().filter(|region| region.policy() == RegionPolicy::Pinned);
+    if let Some(pin) = pin.filter(|pin| Some(*pin) != present.account.region.as_ref())
+        && options.region.as_ref() != present.account.region.as_ref().map(|region| &region.name)
+    {
+        let here = present.account.region.clone().unwrap_or_default();
+        return Err(format!(
+            "was pinned to {}, and is in {} here: pass --region {} to restore it there",
+            pin.name,
+            describe(&here),
+            here.name
         ));
     }
     match (present.restoring, options.existing) {

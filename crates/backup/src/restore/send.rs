@@ -123,7 +123,7 @@ impl Sender<'_> {
             patiently(self.observer, || self.admin.restore_anchors(request.clone())).await;
         let written =
             written.map_err(failed(format!("write anchors of {}", account.account.name)))?;
-        let mut results = written.results();
+        let (mut results, mut without_alias) = (written.results(), Vec::new());
         for item in &request.anchors {
             let fate = match results.next() {
                 Some(RestoreResult::Restored) if item.replaces_etag.is_empty() => Fate::Restored,
@@ -136,9 +136,15 @@ impl Sender<'_> {
                 }
             };
             counts.note(item.anchor.as_ref().map_or("", |anchor| &anchor.id), fate);
+            // Shards are read at different moments, so a backup can hold one alias twice.
+            if fate == Fate::AliasTaken && account.target != Target::InUse {
+                let anchor = item.anchor.iter().filter(|anchor| !anchor.alias.is_empty());
+                let anchor = anchor.map(|it| v1::Anchor { alias: String::new(), ..it.clone() });
+                without_alias.extend(anchor.map(|anchor| (anchor, item.replaces_etag.clone())));
+            }
         }
-        (self.observer)(Event::Advance(request.anchors.len() as u64));
-        Ok(())
+        (self.observer)(Event::Advance((request.anchors.len() - without_alias.len()) as u64));
+        Box::pin(self.write(account, without_alias, &mut Counts::default())).await
     }
 }
 

@@ -119,3 +119,33 @@ fn a_large_account_is_pre_split_and_its_shards_take_turns() {
     assert!(cuts.len() < 4_096 && cuts.is_sorted_by(|a, b| a < b), "{}", cuts.len());
     assert!(cuts.contains(&KeyRange::of_aliases(ACCOUNT).start));
 }
+
+#[test]
+fn a_repair_creates_opens_and_unpins_no_account_unasked() {
+    let here = |number, name| placed(number, name, ("us", Single));
+    let plan = |second: Option<ClusterAccount>, had, options: RestoreOptions| {
+        let accounts = [here(1, "app")].into_iter().chain(second).collect();
+        let cluster =
+            Cluster { accounts, regions: vec![region(("us", Single))], ..Cluster::default() };
+        let backed_up = vec![here(1, "app").account, placed(2, "old", had).account];
+        let options = RestoreOptions { existing: Existing::MissingOnly, ..options };
+        let planned = plan::accounts(backed_up, BACKUP, &cluster, &options);
+        let targets = planned.map(|planned| planned.iter().map(|it| it.target).collect::<Vec<_>>());
+        targets.map_err(|error| error.to_string())
+    };
+    let (us, pinned, plain) = (("us", Single), ("eu", Pinned), RestoreOptions::default);
+    let named = || RestoreOptions { account: Some("old".to_owned()), ..plain() };
+    assert_eq!(plan(None, us, plain()).unwrap(), [Target::InUse]);
+    assert_eq!(plan(None, us, named()).unwrap(), [Target::New]);
+
+    let mut filtered = named();
+    filtered.selection.filter.tags_all.push("door".to_owned());
+    let half = ClusterAccount { restoring: Some(BACKUP), ..here(2, "old") };
+    for second in [None, Some(half)] {
+        assert!(plan(second, us, filtered.clone()).unwrap_err().contains("without a filter"));
+    }
+
+    assert!(plan(Some(here(2, "old")), pinned, named()).unwrap_err().contains("--region us"));
+    let moved = RestoreOptions { region: Some("us".to_owned()), ..named() };
+    assert_eq!(plan(Some(here(2, "old")), pinned, moved).unwrap(), [Target::InUse]);
+}

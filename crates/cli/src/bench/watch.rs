@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_client::{Client, ClientError, v1};
-use anchorhold_cluster::ProcessIdentity;
+use anchorhold_cluster::{HttpPort, ProcessIdentity};
 use anyhow::Context as _;
 use clap::{Args, value_parser};
 use parking_lot::Mutex;

@@ -144,7 +144,7 @@ async fn verify(format: Format, location: &Location, name: Option<&str>) -> anyh
     let display = Display::default();
     let show = |event| display.show(event);
     let checked = async {
-        let backup = anchorhold_backup::find(location, name, &show).await?;
+        let backup = anchorhold_backup::find(location, name, None, &show).await?;
         anchorhold_backup::verify(location, &backup, &show).await.map(|()| backup)
     };
     let checked = checked.await;
@@ -159,10 +159,14 @@ impl RestoreArgs {
         let (admin, location) = (context.admin()?, self.location.open(false)?);
         let display = Display::default();
         let show = |event| display.show(event);
-        let found = anchorhold_backup::find(&location, self.backup.as_deref(), &show).await;
+        let (name, account) = (self.backup.as_deref(), self.account.as_deref());
+        let found = anchorhold_backup::find(&location, name, account, &show).await;
         let backup = found.map_err(with_exit_code)?;
         output::tell(&format!("reading the backup {}", backup.name));
         report::warn_of_left_out(&backup.manifest);
+        if let (Some(only), None) = (&backup.manifest.header.only_account, account) {
+            output::tell(&format!("warning: this backup holds only the account {only}"));
+        }
         let v1::Filter { properties, tags_all, tags_any } = self.filter.to_wire();
         let filter = FilterSpec { properties, tags_all, tags_any, ..FilterSpec::default() };
         let options = RestoreOptions {

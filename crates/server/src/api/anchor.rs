@@ -22,7 +22,7 @@ use super::reply::{serving, session_token, session_token_of_read};
 use super::{Call, Door, feature_map, refused, response_limit};
 use crate::auth::{Audience, own};
 use crate::coordinator::alias::Aliases;
-use crate::coordinator::{Contributions, PageQuery, RoutedWrite};
+use crate::coordinator::{Contributions, PageQuery, RoutedWrite, scoped_page};
 
 /// The service.
 #[derive(Clone)]
@@ -470,7 +470,7 @@ async fn list(
         read: spec.read,
         passes_over: false,
     };
-    let page = confinement::page(&call, &mut query).await;
+    let page = scoped_page(&call.core, &mut query, &call.deadline).await;
     call.core.check_unread(Some(account))?;
     let next = match (page.next, page.failure) {
         (next, None) => next,

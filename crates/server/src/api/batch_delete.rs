@@ -16,6 +16,7 @@ pub(super) async fn batch_delete(
     let given = request_id_from_wire(&request.request_id)?;
     let (items, request_id) = (request.items, call.request_id(given));
     check_batch("items", items.len())?;
+    call.charge(items.len());
     let parsed = names::parse(items.iter().map(|it| &it.id), |item| format!("items[{item}].id"))?;
     let mut versions = Vec::with_capacity(items.len());
     for (item, one) in items.iter().enumerate() {

@@ -14,7 +14,6 @@ use anchorhold_proto::{Failure, Reason};
 
 use super::Call;
 use super::anchor::lost;
-use crate::coordinator::{Page, PageQuery};
 
 /// A change to an existing anchor.
 #[derive(Clone, Copy)]
@@ -101,22 +100,6 @@ pub(super) fn check_region(
         None => space.is_none_or(|space| space == scope.space()),
     };
     if reaches { Ok(()) } else { Err(outside("the search")) }
-}
-
-/// A page of a listing. A confined caller's page ends at an anchor that it may see: where a scan stopped
-/// would tell it the id, and so the place, of one that it may not.
-pub(super) async fn page(call: &Call, query: &mut PageQuery) -> Page {
-    loop {
-        let mut page = call.core.page(query, &call.deadline).await;
-        if call.caller.scope().is_none() || page.next.is_none() || page.failure.is_some() {
-            return page;
-        }
-        if let Some(last) = page.anchors.last() {
-            page.next = Some(last.id.key());
-            return page;
-        }
-        query.after = page.next;
-    }
 }
 
 /// Refuses a search that does not reach the scope; one without a radius must start inside it.

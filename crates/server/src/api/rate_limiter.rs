@@ -21,7 +21,8 @@ pub(super) struct RateLimiter {
 
 impl RateLimiter {
     /// 0 means no limit.
-    pub(super) fn new(calls_per_second: u32) -> Self {
+    pub(super) fn new(calls_per_second: u64) -> Self {
+        let calls_per_second = u32::try_from(calls_per_second).unwrap_or(u32::MAX);
         let interval = Duration::from_secs(1).checked_div(calls_per_second).unwrap_or_default();
         Self { interval, paid_at: Mutex::new(LruCache::unbounded()) }
     }

@@ -1,7 +1,7 @@
 //! `WatchService`: admits a stream, and ends it when its caller or this node may not go on.
 //!
-//! A stream is a task that makes one response at a time. A client that does not read holds it up, and
-//! nothing queues for it: it lags in the replicas' histories until they end.
+//! A stream is a task that is at most two responses ahead of its client; they count as the account's
+//! unread bytes. A client that does not read holds it up: it lags in the replicas' histories until they end.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use anchorhold_proto::{Failure, Reason, v1};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use metrics::{counter, gauge};
+use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
@@ -23,6 +24,7 @@ use super::{Call, Door, confinement};
 use crate::auth::Audience;
 use crate::coordinator::watch::Watcher;
 use crate::core::request_limiter::{Full, Slots};
+use crate::core::response_budget::Share;
 use crate::deadline::Deadline;
 use crate::shard::follow::Polls;
 use crate::telemetry::name;
@@ -36,7 +38,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(1);
 /// When a client that found no room may come back.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 
-type Responses = mpsc::Sender<Result<v1::WatchResponse, Failure>>;
+type Responses = mpsc::Sender<Result<(v1::WatchResponse, Share), Failure>>;
 
 /// The service.
 #[derive(Clone)]
@@ -82,7 +84,8 @@ impl WatchService for Watches {
             let first = receiver.recv().await.ok_or_else(broken)??;
             let rest = stream::poll_fn(move |context| receiver.poll_recv(context));
             let all = stream::iter([Ok(first)]).chain(rest);
-            Ok(all.map(|response| response.map_err(Status::from)).boxed())
+            // From here on the gate counts the bytes.
+            Ok(all.map(|next| next.map(|(response, _)| response).map_err(Status::from)).boxed())
         };
         self.door.call("Watch", Audience::Accounts, request, work).await
     }
@@ -134,6 +137,7 @@ impl Watches {
         let mut watcher = Watcher::start(Arc::clone(&self.polls), account, spec, &deadline).await?;
         let mut response = watcher.mark();
         loop {
+            let unread = self.door.core.unsent.take(Some(account), response.encoded_len());
             let room = match tokio::time::timeout(UNREAD_MAX, responses.reserve()).await {
                 Ok(room) => room,
                 Err(_) => {
@@ -147,7 +151,8 @@ impl Watches {
                 authorized = clock.monotonic();
             }
             events.increment(response.events.len() as u64);
-            room.send(Ok(response));
+            room.send(Ok((response, unread)));
+            self.door.core.check_unread(Some(account))?;
             response = watcher.next(SILENCE_MAX).await?;
         }
     }

@@ -105,6 +105,22 @@ pub(super) fn ranges_of_region(account: AccountNumber, region: &RegionSpec) -> V
     }
 }
 
+/// A page of a listing. With a token's scope it ends at an anchor in the scope: where a scan stopped
+/// would reveal the id, and so the place, of one outside.
+pub(crate) async fn scoped_page(core: &Core, query: &mut PageQuery, deadline: &Deadline) -> Page {
+    loop {
+        let mut page = core.page(query, deadline).await;
+        if query.filter.scope.is_none() || page.next.is_none() || page.failure.is_some() {
+            return page;
+        }
+        if let Some(last) = page.anchors.last() {
+            page.next = Some(last.id.key());
+            return page;
+        }
+        query.after = page.next;
+    }
+}
+
 impl Core {
     /// Lists anchors, shard after shard, until the page is full or the ranges are exhausted. A
     /// shard that does not answer ends the page, unless it may be passed over; what was found before

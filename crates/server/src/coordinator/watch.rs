@@ -24,7 +24,7 @@ use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
 
 use self::events::{Events, HeldPage};
-use super::{Asked, PageQuery, ROUTINGS_MAX};
+use super::{Asked, PageQuery, ROUTINGS_MAX, scoped_page};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::protocol::{Level, Read, Served, ShardReply, ShardRequest};
@@ -145,7 +145,9 @@ impl Watcher {
                 self.token.unlisted = page.release(&mut events);
                 break;
             }
-            if 0 < events.bytes() || silence.is_elapsed() {
+            // A held page is dropped if the client reads slowly, and the listing would never advance.
+            let bytes_min = if self.page.is_some() { RESPONSE_BYTES } else { 1 };
+            if bytes_min <= events.bytes() || silence.is_elapsed() {
                 break;
             }
         }
@@ -222,8 +224,8 @@ impl Watcher {
 /// Reads the existing anchors from a key on. No position moves meanwhile, so the page has every change that
 /// was dropped.
 async fn fetch_page(core: &Core, scope: &PageQuery, first: Key) -> Result<HeldPage, Failure> {
-    let query = PageQuery { after: first.0.checked_sub(1).map(Key), ..scope.clone() };
-    let page = Box::pin(core.page(&query, &core.deadline(PAGE_TIME))).await;
+    let mut query = PageQuery { after: first.0.checked_sub(1).map(Key), ..scope.clone() };
+    let page = Box::pin(scoped_page(core, &mut query, &core.deadline(PAGE_TIME))).await;
     match page.failure {
         Some((_, failure)) => Err(failure),
         None => Ok(HeldPage::new(first, page)),

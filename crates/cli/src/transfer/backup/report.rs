@@ -209,7 +209,7 @@ pub(super) fn restored(
     if conflicts == 0 {
         return Ok(());
     }
-    let problem = format!("the restore has finished without {}", counted(conflicts, "anchor"));
+    let problem = format!("the restore has finished with {}", counted(conflicts, "conflict"));
     let next = "free the alias if one is taken, and restore with --overwrite --id ID";
     Err(Failure::new(Exit::Conflict, problem, next).into())
 }
