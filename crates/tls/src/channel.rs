@@ -12,6 +12,9 @@ use tower::{ServiceExt as _, service_fn};
 
 use crate::{HandshakeError, READ_BUFFER_BYTES};
 
+/// Round trips of a handshake, at most. The connect timeout allows for one, so each gets as long.
+const ROUND_TRIPS: u32 = 3;
+
 /// Connects when it is used, and again after a failure. The endpoint's connect timeout applies to
 /// TCP and to the handshake, each by itself. `on_failure` is told of each failed handshake.
 pub(crate) fn lazy<F, S>(
@@ -38,9 +41,11 @@ where
             let handshake =
                 handshake(BufReader::with_capacity(READ_BUFFER_BYTES, stream.into_inner()));
             let stream = match timeout {
-                Some(timeout) => tokio::time::timeout(timeout, handshake)
-                    .await
-                    .unwrap_or_else(|_| Err(HandshakeError::timeout())),
+                Some(timeout) => {
+                    tokio::time::timeout(timeout.saturating_mul(ROUND_TRIPS), handshake)
+                        .await
+                        .unwrap_or_else(|_| Err(HandshakeError::timeout()))
+                }
                 None => handshake.await,
             };
             stream.map(TokioIo::new).map_err(|error| {
