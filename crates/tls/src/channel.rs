@@ -16,7 +16,7 @@ use crate::{HandshakeError, READ_BUFFER_BYTES};
 const ROUND_TRIPS: u32 = 3;
 
 /// Connects when it is used, and again after a failure. The endpoint's connect timeout applies to
-/// TCP and to the handshake, each by itself. `on_failure` is told of each failed handshake.
+/// TCP, and three times to the handshake. `on_failure` is told of each failed handshake.
 pub(crate) fn lazy<F, S>(
     endpoint: Endpoint,
     handshake: impl Fn(BufReader<TcpStream>) -> F + Send + Sync + 'static,

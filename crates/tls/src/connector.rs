@@ -93,7 +93,7 @@ impl Connector {
     }
 
     /// A channel that connects with TLS when it is used, whatever the endpoint's scheme. The
-    /// endpoint's connect timeout applies to TCP and to the handshake, each by itself.
+    /// endpoint's connect timeout applies to TCP, and three times to the handshake.
     pub fn channel(&self, endpoint: Endpoint) -> Channel {
         let (connector, host) =
             (self.clone(), endpoint.uri().host().unwrap_or_default().to_owned());
