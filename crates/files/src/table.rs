@@ -17,7 +17,7 @@ use crate::findings::{Findings, counted};
 use crate::options::Dialect;
 use crate::text::{Text, is_padding};
 use crate::value::{Record, Value};
-use crate::writer::{COLUMNS, ESCAPE};
+use crate::writer::ESCAPE;
 
 const PLAIN_QUOTES: &str = "give --plain-quotes to read quotes as plain text";
 
@@ -41,11 +41,9 @@ impl<'a> Table<'a> {
     ) -> Result<Self, Error> {
         let header = Header::read(text, dialect, columns, findings)?;
         let column = |name: &str| header.names.iter().position(|it| it.eq_ignore_ascii_case(name));
-        // Exports of release c85054f have no alias.
-        let is_export = COLUMNS.iter().all(|name| *name == "alias" || column(name).is_some());
         Ok(Self {
             dialect,
-            export_etag: column("etag").filter(|_| is_export),
+            export_etag: column("etag").filter(|_| header.is_export()),
             cells: Cells::new(header.delimiter, dialect.plain_quotes),
             header,
             line: Vec::new(),

@@ -104,6 +104,12 @@ impl Header {
         }
     }
 
+    /// Whether it has every column that `export` writes. Those of release c85054f have no alias.
+    pub(super) fn is_export(&self) -> bool {
+        let has = |name: &str| self.names.iter().any(|it| it.eq_ignore_ascii_case(name));
+        crate::writer::COLUMNS.iter().all(|name| *name == "alias" || has(name))
+    }
+
     /// Whether a line, read without regard to quotes, has all columns and a position.
     pub(super) fn looks_like_row(&self, line: &str) -> bool {
         let cells: Vec<&str> = line.split(self.delimiter).take(self.names.len()).collect();
@@ -215,7 +221,7 @@ impl Search<'_> {
                     || other.names.iter().any(is_number)
                     || header.looks_like_row(&self.head[next])
             };
-            if filled.clone().find(below).is_none_or(is_no_header) {
+            if header.is_export() || filled.clone().find(below).is_none_or(is_no_header) {
                 return Some((at, header));
             }
         }

@@ -149,6 +149,9 @@ fn exports_of_release_c85054f_are_read_as_they_were() {
         |tags, creator| format!("{id},1.0,2.0,1.234,,,,,,,,,{tags},{{}},,{creator},,,,1-2,2\n");
     csv(format!("{header}\n{}{}", row("'+1;-2", "'=x"), row(r#""{""a"":1}""#, " =x ")))
         .gives(&["2: 1 2 1.234 by:'=x #'+1 #-2", "3: 1 2 1.234 by: =x  #{\"a\":1}"]);
+    // Split at its semicolons, this row looks like a header.
+    let tagged = format!("{id},,,,7,1.0,2.0,3.0,,,,,\"a;geometry;b\",{{}},,,,,,1-2,2");
+    csv(format!("{header}\n{tagged}\n")).gives(&["2: 7 1 2 3 #a #b #geometry"]);
     let own = r#""etag":"1-2","revision":2,"tags":[]"#;
     geojson(format!(
         r#"{{"type": "FeatureCollection", "features": [{{"geometry":null,"id":"{id}","properties":
