@@ -57,6 +57,7 @@ pub fn metrics() -> Option<&'static PrometheusHandle> {
             match builder.map(PrometheusBuilder::install_recorder) {
                 Ok(Ok(handle)) => {
                     describe();
+                    describe_watches();
                     describe_regions();
                     describe_tls();
                     describe_conventional();
@@ -276,13 +277,6 @@ fn describe() {
     counter!(name::LOCALIZATIONS_TOTAL, "Calls of Localize answered, by whether a pose was found");
     counter!(name::MAP_CACHE_LOOKUPS_TOTAL, "Lookups of decoded landmark maps, by hit or miss");
     gauge!(name::MAP_CACHE_BYTES, "Memory of the decoded landmark maps that are cached");
-    gauge!(name::WATCHES_OPEN, "Watch streams that this node serves");
-    counter!(name::WATCH_EVENTS_TOTAL, "Events sent on watch streams");
-    counter!(
-        name::WATCHES_ENDED_TOTAL,
-        "Watch streams that this node ended, by the error's reason"
-    );
-    gauge!(name::WATCH_HISTORY_BYTES, "Memory of the recent changes that are kept for watches");
     gauge!(name::INDEX_POINTS, "Points in the position indexes of this node");
     gauge!(name::INDEX_BUILDS, "Position indexes being built");
     gauge!(name::REPLICAS, "Replicas on this node");
@@ -373,6 +367,17 @@ fn describe_tls() {
         "When a certificate in use expires, since the Unix epoch: node, ca (the node's issuer) or client_port"
     );
     gauge!(name::TLS_RELOAD_FAILING, "1 while the TLS files cannot be used and older ones serve");
+}
+
+fn describe_watches() {
+    use metrics::{describe_counter as counter, describe_gauge as gauge};
+    gauge!(name::WATCHES_OPEN, "Watch streams that this node serves");
+    counter!(name::WATCH_EVENTS_TOTAL, "Events sent on watch streams");
+    counter!(
+        name::WATCHES_ENDED_TOTAL,
+        "Watch streams that this node ended, by the error's reason"
+    );
+    gauge!(name::WATCH_HISTORY_BYTES, "Memory of the recent changes that are kept for watches");
 }
 
 fn describe_regions() {

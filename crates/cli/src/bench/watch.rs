@@ -160,7 +160,8 @@ fn delays_ms(acknowledged: &Times, arrived: &Times) -> (usize, Vec<f64>) {
     let (acknowledged, arrived) = (acknowledged.lock(), arrived.lock());
     let delay_ms = |(id, written): (&String, &Instant)| {
         let event = *arrived.get(id)?;
-        Some(1e3 * ((event - *written).as_secs_f64() - (*written - event).as_secs_f64()))
+        let (late, early) = (event.duration_since(*written), written.duration_since(event));
+        Some(1e3 * (late.as_secs_f64() - early.as_secs_f64()))
     };
     let mut delays_ms: Vec<f64> = acknowledged.iter().filter_map(delay_ms).collect();
     delays_ms.sort_by(f64::total_cmp);

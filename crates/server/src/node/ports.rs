@@ -131,7 +131,6 @@ async fn serve_clients(
     let (health, poll) = Health::new(Arc::clone(&core), &SERVICES, stopping.clone());
     let watching = tokio::spawn(poll);
     let health = HealthServer::new(health).accept_compressed(Gzip);
-    let clock = Arc::clone(&core.clock);
     let door = Door::new(core).with_audit_log(config.audit_log.clone());
     let refreshing = tokio::spawn(door.clone().refresh_issuer_keys());
     let bytes_max = config.limits.message_bytes_max;
@@ -180,7 +179,7 @@ async fn serve_clients(
         .max_concurrent_streams(streams_max)
         .layer(option_layer(cors::layer(&config.cors_origins)))
         .layer(GrpcWebLayer::new())
-        .layer(status_layer::layer(clock, request_time_max))
+        .layer(status_layer::layer(Arc::clone(&door.core().clock), request_time_max))
         .layer(auth_layer::layer(door.clone(), stopping.clone()))
         .add_service(health.max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX))
         .add_optional_service(v1)
