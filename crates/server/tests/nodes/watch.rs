@@ -106,9 +106,9 @@ async fn create(cluster: &Cluster, key: &str, anchors: Vec<v1::Anchor>) -> Vec<S
 
 fn shards_of(cluster: &Cluster, name: &str) -> Vec<ShardId> {
     let catalog = core(cluster, 0).catalog();
-    let account = catalog.accounts.values().find(|account| account.name == name).unwrap();
+    let (account, _) = catalog.accounts.iter().find(|(_, account)| account.name == name).unwrap();
     let mut shards: Vec<_> = catalog.shards.values().collect();
-    shards.retain(|shard| shard.range.start.account() == account.number);
+    shards.retain(|shard| shard.range.start.account() == *account);
     shards.sort_by_key(|shard| shard.range.start);
     shards.iter().map(|shard| shard.shard_id).collect()
 }
