@@ -123,8 +123,13 @@ async fn reopen(
         for (shard, voters) in closed {
             let deadline = call.core.deadline(REOPEN_TRY_TIMEOUT.min(end.remaining()));
             let core = Arc::clone(&call.core);
-            let call =
-                Call { core, caller: call.caller.clone(), deadline, response_bytes_max: None };
+            let call = Call {
+                core,
+                caller: call.caller.clone(),
+                deadline,
+                response_bytes_max: None,
+                subjects: None,
+            };
             if let Err(failure) = reopen_one(&call, account, shard, voters).await
                 && !is_settled(failure.reason)
             {
