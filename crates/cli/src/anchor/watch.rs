@@ -137,7 +137,8 @@ fn read_token(path: &Path) -> anyhow::Result<String> {
 
 /// Replaces the file at once, so that a kill leaves a whole token.
 fn write_token(path: &Path, token: &str) -> anyhow::Result<()> {
-    let draft = path.with_added_extension("tmp");
+    let mut draft = path.as_os_str().to_owned();
+    draft.push(".tmp");
     let written = std::fs::write(&draft, format!("{token}\n"));
     let renamed = written.and_then(|()| std::fs::rename(&draft, path));
     renamed.with_context(|| format!("cannot write {}", path.display()))
