@@ -266,7 +266,7 @@ fn a_region_that_could_not_carry_what_was_lost_is_not_filled() {
     check(
         "n1 north/a capacity=100\nn2 north/b capacity=100\nn3 north/c capacity=100\n\
          n4 north/c capacity=10\nc1 zonal home=north",
-        "n3 down\ns1 c1 n1* n2 n3 size=65",
+        "n3 down\ns1 c1 n1* n2 n3 size=65 anchors=1",
         expect![[r#"
             s1 not: n3 is dead: no room in region
         "#]],
