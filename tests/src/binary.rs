@@ -35,7 +35,15 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     // With the whole workspace's features, its dependencies are those that the tests were built with.
-    let status = Command::new(cargo)
+    let mut command = Command::new(cargo);
+    // ring's build script runs again when these differ, and everything above ring is rebuilt.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| text.starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    let status = command
         .args(["build", "--quiet", "--locked", "--workspace", "--bin", "anchorhold"])
         .args(["--profile", profile, "--target-dir"])
         .arg(target_dir)

@@ -84,7 +84,15 @@ pub(crate) fn command(
     let variables: String =
         environment.iter().map(|(name, value)| format!("{name}=\"{value}\" ")).collect();
     eprintln!("    {variables}{program} {}", arguments.join(" "));
-    let status = Command::new(program)
+    let mut command = Command::new(program);
+    // ring's build script runs again when these differ, and everything above ring is rebuilt.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| text.starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    let status = command
         .args(arguments)
         .envs(environment.iter().copied())
         .current_dir(directory)

@@ -53,7 +53,9 @@ fn every_metric_that_a_page_names_is_measured() {
         for word in words.filter(|word| word.starts_with("anchorhold_") && !word.ends_with('_')) {
             let name = word.trim_end_matches("_bucket");
             count += usize::from(known.contains_key(name));
-            assert!(known.contains_key(name) || is_crate(word), "{path}: {word} is not measured");
+            // That one is a GeoJSON property.
+            let is_other = is_crate(word) || word == "anchorhold_alias";
+            assert!(known.contains_key(name) || is_other, "{path}: {word} is not measured");
         }
     }
     assert!(5 < count, "{count} names found");
