@@ -215,6 +215,7 @@ mod tests {
         );
         alone.extend(
             [
+                DELETE_ACCOUNT,
                 READ_SHARD,
                 READ_SHARD_FEATURE_MAP,
                 BEGIN_RESTORE,

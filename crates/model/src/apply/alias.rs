@@ -64,7 +64,7 @@ impl<R: Records> Overlay<'_, R> {
         }
         let inner =
             Command { operation: command.operation, epoch: command.epoch, write: write.clone() };
-        if self.has_run(id, command.operation)? {
+        if self.run_time(id, command.operation)?.is_some() {
             return self.run(&inner);
         }
         let shard_time = self.shard().shard_time;
@@ -87,8 +87,11 @@ impl<R: Records> Overlay<'_, R> {
             anchor.alias.as_ref().is_some_and(|alias| alias.slot(anchor.id.account()) == slot)
         };
         let is_held = self.visible(self.anchor(claim.anchor)?).as_deref().is_some_and(has_alias);
+        // A retry may have extended the claim beyond the dedup entry of the try that ran.
+        let outlasts_claim =
+            |time: Timestamp| claim.write_before.0 <= time.0.saturating_add(OPERATION_KEEP_MS);
         let is_pending = self.shard().shard_time < claim.write_before
-            && !self.has_run(claim.anchor, claim.operation)?;
+            && !self.run_time(claim.anchor, claim.operation)?.is_some_and(outlasts_claim);
         Ok(AliasOutcome::Checked { is_held, is_pending })
     }
 
@@ -111,10 +114,17 @@ impl<R: Records> Overlay<'_, R> {
         Ok(outcome)
     }
 
-    /// Whether a retry of the operation would be answered without running.
-    fn has_run(&self, id: AnchorId, operation: OperationId) -> Result<bool, R::Error> {
-        Ok(self.operation(id, operation)?.is_some()
-            || self.anchor(id)?.is_some_and(|anchor| anchor.created_by == Some(operation)))
+    /// When the operation ran, if a retry of it would be answered without running.
+    fn run_time(
+        &self,
+        id: AnchorId,
+        operation: OperationId,
+    ) -> Result<Option<Timestamp>, R::Error> {
+        if let Some(record) = self.operation(id, operation)? {
+            return Ok(Some(record.time));
+        }
+        let created = self.anchor(id)?.filter(|anchor| anchor.created_by == Some(operation));
+        Ok(created.map(|anchor| anchor.create_time))
     }
 
     /// Leaves the same room as other changes need, so that `OperationsFull` itself is never kept.

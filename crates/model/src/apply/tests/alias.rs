@@ -78,6 +78,17 @@ fn a_retry_with_a_later_claim_meets_its_first_try() {
 }
 
 #[test]
+fn a_claim_that_outlasts_the_dedup_entry_of_its_write_stays_pending() {
+    let mut shards = Shards::claimed();
+    let far = START + 30 * MINUTE_MS;
+    shards.slots.run(1, 1, claim(0, far, None));
+    shards.anchors.run(START, 1, claimed(anchor(0), START + CLAIM_MS));
+    shards.anchors.run(START, 2, delete(0));
+    assert_eq!(shards.check(START + 1), (false, true));
+    assert_eq!(shards.check(far), (false, false));
+}
+
+#[test]
 fn a_delete_an_expiry_or_a_rejection_frees_the_alias_at_once() {
     let expiring = |time| Anchor { expire_time: Some(Timestamp(time)), ..anchor(0) };
     for (anchor, deletes) in [(anchor(0), true), (expiring(START + 1), false), (expiring(1), false)]
