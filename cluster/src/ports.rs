@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
 
 use rand::{Rng, SeedableRng};
 use tokio::net::TcpSocket;
@@ -17,7 +18,10 @@ const PORT_MIN: u16 = 15_000;
 /// Ports tried, at most, for each port wanted.
 const TRIES_MAX: usize = 200;
 
-/// Picks `count` different loopback ports that are free now.
+/// Ports that this process has picked. They look free while their node is down or not started yet.
+static RESERVED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+
+/// Picks `count` different loopback ports that are free now, and that this process has not picked lately.
 ///
 /// # Errors
 /// If there are not as many.
@@ -25,12 +29,16 @@ pub fn pick(count: usize) -> io::Result<Vec<SocketAddr>> {
     let end = ephemeral_port_min().max(PORT_MIN + 1_000);
     let mut rng = rand::rngs::StdRng::from_os_rng();
     let mut picked = BTreeSet::new();
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    if usize::from(end - PORT_MIN) / 2 < reserved.len() {
+        reserved.clear();
+    }
     for _ in 0..count * TRIES_MAX {
         if picked.len() == count {
             return Ok(picked.into_iter().collect());
         }
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, rng.random_range(PORT_MIN..end)));
-        if take(address).is_ok() {
+        if take(address).is_ok() && reserved.insert(address.port()) {
             picked.insert(address);
         }
     }
@@ -70,6 +78,12 @@ mod tests {
         assert!(ports.iter().all(|port| port.ip().is_loopback()));
         // Somebody else on this machine may have taken one or the other meanwhile.
         assert!(ports.iter().any(|port| TcpListener::bind(port).is_ok()));
+    }
+
+    #[test]
+    fn a_port_that_nobody_listens_on_yet_is_not_picked_again() {
+        let (first, second) = (pick(500).unwrap(), pick(500).unwrap());
+        assert!(first.iter().all(|port| !second.contains(port)));
     }
 
     #[test]
