@@ -146,6 +146,7 @@ const CLI: Table = Table {
         ("anchor", &[]),
         ("transfer", &["anchor"]),
         ("admin", &[]),
+        ("man", &[]),
         ("node", &[]),
         ("demo", &["anchor", "transfer"]),
         ("bench", &["anchor", "transfer"]),

@@ -1,11 +1,12 @@
 //! The commands that administer a cluster: `cluster`, `node`, `zone`, `region`, `shard`,
-//! `operator`, `scheduler`, `account` and `plan`.
+//! `operator`, `scheduler`, `account`, `context` and `plan`.
 
 pub(crate) mod account;
 pub(crate) mod cert;
 mod account_deletion;
 pub(crate) mod cluster;
 mod compare;
+pub(crate) mod contexts;
 mod node;
 pub(crate) mod placement;
 pub(crate) mod plan;

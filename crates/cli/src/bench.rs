@@ -64,7 +64,7 @@ struct LoadArgs {
     unary: bool,
     /// HTTP address of a node to read counters from; may be given several times [default: the
     /// demo's nodes]
-    #[arg(long, global = true, value_name = "HOST:PORT", value_parser = http_address)]
+    #[arg(long, global = true, value_name = "HOST:PORT", value_parser = crate::context::http_address)]
     metrics: Vec<String>,
     /// Makes places and choices repeatable
     #[arg(long, global = true, default_value_t = 1)]
@@ -347,14 +347,6 @@ fn nodes(context: &Context, named: &[String]) -> (Vec<HttpPort>, Vec<ProcessIden
         }
         Some(_) | None => (named.iter().map(|it| context.http_port(it)).collect(), Vec::new()),
     }
-}
-
-/// `HOST:PORT`, with or without a scheme.
-fn http_address(text: &str) -> Result<String, &'static str> {
-    let parts = crate::context::without_scheme(text).rsplit_once(':');
-    let has_port =
-        parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-    if has_port { Ok(text.to_owned()) } else { Err("write HOST:PORT, such as 127.0.0.1:6482") }
 }
 
 fn one_of<'a, T>(rng: &mut StdRng, all: &'a [T]) -> &'a T {

@@ -1,18 +1,22 @@
 //! Which cluster a command talks to, and as whom.
 //!
-//! Flags and variables first. When neither names an endpoint, the demo that runs on this machine
-//! is meant, with its keys: a second terminal just works. When none runs, a node on the default
-//! port of this machine.
+//! Flags and variables first. When neither names an endpoint or a demo, the selected context is meant.
+//! Without one, the demo that runs on this machine, with its keys: a second terminal just works. When
+//! none runs, a node on the default port of this machine.
+//!
+//! Invariant: a context's keys and CA are used only together with its endpoints.
 
 pub(crate) mod confirm;
 pub(crate) mod demo_pointer;
 pub(crate) mod duration;
 pub(crate) mod exit;
 pub(crate) mod lookup;
+pub(crate) mod named;
 pub(crate) mod output;
 pub(crate) mod progress;
 pub(crate) mod regions;
 pub(crate) mod signal;
+pub(crate) mod text_file;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -20,18 +24,19 @@ use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientConfig, admin_v1};
 use anchorhold_cluster::{ClusterState, HttpPort, StateFile};
-use anyhow::Context as _;
 use clap::Args;
 
 pub(crate) use self::duration::seconds;
 use self::exit::{Exit, Failure};
+use self::named::NamedContext;
 use self::output::Format;
+use self::text_file::read_key;
 
 /// Flags of every command that talks to a cluster.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
-    /// Client address of a node, after https:// for TLS; may be given several times [default: the demo
-    /// that runs here, else 127.0.0.1:6480]
+    /// Client address of a node, after https:// for TLS; may be given several times [default: the
+    /// context's, else the demo that runs here, else 127.0.0.1:6480]
     #[arg(
         long,
         global = true,
@@ -41,6 +46,10 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     endpoint: Vec<String>,
+    /// The saved endpoints, CA and keys to use, unless endpoints or a demo are given [default: the one
+    /// that `context use` has selected]
+    #[arg(long, global = true, value_name = "NAME", env = CONTEXT_VARIABLE, help_heading = "Cluster")]
+    context: Option<String>,
     /// The CAs to trust (PEM); turns TLS on for endpoints without a scheme [default: the system's]
     #[arg(long, global = true, value_name = "FILE", env = CA_FILE_VARIABLE, help_heading = "Cluster")]
     ca_file: Option<PathBuf>,
@@ -105,9 +114,10 @@ pub(crate) struct ClientArgs {
     pub(crate) output: Format,
 }
 
-const ENDPOINTS_VARIABLE: &str = "ANCHORHOLD_ENDPOINTS";
+pub(crate) const CONTEXT_VARIABLE: &str = "ANCHORHOLD_CONTEXT";
+pub(crate) const ENDPOINTS_VARIABLE: &str = "ANCHORHOLD_ENDPOINTS";
 const CA_FILE_VARIABLE: &str = "ANCHORHOLD_CA_FILE";
-const DEMO_VARIABLE: &str = "ANCHORHOLD_DEMO";
+pub(crate) const DEMO_VARIABLE: &str = "ANCHORHOLD_DEMO";
 const KEY_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY";
 const KEY_FILE_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY_FILE";
 
@@ -120,6 +130,8 @@ pub(crate) struct Context {
     endpoints: Vec<String>,
     ca_file: Option<PathBuf>,
     api_key: Option<String>,
+    /// Where a named context has it: read when it is needed.
+    api_key_file: Option<PathBuf>,
     admin_key: Option<String>,
     /// Where it is instead: read when it is needed.
     admin_key_file: Option<PathBuf>,
@@ -136,12 +148,13 @@ impl Context {
     /// Finds out which cluster is meant.
     ///
     /// # Errors
-    /// If a named file cannot be read, or a named demo is not there.
+    /// If a named file cannot be read, or a named demo or context is not there.
     pub(crate) fn resolve(args: &ClientArgs) -> anyhow::Result<Self> {
         let mut context = Self {
             endpoints: args.endpoint.clone(),
             ca_file: args.ca_file.clone(),
             api_key: args.api_key.clone(),
+            api_key_file: None,
             admin_key: args.admin_key.clone(),
             admin_key_file: args.admin_key_file.clone(),
             timeout: args.timeout,
@@ -151,6 +164,12 @@ impl Context {
         };
         if context.admin_key.is_some() && is_from(KEY_FILE_VARIABLE, &args.admin_key_file) {
             context.admin_key_file = None; // The flag is meant, or the more specific variable.
+        }
+        if let Some((name, named)) = args.named_context()? {
+            if args.context_name().is_none() && find_demo(None).is_ok() {
+                output::tell(&format!("using the context {name}, not the demo that runs here"));
+            }
+            context.use_named(named);
         }
         if context.endpoints.is_empty() {
             let demo = match find_demo(args.demo.as_deref()) {
@@ -169,6 +188,18 @@ impl Context {
         Ok(context)
     }
 
+    /// The cluster of a named context, with its CA and keys unless others are given.
+    fn use_named(&mut self, named: NamedContext) {
+        self.endpoints = named.endpoints;
+        self.ca_file = self.ca_file.take().or(named.ca_file);
+        if self.api_key.is_none() {
+            self.api_key_file = named.api_key_file;
+        }
+        if !self.has_admin_key() {
+            self.admin_key_file = named.admin_key_file;
+        }
+    }
+
     /// The cluster of a demo, with its keys unless others are given. A cluster has one admin key: what a
     /// variable says is another cluster's.
     fn use_demo(&mut self, state: ClusterState) -> anyhow::Result<()> {
@@ -185,7 +216,7 @@ impl Context {
             (self.admin_key, self.admin_key_file) = (None, Some(state.admin_key_file.clone()));
         }
         if let Some(path) = state.api_key_file.as_ref().filter(|_| self.api_key.is_none()) {
-            self.api_key = Some(first_line(path)?);
+            self.api_key = Some(read_key(path)?);
         }
         self.demo = Some(state);
         Ok(())
@@ -194,6 +225,31 @@ impl Context {
     /// The client addresses that are asked.
     pub(crate) fn endpoints(&self) -> &[String] {
         &self.endpoints
+    }
+
+    /// How long one call may take, if that was given.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        self.timeout
+    }
+
+    /// Lets a child process of this binary administer this cluster, through one node if one is given.
+    /// Variables keep the key out of the process list.
+    ///
+    /// # Errors
+    /// If the key file cannot be read.
+    pub(crate) fn pass_admin_access(
+        &self,
+        child: &mut std::process::Command,
+        node: Option<&str>,
+    ) -> anyhow::Result<()> {
+        for name in [CONTEXT_VARIABLE, DEMO_VARIABLE, KEY_FILE_VARIABLE, CA_FILE_VARIABLE] {
+            child.env_remove(name);
+        }
+        let endpoints = node.map_or_else(|| self.endpoints.join(","), |node| self.url(node));
+        child.env(ENDPOINTS_VARIABLE, endpoints);
+        child.envs(self.ca_file.as_ref().map(|file| (CA_FILE_VARIABLE, file)));
+        child.envs(self.admin_key()?.map(|key| (KEY_VARIABLE, key)));
+        Ok(())
     }
 
     /// An address of one of the cluster's ports. Without a scheme it speaks TLS if the endpoints do.
@@ -217,7 +273,7 @@ impl Context {
 
     fn admin_key(&self) -> anyhow::Result<Option<String>> {
         match &self.admin_key_file {
-            Some(path) => first_line(path).map(Some),
+            Some(path) => read_key(path).map(Some),
             None => Ok(self.admin_key.clone()),
         }
     }
@@ -238,7 +294,8 @@ impl Context {
         &self,
         connections_per_node: usize,
     ) -> anyhow::Result<ClientConfig> {
-        let Some(api_key) = self.api_key.clone() else {
+        let from_file = self.api_key_file.as_deref().map(read_key).transpose()?;
+        let Some(api_key) = self.api_key.clone().or(from_file) else {
             return Err(self.no_key(
                 "no API key is given",
                 "pass --api-key or set ANCHORHOLD_API_KEY; `anchorhold account create NAME` makes \
@@ -285,7 +342,7 @@ impl Context {
     /// If there is none.
     pub(crate) fn any_caller(&self) -> anyhow::Result<AdminClient> {
         match &self.api_key {
-            None if self.has_admin_key() => self.admin(),
+            None if self.api_key_file.is_none() && self.has_admin_key() => self.admin(),
             Some(_) | None => Ok(AdminClient::new(self.client_config(1)?)?),
         }
     }
@@ -346,12 +403,31 @@ pub(crate) fn find_demo(named: Option<&Path>) -> anyhow::Result<StateFile> {
 }
 
 impl ClientArgs {
+    /// The context that a flag or variable names.
+    fn context_name(&self) -> Option<&str> {
+        self.context.as_deref().filter(|name| !name.is_empty())
+    }
+
+    /// The context that applies. None does, and their file is not read, if the cluster is named otherwise.
+    fn named_context(&self) -> Result<Option<(String, NamedContext)>, Failure> {
+        let other = match (self.endpoint.is_empty(), &self.demo) {
+            (true, None) => return named::select(self.context_name()),
+            (true, Some(_)) => format!("--demo or {DEMO_VARIABLE}"),
+            (false, _) => format!("--endpoint or {ENDPOINTS_VARIABLE}"),
+        };
+        if let Some(name) = self.context_name() {
+            output::tell(&format!("warning: the context {name} is not used: {other} is given"));
+        }
+        Ok(None)
+    }
+
     /// The flags that lead another administrative command to the same cluster. A key is not shown.
     pub(crate) fn flags(&self) -> Vec<String> {
         let endpoints = Some(self.endpoint.join(",")).filter(|joined| !joined.is_empty());
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let given = [
             ("--endpoint", ENDPOINTS_VARIABLE, endpoints),
+            ("--context", CONTEXT_VARIABLE, self.context.clone()),
             ("--ca-file", CA_FILE_VARIABLE, path(&self.ca_file)),
             ("--admin-key-file", KEY_FILE_VARIABLE, path(&self.admin_key_file)),
             ("--demo", DEMO_VARIABLE, path(&self.demo)),
@@ -366,17 +442,19 @@ impl ClientArgs {
     /// The demo whose processes are meant.
     ///
     /// # Errors
-    /// If there is none that runs, or endpoints name another cluster and no flag the demo.
+    /// If there is none that runs, or endpoints or a context name another cluster and no flag the demo.
     pub(crate) fn find_demo(&self) -> anyhow::Result<StateFile> {
         let file = find_demo(self.demo.as_deref())?;
         let own = file.read()?.map(|state| state.endpoints()).unwrap_or_default();
         let is_own =
             |named: &String| own.iter().any(|it| without_scheme(it) == without_scheme(named));
         let is_unnamed = is_from(DEMO_VARIABLE, &self.demo);
-        match self.endpoint.iter().find(|named| is_unnamed && !is_own(named)) {
+        let named = self.named_context()?.map(|(_, named)| named.endpoints).unwrap_or_default();
+        match self.endpoint.iter().chain(&named).find(|named| is_unnamed && !is_own(named)) {
             Some(other) => {
                 let problem = format!("{other} is no node of the demo that runs here");
-                let next = "leave the endpoints out if the demo is meant, or name it by --demo";
+                let next = "leave the endpoints or the context out if the demo is meant, or name it \
+                            by --demo";
                 Err(Failure::new(Exit::NotFound, problem, next).into())
             }
             None => Ok(file),
@@ -392,6 +470,17 @@ pub(crate) fn without_scheme(endpoint: &str) -> &str {
         .unwrap_or(endpoint)
 }
 
+/// Checks a flag's value that is the address of a node's HTTP port.
+///
+/// # Errors
+/// What would be right.
+pub(crate) fn http_address(text: &str) -> Result<String, &'static str> {
+    let parts = without_scheme(text).rsplit_once(':');
+    let has_port =
+        parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+    if has_port { Ok(text.to_owned()) } else { Err("write HOST:PORT, such as 127.0.0.1:6482") }
+}
+
 /// A word as a shell takes it.
 pub(crate) fn quoted(word: &str) -> String {
     if word.chars().all(|it| it.is_ascii_alphanumeric() || "/.,:_-".contains(it)) {
@@ -405,12 +494,6 @@ fn is_from<T: AsRef<OsStr>>(variable: &str, value: &Option<T>) -> bool {
     value.as_ref().is_none_or(|value| {
         std::env::var_os(variable).is_some_and(|content| content == value.as_ref())
     })
-}
-
-fn first_line(path: &Path) -> anyhow::Result<String> {
-    let text = std::fs::read_to_string(path)
-        .with_context(|| format!("cannot read the key file {}", path.display()))?;
-    Ok(text.lines().next().unwrap_or_default().trim().to_owned())
 }
 
 #[cfg(test)]

@@ -12,10 +12,10 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::admin::{account, cert, cluster, placement, plan, region, shard, token};
+use crate::admin::{account, cert, cluster, contexts, placement, plan, region, shard, token};
 use crate::anchor::{localize, locate};
 use crate::context::{exit, output};
-use crate::node::{debug, start};
+use crate::node::{config, debug, start};
 use crate::transfer::{backup, export, import};
 
 mod admin;
@@ -24,6 +24,7 @@ mod bench;
 mod chaos;
 mod context;
 mod demo;
+mod man;
 mod node;
 mod transfer;
 
@@ -52,8 +53,12 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Run one node
     Start(Box<start::StartArgs>),
+    /// Check a node's configuration without starting it
+    Config(Box<config::ConfigArgs>),
     /// Create a CA and the nodes' certificates for TLS
     Cert(cert::CertArgs),
+    /// Save the endpoints and key files of clusters under names, and select one
+    Context(contexts::ContextArgs),
     /// Show how the cluster is
     Cluster(cluster::ClusterArgs),
     /// List and drain zones, and kill and start those of the demo
@@ -90,13 +95,15 @@ enum Command {
     Plan(plan::PlanArgs),
     /// Break a cluster on purpose, and check that nothing was lost
     Chaos(chaos::ChaosArgs),
-    /// Look at what a node has on its disk, whether it runs or not
+    /// Look at what a node has on its disk, whether it runs or not, or collect a bug report
     Debug(debug::DebugArgs),
     /// Print completions for a shell
     Completions {
         /// The shell
         shell: Shell,
     },
+    /// Write a man page for each command
+    Man(man::ManArgs),
 }
 
 #[tokio::main]
@@ -147,7 +154,9 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Demo(args) => demo::run(args).await,
         Command::Start(args) => start::run(*args).await,
+        Command::Config(args) => config::run(&args),
         Command::Cert(args) => cert::run(args),
+        Command::Context(args) => contexts::run(args),
         Command::Cluster(args) => cluster::cluster(args).await,
         Command::Zone(args) => cluster::zone(args).await,
         Command::Region(args) => region::run(args).await,
@@ -167,6 +176,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Plan(args) => plan::run(&args).await,
         Command::Chaos(args) => return chaos::run(args).await,
         Command::Debug(args) => debug::run(args).await,
+        Command::Man(args) => man::run(&args, Cli::command()),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "anchorhold", &mut script);

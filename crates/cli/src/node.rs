@@ -1,9 +1,11 @@
-//! The commands that run or examine one node: `start` and `debug`.
+//! The commands that run or examine one node: `start`, `config` and `debug`.
 //!
 //! Not here: `anchorhold node`, which asks the cluster (`admin`).
 
 pub(crate) mod start;
+pub(crate) mod config;
 mod panics;
 pub(crate) mod debug;
+mod bundle;
 mod debug_online;
 mod debug_views;

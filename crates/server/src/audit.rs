@@ -77,10 +77,25 @@ struct RefusalWindow {
 
 /// Checks at a node's start that the file can be written, and creates it.
 pub(crate) fn check(path: &Path) -> Result<(), ConfigError> {
-    open(path).map(drop).map_err(|error| ConfigError {
-        setting: "audit_log",
-        problem: format!("cannot append to {}: {error}", path.display()),
-    })
+    open(path).map(drop).map_err(|error| unwritable(path, &error))
+}
+
+/// As [`check`], by the permissions of the file or, if there is none yet, of its directory.
+pub(crate) fn check_without_creating(path: &Path) -> Result<(), ConfigError> {
+    use rustix::fs::{Access, access};
+    use rustix::io::Errno;
+    let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let allowed = match access(path, Access::WRITE_OK) {
+        _ if path.is_dir() || path.to_string_lossy().ends_with('/') => Err(Errno::ISDIR),
+        Err(Errno::NOENT) if !path.as_os_str().is_empty() => access(directory, Access::WRITE_OK),
+        allowed => allowed,
+    };
+    allowed.map_err(|error| unwritable(path, &io::Error::from(error)))
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> ConfigError {
+    let problem = format!("cannot append to {}: {error}", path.display());
+    ConfigError { setting: "audit_log", problem }
 }
 
 impl AuditLog {

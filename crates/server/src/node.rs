@@ -17,6 +17,7 @@ mod listeners;
 pub mod open_files;
 pub(crate) mod peer_calls;
 mod ports;
+pub mod preflight;
 mod health;
 mod process_metrics;
 pub mod system;
@@ -45,7 +46,6 @@ use self::dial_map::DialMap;
 use self::listen::{Listen, Listening};
 use self::listeners::Listeners;
 use self::peer_calls::Calls;
-use self::tls::Tls;
 use crate::auth::Access;
 use crate::config::NodeConfig;
 use crate::core::disk::Disk;
@@ -131,9 +131,7 @@ impl Node {
     }
 
     async fn launch(config: NodeConfig, seams: NodeSeams) -> Result<Self, NodeError> {
-        config.validate()?;
-        config.audit_log.as_deref().map_or(Ok(()), crate::audit::check)?;
-        let tls = Tls::load(&config)?;
+        let tls = preflight::prepare(&config)?;
         let seams = tls.secure_dial(seams.with_peer_dial(&config), &config);
         let mut random = StdRng::from_seed(seams.seed);
         let data_dir = Arc::new(DataDir::open(&config.data_dir)?);

@@ -1,10 +1,11 @@
-//! Logs and metrics of the process.
+//! Logs, metrics and spans of the process.
 //!
 //! Rules: no key, id, property or pose in a log line or a label. Shard ids and node ids are the
 //! cluster's own and may appear in logs; labels hold methods, codes, kinds, places and account
 //! numbers only.
 
 mod raft_stop;
+pub mod spans;
 
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;

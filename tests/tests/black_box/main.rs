@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that unwraps says where it failed")]
 
 mod access;
+mod admin;
 mod bad_input;
 mod blocked;
 mod certificates;

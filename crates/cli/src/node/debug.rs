@@ -18,6 +18,7 @@ use tokio::process::Command;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format};
 use crate::context::{ClientArgs, Context};
+use crate::node::bundle::{self, BundleArgs};
 use crate::node::debug_online::Online;
 use crate::node::debug_views::{
     Checked, EntryView, GroupView, LogVerdict, ReplicaView, SnapshotView, StateVerdict, damaged,
@@ -44,6 +45,11 @@ enum DebugCommand {
     /// Look at the snapshot files
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Pack the cluster's status, metrics and configuration into one .tar.gz for a bug report
+    ///
+    /// It holds no keys and no anchors, but addresses, names and shard ranges, which are places. Parts
+    /// that cannot be fetched are named in its manifest.json and do not change the exit code.
+    Bundle(BundleArgs),
 }
 
 #[derive(Args, Debug)]
@@ -120,6 +126,7 @@ enum SnapshotCommand {
 pub(crate) async fn run(args: DebugArgs) -> anyhow::Result<()> {
     let output = args.client.output;
     match args.command {
+        DebugCommand::Bundle(it) => bundle::run(&Context::resolve(&args.client)?, &it).await,
         DebugCommand::Log(LogCommand::Ls(at)) => match online(&args.client, &at, 0).await? {
             Some(online) => online.log_ls(output).await,
             None => log_ls(&at.data_dir, output),

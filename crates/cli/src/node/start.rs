@@ -4,9 +4,10 @@
 //! comes later wins. All settings of the file can be given by `--set`.
 
 mod settings;
+mod traces;
 
 use std::io::Read as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anchorhold_server::{Node, NodeSeams};
 use anyhow::Context as _;
@@ -14,6 +15,7 @@ use clap::Args;
 use toml::{Table, Value};
 
 use self::settings::Settings;
+use self::traces::Traces;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format};
 use crate::node::panics;
@@ -24,6 +26,22 @@ pub(crate) struct StartArgs {
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_CONFIG")]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    settings: SettingArgs,
+    /// Shut down when standard input closes: for whoever starts nodes as child processes
+    #[arg(long)]
+    exit_with_stdin: bool,
+    /// Check and print the merged configuration, and exit
+    #[arg(long)]
+    print_config: bool,
+    /// The form in which --print-config prints; `table` is TOML [default: table]
+    #[arg(short, long, value_enum, value_name = "FORM", requires = "print_config")]
+    output: Option<Format>,
+}
+
+// The flags and variables that override a configuration file. No doc comment: clap would show it.
+#[derive(Args, Debug, Default)]
+pub(crate) struct SettingArgs {
     /// Where log, state, snapshots and the node's identity are kept [default: anchorhold-data]
     #[arg(long, value_name = "DIR", env = "ANCHORHOLD_DATA_DIR")]
     data_dir: Option<PathBuf>,
@@ -92,15 +110,6 @@ pub(crate) struct StartArgs {
     /// Any setting of the configuration file, such as consensus.heartbeat_ms=50 or placement.down_ms=10m
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
-    /// Shut down when standard input closes: for whoever starts nodes as child processes
-    #[arg(long)]
-    exit_with_stdin: bool,
-    /// Check and print the merged configuration, and exit
-    #[arg(long)]
-    print_config: bool,
-    /// The form in which --print-config prints; `table` is TOML [default: table]
-    #[arg(short, long, value_enum, value_name = "FORM", requires = "print_config")]
-    output: Option<Format>,
 }
 
 /// Runs a node until it is told to stop.
@@ -121,6 +130,7 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
     let starting = panics::watch();
     anchorhold_server::node::open_files::raise_limit();
     let seams = seams()?;
+    let traces = Traces::start(&config);
     let mut stop = std::pin::pin!(stop_signal(args.exit_with_stdin)?);
     let node = tokio::select! {
         node = Node::build(config, seams) => node.context("the node cannot start")?,
@@ -129,6 +139,9 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
     drop(starting);
     stop.await;
     node.shutdown().await;
+    if let Some(traces) = traces {
+        traces.stop().await;
+    }
     Ok(())
 }
 
@@ -187,13 +200,20 @@ fn stop_signal(
 
 /// File, variables and flags in one, not validated yet.
 fn merged(args: &StartArgs) -> anyhow::Result<Settings> {
+    let Some(file) = &args.config else { return merge(None, &args.settings) };
+    let origin = origin("config", "CONFIG", &file.display().to_string());
+    merge(Some((file, &origin)), &args.settings)
+}
+
+/// The same of a file, given with the flag or variable that names it.
+pub(super) fn merge(file: Option<(&Path, &str)>, args: &SettingArgs) -> anyhow::Result<Settings> {
     let mut settings = Settings::default();
     let path = |path: &PathBuf| path.display().to_string();
-    if let Some(file) = &args.config {
-        let origin = origin("config", "CONFIG", &path(file));
+    if let Some((file, origin)) = file {
+        let name = file.display().to_string();
         let text = std::fs::read_to_string(file)
-            .with_context(|| format!("{origin}: cannot read the configuration {}", path(file)))?;
-        settings.read_file(&path(file), &text)?;
+            .with_context(|| format!("{origin}: cannot read the configuration {name}"))?;
+        settings.read_file(&name, &text)?;
     }
     let texts = [
         ("data_dir", args.data_dir.as_ref().map(path)),

@@ -26,6 +26,7 @@ use super::authorize::Attempt;
 use crate::api::{Door, count_failure};
 use crate::auth::{Audience, policy};
 use crate::core::response_budget::until_sent;
+use crate::telemetry::spans::CallSpan;
 
 /// What only a known key opens; health checks and reflection are for everybody.
 const CLOSED: &str = "/anchorhold.";
@@ -87,7 +88,9 @@ where
         let (door, reflections) = (self.door.clone(), Arc::clone(&self.reflections));
         let is_reflection = request.uri().path().starts_with(REFLECTION);
         let stopping = is_reflection.then(|| self.stopping.clone());
-        Box::pin(async move {
+        let is_served = |path: &str| policy::rule(path).is_some();
+        let span = CallSpan::begin(request.uri().path(), request.headers(), is_served);
+        let answer: Self::Future = Box::pin(async move {
             if let Some(stopping) = stopping {
                 let request = request.map(|body| until_stopped(body, stopping));
                 let Ok(place) = reflections.try_acquire_owned() else {
@@ -123,6 +126,10 @@ where
                 }
                 Err(failure) => Ok(count_failure(rule.method, failure).into_http()),
             }
-        })
+        });
+        match span {
+            Some(span) => Box::pin(async move { Ok(span.end_with(answer.await?)) }),
+            None => answer,
+        }
     }
 }

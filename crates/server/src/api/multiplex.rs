@@ -22,12 +22,13 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::authorize::Attempt;
 use super::{Call, CallOptions, Door, anchor, caller_of, count_failure, locate, response_limit};
 use crate::auth::{Audience, Caller, policy};
 use crate::core::response_budget::Share;
+use crate::telemetry::spans::CallSpan;
 
 /// The service.
 #[derive(Clone)]
@@ -166,6 +167,25 @@ impl Line {
     }
 
     async fn call<Question, Answer, Work>(
+        &self,
+        path: &'static str,
+        call: MultiplexRequest,
+        work: impl FnOnce(Call, Question) -> Work,
+    ) -> Result<Bytes, Status>
+    where
+        Question: Message + Default,
+        Answer: Message,
+        Work: Future<Output = Result<Answer, Failure>>,
+    {
+        let span = CallSpan::begin(path, self.metadata.as_ref(), |_| true);
+        let result = self.authorize_and_answer(path, call, work).await;
+        if let Some(span) = span {
+            span.end(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
+        }
+        result
+    }
+
+    async fn authorize_and_answer<Question, Answer, Work>(
         &self,
         path: &'static str,
         call: MultiplexRequest,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anchorhold_server::NodeConfig;
+use anchorhold_server::{ConfigError, NodeConfig};
 use toml::de::DeTable;
 use toml::{Table, Value};
 
@@ -14,7 +14,7 @@ const UNITS: [(&str, i64); 5] =
 
 /// The settings given so far. Each has the right type.
 #[derive(Default)]
-pub(super) struct Settings {
+pub(in crate::node) struct Settings {
     table: Table,
     /// The file, flag or environment variable that gave each setting last, by dotted key.
     origins: BTreeMap<String, String>,
@@ -76,8 +76,24 @@ impl Settings {
         Ok(())
     }
 
+    /// The flags and variables that gave a setting last.
+    pub(in crate::node) fn origins_other_than(&self, file: &str) -> Vec<String> {
+        let is_file = |origin: &str| {
+            origin.strip_prefix(file).is_some_and(|line| line.is_empty() || line.starts_with(':'))
+        };
+        self.origins.values().filter(|origin| !is_file(origin)).cloned().collect()
+    }
+
     /// The configuration, if a node would accept it.
-    pub(super) fn validated(mut self) -> anyhow::Result<NodeConfig> {
+    pub(super) fn validated(self) -> anyhow::Result<NodeConfig> {
+        self.checked_by(NodeConfig::validate)
+    }
+
+    /// The configuration, if `check` accepts it.
+    pub(in crate::node) fn checked_by(
+        mut self,
+        check: fn(&NodeConfig) -> Result<(), ConfigError>,
+    ) -> anyhow::Result<NodeConfig> {
         // Configurations that say "never" with a huge number must keep working.
         for (section, table) in &mut self.table {
             for (name, value) in table.as_table_mut().into_iter().flatten() {
@@ -88,7 +104,7 @@ impl Settings {
             }
         }
         let config: NodeConfig = self.table.try_into()?;
-        let Err(error) = config.validate() else { return Ok(config) };
+        let Err(error) = check(&config) else { return Ok(config) };
         // A rule between two settings names the other one in its text.
         let words = error.problem.split(|it: char| !it.is_alphanumeric() && !"._".contains(it));
         let named: Vec<&str> = words.filter(|word| word.contains('_')).collect();

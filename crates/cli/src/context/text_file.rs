@@ -1,0 +1,69 @@
+//! Small text files that people make in an editor: key files and the contexts.
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use anyhow::Context as _;
+use encoding_rs::{Encoding, UTF_8};
+
+use crate::context::exit::{Exit, Failure};
+
+/// A larger file is the wrong one.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// Reads UTF-8, or what a byte order mark announces.
+///
+/// # Errors
+/// `InvalidData` if it is no such text, or larger than 1 MiB.
+pub(super) fn read(path: &Path) -> io::Result<String> {
+    let invalid = |problem| io::Error::new(io::ErrorKind::InvalidData, problem);
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if BYTES_MAX < bytes.len() as u64 {
+        return Err(invalid("it is larger than 1 MiB"));
+    }
+    let (encoding, mark) = Encoding::for_bom(&bytes).unwrap_or((UTF_8, 0));
+    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
+    let text = text.filter(|text| !text.contains('\0'));
+    Ok(text.ok_or_else(|| invalid("it is not text in UTF-8"))?.into_owned())
+}
+
+/// The key in a file: its first line that is not blank.
+///
+/// # Errors
+/// If the file cannot be read, or is empty.
+pub(crate) fn read_key(path: &Path) -> anyhow::Result<String> {
+    let name = path.display();
+    let text = read(path).with_context(|| format!("cannot read the key file {name}"))?;
+    let key = text.split(['\n', '\r']).map(str::trim).find(|line| !line.is_empty());
+    let empty = || Failure::new(Exit::Usage, format!("the key file {name} is empty"), "");
+    Ok(key.ok_or_else(empty)?.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key_in(bytes: &[u8]) -> anyhow::Result<String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        read_key(file.path())
+    }
+
+    #[test]
+    fn a_key_is_read_as_editors_save_it() {
+        let files: [&[u8]; 5] =
+            [b"k1", b"\xef\xbb\xbfk1\r\n", b"\n k1 \nx", b"k1\rx", b"\xff\xfek\x001\x00\n\x00"];
+        for bytes in files {
+            assert_eq!(key_in(bytes).unwrap(), "k1", "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_without_a_key_is_refused() {
+        for (bytes, problem) in [(&b" \n"[..], "is empty"), (b"k\x001\x00", "not text in UTF-8")] {
+            let error = format!("{:#}", key_in(bytes).unwrap_err());
+            assert!(error.contains(problem), "{error}");
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The checks of a node's start that come before its data directory and its ports.
+
+use std::path::Path;
+
+use super::tls::Tls;
+use crate::audit;
+use crate::config::{ConfigError, NodeConfig};
+
+/// Checks the settings and the files that they name, as a start does, and writes nothing.
+///
+/// # Errors
+/// The first setting that a start would refuse.
+pub fn check(config: &NodeConfig) -> Result<(), ConfigError> {
+    run(config, audit::check_without_creating).map(drop)
+}
+
+/// The same for a node that starts: creates the audit log, and returns the certificates.
+pub(super) fn prepare(config: &NodeConfig) -> Result<Tls, ConfigError> {
+    run(config, audit::check)
+}
+
+fn run(
+    config: &NodeConfig,
+    check_audit_log: fn(&Path) -> Result<(), ConfigError>,
+) -> Result<Tls, ConfigError> {
+    config.validate()?;
+    config.audit_log.as_deref().map_or(Ok(()), check_audit_log)?;
+    Tls::load(config)
+}

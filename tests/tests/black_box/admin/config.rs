@@ -1,0 +1,51 @@
+//! `config check` refuses what `start` refuses, and writes nothing.
+
+use serde_json::{Value, json};
+
+use super::{USAGE, User};
+
+const PORTS: &str = "client_address = '127.0.0.1:0'\npeer_address = '127.0.0.1:0'\n\
+                     http_address = '127.0.0.1:0'\ndata_dir = 'data'\n";
+
+fn tls(cert: &str, key: &str) -> String {
+    format!(
+        "[tls]\ncert_file = 'certs/{cert}.crt'\nkey_file = 'certs/{key}.key'\nca_file = 'certs/ca.crt'"
+    )
+}
+
+#[test]
+fn a_configuration_is_checked_as_by_a_start_and_nothing_is_created() {
+    let user = User::new();
+    for line in ["cert init", "cert issue a --host 127.0.0.1", "cert issue b --host b.example"] {
+        user.run(line, 0);
+    }
+    user.write("node.toml", &format!("{PORTS}audit_log = 'audit.log'\n{}", tls("a", "a")));
+    let verdict = user.json("ANCHORHOLD_ZONE=b config check node.toml --bootstrap one");
+    assert_eq!(verdict["valid"], true);
+    assert_eq!(verdict["overrides"], json!(["--bootstrap", "ANCHORHOLD_ZONE"]));
+    assert_eq!(verdict["warnings"].as_array().unwrap().len(), 1, "no admin key: {verdict}");
+    assert!(!user.path("audit.log").exists());
+
+    for (wrong, setting) in [
+        ("zonne = 'b'".to_owned(), "zonne"),
+        ("[limits]\nscans_max = 0".to_owned(), "limits.scans_max"),
+        ("[admin_key]\nfile = 'missing'".to_owned(), "admin_key.file"),
+        ("audit_log = 'missing/audit.log'".to_owned(), "audit_log"),
+        ("audit_log = 'certs'".to_owned(), "audit_log"),
+        (tls("missing", "a"), "tls"),
+        // Another certificate's key, and another host's certificate.
+        (tls("a", "b"), "tls"),
+        (tls("b", "b"), "tls"),
+    ] {
+        user.write("node.toml", &format!("{PORTS}{wrong}"));
+        let (result, _) = user.run("config check node.toml -o json", USAGE);
+        let verdict: Value = serde_json::from_str(&result).unwrap();
+        assert_eq!(verdict["valid"], false);
+        let (place, problem) = verdict["problem"].as_str().unwrap().split_once(setting).unwrap();
+        assert!(place.starts_with("node.toml:"), "{verdict}");
+        let started = user.command("start --config node.toml").output().unwrap();
+        assert!(String::from_utf8_lossy(&started.stderr).contains(problem), "{started:?}");
+    }
+    user.says("config check missing.toml", USAGE, "cannot read the configuration missing.toml");
+    assert!(!user.path("data").exists());
+}
