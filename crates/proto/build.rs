@@ -10,7 +10,10 @@ use prost_build::{Config, Service, ServiceGenerator};
 fn main() -> Result<(), Box<dyn Error>> {
     // Read when it runs: a build script may have been compiled for another copy of the sources.
     let manifest_dir = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
-    let root = manifest_dir.join("../../proto");
+    // `proto` links to the workspace's directory, so `cargo package` copies the files into the
+    // crate. A checkout without symbolic links, as on Windows, has a plain file there.
+    let packaged = manifest_dir.join("proto");
+    let root = if packaged.is_dir() { packaged } else { manifest_dir.join("../../proto") };
     println!("cargo:rerun-if-changed={}", root.display());
     let mut files = Vec::new();
     collect(&root, &mut files)?;
