@@ -7,6 +7,7 @@
 //!
 //! Not here: tests. `cargo test --workspace` runs them and `.ci/run` calls both.
 
+mod dist;
 mod folders;
 mod layers;
 mod releases;
@@ -20,10 +21,11 @@ use anyhow::Context as _;
 
 use crate::step::{Report, command, optional_command};
 
-const USAGE: &str = "usage: cargo xtask <verify|fix|sim>
+const USAGE: &str = "usage: cargo xtask <verify|fix|dist|sim>
 
   verify   check the workspace; reads only
   fix      format the code and apply what clippy can repair by itself
+  dist     make a tarball, a Debian package and their checksums: `dist --help`
   sim      the deterministic simulation: `sim test` runs its tests; anything else is for the
            simulator: `sim --seed 7 --events`, `sim --first 1 --count 1000`, `sim --help`";
 
@@ -32,6 +34,17 @@ fn main() -> ExitCode {
     let outcome = match verb.as_deref() {
         Some("verify") => root().map(|root| verify(&root)),
         Some("fix") => root().map(|root| fix(&root)),
+        Some("dist") if std::env::args().any(|argument| argument == "--help") => {
+            println!("{}", dist::USAGE);
+            return ExitCode::SUCCESS;
+        }
+        Some("dist") => match dist::Options::parse(std::env::args().skip(2)) {
+            Ok(options) => root().map(|root| dist::run(&root, &options)),
+            Err(error) => {
+                eprintln!("xtask: {error}\n\n{}", dist::USAGE);
+                return ExitCode::from(2);
+            }
+        },
         Some("sim") => root().map(|root| sim(&root, &std::env::args().skip(2).collect::<Vec<_>>())),
         Some(_) | None => {
             eprintln!("{USAGE}");
