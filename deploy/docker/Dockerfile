@@ -1,0 +1,22 @@
+# From the top of the repository: docker build -f deploy/docker/Dockerfile -t anchorhold .
+FROM rust:1.95-slim-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo build --locked --profile dist --package anchorhold
+
+FROM debian:bookworm-slim
+# anchorhold-node needs curl and jq; S3 and OpenID Connect need the public CAs.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates curl jq \
+    && rm -rf /var/lib/apt/lists/*
+# A new volume takes the owner of the directory that it is mounted on.
+RUN groupadd --gid 6480 anchorhold \
+    && useradd --uid 6480 --gid 6480 --no-create-home --home-dir /var/lib/anchorhold anchorhold \
+    && install -d -o 6480 -g 6480 /var/lib/anchorhold /etc/anchorhold
+COPY --from=build /source/target/dist/anchorhold /usr/local/bin/anchorhold
+COPY deploy/docker/anchorhold-node /usr/local/bin/anchorhold-node
+USER 6480:6480
+WORKDIR /var/lib/anchorhold
+EXPOSE 6480 6481 6482
+ENTRYPOINT ["anchorhold"]
+CMD ["--help"]

@@ -1,0 +1,118 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: anchorhold
+spec:
+  serviceName: anchorhold
+  replicas: 3
+  # After a full stop no pod becomes ready without a second one.
+  podManagementPolicy: Parallel
+  # A node that returns may lead again after 60 s (placement.steady_ms). An update waits for that.
+  minReadySeconds: 90
+  template:
+    spec:
+      automountServiceAccountToken: false
+      # They would add ANCHORHOLD_* variables.
+      enableServiceLinks: false
+      # 90 s for the drain, and the rest for the stop.
+      terminationGracePeriodSeconds: 150
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 6480
+        runAsGroup: 6480
+        fsGroup: 6480
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          minDomains: 3
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: anchorhold }
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: anchorhold }
+      containers:
+        - name: anchorhold
+          image: anchorhold
+          command: [anchorhold-node, start]
+          env:
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - name: ANCHORHOLD_REGION
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/region']" } }
+            - name: ANCHORHOLD_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            # Exists only during the first start, so that an empty disk never starts a second cluster.
+            - name: NEW_CLUSTER
+              valueFrom: { configMapKeyRef: { name: anchorhold-new-cluster, key: name, optional: true } }
+            - name: DOMAIN
+              value: anchorhold.$(NAMESPACE).svc.cluster.local
+            - name: SEED_PEERS
+              value: anchorhold-0.$(DOMAIN):6481,anchorhold-1.$(DOMAIN):6481,anchorhold-2.$(DOMAIN):6481
+            - { name: ANCHORHOLD_CONFIG, value: /etc/anchorhold/config/anchorhold.toml }
+            - { name: ANCHORHOLD_DATA_DIR, value: /var/lib/anchorhold/data }
+            - { name: ANCHORHOLD_CLIENT_ADDRESS, value: "0.0.0.0:6480" }
+            - { name: ANCHORHOLD_PEER_ADDRESS, value: "0.0.0.0:6481" }
+            - { name: ANCHORHOLD_HTTP_ADDRESS, value: "0.0.0.0:6482" }
+            - { name: ANCHORHOLD_CLIENT_ADVERTISED, value: "$(POD).$(DOMAIN):6480" }
+            - { name: ANCHORHOLD_PEER_ADVERTISED, value: "$(POD).$(DOMAIN):6481" }
+            - { name: ANCHORHOLD_TLS_CERT_FILE, value: /etc/anchorhold/tls/tls.crt }
+            - { name: ANCHORHOLD_TLS_KEY_FILE, value: /etc/anchorhold/tls/tls.key }
+            - { name: ANCHORHOLD_TLS_CA_FILE, value: /etc/anchorhold/tls/ca.crt }
+            - { name: ANCHORHOLD_ADMIN_KEY_FILE, value: /etc/anchorhold/admin/admin.key }
+            # For the drain, and for commands that run in the pod.
+            - { name: ANCHORHOLD_ENDPOINTS, value: "$(POD).$(DOMAIN):6480" }
+            - { name: ANCHORHOLD_CA_FILE, value: /etc/anchorhold/tls/ca.crt }
+          ports:
+            - { name: client, containerPort: 6480 }
+            - { name: peer, containerPort: 6481 }
+            - { name: http, containerPort: 6482 }
+          # Not gRPC probes, which do not speak TLS. A start that rebuilds its state may take 30 minutes.
+          startupProbe:
+            httpGet: { scheme: HTTPS, port: http, path: /livez }
+            periodSeconds: 5
+            timeoutSeconds: 3
+            failureThreshold: 360
+          livenessProbe:
+            httpGet: { scheme: HTTPS, port: http, path: /livez }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { scheme: HTTPS, port: http, path: /readyz }
+            periodSeconds: 5
+            timeoutSeconds: 3
+          lifecycle:
+            preStop:
+              exec: { command: [anchorhold-node, drain] }
+          # No CPU limit: a throttled leader misses its heartbeats.
+          resources:
+            requests: { cpu: "1", memory: 4Gi }
+            limits: { memory: 4Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/anchorhold }
+            - { name: config, mountPath: /etc/anchorhold/config, readOnly: true }
+            - { name: tls, mountPath: /etc/anchorhold/tls, readOnly: true }
+            - { name: admin, mountPath: /etc/anchorhold/admin, readOnly: true }
+      volumes:
+        - { name: config, configMap: { name: anchorhold } }
+        # 288 is 0440.
+        - { name: tls, secret: { secretName: anchorhold-tls, defaultMode: 288 } }
+        - { name: admin, secret: { secretName: anchorhold-admin, defaultMode: 288 } }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 50Gi }

@@ -1,0 +1,254 @@
+# Each check lists all the alerts that fire at that time. Series have one value a minute.
+rule_files: [alerts.yml]
+tests:
+  - name: a healthy cluster fires nothing
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_shards_without_quorum{job="anchorhold", instance="a"}'
+        values: 0x20
+      - series: 'anchorhold_raft_groups_without_leader{job="anchorhold", instance="a"}'
+        values: 0x9 2 0x9
+      - series: 'anchorhold_zone_survivable{job="anchorhold", instance="a", region="north", zone="a"}'
+        values: 1x20
+      - series: 'anchorhold_zone_survivable{job="anchorhold", instance="b", region="north", zone="a"}'
+        values: NaN NaN NaN NaN NaN NaN NaN NaN NaN NaN NaN NaN
+      - series: 'anchorhold_region_sync_lag_seconds{job="anchorhold", instance="a", region="north"}'
+        values: 0.8x20
+      - series: 'anchorhold_disk_state{job="anchorhold", instance="a"}'
+        values: 0x20
+      - series: 'anchorhold_node_unfit{job="anchorhold", instance="a", trouble="clock_off"}'
+        values: 0x20
+      - series: 'anchorhold_scrub_damage_total{job="anchorhold", instance="a", part="log"}'
+        values: 0x20
+      - series: 'anchorhold_replica_comparisons_total{job="anchorhold", instance="a", result="equal"}'
+        values: 1+1x20
+      - series: 'anchorhold_tls_certificate_expiry_timestamp_seconds{job="anchorhold", instance="a", certificate="node"}'
+        values: 31536000x20
+      - series: 'anchorhold_rpc_server_calls_total{job="anchorhold", instance="a", code="NOT_FOUND"}'
+        values: 0+100x20
+    promql_expr_test:
+      - expr: &firing count by (alertname, instance, node_zone, region, zone) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+
+  - name: a zone is lost at 2m, with the catalog's leader, and returns at 13m
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'up{job="anchorhold", instance="b", node_zone="b"}'
+        values: 1 1 0x10 1x5
+      - series: 'up{job="anchorhold", instance="c", node_zone="c"}'
+        values: 1x20
+      - series: 'anchorhold_zone_survivable{job="anchorhold", instance="a", region="north", zone="c"}'
+        values: NaN NaN 0x10 1x5
+      - series: 'anchorhold_zone_survivable{job="anchorhold", instance="c", region="north", zone="c"}'
+        values: NaN NaN NaN NaN NaN NaN NaN NaN NaN NaN NaN NaN
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdZoneLost", node_zone="b"}' }
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdZoneLost", node_zone="b"}' }
+          - { value: 1, labels: '{alertname="AnchorholdNodeDown", instance="b", node_zone="b"}' }
+          - { value: 1, labels: '{alertname="AnchorholdZoneLossNotSurvivable", region="north", zone="c"}' }
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+
+  - name: one of a zone's two nodes is no lost zone
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'up{job="anchorhold", instance="a2", node_zone="a"}'
+        values: 0x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdNodeDown", instance="a2", node_zone="a"}' }
+
+  - name: a quorum is lost at 2m and returns at 6m
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_shards_without_quorum{job="anchorhold", instance="a"}'
+        values: 0 0 3x3 0x3
+      - series: 'anchorhold_raft_groups_without_leader{job="anchorhold", instance="a"}'
+        values: 0 0 3x3 0x3
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdQuorumLost"}' }
+          - { value: 1, labels: '{alertname="AnchorholdShardWithoutLeader", instance="a"}' }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: []
+
+  - name: a pair lags from 3m to 6m, after a spike at 1m
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_region_sync_lag_seconds{job="anchorhold", instance="a", region="north"}'
+        values: 0.8 12 0.8 30+60x3 0.8x3
+      - series: 'anchorhold_region_sync_lag_seconds{job="anchorhold", instance="b", region="north"}'
+        values: NaN NaN NaN NaN NaN NaN NaN NaN
+      - series: 'anchorhold_region_sync_lag_seconds{job="anchorhold", instance="c", region="south"}'
+        values: 0.8x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdPairLagging", region="north"}' }
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: []
+
+  - name: a shard stays without a copy
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_region_shards_without_copy{job="anchorhold", instance="a", region="north"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdShardWithoutCopy", region="north"}' }
+
+  - name: nothing is scraped
+    interval: 1m
+    input_series:
+      - series: 'anchorhold_disk_state{job="anchorhold", instance="a"}'
+        values: 0x5
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdNoNodeScraped"}' }
+
+  - name: a tenth of the calls fail
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_rpc_server_calls_total{job="anchorhold", instance="a", code="OK"}'
+        values: 0+90x20
+      - series: 'anchorhold_rpc_server_calls_total{job="anchorhold", instance="a", code="UNAVAILABLE"}'
+        values: 0+10x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdCallsFailing"}' }
+
+  - name: a disk that fills up fires one alert at a time
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_disk_state{job="anchorhold", instance="a"}'
+        values: 1x4 2x4
+      - series: 'anchorhold_node_unfit{job="anchorhold", instance="a", trouble="disk_almost_full"}'
+        values: 1x9
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdDiskAlmostFull", instance="a"}' }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdDiskFull", instance="a"}' }
+
+  - name: a node has a slow disk, a wrong clock, a fenced replica and many connections
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_log_fsync_seconds_total{job="anchorhold", instance="a"}'
+        values: 0+20x20
+      - series: 'anchorhold_log_fsyncs_total{job="anchorhold", instance="a"}'
+        values: 0+100x20
+      - series: 'anchorhold_node_unfit{job="anchorhold", instance="a", trouble="clock_off"}'
+        values: 1x20
+      - series: 'anchorhold_raft_replicas_without_vote{job="anchorhold", instance="a"}'
+        values: 1x20
+      - series: 'process_open_fds{job="anchorhold", instance="a"}'
+        values: 330x20
+      - series: 'process_max_fds{job="anchorhold", instance="a"}'
+        values: 1024x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdDiskSlow", instance="a"}' }
+          - { value: 1, labels: '{alertname="AnchorholdNodeUnhealthy", instance="a"}' }
+          - { value: 1, labels: '{alertname="AnchorholdReplicaWithoutVote", instance="a"}' }
+          - { value: 1, labels: '{alertname="AnchorholdOpenFilesHigh", instance="a"}' }
+
+  - name: a certificate has 13 days left, and its replacement is unusable
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_tls_certificate_expiry_timestamp_seconds{job="anchorhold", instance="a", certificate="node"}'
+        values: 1123200x5
+      - series: 'anchorhold_tls_reload_failing{job="anchorhold", instance="a"}'
+        values: 1x5
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdCertificateExpiring", instance="a"}' }
+          - { value: 1, labels: '{alertname="AnchorholdCertificateReloadFailing", instance="a"}' }
+
+  - name: damage and the first difference fire for an hour
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_scrub_damage_total{job="anchorhold", instance="a", part="log"}'
+        values: 0x4 1x90
+      - series: 'anchorhold_replica_comparisons_total{job="anchorhold", instance="a", result="different"}'
+        values: _x5 1x90
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdDataDamaged", instance="a"}' }
+          - { value: 1, labels: '{alertname="AnchorholdReplicasDiffer", instance="a"}' }
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []

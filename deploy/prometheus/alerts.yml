@@ -1,0 +1,216 @@
+# Alert rules for Anchorhold. They expect one scrape job for each cluster, with a name that begins
+# with `anchorhold`, and the target labels `node_region` and `node_zone`.
+# Test them with: promtool test rules alerts.test.yml
+groups:
+  - name: anchorhold-availability
+    rules:
+      - alert: AnchorholdQuorumLost
+        expr: max by (job) (anchorhold_shards_without_quorum) > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Shards without a quorum, which take no writes: {{ $value }}."
+          remedy: >-
+            `anchorhold cluster status` names the missing nodes. Restart them on their data directories, or
+            restore the network. Do not empty their directories.
+          runbook: docs/troubleshooting.md#a-shard-has-no-leader
+
+      - alert: AnchorholdShardWithoutLeader
+        expr: anchorhold_raft_groups_without_leader > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has replicas that know no leader."
+          remedy: >-
+            `anchorhold shard list` shows the shards. Check that their nodes run and reach each other's peer
+            ports.
+          runbook: docs/troubleshooting.md#a-shard-has-no-leader
+
+      - alert: AnchorholdNoNodeScraped
+        expr: absent(up{job=~"anchorhold.*"} == 1)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus reaches no node, so the other alerts cannot fire."
+          remedy: >-
+            Run `anchorhold cluster status`. If the cluster answers, check the scrape job's name, targets and CA
+            file.
+          runbook: docs/deploy.md#prometheus
+
+      - alert: AnchorholdZoneLost
+        expr: max by (job, node_region, node_zone) (up{job=~"anchorhold.*", node_zone!=""}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node in zone {{ $labels.node_zone }} answers."
+          remedy: >-
+            Restart the zone's nodes on their data directories, or restore its network. Until then restart no
+            other node.
+          runbook: docs/operations.md#when-a-node-or-zone-fails
+
+      - alert: AnchorholdNodeDown
+        expr: up{job=~"anchorhold.*"} == 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer."
+          remedy: >-
+            Read the end of its log and start it again. If its disk is lost, start it on an empty one with
+            `--join`.
+          runbook: docs/operations.md#add-replace-and-remove-nodes
+
+      - alert: AnchorholdZoneLossNotSurvivable
+        expr: min by (job, region, zone) (anchorhold_zone_survivable) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster would not survive the loss of zone {{ $labels.zone }} in region {{ $labels.region }}."
+          remedy: >-
+            `anchorhold cluster headroom` says what is missing. Bring back the nodes that are down, or add nodes
+            or disk space in the other zones.
+          runbook: docs/operations.md#when-a-node-or-zone-fails
+
+      - alert: AnchorholdCallsFailing
+        expr: |-
+          sum by (job) (rate(anchorhold_rpc_server_calls_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|RESOURCE_EXHAUSTED|INTERNAL"}[5m]))
+            / sum by (job) (rate(anchorhold_rpc_server_calls_total[5m])) > 0.05
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of calls fail for lack of a leader, time or capacity."
+          remedy: >-
+            If `anchorhold cluster status` is healthy, the nodes are overloaded or an account is at a limit. Add
+            nodes, raise the limit or slow the client.
+          runbook: docs/troubleshooting.md#a-client-or-command-fails
+
+  - name: anchorhold-regions
+    rules:
+      - alert: AnchorholdPairLagging
+        expr: max by (job, region) (anchorhold_region_sync_lag_seconds) > 10
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A failover of region {{ $labels.region }} could lose the last {{ $value | humanizeDuration }} of writes."
+          remedy: >-
+            `anchorhold region status --accounts` shows what lags. Check the link between the regions and the
+            disks of the copy. If the region is lost, decide on a failover.
+          runbook: docs/regions.md#runbook-a-paired-region-is-lost
+
+      - alert: AnchorholdShardWithoutCopy
+        expr: max by (job, region) (anchorhold_region_shards_without_copy) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Region {{ $labels.region }} has shards without a copy in its pair."
+          remedy: >-
+            `anchorhold plan explain` says what is in the way. Bring back or add nodes in the pair, or free disk
+            space there.
+          runbook: docs/regions.md#paired-regions
+
+  - name: anchorhold-nodes
+    rules:
+      - alert: AnchorholdDiskAlmostFull
+        expr: anchorhold_disk_state == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is almost full, and the node leads nothing."
+          remedy: >-
+            Enlarge the disk, remove other files from it, or add nodes.
+          runbook: docs/troubleshooting.md#a-disk-is-full
+
+      - alert: AnchorholdDiskFull
+        expr: anchorhold_disk_state == 2
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full."
+          remedy: >-
+            Enlarge the disk. `anchorhold node release-ballast NODE` frees room for deletes. Never delete files
+            in the data directory.
+          runbook: docs/troubleshooting.md#a-disk-is-full
+
+      - alert: AnchorholdDiskSlow
+        expr: rate(anchorhold_log_fsync_seconds_total[5m]) / rate(anchorhold_log_fsyncs_total[5m]) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "An fsync on {{ $labels.instance }} takes {{ $value | humanizeDuration }} on average."
+          remedy: >-
+            Check the kernel log and other users of the disk, or replace it.
+          runbook: docs/troubleshooting.md#a-node-leads-nothing
+
+      - alert: AnchorholdNodeUnhealthy
+        expr: anchorhold_node_unfit{trouble!~"disk_almost_full|disk_full"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} leads nothing because of {{ $labels.trouble }}."
+          remedy: >-
+            For clock_off, check its time service. For disk_stalled, check the kernel log and other users of the
+            disk.
+          runbook: docs/troubleshooting.md#a-node-leads-nothing
+
+      - alert: AnchorholdOpenFilesHigh
+        expr: process_open_fds{job=~"anchorhold.*"} / process_max_fds > 0.3
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open files; a port refuses connections at a third."
+          remedy: >-
+            Raise the hard limit (systemd: `LimitNOFILE=`), or find the client that leaks connections.
+          runbook: docs/operations.md#size-a-cluster
+
+      - alert: AnchorholdCertificateExpiring
+        expr: anchorhold_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within two weeks, or has expired."
+          remedy: >-
+            Renew it with `anchorhold cert issue NAME --force`, or rotate the CA. The node needs no restart.
+          runbook: docs/tls.md#renew-a-certificate
+
+      - alert: AnchorholdCertificateReloadFailing
+        expr: anchorhold_tls_reload_failing > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its changed TLS files, and would not start with them."
+          remedy: >-
+            Its log says why. Give it a readable certificate and the key that matches it.
+          runbook: docs/tls.md#renew-a-certificate
+
+  - name: anchorhold-data
+    rules:
+      - alert: AnchorholdDataDamaged
+        expr: increase(anchorhold_scrub_damage_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} returned damaged data in its {{ $labels.part }}."
+          remedy: >-
+            The node repairs its data from other replicas. Replace the disk.
+          runbook: docs/troubleshooting.md#data-is-damaged
+
+      # Not increase(), which misses the first difference: the series begins at 1.
+      - alert: AnchorholdReplicasDiffer
+        expr: |-
+          anchorhold_replica_comparisons_total{result="different"}
+            unless anchorhold_replica_comparisons_total{result="different"}
+              == anchorhold_replica_comparisons_total{result="different"} offset 1h
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} found a shard whose replicas differ."
+          remedy: >-
+            Its log names the shard, and `anchorhold shard compare SHARD` the node that disagrees. Stop that
+            node, keep its directory for a bug report, and replace it.
+          runbook: docs/troubleshooting.md#data-is-damaged
+
+      - alert: AnchorholdReplicaWithoutVote
+        expr: anchorhold_raft_replicas_without_vote > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has replicas that lost log entries and have not recovered."
+          remedy: >-
+            `anchorhold cluster status` names the shards; they need a quorum to recover. If it happens again,
+            replace the disk.
+          runbook: docs/troubleshooting.md#a-replica-is-lost-or-has-no-vote

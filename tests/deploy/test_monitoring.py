@@ -1,0 +1,92 @@
+"""Checks the alert rules and the dashboard with promtool, and against running nodes."""
+
+import json
+import os
+import re
+import ssl
+import subprocess
+import tempfile
+import unittest
+import urllib.request
+from collections import defaultdict
+from pathlib import Path
+
+import yaml
+from containers import ROOT, run, wait_for
+
+PROMETHEUS = ROOT / "deploy/prometheus"
+GROUPS = yaml.safe_load((PROMETHEUS / "alerts.yml").read_text())["groups"]
+RULES = [rule for group in GROUPS for rule in group["rules"]]
+DASHBOARD = json.loads((ROOT / "deploy/grafana/anchorhold.json").read_text())
+# A metric's name, and its labels or matchers.
+SERIES = re.compile(r"\b((?:anchorhold|process)_\w+)(?:\{([^}]*)\})?")
+LABEL = re.compile(r'(\w+)(?:=~?|!=|!~)"')
+
+
+class Monitoring(unittest.TestCase):
+    def test_promtool_accepts_the_rules_and_each_fires_in_a_test(self):
+        run("promtool", "check", "config", "--syntax-only", PROMETHEUS / "compose.yml")
+        run("promtool", "check", "rules", PROMETHEUS / "alerts.yml")
+        run("promtool", "test", "rules", PROMETHEUS / "alerts.test.yml")
+        tested = re.findall(r'alertname="(\w+)"', (PROMETHEUS / "alerts.test.yml").read_text())
+        self.assertEqual(set(tested), {rule["alert"] for rule in RULES})
+
+    def test_each_rule_has_a_remedy_and_a_section_of_the_manual(self):
+        manual = (ROOT / "docs/deploy.md").read_text()
+        for rule in RULES:
+            self.assertTrue(rule["annotations"]["remedy"])
+            self.assertIn(f"`{rule['alert']}`", manual)
+            page, anchor = rule["annotations"]["runbook"].split("#")
+            headings = re.findall(r"^#+ (.*)", (ROOT / page).read_text().lower(), re.MULTILINE)
+            self.assertIn(anchor, [re.sub(r"[^\w -]", "", it).replace(" ", "-") for it in headings])
+
+    def test_running_nodes_have_every_metric_and_label_of_the_rules_and_panels(self):
+        queries = [rule["expr"] for rule in RULES]
+        queries += [it["expr"] for panel in DASHBOARD["panels"] for it in panel.get("targets", [])]
+        queries += [variable["query"] for variable in DASHBOARD["templating"]["list"]]
+        wanted = labels_by_metric("\n".join(queries))
+        self.assertIn("anchorhold_region_sync_lag_seconds", wanted)
+        demo = self.start_paired_regions()
+        context = ssl.create_default_context(cafile=demo["ca_file"])
+
+        def all_are_served():
+            served = labels_by_metric("".join(scrape(node, context) for node in demo["nodes"]))
+            missing = [
+                name
+                for name, labels in wanted.items()
+                if name not in served or not labels <= served[name] | {"job"}
+            ]
+            self.assertEqual(missing, [])
+            return True
+
+        wait_for("the metrics", all_are_served)
+
+    def start_paired_regions(self):
+        binary = os.environ["ANCHORHOLD_BINARY"]
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        anchors, data, printed = directory / "one.csv", directory / "demo", directory / "demo.json"
+        anchors.write_text("lat,lon\n47,8\n")
+        flags = ["--regions=2", "--tls", f"--anchors={anchors}", f"--data-dir={data}", "-ojson"]
+        output = self.enterContext(printed.open("w"))
+        process = subprocess.Popen([binary, "demo", *flags], stdout=output)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.terminate)
+        wait_for("the demo", lambda: printed.read_text().endswith("\n}\n"))
+        # Its counter appears with the first comparison.
+        shards = json.loads(run(binary, "shard", "list", f"--demo={data}", "-ojson"))
+        compare = (binary, "shard", "compare", str(shards[-1]["shard_id"]), f"--demo={data}")
+        wait_for("a comparison", lambda: run(*compare))
+        return json.loads(printed.read_text())
+
+
+def scrape(node, context):
+    url = f"https://{node['http_address']}/metrics"
+    with urllib.request.urlopen(url, timeout=30, context=context) as response:
+        return re.sub(r"(?m)^#.*", "", response.read().decode())
+
+
+def labels_by_metric(text):
+    labels = defaultdict(set)
+    for name, inside in SERIES.findall(text):
+        labels[name] |= set(LABEL.findall(inside))
+    return dict(labels)
