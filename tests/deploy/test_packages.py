@@ -21,26 +21,32 @@ class Unpacked(unittest.TestCase):
     def setUp(self):
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def check_program(self, prefix):
+    def check_program(self, prefix, *demo_flags):
         page = gzip.decompress((prefix / "share/man/man1/anchorhold-start.1.gz").read_bytes())
         self.assertIn(b"bootstrap", page)
         run("bash", "-n", prefix / "share/bash-completion/completions/anchorhold")
-        printed = run("env", "-C", self.directory, prefix / "bin/anchorhold", "demo", "--once")
-        self.assertIn("lost=0", printed)
+        demo = (prefix / "bin/anchorhold", "demo", "--once", *demo_flags)
+        self.assertIn("lost=0", run("env", "-C", self.directory, *demo))
 
-    def test_the_checksums_hold(self):
-        checked = run("env", "-C", PACKAGES, "sha256sum", "--check", "SHA256SUMS")
-        self.assertEqual(checked, f"{TARBALL.name}: OK\n{DEB.name}: OK\n")
 
-    def test_the_tarball_runs_the_demo(self):
+class Tarball(Unpacked):
+    def test_it_runs_the_demo(self):
         run("tar", "-xf", TARBALL, "-C", self.directory, "--strip-components=1")
         unit = (self.directory / "lib/systemd/system/anchorhold.service").read_text()
         self.assertIn("ExecStart=/usr/local/bin/anchorhold ", unit)
         self.check_program(self.directory)
 
-    def test_the_debian_package_runs_the_demo(self):
+
+class Debian(Unpacked):
+    def test_the_checksums_hold(self):
+        checked = run("env", "-C", PACKAGES, "sha256sum", "--check", "SHA256SUMS")
+        self.assertEqual(checked, f"{TARBALL.name}: OK\n{DEB.name}: OK\n")
+
+    def test_it_runs_the_demo(self):
         run("dpkg-deb", "--extract", DEB, self.directory)
-        self.check_program(self.directory / "usr")
+        # The tarball's test loads the airports, with the same binary.
+        (self.directory / "one.csv").write_text("lat,lon\n47,8\n")
+        self.check_program(self.directory / "usr", "--anchors=one.csv")
 
 
 class Installed(EngineTest):
@@ -105,6 +111,19 @@ class Crates(unittest.TestCase):
         packed = {name: it for name, it in contents(crate).items() if name.endswith(".proto")}
         sources = (ROOT / "proto").rglob("*.proto")
         self.assertEqual(packed, {str(it.relative_to(ROOT)): it.read_bytes() for it in sources})
+
+    def test_the_build_script_needs_nothing_outside_the_proto_crate(self):
+        """Runs the script that built the binary, which is far cheaper than building the crate."""
+        builds = Path(os.environ["ANCHORHOLD_BINARY"]).parent / "build"
+        scripts = list(builds.glob("anchorhold-proto-*/build-script-build"))
+        if not scripts:
+            self.skipTest("the binary is not in cargo's build directory")
+        [crate] = Path(os.environ["ANCHORHOLD_CRATES"]).glob("anchorhold-proto-*.crate")
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        run("tar", "-xf", crate, "-C", directory)
+        variables = [f"CARGO_MANIFEST_DIR={directory / crate.stem}", f"OUT_DIR={directory}"]
+        run("env", "-C", directory, *variables, max(scripts, key=os.path.getmtime))
+        self.assertIn("CreateAnchorRequest", (directory / "anchorhold.v1.rs").read_text())
 
 
 def contents(crate):
