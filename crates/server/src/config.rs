@@ -5,6 +5,7 @@
 //! mistake. Each default is written once, in `Default`.
 
 mod bounds;
+pub(crate) mod console;
 mod placement;
 pub(crate) mod tls;
 
@@ -56,6 +57,11 @@ pub struct NodeConfig {
     /// Origins of web pages that may call the client port from a browser (gRPC-web), such as
     /// `https://maps.example`; `*` is any. Unset, pages must come from behind the same proxy.
     pub cors_origins: Vec<String>,
+    /// Raster tiles for the web console's map, such as `https://tiles.example/{z}/{x}/{y}.png`. Anyone who
+    /// reaches the client port can read it. Unset, the console asks nothing of other hosts.
+    pub console_tiles_url: Option<String>,
+    /// The credit that the web console shows for those tiles, as plain text.
+    pub console_tiles_attribution: Option<String>,
     /// The key that opens the admin services, given at most one way. It is `aha_` and at least 16 letters and
     /// digits, the same on all nodes: one without it keeps these services closed.
     pub admin_key: AdminKey,
@@ -197,6 +203,8 @@ impl Default for NodeConfig {
             salvage: false,
             insecure: false,
             cors_origins: Vec::new(),
+            console_tiles_url: None,
+            console_tiles_attribution: None,
             admin_key: AdminKey::default(),
             audit_log: None,
             tls: TlsConfig::default(),
@@ -287,6 +295,7 @@ impl NodeConfig {
             wrong("log_filter", format!("{error}; write it as info or a=debug,info"))
         })?;
         bounds::validate(self)?;
+        self.validate_console()?;
         validate_consensus(&self.consensus)?;
         self.disk.validate()?;
         self.placement.validate()?;

@@ -5,6 +5,7 @@
 //! whether it was failed over, serve. Order at the end:
 //! say NOT_SERVING, let open calls finish, hand leaderships over, checkpoint.
 
+mod console;
 mod cors;
 pub mod data_dir;
 mod dial_map;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use serde::Serialize;
 
 use super::Demo;
@@ -15,6 +16,7 @@ use crate::context::output::{counted, facts, table, thousands};
 pub(super) struct View {
     nodes: Vec<NodeView>,
     anchors: u64,
+    console_url: String,
     data_dir: PathBuf,
     admin_key_file: PathBuf,
     api_key_file: Option<PathBuf>,
@@ -57,6 +59,7 @@ impl View {
         Ok(Self {
             nodes: nodes.collect(),
             anchors: demo.scanned.rows,
+            console_url: console_url(demo)?,
             data_dir: demo.cluster.data_dir().to_owned(),
             admin_key_file: state.admin_key_file,
             api_key_file: state.api_key_file,
@@ -91,6 +94,7 @@ pub(super) fn text(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Re
     let mut places = vec![
         ("anchors", thousands(demo.scanned.rows)),
         ("data", data_dir),
+        ("console", format!("{} (sign in with the two keys below)", console_url(demo)?)),
         ("admin key", state.admin_key_file.display().to_string()),
         ("API key", api_key),
     ];
@@ -102,6 +106,14 @@ pub(super) fn text(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Re
          $ anchorhold locate --near {query} -k 3\n{}",
         found.table()
     ))
+}
+
+/// The web console of the last node, which none of the suggested commands kills. The link holds no key:
+/// a browser would keep it in its history.
+fn console_url(demo: &Demo) -> anyhow::Result<String> {
+    let state = demo.cluster.state()?;
+    let node = state.nodes.iter().rfind(|node| !demo.fenced.contains(&node.name));
+    Ok(format!("{}/console/", node.context("every node is fenced")?.endpoint()))
 }
 
 /// What to try in a demo of one region.

@@ -27,8 +27,8 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_web::GrpcWebLayer;
 use tower::util::option_layer;
 
-use super::cors;
 use super::health::Health;
+use super::{console, cors};
 use crate::api::{
     Accounts, Anchors, Backups, Cluster, Debugging, Door, Localizations, Locates, Multiplexing,
     Placement, Regions, Routing, Tokens, Watches,
@@ -181,6 +181,7 @@ async fn serve_clients(
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .max_concurrent_streams(streams_max)
         .layer(option_layer(cors::layer(&config.cors_origins)))
+        .layer(console::layer(&config))
         .layer(GrpcWebLayer::new())
         .layer(status_layer::layer(Arc::clone(&door.core().clock), request_time_max))
         .layer(auth_layer::layer(door.clone(), stopping.clone()))

@@ -1,0 +1,14 @@
+// What the map needs to know of an anchor.
+
+import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
+import type { LonLat } from "./cells.js";
+
+/** Unset for an anchor in a local space. */
+export function positionOf(anchor: Anchor | undefined): LonLat | undefined {
+  const frame = anchor?.pose?.frame;
+  return frame?.case === "geo" ? [frame.value.longitudeDeg, frame.value.latitudeDeg] : undefined;
+}
+
+export function titleOf(anchor: Anchor): string {
+  return anchor.properties.name || anchor.alias || `…${anchor.id.slice(-12)}`;
+}

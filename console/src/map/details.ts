@@ -1,0 +1,58 @@
+// One anchor's fields.
+
+import type { Anchor, Quaternion } from "../../gen/anchorhold/v1/anchor_pb.js";
+import { type Child, el, facts } from "../dom.js";
+import { bytes, utc } from "../format.js";
+import { titleOf } from "./anchors.js";
+
+/** `shard` says where the anchor is stored. */
+export function details(anchor: Anchor, shard: Child, isGone: boolean): HTMLElement {
+  const { accuracy, featureMap, createTime, updateTime, expireTime } = anchor;
+  const errors = [
+    accuracy?.horizontalM !== undefined && `±${accuracy.horizontalM} m horizontal`,
+    accuracy?.verticalM !== undefined && `±${accuracy.verticalM} m vertical`,
+  ].filter(Boolean);
+  const properties = Object.entries(anchor.properties).sort(([a], [b]) => a.localeCompare(b));
+  return el("article.details",
+    el("h3", titleOf(anchor)),
+    el("code.id", anchor.id),
+    isGone && el("p.error", "This anchor was deleted or has expired."),
+    anchor.tags.length > 0 && el("p.tags", ...anchor.tags.map((tag) => el("span.tag", tag))),
+    facts([
+      ...pose(anchor),
+      ["Accuracy", errors.length > 0 && errors.join(", ")],
+      ["Quality", anchor.quality?.toFixed(2)],
+      ["Alias", anchor.alias || undefined],
+      ["Feature map", featureMap && `${featureMap.format}, ${bytes(featureMap.sizeBytes)}`],
+      ["Creator", anchor.creator || undefined],
+      ["Created", createTime && utc(createTime)],
+      ["Updated", updateTime && createTime && utc(updateTime) !== utc(createTime) && utc(updateTime)],
+      ["Expires", expireTime && utc(expireTime)],
+      ["Shard", shard],
+    ]),
+    properties.length > 0 && el("div.properties", facts(properties)),
+  );
+}
+
+function pose({ pose }: Anchor): [string, Child][] {
+  const frame = pose?.frame;
+  if (frame?.case === "geo") {
+    const { latitudeDeg, longitudeDeg, heightM, orientation } = frame.value;
+    return [
+      ["Position", `${latitudeDeg.toFixed(6)}, ${longitudeDeg.toFixed(6)}`],
+      ["Height", `${heightM.toFixed(2)} m`],
+      ["Orientation", rotation(orientation)],
+    ];
+  }
+  if (frame?.case !== "local") return [];
+  const { space, xM, yM, zM, orientation } = frame.value;
+  return [
+    ["Local space", String(space)],
+    ["x, y, z", `${[xM, yM, zM].map((it) => it.toFixed(3)).join(", ")} m`],
+    ["Orientation", rotation(orientation)],
+  ];
+}
+
+function rotation(it: Quaternion | undefined): Child {
+  return it && it.w !== 1 && `[${[it.x, it.y, it.z, it.w].map((part) => part.toFixed(3)).join(", ")}]`;
+}

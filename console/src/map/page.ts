@@ -1,0 +1,195 @@
+// The map page: connects the canvas, the search box and the list of shards to a session.
+
+import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
+import { explain, isAborted, type Session } from "../api.js";
+import { button, byId, type Child, el, inputById, swatch, update, withAttributes } from "../dom.js";
+import { counted, thousands } from "../format.js";
+import type { Theme } from "../theme.js";
+import { readAccounts, type Shard, shardName, type Topology } from "../topology.js";
+import type { Zones } from "../zones.js";
+import { AnchorLayer } from "./anchor-layer.js";
+import { positionOf } from "./anchors.js";
+import { Canvas } from "./canvas.js";
+import { keyOfId, keysOf, lonNear, type LonLat } from "./cells.js";
+import { Results } from "./results.js";
+import { type Found, parseQuery, type Query, search } from "./search.js";
+import { boundsOf, shardsOf, spansOf } from "./shard-shapes.js";
+import { LATITUDE_MAX } from "./tiles.js";
+import type { Filter } from "./viewport.js";
+
+const SHARDS_LISTED_MAX = 200;
+const METERS_PER_DEGREE = 111_320;
+
+export class MapPage {
+  /** Unset if the browser cannot draw it. Searches work without it. */
+  private readonly canvas: Canvas | undefined;
+  private readonly results: Results;
+  private readonly accounts = byId("account") as HTMLSelectElement;
+  private session: Session | undefined;
+  private layer: AnchorLayer | undefined;
+  private topology: Topology | undefined;
+  private filter: Filter = {};
+  private searching = new AbortController();
+  /** How many accounts the cluster had when `accounts` was filled. */
+  private accountsListed: number | undefined;
+
+  constructor(theme: Theme, private readonly zones: Zones) {
+    try {
+      this.canvas = new Canvas(theme, {
+        onMove: () => this.followView(),
+        onPick: (position) => void this.find({ kind: "near", position }, false),
+      });
+    } catch {
+      update(byId("map"), el("p.empty", "The map needs WebGL 2, which this browser does not offer. Search and the cluster page work without it."));
+    }
+    this.results = new Results(this.canvas, (anchor) => this.shardOf(anchor));
+    byId("search-form").addEventListener("submit", (event) => {
+      event.preventDefault();
+      this.submit(inputById("search").value.trim());
+    });
+    this.accounts.addEventListener("change", () => this.renderShards());
+    document.addEventListener("visibilitychange", () => this.followView());
+  }
+
+  start(session: Session): void {
+    [this.session, this.topology, this.accountsListed] = [session, undefined, undefined];
+    this.results.show(undefined);
+    byId("search-form").hidden = !session.account;
+    byId("admin-only").hidden = !!session.account || !session.admin;
+    this.layer = this.canvas && new AnchorLayer(session, this.canvas, {
+      onEvents: (events) => this.results.apply(events),
+      onChoose: (anchor) => void this.find({ kind: "id", id: anchor.id }, true),
+    });
+    this.setFilter(undefined);
+    this.renderShards();
+    const scope = session.account?.who.scope?.kind;
+    if (scope?.case === "localSpace") void this.find({ kind: "space", space: scope.value }, false);
+    if (scope?.case === "area" && scope.value.center) {
+      const { center: { longitudeDeg: lon, latitudeDeg: lat }, radiusM } = scope.value;
+      this.frame([[lon, lat - radiusM / METERS_PER_DEGREE], [lon, lat + radiusM / METERS_PER_DEGREE]]);
+    }
+  }
+
+  setTheme(theme: Theme): void {
+    this.canvas?.setTheme(theme);
+  }
+
+  setTopology(topology: Topology): void {
+    this.topology = topology;
+    this.renderShards();
+    this.results.render();
+    void this.listAccounts(topology.health?.status.accounts);
+  }
+
+  /** A map that nobody sees holds no watch: browsers allow few connections to one host. */
+  followView(): void {
+    if (document.hidden || byId("map-page").inert) this.layer?.pause();
+    else this.layer?.follow();
+  }
+
+  private async listAccounts(count: number | undefined): Promise<void> {
+    const { session } = this;
+    if (!session?.admin || session.account || count === this.accountsListed) return;
+    // After a failure the next poll tries again, and reports what is wrong.
+    const accounts = await readAccounts(session.admin, session.signal).catch(() => undefined);
+    if (!accounts) return;
+    const chosen = this.accounts.value;
+    this.accountsListed = count;
+    this.accounts.replaceChildren(...accounts.map(({ name, number }) => new Option(name, String(number), false, String(number) === chosen)));
+    this.renderShards();
+  }
+
+  private submit(text: string): void {
+    if (text === "") {
+      this.setFilter(undefined);
+      this.results.show(undefined);
+      return;
+    }
+    try {
+      void this.find(parseQuery(text), true);
+    } catch (error) {
+      this.results.say("error", explain(error));
+    }
+  }
+
+  private setFilter(query: (Query & { kind: "filter" }) | undefined): void {
+    this.filter = query?.filter ?? {};
+    this.layer?.setFilter(this.filter);
+    this.followView();
+    const clear = (): void => {
+      inputById("search").value = "";
+      this.submit("");
+      byId("search").focus();
+    };
+    update(byId("filter"), query && withAttributes(
+      button("filter", "tag", clear, `Only ${query.text} ×`), { "aria-label": `Remove the filter ${query.text}` },
+    ));
+  }
+
+  private async find(query: Query, movesMap: boolean): Promise<void> {
+    const { session } = this;
+    if (!session?.account) return;
+    this.searching.abort();
+    this.searching = new AbortController();
+    const signal = AbortSignal.any([session.signal, this.searching.signal]);
+    this.results.say("hint", "Searching…");
+    let found: Found;
+    try {
+      found = await search(session.account, query, this.filter, signal);
+    } catch (error) {
+      session.checkRefusal(session.account, error);
+      if (!isAborted(signal)) this.results.say("error", explain(error));
+      return;
+    }
+    this.results.show(found);
+    if (query.kind === "filter") this.setFilter(query);
+    const positions = found.hits.map((it) => positionOf(it.anchor)).filter((it) => !!it);
+    // A partial listing lies in one corner of what the filter matches.
+    if (!movesMap || (query.kind === "filter" && found.note)) return;
+    this.frame(query.kind === "near" ? [query.position, ...positions] : positions);
+  }
+
+  private frame(positions: LonLat[]): void {
+    const [first] = positions;
+    if (!first) return;
+    const lons = positions.map(([lon]) => lonNear(lon, first[0]));
+    const lats = positions.map(([, lat]) => Math.max(-LATITUDE_MAX, Math.min(LATITUDE_MAX, lat)));
+    const bounds = { west: Math.min(...lons), south: Math.min(...lats), east: Math.max(...lons), north: Math.max(...lats) };
+    this.canvas?.show(bounds, positions.length === 1 ? Math.max(8, this.canvas.zoom) : undefined);
+  }
+
+  private shardOf(anchor: Anchor): Child {
+    const key = keyOfId(anchor.id);
+    const shard = this.topology?.shards.find(({ range }) => range && keysOf(range)[0] <= key && key < keysOf(range)[1]);
+    return shard && el("span", swatch(this.zones.color(shard.leader)), this.describe(shard));
+  }
+
+  private describe({ id, leader }: Shard): string {
+    return `${shardName(id)} · ${this.zones.name(leader)}`;
+  }
+
+  private renderShards(): void {
+    const account = this.session?.account?.who.account ?? Number(this.accounts.value);
+    const shards = account === 0 ? [] : shardsOf(account, this.topology?.shards ?? []);
+    const spans = new Map(spansOf(account, shards).map((span) => [span.id, span]));
+    this.canvas?.setShards(shards.flatMap((shard) => {
+      const span = spans.get(shard.id);
+      const count = shard.report ? `\n${counted(shard.report.anchors, "anchor")}` : "";
+      return span ? [{ ...span, color: this.zones.color(shard.leader), label: this.describe(shard) + count }] : [];
+    }));
+    const rows = shards.slice(0, SHARDS_LISTED_MAX).map((shard) => {
+      const span = spans.get(shard.id);
+      const count = shard.report && el("span.muted", counted(shard.report.anchors, "anchor"));
+      const name = el("span.name", swatch(this.zones.color(shard.leader)), this.describe(shard), !span && " · local spaces");
+      const key = `${shard.id}/${span?.first ?? ""}/${span?.end ?? ""}`;
+      return el("li", span ? button(key, "row", () => this.canvas?.show(boundsOf(span)), name, count) : el("div.row", name, count));
+    });
+    const isEmpty = this.topology?.health?.status.accounts === 0;
+    byId("shards-section").hidden = !this.session?.account && !this.session?.admin;
+    update(byId("shards"),
+      rows.length > 0 ? el("ul.rows", ...rows) : el("p.hint", isEmpty ? "The cluster has no account yet." : "Loading shards…"),
+      shards.length > rows.length && el("p.hint", `And ${thousands(shards.length - rows.length)} more.`),
+      rows.length > 0 && !this.session?.admin && el("p.hint", "Add the admin key to see how many anchors each holds."),
+    );
+  }
+}

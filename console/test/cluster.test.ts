@@ -1,0 +1,172 @@
+// One user's visit to the console of a three-zone demo. The steps build on each other.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { firstKey, indexAt, keyOfId, toVector } from "../src/map/cells.js";
+import { launchBrowser, shows, signIn, startDemo, WINDOW } from "./demo.js";
+
+const MARKUP = "<img src=x onerror=alert(1)><b>bold</b>";
+/** One on each face of the S2 cube. */
+const PLACES = [[5, 10], [20, 100], [60, -40], [-17, 179], [15, -90], [-55, -68]] as const;
+const crowd = Array.from({ length: 150 }, (_, at) => `${47.3 + at * 0.001},8.5,stop ${at}`);
+const rows = [...crowd, ...PLACES.map(([lat, lon], at) => `${lat},${lon},place ${at}`)];
+
+const browser = await launchBrowser();
+const demo = await startDemo(`latitude,longitude,name\n${rows.join("\n")}\n`).catch(async (error: unknown) => {
+  await browser.close();
+  throw error;
+});
+after(() => Promise.all([browser.close(), demo.stop()]));
+const context = await browser.newContext(WINDOW);
+const page = await context.newPage();
+page.setDefaultTimeout(60_000);
+
+const urls: string[] = [];
+const complaints: string[] = [];
+context.on("request", (request) => urls.push(request.url()));
+page.on("pageerror", (error) => complaints.push(String(error)));
+page.on("console", (message) => {
+  // Calls to a killed node fail, and the browser logs each.
+  if (message.type() === "error" && !message.text().includes("net::ERR_")) complaints.push(message.text());
+});
+
+/** The canvas's label counts what MapLibre has rendered. */
+const draws = (text: string): Promise<void> => page.locator(`canvas[aria-label*="${text}"]`).waitFor();
+const idIn = (text: string): string => /[\da-f]{8}-[\da-f-]{27}/.exec(text)?.[0] ?? assert.fail(text);
+const zone = (name: string): string => `section[aria-label="local/${name}"] > header`;
+
+async function search(text: string): Promise<void> {
+  await page.getByRole("searchbox").fill(text);
+  await page.keyboard.press("Enter");
+}
+
+async function step(name: string, body: () => Promise<void>): Promise<void> {
+  await test(name, { skip: hasFailed && "an earlier step failed" }, async () => {
+    hasFailed = true;
+    await body();
+    hasFailed = false;
+  });
+}
+let hasFailed = false;
+
+await step("the client port leads to the console, which refuses a wrong key", async () => {
+  const response = await page.goto(new URL("/", demo.console_url).href);
+  assert.equal(page.url(), demo.console_url);
+  assert.match(response?.headers()["content-security-policy"] ?? "", /^default-src 'none';/);
+  await signIn(page, "ahk_wrong", "");
+  await shows(page, "#sign-in-error", "not a whole key");
+});
+
+await step("an API key shows anchors and shards, and says that there are more", async () => {
+  await signIn(page, demo.apiKey, "");
+  await shows(page, "#map-status", /Live.*More than 106 anchors/);
+  await draws("6 single anchors, 1 group");
+  assert.doesNotMatch(await page.locator("canvas").getAttribute("aria-label") ?? "", / 0 shards/);
+  await shows(page, "#shards", /s\d+ · zone [abc].*Add the admin key/);
+});
+
+await step("the page and the server agree on the cell of an id", async () => {
+  for (const [lat, lon] of PLACES) {
+    const id = idIn(await demo.run("locate", `--near=${lat},${lon}`, "-k", "1", "-o", "json"));
+    const key = keyOfId(id);
+    assert.equal(firstKey(Number(key >> 96n), indexAt(toVector([lon, lat]))) >> 42n, key >> 42n, id);
+  }
+});
+
+await step("a click on the map finds the nearest anchors", async () => {
+  await page.locator("canvas").click();
+  await shows(page, "#results h3", "place 0");
+});
+
+await step("search, results and map work by keyboard", async () => {
+  await page.keyboard.press("/");
+  await page.keyboard.type("47.3102, 8.5\n");
+  await shows(page, "#results h3", "stop 10");
+  // The search button, the close button, the first result, the second.
+  for (let tabs = 0; tabs < 4; tabs++) await page.keyboard.press("Tab");
+  await page.keyboard.press("Enter");
+  await shows(page, "#results h3", "stop 11");
+  await shows(page, ":focus", "stop 11");
+  await page.locator("canvas").press("Enter");
+  await shows(page, "#results h2", /Nearest to 47\.31(?!02)/);
+});
+
+await step("changes appear live, and HTML in an anchor stays text", async () => {
+  await search("name=place 1");
+  await shows(page, "#map-status", /Live.*1 anchor in/);
+  await page.getByRole("button", { name: "Remove the filter" }).click();
+  await shows(page, "#map-status", /Live.*1 anchor in/);
+  const fields = ["--property", `name=${MARKUP}`, "--property", "<b>key</b>=v", "--tag", MARKUP];
+  const id = idIn(await demo.run("anchor", "create", "--lat", "20.2", "--lon", "100.2", ...fields));
+  await draws("2 single anchors");
+  await page.locator("#changes button").click();
+  await shows(page, "#results .properties", MARKUP);
+  await shows(page, "#changes", MARKUP);
+  assert.equal(await page.locator("main img, main b").count(), 0);
+  await shows(page, "#map-status", "Live");
+  await demo.run("anchor", "rm", id);
+  await shows(page, "#results", "was deleted");
+  await shows(page, "#map-status", /Live.*(1 anchor|No anchors) in/);
+  await search(id);
+  await shows(page, "#results [role=alert]", /anchor/i);
+});
+
+await step("the admin key, read from its file, adds counts and health", async () => {
+  await page.getByRole("button", { name: "Keys" }).click();
+  await page.locator("#key-files").setInputFiles(demo.admin_key_file);
+  await shows(page, ":focus", "Sign in");
+  await page.keyboard.press("Enter");
+  await shows(page, "#identity", "demo (owner) · admin");
+  await shows(page, "#shards", /\d+ anchors/);
+  await page.getByRole("link", { name: "Cluster" }).press("Enter");
+  await shows(page, "#summary h2", "healthy");
+  await shows(page, "#regions", /Can(not)? be lost/);
+});
+
+await step("a killed zone turns unhealthy, its leaders move, and it heals", async () => {
+  const leader = await page.locator(".zone:not([aria-label='local/c']):has(.leader)").first().getAttribute("aria-label");
+  const name = leader?.split("/")[1] ?? assert.fail("only zone c leads");
+  await demo.run("zone", "kill", name);
+  await shows(page, zone(name), "down");
+  await shows(page, "#summary h2", "degraded");
+  await shows(page, "#history", "leadership moved");
+  await demo.run("zone", "start", name);
+  await shows(page, zone(name), "healthy");
+  await shows(page, "#summary h2", "healthy");
+});
+
+await step("the page says when its own node is gone, and goes on when it is back", async () => {
+  await page.getByRole("link", { name: "Map" }).click();
+  await shows(page, "#map-status", "Live");
+  await demo.run("zone", "kill", "c");
+  await shows(page, "#outage", "which serves this page, does not answer");
+  const links = await page.locator("#outage a").evaluateAll((all) => all.map((it) => it.getAttribute("href")));
+  assert.deepEqual(links.sort(), demo.nodes.slice(0, 2).map((it) => `http://${it.client_address}/console/`).sort());
+  await demo.run("zone", "start", "c");
+  await page.locator("#outage").waitFor({ state: "hidden" });
+  await shows(page, "#map-status strong", /^Live/);
+});
+
+await step("a confined token shows its area, until its key is revoked", async () => {
+  const token = await demo.run("token", "create", "phone", "--near", "47.3,8.5", "--radius-m", "500");
+  await page.getByRole("button", { name: "Keys" }).click();
+  await signIn(page, token, "");
+  await shows(page, "#identity", "reader token of phone");
+  await shows(page, "#map-status", /Live.*5 anchors in/);
+  await demo.run("account", "key", "revoke", "demo", demo.apiKey.split("_")[1] ?? "");
+  await shows(page, "#sign-in-error", "not accepted any more");
+  await page.keyboard.press("Escape");
+  await shows(page, "#map-status", "the admin key cannot read anchors");
+  await shows(page, "#shards", /\d+ anchors/);
+});
+
+await step("no request left the origin, no key was stored, and the browser had no complaint", async () => {
+  await page.getByRole("button", { name: "Dark theme" }).click();
+  const { origin } = new URL(demo.console_url);
+  assert.ok(urls.some((url) => url.endsWith("/Watch")));
+  assert.deepEqual(urls.filter((url) => !url.startsWith(`${origin}/`) || /\?|ah[ka]_/.test(url)), []);
+  const { cookies, origins } = await context.storageState({ indexedDB: true });
+  assert.deepEqual([cookies, origins.flatMap((it) => it.localStorage)], [[], [{ name: "anchorhold-theme", value: "dark" }]]);
+  assert.equal(await page.evaluate(() => sessionStorage.length), 0);
+  assert.deepEqual(complaints, []);
+});

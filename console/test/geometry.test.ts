@@ -1,0 +1,47 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { children, EARTH_END, FACES, indexAt, indexesIn, pointOf, toVector } from "../src/map/cells.js";
+import { parseQuery } from "../src/map/search.js";
+import { shapesOf } from "../src/map/shard-shapes.js";
+import { gridOf, TILES_MAX } from "../src/map/tiles.js";
+
+const WORLD = { west: -200, south: -85, east: 200, north: 85 };
+
+await test("the center of a cell has an index inside the cell", () => {
+  for (const cell of FACES.flatMap(children).flatMap(children).flatMap(children)) {
+    const index = indexAt(pointOf(cell, 0.5, 0.5));
+    assert.ok(cell.first <= index && index < cell.first + indexesIn(cell), JSON.stringify(cell));
+  }
+});
+
+await test("a view has a bounded number of tiles, which cover it once", () => {
+  const acrossTheAntimeridian = { west: 170, south: -20, east: 195, north: -10 };
+  for (const view of [WORLD, acrossTheAntimeridian, { west: 8.54, south: 47.37, east: 8.5401, north: 47.3701 }]) {
+    const { tiles, keyAt } = gridOf(view);
+    const keys = new Set(tiles.map((tile) => tile.key));
+    assert.ok(tiles.length <= TILES_MAX && keys.size === tiles.length);
+    assert.ok(keys.has(keyAt([view.west, view.south])) && keys.has(keyAt([view.east, view.north])));
+    assert.ok(tiles.every((tile) => -180 <= tile.west && tile.west < tile.east && tile.east <= 180));
+  }
+  const { west, east } = gridOf(acrossTheAntimeridian).bounds;
+  assert.ok(west <= 170 && -165 <= east && east < west);
+});
+
+await test("each shard is labelled inside itself, and only several shards have borders", () => {
+  const cut = indexAt(toVector([8.54, 47.37]));
+  const spans = [{ id: 1n, first: 0, end: cut }, { id: 2n, first: cut, end: EARTH_END }];
+  const { labels, borders } = shapesOf(spans, WORLD, 1);
+  assert.deepEqual(labels.map((label) => label && indexAt(toVector(label)) < cut), [true, false]);
+  assert.ok(borders.length > 0);
+  assert.deepEqual(shapesOf([{ id: 1n, first: 0, end: EARTH_END }], WORLD, 1).borders, []);
+});
+
+await test("the search box tells its forms apart", () => {
+  assert.deepEqual(parseQuery("-33.9 151.2"), { kind: "near", position: [151.2, -33.9] });
+  assert.deepEqual(parseQuery("alias:a=b"), { kind: "id", id: "alias:a=b" });
+  assert.deepEqual(parseQuery("space:7"), { kind: "space", space: 7 });
+  assert.deepEqual(parseQuery("a=b=c"), { kind: "filter", filter: { properties: { a: "b=c" } }, text: "a=b=c" });
+  assert.deepEqual(parseQuery("tag:a=b"), { kind: "filter", filter: { tagsAll: ["a=b"] }, text: "tag:a=b" });
+  assert.throws(() => parseQuery("91, 0"), /latitude/);
+  assert.throws(() => parseQuery("space:x"), /number/);
+});
