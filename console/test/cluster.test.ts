@@ -1,7 +1,7 @@
 // One user's visit to the console of a three-zone demo. The steps build on each other.
 
 import assert from "node:assert/strict";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { firstKey, indexAt, keyOfId, toVector } from "../src/map/cells.js";
 import { launchBrowser, shows, signIn, startDemo, WINDOW } from "./demo.js";
 
@@ -16,7 +16,6 @@ const demo = await startDemo(`latitude,longitude,name\n${rows.join("\n")}\n`).ca
   await browser.close();
   throw error;
 });
-after(() => Promise.all([browser.close(), demo.stop()]));
 const context = await browser.newContext(WINDOW);
 const page = await context.newPage();
 page.setDefaultTimeout(60_000);
@@ -40,6 +39,7 @@ async function search(text: string): Promise<void> {
   await page.keyboard.press("Enter");
 }
 
+let hasFailed = false;
 async function step(name: string, body: () => Promise<void>): Promise<void> {
   await test(name, { skip: hasFailed && "an earlier step failed" }, async () => {
     hasFailed = true;
@@ -47,7 +47,6 @@ async function step(name: string, body: () => Promise<void>): Promise<void> {
     hasFailed = false;
   });
 }
-let hasFailed = false;
 
 await step("the client port leads to the console, which refuses a wrong key", async () => {
   const response = await page.goto(new URL("/", demo.console_url).href);
@@ -97,7 +96,7 @@ await step("changes appear live, and HTML in an anchor stays text", async () => 
   await page.getByRole("button", { name: "Remove the filter" }).click();
   await shows(page, "#map-status", /Live.*1 anchor in/);
   const fields = ["--property", `name=${MARKUP}`, "--property", "<b>key</b>=v", "--tag", MARKUP];
-  const id = idIn(await demo.run("anchor", "create", "--lat", "20.2", "--lon", "100.2", ...fields));
+  const id = idIn(await demo.run("anchor", "create", "--lat", "20.002", "--lon", "100.002", ...fields));
   await draws("2 single anchors");
   await page.locator("#changes button").click();
   await shows(page, "#results .properties", MARKUP);
@@ -170,3 +169,6 @@ await step("no request left the origin, no key was stored, and the browser had n
   assert.equal(await page.evaluate(() => sessionStorage.length), 0);
   assert.deepEqual(complaints, []);
 });
+
+// A failed step does not throw, so this line is always reached.
+await Promise.all([browser.close(), demo.stop()]);

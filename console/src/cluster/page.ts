@@ -113,10 +113,11 @@ function moves(placement: Placement | undefined): Child[] {
     el("ol.steps", ...steps.map((step, at) => el(at < stepsTaken ? "li.done" : "li", step))),
   ));
   const firsts = refusals.filter((it, at) => refusals.findIndex(({ cause }) => cause === it.cause) === at);
-  const waiting = firsts.map(({ cause, detail, remedy }) => el("li",
-    el("strong", `Waiting: ${counted(new Set(refusals.filter((it) => it.cause === cause).map((it) => it.shardId)).size, "shard")}. `),
-    detail || cause, remedy !== "" && el("p.hint", `Remedy: ${remedy}`),
-  ));
+  const waiting = firsts.map(({ cause, detail, remedy }) => {
+    const shards = new Set(refusals.filter((it) => it.cause === cause).map((it) => it.shardId));
+    const advice = remedy !== "" && el("p.hint", `What to do: ${remedy}`);
+    return el("li", el("strong", `${counted(shards.size, "shard")} not moved: `), detail || cause, advice);
+  });
   const items = [...running, ...waiting];
   return [items.length > 0 ? el("ul.moves", ...items) : el("p.hint", "Nothing is being moved.")];
 }

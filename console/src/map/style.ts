@@ -39,7 +39,7 @@ export function stipple(): { width: number; height: number; data: Uint8Array } {
   for (let at = 0; at < side * side; at++) {
     const [x, y] = [at % side, Math.floor(at / side)];
     const away = Math.min(Math.hypot(x - 3.5, y - 3.5), Math.hypot(x - 11.5, y - 11.5));
-    data.set([116, 131, 154, 150 * Math.max(0, Math.min(1, 2.3 - away))], at * 4);
+    data.set([116, 131, 154, 105 * Math.max(0, Math.min(1, 2.3 - away))], at * 4);
   }
   return { width: side, height: side, data };
 }
@@ -104,12 +104,13 @@ function anchorLayers(theme: Theme): LayerSpecification[] {
       },
     },
     {
-      id: "counts", type: "symbol", source: "anchors", filter: isGroup,
+      // A single anchor has an invisible count, which keeps shards' labels off it.
+      id: "counts", type: "symbol", source: "anchors",
       layout: {
         "text-field": ["concat", ["get", "count"], ["case", hasMore, "+", ""]],
         "text-font": FONT, "text-size": 11, "text-allow-overlap": true, "text-padding": 6,
       },
-      paint: { "text-color": ["case", hasMore, paper, ink] },
+      paint: { "text-color": ["case", hasMore, paper, ink], "text-opacity": ["case", isGroup, 1, 0] },
     },
     {
       id: "names", type: "symbol", source: "anchors", filter: ["!", isGroup], minzoom: 8,
