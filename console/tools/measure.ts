@@ -17,9 +17,9 @@ try {
   const browser = await launchBrowser();
   const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
   page.setDefaultTimeout(120_000);
-  const received = { files: 0, calls: 0 };
+  let received = 0;
   page.on("requestfinished", (request) => void request.sizes().then(({ responseBodySize }) => {
-    received[request.method() === "GET" ? "files" : "calls"] += responseBodySize;
+    if (request.method() === "POST") received += responseBodySize;
   }, () => undefined));
   let start = performance.now();
   const reach = async (what: string, selector: string): Promise<void> => {
@@ -34,7 +34,7 @@ try {
   await reach("from signing in until the shards are listed with counts", "#shards .row");
   await reach("from signing in until every tile is read", "#map-status:has-text('in this area')");
   await reach("from signing in until all is drawn", "canvas[aria-label^='Map with']:not([aria-label*=' 0 single anchors, 0 groups'])");
-  console.log(`${await page.locator("#map-status").innerText()}\n${JSON.stringify(received)} bytes received`);
+  console.log(`${await page.locator("#map-status").innerText()}\n${received} bytes of API responses`);
   await browser.close();
 } finally {
   await demo.stop();
