@@ -1,6 +1,7 @@
 // One user's visit to the console of a three-zone demo. The steps build on each other.
 
 import assert from "node:assert/strict";
+import { setPriority } from "node:os";
 import { test } from "node:test";
 import { firstKey, indexAt, keyOfId, toVector } from "../src/map/cells.js";
 import { launchBrowser, shows, signIn, startDemo, WINDOW } from "./demo.js";
@@ -11,9 +12,11 @@ const PLACES = [[5, 10], [20, 100], [60, -40], [-17, 179], [15, -90], [-55, -68]
 const crowd = Array.from({ length: 150 }, (_, at) => `${47.3 + at * 0.001},8.5,stop ${at}`);
 const rows = [...crowd, ...PLACES.map(([lat, lon], at) => `${lat},${lon},place ${at}`)];
 
-const browser = await launchBrowser();
-const demo = await startDemo(`latitude,longitude,name\n${rows.join("\n")}\n`).catch(async (error: unknown) => {
-  await browser.close();
+const demo = await startDemo(`latitude,longitude,name\n${rows.join("\n")}\n`);
+// The browser inherits this. Drawing without a GPU must not starve the nodes into elections.
+setPriority(19);
+const browser = await launchBrowser().catch(async (error: unknown) => {
+  await demo.stop();
   throw error;
 });
 const context = await browser.newContext(WINDOW);
