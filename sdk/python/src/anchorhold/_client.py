@@ -1,0 +1,483 @@
+"""The client: one method for each call of the data API."""
+
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Literal, TypeAlias, TypeVar
+from uuid import UUID
+
+from anchorhold import _batch, _check, _localization, _wire
+from anchorhold._calls import Calls
+from anchorhold._credential import Credential, TokenSource
+from anchorhold._errors import AnchorholdError, AnchorNotFound, make_error
+from anchorhold._localization import Array, Camera, DescriptorKind, Localization
+from anchorhold._nodes import Nodes
+from anchorhold._session import SessionState
+from anchorhold._transport import Call, Transport
+from anchorhold._types import (
+    Accuracy,
+    Anchor,
+    AnchorRef,
+    Circle,
+    FeatureMap,
+    Filter,
+    Heights,
+    LatLon,
+    LocalXY,
+    Neighbor,
+    NewAnchor,
+    Pose,
+    Region,
+    Space,
+    Token,
+)
+from anchorhold._watch import Watch
+from anchorhold._wire import Keep
+from anchorhold.v1 import (
+    anchor_pb2,
+    localization_service_pb2,
+    locate_service_pb2,
+    token_service_pb2,
+    watch_service_pb2,
+)
+from anchorhold.v1 import anchor_service_pb2 as pb
+
+RequestId: TypeAlias = str | UUID | None
+AnyClient = TypeVar("AnyClient", bound="Client")
+
+# Nodes remember a request id for 15 minutes; the rest allows for clock skew.
+_TIMEOUT_S_MAX = 600
+_ROLES = {
+    "reader": token_service_pb2.ACCESS_ROLE_READER,
+    "contributor": token_service_pb2.ACCESS_ROLE_CONTRIBUTOR,
+    "owner": token_service_pb2.ACCESS_ROLE_OWNER,
+}
+
+
+class Client:
+    """A connection to a cluster. Threads may share it; after a fork, make a new one.
+
+    A call is retried on other nodes until `timeout`. A write takes effect once, however often it is
+    sent, and raises `OutcomeUnknown` if it fails and may have been applied. Its `request_id` is
+    only for repeating the same write after that, or after a crash.
+
+    Args:
+        endpoints: `HOST:PORT` or `https://HOST:PORT` of nodes in different zones, as a list or
+            separated by commas. By default `ANCHORHOLD_ENDPOINTS`.
+        api_key: The account's key. By default `ANCHORHOLD_API_KEY`.
+        token: In place of a key: a short-lived token, or a function that returns one. The function
+            is called before the first call, and again whenever a node refuses its token.
+        ca_file: A PEM file with the CAs to trust, which turns TLS on. By default
+            `ANCHORHOLD_CA_FILE`, and else the system's CAs for `https://`.
+        timeout: Seconds for a call with all its retries, at most 600.
+        direct: Whether to follow redirects to nodes' own addresses. Turn it off behind a balancer.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str] | None = None,
+        *,
+        api_key: str | None = None,
+        token: TokenSource | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
+        timeout: float | timedelta = 30.0,
+        direct: bool = True,
+    ) -> None:
+        timeout_s = _check.duration("timeout", timeout).total_seconds()
+        if timeout_s > _TIMEOUT_S_MAX:
+            raise ValueError(f"timeout must be at most {_TIMEOUT_S_MAX} seconds")
+        if endpoints is None:
+            endpoints = os.environ.get("ANCHORHOLD_ENDPOINTS", "")
+        if isinstance(endpoints, str):
+            endpoints = [part for part in endpoints.split(",") if part.strip()]
+        if ca_file is None:
+            ca_file = os.environ.get("ANCHORHOLD_CA_FILE") or None
+        nodes = Nodes(_check.texts("endpoints", endpoints), ca_file)
+        self._calls = Calls(Transport(nodes, _credential(api_key, token), timeout_s, direct))
+
+    def close(self) -> None:
+        """Closes the connections, and with them the client's watches and sessions."""
+        self._calls.transport.nodes.close()
+
+    def __enter__(self: AnyClient) -> AnyClient:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._calls.transport.nodes.addresses()})"
+
+    def session(
+        self,
+        consistency: Literal["linearizable", "bounded", "local"] = "local",
+        *,
+        max_staleness: float | timedelta | None = None,
+        token: bytes | None = None,
+    ) -> "Session":
+        """A view of this client whose reads any replica may serve, but that sees its own writes.
+
+        `bounded` needs `max_staleness` in seconds. `token` continues another `Session.token`.
+        """
+        return Session(self._calls.transport, SessionState(consistency, max_staleness, token))
+
+    def create_anchor(
+        self,
+        pose: Pose,
+        *,
+        alias: str | None = None,
+        tags: Sequence[str] = (),
+        properties: Mapping[str, str] | None = None,
+        accuracy: Accuracy | None = None,
+        quality: float | None = None,
+        expire_time: datetime | None = None,
+        creator: str | None = None,
+        request_id: RequestId = None,
+    ) -> Anchor:
+        """Creates an anchor. `alias` is your own unique name for it; `quality` is in [0, 1]."""
+        new = NewAnchor(
+            pose,
+            alias=alias,
+            tags=tags,
+            properties=properties,
+            accuracy=accuracy,
+            quality=quality,
+            expire_time=expire_time,
+            creator=creator,
+        )
+        request = pb.CreateAnchorRequest(
+            anchor=_wire.new_anchor(new), request_id=_check.request_id(request_id)
+        )
+        return _written(
+            self._calls.write("AnchorService/CreateAnchor", request, pb.CreateAnchorResponse).anchor
+        )
+
+    def create_anchors(
+        self, anchors: Iterable[NewAnchor], *, request_id: RequestId = None
+    ) -> list[Anchor]:
+        """Creates any number of anchors, 1,000 a request. Raises `BatchError` if only some fail."""
+
+        def send(
+            call: Call, part: Sequence[anchor_pb2.Anchor], part_id: str
+        ) -> list[Anchor | AnchorholdError]:
+            request = pb.BatchCreateAnchorsRequest(anchors=part, request_id=part_id)
+            method, kind = "AnchorService/BatchCreateAnchors", pb.BatchCreateAnchorsResponse
+            return [
+                self._calls.item_error(item.error)
+                if item.HasField("error")
+                else _wire.read_anchor(item.anchor)
+                for item in self._calls.write(method, request, kind, call).results
+            ]
+
+        items = [_wire.new_anchor(anchor) for anchor in _check.items("anchors", anchors)]
+        return _batch.write(self._calls.transport, items, _check.request_id(request_id), send)
+
+    def get_anchor(self, anchor: AnchorRef) -> Anchor:
+        """Reads an anchor, or raises `AnchorNotFound`."""
+        request = pb.GetAnchorRequest(id=_wire.anchor_id(anchor))
+        reply = self._calls.read("AnchorService/GetAnchor", request, pb.GetAnchorResponse)
+        return _wire.read_anchor(reply.anchor)
+
+    def get_anchors(self, anchors: Iterable[AnchorRef]) -> list[Anchor | None]:
+        """Reads any number of anchors. The list has `None` for each that does not exist."""
+
+        def send(call: Call, part: list[str]) -> list[Anchor | AnchorholdError]:
+            request = pb.BatchGetAnchorsRequest(ids=part)
+            method, kind = "AnchorService/BatchGetAnchors", pb.BatchGetAnchorsResponse
+            return [
+                self._calls.item_error(item.error)
+                if item.HasField("error")
+                else _wire.read_anchor(item.anchor)
+                for item in self._calls.read(method, request, kind, call).results
+            ]
+
+        ids = [_wire.anchor_id(anchor) for anchor in _check.items("anchors", anchors)]
+        found: list[Anchor | None] = []
+        for start in range(0, len(ids), _batch.ITEMS_MAX):
+            call, part = Call(self._calls.transport), ids[start : start + _batch.ITEMS_MAX]
+            for item in _batch.settle(call, partial(send, call, part), None):
+                if not isinstance(item, Anchor | AnchorNotFound):
+                    raise item
+                found.append(item if isinstance(item, Anchor) else None)
+        return found
+
+    def update_anchor(
+        self,
+        anchor: AnchorRef,
+        *,
+        pose: Pose | Keep = Keep.KEEP,
+        tags: Sequence[str] | Keep = Keep.KEEP,
+        properties: Mapping[str, str] | Keep = Keep.KEEP,
+        merge_properties: Mapping[str, str | None] | None = None,
+        accuracy: Accuracy | None | Keep = Keep.KEEP,
+        quality: float | None | Keep = Keep.KEEP,
+        expire_time: datetime | None | Keep = Keep.KEEP,
+        etag: str | None = None,
+        request_id: RequestId = None,
+    ) -> Anchor:
+        """Replaces the fields that are passed; `None` clears one.
+
+        `merge_properties` sets single properties, and removes those whose value is `None`. With an
+        `etag`, the call raises `EtagMismatch` if the anchor has changed since.
+        """
+        change, paths = _wire.update(
+            pose, tags, properties, merge_properties, accuracy, quality, expire_time
+        )
+        change.id, change.etag = _wire.anchor_id(anchor), _check.etag(etag)
+        request = pb.UpdateAnchorRequest(
+            anchor=change, update_mask={"paths": paths}, request_id=_check.request_id(request_id)
+        )
+        return _written(
+            self._calls.write("AnchorService/UpdateAnchor", request, pb.UpdateAnchorResponse).anchor
+        )
+
+    def delete_anchor(
+        self, anchor: AnchorRef, *, etag: str | None = None, request_id: RequestId = None
+    ) -> None:
+        """Deletes an anchor, or raises `AnchorNotFound`."""
+        request = pb.DeleteAnchorRequest(
+            id=_wire.anchor_id(anchor),
+            etag=_check.etag(etag),
+            request_id=_check.request_id(request_id),
+        )
+        self._calls.write("AnchorService/DeleteAnchor", request, pb.DeleteAnchorResponse)
+
+    def delete_anchors(
+        self,
+        anchors: Iterable[AnchorRef | tuple[AnchorRef, str]],
+        *,
+        request_id: RequestId = None,
+    ) -> list[bool]:
+        """Deletes any number of anchors, each alone or as a pair `(anchor, etag)`.
+
+        Returns for each whether it existed. Raises `BatchError` if only some fail.
+        """
+
+        def send(
+            call: Call, part: Sequence[pb.BatchDeleteAnchorsItem], part_id: str
+        ) -> list[bool | AnchorholdError]:
+            request = pb.BatchDeleteAnchorsRequest(items=part, request_id=part_id)
+            method, kind = "AnchorService/BatchDeleteAnchors", pb.BatchDeleteAnchorsResponse
+            results = self._calls.write(method, request, kind, call).results
+            outcomes = (
+                self._calls.item_error(item.error) if item.HasField("error") else True
+                for item in results
+            )
+            return [False if isinstance(item, AnchorNotFound) else item for item in outcomes]
+
+        items = []
+        for item in _check.items("anchors", anchors):
+            anchor, etag = item if isinstance(item, tuple) else (item, None)
+            items.append(
+                pb.BatchDeleteAnchorsItem(id=_wire.anchor_id(anchor), etag=_check.etag(etag))
+            )
+        return _batch.write(self._calls.transport, items, _check.request_id(request_id), send)
+
+    def list_anchors(
+        self,
+        *,
+        region: Region | None = None,
+        space: Space | None = None,
+        filter: Filter | None = None,
+        page_size: int = 1_000,
+    ) -> Iterator[Anchor]:
+        """Yields the matching anchors in id order, and fetches pages as they are needed."""
+        request = pb.ListAnchorsRequest(
+            region=_wire.region(region),
+            space=_wire.space(space),
+            filter=_wire.anchor_filter(filter),
+            page_size=_check.integer("page_size", page_size, least=1),
+        )
+        return map(_wire.read_anchor, self._calls.pages(request))
+
+    def nearest(
+        self,
+        near: LatLon | LocalXY | Pose | AnchorRef,
+        *,
+        k: int = 10,
+        radius_m: float | None = None,
+        filter: Filter | None = None,
+        heights: Heights | None = None,
+        accuracy_m: float | None = None,
+    ) -> list[Neighbor]:
+        """The `k` nearest anchors, nearest first. The answer is exact, never partial.
+
+        Distances are horizontal from a `LatLon` or `LocalXY`, and 3-D from a pose or an anchor.
+        A horizontal search can keep to `heights`. With `accuracy_m`, the accuracy of `near`, it
+        also accepts anchors that may be within `radius_m`.
+        """
+        request = _wire.nearest(near, k, radius_m, heights, accuracy_m)
+        request.MergeFrom(
+            locate_service_pb2.LocateRequest(
+                filter=_wire.anchor_filter(filter), require_complete=True
+            )
+        )
+        reply = self._calls.read("LocateService/Locate", request, locate_service_pb2.LocateResponse)
+        return [Neighbor(_wire.read_anchor(item.anchor), item.distance_m) for item in reply.anchors]
+
+    def set_feature_map(
+        self,
+        anchor: AnchorRef,
+        feature_map: FeatureMap,
+        *,
+        etag: str | None = None,
+        request_id: RequestId = None,
+    ) -> Anchor:
+        """Gives an anchor a feature map, in place of the one that it has."""
+        _check.instance("feature_map", feature_map, FeatureMap)
+        request = pb.SetFeatureMapRequest(
+            id=_wire.anchor_id(anchor),
+            feature_map=anchor_pb2.FeatureMap(
+                format=_check.text("format", feature_map.format),
+                content=_check.instance("content", feature_map.content, bytes),
+            ),
+            etag=_check.etag(etag),
+            request_id=_check.request_id(request_id),
+        )
+        method = "AnchorService/SetFeatureMap"
+        return _written(self._calls.write(method, request, pb.SetFeatureMapResponse).anchor)
+
+    def get_feature_map(self, anchor: AnchorRef) -> FeatureMap:
+        """Reads an anchor's feature map, or raises `FeatureMapNotFound`."""
+        request = pb.GetFeatureMapRequest(id=_wire.anchor_id(anchor))
+        reply = self._calls.read("AnchorService/GetFeatureMap", request, pb.GetFeatureMapResponse)
+        return FeatureMap(reply.feature_map.format, reply.feature_map.content)
+
+    def delete_feature_map(
+        self, anchor: AnchorRef, *, etag: str | None = None, request_id: RequestId = None
+    ) -> Anchor:
+        """Removes an anchor's feature map. The anchor stays."""
+        request = pb.DeleteFeatureMapRequest(
+            id=_wire.anchor_id(anchor),
+            etag=_check.etag(etag),
+            request_id=_check.request_id(request_id),
+        )
+        method = "AnchorService/DeleteFeatureMap"
+        return _written(self._calls.write(method, request, pb.DeleteFeatureMapResponse).anchor)
+
+    def watch(
+        self,
+        *,
+        region: Region | None = None,
+        space: Space | None = None,
+        filter: Filter | None = None,
+        include_existing: bool = False,
+        resume_token: str | None = None,
+    ) -> Watch:
+        """Follows the matching anchors. Every change acknowledged after this returns is delivered.
+
+        `resume_token` continues an earlier watch with the same region, space and filter.
+        """
+        request = watch_service_pb2.WatchRequest(
+            region=_wire.region(region),
+            space=_wire.space(space),
+            filter=_wire.anchor_filter(filter),
+            include_existing=_check.instance("include_existing", include_existing, bool),
+            resume_token=_check.optional_text("resume_token", resume_token),
+        )
+        return Watch(self._calls.transport, request)
+
+    def localize(
+        self,
+        keypoints: Array,
+        descriptors: Array | None,
+        camera: Camera,
+        *,
+        near: LatLon | LocalXY | None = None,
+        anchors: Iterable[AnchorRef] | None = None,
+        accuracy_m: float = 20.0,
+        range_m: float | None = None,
+        heights: Heights | None = None,
+        filter: Filter | None = None,
+        gravity: Array | None = None,
+        kind: DescriptorKind | None = None,
+        pixel_offset: float | None = None,
+    ) -> Localization:
+        """Finds a camera's pose from what OpenCV's `detectAndCompute` returns. Needs NumPy.
+
+        Args:
+            keypoints: `cv2.KeyPoint`s, or an `[n x 2]` array of their `pt`.
+            descriptors: `[n x 128]` SIFT or `[n x 32]` ORB descriptors.
+            near: Roughly where the camera is, within `accuracy_m`. Anchors up to `range_m` (100 by
+                default) farther away and within `heights` are searched.
+            anchors: In place of `near`: up to 64 anchors to search.
+            gravity: The direction in which things fall, in the camera's frame.
+            kind: Needed only for SIFT that is not OpenCV's floats, such as COLMAP's `root_sift`.
+            pixel_offset: Added to keypoints, so that the first pixel's center is (0.5, 0.5). The
+                default suits OpenCV; pass 0 for COLMAP's keypoints.
+        """
+        request = _localization.request(near, anchors, accuracy_m, range_m, heights)
+        seen = _localization.observation(
+            keypoints, descriptors, camera, kind, pixel_offset, gravity
+        )
+        request.MergeFrom(
+            localization_service_pb2.LocalizeRequest(
+                observation=seen, filter=_wire.anchor_filter(filter)
+            )
+        )
+        method, reply = "LocalizationService/Localize", localization_service_pb2.LocalizeResponse
+        return _localization.read_response(self._calls.read(method, request, reply))
+
+    def create_token(
+        self,
+        subject: str,
+        *,
+        role: Literal["reader", "contributor", "owner"] = "reader",
+        lifetime: float | timedelta = 3_600,
+        scope: Circle | int | None = None,
+    ) -> Token:
+        """Signs a token for a user or device, valid for `lifetime` seconds. Needs an API key.
+
+        `scope` confines it to a circle on Earth, or to the local space with that number.
+        """
+        request = token_service_pb2.CreateTokenRequest(
+            subject=_check.text("subject", subject),
+            role=_check.choice("role", role, _ROLES),
+            scope=_wire.scope(scope),
+        )
+        request.lifetime.FromTimedelta(_check.duration("lifetime", lifetime))
+        reply = Call(self._calls.transport).unary(
+            "TokenService/CreateToken", request, token_service_pb2.CreateTokenResponse
+        )
+        return Token(reply.token, _wire.read_time(reply.expire_time))
+
+
+class Session(Client):
+    """A client whose reads see at least what it has written and read, from `Client.session`."""
+
+    def __init__(self, transport: Transport, state: SessionState) -> None:
+        self._calls = Calls(transport, state)
+        self._state = state
+
+    @property
+    def token(self) -> bytes | None:
+        """Continues this session elsewhere, as `Client.session(token=...)`.
+
+        It is `None` once the session has seen more than a token holds. The session then reads
+        linearizably, and so should whoever continues it.
+        """
+        return self._state.token()
+
+    def close(self) -> None:
+        """Does nothing: the connections belong to the client."""
+
+
+def _credential(api_key: str | None, token: TokenSource | None) -> Credential:
+    if token is not None:
+        if api_key is not None:
+            raise ValueError("pass api_key or token, not both")
+        return Credential("token", token)
+    if api_key is None:
+        api_key = os.environ.get("ANCHORHOLD_API_KEY") or None
+    if api_key is None:
+        raise ValueError("no credential: pass api_key or token, or set ANCHORHOLD_API_KEY")
+    return Credential("api_key", api_key)
+
+
+def _written(anchor: anchor_pb2.Anchor) -> Anchor:
+    """The anchor in a write's reply. The reply to a retry has none if it is gone since."""
+    if not anchor.id:
+        message = "an earlier attempt of this write succeeded, and the anchor is gone since"
+        raise make_error("NOT_FOUND", "ANCHOR_DELETED", message)
+    return _wire.read_anchor(anchor)

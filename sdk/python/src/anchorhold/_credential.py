@@ -1,0 +1,46 @@
+"""The key or token of a client. It appears in no repr and no message."""
+
+import re
+import threading
+from collections.abc import Callable
+from typing import TypeAlias
+
+from anchorhold import _check
+from anchorhold._errors import Unauthenticated
+from anchorhold._types import Token
+
+TokenSource: TypeAlias = str | Token | Callable[[], str | Token]
+
+
+def _secret(name: str, value: object) -> str:
+    secret = (value.secret if isinstance(value, Token) else _check.text(name, value)).strip()
+    if not re.fullmatch(r"[!-~]+", secret):
+        raise ValueError(f"{name} must be one word of printable ASCII, without 'Bearer'")
+    return secret
+
+
+class Credential:
+    """A fixed secret, or one that a function fetches at first and whenever a node refuses it."""
+
+    def __init__(self, name: str, source: TokenSource) -> None:
+        self._fetch = source if callable(source) else None
+        self._secret = None if callable(source) else _secret(name, source)
+        self._lock = threading.Lock()
+
+    def get(self) -> str:
+        with self._lock:
+            if self._secret is None:
+                assert self._fetch is not None
+                try:
+                    self._secret = _secret("the token function's result", self._fetch())
+                except Exception as error:
+                    message = f"the token function failed with {type(error).__name__}"
+                    raise Unauthenticated(message, code="UNAUTHENTICATED") from error
+            return self._secret
+
+    def discard(self, refused: str) -> bool:
+        """Returns whether `get` may have another secret. Threads share one refresh."""
+        with self._lock:
+            if self._fetch is not None and self._secret == refused:
+                self._secret = None
+            return self._fetch is not None

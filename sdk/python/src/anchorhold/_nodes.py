@@ -1,0 +1,132 @@
+"""The connections to the nodes, and which node is asked next."""
+
+import os
+import random
+import re
+import ssl
+import threading
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+import grpc
+
+_ENDPOINT = re.compile(r"(?:(https?)://)?((?:[\w.-]+|\[[0-9a-fA-F:.]+\]):(\d{1,5}))/?", re.ASCII)
+# How long a node that failed is passed over while others are there.
+_REST_S = 5.0
+_OPTIONS = [
+    ("grpc.max_receive_message_length", 16 << 20),
+    # gRPC's own pauses between connection attempts grow to two minutes.
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    ("grpc.use_local_subchannel_pool", 1),
+    # Pings find a frozen node under a watch.
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 10_000),
+    ("grpc.http2.ping_timeout_ms", 10_000),
+    ("grpc.http2.max_pings_without_data", 0),
+]
+
+
+@dataclass(eq=False)
+class Node:
+    address: str
+    channel: grpc.Channel
+    rests_until: float = 0.0
+
+
+def _parse(endpoint: str) -> tuple[str | None, str] | None:
+    """The scheme and the address."""
+    match = _ENDPOINT.fullmatch(endpoint.strip())
+    return (match[1], match[2]) if match and 0 < int(match[3]) < 65_536 else None
+
+
+def _tls(
+    schemes: set[str | None], ca_file: str | os.PathLike[str] | None
+) -> grpc.ChannelCredentials | None:
+    if ca_file is not None:
+        if "http" in schemes:
+            raise ValueError("a CA file is given, but an http:// endpoint does not use TLS")
+        pem = Path(ca_file).read_bytes()
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(ca_file)
+        except ssl.SSLError:
+            raise ValueError(f"the CA file {ca_file} holds no PEM certificate") from None
+        return grpc.ssl_channel_credentials(pem)
+    if "https" not in schemes:
+        return None
+    if schemes != {"https"}:
+        raise ValueError("only some endpoints use TLS: write https:// before all or none of them")
+    system = ssl.get_default_verify_paths().cafile
+    return grpc.ssl_channel_credentials(Path(system).read_bytes() if system else None)
+
+
+class Nodes:
+    """Calls stay with one node until it fails. Any node forwards a call to its shard's leader."""
+
+    def __init__(self, endpoints: list[str], ca_file: str | os.PathLike[str] | None) -> None:
+        if not endpoints:
+            raise ValueError("no endpoints: pass some, or set ANCHORHOLD_ENDPOINTS")
+        parsed = []
+        for number, endpoint in enumerate(endpoints, 1):
+            # Not quoted: it may be a key in the wrong place, or hold a password.
+            if (parts := _parse(endpoint)) is None:
+                raise ValueError(f"endpoint {number} must be HOST:PORT or https://HOST:PORT")
+            parsed.append(parts)
+        self._tls = _tls({scheme for scheme, _ in parsed}, ca_file)
+        self._lock = threading.Lock()
+        self._known: dict[str, Node] = {}
+        self._ring = list(dict.fromkeys(self._node(address) for _, address in parsed))
+        # Processes with the same list must not all begin with its first node.
+        self._current = random.SystemRandom().choice(self._ring)
+        self.is_closed = False
+
+    def _node(self, address: str) -> Node:
+        if address not in self._known:
+            target = f"dns:///{address}"
+            if self._tls is None:
+                channel = grpc.insecure_channel(target, _OPTIONS)
+            else:
+                channel = grpc.secure_channel(target, self._tls, _OPTIONS)
+            self._known[address] = Node(address, channel)
+        return self._known[address]
+
+    def addresses(self) -> list[str]:
+        return [node.address for node in self._ring]
+
+    def current(self) -> Node:
+        return self._current
+
+    def move_on(self, node: Node, *, is_at_fault: bool) -> None:
+        """Makes the next node current, unless another thread has left `node` already."""
+        with self._lock:
+            now = time.monotonic()
+            if is_at_fault:
+                node.rests_until = now + _REST_S
+            if node is self._current:
+                after = self._ring.index(node) + 1
+                order = self._ring[after:] + self._ring[:after]
+                self._current = min(order, key=lambda other: max(other.rests_until, now))
+
+    def leader(self, endpoint: str) -> Node | None:
+        """The node that an error names, unless it failed lately."""
+        parts = _parse(endpoint)
+        with self._lock:
+            node = self._node(parts[1]) if parts and not self.is_closed else None
+        return node if node and node.rests_until <= time.monotonic() else None
+
+    def leave_region(self, refused: Node, endpoints: str) -> bool:
+        """Keeps to the named nodes, or else drops `refused`. Returns whether a node is left."""
+        parsed = filter(None, map(_parse, endpoints.split(",")))
+        with self._lock:
+            ring = [] if self.is_closed else [self._node(address) for _, address in parsed]
+            ring = ring or [node for node in self._ring if node is not refused]
+            if ring:
+                self._ring, self._current = ring, random.SystemRandom().choice(ring)
+            return bool(ring)
+
+    def close(self) -> None:
+        with self._lock:
+            self.is_closed = True
+        for node in self._known.values():
+            node.channel.close()

@@ -1,0 +1,157 @@
+"""Sends a call until it is answered, no retry can help, or its time is over.
+
+All attempts of a write carry the same request id, so together they have one effect. Not here: what
+an error means (`_retry`), and which node is next (`_nodes`).
+"""
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeAlias, TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from anchorhold import _retry
+from anchorhold._credential import Credential
+from anchorhold._errors import AnchorholdError, Unavailable, from_rpc, outcome_unknown
+from anchorhold._nodes import Node, Nodes
+
+T = TypeVar("T")
+Reply = TypeVar("Reply", bound=Message)
+Metadata: TypeAlias = tuple[tuple[str, str], ...]
+
+# Time for the first attempt. Each attempt that runs out of time doubles it.
+_ATTEMPT_S = 2.0
+_SLOW_ATTEMPT_S = 8.0
+_SLOW_METHODS = ("Batch", "GetFeatureMap", "ListAnchors", "Localize", "Locate")
+# The slowest uplink that a large request gets time for.
+_BYTES_PER_S_MIN = 128 << 10
+# Redirects that are followed without a pause: nodes may name each other.
+_REDIRECTS_MAX = 2
+
+
+@dataclass(frozen=True)
+class Transport:
+    """What a client and its sessions share."""
+
+    nodes: Nodes
+    credential: Credential
+    timeout_s: float
+    is_direct: bool
+
+
+class Call:
+    """The attempts of one call, within one timeout. A write has a `request_id`."""
+
+    def __init__(self, transport: Transport, request_id: str | None = None) -> None:
+        if transport.nodes.is_closed:
+            raise RuntimeError("the client is closed")
+        self._transport = transport
+        self._nodes = transport.nodes
+        self._request_id = request_id
+        self._deadline = time.monotonic() + transport.timeout_s
+        self._failures = self._pauses = self._timeouts = self._redirects = 0
+        self._tls_failures: set[str] = set()
+        self._redirect: Node | None = None
+        self.unknown_attempts = 0
+
+    def unary(self, method: str, request: Message, reply: type[Reply]) -> Reply:
+        """Calls `method`, which is `Service/Method`."""
+        body = request.SerializeToString(deterministic=True)
+        is_slow = method.partition("/")[2].startswith(_SLOW_METHODS)
+        first_s = (_SLOW_ATTEMPT_S if is_slow else _ATTEMPT_S) + len(body) / _BYTES_PER_S_MIN
+
+        def send(node: Node, metadata: Metadata, timeout_s: float) -> Reply:
+            try:
+                stub: grpc.UnaryUnaryMultiCallable[bytes, Reply] = node.channel.unary_unary(
+                    f"/anchorhold.v1.{method}", response_deserializer=reply.FromString
+                )
+                return stub(body, timeout=timeout_s, metadata=metadata)
+            except ValueError:
+                if not self._nodes.is_closed:
+                    raise
+                raise Unavailable("the client was closed", code="CANCELLED") from None
+
+        return self.run(send, first_s)
+
+    def run(self, send: Callable[[Node, Metadata, float], T], first_s: float = _ATTEMPT_S) -> T:
+        """Calls `send` with one node after another until it returns."""
+        report: AnchorholdError | None = None
+        has_refreshed = False
+        while True:
+            try:
+                secret = self._transport.credential.get()
+            except AnchorholdError as failure:
+                raise self._final(failure) from failure.__cause__
+            node, self._redirect = self._redirect or self._nodes.current(), None
+            try:
+                return send(node, (("authorization", f"Bearer {secret}"),), self._time_s(first_s))
+            except grpc.RpcError as failure:
+                error = from_rpc(failure, node.address)
+            except AnchorholdError as failure:
+                error = failure
+            self.unknown_attempts += _retry.may_have_written(error)
+            if error.code == "UNAUTHENTICATED":
+                if has_refreshed or not self._transport.credential.discard(secret):
+                    raise self._final(error)
+                has_refreshed = True
+                continue
+            has_refreshed = False
+            pause_s = self._next_attempt(node, error)
+            if pause_s is None:
+                raise self._final(error)
+            report = _retry.more_telling(report, error)
+            if not self._sleep(pause_s):
+                raise self._final(report)
+
+    def wait_after(self, error: AnchorholdError) -> bool:
+        """Prepares another attempt after an item failed. Returns whether there is time for it."""
+        self._timeouts += _retry.is_timeout(error)
+        self._nodes.move_on(self._nodes.current(), is_at_fault=False)
+        return self._sleep(self._pause_s(error))
+
+    def _time_s(self, first_s: float) -> float:
+        """Time for an attempt. Half of what is left stays for another node, if this one hangs."""
+        left_s = max(self._deadline - time.monotonic(), 0.001)
+        wanted_s = first_s * (1 << min(self._timeouts, 8))
+        return min(wanted_s, max(left_s / 2, _ATTEMPT_S), left_s)
+
+    def _next_attempt(self, node: Node, error: AnchorholdError) -> float | None:
+        """Chooses the next node. Returns the pause before asking it, or `None` to give up."""
+        is_direct = self._transport.is_direct
+        self._failures += 1
+        self._timeouts += _retry.is_timeout(error)
+        if _retry.is_tls_failure(error):
+            self._tls_failures.add(node.address)
+        if error.reason == "WRONG_REGION":
+            named = error.metadata.get("endpoints", "") if is_direct else ""
+            return self._pause_s(error) if self._nodes.leave_region(node, named) else None
+        addresses = self._nodes.addresses()
+        if not _retry.is_transient(error) or self._tls_failures.issuperset(addresses):
+            return None
+        if error.reason == "NOT_LEADER" and is_direct:
+            self._redirect = self._nodes.leader(error.metadata.get("leader", ""))
+            self._redirects += 1
+            if self._redirect is not None and self._redirects <= _REDIRECTS_MAX:
+                return 0.0
+        is_at_fault = _retry.is_node_at_fault(error)
+        if error.reason != "RATE_LIMITED":
+            self._nodes.move_on(node, is_at_fault=is_at_fault)
+        # Each node gets one attempt before anything is waited for.
+        return 0.0 if is_at_fault and self._failures < len(addresses) else self._pause_s(error)
+
+    def _pause_s(self, error: AnchorholdError) -> float:
+        self._pauses += 1
+        return max(error.retry_after or 0.0, _retry.backoff_s(self._pauses - 1))
+
+    def _sleep(self, pause_s: float) -> bool:
+        if self._nodes.is_closed or self._deadline <= time.monotonic() + pause_s:
+            return False
+        time.sleep(pause_s)
+        return True
+
+    def _final(self, error: AnchorholdError) -> AnchorholdError:
+        if self._request_id and self.unknown_attempts and not _retry.settles_outcome(error):
+            return outcome_unknown(error, self._request_id)
+        return error

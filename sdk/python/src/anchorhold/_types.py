@@ -1,0 +1,198 @@
+"""The values that calls take and return. Lengths are in meters, angles in degrees."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field
+from datetime import datetime
+from typing import Literal, NamedTuple, TypeAlias
+
+from anchorhold import _check
+
+
+class Quaternion(NamedTuple):
+    """A rotation as a unit quaternion. The real part is last, as in SciPy and ROS."""
+
+    x: float = 0.0
+    y: float = 0.0
+    z: float = 0.0
+    w: float = 1.0
+
+
+@dataclass(frozen=True)
+class GeoPose:
+    """A pose on Earth.
+
+    The height is above the WGS84 ellipsoid. The orientation takes the anchor's frame to
+    east-north-up.
+    """
+
+    latitude_deg: float
+    longitude_deg: float
+    height_m: float = 0.0
+    orientation: Quaternion = Quaternion()
+
+
+@dataclass(frozen=True)
+class LocalPose:
+    """A pose in the local space with the number `space`."""
+
+    space: int
+    x_m: float
+    y_m: float
+    z_m: float = 0.0
+    orientation: Quaternion = Quaternion()
+
+
+@dataclass(frozen=True)
+class LatLon:
+    """A place on Earth without a height. Distances from it are horizontal."""
+
+    latitude_deg: float
+    longitude_deg: float
+
+
+@dataclass(frozen=True)
+class LocalXY:
+    """A place in a local space without a height. Distances from it are horizontal."""
+
+    space: int
+    x_m: float
+    y_m: float
+
+
+Pose: TypeAlias = GeoPose | LocalPose
+Heights: TypeAlias = tuple[float | None, float | None]
+"""The lowest and the highest height, both included. `None` is no bound."""
+Space: TypeAlias = int | Literal["earth"]
+
+
+@dataclass(frozen=True)
+class Circle:
+    """Everything within a horizontal distance."""
+
+    center: LatLon | LocalXY
+    radius_m: float
+    heights: Heights | None = None
+
+
+@dataclass(frozen=True)
+class Sphere:
+    """Everything within a 3-D distance."""
+
+    center: Pose
+    radius_m: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class Rectangle:
+    """Everything between two parallels and two meridians. It may cross the antimeridian."""
+
+    south_deg: float
+    west_deg: float
+    north_deg: float
+    east_deg: float
+    heights: Heights | None = None
+
+
+@dataclass(frozen=True)
+class Box:
+    """A box along the axes of a local space, between two corners `(x, y, z)`."""
+
+    space: int
+    min_m: Sequence[float]
+    max_m: Sequence[float]
+
+
+Region: TypeAlias = Circle | Sphere | Rectangle | Box
+
+
+@dataclass(frozen=True, kw_only=True)
+class Filter:
+    """Anchors that have all of `properties`, all of `tags_all` and at least one of `tags_any`."""
+
+    properties: Mapping[str, str] | None = None
+    tags_all: Sequence[str] = ()
+    tags_any: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Accuracy:
+    """How well a position is known, at 95 % confidence. `None` is unknown."""
+
+    horizontal_m: float | None = None
+    vertical_m: float | None = None
+
+
+@dataclass(frozen=True)
+class NewAnchor:
+    """An item of `Client.create_anchors`, with the arguments of `Client.create_anchor`."""
+
+    pose: Pose
+    _: KW_ONLY
+    alias: str | None = None
+    tags: Sequence[str] = ()
+    properties: Mapping[str, str] | None = None
+    accuracy: Accuracy | None = None
+    quality: float | None = None
+    expire_time: datetime | None = None
+    creator: str | None = None
+
+
+@dataclass(frozen=True)
+class FeatureMap:
+    """Up to 1 MiB in a format of your choice, or the result of `landmark_map`."""
+
+    format: str
+    content: bytes = field(repr=False)
+
+
+@dataclass(frozen=True)
+class FeatureMapSummary:
+    """An anchor's feature map without its content."""
+
+    format: str
+    size_bytes: int
+    sha256: bytes
+
+
+@dataclass(frozen=True, kw_only=True)
+class Anchor:
+    """An anchor as it was read. `Client.update_anchor` changes the stored one."""
+
+    id: str
+    pose: Pose
+    alias: str | None
+    tags: tuple[str, ...]
+    properties: Mapping[str, str] = field(hash=False)
+    accuracy: Accuracy | None
+    quality: float | None
+    expire_time: datetime | None
+    creator: str | None
+    feature_map: FeatureMapSummary | None
+    create_time: datetime
+    update_time: datetime
+    etag: str
+    revision: int
+
+
+AnchorRef: TypeAlias = Anchor | str
+"""An anchor, its id, or the result of `by_alias`."""
+
+
+def by_alias(alias: str) -> str:
+    """Names an anchor by its alias, wherever a call takes an id."""
+    return "alias:" + _check.text("alias", alias)
+
+
+class Neighbor(NamedTuple):
+    """A result of `Client.nearest`."""
+
+    anchor: Anchor
+    distance_m: float
+
+
+@dataclass(frozen=True)
+class Token:
+    """A short-lived token. `secret` is what the device needs; `str` and `repr` leave it out."""
+
+    secret: str = field(repr=False)
+    expire_time: datetime

@@ -1,0 +1,249 @@
+"""A watch that resumes at another node when its stream breaks."""
+
+import queue
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+import grpc
+
+from anchorhold import _check, _retry, _wire
+from anchorhold._errors import AnchorholdError, Unavailable, from_rpc
+from anchorhold._nodes import Node
+from anchorhold._transport import Call, Metadata, Transport
+from anchorhold._types import Anchor
+from anchorhold.v1 import watch_service_pb2 as pb
+
+# Silence after which a stream counts as broken. A node sends a progress mark after 5 s.
+_SILENCE_S_MAX = 60.0
+# Two streams that break within this time are one problem.
+_REPEAT_S = 30.0
+_REOPEN_PAUSE_S = 0.25
+# How soon a waiting thread notices that the stream was closed.
+_TICK_S = 0.2
+_TYPES = {
+    number: name.removeprefix("WATCH_EVENT_TYPE_").lower()
+    for name, number in pb.WatchEventType.items()
+}
+
+
+@dataclass(frozen=True)
+class Event:
+    """One change of one anchor.
+
+    Attributes:
+        type: `existing`, `created`, `updated`, `entered`, `deleted`, `expired` or `left`.
+        anchor: The anchor after the change; for a removal, before it.
+        time: When it happened, by the shard's clock.
+    """
+
+    type: str
+    anchor: Anchor
+    time: datetime
+
+    @property
+    def is_removal(self) -> bool:
+        """Whether a mirror should drop the anchor. Otherwise it should store it."""
+        return self.type in ("deleted", "expired", "left")
+
+
+class _Stream:
+    """One call of Watch. A thread reads it, because gRPC cannot wait for a message with a limit."""
+
+    def __init__(self, node: Node, request: pb.WatchRequest, metadata: Metadata) -> None:
+        self.node = node
+        self.waited_s = 0.0
+        self.closed = threading.Event()
+        self._queue: queue.Queue[pb.WatchResponse | AnchorholdError] = queue.Queue(maxsize=1)
+        self._call: Any = node.channel.unary_stream(
+            "/anchorhold.v1.WatchService/Watch",
+            request_serializer=pb.WatchRequest.SerializeToString,
+            response_deserializer=pb.WatchResponse.FromString,
+        )(request, metadata=metadata)
+        threading.Thread(target=self._read, name="anchorhold-watch", daemon=True).start()
+
+    def _read(self) -> None:
+        try:
+            for response in self._call:
+                self._put(response)
+            self._put(self.broken("ended the stream"))
+        except grpc.RpcError as failure:
+            self._put(from_rpc(failure, self.node.address))
+
+    def _put(self, item: pb.WatchResponse | AnchorholdError) -> None:
+        while not self.closed.is_set():
+            with suppress(queue.Full):
+                return self._queue.put(item, timeout=_TICK_S)
+
+    def broken(self, what: str) -> AnchorholdError:
+        return Unavailable(f"{self.node.address} {what}", code="DEADLINE_EXCEEDED")
+
+    def get(self, timeout_s: float) -> pb.WatchResponse | AnchorholdError | None:
+        try:
+            item = self._queue.get(timeout=timeout_s)
+        except queue.Empty:
+            self.waited_s += timeout_s
+            return self.broken("is silent") if self.waited_s > _SILENCE_S_MAX else None
+        self.waited_s = 0.0
+        return item
+
+    def close(self) -> None:
+        self.closed.set()
+        self._call.cancel()
+
+
+class Watch(Iterator[Event]):
+    """The changes of anchors, from `Client.watch`. Iterate over it, or call `poll`.
+
+    When its node is lost it resumes at another one, and no event is lost or repeated. After an
+    exception it can be read again, and resumes. One thread may read it, and any may close it.
+    """
+
+    def __init__(self, transport: Transport, request: pb.WatchRequest) -> None:
+        self._transport = transport
+        # With the token of the last response that was received.
+        self._request = request
+        self._events: deque[Event] = deque()
+        self._token_before_events = request.resume_token
+        self._is_existing_pending = False
+        self._stream: _Stream | None = None
+        self._last_break: tuple[float, str] | None = None
+        self._is_closed = False
+        self._open()
+
+    @property
+    def resume_token(self) -> str:
+        """Continues this watch in another process, as `Client.watch(resume_token=...)`.
+
+        After `poll` it is exact. While iterating, it may repeat the last few events.
+        """
+        return self._token_before_events if self._events else self._request.resume_token
+
+    @property
+    def existing_pending(self) -> bool:
+        """Whether `existing` events may still follow."""
+        return self._is_existing_pending or any(event.type == "existing" for event in self._events)
+
+    def __next__(self) -> Event:
+        while not self._events and self._is_open():
+            self._receive(_TICK_S)
+        if not self._is_open():
+            raise StopIteration
+        return self._events.popleft()
+
+    def poll(self, timeout: float | None = None) -> list[Event]:
+        """The next events, or none after `timeout` seconds or when `existing_pending` ends.
+
+        Reconnecting may take as long as the client's timeout, whatever `timeout` is.
+        """
+        wait_s = float("inf") if timeout is None else _check.number("timeout", timeout)
+        if not self._is_open():
+            raise RuntimeError("the watch is closed")
+        end, was_pending = time.monotonic() + wait_s, self._is_existing_pending
+        while not self._events and self._is_open() and was_pending == self._is_existing_pending:
+            self._receive(min(max(end - time.monotonic(), 0.0), _TICK_S))
+            if end <= time.monotonic():
+                break
+        events = list(self._events)
+        self._events.clear()
+        return events
+
+    def restart(self) -> None:
+        """Starts again with the existing anchors, as is needed after `ChangesLost`."""
+        if not self._is_open():
+            raise RuntimeError("the watch is closed")
+        self._drop_stream()
+        self._events.clear()
+        self._request.resume_token = ""
+        self._request.include_existing = True
+        self._open()
+
+    def close(self) -> None:
+        """Ends the stream, and the iteration."""
+        self._is_closed = True
+        self._drop_stream()
+
+    def __enter__(self) -> "Watch":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _is_open(self) -> bool:
+        return not self._is_closed and not self._transport.nodes.is_closed
+
+    def _open(self) -> None:
+        def send(
+            node: Node, metadata: Metadata, timeout_s: float
+        ) -> tuple[_Stream, pb.WatchResponse]:
+            stream = _Stream(node, self._request, metadata)
+            try:
+                first = stream.get(timeout_s) or stream.broken("did not answer")
+                if isinstance(first, AnchorholdError):
+                    raise first
+            except BaseException:
+                stream.close()
+                raise
+            return stream, first
+
+        stream, first = Call(self._transport).run(send)
+        # A watch that is dropped without `close` must not keep its stream and its thread.
+        self._close_stream = weakref.finalize(self, stream.close)
+        self._stream = stream
+        self._accept(first)
+        if self._is_closed:
+            self._drop_stream()
+
+    def _drop_stream(self) -> None:
+        self._stream = None
+        self._close_stream()
+
+    def _accept(self, response: pb.WatchResponse) -> None:
+        self._token_before_events = self._request.resume_token
+        self._events.extend(
+            Event(
+                _TYPES.get(event.type, "unspecified"),
+                _wire.read_anchor(event.anchor),
+                _wire.read_time(event.event_time),
+            )
+            for event in response.events
+        )
+        self._request.resume_token = response.resume_token
+        self._is_existing_pending = response.existing_pending
+
+    def _receive(self, timeout_s: float) -> None:
+        stream = self._stream
+        try:
+            if stream is None:
+                self._open()
+            elif isinstance(item := stream.get(timeout_s), AnchorholdError):
+                self._drop_stream()
+                self._note_break(stream.node, item)
+            elif item is not None:
+                self._accept(item)
+        except (AnchorholdError, RuntimeError, ValueError):
+            # Closing the client under a watch makes gRPC fail in one of these ways.
+            if self._is_open():
+                raise
+
+    def _note_break(self, node: Node, error: AnchorholdError) -> None:
+        """Raises unless another stream may help. Opening it refreshes an expired token."""
+        if error.code == "UNAUTHENTICATED" or error.reason == "WRONG_REGION":
+            return
+        if not _retry.is_transient(error):
+            raise error
+        is_at_fault = _retry.is_node_at_fault(error)
+        self._transport.nodes.move_on(node, is_at_fault=is_at_fault)
+        now = time.monotonic()
+        before, self._last_break = self._last_break, (now, error.reason)
+        if before is not None and now < before[0] + _REPEAT_S:
+            # Two nodes in a row cannot serve it, as when a shard has lost its majority.
+            if not is_at_fault and error.reason == before[1]:
+                raise error
+            time.sleep(_REOPEN_PAUSE_S)

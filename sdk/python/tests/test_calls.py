@@ -1,0 +1,155 @@
+"""Every call against a real cluster. Each test has a local space or a place of its own."""
+
+import hashlib
+import tempfile
+import time
+import unittest
+import uuid
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from unittest import mock
+
+import anchorhold as ah
+import cluster
+
+
+class Calls(unittest.TestCase):
+    def setUp(self):
+        self.cluster = cluster.shared()
+        self.client = self.enterContext(self.cluster.client())
+
+    def test_an_anchor_is_created_updated_and_deleted(self):
+        client = self.client
+        fields = {
+            "pose": ah.GeoPose(10.5, 20.5, 30.0, ah.Quaternion(z=1.0, w=0.0)),
+            "alias": "tür 1",
+            "tags": ("a", "b"),
+            "properties": {"keep": "1", "drop": "2"},
+            "accuracy": ah.Accuracy(horizontal_m=0.0),
+            "quality": 0.5,
+            "expire_time": datetime(2100, 1, 1, tzinfo=timezone(timedelta(hours=2))),
+            "creator": "me",
+        }
+        request_id = uuid.uuid4()
+        first = client.create_anchor(**fields, request_id=request_id)
+        self.assertEqual({name: getattr(first, name) for name in fields}, fields)
+        self.assertEqual(client.create_anchor(**fields, request_id=request_id), first)
+        self.assertEqual(client.get_anchor(ah.by_alias("tür 1")), first)
+        with self.assertRaises(ah.AliasExists) as taken:
+            client.create_anchor(**fields)
+        self.assertEqual(taken.exception.metadata["anchor_id"], first.id)
+
+        merge = {"drop": None, "a.`b`": "3"}
+        new = client.update_anchor(first, merge_properties=merge, quality=None, etag=first.etag)
+        self.assertEqual(new.properties, {"keep": "1", "a.`b`": "3"})
+        self.assertEqual((new.quality, new.tags, new.accuracy), (None, first.tags, first.accuracy))
+        new = client.update_anchor(new, tags=[], properties={}, accuracy=None, expire_time=None)
+        self.assertFalse(new.tags or new.properties or new.accuracy or new.expire_time)
+        self.assertRaises(ah.FailedPrecondition, client.update_anchor, new, pose=ah.GeoPose(0, 0))
+        self.assertRaises(ah.EtagMismatch, client.delete_anchor, new, etag=first.etag)
+        client.delete_anchor(new, etag=new.etag)
+        self.assertRaises(ah.AnchorNotFound, client.get_anchor, new)
+        with self.assertRaises(ah.InvalidArgument) as invalid:
+            client.create_anchor(ah.GeoPose(91, 0))
+        self.assertEqual(list(invalid.exception.violations), ["anchor.pose.geo.latitude_deg"])
+
+    def test_a_feature_map_of_the_largest_size_is_stored(self):
+        anchor = self.client.create_anchor(ah.LocalPose(1, 0, 0))
+        stored = ah.FeatureMap("mine/1", bytes(range(256)) * 4096)
+        summary = self.client.set_feature_map(anchor, stored).feature_map
+        self.assertEqual(summary.sha256, hashlib.sha256(stored.content).digest())
+        self.assertEqual(self.client.get_feature_map(anchor), stored)
+        self.assertIsNone(self.client.delete_feature_map(anchor).feature_map)
+        self.assertRaises(ah.FeatureMapNotFound, self.client.get_feature_map, anchor)
+
+    def test_a_long_batch_is_split_and_can_be_repeated(self):
+        client, request_id = self.client, uuid.uuid4()
+        new = [ah.NewAnchor(ah.LocalPose(2, x % 1000, 0)) for x in range(1010)]
+        created = client.create_anchors(new, request_id=request_id)
+        self.assertEqual([anchor.pose for anchor in created], [anchor.pose for anchor in new])
+        self.assertEqual(client.create_anchors(new, request_id=request_id), created)
+        listed = list(client.list_anchors(space=2, page_size=300))
+        self.assertEqual((len(listed), set(listed)), (1010, set(created)))
+        self.assertEqual(client.get_anchors([*created, ah.by_alias("none")]), [*created, None])
+
+        client.update_anchor(created[1], tags=["changed"])
+        with self.assertRaises(ah.BatchError) as partly:
+            client.delete_anchors((anchor, anchor.etag) for anchor in created[:2])
+        self.assertIs(partly.exception.results[0], True)
+        self.assertIsInstance(partly.exception.errors[1], ah.EtagMismatch)
+        self.assertEqual(client.delete_anchors(created), [False] + [True] * 1009)
+        self.assertEqual((list(client.list_anchors(space=2)), client.create_anchors([])), ([], []))
+
+    def test_searches_and_regions(self):
+        client, origin, flat = self.client, ah.LocalPose(3, 0, 0), ah.LocalXY(3, 0, 0)
+        high = client.create_anchor(ah.LocalPose(3, 1, 0, 50), tags=["high"])
+        low = client.create_anchor(ah.LocalPose(3, 2, 0, 0))
+        east = client.create_anchor(ah.GeoPose(-40, 179.5, 10))
+        self.assertEqual(client.nearest(flat), [(high, 1), (low, 2)])
+        for near, options, expected in [
+            (origin, {"k": 1}, low),
+            (origin, {"filter": ah.Filter(tags_any=["high"])}, high),
+            (flat, {"heights": (None, 10)}, low),
+            (flat, {"radius_m": 0.5, "accuracy_m": 1}, high),
+            (low, {}, high),
+            (ah.LatLon(-40, 179.5), {"radius_m": 1}, east),
+        ]:
+            self.assertEqual([it.anchor for it in client.nearest(near, **options)], [expected])
+        for region, expected in [
+            (ah.Circle(flat, 1.5), high),
+            (ah.Circle(flat, 5, heights=(-1, 1)), low),
+            (ah.Sphere(origin, 5), low),
+            (ah.Box(3, (0, -1, 40), (5, 1, 60)), high),
+            (ah.Rectangle(south_deg=-41, west_deg=179, north_deg=-39, east_deg=-179), east),
+        ]:
+            self.assertEqual(list(client.list_anchors(region=region)), [expected])
+
+    @mock.patch("anchorhold._session._UNMERGED_BYTES_MAX", 200)
+    def test_a_session_merges_its_tokens_and_continues_at_every_node(self):
+        session = self.client.session()
+        created = {session.create_anchor(ah.LocalPose(4, x, 0)) for x in range(30)}
+        self.assertLess(len(session.token), 500)
+        for endpoint in self.cluster.endpoints.values():
+            key, ca_file = self.cluster.api_key, self.cluster.ca_file
+            with ah.Client(endpoint, api_key=key, ca_file=ca_file) as other:
+                continued = other.session("bounded", max_staleness=60, token=session.token)
+                self.assertEqual(set(continued.list_anchors(space=4)), created)
+        with self.assertRaises(ah.InvalidArgument):
+            self.client.session(token=b"damaged").get_anchor(created.pop())
+
+    def test_a_token_is_confined_and_refreshed_when_it_expires(self):
+        short = self.client.create_token("phone", lifetime=1)
+        fresh = self.client.create_token("phone", role="contributor", scope=5)
+        expiring = self.enterContext(self.cluster.client(token=short))
+        with self.assertRaises(ah.Unauthenticated) as expired:
+            for _ in range(600):
+                expiring.nearest(ah.LocalXY(5, 0, 0))
+                time.sleep(0.1)
+        self.assertEqual(expired.exception.reason, "CREDENTIAL_EXPIRED")
+        device = self.enterContext(self.cluster.client(token=mock.Mock(side_effect=[short, fresh])))
+        anchor = device.create_anchor(ah.LocalPose(5, 0, 0))
+        self.assertRaises(ah.PermissionDenied, device.delete_anchor, anchor)
+        self.assertRaises(ah.PermissionDenied, device.create_anchor, ah.LocalPose(6, 0, 0))
+
+    def test_a_watch_has_the_existing_anchors_and_continues_from_its_token(self):
+        anchor = self.client.create_anchor(ah.LocalPose(8, 0, 0))
+        with self.client.watch(space=8, include_existing=True) as watch:
+            events = []
+            while watch.existing_pending:
+                events += watch.poll()
+        self.assertEqual([(event.type, event.anchor) for event in events], [("existing", anchor)])
+        self.client.update_anchor(anchor, tags=["x"])
+        self.client.delete_anchor(anchor)
+        with self.client.watch(space=8, resume_token=watch.resume_token) as watch:
+            self.assertEqual([next(watch).type, next(watch).type], ["updated", "deleted"])
+
+    def test_nodes_of_an_unknown_ca_are_refused_without_waiting_for_the_timeout(self):
+        other = Path(self.enterContext(tempfile.TemporaryDirectory())) / "other"
+        self.cluster.command("cert", "init", "--dir", str(other))
+        client = self.enterContext(self.cluster.client(ca_file=other / "ca.crt"))
+        with (
+            mock.patch("anchorhold._retry.backoff_s", return_value=0) as pause,
+            self.assertRaisesRegex(ah.Unavailable, "(?i)certificate"),
+        ):
+            client.create_anchor(ah.LocalPose(9, 0, 0))
+        self.assertLess(pause.call_count, 10)
