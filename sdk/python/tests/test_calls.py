@@ -11,6 +11,7 @@ from unittest import mock
 
 import anchorhold as ah
 import cluster
+from anchorhold import _incarnations
 
 
 class Calls(unittest.TestCase):
@@ -109,6 +110,7 @@ class Calls(unittest.TestCase):
         session = self.client.session()
         created = {session.create_anchor(ah.LocalPose(4, x, 0)) for x in range(30)}
         self.assertLess(len(session.token), 500)
+        self.assertTrue(_incarnations.decode(session.token), "the SDK must read the nodes' format")
         for endpoint in self.cluster.endpoints.values():
             key, ca_file = self.cluster.api_key, self.cluster.ca_file
             with ah.Client(endpoint, api_key=key, ca_file=ca_file) as other:

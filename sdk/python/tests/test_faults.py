@@ -4,6 +4,9 @@ import pickle
 import socket
 import threading
 import unittest
+import uuid
+from contextlib import suppress
+from functools import partial
 from unittest import mock
 
 from fake_node import HANG, Fail, FakeNode
@@ -17,6 +20,7 @@ CREATED = pb.CreateAnchorResponse(anchor={"id": "a"})
 BROKEN = Fail("UNAVAILABLE")
 NO_LEADER = Fail("UNAVAILABLE", "NO_LEADER")
 EXPIRED = Fail("UNAUTHENTICATED", "CREDENTIAL_EXPIRED")
+FENCED = Fail("FAILED_PRECONDITION", "NODE_FENCED")
 
 
 def batch(*items):
@@ -29,6 +33,12 @@ def batch(*items):
             for item in items
         ]
     )
+
+
+def token_of(start, end, incarnation):
+    """A session token for the keys with a first byte in [start, end). Its checksum is not valid."""
+    body = bytes([0, 1, start, 1, end, incarnation, 0x87, 1, 9])
+    return bytes([2, len(body)]) + body + bytes(8)
 
 
 def events(token, *ids):
@@ -79,7 +89,7 @@ class Retries(Scripted):
             ([Fail("INTERNAL", "INTERNAL")], ah.OutcomeUnknown),
             ([BROKEN, EXPIRED], ah.OutcomeUnknown),
             ([BROKEN, Fail("RESOURCE_EXHAUSTED", "DISK_FULL")], ah.OutcomeUnknown),
-            ([BROKEN, Fail("FAILED_PRECONDITION", "NODE_FENCED")], ah.OutcomeUnknown),
+            ([BROKEN, FENCED], ah.OutcomeUnknown),
             ([BROKEN, Fail("NOT_FOUND", "ANCHOR_DELETED")], ah.AnchorDeleted),
         ]:
             with self.subTest(script=script), self.after_failures(3):
@@ -96,6 +106,37 @@ class Retries(Scripted):
             address = f"127.0.0.1:{refusing.getsockname()[1]}"
             with ah.Client(address, api_key="k") as client:
                 self.assertIn(address, str(self.raised(ah.Unavailable, client.create_anchor, POSE)))
+
+    def test_a_repeated_write_stays_unknown_until_it_is_answered(self):
+        node = self.node(BROKEN, NO_LEADER, NO_LEADER, NO_LEADER, CREATED)
+        client = self.client(node)
+        with self.after_failures(1):
+            id = self.raised(ah.OutcomeUnknown, client.create_anchor, POSE).request_id
+            for caller in (client, client.session()):
+                error = self.raised(ah.OutcomeUnknown, caller.create_anchor, POSE, request_id=id)
+                self.assertEqual(error.request_id, id)
+            self.raised(ah.Unavailable, client.create_anchor, POSE, request_id=uuid.uuid4())
+        self.assertEqual(client.create_anchor(POSE, request_id=id).id, "a")
+
+    @mock.patch("anchorhold._transport._UNKNOWN_IDS_MAX", 2)
+    def test_only_the_latest_unknown_writes_are_remembered(self):
+        create = self.client(self.node(BROKEN, BROKEN, BROKEN, NO_LEADER)).create_anchor
+        with self.after_failures(1):
+            ids = [self.raised(ah.OutcomeUnknown, create, POSE).request_id for _ in range(3)]
+            self.raised(ah.Unavailable, create, POSE, request_id=ids[0])
+            self.raised(ah.OutcomeUnknown, create, POSE, request_id=ids[1])
+
+    def test_a_fenced_node_is_left_for_a_surviving_one(self):
+        fenced, surviving = self.node(FENCED), self.node(CREATED)
+        client = self.client(fenced, surviving)
+        self.assertEqual([client.create_anchor(POSE).id for _ in range(2)], ["a", "a"])
+        self.assertEqual((len(fenced.requests), len(surviving.requests)), (1, 2))
+
+    def test_a_call_fails_at_once_if_all_nodes_are_fenced(self):
+        nodes = self.node(FENCED), self.node(FENCED)
+        error = self.raised(ah.FailedPrecondition, self.client(*nodes).create_anchor, POSE)
+        self.assertEqual(error.reason, "NODE_FENCED")
+        self.assertEqual([len(node.requests) for node in nodes], [1, 1])
 
     def test_a_retried_update_of_an_anchor_that_is_gone_says_so(self):
         client = self.client(self.node(BROKEN, pb.UpdateAnchorResponse()))
@@ -177,10 +218,32 @@ class Batches(Scripted):
         kinds = self.kinds(self.node(batch(*"a" * 1000), EXPIRED), 2001)
         self.assertEqual(kinds, [ah.Anchor] * 1000 + [ah.Unauthenticated] * 1000 + [ah.Unavailable])
 
+    @mock.patch("anchorhold._batch.ITEMS_MAX", 1)
+    def test_a_repeated_batch_keeps_unanswered_items_unknown(self):
+        unknown, refused = batch(self.UNKNOWN), batch(self.NO_LEADER)
+        first = unknown, refused, refused
+        node = self.node(*first, refused, NO_LEADER, NO_LEADER, batch("a"))
+        create = partial(self.client(node).create_anchors, [ah.NewAnchor(POSE)] * 3)
+        with self.after_failures(1):
+            error = self.raised(ah.BatchError, create)
+            kinds = [ah.OutcomeUnknown, ah.Unavailable, ah.Unavailable]
+            self.assertEqual(list(map(type, error.results)), kinds)
+            # The items are refused, in a refused request, and not sent.
+            again = self.raised(ah.BatchError, create, request_id=error.request_id)
+            self.assertEqual(list(map(type, again.results)), [ah.OutcomeUnknown] * 3)
+            self.raised(ah.OutcomeUnknown, create, request_id=error.request_id)
+        self.assertEqual(len(create(request_id=error.request_id)), 3)
+
+    @mock.patch("anchorhold._batch.ITEMS_MAX", 1)
+    def test_a_lost_answer_does_not_make_later_requests_unknown(self):
+        node = self.node(batch(self.NO_LEADER), BROKEN, batch(self.NO_LEADER))
+        with self.after_failures(2):
+            self.assertEqual(self.kinds(node, 2), [ah.OutcomeUnknown, ah.Unavailable])
+
 
 class Sessions(Scripted):
-    def reply(self, kind, token, incarnation=0):
-        serving = {"shards": [{"shard_id": 1, "incarnation": incarnation}]}
+    def reply(self, kind, token, incarnation=0, shard=1):
+        serving = {"shards": [{"shard_id": shard, "incarnation": incarnation}]}
         return kind(anchor={"id": "a"}, session_token=token, serving=serving)
 
     def test_writes_and_errors_add_to_the_token_and_reads_replace_it(self):
@@ -213,6 +276,63 @@ class Sessions(Scripted):
         session.create_anchor(POSE)
         self.raised(ah.SessionLost, session.get_anchor, "a")
         self.assertEqual(session.get_anchor("a").id, "a")
+
+    def is_lost(self, *replies, token=None):
+        """Whether a read raises `SessionLost` after writes with these replies."""
+        found = self.reply(pb.GetAnchorResponse, b"r", shard=99)
+        session = self.client(self.node(*replies, found)).session(token=token)
+        for _ in replies:
+            with suppress(ah.EtagMismatch):
+                session.create_anchor(POSE)
+        try:
+            session.get_anchor("a")
+        except ah.SessionLost:
+            self.assertEqual((session.token, session.get_anchor("a").id), (b"", "a"))
+            return True
+        return False
+
+    def written(self, start, end, incarnation, shard=1):
+        token = token_of(start, end, incarnation)
+        return self.reply(pb.CreateAnchorResponse, token, incarnation, shard)
+
+    def test_a_write_does_not_hide_a_failover_since_the_given_token(self):
+        # Format 1: one range to the last key. Format 2: a second range that touches the first.
+        without_time = bytes([1, 4, 2, 0, 0, 7]) + bytes(8)
+        touching = bytes([2, 13, 0, 0, 1, 8, 1, 7, 9, 1, 1, 9, 0, 7, 9]) + bytes(8)
+        for token, is_lost in [
+            (token_of(1, 9, 0), True),
+            (token_of(20, 30, 0) + token_of(8, 9, 0), True),
+            (without_time, True),
+            (touching, True),
+            (token_of(1, 9, 1), False),
+            (token_of(0, 1, 0) + token_of(9, 20, 0), False),
+            (token_of(1, 9, 0)[:5], False),
+        ]:
+            with self.subTest(token=token):
+                self.assertEqual(self.is_lost(self.written(1, 9, 1), token=token), is_lost)
+
+    def test_a_failover_is_found_by_key_range(self):
+        refused = Fail("ABORTED", "ETAG_MISMATCH", {"session_token": token_of(1, 9, 1).hex()})
+        whole = self.written(1, 9, 0)
+        for name, replies, is_lost in [
+            ("split", [whole, self.written(5, 9, 1, shard=2)], True),
+            ("split before", [whole, self.written(1, 5, 0), self.written(5, 9, 1, shard=2)], True),
+            ("merge", [self.written(5, 9, 0, shard=2), self.written(1, 9, 1)], True),
+            ("error", [whole, refused], True),
+            ("late reply", [self.written(1, 9, 1), whole], True),
+            ("split alone", [whole, self.written(5, 9, 0, shard=2)], False),
+            ("other keys", [whole, self.written(9, 20, 1, shard=2)], False),
+        ]:
+            with self.subTest(name):
+                self.assertEqual(self.is_lost(*replies), is_lost)
+
+    def test_a_token_that_would_hide_a_failover_is_not_handed_on(self):
+        session = self.client(self.node(self.written(1, 9, 0), self.written(1, 9, 1))).session()
+        session.create_anchor(POSE)
+        session.create_anchor(POSE)
+        self.raised(ah.SessionLost, lambda: session.token)
+        session.create_anchor(POSE)
+        self.assertEqual(session.token, token_of(1, 9, 1))
 
 
 class Watches(Scripted):

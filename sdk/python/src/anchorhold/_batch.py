@@ -69,11 +69,14 @@ def write(
 ) -> list[Result]:
     """Writes any number of items. `send` makes one attempt with some items and their request id."""
     results: list[Result | AnchorholdError] = []
+    was_unknown = request_id in transport.unknown_ids
     for start in range(0, len(items), ITEMS_MAX):
         part = items[start : start + ITEMS_MAX]
         # Derived, so that repeating the whole call with `request_id` repeats each request.
         part_id = str(uuid.uuid5(uuid.UUID(request_id), str(start))) if start else request_id
         call = Call(transport, request_id)
+        # Only an earlier call counts, not an earlier request of this call: that had other items.
+        call.unknown_attempts = int(was_unknown)
         try:
             results += settle(call, partial(send, call, part, part_id), request_id)
         except AnchorholdError as error:
@@ -81,7 +84,10 @@ def write(
                 raise
             results += [error] * len(part)
             unsent = Unavailable("not sent, because an earlier request failed", code="CANCELLED")
-            results += [unsent] * (len(items) - len(results))
+            rest = outcome_unknown(unsent, request_id) if was_unknown else unsent
+            results += [rest] * (len(items) - len(results))
             break
+    if any(isinstance(result, OutcomeUnknown) for result in results):
+        transport.unknown_ids.add(request_id)
     raise_if_any_failed(results, request_id)
     return [result for result in results if not isinstance(result, AnchorholdError)]

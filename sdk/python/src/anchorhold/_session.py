@@ -1,7 +1,7 @@
 """What a session has seen, so that its reads see no less.
 
-Tokens are opaque: two that are concatenated demand both, and a read's reply merges those that the
-read carried. A session that outgrows a token reads linearizably from then on, which is always safe.
+Two tokens that are concatenated demand both, and a read's reply merges those that the read carried.
+A session that outgrows a token reads linearizably from then on, which is always safe.
 """
 
 import threading
@@ -9,6 +9,7 @@ from datetime import timedelta
 
 from anchorhold import _check
 from anchorhold._errors import AnchorholdError, make_error
+from anchorhold._incarnations import Incarnations
 from anchorhold.v1 import common_pb2 as pb
 
 _LEVELS = {
@@ -37,24 +38,31 @@ class SessionState:
         self._reset()
         self._given = given
         self._parts.update(filter(None, [given]))
+        self._is_lost = not self._by_key.add(given)
 
     def _reset(self) -> None:
         self._parts: set[bytes] = set()
-        self._incarnations: dict[int, int] = {}
+        self._by_key = Incarnations()
+        # For tokens of a newer format, whose ranges cannot be read.
+        self._by_shard: dict[int, int] = {}
         self._has_overflowed = False
         self._is_lost = False
 
+    def _raise_if_lost(self) -> None:
+        if self._is_lost:
+            self._reset()
+            message = "a shard was failed over since the session saw it"
+            raise make_error("FAILED_PRECONDITION", "SESSION_LOST", message)
+
     def token(self) -> bytes | None:
         with self._lock:
+            self._raise_if_lost()
             return None if self._has_overflowed else b"".join(self._parts)
 
     def demand(self, read: pb.ReadOptions) -> set[bytes]:
         """Fills in a read's options. Returns the tokens that its reply will stand for."""
         with self._lock:
-            if self._is_lost:
-                self._reset()
-                message = "a shard was failed over since the session saw it"
-                raise make_error("FAILED_PRECONDITION", "SESSION_LOST", message)
+            self._raise_if_lost()
             read.Clear()
             if not self._has_overflowed:
                 read.CopyFrom(self._level)
@@ -71,11 +79,13 @@ class SessionState:
     def note(self, token: bytes, serving: pb.ServingInfo, sent: set[bytes] | None = None) -> None:
         """Takes in the reply to a write, or to a read that carried `sent`."""
         with self._lock:
-            # A merged token hides a failover from the nodes, so the next read reports it.
+            # A merged token hides a failover from the nodes, so the session reports it.
+            if token not in self._parts:
+                self._is_lost |= not self._by_key.add(token)
             for shard in serving.shards:
-                seen = self._incarnations.get(shard.shard_id, shard.incarnation)
+                seen = self._by_shard.get(shard.shard_id, shard.incarnation)
                 self._is_lost |= seen < shard.incarnation
-                self._incarnations[shard.shard_id] = max(seen, shard.incarnation)
+                self._by_shard[shard.shard_id] = max(seen, shard.incarnation)
             if token:
                 self._parts -= sent or set()
                 self._parts.add(token)

@@ -4,9 +4,11 @@ All attempts of a write carry the same request id, so together they have one eff
 an error means (`_retry`), and which node is next (`_nodes`).
 """
 
+import threading
 import time
+from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias, TypeVar
 
 import grpc
@@ -29,6 +31,26 @@ _SLOW_METHODS = ("Batch", "GetFeatureMap", "ListAnchors", "Localize", "Locate")
 _BYTES_PER_S_MIN = 128 << 10
 # Redirects that are followed without a pause: nodes may name each other.
 _REDIRECTS_MAX = 2
+_UNKNOWN_IDS_MAX = 100_000
+
+
+class UnknownIds:
+    """The request ids of the latest writes that ended with an unknown outcome."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._ids: OrderedDict[str, None] = OrderedDict()
+
+    def __contains__(self, request_id: str | None) -> bool:
+        with self._lock:
+            return request_id in self._ids
+
+    def add(self, request_id: str) -> None:
+        with self._lock:
+            self._ids[request_id] = None
+            self._ids.move_to_end(request_id)
+            if len(self._ids) > _UNKNOWN_IDS_MAX:
+                self._ids.popitem(last=False)
 
 
 @dataclass(frozen=True)
@@ -39,6 +61,7 @@ class Transport:
     credential: Credential
     timeout_s: float
     is_direct: bool
+    unknown_ids: UnknownIds = field(default_factory=UnknownIds)
 
 
 class Call:
@@ -52,9 +75,11 @@ class Call:
         self._request_id = request_id
         self._deadline = time.monotonic() + transport.timeout_s
         self._failures = self._pauses = self._timeouts = self._redirects = 0
-        self._tls_failures: set[str] = set()
+        # Addresses at which waiting does not help: TLS fails, or the node is fenced.
+        self._unusable: set[str] = set()
         self._redirect: Node | None = None
-        self.unknown_attempts = 0
+        # An earlier call with this id counts as one attempt.
+        self.unknown_attempts = int(request_id in transport.unknown_ids)
 
     def unary(self, method: str, request: Message, reply: type[Reply]) -> Reply:
         """Calls `method`, which is `Service/Method`."""
@@ -122,13 +147,13 @@ class Call:
         is_direct = self._transport.is_direct
         self._failures += 1
         self._timeouts += _retry.is_timeout(error)
-        if _retry.is_tls_failure(error):
-            self._tls_failures.add(node.address)
+        if _retry.is_tls_failure(error) or error.reason == "NODE_FENCED":
+            self._unusable.add(node.address)
         if error.reason == "WRONG_REGION":
             named = error.metadata.get("endpoints", "") if is_direct else ""
             return self._pause_s(error) if self._nodes.leave_region(node, named) else None
         addresses = self._nodes.addresses()
-        if not _retry.is_transient(error) or self._tls_failures.issuperset(addresses):
+        if not _retry.is_transient(error) or self._unusable.issuperset(addresses):
             return None
         if error.reason == "NOT_LEADER" and is_direct:
             self._redirect = self._nodes.leader(error.metadata.get("leader", ""))
@@ -153,5 +178,6 @@ class Call:
 
     def _final(self, error: AnchorholdError) -> AnchorholdError:
         if self._request_id and self.unknown_attempts and not _retry.settles_outcome(error):
+            self._transport.unknown_ids.add(self._request_id)
             return outcome_unknown(error, self._request_id)
         return error
