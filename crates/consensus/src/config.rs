@@ -30,6 +30,8 @@ pub struct ConsensusConfig {
     pub entry_bytes_max: usize,
     /// Entries of one shard proposed and not yet applied, at most.
     pub entries_in_flight_max: usize,
+    /// Milliseconds that a write on a loaded node waits for others to share its round, at most; 0: never.
+    pub proposal_delay_ms_max: u64,
     /// Bytes of one shard's commands waiting or in flight, at most.
     pub shard_bytes_in_flight_max: usize,
     /// Bytes of this node's commands waiting or in flight, at most; the last quarter is for shards that have
@@ -78,6 +80,7 @@ impl Default for ConsensusConfig {
             entry_commands_max: 4_096,
             entry_bytes_max: 1 << 20,
             entries_in_flight_max: 1,
+            proposal_delay_ms_max: 20,
             shard_bytes_in_flight_max: 32 << 20,
             node_bytes_in_flight_max: 256 << 20,
             link_messages_max: 16_384,

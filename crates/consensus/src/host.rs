@@ -48,6 +48,7 @@ use crate::host::registry::{Registry, has_moved_out};
 use crate::log::fence;
 use crate::log::stall_detector::WatchedLog;
 use crate::log::submitter::Submitter;
+use crate::replica::batcher::Batcher;
 use crate::replica::stored_state::Standing;
 use crate::replica::{NodeParts, Replica};
 use crate::seams::{BoxFuture, Seams, StoredFailovers};
@@ -172,9 +173,11 @@ impl Host {
         let log = Arc::new(WatchedLog::new(seams.log.clone(), seams.clock.clone()));
         seams.log = log.clone();
         let fitness = Arc::new(Fitness::new(seams.clock.clone(), log, &start.config));
+        let proposal_delay_max = Duration::from_millis(start.config.proposal_delay_ms_max);
         let parts = NodeParts {
             snapshot_pace: Arc::new(Pace::new(start.config.snapshot_bytes_per_second_max)),
             bulk: Arc::new(Bulk::new(seams.clock.clone(), start.config.bulk_rests)),
+            batcher: Arc::new(Batcher::new(seams.clock.clone(), proposal_delay_max)),
             config: start.config,
             stamper: Arc::new(Stamper::new(seams.clock.clone(), Arc::clone(&fitness))),
             fitness,

@@ -2,6 +2,7 @@
 
 pub(crate) mod alias;
 mod append_guard;
+pub(crate) mod batcher;
 mod campaign;
 mod candidacy;
 mod digest;
@@ -122,6 +123,7 @@ pub(crate) struct NodeParts {
     pub(crate) listener: Arc<dyn Listener>,
     pub(crate) stamper: Arc<Stamper>,
     pub(crate) node_bytes: Arc<AtomicUsize>,
+    pub(crate) batcher: Arc<batcher::Batcher>,
     pub(crate) snapshot_pace: Arc<Pace>,
     pub(crate) bulk: Arc<Bulk>,
     pub(crate) sessions: Arc<AtomicU64>,
@@ -297,13 +299,7 @@ impl Replica {
         let replica = Arc::new(Self {
             group,
             replica_id,
-            proposer: Proposer::start(
-                shard_id,
-                raft.clone(),
-                parts.stamper.clone(),
-                &parts.config,
-                parts.node_bytes.clone(),
-            ),
+            proposer: Proposer::start(shard_id, raft.clone(), parts),
             rounds: ReadRounds::start(raft.clone(), read_rounds),
             freshness: Freshness::new(parts.seams.clock.clone()),
             applied: shared.applied.subscribe(),

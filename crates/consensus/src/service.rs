@@ -362,8 +362,12 @@ fn answer_frames(
     let first = futures::stream::once(async move { Ok(LinkFrame { messages: vec![hello] }) });
     let rest = futures::stream::unfold(answers, |mut answers| async move {
         let mut messages = Vec::new();
-        let received = answers.recv_many(&mut messages, FRAME_MESSAGES_MAX).await;
-        (0 < received).then_some((Ok(LinkFrame { messages }), answers))
+        messages.push(answers.recv().await?);
+        // The other groups of one fsync are ready to run, and their answers share this frame.
+        tokio::task::yield_now().await;
+        let ready = std::iter::from_fn(|| answers.try_recv().ok());
+        messages.extend(ready.take(FRAME_MESSAGES_MAX - 1));
+        Some((Ok(LinkFrame { messages }), answers))
     });
     first.chain(rest)
 }

@@ -3,21 +3,25 @@
 //! A round of Raft costs the same whatever it carries, so everything that waits when a round may
 //! start goes into one entry. A few rounds are under way at once; bytes that wait are bounded for
 //! the shard and for the node, where shards that have much leave room to the others. What nobody waits
-//! for any more when its turn comes is left out.
+//! for any more when its turn comes is left out. On a loaded node a round begins when the node's
+//! [`Batcher`] says so.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anchorhold_model::{Command, Entry, Outcome, ShardId, Stamp, Write, row};
 use openraft::errors::{ClientWriteError, RaftError};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::config::ConsensusConfig;
 use crate::error::{LeaderHint, ProposeError};
 use crate::format::header::normal_payload;
 use crate::format::types::{PeerNode, Reply, TypeConfig};
 use crate::health::clock::Stamper;
-use crate::replica::Raft;
+use crate::replica::batcher::{Batcher, Ticket};
+use crate::replica::{NodeParts, Raft};
+use crate::seams::Clock;
 
 type Answer = Result<Vec<Outcome>, ProposeError>;
 
@@ -27,10 +31,15 @@ const KEPT_SHARE: usize = 4;
 /// Little is this part of them at most.
 const LITTLE_SHARE: usize = 256;
 
+/// A write waits for its batch at most so many times as long as its shard's last round took. A shard on
+/// fast disks is then not held up for long by one that spans regions.
+const DELAY_ROUNDS_MAX: u32 = 2;
+
 struct Waiting {
     commands: Vec<Command>,
     bytes: usize,
     answer: oneshot::Sender<Answer>,
+    ticket: Ticket,
 }
 
 /// Bytes that wait or are under way: a shard's and its node's.
@@ -57,24 +66,22 @@ pub(crate) struct Proposer {
     shard_id: ShardId,
     queue: mpsc::UnboundedSender<Waiting>,
     load: Load,
+    batcher: Arc<Batcher>,
     shard_bytes_max: usize,
     node_bytes_max: usize,
 }
 
 impl Proposer {
-    pub(crate) fn start(
-        shard_id: ShardId,
-        raft: Raft,
-        stamper: Arc<Stamper>,
-        config: &ConsensusConfig,
-        node_bytes: Arc<AtomicUsize>,
-    ) -> Self {
+    pub(crate) fn start(shard_id: ShardId, raft: Raft, parts: &NodeParts) -> Self {
+        let config = &parts.config;
         let (queue, waiting) = mpsc::unbounded_channel();
-        let load = Load { shard: Arc::default(), node: node_bytes };
+        let load = Load { shard: Arc::default(), node: Arc::clone(&parts.node_bytes) };
         let rounds = Rounds {
             shard_id,
             raft,
-            stamper,
+            stamper: Arc::clone(&parts.stamper),
+            clock: Arc::clone(&parts.seams.clock),
+            last_round: Mutex::default(),
             load: load.clone(),
             entry_bytes_max: config.entry_bytes_max,
             entry_commands_max: config.entry_commands_max,
@@ -85,6 +92,7 @@ impl Proposer {
             shard_id,
             queue,
             load,
+            batcher: Arc::clone(&parts.batcher),
             shard_bytes_max: config.shard_bytes_in_flight_max,
             node_bytes_max: config.node_bytes_in_flight_max,
         }
@@ -109,7 +117,8 @@ impl Proposer {
         let bytes = commands.iter().map(weight).sum();
         let (answer, receiver) = oneshot::channel();
         self.load.add(bytes);
-        self.queue.send(Waiting { commands, bytes, answer }).map_err(|waiting| {
+        let ticket = self.batcher.admit(commands.len());
+        self.queue.send(Waiting { commands, bytes, answer, ticket }).map_err(|waiting| {
             self.load.remove(waiting.0.bytes);
             ProposeError::Stopped { shard: self.shard_id, reason: "it has ended".into() }
         })?;
@@ -161,6 +170,9 @@ struct Rounds {
     shard_id: ShardId,
     raft: Raft,
     stamper: Arc<Stamper>,
+    clock: Arc<dyn Clock>,
+    /// How long the last round took.
+    last_round: Mutex<Duration>,
     load: Load,
     entry_bytes_max: usize,
     entry_commands_max: usize,
@@ -180,6 +192,8 @@ impl Rounds {
                     None => return,
                 },
             };
+            let last_round = *this.last_round.lock();
+            first.ticket.released(last_round * DELAY_ROUNDS_MAX).await;
             // Writes that came in one frame are tasks that are ready now: the first to get here wakes this one,
             // which would run before the others and leave them to the next round.
             tokio::task::yield_now().await;
@@ -218,15 +232,20 @@ impl Rounds {
     async fn round(&self, batch: Vec<Waiting>) {
         let mut commands = Vec::new();
         let mut receivers = Vec::with_capacity(batch.len());
+        let mut tickets = Vec::with_capacity(batch.len());
         let mut bytes = 0;
         for waiting in batch {
+            tickets.push(waiting.ticket);
             bytes += waiting.bytes;
             receivers.push((waiting.commands.len(), waiting.answer));
             commands.extend(waiting.commands);
         }
         let entry = Entry { stamp: Stamp { time: self.stamper.now() }, commands };
         let payload = normal_payload(&row::encode_entry(&entry));
+        let began = self.clock.monotonic();
         let result = self.raft.client_write(payload).await;
+        *self.last_round.lock() = self.clock.monotonic().saturating_sub(began);
+        drop(tickets);
         self.load.remove(bytes);
         match result {
             Ok(response) => match response.data {

@@ -301,6 +301,8 @@ async fn next_frame(queue: &mut mpsc::Receiver<Outgoing>, pending: &Pending) -> 
             break next;
         }
     };
+    // The other groups of a batch are ready to run, and their messages share this frame.
+    tokio::task::yield_now().await;
     let mut held = first.may_wait;
     let mut bytes = first.message.content.len();
     let mut messages = vec![first.message];
