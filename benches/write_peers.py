@@ -135,6 +135,7 @@ def main():
         help="the load program of benches/etcd-writes",
     )
     options.add_argument("--seconds", type=int, default=5)
+    options.add_argument("--clients", type=int, nargs="+", default=[1, 64, 256])
     options.add_argument("--rounds", type=int, default=5)
     options.add_argument("--wait", action="store_true", help="wait for Enter before the first round")
     options = options.parse_args()
@@ -147,19 +148,20 @@ def main():
         cases = [
             (f"Anchorhold, {shards} shard{'s' if 1 < shards else ''}", clients,
              lambda shards=shards, clients=clients: anchorhold.measure(shards, clients, options.seconds))
-            for clients in (1, 64, 1024) for shards in SHARDS
+            for clients in options.clients for shards in SHARDS
         ]
         cases += [
-            ("Anchorhold, 1 shard, unary", clients,
-             lambda clients=clients: anchorhold.measure(1, clients, options.seconds, "--unary"))
-            for clients in (1, 64, 1024)
+            (f"Anchorhold, {shards} shard{'s' if 1 < shards else ''}, unary", clients,
+             lambda shards=shards, clients=clients:
+                 anchorhold.measure(shards, clients, options.seconds, "--unary"))
+            for clients in options.clients for shards in SHARDS
         ]
         if shutil.which("etcd") and pathlib.Path(options.etcd_writes).exists():
             etcd = Etcd(directory, options.etcd_writes)
             started.callback(etcd.stop)
             cases += [
                 ("etcd", clients, lambda clients=clients: etcd.measure(clients, options.seconds))
-                for clients in (1, 64, 1024)
+                for clients in options.clients
             ]
         else:
             print("etcd or benches/etcd-writes is missing: Anchorhold alone", file=sys.stderr)
@@ -176,13 +178,13 @@ def compare(cases, rounds):
             measured[case].append(measure())
         print(f"round {number + 1} of {rounds} done", file=sys.stderr, flush=True)
     columns = ["rate", "p50_ms", "p99_ms", "cpu_us_per_request", "entries_per_fsync", "anchors_per_fsync"]
-    print(f"{'store':<28}{'clients':>8}" + "".join(f"{column:>19}" for column in columns))
+    print(f"{'store':<30}{'clients':>8}" + "".join(f"{column:>19}" for column in columns))
     for (name, clients, _), rows in zip(cases, measured):
         cells = ""
         for column in columns:
             values = [row[column] for row in rows if row.get(column) is not None]
             cells += f"{statistics.median(values):>19.2f}" if values else f"{'-':>19}"
-        print(f"{name:<28}{clients:>8}{cells}")
+        print(f"{name:<30}{clients:>8}{cells}")
 
 
 if __name__ == "__main__":

@@ -96,6 +96,20 @@ impl Contributions {
     }
 }
 
+/// Runs requests to shards, so many at once, and returns their results in any order. Most calls concern
+/// one shard: that request runs in place, without a queue and its allocations.
+async fn fan_out<Request: Future>(
+    mut requests: impl ExactSizeIterator<Item = Request>,
+    concurrency_max: usize,
+) -> Vec<Request::Output> {
+    if requests.len() == 1
+        && let Some(only) = requests.next()
+    {
+        return vec![only.await];
+    }
+    stream::iter(requests).buffer_unordered(concurrency_max).collect().await
+}
+
 impl Core {
     /// Does writes, each at its shard. Results are in the order of the writes.
     pub async fn write_all(
@@ -118,8 +132,7 @@ impl Core {
                 let request = ShardRequest::Write { commands: commands.collect() };
                 async move { (items, self.ask(&shard, request, deadline).await) }
             });
-            let answers: Vec<_> =
-                stream::iter(asked).buffer_unordered(self.limits.fan_out_max).collect().await;
+            let answers = fan_out(asked, self.limits.fan_out_max).await;
             open.clear();
             for (items, answer) in answers {
                 match answer {
@@ -228,8 +241,7 @@ impl Core {
                 let wanted = items.iter().map(|item| ids[*item]).collect();
                 (items, self.get_at(&shard, wanted, lookup, read, deadline).await)
             });
-            let answers: Vec<_> =
-                stream::iter(asked).buffer_unordered(self.limits.fan_out_max).collect().await;
+            let answers = fan_out(asked, self.limits.fan_out_max).await;
             for (items, answer) in answers {
                 match answer {
                     Ok((anchors, served)) => {

@@ -16,8 +16,6 @@ use anchorhold_model::cover;
 use anchorhold_model::{AccountNumber, Anchor, Key, KeyRange, Pose, ShardDescriptor, ShardId};
 use anchorhold_proto::Failure;
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, Place, ReadSpec};
-use futures::StreamExt;
-use futures::stream;
 use metrics::histogram;
 
 use super::{Asked, Contributions, ROUTINGS_MAX, read_at};
@@ -246,7 +244,7 @@ impl Core {
                 let answer = self.nearest_at(near, &shard, within_m, share).await;
                 (shard, answer)
             });
-            let answers: Vec<_> = stream::iter(asked).buffer_unordered(count).collect().await;
+            let answers = super::fan_out(asked, count).await;
             for (shard, answer) in answers {
                 found.asked += 1;
                 match answer {
