@@ -108,6 +108,8 @@ pub struct DiskConfig {
     pub renew_factor: u64,
     /// Bytes of rows per second, at most, that a compaction copies.
     pub renew_bytes_per_second: u64,
+    /// Bytes of the state's pages that are cached. They take two to three times as much memory.
+    pub state_cache_bytes_max: u64,
 }
 
 /// The key that opens the admin services, given at most one way. Without one they are closed.
@@ -227,6 +229,7 @@ impl Default for DiskConfig {
             // Freshly loaded, sled takes about twice what is in it.
             renew_factor: 6,
             renew_bytes_per_second: 16 << 20,
+            state_cache_bytes_max: anchorhold_storage::SledConfig::default().cache_bytes_max,
         }
     }
 }

@@ -10,14 +10,15 @@
 //!
 //! Not here: records, filters by content (`shard`), which shards to ask (`locate`).
 
+mod build_queue;
 pub mod contents;
 mod forest;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_consensus::{Listener, Offload, Replica};
 use anchorhold_geometry::Ecef;
 use anchorhold_localization::{ForestConfig, Neighbor, PositionError};
@@ -30,6 +31,7 @@ use metrics::gauge;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use self::build_queue::BuildQueue;
 use self::contents::{Contents, Due, FrameMerge, Inheritance, Inherited, Loaded};
 use crate::telemetry::name;
 
@@ -37,6 +39,7 @@ use crate::telemetry::name;
 pub struct Indexes {
     shards: RwLock<BTreeMap<ShardId, Arc<ShardIndex>>>,
     offload: Arc<dyn Offload>,
+    builds: Arc<BuildQueue>,
     config: ForestConfig,
 }
 
@@ -143,7 +146,10 @@ impl Listener for Indexes {
 impl Indexes {
     /// No indexes yet. `offload` builds and merges them.
     pub fn new(offload: Arc<dyn Offload>, config: ForestConfig) -> Self {
-        Self { shards: RwLock::default(), offload, config }
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        // Two at least, so that one large shard does not hold up all others.
+        let builds = Arc::new(BuildQueue::new(Arc::clone(&offload), cores.max(2)));
+        Self { shards: RwLock::default(), offload, builds, config }
     }
 
     /// The index of a shard, if this node has a replica of it.
@@ -167,8 +173,7 @@ impl Indexes {
         self.put(shard, Arc::clone(&index));
         // What was applied just before is in the records, and nobody says it again.
         index.catch_up(&source.state());
-        // The work runs whether or not its end is awaited.
-        drop(build(&*self.offload, self.config, index, source));
+        build(&self.builds, self.config, index, source);
     }
 
     /// Puts an index in the place of an older one.
@@ -181,10 +186,10 @@ impl Indexes {
     fn build_later(&self, index: Arc<ShardIndex>, source: Arc<dyn Source>) {
         // Set once, here: an index that has a source is never given to this.
         let _ = index.source.set(Arc::downgrade(&source));
-        let (offload, config) = (Arc::clone(&self.offload), self.config);
+        let (builds, config) = (Arc::clone(&self.builds), self.config);
         tokio::spawn(async move {
             tokio::time::sleep(BUILD_AFTER_SPLIT).await;
-            build(&*offload, config, index, source).await;
+            build(&builds, config, index, source);
         });
     }
 
@@ -267,17 +272,19 @@ impl Indexes {
 
 /// Builds an index from its records, off the async threads.
 fn build(
-    offload: &dyn Offload,
+    builds: &Arc<BuildQueue>,
     config: ForestConfig,
     index: Arc<ShardIndex>,
     source: Arc<dyn Source>,
-) -> BoxFuture<'static, ()> {
+) {
     gauge!(name::INDEX_BUILDS).increment(1);
     let work = move || {
-        index.build(&*source, config);
+        if !index.has_ended() {
+            index.build(&*source, config);
+        }
         gauge!(name::INDEX_BUILDS).decrement(1);
     };
-    offload.spawn(Box::new(work))
+    builds.push(Box::new(work));
 }
 
 impl ShardIndex {
@@ -334,6 +341,11 @@ impl ShardIndex {
         let shard_time = self.reached.borrow().shard_time;
         contents.finish_build(loaded, shard_time);
         self.reached.send_modify(|reached| reached.ready = true);
+    }
+
+    /// Whether it can be searched.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.reached.borrow().ready
     }
 
     /// Whether the index is built and has seen a moment of its shard.

@@ -51,6 +51,7 @@
 mod buffer;
 mod engine;
 mod files;
+mod inventory;
 mod key_set;
 mod layout;
 mod marker;
@@ -104,7 +105,7 @@ pub struct SledConfig {
 
 impl Default for SledConfig {
     fn default() -> Self {
-        Self { cache_bytes_max: 128 << 20 }
+        Self { cache_bytes_max: 64 << 20 }
     }
 }
 

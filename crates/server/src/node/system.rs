@@ -163,12 +163,13 @@ pub(crate) fn open_stores(
         .map_err(|error| failed("log", &error))?;
     tell(log.report());
     let at = data_dir.join("state");
-    let (state, opened) = RenewableState::open(&at, SledConfig::default())
-        .map_err(|error| failed("state", &error))?;
+    let sled = SledConfig { cache_bytes_max: disk.state_cache_bytes_max };
+    let (state, opened) =
+        RenewableState::open(&at, sled).map_err(|error| failed("state", &error))?;
     if let Opened::Discarded { reason } = opened {
         tracing::warn!(reason, "the state was damaged: it is rebuilt from snapshots and log");
     }
-    let (rules, sled) = (BloatRules::of(disk), SledConfig::default());
+    let rules = BloatRules::of(disk);
     let (state, _) = discard_if_cramped(state, &at, sled, &snapshots, &log, &rules, free_bytes)
         .map_err(|error| failed("state", &error))?;
     let state = Arc::new(state);

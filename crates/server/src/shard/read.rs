@@ -23,6 +23,8 @@ use crate::shard::dispatch;
 const CLOCK_SKEW_MS_MAX: u64 = 500;
 /// Ticks that one read asks for, at most. One is enough unless expiries fall due meanwhile.
 const TICKS_MAX: usize = 2;
+/// How long a search waits for an index that is being built before it tries another replica.
+const INDEX_BUILD_WAIT: Duration = Duration::from_millis(50);
 /// Searches of one query, at most: the index is searched again when a record it named has changed.
 const SEARCHES_MAX: usize = 4;
 /// Records that are read on an async thread, at most: each may have to come from the disk.
@@ -175,7 +177,8 @@ impl Core {
             let index = self.indexes.shard(replica.shard_id()).ok_or(ShardError::Behind)?;
             let (revision, shard_time) = (view.shard.revision, view.shard.shard_time);
             searches += 1;
-            if !index.reach(revision, shard_time, begin_by.remaining()).await {
+            let wait_max = if index.is_ready() { Duration::MAX } else { INDEX_BUILD_WAIT };
+            if !index.reach(revision, shard_time, begin_by.remaining().min(wait_max)).await {
                 if index.has_ended() && searches < SEARCHES_MAX {
                     continue; // The next one is there already.
                 }

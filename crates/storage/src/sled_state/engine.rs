@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 
 use super::buffer::Rows;
-use super::files::{self, FileName, NamedFiles, ValueFiles};
+use super::files::{FileName, ValueFiles};
 use super::key_set::KeySet;
 use super::layout::{self, ChunkRef, FileRef, LongRef, RowSum, Stored};
 use super::open::{self, Opening, Paths};
@@ -37,17 +37,6 @@ pub(super) struct Engine {
 pub(super) struct Written {
     chunk_id_next: u64,
     sum: RowSum,
-}
-
-/// What a start finds in the tree.
-#[derive(Debug, Default)]
-pub(super) struct Inventory {
-    /// What all rows come to.
-    pub(super) sum: RowSum,
-    /// Their keys.
-    pub(super) keys: KeySet,
-    /// The files that they name.
-    pub(super) named: NamedFiles,
 }
 
 /// A row as the tree holds it.
@@ -308,7 +297,10 @@ impl Found {
 }
 
 /// Reads the chunks of a long value; `None` if they are not all there.
-fn read_chunks(tree: &sled::Tree, reference: ChunkRef) -> Result<Option<Vec<u8>>, sled::Error> {
+pub(super) fn read_chunks(
+    tree: &sled::Tree,
+    reference: ChunkRef,
+) -> Result<Option<Vec<u8>>, sled::Error> {
     let mut value = Vec::with_capacity(reference.bytes as usize);
     for (number, chunk) in (0..).zip(tree.scan_prefix(reference.prefix())) {
         let (key, part) = chunk?;
@@ -324,27 +316,4 @@ fn read_chunks(tree: &sled::Tree, reference: ChunkRef) -> Result<Option<Vec<u8>>
 
 fn no_space_or(error: std::io::Error) -> StateError {
     if is_no_space(&error) { StateError::NoSpace } else { StateError::Io(error) }
-}
-
-/// Reads all rows and their chunks, before anybody writes.
-pub(super) fn read_all(tree: &sled::Tree) -> Result<Inventory, StateError> {
-    let failure = |error: sled::Error| StateError::Engine { reason: error.to_string() };
-    let mut found = Inventory::default();
-    for row in tree.range(layout::all_rows()) {
-        let (row_key, stored) = row.map_err(failure)?;
-        let key_hash = layout::key_hash(&row_key);
-        found.sum.add(key_hash, &stored);
-        found.keys.insert(key_hash);
-        match layout::decode(&stored)? {
-            Stored::Whole(_) => {}
-            Stored::Long(LongRef::Filed(reference)) => files::note(&mut found.named, reference),
-            Stored::Long(LongRef::Chunked(reference)) => {
-                if read_chunks(tree, reference).map_err(failure)?.is_none() {
-                    let reason = "the chunks of a long value do not fit its row".to_owned();
-                    return Err(StateError::Damaged { reason });
-                }
-            }
-        }
-    }
-    Ok(found)
 }

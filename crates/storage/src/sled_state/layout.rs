@@ -124,6 +124,11 @@ impl RowSum {
         self.0 = self.0.wrapping_add(XxHash3_64::oneshot_with_seed(key_hash, stored));
     }
 
+    /// Counts the rows of another sum in.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.0 = self.0.wrapping_add(other.0);
+    }
+
     /// Counts a row out.
     pub(super) fn remove(&mut self, key_hash: u64, stored: &[u8]) {
         self.0 = self.0.wrapping_sub(XxHash3_64::oneshot_with_seed(key_hash, stored));

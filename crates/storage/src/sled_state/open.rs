@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::engine::Inventory;
 use super::files::{NamedFiles, Unfit, ValueFiles};
+use super::inventory::{self, Inventory};
 use super::key_set::KeySet;
 use super::layout::RowSum;
 use super::marker::{self, Marker};
-use super::{Opened, SledConfig, engine, layout, panic_note};
+use super::{Opened, SledConfig, layout, panic_note};
 use crate::durable;
 use crate::fs::{FileSystem, RealLock};
 use crate::state_store::StateError;
@@ -160,7 +160,9 @@ fn open_existing(
     }
     fs::write(&paths.opening, (attempts + 1).to_string())?;
     let opened = open_engine(paths, config).and_then(|(db, tree)| {
-        let Checked { sequence, chunk_id_last, found } = check(&tree, &paths.note, published)?;
+        let file_bytes = db.size_on_disk().unwrap_or(0);
+        let Checked { sequence, chunk_id_last, found } =
+            check(&tree, file_bytes, &paths.note, published)?;
         let Inventory { sum, keys, named } = found;
         let (disk, dir) = (Arc::clone(disk), paths.values.clone());
         let files = ValueFiles::open(disk, dir, &named, sequence + 1).map_err(unfit)?;
@@ -199,7 +201,12 @@ struct Checked {
 
 /// Compares the tree with the marker and its rows with their sum. sled itself goes on where it finds
 /// a hole: rows are then as they once were, each of them sound.
-fn check(tree: &sled::Tree, note: &Arc<Path>, published: u64) -> Result<Checked, Refusal> {
+fn check(
+    tree: &sled::Tree,
+    file_bytes: u64,
+    note: &Arc<Path>,
+    published: u64,
+) -> Result<Checked, Refusal> {
     let unwound = catch_unwind(AssertUnwindSafe(|| {
         panic_note::noting(note, || {
             let stored = tree.get(layout::SEQUENCE_KEY).map_err(refusal)?;
@@ -212,7 +219,7 @@ fn check(tree: &sled::Tree, note: &Arc<Path>, published: u64) -> Result<Checked,
             let discard = |error: StateError| Refusal::Discard(error.to_string());
             let noted = tree.get(layout::SUM_KEY).map_err(refusal)?;
             let noted = layout::RowSum::decode(noted.as_deref()).map_err(discard)?;
-            let found = engine::read_all(tree).map_err(discard)?;
+            let found = inventory::read_all(tree, file_bytes, note).map_err(discard)?;
             if found.sum != noted {
                 return Err(discard_because("rows are missing in it, or older than others"));
             }
