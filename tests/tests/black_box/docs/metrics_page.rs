@@ -13,7 +13,7 @@ const HEAD: &str = "\
 
 Each node serves these at `/metrics` on its HTTP port, in the Prometheus text format and without a key.
 They describe that node, unless the meaning says otherwise. A series appears when it gets its first
-value. [Operations](operations.md#monitor) says which deserve an alert, and [Concepts](concepts.md#terms)
+value. [Deploy](deploy.md#prometheus) has the alert rules, and [Concepts](concepts.md#terms)
 explains the terms.
 
 | metric | type | labels | meaning |
