@@ -416,6 +416,10 @@ impl ClientArgs {
             (false, _) => format!("--endpoint or {ENDPOINTS_VARIABLE}"),
         };
         if let Some(name) = self.context_name() {
+            if !is_from(CONTEXT_VARIABLE, &self.context) {
+                let problem = format!("--context {name} cannot be used with {other}");
+                return Err(Failure::new(Exit::Usage, problem, "name the cluster in one way"));
+            }
             output::tell(&format!("warning: the context {name} is not used: {other} is given"));
         }
         Ok(None)

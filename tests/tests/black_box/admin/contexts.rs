@@ -63,6 +63,8 @@ async fn a_context_applies_whole_and_only_if_nothing_else_names_a_cluster() {
     // The same nodes, named in another way, get neither key.
     user.says(&format!("node list --endpoint {endpoints}"), USAGE, "no admin key");
     let both = format!("ANCHORHOLD_ENDPOINTS={endpoints} anchor list --context full");
+    user.says(&both, USAGE, "--context full cannot be used with");
+    let both = format!("ANCHORHOLD_CONTEXT=full anchor list --endpoint {endpoints}");
     user.says(&both, USAGE, "no API key");
     user.says(&both, USAGE, "the context full is not used");
 
