@@ -169,6 +169,9 @@ impl Context {
             if args.context_name().is_none() && find_demo(None).is_ok() {
                 output::tell(&format!("using the context {name}, not the demo that runs here"));
             }
+            if !is_from(CONTEXT_VARIABLE, &args.context) {
+                context.drop_variables_replaced_by(&named);
+            }
             context.use_named(named);
         }
         if context.endpoints.is_empty() {
@@ -186,6 +189,22 @@ impl Context {
             }
         }
         Ok(context)
+    }
+
+    /// `--context` wins over variables: they may hold another cluster's or account's key.
+    fn drop_variables_replaced_by(&mut self, named: &NamedContext) {
+        if named.ca_file.is_some() && is_from(CA_FILE_VARIABLE, &self.ca_file) {
+            self.ca_file = None;
+        }
+        if named.api_key_file.is_some() && is_from("ANCHORHOLD_API_KEY", &self.api_key) {
+            self.api_key = None;
+        }
+        if named.admin_key_file.is_some()
+            && is_from(KEY_VARIABLE, &self.admin_key)
+            && is_from(KEY_FILE_VARIABLE, &self.admin_key_file)
+        {
+            (self.admin_key, self.admin_key_file) = (None, None);
+        }
     }
 
     /// The cluster of a named context, with its CA and keys unless others are given.

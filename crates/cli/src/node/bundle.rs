@@ -248,7 +248,9 @@ fn configuration(file: &Path) -> anyhow::Result<Vec<u8>> {
     let mut config = settings.and_then(|it| it.checked_by(|_| Ok(()))).map_err(|_| {
         anyhow!("cannot read {}; `anchorhold config check` says why", file.display())
     })?;
-    for secret in [&mut config.admin_key.plain, &mut config.admin_key.sha256] {
+    // A tile provider's key is a part of its URL.
+    let tiles = &mut config.console_tiles_url;
+    for secret in [&mut config.admin_key.plain, &mut config.admin_key.sha256, tiles] {
         *secret = secret.take().map(|_| "(given)".to_owned());
     }
     Ok(toml::to_string(&config)?.into_bytes())
@@ -268,6 +270,8 @@ mod tests {
         let config = shown("zone = 'b'\n[admin_key]\nplain = 'hush'\nsha256 = 'hush'").unwrap();
         assert!(config.contains("zone = \"b\"") && config.contains("heartbeat_ms"), "{config}");
         assert!(!config.contains("hush"), "{config}");
+        let tiles = shown("console_tiles_url = 'https://t.example/{z}/{x}/{y}?key=hush'").unwrap();
+        assert!(!tiles.contains("hush"), "{tiles}");
         for damaged in ["[admin_key]\nplain = 'hush", "admin_key = 'hush'"] {
             assert!(!format!("{:#}", shown(damaged).unwrap_err()).contains("hush"));
         }

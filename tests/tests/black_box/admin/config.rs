@@ -46,6 +46,11 @@ fn a_configuration_is_checked_as_by_a_start_and_nothing_is_created() {
         let started = user.command("start --config node.toml").output().unwrap();
         assert!(String::from_utf8_lossy(&started.stderr).contains(problem), "{started:?}");
     }
+    for damaged in ["[admin_key]\nplain = 'hush", "admin_key = 'hush'"] {
+        user.write("node.toml", damaged);
+        let (result, error) = user.run("config check node.toml -o json", USAGE);
+        assert!(!result.contains("hush") && !error.contains("hush"), "{result}{error}");
+    }
     user.says("config check missing.toml", USAGE, "cannot read the configuration missing.toml");
     assert!(!user.path("data").exists());
 }

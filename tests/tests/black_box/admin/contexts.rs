@@ -60,6 +60,8 @@ async fn a_context_applies_whole_and_only_if_nothing_else_names_a_cluster() {
     let created = user.json("anchor create --lat=1 --lon=2");
     assert_eq!(user.json("anchor list"), json!([created]));
     assert_eq!(user.json(&format!("ANCHORHOLD_API_KEY={} anchor list", other.key)), json!([]));
+    let by_flag = format!("ANCHORHOLD_API_KEY={} anchor list --context full", other.key);
+    assert_eq!(user.json(&by_flag), json!([created]));
     // The same nodes, named in another way, get neither key.
     user.says(&format!("node list --endpoint {endpoints}"), USAGE, "no admin key");
     let both = format!("ANCHORHOLD_ENDPOINTS={endpoints} anchor list --context full");

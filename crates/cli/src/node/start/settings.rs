@@ -23,7 +23,12 @@ pub(in crate::node) struct Settings {
 impl Settings {
     /// Takes the settings of a file.
     pub(super) fn read_file(&mut self, name: &str, text: &str) -> Result<(), Failure> {
-        let table: Table = toml::from_str(text).map_err(|error| wrong(name, error.to_string()))?;
+        let table: Table = toml::from_str(text).map_err(|error| {
+            // The parser's own text quotes the line, which may hold the admin key.
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let line = before.map_or(1, |before| before.matches('\n').count() + 1);
+            wrong(name, format!("TOML parse error at line {line}: {}", error.message()))
+        })?;
         let mut leaves = Vec::new();
         for (key, value) in table {
             // The keys of `peer_dial` are addresses, with dots of their own.
@@ -64,6 +69,11 @@ impl Settings {
         let time = value.as_str().and_then(|text| time_in(unit_ms(last)?, text));
         inner.insert(last.to_owned(), time.map_or(value, Value::Integer));
         if let Err(error) = self.table.clone().try_into::<NodeConfig>() {
+            if key == "admin_key" {
+                // The parser's text would quote the key.
+                let problem = "must be a section with `file`, `sha256` or `plain`";
+                return Err(wrong_setting(&origin, key, problem));
+            }
             let problem = format!("{}{}", error.message(), hint(last));
             let problem = ["usize", "u64", "u32"].iter().fold(problem, |problem, rust_type| {
                 problem
