@@ -118,12 +118,12 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             }
             // It takes a crash between the two: one seed in about two hundred.
             Mutant::ApplyBeforeSync => (167, &["state", "leader completeness"]),
-            Mutant::ReadWithoutQuorum => (10, &["linearizability"]),
+            Mutant::ReadWithoutQuorum => (26, &["linearizability"]),
             Mutant::ApplySkipped => (0, &["state equality"]),
             Mutant::EpochUnchecked => (0, &["old routes"]),
             Mutant::OperationsForgotten => (1, &["state equality"]),
-            Mutant::StateTrusted => (5, &["state equality"]),
-            Mutant::VoteNotPersisted => (23, &["election safety"]),
+            Mutant::StateTrusted => (4, &["state equality"]),
+            Mutant::VoteNotPersisted => (14, &["election safety"]),
             Mutant::SnapshotHalf => (1, &["state equality"]),
             Mutant::StalenessUnchecked => (0, &["staleness"]),
             // The simulation has one region; the host tests of `consensus` find these.
