@@ -145,9 +145,9 @@ impl Host {
                     }
                 } else if let Some(descriptor) = catalog.shards.get(&shard_id)
                     && descriptor.replica(replica.replica_id()).is_none()
-                    && !replica.state().is_frozen()
                     && self.card_of(&replica).is_left_out_by(replica.group(), descriptor)
                 {
+                    // Also a frozen one: membership is fixed during a merge, so it has missed the thaw.
                     self.destroy(&replica, "its shard has removed it").await?;
                 }
             }

@@ -204,6 +204,29 @@ async fn what_is_forgone_thaws_and_is_not_absorbed_any_more() {
     assert_all_there(&cluster, &ids).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_misses_the_thaw_and_is_removed_meanwhile_is_destroyed() {
+    let mut cluster = TestCluster::start_with(3, still()).await;
+    let (target, source, _, _) = neighbours(&cluster, "stale").await;
+    let merge = RequestId(1);
+    freeze(&cluster, target, source, merge).await;
+    let away = (cluster.leader_of(source).await + 1) % 3;
+    let is_frozen = || cluster.nodes[away].host().replica(source)?.state().merging;
+    eventually("the follower has applied the freeze", is_frozen).await;
+    cluster.nodes[away].crash(false).await;
+    take(&cluster, target, &MergeStep::Forgo { merge }).await.unwrap();
+    take(&cluster, source, &MergeStep::Thaw { merge }).await.unwrap();
+    let node = cluster.nodes[away].identity.node_id;
+    let demote = MemberChange::ChangeVoters { add: Vec::new(), remove: vec![node] };
+    change(&cluster, source, &demote).await;
+    change(&cluster, source, &MemberChange::RemoveLearner { node }).await;
+    cluster.restart(away).await;
+    let host = cluster.nodes[away].host();
+    let is_gone = || cluster.nodes[away].disk.log.group(group(source)).is_none().then_some(());
+    eventually("the frozen replica is destroyed", is_gone).await;
+    assert!(host.replica(source).is_none() && host.replica(target).is_some());
+}
+
 /// A member that cannot be heard of may lack what the target would own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_merged_while_a_member_is_away() {
