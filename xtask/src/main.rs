@@ -23,7 +23,7 @@ use crate::step::{Report, command, optional_command};
 
 const USAGE: &str = "usage: cargo xtask <verify|fix|dist|sim>
 
-  verify   check the workspace; reads only
+  verify   check the workspace; reads only. `verify --no-doc` leaves rustdoc out
   fix      format the code and apply what clippy can repair by itself
   dist     make a tarball, a Debian package and their checksums: `dist --help`
   sim      the deterministic simulation: `sim test` runs its tests; anything else is for the
@@ -32,7 +32,10 @@ const USAGE: &str = "usage: cargo xtask <verify|fix|dist|sim>
 fn main() -> ExitCode {
     let verb = std::env::args().nth(1);
     let outcome = match verb.as_deref() {
-        Some("verify") => root().map(|root| verify(&root)),
+        Some("verify") => {
+            let builds_docs = !std::env::args().any(|argument| argument == "--no-doc");
+            root().map(|root| verify(&root, builds_docs))
+        }
         Some("fix") => root().map(|root| fix(&root)),
         Some("dist") if std::env::args().any(|argument| argument == "--help") => {
             println!("{}", dist::USAGE);
@@ -65,7 +68,7 @@ fn root() -> anyhow::Result<PathBuf> {
     Ok(manifest.parent().context("xtask lies in the workspace")?.to_path_buf())
 }
 
-fn verify(root: &Path) -> Report {
+fn verify(root: &Path, builds_docs: bool) -> Report {
     let mut report = Report::default();
     report.run("format", || command(root, "cargo", &["fmt", "--all", "--check"], &[]));
     report.run("layers", || layers::check(root));
@@ -87,6 +90,9 @@ fn verify(root: &Path) -> Report {
         let arguments = ["clippy", "--workspace", "--locked"];
         command(root, "cargo", &[&arguments[..], &release, &["--", "-D", "warnings"]].concat(), &[])
     });
+    if !builds_docs {
+        return report;
+    }
     report.run("documentation", || {
         let arguments = ["doc", "--workspace", "--no-deps", "--locked", "--keep-going"];
         command(root, "cargo", &arguments, &[("RUSTDOCFLAGS", "-D warnings")])
