@@ -156,7 +156,7 @@ async fn agreement(
         if *shards.get_or_insert_with(|| here.clone()) != here {
             return Err(format!("node {number} has {here:?}, others {shards:?}"));
         }
-        for replica in replicas {
+        for replica in &replicas {
             let shard = replica.shard_id();
             let read = replica.read_barrier(ReadLevel::Linearizable, Duration::from_secs(2)).await;
             read.map_err(|error| format!("node {number}: {error}"))?;
@@ -176,6 +176,8 @@ async fn agreement(
                 return Err(format!("{shard} counts wrong: {anchors} lie there"));
             }
         }
+        // A rebuilt parent may have applied its split only now, and its child was not looked at.
+        covers(whole, &replicas).map_err(|why| format!("node {number}, caught up: {why}"))?;
     }
     Ok(digests)
 }
