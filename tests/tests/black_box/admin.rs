@@ -17,14 +17,14 @@ const NOT_FOUND: i32 = 4;
 const CONFLICT: i32 = 5;
 
 /// A user with an empty home directory, and none of the developer's variables, contexts or demos.
-struct User(tempfile::TempDir);
+pub(crate) struct User(tempfile::TempDir);
 
 impl User {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
-    fn path(&self, file: &str) -> PathBuf {
+    pub(crate) fn path(&self, file: &str) -> PathBuf {
         self.0.path().join(file)
     }
 
@@ -32,7 +32,7 @@ impl User {
         fs::write(self.path(file), text).unwrap();
     }
 
-    fn read(&self, file: &str) -> String {
+    pub(crate) fn read(&self, file: &str) -> String {
         fs::read_to_string(self.path(file)).unwrap()
     }
 
@@ -48,7 +48,7 @@ impl User {
 
     /// Checks the exit code; returns standard output and standard error.
     #[track_caller]
-    fn run(&self, line: &str, code: i32) -> (String, String) {
+    pub(crate) fn run(&self, line: &str, code: i32) -> (String, String) {
         let output = self.command(line).output().unwrap();
         let [result, words] =
             [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
@@ -57,12 +57,12 @@ impl User {
     }
 
     #[track_caller]
-    fn json(&self, line: &str) -> Value {
+    pub(crate) fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.run(&format!("{line} -o json"), 0).0).unwrap()
     }
 
     #[track_caller]
-    fn says(&self, line: &str, code: i32, expected: &str) {
+    pub(crate) fn says(&self, line: &str, code: i32, expected: &str) {
         let (_, words) = self.run(line, code);
         assert!(words.contains(expected), "{line}: {words}");
     }

@@ -3,13 +3,14 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use anchorhold_cluster::{LaunchConfig, ProcessCluster, Topology};
 use anchorhold_tests::binary;
 use anchorhold_tests::cluster::own_turn;
-use serde_json::{Value, json};
+use serde_json::json;
+
+use crate::admin::User;
 
 const FAILED: i32 = 1;
 const USAGE: i32 = 2;
@@ -17,45 +18,9 @@ const NOT_FOUND: i32 = 4;
 const CONFLICT: i32 = 5;
 const UNAVAILABLE: i32 = 6;
 
-/// The binary in a directory of its own, without variables.
-struct Shell(tempfile::TempDir);
-
-impl Shell {
-    fn path(&self, file: &str) -> PathBuf {
-        self.0.path().join(file)
-    }
-
-    fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.path(file)).unwrap()
-    }
-
-    /// Checks the exit code; returns standard output and standard error.
-    #[track_caller]
-    fn run(&self, line: &str, code: i32) -> (String, String) {
-        let mut command = Command::new(binary::anchorhold().unwrap());
-        let output =
-            command.args(line.split(' ')).current_dir(&self.0).env_clear().output().unwrap();
-        let [result, words] =
-            [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-        assert_eq!(output.status.code(), Some(code), "{line}: {words}");
-        (result, words)
-    }
-
-    #[track_caller]
-    fn json(&self, line: &str) -> Value {
-        serde_json::from_str(&self.run(&format!("{line} -o json"), 0).0).unwrap()
-    }
-
-    #[track_caller]
-    fn says(&self, line: &str, code: i32, words: &str) {
-        let (_, said) = self.run(line, code);
-        assert!(said.contains(words), "{line}: {said}");
-    }
-}
-
 #[test]
 fn two_commands_make_the_files_of_a_node_and_nothing_is_replaced_unasked() {
-    let shell = Shell(tempfile::tempdir().unwrap());
+    let shell = User::new();
     shell.says("cert issue a --host a.example", NOT_FOUND, "anchorhold cert init");
     shell.says("cert init", 0, "anchorhold cert issue NAME --host HOST");
     let (_, hint) = shell.run("cert issue a --host a.example,127.0.0.1", 0);
@@ -87,7 +52,7 @@ fn two_commands_make_the_files_of_a_node_and_nothing_is_replaced_unasked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_reach_a_node_over_tls() {
     let _turn = own_turn().await.unwrap();
-    let shell = Shell(tempfile::tempdir().unwrap());
+    let shell = User::new();
     let topology = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../cluster/one-node.toml");
     let config = LaunchConfig {
         binary: binary::anchorhold().unwrap(),

@@ -24,6 +24,7 @@ fn contexts_are_added_selected_and_removed() {
         ("--admin-key-file api.key", "holds no admin key"),
         ("--api-key-file missing", "cannot read the key file"),
         ("--ca-file api.key", "api.key"),
+        ("--endpoint d.example:99999", "a port is at most 65535"),
         ("--endpoint https://d.example:1", "only some endpoints use TLS"),
     ] {
         user.says(&format!("context add b --endpoint c.example:1 {flags}"), USAGE, problem);
