@@ -22,15 +22,13 @@ use super::WatchConfig;
 use super::population::{anywhere, wall_time_in};
 use super::running::ClientTask;
 use super::stage::Stage;
-use super::wire::{self, Draft, Request, Write};
+use super::wire::{self, Draft, PARITY, Write};
 use crate::clock::nanoseconds;
 use crate::history::watch::{EventKind, Seen, WatchRecorder, Watched};
-use crate::history::{Outcome, Row, value_of};
+use crate::history::{Outcome, Row};
 
 /// Anchors that one client keeps, about.
 const OWN_MAX: usize = 200;
-/// The property that says whether an anchor's value is even.
-const PARITY: &str = "parity";
 /// Mean time between two resumes of a watcher's own choice, and between two starts.
 const RESUME_MEAN: Duration = Duration::from_secs(8);
 const RESTART_MEAN: Duration = Duration::from_secs(4);
@@ -210,7 +208,7 @@ pub(super) async fn write(
         let (what, value): (f64, _) = (task.rng.random(), task.next_value());
         let one = task.rng.random_range(0..own.len().max(1));
         let is_create = own.is_empty() || what < 0.3 && own.len() < OWN_MAX;
-        let mut write = if is_create {
+        let write = if is_create {
             let live = Duration::from_millis(task.rng.random_range(500..3_000));
             let expire_ns = task.stage.clock.now_ns() + nanoseconds(live);
             let expires = task.rng.random_bool(config.expire_share);
@@ -223,7 +221,6 @@ pub(super) async fn write(
             let common = shared[task.rng.random_range(0..shared.len())];
             Write::update(&mut task.rng, if what < 0.7 { own[one] } else { common }, value, None)
         };
-        add_parity(&mut write);
         let written = task.stage.write(task.number, write).await?;
         if let (true, Some(Outcome::Written { id, .. })) = (is_create, written.outcomes.first()) {
             own.push(*id);
@@ -232,14 +229,34 @@ pub(super) async fn write(
     Ok(())
 }
 
-fn add_parity(write: &mut Write) {
-    let anchor = match &mut write.request {
-        Request::Create(request) => request.anchor.as_mut(),
-        Request::Update(request) => request.anchor.as_mut(),
-        Request::Batch(_) | Request::Delete(_) => None,
-    };
-    if let Some(anchor) = anchor {
-        let parity = value_of(anchor) % 2;
-        anchor.properties.insert(PARITY.to_owned(), parity.to_string());
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::wire::Request;
+
+    /// The shared anchors are created by code that knows nothing of watches.
+    #[test]
+    fn the_filter_passes_every_write_of_an_even_value_and_no_other() {
+        let filter = request(1, String::new()).filter.unwrap().properties;
+        let rng = &mut StdRng::seed_from_u64(1);
+        for value in [4, 5] {
+            let draft = Draft { value, position: anywhere(rng), expire: None };
+            let writes = [
+                Write::create(rng, draft),
+                Write::create_all(rng, &[draft]),
+                Write::update(rng, 7, value, None),
+            ];
+            for write in writes {
+                let anchor = match write.request {
+                    Request::Create(request) => request.anchor,
+                    Request::Batch(mut request) => request.anchors.pop(),
+                    Request::Update(request) => request.anchor,
+                    Request::Delete(_) => None,
+                };
+                let properties = anchor.unwrap().properties;
+                let passes = filter.iter().all(|(name, it)| properties.get(name) == Some(it));
+                assert_eq!(passes, value == 4, "{properties:?}");
+            }
+        }
     }
 }

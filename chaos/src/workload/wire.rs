@@ -10,6 +10,9 @@ use rand::Rng;
 
 use crate::history::{Action, Level, Outcome, Position, Row, Served, UNWRITTEN_REASONS, value_of};
 
+/// The property that says whether an anchor's value is even, for watchers to filter by.
+pub(super) const PARITY: &str = "parity";
+
 /// A write as it is sent, as often as needed.
 #[derive(Clone, Debug)]
 pub(super) enum Request {
@@ -105,7 +108,10 @@ fn anchor_of(draft: &Draft) -> v1::Anchor {
 }
 
 fn properties(value: u64) -> BTreeMap<String, String> {
-    BTreeMap::from([("value".to_owned(), value.to_string())])
+    BTreeMap::from([
+        ("value".to_owned(), value.to_string()),
+        (PARITY.to_owned(), (value % 2).to_string()),
+    ])
 }
 
 /// What an anchor in a reply to a write of `value` says of that write. A retry is answered with the
