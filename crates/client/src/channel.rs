@@ -123,10 +123,18 @@ impl Pool {
 
     fn open(&self, address: &str) -> Result<Node, ClientError> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|error| {
-            let message = format!("{address:?} is not host:port: {error}");
+        let malformed = |problem: &str| {
+            let message = format!("{address:?} is not host:port: {problem}");
             ClientError::local(Code::InvalidArgument, message)
-        })?;
+        };
+        let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
+            .map_err(|error| malformed(&error.to_string()))?;
+        // A port that does not parse counts as none, and the key would be sent to port 80 or 443.
+        let uri = endpoint.uri();
+        let after_host = uri.authority().and_then(|it| it.as_str().split_once(it.host()));
+        if uri.port().is_none() && after_host.is_some_and(|(_, port)| 1 < port.len()) {
+            return Err(malformed("a port is at most 65535, in digits"));
+        }
         let endpoint = endpoint
             .connect_timeout(self.config.connect_timeout)
             .tcp_nodelay(true)

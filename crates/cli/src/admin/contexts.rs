@@ -205,13 +205,6 @@ impl AddArgs {
                 path.display()
             );
         }
-        for endpoint in &context.endpoints {
-            let port = endpoint.trim_end_matches('/').rsplit(':').next().unwrap_or_default();
-            anyhow::ensure!(
-                !port.parse::<u64>().is_ok_and(|port| u64::from(u16::MAX) < port),
-                "--endpoint {endpoint}: a port is at most 65535"
-            );
-        }
         // Parses the endpoints and reads the CAs, without connecting.
         AdminClient::new(ClientConfig {
             endpoints: context.endpoints.clone(),
