@@ -71,6 +71,14 @@ impl HttpPort {
     /// # Errors
     /// If the node cannot be reached or verified, or does not answer in HTTP within two seconds.
     pub async fn get(&self, path: &str) -> io::Result<HttpAnswer> {
+        self.get_within(path, ANSWER_TIMEOUT).await
+    }
+
+    /// GETs a path.
+    ///
+    /// # Errors
+    /// If the node cannot be reached or verified, or does not answer in HTTP within `limit`.
+    pub async fn get_within(&self, path: &str, limit: Duration) -> io::Result<HttpAnswer> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidInput, "that is not HOST:PORT");
         let uri: Uri = self.url.parse().map_err(|_| malformed())?;
         let authority = uri.authority().ok_or_else(malformed)?;
@@ -86,7 +94,7 @@ impl HttpPort {
             let stream = connector.connect(authority.host(), stream, Protocol::Http1).await;
             exchange(stream.map_err(io::Error::other)?, request).await
         };
-        timeout(ANSWER_TIMEOUT, answer)
+        timeout(limit, answer)
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time"))?
     }

@@ -179,7 +179,9 @@ fn http_ports(context: &Context, given: &[String]) -> Vec<HttpPort> {
 /// Fetches the cluster's parts, then those of each node.
 async fn collect(context: &Context, ports: &[HttpPort]) -> Vec<Part> {
     let cluster = CLUSTER_PARTS.map(|(name, line)| command(context, None, name.to_owned(), line));
-    let http = ports.iter().flat_map(|port| [get(port, "metrics"), get(port, "readyz")]);
+    let timeout = context.timeout().unwrap_or(CALL_TIMEOUT);
+    let pages = |port| ["metrics", "readyz"].map(|page| get(port, page, timeout));
+    let http = ports.iter().flat_map(pages);
     let mut parts = fetch("parts of the cluster", cluster.into_iter().chain(http).collect()).await;
 
     let listed = parts.iter().find(|part| part.name == NODES_PART);
@@ -228,9 +230,9 @@ async fn run_command(context: &Context, node: Option<&str>, line: &str) -> anyho
     Ok(ended.stdout)
 }
 
-fn get<'a>(port: &'a HttpPort, page: &'static str) -> Fetch<'a> {
+fn get<'a>(port: &'a HttpPort, page: &'static str, timeout: Duration) -> Fetch<'a> {
     let content = async move {
-        let answer = port.get(&format!("/{page}")).await?;
+        let answer = port.get_within(&format!("/{page}"), timeout).await?;
         // A node that is not ready says why.
         let is_answer = answer.status == 200 || (page, answer.status) == ("readyz", 503);
         ensure!(is_answer, "HTTP status {}", answer.status);
@@ -258,7 +260,24 @@ fn configuration(file: &Path) -> anyhow::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
+
+    #[tokio::test]
+    async fn the_timeout_applies_to_the_http_port_of_a_slow_node() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = HttpPort::new(listener.local_addr().unwrap(), None);
+        let node = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert_ne!(stream.read(&mut [0; 1_024]).await.unwrap(), 0);
+            // Longer than a readiness probe waits.
+            tokio::time::sleep(Duration::from_millis(2_200)).await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nup 1").await.unwrap();
+        };
+        let (part, ()) = tokio::join!(get(&port, "metrics", Duration::from_secs(60)), node);
+        assert_eq!(part.content.unwrap(), b"up 1");
+    }
 
     #[test]
     fn neither_a_configuration_nor_its_error_shows_the_admin_key() {
