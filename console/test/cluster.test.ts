@@ -14,7 +14,7 @@ const rows = [...crowd, ...PLACES.map(([lat, lon], at) => `${lat},${lon},place $
 
 const demo = await startDemo(`latitude,longitude,name\n${rows.join("\n")}\n`);
 // The browser inherits this. Drawing without a GPU must not starve the nodes into elections.
-setPriority(19);
+setPriority(10);
 const browser = await launchBrowser().catch(async (error: unknown) => {
   await demo.stop();
   throw error;
@@ -105,7 +105,7 @@ await step("changes appear live, and HTML in an anchor stays text", async () => 
   await shows(page, "#results .properties", MARKUP);
   await shows(page, "#changes", MARKUP);
   assert.equal(await page.locator("main img, main b").count(), 0);
-  await shows(page, "#map-status", "Live");
+  await shows(page, "#map-status strong", /^Live/);
   await demo.run("anchor", "rm", id);
   await shows(page, "#results", "was deleted");
   await shows(page, "#map-status", /Live.*(1 anchor|No anchors) in/);
@@ -139,7 +139,7 @@ await step("a killed zone turns unhealthy, its leaders move, and it heals", asyn
 
 await step("the page says when its own node is gone, and goes on when it is back", async () => {
   await page.getByRole("link", { name: "Map" }).click();
-  await shows(page, "#map-status", "Live");
+  await shows(page, "#map-status strong", /^Live/);
   await demo.run("zone", "kill", "c");
   await shows(page, "#outage", "which serves this page, does not answer");
   const links = await page.locator("#outage a").evaluateAll((all) => all.map((it) => it.getAttribute("href")));

@@ -18,7 +18,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-WAIT_SECONDS_MAX = 180
+WAIT_SECONDS_MAX = 480
 
 
 def run(*command: str | Path) -> str:

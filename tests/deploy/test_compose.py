@@ -66,8 +66,11 @@ class Compose(EngineTest):
 
         a.process.kill()
         c.ask(*put)
-        wait_for("the alert", lambda: ("AnchorholdZoneLost", "a") in self.alerts())
-        self.assertNotIn(("AnchorholdZoneLost", "b"), self.alerts())
+        # One slow scrape makes the alert of another zone pending for a moment.
+        wait_for("the alert for zone a alone", lambda: self.lost_zones() == {"a"})
+
+    def lost_zones(self):
+        return {zone for name, zone in self.alerts() if name == "AnchorholdZoneLost"}
 
     def check_published_port(self, node, put):
         """The Docker host knows a node as localhost, and none of the names that it advertises."""

@@ -144,7 +144,8 @@ class Kubernetes(EngineTest):
         first.process.wait()
         shutil.rmtree(first.root / "var/lib/anchorhold/data")
         [first] = self.start(0)
-        self.assertEqual(len(first.ask("locate", "--near=47,8", key)["anchors"]), 1)
+        locate = ("locate", "--near=47,8", key)
+        wait_for("the anchor", lambda: len(first.ask(*locate)["anchors"]) == 1)
 
         # Of the two nodes with its address, the hook drains the new one.
         self.pre_stop(first)

@@ -3,6 +3,7 @@
 import itertools
 import json
 import threading
+import time
 import unittest
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -44,12 +45,16 @@ def follow(watch, last_id):
 
 class ZoneKill(unittest.TestCase):
     def leader_zone(self, demo, anchor):
-        shards = json.loads(demo.command("shard", "list", "--account", "demo", "-o", "json"))
         key = anchor.id.replace("-", "")
-        shard = [it for it in shards if it["start"] <= key][-1]
         nodes = json.loads(demo.command("node", "list", "-o", "json"))
-        (leader,) = (node for node in nodes if node["node_id"] == shard["leader_node_id"])
-        return leader["zone"]
+        zones = {node["node_id"]: node["zone"] for node in nodes}
+        # No leader is listed during an election.
+        for _ in range(120):
+            shards = json.loads(demo.command("shard", "list", "--account", "demo", "-o", "json"))
+            if leader := [it for it in shards if it["start"] <= key][-1]["leader_node_id"]:
+                return zones[leader]
+            time.sleep(0.5)
+        self.fail("the shard has no leader")
 
     def test_nothing_fails_and_nothing_is_lost_or_doubled(self):
         demo = cluster.shared()

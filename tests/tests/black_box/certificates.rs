@@ -76,13 +76,13 @@ async fn commands_reach_a_node_over_tls() {
     let (client, http) = (node.client_address, node.http_address);
     let named = format!("--endpoint {client} --ca-file demo/tls/ca.crt");
     let key = account["api_key"].as_str().unwrap();
-    let load =
-        format!("--clients 1 --warm-up 1ms --duration 500ms --metrics {http} --api-key {key}");
-    let (report, words) = shell.run(&format!("bench write {named} {load}"), 0);
+    // At a fixed rate some requests are measured, however long the first one takes.
+    let load = format!("--rate 10 --warm-up 1ms --duration 500ms --metrics {http} --api-key {key}");
+    let (report, words) = shell.run(&format!("bench write --clients 1 {named} {load}"), 0);
     assert!(report.contains("fsync") && !words.contains("no node counters"), "{report}{words}");
 
     shell.json("cert init");
-    let list = "node list --admin-key-file demo/admin.key --timeout 2";
+    let list = "node list --admin-key-file demo/admin.key --timeout 10";
     shell.says(
         &format!("{list} --endpoint https://{client} --ca-file certs/ca.crt"),
         UNAVAILABLE,

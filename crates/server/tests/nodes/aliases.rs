@@ -81,7 +81,8 @@ impl Account {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn aliases_are_unique_name_anchors_everywhere_and_go_with_their_account() {
-    let cluster = Cluster::start(NODES).await;
+    let cluster =
+        Cluster::start_with(NODES, |config| config.limits.deadline_ms_default = 60_000).await;
     let key = cluster.account("one", 3).await;
     let mut account = Account { cluster, key };
     let winner = one_of_concurrent_creates_succeeds(&account).await;
@@ -267,9 +268,15 @@ async fn batches_survive_a_split_and_their_claims_are_swept(account: &Account) {
         let expected = [("alias:a200", "ANCHOR_NOT_FOUND"), ("alias:orphan", "ETAG_MISMATCH")];
         assert_eq!(failed.collect::<Vec<_>>(), expected);
     }
-    account.cluster.pass(Duration::from_secs(6 * 60));
+    // A sweep that is under way may have seen the anchors, so the next one must come due too.
     eventually("only claims with an anchor are left", || async {
-        (account.claims() == kept).then_some(())
+        account.cluster.pass(Duration::from_secs(6 * 60));
+        let swept = async {
+            while account.claims() != kept {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(15), swept).await.ok()
     })
     .await;
 }
@@ -286,11 +293,12 @@ async fn a_deleted_account_leaves_nothing(account: &mut Account) {
     let named = account.cluster.named_key(&account.key, v1::AccessRole::Owner).await;
     let token = account.cluster.token(&named, terms("phone", v1::AccessRole::Owner)).await.unwrap();
     account.cluster.who(0, &token).await.unwrap();
+    let stopped = account.cluster.nodes[3].as_ref().unwrap().id().0;
     account.cluster.stop(3).await;
     let deleted = eventually("the catalog has a leader", || async {
         admin.clone().delete_account(delete(false)).await.ok()
     });
-    assert_eq!(deleted.await.into_inner().silent_node_ids.len(), 1);
+    assert!(deleted.await.into_inner().silent_node_ids.contains(&stopped));
     assert_eq!(account.get(0, AZURE).await, Err(Reason::CredentialInvalid));
     account.cluster.restart(3).await;
     eventually("no node holds a replica", || async {

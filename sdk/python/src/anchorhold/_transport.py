@@ -100,8 +100,9 @@ class Call:
 
         return self.run(send, first_s)
 
-    def run(self, send: Callable[[Node, Metadata, float], T], first_s: float = _ATTEMPT_S) -> T:
+    def run(self, send: Callable[[Node, Metadata, float], T], first_s: float | None = None) -> T:
         """Calls `send` with one node after another until it returns."""
+        first_s = first_s or _ATTEMPT_S
         report: AnchorholdError | None = None
         has_refreshed = False
         while True:

@@ -4,9 +4,9 @@ use anchorhold_client::{Client, ClientConfig, Reason};
 use anchorhold_cluster::http_get;
 use anchorhold_tests::cluster::shared;
 use anchorhold_tests::rpc::geo_anchor;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{NOT_FOUND, Shell, USAGE, text};
+use super::{NOT_FOUND, Shell, USAGE, text, until_json};
 
 const FAILED: i32 = 1;
 
@@ -22,7 +22,9 @@ async fn a_named_key_creates_tokens_that_end_with_it_and_no_secret_is_logged() {
     let run = |line: &str| shell.json(&words(line));
     let made = run(&format!("account key create {number} --name backend --role contributor"));
     let (key, key_id) = (text(&made["api_key"]), text(&made["key_id"]));
-    let keys = run(&format!("account key list {number}"));
+    // Another node may answer, whose catalog is behind.
+    let both = |keys: &Value| keys.get(1).map(|_| keys.clone());
+    let keys = until_json(&shell, "two keys", &["account", "key", "list", &number], both).await;
     assert_eq!(json!([keys[0]["role"], keys[1]["name"]]), json!(["owner", "backend"]));
 
     let token = |flags: &str| {
@@ -61,7 +63,7 @@ async fn a_named_key_creates_tokens_that_end_with_it_and_no_secret_is_logged() {
     let mut told = refused.to_string();
     for node in cluster.nodes() {
         told += &std::fs::read_to_string(&node.log_file).unwrap();
-        told += &http_get(node.http_address, "/metrics").await.unwrap().body;
+        told += &super::until("metrics", || http_get(node.http_address, "/metrics")).await.body;
     }
     for secret in [key, &account.key, cluster.admin_key(), &reader, &confined] {
         assert!(!told.contains(&secret[secret.len() - 16..]));
