@@ -29,6 +29,7 @@ mod reply;
 mod response_limit;
 mod routing;
 mod salvage;
+mod service;
 pub(crate) mod status_layer;
 mod token;
 mod watch;

@@ -21,8 +21,10 @@ use anchorhold_proto::limits::{ACCOUNT_SHARDS_MAX, page_size};
 use anchorhold_proto::{Failure, FieldError, PageToken, QueryHash, Reason};
 use tonic::{Request, Response, Status};
 
+use super::service::service;
 use super::{Call, Door, account_deletion, issuer, region};
-use crate::auth::{Audience, account_digest, account_key, digest, to_hex};
+use crate::auth::Audience::Operators;
+use crate::auth::{account_digest, account_key, digest, to_hex};
 use crate::core::quorum::QuorumLoss;
 use crate::scheduler::presplit;
 
@@ -46,89 +48,38 @@ const LED_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two looks at them.
 const LED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-#[tonic::async_trait]
-impl AccountService for Accounts {
-    async fn create_account(
-        &self,
-        request: Request<wire::CreateAccountRequest>,
-    ) -> Result<Response<wire::CreateAccountResponse>, Status> {
-        self.door.call("CreateAccount", Audience::Operators, request, create).await
+service! {
+    impl AccountService for Accounts {
+        create_account(wire::CreateAccountRequest) -> wire::CreateAccountResponse
+            = "CreateAccount", Operators, create;
+        get_account(wire::GetAccountRequest) -> wire::GetAccountResponse
+            = "GetAccount", Operators, get;
+        list_accounts(wire::ListAccountsRequest) -> wire::ListAccountsResponse
+            = "ListAccounts", Operators, list;
+        delete_account(wire::DeleteAccountRequest) -> wire::DeleteAccountResponse
+            = "DeleteAccount", Operators, account_deletion::delete;
+        create_api_key(wire::CreateApiKeyRequest) -> wire::CreateApiKeyResponse
+            = "CreateApiKey", Operators, create_key;
+        create_named_api_key(wire::CreateNamedApiKeyRequest) -> wire::CreateNamedApiKeyResponse
+            = "CreateNamedApiKey", Operators, create_named_key;
+        set_issuer(wire::SetIssuerRequest) -> wire::SetIssuerResponse = set_issuer;
+        delete_issuer(wire::DeleteIssuerRequest) -> wire::DeleteIssuerResponse
+            = "DeleteIssuer", Operators, issuer::delete;
+        rotate_api_key(wire::RotateApiKeyRequest) -> wire::RotateApiKeyResponse
+            = "RotateApiKey", Operators, rotate_key;
+        revoke_api_key(wire::RevokeApiKeyRequest) -> wire::RevokeApiKeyResponse
+            = "RevokeApiKey", Operators, revoke_key;
+        lay_out_account(wire::LayOutAccountRequest) -> wire::LayOutAccountResponse
+            = "LayOutAccount", Operators, super::presplit::lay_out;
     }
+}
 
-    async fn get_account(
-        &self,
-        request: Request<wire::GetAccountRequest>,
-    ) -> Result<Response<wire::GetAccountResponse>, Status> {
-        self.door.call("GetAccount", Audience::Operators, request, get).await
-    }
-
-    async fn list_accounts(
-        &self,
-        request: Request<wire::ListAccountsRequest>,
-    ) -> Result<Response<wire::ListAccountsResponse>, Status> {
-        self.door.call("ListAccounts", Audience::Operators, request, list).await
-    }
-
-    async fn delete_account(
-        &self,
-        request: Request<wire::DeleteAccountRequest>,
-    ) -> Result<Response<wire::DeleteAccountResponse>, Status> {
-        self.door
-            .call("DeleteAccount", Audience::Operators, request, account_deletion::delete)
-            .await
-    }
-
-    async fn create_api_key(
-        &self,
-        request: Request<wire::CreateApiKeyRequest>,
-    ) -> Result<Response<wire::CreateApiKeyResponse>, Status> {
-        self.door.call("CreateApiKey", Audience::Operators, request, create_key).await
-    }
-
-    async fn create_named_api_key(
-        &self,
-        request: Request<wire::CreateNamedApiKeyRequest>,
-    ) -> Result<Response<wire::CreateNamedApiKeyResponse>, Status> {
-        self.door.call("CreateNamedApiKey", Audience::Operators, request, create_named_key).await
-    }
-
-    async fn set_issuer(
-        &self,
-        request: Request<wire::SetIssuerRequest>,
-    ) -> Result<Response<wire::SetIssuerResponse>, Status> {
-        let work = |call, request| issuer::set(call, request, &self.door.tokens.key_sets);
-        self.door.call("SetIssuer", Audience::Operators, request, work).await
-    }
-
-    async fn delete_issuer(
-        &self,
-        request: Request<wire::DeleteIssuerRequest>,
-    ) -> Result<Response<wire::DeleteIssuerResponse>, Status> {
-        self.door.call("DeleteIssuer", Audience::Operators, request, issuer::delete).await
-    }
-
-    async fn rotate_api_key(
-        &self,
-        request: Request<wire::RotateApiKeyRequest>,
-    ) -> Result<Response<wire::RotateApiKeyResponse>, Status> {
-        self.door.call("RotateApiKey", Audience::Operators, request, rotate_key).await
-    }
-
-    async fn revoke_api_key(
-        &self,
-        request: Request<wire::RevokeApiKeyRequest>,
-    ) -> Result<Response<wire::RevokeApiKeyResponse>, Status> {
-        self.door.call("RevokeApiKey", Audience::Operators, request, revoke_key).await
-    }
-
-    async fn lay_out_account(
-        &self,
-        request: Request<wire::LayOutAccountRequest>,
-    ) -> Result<Response<wire::LayOutAccountResponse>, Status> {
-        self.door
-            .call("LayOutAccount", Audience::Operators, request, super::presplit::lay_out)
-            .await
-    }
+async fn set_issuer(
+    server: &Accounts,
+    request: Request<wire::SetIssuerRequest>,
+) -> Result<Response<wire::SetIssuerResponse>, Status> {
+    let work = |call, request| issuer::set(call, request, &server.door.tokens.key_sets);
+    server.door.call("SetIssuer", Operators, request, work).await
 }
 
 async fn create(

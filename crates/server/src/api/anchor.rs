@@ -13,14 +13,15 @@ use anchorhold_proto::convert::{
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::v1::anchor_service_server::AnchorService;
 use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
-use tonic::{Request, Response, Status};
 
 use super::batch_delete::batch_delete;
 use super::confinement::{self, Change};
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
+use super::service::service;
 use super::{Call, Door, feature_map, refused, response_limit};
-use crate::auth::{Audience, own};
+use crate::auth::Audience::Accounts;
+use crate::auth::own;
 use crate::coordinator::alias::Aliases;
 use crate::coordinator::{Contributions, PageQuery, RoutedWrite, scoped_page};
 
@@ -40,83 +41,29 @@ impl Anchors {
 /// Ids that a create tries, at most: each only if another request's anchor has the one before.
 const ATTEMPTS_MAX: u32 = 4;
 
-#[tonic::async_trait]
-impl AnchorService for Anchors {
-    async fn create_anchor(
-        &self,
-        request: Request<v1::CreateAnchorRequest>,
-    ) -> Result<Response<v1::CreateAnchorResponse>, Status> {
-        self.door.call("CreateAnchor", Audience::Accounts, request, create).await
-    }
-
-    async fn batch_create_anchors(
-        &self,
-        request: Request<v1::BatchCreateAnchorsRequest>,
-    ) -> Result<Response<v1::BatchCreateAnchorsResponse>, Status> {
-        self.door.call("BatchCreateAnchors", Audience::Accounts, request, batch_create).await
-    }
-
-    async fn get_anchor(
-        &self,
-        request: Request<v1::GetAnchorRequest>,
-    ) -> Result<Response<v1::GetAnchorResponse>, Status> {
-        self.door.call("GetAnchor", Audience::Accounts, request, get).await
-    }
-
-    async fn batch_get_anchors(
-        &self,
-        request: Request<v1::BatchGetAnchorsRequest>,
-    ) -> Result<Response<v1::BatchGetAnchorsResponse>, Status> {
-        self.door.call("BatchGetAnchors", Audience::Accounts, request, batch_get).await
-    }
-
-    async fn update_anchor(
-        &self,
-        request: Request<v1::UpdateAnchorRequest>,
-    ) -> Result<Response<v1::UpdateAnchorResponse>, Status> {
-        self.door.call("UpdateAnchor", Audience::Accounts, request, update).await
-    }
-
-    async fn delete_anchor(
-        &self,
-        request: Request<v1::DeleteAnchorRequest>,
-    ) -> Result<Response<v1::DeleteAnchorResponse>, Status> {
-        self.door.call("DeleteAnchor", Audience::Accounts, request, delete).await
-    }
-
-    async fn batch_delete_anchors(
-        &self,
-        request: Request<v1::BatchDeleteAnchorsRequest>,
-    ) -> Result<Response<v1::BatchDeleteAnchorsResponse>, Status> {
-        self.door.call("BatchDeleteAnchors", Audience::Accounts, request, batch_delete).await
-    }
-
-    async fn set_feature_map(
-        &self,
-        request: Request<v1::SetFeatureMapRequest>,
-    ) -> Result<Response<v1::SetFeatureMapResponse>, Status> {
-        self.door.call("SetFeatureMap", Audience::Accounts, request, feature_map::set).await
-    }
-
-    async fn get_feature_map(
-        &self,
-        request: Request<v1::GetFeatureMapRequest>,
-    ) -> Result<Response<v1::GetFeatureMapResponse>, Status> {
-        self.door.call("GetFeatureMap", Audience::Accounts, request, feature_map::get).await
-    }
-
-    async fn delete_feature_map(
-        &self,
-        request: Request<v1::DeleteFeatureMapRequest>,
-    ) -> Result<Response<v1::DeleteFeatureMapResponse>, Status> {
-        self.door.call("DeleteFeatureMap", Audience::Accounts, request, feature_map::delete).await
-    }
-
-    async fn list_anchors(
-        &self,
-        request: Request<v1::ListAnchorsRequest>,
-    ) -> Result<Response<v1::ListAnchorsResponse>, Status> {
-        self.door.call("ListAnchors", Audience::Accounts, request, list).await
+service! {
+    impl AnchorService for Anchors {
+        create_anchor(v1::CreateAnchorRequest) -> v1::CreateAnchorResponse
+            = "CreateAnchor", Accounts, create;
+        batch_create_anchors(v1::BatchCreateAnchorsRequest) -> v1::BatchCreateAnchorsResponse
+            = "BatchCreateAnchors", Accounts, batch_create;
+        get_anchor(v1::GetAnchorRequest) -> v1::GetAnchorResponse = "GetAnchor", Accounts, get;
+        batch_get_anchors(v1::BatchGetAnchorsRequest) -> v1::BatchGetAnchorsResponse
+            = "BatchGetAnchors", Accounts, batch_get;
+        update_anchor(v1::UpdateAnchorRequest) -> v1::UpdateAnchorResponse
+            = "UpdateAnchor", Accounts, update;
+        delete_anchor(v1::DeleteAnchorRequest) -> v1::DeleteAnchorResponse
+            = "DeleteAnchor", Accounts, delete;
+        batch_delete_anchors(v1::BatchDeleteAnchorsRequest) -> v1::BatchDeleteAnchorsResponse
+            = "BatchDeleteAnchors", Accounts, batch_delete;
+        set_feature_map(v1::SetFeatureMapRequest) -> v1::SetFeatureMapResponse
+            = "SetFeatureMap", Accounts, feature_map::set;
+        get_feature_map(v1::GetFeatureMapRequest) -> v1::GetFeatureMapResponse
+            = "GetFeatureMap", Accounts, feature_map::get;
+        delete_feature_map(v1::DeleteFeatureMapRequest) -> v1::DeleteFeatureMapResponse
+            = "DeleteFeatureMap", Accounts, feature_map::delete;
+        list_anchors(v1::ListAnchorsRequest) -> v1::ListAnchorsResponse
+            = "ListAnchors", Accounts, list;
     }
 }
 

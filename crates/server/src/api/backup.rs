@@ -14,11 +14,11 @@ use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::backup_service_server::BackupService;
 use anchorhold_proto::convert::{anchor_id_from_wire, key_from_wire, range_from_wire};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
-use tonic::{Request, Response, Status};
 
 use super::account::no_account;
+use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience;
+use crate::auth::Audience::Operators;
 use crate::coordinator::backup;
 use crate::core::regions::check_residency;
 use crate::protocol::ViewRequest;
@@ -37,55 +37,23 @@ impl Backups {
     }
 }
 
-#[tonic::async_trait]
-impl BackupService for Backups {
-    async fn list_backup_accounts(
-        &self,
-        request: Request<wire::ListBackupAccountsRequest>,
-    ) -> Result<Response<wire::ListBackupAccountsResponse>, Status> {
-        self.door.call("ListBackupAccounts", Audience::Operators, request, account::list).await
-    }
-
-    async fn read_shard(
-        &self,
-        request: Request<wire::ReadShardRequest>,
-    ) -> Result<Response<wire::ReadShardResponse>, Status> {
-        self.door.call("ReadShard", Audience::Operators, request, read_shard).await
-    }
-
-    async fn read_shard_feature_map(
-        &self,
-        request: Request<wire::ReadShardFeatureMapRequest>,
-    ) -> Result<Response<wire::ReadShardFeatureMapResponse>, Status> {
-        self.door.call("ReadShardFeatureMap", Audience::Operators, request, read_map).await
-    }
-
-    async fn begin_restore(
-        &self,
-        request: Request<wire::BeginRestoreRequest>,
-    ) -> Result<Response<wire::BeginRestoreResponse>, Status> {
-        self.door.call("BeginRestore", Audience::Operators, request, account::begin).await
-    }
-
-    async fn get_stored_anchors(
-        &self,
-        request: Request<wire::GetStoredAnchorsRequest>,
-    ) -> Result<Response<wire::GetStoredAnchorsResponse>, Status> {
-        self.door.call("GetStoredAnchors", Audience::Operators, request, restore::get).await
-    }
-
-    async fn restore_anchors(
-        &self,
-        request: Request<wire::RestoreAnchorsRequest>,
-    ) -> Result<Response<wire::RestoreAnchorsResponse>, Status> {
-        self.door.call("RestoreAnchors", Audience::Operators, request, restore::write).await
-    }
-
-    async fn finish_restore(
-        &self,
-        request: Request<wire::FinishRestoreRequest>,
-    ) -> Result<Response<wire::FinishRestoreResponse>, Status> {
-        self.door.call("FinishRestore", Audience::Operators, request, account::finish).await
+service! {
+    impl BackupService for Backups {
+        list_backup_accounts(wire::ListBackupAccountsRequest) -> wire::ListBackupAccountsResponse
+            = "ListBackupAccounts", Operators, account::list;
+        read_shard(wire::ReadShardRequest) -> wire::ReadShardResponse
+            = "ReadShard", Operators, read_shard;
+        read_shard_feature_map(wire::ReadShardFeatureMapRequest)
+            -> wire::ReadShardFeatureMapResponse
+            = "ReadShardFeatureMap", Operators, read_map;
+        begin_restore(wire::BeginRestoreRequest) -> wire::BeginRestoreResponse
+            = "BeginRestore", Operators, account::begin;
+        get_stored_anchors(wire::GetStoredAnchorsRequest) -> wire::GetStoredAnchorsResponse
+            = "GetStoredAnchors", Operators, restore::get;
+        restore_anchors(wire::RestoreAnchorsRequest) -> wire::RestoreAnchorsResponse
+            = "RestoreAnchors", Operators, restore::write;
+        finish_restore(wire::FinishRestoreRequest) -> wire::FinishRestoreResponse
+            = "FinishRestore", Operators, account::finish;
     }
 }
 

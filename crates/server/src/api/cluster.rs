@@ -17,10 +17,11 @@ use anchorhold_proto::text::uuid_text;
 use anchorhold_proto::{Failure, PageToken, QueryHash, Reason, v1};
 use anchorhold_storage::DiskState;
 use futures::future::join;
-use tonic::{Request, Response, Status};
 
+use super::service::service;
 use super::{Call, Door, debug};
-use crate::auth::{Audience, Caller, Grant};
+use crate::auth::Audience::{Anyone, Operators};
+use crate::auth::{Caller, Grant};
 use crate::core::regions::nodes_in;
 use crate::protocol::{NoDigest, NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport};
@@ -43,113 +44,73 @@ impl Cluster {
 /// The packages that a node serves.
 const API_VERSIONS: [&str; 2] = ["anchorhold.v1", "anchorhold.admin.v1"];
 
-#[tonic::async_trait]
-impl ClusterService for Cluster {
-    async fn get_cluster_status(
-        &self,
-        request: Request<wire::GetClusterStatusRequest>,
-    ) -> Result<Response<wire::GetClusterStatusResponse>, Status> {
-        self.door
-            .call("GetClusterStatus", Audience::Operators, request, |call, _| async move {
-                Ok(status(&call, &call.core.survey().await))
-            })
-            .await
+service! {
+    impl ClusterService for Cluster {
+        get_cluster_status(wire::GetClusterStatusRequest) -> wire::GetClusterStatusResponse
+            = "GetClusterStatus", Operators, get_cluster_status;
+        list_nodes(wire::ListNodesRequest) -> wire::ListNodesResponse
+            = "ListNodes", Operators, list_nodes;
+        release_ballast(wire::ReleaseBallastRequest) -> wire::ReleaseBallastResponse
+            = "ReleaseBallast", Operators, release_ballast;
+        list_zones(wire::ListZonesRequest) -> wire::ListZonesResponse
+            = "ListZones", Operators, list_zones;
+        list_shards(wire::ListShardsRequest) -> wire::ListShardsResponse
+            = "ListShards", Operators, list_shards_with_sync_times;
+        split_shard(wire::SplitShardRequest) -> wire::SplitShardResponse
+            = "SplitShard", Operators, split_shard;
+        get_replica_digest(wire::GetReplicaDigestRequest) -> wire::GetReplicaDigestResponse
+            = "GetReplicaDigest", Operators, replica_digest;
+        compare_replicas(wire::CompareReplicasRequest) -> wire::CompareReplicasResponse
+            = "CompareReplicas", Operators, compare_replicas;
+        get_server_info(wire::GetServerInfoRequest) -> wire::GetServerInfoResponse
+            = "GetServerInfo", Anyone, get_server_info;
+        who_am_i(wire::WhoAmIRequest) -> wire::WhoAmIResponse = "WhoAmI", Anyone, who_am_i;
     }
+}
 
-    async fn list_nodes(
-        &self,
-        request: Request<wire::ListNodesRequest>,
-    ) -> Result<Response<wire::ListNodesResponse>, Status> {
-        self.door
-            .call("ListNodes", Audience::Operators, request, |call, _| async move {
-                let survey = call.core.survey().await;
-                let now = call.core.clock.wall();
-                let nodes = survey.nodes().map(|record| node(&survey, record, now));
-                Ok(wire::ListNodesResponse { nodes: nodes.collect() })
-            })
-            .await
-    }
+async fn get_cluster_status(
+    call: Call,
+    _: wire::GetClusterStatusRequest,
+) -> Result<wire::GetClusterStatusResponse, Failure> {
+    Ok(status(&call, &call.core.survey().await))
+}
 
-    async fn release_ballast(
-        &self,
-        request: Request<wire::ReleaseBallastRequest>,
-    ) -> Result<Response<wire::ReleaseBallastResponse>, Status> {
-        self.door
-            .call("ReleaseBallast", Audience::Operators, request, |call, request| async move {
-                release_ballast(&call, &request).await
-            })
-            .await
-    }
+async fn list_nodes(
+    call: Call,
+    _: wire::ListNodesRequest,
+) -> Result<wire::ListNodesResponse, Failure> {
+    let survey = call.core.survey().await;
+    let now = call.core.clock.wall();
+    let nodes = survey.nodes().map(|record| node(&survey, record, now));
+    Ok(wire::ListNodesResponse { nodes: nodes.collect() })
+}
 
-    async fn list_zones(
-        &self,
-        request: Request<wire::ListZonesRequest>,
-    ) -> Result<Response<wire::ListZonesResponse>, Status> {
-        self.door
-            .call("ListZones", Audience::Operators, request, |call, _| async move {
-                Ok(wire::ListZonesResponse { zones: zones(&call.core.survey().await) })
-            })
-            .await
-    }
+async fn list_zones(
+    call: Call,
+    _: wire::ListZonesRequest,
+) -> Result<wire::ListZonesResponse, Failure> {
+    Ok(wire::ListZonesResponse { zones: zones(&call.core.survey().await) })
+}
 
-    async fn list_shards(
-        &self,
-        request: Request<wire::ListShardsRequest>,
-    ) -> Result<Response<wire::ListShardsResponse>, Status> {
-        self.door
-            .call("ListShards", Audience::Operators, request, |call, request| async move {
-                let (survey, copies) = join(call.core.survey(), copies(&call)).await;
-                let mut listed = list_shards(&survey, &request)?;
-                listed.shards.iter_mut().for_each(|shard| add_sync_times(shard, &copies));
-                Ok(listed)
-            })
-            .await
-    }
+async fn list_shards_with_sync_times(
+    call: Call,
+    request: wire::ListShardsRequest,
+) -> Result<wire::ListShardsResponse, Failure> {
+    let (survey, copies) = join(call.core.survey(), copies(&call)).await;
+    let mut listed = list_shards(&survey, &request)?;
+    listed.shards.iter_mut().for_each(|shard| add_sync_times(shard, &copies));
+    Ok(listed)
+}
 
-    async fn split_shard(
-        &self,
-        request: Request<wire::SplitShardRequest>,
-    ) -> Result<Response<wire::SplitShardResponse>, Status> {
-        self.door
-            .call("SplitShard", Audience::Operators, request, |call, request| async move {
-                split_shard(&call, &request).await
-            })
-            .await
-    }
+async fn get_server_info(
+    call: Call,
+    _: wire::GetServerInfoRequest,
+) -> Result<wire::GetServerInfoResponse, Failure> {
+    Ok(server_info(&call))
+}
 
-    async fn get_replica_digest(
-        &self,
-        request: Request<wire::GetReplicaDigestRequest>,
-    ) -> Result<Response<wire::GetReplicaDigestResponse>, Status> {
-        self.door.call("GetReplicaDigest", Audience::Operators, request, replica_digest).await
-    }
-
-    async fn compare_replicas(
-        &self,
-        request: Request<wire::CompareReplicasRequest>,
-    ) -> Result<Response<wire::CompareReplicasResponse>, Status> {
-        self.door.call("CompareReplicas", Audience::Operators, request, compare_replicas).await
-    }
-
-    async fn get_server_info(
-        &self,
-        request: Request<wire::GetServerInfoRequest>,
-    ) -> Result<Response<wire::GetServerInfoResponse>, Status> {
-        self.door
-            .call("GetServerInfo", Audience::Anyone, request, |call, _| async move {
-                Ok(server_info(&call))
-            })
-            .await
-    }
-
-    async fn who_am_i(
-        &self,
-        request: Request<wire::WhoAmIRequest>,
-    ) -> Result<Response<wire::WhoAmIResponse>, Status> {
-        self.door
-            .call("WhoAmI", Audience::Anyone, request, |call, _| async move { Ok(who(&call)) })
-            .await
-    }
+async fn who_am_i(call: Call, _: wire::WhoAmIRequest) -> Result<wire::WhoAmIResponse, Failure> {
+    Ok(who(&call))
 }
 
 fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
@@ -267,8 +228,8 @@ fn trouble(trouble: Trouble) -> wire::NodeTrouble {
 }
 
 async fn release_ballast(
-    call: &Call,
-    request: &wire::ReleaseBallastRequest,
+    call: Call,
+    request: wire::ReleaseBallastRequest,
 ) -> Result<wire::ReleaseBallastResponse, Failure> {
     let core = &call.core;
     let node = NodeId(request.node_id);
@@ -293,8 +254,8 @@ async fn release_ballast(
 }
 
 async fn split_shard(
-    call: &Call,
-    request: &wire::SplitShardRequest,
+    call: Call,
+    request: wire::SplitShardRequest,
 ) -> Result<wire::SplitShardResponse, Failure> {
     let at = match request.at.is_empty() {
         true => None,

@@ -13,10 +13,10 @@ use anchorhold_proto::limits::page_size;
 use anchorhold_proto::{Failure, FieldError, Reason};
 use anchorhold_storage::log_store::{GroupId, GroupLog, LogStore};
 use anchorhold_storage::snapshot::SnapshotError;
-use tonic::{Request, Response, Status};
 
+use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience;
+use crate::auth::Audience::Operators;
 use crate::core::Core;
 use crate::error::with_causes;
 use crate::maintenance::consistency_check::BUSY_PAUSE;
@@ -49,50 +49,20 @@ impl Debugging {
     }
 }
 
-#[tonic::async_trait]
-impl DebugService for Debugging {
-    async fn list_log_groups(
-        &self,
-        request: Request<wire::ListLogGroupsRequest>,
-    ) -> Result<Response<wire::ListLogGroupsResponse>, Status> {
-        self.door.call("ListLogGroups", Audience::Operators, request, list_log_groups).await
-    }
-
-    async fn list_log_entries(
-        &self,
-        request: Request<wire::ListLogEntriesRequest>,
-    ) -> Result<Response<wire::ListLogEntriesResponse>, Status> {
-        self.door.call("ListLogEntries", Audience::Operators, request, list_log_entries).await
-    }
-
-    async fn verify_log_group(
-        &self,
-        request: Request<wire::VerifyLogGroupRequest>,
-    ) -> Result<Response<wire::VerifyLogGroupResponse>, Status> {
-        self.door.call("VerifyLogGroup", Audience::Operators, request, verify_log_group).await
-    }
-
-    async fn verify_replica(
-        &self,
-        request: Request<wire::VerifyReplicaRequest>,
-    ) -> Result<Response<wire::VerifyReplicaResponse>, Status> {
-        self.door.call("VerifyReplica", Audience::Operators, request, verify_replica).await
-    }
-
-    async fn list_snapshot_files(
-        &self,
-        request: Request<wire::ListSnapshotFilesRequest>,
-    ) -> Result<Response<wire::ListSnapshotFilesResponse>, Status> {
-        self.door.call("ListSnapshotFiles", Audience::Operators, request, list_snapshot_files).await
-    }
-
-    async fn verify_snapshot_file(
-        &self,
-        request: Request<wire::VerifySnapshotFileRequest>,
-    ) -> Result<Response<wire::VerifySnapshotFileResponse>, Status> {
-        self.door
-            .call("VerifySnapshotFile", Audience::Operators, request, verify_snapshot_file)
-            .await
+service! {
+    impl DebugService for Debugging {
+        list_log_groups(wire::ListLogGroupsRequest) -> wire::ListLogGroupsResponse
+            = "ListLogGroups", Operators, list_log_groups;
+        list_log_entries(wire::ListLogEntriesRequest) -> wire::ListLogEntriesResponse
+            = "ListLogEntries", Operators, list_log_entries;
+        verify_log_group(wire::VerifyLogGroupRequest) -> wire::VerifyLogGroupResponse
+            = "VerifyLogGroup", Operators, verify_log_group;
+        verify_replica(wire::VerifyReplicaRequest) -> wire::VerifyReplicaResponse
+            = "VerifyReplica", Operators, verify_replica;
+        list_snapshot_files(wire::ListSnapshotFilesRequest) -> wire::ListSnapshotFilesResponse
+            = "ListSnapshotFiles", Operators, list_snapshot_files;
+        verify_snapshot_file(wire::VerifySnapshotFileRequest) -> wire::VerifySnapshotFileResponse
+            = "VerifySnapshotFile", Operators, verify_snapshot_file;
     }
 }
 

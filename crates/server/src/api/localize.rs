@@ -7,12 +7,13 @@ use anchorhold_proto::v1::localization_service_server::LocalizationService;
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 use metrics::counter;
 use prost::Message as _;
-use tonic::{Request, Response, Status};
 
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
+use super::service::service;
 use super::{Call, Door, confinement};
-use crate::auth::{Audience, own};
+use crate::auth::Audience::Accounts;
+use crate::auth::own;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::coordinator::localize::Localization;
 use crate::telemetry::name;
@@ -30,13 +31,9 @@ impl Localizations {
     }
 }
 
-#[tonic::async_trait]
-impl LocalizationService for Localizations {
-    async fn localize(
-        &self,
-        request: Request<v1::LocalizeRequest>,
-    ) -> Result<Response<v1::LocalizeResponse>, Status> {
-        self.door.call("Localize", Audience::Accounts, request, localize).await
+service! {
+    impl LocalizationService for Localizations {
+        localize(v1::LocalizeRequest) -> v1::LocalizeResponse = "Localize", Accounts, localize;
     }
 }
 

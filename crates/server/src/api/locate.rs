@@ -11,13 +11,14 @@ use anchorhold_proto::convert::{
 use anchorhold_proto::limits::COMPLETENESS_CELLS_MAX;
 use anchorhold_proto::v1::locate_service_server::LocateService;
 use anchorhold_proto::{Failure, Reason, SessionToken, v1};
-use tonic::{Request, Response, Status};
 
 use super::anchor::read_one;
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
+use super::service::service;
 use super::{Call, Door, confinement, response_limit};
-use crate::auth::{Audience, own};
+use crate::auth::Audience::Accounts;
+use crate::auth::own;
 use crate::coordinator::{Contributions, Near, PageQuery, Unanswered};
 
 /// The service.
@@ -33,13 +34,9 @@ impl Locates {
     }
 }
 
-#[tonic::async_trait]
-impl LocateService for Locates {
-    async fn locate(
-        &self,
-        request: Request<v1::LocateRequest>,
-    ) -> Result<Response<v1::LocateResponse>, Status> {
-        self.door.call("Locate", Audience::Accounts, request, locate).await
+service! {
+    impl LocateService for Locates {
+        locate(v1::LocateRequest) -> v1::LocateResponse = "Locate", Accounts, locate;
     }
 }
 

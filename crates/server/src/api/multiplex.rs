@@ -25,6 +25,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::authorize::Attempt;
+use super::service::service;
 use super::{Call, CallOptions, Door, anchor, caller_of, count_failure, locate, response_limit};
 use crate::auth::{Audience, Caller, policy};
 use crate::core::response_budget::Share;
@@ -42,13 +43,8 @@ impl Multiplexing {
     pub fn new(door: Door, stopping: watch::Receiver<bool>) -> Self {
         Self { door, stopping }
     }
-}
 
-#[tonic::async_trait]
-impl MultiplexService for Multiplexing {
-    type MultiplexStream = Answers;
-
-    async fn multiplex(
+    async fn open(
         &self,
         request: Request<Streaming<MultiplexRequest>>,
     ) -> Result<Response<Answers>, Status> {
@@ -63,6 +59,12 @@ impl MultiplexService for Multiplexing {
             calls: calls.take_until(stopped).boxed().fuse(),
             open: JoinSet::new(),
         }))
+    }
+}
+
+service! {
+    impl MultiplexService for Multiplexing where MultiplexStream = Answers {
+        multiplex(Streaming<MultiplexRequest>) -> Answers = Multiplexing::open;
     }
 }
 

@@ -17,12 +17,12 @@ use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::placement_service_server::PlacementService;
 use anchorhold_proto::convert::{role_to_wire, time_to_wire};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
-use tonic::{Request, Response, Status};
 
 use super::account::propose;
 use super::cluster::node_state;
+use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience;
+use crate::auth::Audience::Operators;
 use crate::scheduler::cluster_status::Survey;
 use crate::scheduler::explain::Explainer;
 use crate::scheduler::view::{cluster_view, led_by};
@@ -51,42 +51,39 @@ impl Placement {
     }
 }
 
-/// One method: its name, its request, and what is done, by the function named last.
-macro_rules! methods {
-    ($($name:ident($request:ident) -> $reply:ident = $path:literal, $work:ident;)+) => {
-        #[tonic::async_trait]
-        impl PlacementService for Placement {
-            $(async fn $name(
-                &self,
-                request: Request<wire::$request>,
-            ) -> Result<Response<wire::$reply>, Status> {
-                self.door.call($path, Audience::Operators, request, $work).await
-            })+
-        }
-    };
-}
-
-methods! {
-    drain_node(DrainNodeRequest) -> DrainNodeResponse = "DrainNode", drain_node;
-    resume_node(ResumeNodeRequest) -> ResumeNodeResponse = "ResumeNode", resume_node;
-    maintain_node(MaintainNodeRequest) -> MaintainNodeResponse = "MaintainNode", maintain_node;
-    decommission_node(DecommissionNodeRequest) -> DecommissionNodeResponse
-        = "DecommissionNode", decommission_node;
-    explain_node(ExplainNodeRequest) -> ExplainNodeResponse = "ExplainNode", explain_node;
-    explain_shard(ExplainShardRequest) -> ExplainShardResponse = "ExplainShard", explain_shard;
-    explain_plan(ExplainPlanRequest) -> ExplainPlanResponse = "ExplainPlan", explain_plan;
-    list_operators(ListOperatorsRequest) -> ListOperatorsResponse
-        = "ListOperators", list_operators;
-    cancel_operator(CancelOperatorRequest) -> CancelOperatorResponse
-        = "CancelOperator", cancel_operator;
-    get_scheduler(GetSchedulerRequest) -> GetSchedulerResponse = "GetScheduler", get_scheduler;
-    update_scheduler(UpdateSchedulerRequest) -> UpdateSchedulerResponse
-        = "UpdateScheduler", update_scheduler;
-    get_headroom(GetHeadroomRequest) -> GetHeadroomResponse = "GetHeadroom", get_headroom;
-    transfer_shard(TransferShardRequest) -> TransferShardResponse
-        = "TransferShard", transfer_shard;
-    move_shard(MoveShardRequest) -> MoveShardResponse = "MoveShard", move_shard;
-    merge_shard(MergeShardRequest) -> MergeShardResponse = "MergeShard", merge_shard;
+service! {
+    impl PlacementService for Placement {
+        drain_node(wire::DrainNodeRequest) -> wire::DrainNodeResponse
+            = "DrainNode", Operators, drain_node;
+        resume_node(wire::ResumeNodeRequest) -> wire::ResumeNodeResponse
+            = "ResumeNode", Operators, resume_node;
+        maintain_node(wire::MaintainNodeRequest) -> wire::MaintainNodeResponse
+            = "MaintainNode", Operators, maintain_node;
+        decommission_node(wire::DecommissionNodeRequest) -> wire::DecommissionNodeResponse
+            = "DecommissionNode", Operators, decommission_node;
+        explain_node(wire::ExplainNodeRequest) -> wire::ExplainNodeResponse
+            = "ExplainNode", Operators, explain_node;
+        explain_shard(wire::ExplainShardRequest) -> wire::ExplainShardResponse
+            = "ExplainShard", Operators, explain_shard;
+        explain_plan(wire::ExplainPlanRequest) -> wire::ExplainPlanResponse
+            = "ExplainPlan", Operators, explain_plan;
+        list_operators(wire::ListOperatorsRequest) -> wire::ListOperatorsResponse
+            = "ListOperators", Operators, list_operators;
+        cancel_operator(wire::CancelOperatorRequest) -> wire::CancelOperatorResponse
+            = "CancelOperator", Operators, cancel_operator;
+        get_scheduler(wire::GetSchedulerRequest) -> wire::GetSchedulerResponse
+            = "GetScheduler", Operators, get_scheduler;
+        update_scheduler(wire::UpdateSchedulerRequest) -> wire::UpdateSchedulerResponse
+            = "UpdateScheduler", Operators, update_scheduler;
+        get_headroom(wire::GetHeadroomRequest) -> wire::GetHeadroomResponse
+            = "GetHeadroom", Operators, get_headroom;
+        transfer_shard(wire::TransferShardRequest) -> wire::TransferShardResponse
+            = "TransferShard", Operators, transfer_shard;
+        move_shard(wire::MoveShardRequest) -> wire::MoveShardResponse
+            = "MoveShard", Operators, move_shard;
+        merge_shard(wire::MergeShardRequest) -> wire::MergeShardResponse
+            = "MergeShard", Operators, merge_shard;
+    }
 }
 
 async fn wish(

@@ -12,11 +12,11 @@ use anchorhold_model::catalog::{self, CatalogCommand, CatalogOutcome, CatalogSta
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::region_service_server::RegionService;
 use anchorhold_proto::{Failure, FieldError, Reason};
-use tonic::{Request, Response, Status};
 
 use super::account::{propose, refused, shown};
+use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience;
+use crate::auth::Audience::Operators;
 
 /// The service.
 #[derive(Clone)]
@@ -31,48 +31,19 @@ impl Regions {
     }
 }
 
-#[tonic::async_trait]
-impl RegionService for Regions {
-    async fn list_regions(
-        &self,
-        request: Request<wire::ListRegionsRequest>,
-    ) -> Result<Response<wire::ListRegionsResponse>, Status> {
-        self.door.call("ListRegions", Audience::Operators, request, status::list).await
-    }
-
-    async fn pin_region(
-        &self,
-        request: Request<wire::PinRegionRequest>,
-    ) -> Result<Response<wire::PinRegionResponse>, Status> {
-        self.door.call("PinRegion", Audience::Operators, request, pin).await
-    }
-
-    async fn pair_regions(
-        &self,
-        request: Request<wire::PairRegionsRequest>,
-    ) -> Result<Response<wire::PairRegionsResponse>, Status> {
-        self.door.call("PairRegions", Audience::Operators, request, pair).await
-    }
-
-    async fn span_regions(
-        &self,
-        request: Request<wire::SpanRegionsRequest>,
-    ) -> Result<Response<wire::SpanRegionsResponse>, Status> {
-        self.door.call("SpanRegions", Audience::Operators, request, span).await
-    }
-
-    async fn switch_over_region(
-        &self,
-        request: Request<wire::SwitchOverRegionRequest>,
-    ) -> Result<Response<wire::SwitchOverRegionResponse>, Status> {
-        self.door.call("SwitchOverRegion", Audience::Operators, request, switch_over).await
-    }
-
-    async fn fail_over_region(
-        &self,
-        request: Request<wire::FailOverRegionRequest>,
-    ) -> Result<Response<wire::FailOverRegionResponse>, Status> {
-        self.door.call("FailOverRegion", Audience::Operators, request, failover::fail_over).await
+service! {
+    impl RegionService for Regions {
+        list_regions(wire::ListRegionsRequest) -> wire::ListRegionsResponse
+            = "ListRegions", Operators, status::list;
+        pin_region(wire::PinRegionRequest) -> wire::PinRegionResponse = "PinRegion", Operators, pin;
+        pair_regions(wire::PairRegionsRequest) -> wire::PairRegionsResponse
+            = "PairRegions", Operators, pair;
+        span_regions(wire::SpanRegionsRequest) -> wire::SpanRegionsResponse
+            = "SpanRegions", Operators, span;
+        switch_over_region(wire::SwitchOverRegionRequest) -> wire::SwitchOverRegionResponse
+            = "SwitchOverRegion", Operators, switch_over;
+        fail_over_region(wire::FailOverRegionRequest) -> wire::FailOverRegionResponse
+            = "FailOverRegion", Operators, failover::fail_over;
     }
 }
 

@@ -6,10 +6,10 @@ use anchorhold_model::KeyRange;
 use anchorhold_proto::convert::{epoch_to_wire, range_to_wire, role_to_wire};
 use anchorhold_proto::v1::routing_service_server::RoutingService;
 use anchorhold_proto::{Failure, v1};
-use tonic::{Request, Response, Status};
 
+use super::service::service;
 use super::{Call, Door, salvage};
-use crate::auth::Audience;
+use crate::auth::Audience::Accounts;
 
 /// The service.
 #[derive(Clone)]
@@ -24,16 +24,15 @@ impl Routing {
     }
 }
 
-#[tonic::async_trait]
-impl RoutingService for Routing {
-    async fn get_routes(
-        &self,
-        request: Request<v1::GetRoutesRequest>,
-    ) -> Result<Response<v1::GetRoutesResponse>, Status> {
-        self.door
-            .call("GetRoutes", Audience::Accounts, request, |call, _| async move { routes(&call) })
-            .await
+service! {
+    impl RoutingService for Routing {
+        get_routes(v1::GetRoutesRequest) -> v1::GetRoutesResponse
+            = "GetRoutes", Accounts, get_routes;
     }
+}
+
+async fn get_routes(call: Call, _: v1::GetRoutesRequest) -> Result<v1::GetRoutesResponse, Failure> {
+    routes(&call)
 }
 
 fn routes(call: &Call) -> Result<v1::GetRoutesResponse, Failure> {

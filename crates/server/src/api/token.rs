@@ -9,8 +9,9 @@ use anchorhold_proto::v1::token_service_server::TokenService;
 use anchorhold_proto::{Credential, Failure, FieldError, Reason, v1};
 use tonic::{Request, Response, Status};
 
+use super::service::service;
 use super::{Call, Door, account};
-use crate::auth::Audience;
+use crate::auth::Audience::Accounts;
 use crate::token::SUBJECT_BYTES_MAX;
 use crate::token::own::{SigningKey, Terms};
 
@@ -31,19 +32,22 @@ impl Tokens {
     }
 }
 
-#[tonic::async_trait]
-impl TokenService for Tokens {
-    async fn create_token(
-        &self,
-        request: Request<v1::CreateTokenRequest>,
-    ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let key = match Credential::of_metadata(request.metadata())? {
-            Credential::Account { key_id, secret } => SigningKey::derive(key_id, secret)?,
-            Credential::Admin { .. } => return Err(account::unexpected().into()),
-        };
-        let work = |call, request| create(call, request, key);
-        self.door.call("CreateToken", Audience::Accounts, request, work).await
+service! {
+    impl TokenService for Tokens {
+        create_token(v1::CreateTokenRequest) -> v1::CreateTokenResponse = create_token;
     }
+}
+
+async fn create_token(
+    server: &Tokens,
+    request: Request<v1::CreateTokenRequest>,
+) -> Result<Response<v1::CreateTokenResponse>, Status> {
+    let key = match Credential::of_metadata(request.metadata())? {
+        Credential::Account { key_id, secret } => SigningKey::derive(key_id, secret)?,
+        Credential::Admin { .. } => return Err(account::unexpected().into()),
+    };
+    let work = |call, request| create(call, request, key);
+    server.door.call("CreateToken", Accounts, request, work).await
 }
 
 async fn create(

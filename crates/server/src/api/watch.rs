@@ -20,6 +20,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::authorize::Attempt;
+use super::service::service;
 use super::{Call, Door, confinement};
 use crate::auth::Audience;
 use crate::coordinator::watch::Watcher;
@@ -38,6 +39,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(1);
 /// When a client that found no room may come back.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 
+type ResponseStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
 type Responses = mpsc::Sender<Result<(v1::WatchResponse, Share), Failure>>;
 
 /// The service.
@@ -60,14 +62,23 @@ struct Opening {
     deadline: Deadline,
 }
 
-#[tonic::async_trait]
-impl WatchService for Watches {
-    type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
+service! {
+    impl WatchService for Watches where WatchStream = ResponseStream {
+        watch(v1::WatchRequest) -> ResponseStream = Watches::open;
+    }
+}
 
-    async fn watch(
+impl Watches {
+    /// The service behind a door. Its streams end once `stopping` says so.
+    pub(crate) fn new(door: Door, stopping: watch::Receiver<bool>) -> Self {
+        let polls = Arc::new(Polls::new(Arc::clone(&door.core)));
+        Self { door, polls, slots: Arc::default(), stopping }
+    }
+
+    async fn open(
         &self,
         request: Request<v1::WatchRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    ) -> Result<Response<ResponseStream>, Status> {
         let metadata = request.metadata().clone();
         let attempt = request.extensions().get::<Attempt>().copied();
         let work = |call: Call, request: v1::WatchRequest| async move {
@@ -88,14 +99,6 @@ impl WatchService for Watches {
             Ok(all.map(|next| next.map(|(response, _)| response).map_err(Status::from)).boxed())
         };
         self.door.call("Watch", Audience::Accounts, request, work).await
-    }
-}
-
-impl Watches {
-    /// The service behind a door. Its streams end once `stopping` says so.
-    pub(crate) fn new(door: Door, stopping: watch::Receiver<bool>) -> Self {
-        let polls = Arc::new(Polls::new(Arc::clone(&door.core)));
-        Self { door, polls, slots: Arc::default(), stopping }
     }
 
     /// Serves one stream to its end.
