@@ -23,8 +23,10 @@ use crate::{AccountNumber, KeyRange, Pose, Space};
 
 /// How far a pose may lie from its id's home, in meters.
 pub const DRIFT_M_MAX: f64 = 100.0;
-/// Cells of one covering, at most; more where a region lies on several faces of the S2 cube.
+/// Cells of a sphere's covering, at most; more where it lies on several faces of the S2 cube.
 pub const CELLS_MAX: usize = 8;
+/// The same for a rectangle. No index serves it, so every row of its covering may be read.
+const RECT_CELLS_MAX: usize = 32;
 
 /// Added to coverings and taken off bounds, in meters: far above the rounding of the arithmetic.
 const ROUNDING_M: f64 = 0.01;
@@ -121,7 +123,7 @@ pub fn cover_near(account: AccountNumber, near: &Pose, radius_m: f64) -> Vec<Key
 /// As [`cover_near`], for a point on Earth.
 pub fn cover_near_point(account: AccountNumber, point: GeoPoint, radius_m: f64) -> Vec<KeyRange> {
     match widened_cap(point, radius_m) {
-        Some(cap) => cover(account, &cap),
+        Some(cap) => cover(account, &cap, CELLS_MAX),
         None => vec![KeyRange::of_space(account, Space::Earth)],
     }
 }
@@ -153,7 +155,7 @@ fn widened_cap(point: GeoPoint, radius_m: f64) -> Option<Cap> {
 pub fn cover_rect(account: AccountNumber, rect: &GeoRect) -> Vec<KeyRange> {
     // An angle of d / R reaches a chord of d / R and more.
     let margin = Rad((DRIFT_M_MAX + ROUNDING_M) / cell::SPHERE_RADIUS_M * 1.001);
-    cover(account, &RectRegion(widened(rect, margin.0)))
+    cover(account, &RectRegion(widened(rect, margin.0)), RECT_CELLS_MAX)
 }
 
 /// The rectangle with everything around it that is within an angle (radians).
@@ -215,9 +217,12 @@ impl Region for RectRegion {
     }
 }
 
-fn cover<T: Region + 'static>(account: AccountNumber, region: &T) -> Vec<KeyRange> {
-    let coverer =
-        RegionCoverer { min_level: 0, max_level: LEVEL_MAX, level_mod: 1, max_cells: CELLS_MAX };
+fn cover<T: Region + 'static>(
+    account: AccountNumber,
+    region: &T,
+    max_cells: usize,
+) -> Vec<KeyRange> {
+    let coverer = RegionCoverer { min_level: 0, max_level: LEVEL_MAX, level_mod: 1, max_cells };
     ranges_of_cells(account, &coverer.covering(region).0)
 }
 

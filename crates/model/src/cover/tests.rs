@@ -390,3 +390,18 @@ fn cells_told_to_people_hold_every_range_and_are_few() {
     let room = KeyRange::of_space(ACCOUNT, Space::Local(3));
     assert_eq!(s2_cells(ACCOUNT, &[room], 64), Vec::<u64>::new());
 }
+
+#[test]
+fn covering_of_a_rectangle_holds_few_anchors_outside_it() {
+    // A tile of a world map. Its edges are those of large cells, and the margin reaches into their neighbors.
+    let rect = GeoRect::new(0.0, 0.0, 41.0, 45.0).unwrap();
+    let ranges = cover_rect(ACCOUNT, &rect);
+    let (mut inside, mut covered) = (0, 0);
+    for (latitude, longitude) in (-89..90).flat_map(|lat| (-180..180).map(move |lon| (lat, lon))) {
+        let point = GeoPoint::new(f64::from(latitude) + 0.5, f64::from(longitude) + 0.5, 0.0);
+        let point = point.unwrap();
+        inside += u32::from(rect.contains(point));
+        covered += u32::from(is_covered(&ranges, id_at(&geo(point), 1)));
+    }
+    assert!(covered < 2 * inside, "{covered} points are scanned for {inside}");
+}
