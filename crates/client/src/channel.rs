@@ -131,8 +131,8 @@ impl Pool {
             .map_err(|error| malformed(&error.to_string()))?;
         // A port that does not parse counts as none, and the key would be sent to port 80 or 443.
         let uri = endpoint.uri();
-        let after_host = uri.authority().and_then(|it| it.as_str().split_once(it.host()));
-        if uri.port().is_none() && after_host.is_some_and(|(_, port)| 1 < port.len()) {
+        let ends_in_host = uri.authority().is_some_and(|it| it.as_str().ends_with(it.host()));
+        if uri.port().is_none() && !ends_in_host {
             return Err(malformed("a port is at most 65535, in digits"));
         }
         let endpoint = endpoint

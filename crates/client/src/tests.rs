@@ -527,6 +527,7 @@ async fn a_configuration_that_cannot_work_is_refused() {
     for bad in [
         ClientConfig { endpoints: vec![], ..good.clone() },
         ClientConfig { endpoints: vec!["not an address".into()], ..good.clone() },
+        ClientConfig { endpoints: vec!["127.0.0.1:".into()], ..good.clone() },
         ClientConfig { endpoints: vec!["127.0.0.1:65536".into()], ..good.clone() },
         ClientConfig { endpoints: vec!["http://[::1]:65536/".into()], ..good.clone() },
         ClientConfig { endpoints: vec!["https://a:1".into(), "b:1".into()], ..good.clone() },
