@@ -1,7 +1,7 @@
 // One user's visit to the console of a three-zone demo. The steps build on each other.
 
 import assert from "node:assert/strict";
-import { setPriority } from "node:os";
+import { getPriority, setPriority } from "node:os";
 import { test } from "node:test";
 import { firstKey, indexAt, keyOfId, toVector } from "../src/map/cells.js";
 import { launchBrowser, shows, signIn, startDemo, WINDOW } from "./demo.js";
@@ -14,7 +14,7 @@ const rows = [...crowd, ...PLACES.map(([lat, lon], at) => `${lat},${lon},place $
 
 const demo = await startDemo(`latitude,longitude,name\n${rows.join("\n")}\n`);
 // The browser inherits this. Drawing without a GPU must not starve the nodes into elections.
-setPriority(10);
+setPriority(Math.max(10, getPriority()));
 const browser = await launchBrowser().catch(async (error: unknown) => {
   await demo.stop();
   throw error;

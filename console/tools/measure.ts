@@ -1,7 +1,7 @@
 // Starts a demo with N anchors spread over the Earth, and times the console's first view of them.
 // Usage: ANCHORHOLD_BINARY=... npm run measure -- 1000000
 
-import { setPriority } from "node:os";
+import { getPriority, setPriority } from "node:os";
 import { launchBrowser, signIn, startDemo } from "../test/demo.js";
 
 const count = Number(process.argv[2]);
@@ -15,7 +15,7 @@ const rows = Array.from({ length: count }, (_, at) => {
 console.log(`loading ${count} anchors`);
 const demo = await startDemo(`latitude,longitude,name\n${rows.join("\n")}\n`);
 // The browser inherits this. Drawing without a GPU must not starve the nodes into elections.
-setPriority(10);
+setPriority(Math.max(10, getPriority()));
 try {
   const browser = await launchBrowser();
   const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
