@@ -50,7 +50,7 @@ const CONSENSUS: Table = Table {
         ("error", &[]),
         ("read", &[]),
         ("hooks", &["format"]),
-        ("seams", &["hooks"]),
+        ("seams", &["format", "hooks"]),
     ],
     layers: &[
         ("log", &[]),

@@ -128,6 +128,8 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             Mutant::StalenessUnchecked => (0, &["staleness"]),
             // The simulation has one region; the host tests of `consensus` find these.
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
+            // The simulation runs one release.
+            Mutant::StampAtStart => (0, &[]),
         }
     };
     for mutant in Mutant::ALL {

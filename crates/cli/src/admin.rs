@@ -7,6 +7,7 @@ mod account_deletion;
 pub(crate) mod cluster;
 mod compare;
 pub(crate) mod contexts;
+mod finalize;
 mod node;
 pub(crate) mod placement;
 pub(crate) mod plan;

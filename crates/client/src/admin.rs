@@ -210,6 +210,17 @@ impl AdminClient {
         restore_anchors(RestoreAnchorsRequest) -> RestoreAnchorsResponse = RESTORE_ANCHORS;
     }
 
+    /// Finalizes an upgrade, after which there is no rollback. Needs no request id.
+    ///
+    /// # Errors
+    /// As [`AdminClient`] says.
+    pub async fn finalize_cluster(
+        &self,
+        request: admin::FinalizeClusterRequest,
+    ) -> Result<admin::FinalizeClusterResponse, ClientError> {
+        self.call(method::FINALIZE_CLUSTER, &request, None).await
+    }
+
     /// Gives the space of a node's ballast back. Needs no request id: twice is as good as once.
     ///
     /// # Errors

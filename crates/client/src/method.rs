@@ -111,6 +111,7 @@ methods! {
     RESTORE_ANCHORS = LongWrite "/anchorhold.admin.v1.BackupService/RestoreAnchors";
     FINISH_RESTORE = Write "/anchorhold.admin.v1.BackupService/FinishRestore";
     GET_CLUSTER_STATUS = Read "/anchorhold.admin.v1.ClusterService/GetClusterStatus";
+    FINALIZE_CLUSTER = LongWrite "/anchorhold.admin.v1.ClusterService/FinalizeCluster";
     LIST_NODES = Read "/anchorhold.admin.v1.ClusterService/ListNodes";
     RELEASE_BALLAST = Write "/anchorhold.admin.v1.ClusterService/ReleaseBallast";
     LIST_ZONES = Read "/anchorhold.admin.v1.ClusterService/ListZones";

@@ -72,6 +72,8 @@ mutants! {
     FailoverKeepsTerm "failover-keeps-term";
     /// A failover takes the surviving replica with the shortest log.
     FailoverShortestLog "failover-shortest-log";
+    /// A node raises its format stamp when it starts, without waiting for `cluster finalize`.
+    StampAtStart "stamp-at-start";
 }
 
 impl Mutant {

@@ -6,6 +6,7 @@ mod catalog;
 pub(crate) mod catalog_recovery;
 mod fencing;
 pub(crate) mod failover;
+pub(crate) mod finalize;
 mod force;
 pub(crate) mod identity_check;
 pub(crate) mod initial_snapshot;
@@ -51,11 +52,12 @@ use crate::log::submitter::Submitter;
 use crate::replica::batcher::Batcher;
 use crate::replica::stored_state::Standing;
 use crate::replica::{NodeParts, Replica};
-use crate::seams::{BoxFuture, Seams, StoredFailovers};
+use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::state_machine::pending_merges::Merges;
 use crate::state_machine::pending_splits::Births;
 use crate::state_machine::throttle::{Bulk, Pace};
 use crate::transport::fencing::Fencing;
+use crate::transport::stamp::Stamp;
 use crate::transport::{CallKind, Peers};
 
 /// The cluster epoch of a cluster that never lost its home region.
@@ -156,6 +158,7 @@ impl Host {
         start: HostStart,
         mut seams: Seams,
         failovers: StoredFailovers,
+        format: StoredFormat,
         listener: Arc<dyn Listener>,
         calls: Arc<dyn CallHandler>,
     ) -> Result<Self, StateError> {
@@ -166,6 +169,7 @@ impl Host {
             seams.dial.clone(),
             start.config.link_messages_max,
             Fencing::new(node_id, region, failovers, seams.offload.clone()),
+            Stamp::new(format, seams.offload.clone()),
         );
         for (node, address) in &start.peers {
             peers.set_address(*node, address);

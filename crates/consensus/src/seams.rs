@@ -10,6 +10,8 @@ use anchorhold_model::{NodeId, Timestamp};
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{LogStore, StateStore};
 
+use crate::format::protocol::SUPPORTED;
+
 /// A boxed future, as trait objects need it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -109,5 +111,36 @@ struct NoStore;
 impl FailoverStore for NoStore {
     fn save(&self, _: &[Failover]) -> Result<(), String> {
         Err("this host was started without a store for failovers".to_owned())
+    }
+}
+
+/// Keeps a node's format stamp, which decides what releases can open its data.
+pub trait FormatStore: Send + Sync + 'static {
+    /// Replaces the stamp, atomically and durably. May block.
+    ///
+    /// # Errors
+    /// Why it is not saved.
+    fn save(&self, version: u32) -> Result<(), String>;
+}
+
+/// The format stamp that a node starts with, and where it saves a higher one.
+#[derive(Clone)]
+pub struct StoredFormat {
+    /// What the store holds.
+    pub version: u32,
+    /// The store.
+    pub store: Arc<dyn FormatStore>,
+}
+
+impl StoredFormat {
+    /// The oldest format, and a store that refuses any other.
+    pub(crate) fn oldest() -> Self {
+        Self { version: SUPPORTED.min, store: Arc::new(NoStore) }
+    }
+}
+
+impl FormatStore for NoStore {
+    fn save(&self, _: u32) -> Result<(), String> {
+        Err("this host was started without a store for its format stamp".to_owned())
     }
 }

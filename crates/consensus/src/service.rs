@@ -21,7 +21,6 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::format::protocol;
 use crate::format::types::{AppendRequest, LogId};
 use crate::format::wire::{
     self, AppendAnswer, AppendMessage, MessageKind, ReadIndexMessage, TransferMessage, VoteAnswer,
@@ -76,13 +75,15 @@ impl PeerEndpoint {
         Self { host }
     }
 
-    fn check_hello(&self, hello: Bytes) -> Result<(NodeId, Permit), Status> {
-        let hello = PeerHello::decode(hello)
-            .map_err(|_| Status::invalid_argument("the handshake is damaged"))?;
-        let checked = self.host.peers().check_hello(&hello);
-        let permit = checked.map_err(|reason| self.host.refuse_hello(&hello, reason))?;
+    fn check_hello(&self, hello: &PeerHello) -> Result<(NodeId, Permit), Status> {
+        let checked = self.host.peers().check_hello(hello);
+        let permit = checked.map_err(|reason| self.host.refuse_hello(hello, reason))?;
         Ok((NodeId(hello.node_id), permit))
     }
+}
+
+fn decode_hello(hello: Bytes) -> Result<PeerHello, Status> {
+    PeerHello::decode(hello).map_err(|_| Status::invalid_argument("the handshake is damaged"))
 }
 
 fn fenced_off() -> Status {
@@ -390,7 +391,7 @@ impl PeerService for PeerEndpoint {
             .next()
             .filter(|message| MessageKind::from_number(message.kind) == Some(MessageKind::Hello))
             .ok_or_else(|| Status::invalid_argument("the link began without a handshake"))?;
-        let (peer, permit) = self.check_hello(hello.content.clone())?;
+        let (peer, permit) = self.check_hello(&decode_hello(hello.content.clone())?)?;
         self.host.check_raft_peer(peer)?;
         let own = self.host.peers().hello(peer).encode_to_vec().into();
         let hello = answer_to(&hello, MessageKind::Hello, own);
@@ -409,7 +410,7 @@ impl PeerService for PeerEndpoint {
             .next()
             .await
             .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))??;
-        let (peer, permit) = self.check_hello(first.hello.clone())?;
+        let (peer, permit) = self.check_hello(&decode_hello(first.hello.clone())?)?;
         self.host.check_raft_peer(peer)?;
         let group = GroupId { shard: first.shard_id, incarnation: first.incarnation };
         let replica = self
@@ -430,7 +431,8 @@ impl PeerService for PeerEndpoint {
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallReply>, Status> {
         let call = request.into_inner();
-        let (from, permit) = self.check_hello(call.hello)?;
+        let caller = decode_hello(call.hello)?;
+        let (from, permit) = self.check_hello(&caller)?;
         self.host.check_member(from)?;
         let kind = CallKind::from_number(call.kind)
             .ok_or_else(|| Status::unimplemented("unknown kind of call"))?;
@@ -447,7 +449,7 @@ impl PeerService for PeerEndpoint {
             permit.unless_revoked(answer).await.ok_or_else(fenced_off)?
         };
         let content = answer.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let hello = self.host.peers().hello_with_failovers(from).unwrap_or_default();
+        let hello = self.host.peers().hello_in_reply(&caller).unwrap_or_default();
         Ok(Response::new(CallReply { content, hello }))
     }
 
@@ -455,7 +457,7 @@ impl PeerService for PeerEndpoint {
         &self,
         _: Request<ProtocolRange>,
     ) -> Result<Response<ProtocolRange>, Status> {
-        Ok(Response::new(protocol::SUPPORTED))
+        Ok(Response::new(self.host.peers().stamp.range()))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {

@@ -10,7 +10,7 @@ use anchorhold_storage::StateError;
 use crate::host::{CallHandler, Host, HostStart};
 use crate::host::{catalog_recovery, merge};
 use crate::replica::listener::Listener;
-use crate::seams::{BoxFuture, Seams, StoredFailovers};
+use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
 use crate::transport::MESSAGE_BYTES_MAX;
 use crate::worker::{
@@ -47,19 +47,36 @@ impl Host {
         listener: Arc<dyn Listener>,
         calls: Arc<dyn CallHandler>,
     ) -> BoxFuture<'static, Result<Self, StateError>> {
+        Self::start_with_format(start, seams, failovers, StoredFormat::oldest(), listener, calls)
+    }
+
+    /// As [`Host::start_with_failovers`], with a format stamp. A host without one cannot be
+    /// finalized, and refuses peers that are.
+    ///
+    /// # Errors
+    /// If the state or a snapshot file cannot be read.
+    pub fn start_with_format(
+        start: HostStart,
+        seams: Seams,
+        failovers: StoredFailovers,
+        format: StoredFormat,
+        listener: Arc<dyn Listener>,
+        calls: Arc<dyn CallHandler>,
+    ) -> BoxFuture<'static, Result<Self, StateError>> {
         // Boxed, or each crate that awaits it compiles all that a host ever does once more.
-        Box::pin(Self::launch(start, seams, failovers, listener, calls))
+        Box::pin(Self::launch(start, seams, failovers, format, listener, calls))
     }
 
     async fn launch(
         mut start: HostStart,
         seams: Seams,
         failovers: StoredFailovers,
+        format: StoredFormat,
         listener: Arc<dyn Listener>,
         calls: Arc<dyn CallHandler>,
     ) -> Result<Self, StateError> {
         let found = start.found.take();
-        let host = Self::new(start, seams, failovers, listener, calls).await?;
+        let host = Self::new(start, seams, failovers, format, listener, calls).await?;
         // Only now: a source that is not open yet is not missing.
         host.spawn(merge::keep);
         host.fence_those_that_wait().await?;

@@ -13,6 +13,7 @@
 pub(crate) mod call;
 pub(crate) mod fencing;
 pub(crate) mod rejection;
+pub(crate) mod stamp;
 pub(crate) mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use anchorhold_model::NodeId;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
-use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
+use anchorhold_proto::peer_v1::{CallRequest, PeerHello, ProtocolRange};
 use anchorhold_proto::{Reason, SendGate, reason_of};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -38,6 +39,7 @@ use crate::format::protocol;
 use crate::seams::Dial;
 use crate::transport::fencing::{Fencing, Permit};
 use crate::transport::rejection::{Belonging, FAILOVERS};
+use crate::transport::stamp::Stamp;
 
 use stream::{LinkStream, StreamClass};
 
@@ -63,6 +65,8 @@ pub(crate) struct Peers {
     pub(crate) belonging: Belonging,
     /// Which of them this node may talk to.
     pub(crate) fencing: Fencing,
+    /// Which formats this node may send them.
+    pub(crate) stamp: Stamp,
     /// Nodes whose protocol mismatch has been logged.
     incompatible: Mutex<BTreeSet<NodeId>>,
 }
@@ -106,6 +110,7 @@ impl Peers {
         dial: Arc<dyn Dial>,
         messages_max: usize,
         fencing: Fencing,
+        stamp: Stamp,
     ) -> Arc<Self> {
         Arc::new(Self {
             identity,
@@ -116,6 +121,7 @@ impl Peers {
             refused: Notify::new(),
             belonging: Belonging::default(),
             fencing,
+            stamp,
             incompatible: Mutex::default(),
         })
     }
@@ -130,13 +136,14 @@ impl Peers {
             target_node_id: target.0,
             format_version: 0,
             address: self.own_address.clone(),
-            protocol: Some(protocol::SUPPORTED),
+            protocol: Some(self.stamp.range()),
             region,
             failovers,
         }
     }
 
-    /// Checks a peer's handshake, stores its failover records and notes where that peer lives.
+    /// Checks a peer's handshake, stores its failover records and its format stamp, and notes where
+    /// that peer lives.
     ///
     /// # Errors
     /// Which field does not fit.
@@ -144,7 +151,7 @@ impl Peers {
         if hello.cluster_id != self.identity.cluster_id.to_be_bytes()[..] {
             return Err("the peer belongs to another cluster".into());
         }
-        let version = protocol::negotiate(hello.protocol).map_err(|error| {
+        let version = protocol::negotiate(self.stamp.range(), hello.protocol).map_err(|error| {
             let node = NodeId(hello.node_id);
             if self.incompatible.lock().insert(node) {
                 tracing::error!(%node, address = hello.address, "refusing a peer: {error}");
@@ -162,7 +169,10 @@ impl Peers {
             return Err("the peer claims this node's own id".into());
         }
         let admitted = self.fencing.admit(node, &hello.region, &hello.failovers);
-        let permit = admitted.map_err(|refusal| refusal.to_string())?;
+        admitted.map_err(|refusal| refusal.to_string())?;
+        self.raise_stamp(hello.protocol.map_or(0, |range| range.min))?;
+        // Taken after the stamp is raised, which outdates all permits.
+        let permit = self.fencing.permit(node).map_err(|excluded| excluded.to_string())?;
         if !hello.address.is_empty() {
             self.set_address(node, &hello.address);
         }
@@ -170,6 +180,17 @@ impl Peers {
             peer.place.protocol.store(version, Ordering::Relaxed);
         }
         Ok(permit)
+    }
+
+    /// Raises this node's format stamp and closes all links, whose next handshakes pass it on.
+    ///
+    /// # Errors
+    /// If the stamp cannot be saved.
+    pub(crate) fn raise_stamp(&self, version: u32) -> Result<(), String> {
+        if self.stamp.raise(version)? {
+            self.fencing.close_links();
+        }
+        Ok(())
     }
 
     /// Checks the encoded handshake with which a peer answered.
@@ -185,6 +206,15 @@ impl Peers {
     pub(crate) fn hello_with_failovers(&self, target: NodeId) -> Option<Bytes> {
         let has_records = !self.fencing.records().is_empty();
         has_records.then(|| self.hello(target).encode_to_vec().into())
+    }
+
+    /// This node's encoded handshake for the response to a call, if the caller has to learn from it.
+    pub(crate) fn hello_in_reply(&self, caller: &PeerHello) -> Option<Bytes> {
+        let target = NodeId(caller.node_id);
+        if caller.protocol.is_some_and(|range| range.min < self.stamp.version()) {
+            return Some(self.hello(target).encode_to_vec().into());
+        }
+        self.hello_with_failovers(target)
     }
 
     /// Takes in why a peer has refused this node, and the failover records that it sent along.
@@ -301,6 +331,17 @@ impl Peers {
         self.call_over(|peer| &peer.forwards, node, CallKind::Server, content, timeout).await
     }
 
+    /// Asks a peer which protocol versions it offers now.
+    ///
+    /// # Errors
+    /// Why it did not say.
+    pub(crate) async fn ask_range(&self, node: NodeId) -> Result<ProtocolRange, String> {
+        let peer = self.get(node).ok_or("its address is not known")?;
+        let mut client = PeerClient::new(peer.channel(&peer.calls, &*self.dial)?);
+        let range = client.get_protocol(self.stamp.range()).await;
+        Ok(range.map_err(|status| status.message().to_owned())?.into_inner())
+    }
+
     async fn call_over(
         &self,
         slot: fn(&Peer) -> &ChannelSlot,
@@ -330,8 +371,11 @@ impl Peers {
                 let reply = reply.into_inner();
                 if !reply.hello.is_empty() {
                     let hello = PeerHello::decode(reply.hello);
-                    self.learn_failovers(&hello.map_err(|e| unreachable(true, e.to_string()))?);
+                    let hello = hello.map_err(|e| unreachable(true, e.to_string()))?;
+                    self.learn_failovers(&hello);
                     self.fencing.permit(node).map_err(|e| unreachable(true, e.to_string()))?;
+                    let stamp = hello.protocol.map_or(0, |range| range.min);
+                    self.raise_stamp(stamp).map_err(|e| unreachable(true, e))?;
                 }
                 Ok(reply.content)
             }

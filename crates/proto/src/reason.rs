@@ -198,6 +198,12 @@ reasons! {
     RegionChangeImpossible = "REGION_CHANGE_IMPOSSIBLE", FailedPrecondition, Change,
         "The regions cannot be pinned, paired, spanned, switched over or failed over as asked: the \
          message says why. Nothing was changed.";
+    NotFinalized = "NOT_FINALIZED", FailedPrecondition, Change,
+        "The feature needs a data format that the previous release cannot read. Upgrade all nodes, then \
+         run `anchorhold cluster finalize`. Nothing was changed.";
+    FinalizeImpossible = "FINALIZE_IMPOSSIBLE", FailedPrecondition, Change,
+        "A node runs an earlier release, does not answer, or cannot save its format stamp: the message \
+         names it. Nothing was changed.";
 
     ResumeTokenExpired = "RESUME_TOKEN_EXPIRED", OutOfRange, Reread,
         "No replica keeps the changes since the resume token any more. Discard what was built from the \

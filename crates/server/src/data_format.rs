@@ -3,6 +3,10 @@
 //! The stamp is read before any other file. The stores discard what they cannot decode and rebuild
 //! it, so data of a newer release must never reach them. A directory without a stamp has format 1.
 //!
+//! A start raises the stamp only to the previous release's format, so that this release can be rolled
+//! back. It reaches [`DATA_FORMAT`] in a new cluster, and when an upgrade is finalized. The stamp is
+//! also the oldest protocol version that the node offers: the two are numbered alike.
+//!
 //! The file is `format`, a JSON object. Its name and its two keys never change; later releases may
 //! add keys. `docs/internals/formats.md` says when to raise the number.
 
@@ -15,8 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::DataDirError;
 
-/// The format that this build writes. It reads this one and all earlier ones.
-pub const DATA_FORMAT: u32 = 2;
+/// The format that this build writes once it is finalized. It reads this one and all earlier ones.
+pub const DATA_FORMAT: u32 = 3;
+
+/// The format that this build writes until it is finalized.
+const PREVIOUS_FORMAT: u32 = 2;
 
 const STAMP_FILE: &str = "format";
 
@@ -42,15 +49,24 @@ pub(crate) fn check(dir: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Durably raises the stamp to this build's format. Call it before the stores are opened.
+/// Durably raises the stamp to the oldest format that this build writes, and returns the stamp. Call
+/// it before the stores are opened.
 ///
 /// # Errors
 /// [`DataDirError`] if the stamp cannot be read or written.
-pub(crate) fn stamp(dir: &Path) -> Result<(), DataDirError> {
-    if read(dir)?.is_some_and(|stamp| DATA_FORMAT <= stamp.data_format) {
-        return Ok(());
+pub(crate) fn stamp(dir: &Path) -> Result<u32, DataDirError> {
+    match read(dir)? {
+        Some(Stamp { data_format, .. }) if PREVIOUS_FORMAT <= data_format => Ok(data_format),
+        Some(_) | None => write(dir, PREVIOUS_FORMAT).map(|()| PREVIOUS_FORMAT),
     }
-    let stamp = Stamp { data_format: DATA_FORMAT, written_by: crate::VERSION.to_owned() };
+}
+
+/// Replaces the stamp, atomically and durably.
+///
+/// # Errors
+/// [`DataDirError::Io`] if the disk fails.
+pub(crate) fn write(dir: &Path, data_format: u32) -> Result<(), DataDirError> {
+    let stamp = Stamp { data_format, written_by: crate::VERSION.to_owned() };
     let path = dir.join(STAMP_FILE);
     let line = serde_json::to_string(&stamp).map_err(io::Error::from);
     line.and_then(|line| replace_file(&path, format!("{line}\n").as_bytes()))
@@ -73,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_without_a_stamp_is_accepted_and_stamped() {
+    fn a_directory_without_a_stamp_is_accepted_and_stamped_for_the_previous_release() {
         let dir = tempfile::tempdir().unwrap();
         check(dir.path()).unwrap();
         stamp(dir.path()).unwrap();

@@ -51,6 +51,7 @@ use crate::auth::Access;
 use crate::config::NodeConfig;
 use crate::core::disk::Disk;
 use crate::core::{Core, CoreParts, Place};
+use crate::data_format::{self, DATA_FORMAT};
 use crate::maintenance::compaction::Renewal;
 use crate::maintenance::scrub::Scrub;
 use crate::scheduler::quorum_watch;
@@ -156,9 +157,11 @@ impl Node {
             config: config.consensus.clone(),
         };
         let listener = Arc::new(derived.clone());
-        let (failovers, handler) = (fencing::load(&data_dir)?, Arc::new(calls.clone()));
-        let host = Host::start_with_failovers(start, consensus_seams, failovers, listener, handler)
-            .await?;
+        let (failovers, format) = (fencing::load(&data_dir)?, data_dir.format()?);
+        let handler = Arc::new(calls.clone());
+        let host =
+            Host::start_with_format(start, consensus_seams, failovers, format, listener, handler)
+                .await?;
         disk.tell(&host);
         host.search_peers(config.join.clone());
         let core = Core::new(CoreParts {
@@ -354,7 +357,11 @@ async fn open_stores(
 ) -> Result<(Arc<Disk>, Stores), NodeError> {
     let disk = Disk::new(Arc::clone(&seams.open), &config.data_dir, config.disk.clone());
     disk.prepare().await;
-    crate::data_format::stamp(&config.data_dir)?;
+    data_format::stamp(&config.data_dir)?;
+    #[cfg(debug_assertions)]
+    if seams.hooks.has(anchorhold_consensus::hooks::Mutant::StampAtStart) {
+        data_format::write(&config.data_dir, DATA_FORMAT)?;
+    }
     let stores = seams.open.open(&config.data_dir, &config.disk, disk.free())?;
     Ok((Arc::new(disk), stores))
 }
@@ -386,12 +393,12 @@ async fn identify(
         return Ok((identity, peers));
     }
     let instance = data_dir.instance(random.random())?;
-    let (identity, peers) = if config.bootstrap.is_some() {
-        (founder(random.random(), instance), Vec::new())
+    let (identity, peers, format) = if config.bootstrap.is_some() {
+        (founder(random.random(), instance), Vec::new(), DATA_FORMAT)
     } else if config.join.is_empty() {
         return Err(NodeError::Homeless { data_dir: config.data_dir.display().to_string() });
     } else {
-        let Joined { identity, peers, failovers, .. } =
+        let Joined { identity, peers, failovers, format, .. } =
             join_cluster(config, instance, registration, seams).await?;
         if !failovers.is_empty() {
             data_dir.set_failovers(&failovers)?;
@@ -406,8 +413,10 @@ async fn identify(
                 identity.node_id
             );
         }
-        (identity, peers)
+        (identity, peers, format)
     };
+    // Also lowers it: a stamp left from another cluster would finalize this one.
+    data_format::write(data_dir.path(), format)?;
     data_dir.set_identity(&identity)?;
     Ok((identity, peers))
 }

@@ -9,7 +9,7 @@ use anchorhold_model::NodeId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::admin::{node as verbs, placement};
+use crate::admin::{finalize, node as verbs, placement};
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format, bytes, thousands};
 use crate::context::{ClientArgs, Context, lookup, seconds};
@@ -33,6 +33,10 @@ enum ClusterCommand {
     },
     /// Show for each zone what would happen if it died now
     Headroom,
+    /// Finalize an upgrade: enable the new release's features, and end the option to roll back
+    ///
+    /// Ends with exit code 5, and changes nothing, unless every node answers and runs the new release.
+    Finalize,
 }
 
 /// `anchorhold node`.
@@ -140,6 +144,7 @@ enum ZoneCommand {
 struct StatusView {
     cluster_id: String,
     cluster_epoch: u32,
+    finalized: bool,
     health: &'static str,
     problems: Vec<String>,
     nodes: u32,
@@ -202,8 +207,10 @@ const ZONE_START_TIMEOUT: Duration = Duration::from_secs(60);
 /// As the cluster says; exit code 3 with `--check` if it is not healthy, or could not lose any one zone now.
 pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
-    let ClusterCommand::Status { check } = args.command else {
-        return placement::headroom(&context).await;
+    let check = match args.command {
+        ClusterCommand::Status { check } => check,
+        ClusterCommand::Headroom => return placement::headroom(&context).await,
+        ClusterCommand::Finalize => return finalize::run(&context).await,
     };
     let request = admin_v1::GetClusterStatusRequest {};
     let status = context.admin()?.get_cluster_status(request).await?;
@@ -429,6 +436,7 @@ impl From<admin_v1::GetClusterStatusResponse> for StatusView {
             health,
             cluster_id: status.cluster_id,
             cluster_epoch: status.cluster_epoch,
+            finalized: status.finalized,
             problems: status.problems,
             nodes: status.nodes,
             nodes_up: status.nodes_up,

@@ -7,8 +7,8 @@
 use anchorhold_proto::peer_v1::ProtocolRange;
 
 /// The protocol versions that this build speaks. Version 1 has no fence, so a node that speaks it
-/// would let a failed-over region back in.
-pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: 2 };
+/// would let a failed-over region back in. A node offers those from its format stamp on.
+pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: 3 };
 
 /// Why two nodes cannot talk. The text reads the same in the logs of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,18 +22,21 @@ pub(crate) enum ProtocolError {
     /// The ranges do not overlap.
     #[error(
         "the nodes have no protocol version in common (one speaks {}-{}, the other {}-{}): \
-         upgrade one release at a time",
+         upgrade one release at a time, and do not roll back after `anchorhold cluster finalize`",
         own.min, own.max, peer.min, peer.max
     )]
     Disjoint { own: ProtocolRange, peer: ProtocolRange },
 }
 
-/// The highest version that both this build and a peer speak.
+/// The highest version that both this node and a peer offer.
 ///
 /// # Errors
 /// [`ProtocolError`] if there is none.
-pub(crate) fn negotiate(peer: Option<ProtocolRange>) -> Result<u32, ProtocolError> {
-    highest_common(SUPPORTED, peer.ok_or(ProtocolError::Unversioned)?)
+pub(crate) fn negotiate(
+    own: ProtocolRange,
+    peer: Option<ProtocolRange>,
+) -> Result<u32, ProtocolError> {
+    highest_common(own, peer.ok_or(ProtocolError::Unversioned)?)
 }
 
 fn highest_common(own: ProtocolRange, peer: ProtocolRange) -> Result<u32, ProtocolError> {

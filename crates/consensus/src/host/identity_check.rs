@@ -19,9 +19,10 @@ use tonic::{Code, Status};
 
 use crate::config::Identity;
 use crate::host::Host;
-use crate::seams::{Seams, StoredFailovers};
+use crate::seams::{Seams, StoredFailovers, StoredFormat};
 use crate::transport::fencing::Fencing;
 use crate::transport::rejection::{FAILOVERS, HAS_LEFT};
+use crate::transport::stamp::Stamp;
 use crate::transport::{CallKind, Peers};
 
 /// Details of a refusal: who calls has the id of the node that it calls.
@@ -115,7 +116,8 @@ pub async fn runs_at(identity: &Identity, address: &str, seams: &Seams) -> bool 
     let Ok(channel) = seams.dial.channel(identity.node_id, address) else { return false };
     let offload = seams.offload.clone();
     let fencing = Fencing::new(identity.node_id, String::new(), StoredFailovers::none(), offload);
-    let peers = Peers::new(identity.clone(), String::new(), seams.dial.clone(), 1, fencing);
+    let stamp = Stamp::new(StoredFormat::oldest(), seams.offload.clone());
+    let peers = Peers::new(identity.clone(), String::new(), seams.dial.clone(), 1, fencing, stamp);
     let request = CallRequest {
         hello: peers.hello(identity.node_id).encode_to_vec().into(),
         kind: CallKind::Vitals.number(),

@@ -8,7 +8,7 @@ use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogRejection, Failover, NodeState,
 };
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
-use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer};
+use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer, ProtocolRange};
 use bytes::Bytes;
 use tonic::{Code, Status};
 
@@ -45,6 +45,8 @@ pub struct Joined {
     pub peers: Vec<(NodeId, String)>,
     /// The cluster's failovers. Save them before the identity.
     pub failovers: Vec<Failover>,
+    /// The cluster's format stamp. Save it before the identity.
+    pub format: u32,
 }
 
 /// Asks the nodes at `addresses`, one after the other, to take this one into their cluster; the
@@ -122,7 +124,7 @@ async fn ask(
     node: &NodeRegistration,
     seams: &Seams,
 ) -> Result<Joined, String> {
-    check_protocol(address, seams).await?;
+    let format = check_protocol(address, seams).await?.min.max(protocol::SUPPORTED.min);
     let reply = send(address, None, instance, node, seams).await?;
     let cluster_id: [u8; 16] =
         reply.cluster_id.as_ref().try_into().map_err(|_| "the cluster id is not 16 bytes")?;
@@ -135,19 +137,22 @@ async fn ask(
     };
     let peers = reply.peers.into_iter().map(|peer| (NodeId(peer.node_id), peer.address)).collect();
     let failovers = fencing::from_wire(&reply.failovers).map_err(|error| error.to_string())?;
-    Ok(Joined { identity, peers, failovers })
+    Ok(Joined { identity, peers, failovers, format })
 }
 
 /// Asked before the first Join, because a release without protocol versions would register this node
 /// and then refuse to talk to it.
-async fn check_protocol(address: &str, seams: &Seams) -> Result<(), String> {
+async fn check_protocol(address: &str, seams: &Seams) -> Result<ProtocolRange, String> {
     let mut client = PeerClient::new(seams.dial.channel(NodeId(0), address)?);
-    let agreed = match client.get_protocol(protocol::SUPPORTED).await {
-        Ok(range) => protocol::negotiate(Some(range.into_inner())),
-        Err(status) if status.code() == Code::Unimplemented => Err(ProtocolError::Unversioned),
+    let offered = match client.get_protocol(protocol::SUPPORTED).await {
+        Ok(range) => range.into_inner(),
+        Err(status) if status.code() == Code::Unimplemented => {
+            return Err(ProtocolError::Unversioned.to_string());
+        }
         Err(status) => return Err(status.message().to_owned()),
     };
-    agreed.map(drop).map_err(|error| error.to_string())
+    protocol::negotiate(protocol::SUPPORTED, Some(offered)).map_err(|error| error.to_string())?;
+    Ok(offered)
 }
 
 async fn send(
@@ -188,7 +193,7 @@ impl NodeRegistration {
 
 impl Host {
     /// The highest protocol version that every node of the cluster speaks; `None` until all have
-    /// been heard. A command or field of a later version must not be proposed.
+    /// been heard. It is no gate for new formats: see [`Host::protocol`].
     pub fn cluster_protocol(&self) -> Option<u32> {
         let catalog = self.catalog().borrow().clone();
         let members = catalog.nodes.values().filter(|node| node.state != NodeState::Removed);
@@ -202,7 +207,7 @@ impl Host {
         if request.cluster_id.as_ref().is_some_and(|expected| *expected != cluster_id) {
             return Err(Status::failed_precondition("this is another cluster"));
         }
-        protocol::negotiate(request.protocol)
+        protocol::negotiate(self.peers().stamp.range(), request.protocol)
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let instance: [u8; 16] = request
             .instance

@@ -36,7 +36,7 @@ struct State {
     /// Ordered by epoch.
     records: Vec<Failover>,
     is_durable: bool,
-    /// Counts the changes of `records`.
+    /// Counts the changes of `records`, and other reasons to close all links.
     revision: u64,
     /// As the catalog says, or else the node itself.
     regions: BTreeMap<NodeId, String>,
@@ -211,6 +211,13 @@ impl Fencing {
             }
             saved.map_err(|reason| FailoverError::NotSaved { reason })
         })
+    }
+
+    /// Outdates all permits, so that every link makes a new handshake.
+    pub(crate) fn close_links(&self) {
+        let mut state = self.state.lock();
+        state.revision += 1;
+        self.publish(&state);
     }
 
     fn publish(&self, state: &State) {

@@ -159,6 +159,8 @@ async fn run(
 ) {
     let mut backoff = BACKOFF.0;
     while !queue.is_closed() {
+        // Read before the handshake is made, so that a stamp which it lacks ends the link.
+        let stamp = peers.stamp.version();
         let connected = connect(&peers, &place).await;
         match connected {
             Ok((permit, frames, answers)) => {
@@ -166,7 +168,8 @@ async fn run(
                 if class == StreamClass::Control {
                     peers.note_refusal(&place, false);
                 }
-                let exchange = exchange(&mut queue, frames, answers, &pending);
+                let is_current = || peers.stamp.version() == stamp;
+                let exchange = exchange(&mut queue, frames, answers, &pending, is_current);
                 let closed = permit.unless_outdated(exchange).await;
                 pending.lock().clear();
                 if closed == Some(true) {
@@ -259,12 +262,14 @@ fn check_answer(peers: &Arc<Peers>, frame: &LinkFrame) -> Result<(), String> {
     peers.check_answer(&message.content)
 }
 
-/// Carries questions and answers until the stream breaks. Returns whether the queue has closed.
+/// Carries questions and answers until the stream breaks or its handshake is not current. Returns
+/// whether the queue has closed.
 async fn exchange(
     queue: &mut mpsc::Receiver<Outgoing>,
     frames: mpsc::Sender<LinkFrame>,
     mut answers: tonic::Streaming<LinkFrame>,
     pending: &Pending,
+    is_current: impl Fn() -> bool,
 ) -> bool {
     let answered = async {
         while let Some(Ok(frame)) = answers.next().await {
@@ -279,7 +284,7 @@ async fn exchange(
     };
     let asked = async {
         while let Some(frame) = next_frame(queue, pending).await {
-            if frames.send(frame).await.is_err() {
+            if !is_current() || frames.send(frame).await.is_err() {
                 return false;
             }
         }

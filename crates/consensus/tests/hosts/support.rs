@@ -243,6 +243,7 @@ impl TestNode {
                 let joined =
                     join_with_failovers(&[at.to_owned()], instance, &node, &seams).await.unwrap();
                 *disk.failovers.records.lock() = joined.failovers;
+                disk.format.version.store(joined.format, Ordering::SeqCst);
                 (joined.identity, joined.peers, None)
             }
         };
@@ -277,6 +278,7 @@ impl TestNode {
         let seams = seams(&self.disk, self.ended.clone());
         let snapshots = seams.snapshots.clone();
         let (heard, failovers) = (self.heard.clone(), self.disk.failovers.load());
+        let format = self.disk.format.load();
         let listener = listener.into_std().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
@@ -284,7 +286,8 @@ impl TestNode {
             .build()
             .unwrap();
         let started = runtime.spawn(async move {
-            let host = Host::start_with_failovers(start, seams, failovers, heard, Arc::new(Echo));
+            let host =
+                Host::start_with_format(start, seams, failovers, format, heard, Arc::new(Echo));
             let host = host.await.unwrap();
             let service = host.peer_service();
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();

@@ -19,7 +19,7 @@ use anchorhold_storage::DiskState;
 use futures::future::join;
 
 use super::service::service;
-use super::{Call, Door, debug};
+use super::{Call, Door, debug, finalize};
 use crate::auth::Audience::{Anyone, Operators};
 use crate::auth::{Caller, Grant};
 use crate::core::regions::nodes_in;
@@ -41,6 +41,8 @@ impl Cluster {
     }
 }
 
+/// Notices in a status, at most.
+const NOTICES_MAX: usize = 32;
 /// The packages that a node serves.
 const API_VERSIONS: [&str; 2] = ["anchorhold.v1", "anchorhold.admin.v1"];
 
@@ -48,6 +50,8 @@ service! {
     impl ClusterService for Cluster {
         get_cluster_status(wire::GetClusterStatusRequest) -> wire::GetClusterStatusResponse
             = "GetClusterStatus", Operators, get_cluster_status;
+        finalize_cluster(wire::FinalizeClusterRequest) -> wire::FinalizeClusterResponse
+            = "FinalizeCluster", Operators, finalize::finalize;
         list_nodes(wire::ListNodesRequest) -> wire::ListNodesResponse
             = "ListNodes", Operators, list_nodes;
         release_ballast(wire::ReleaseBallastRequest) -> wire::ReleaseBallastResponse
@@ -138,7 +142,14 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
         Health::Unavailable => wire::Health::Unavailable,
     };
     let identity = core.host.identity();
+    let finalized = core.host.protocol().is_finalized();
+    let mut notices = survey.notices();
+    if !finalized {
+        notices.insert(0, finalize::NOTICE.to_owned());
+        notices.truncate(NOTICES_MAX);
+    }
     wire::GetClusterStatusResponse {
+        finalized,
         cluster_id: uuid_text(identity.cluster_id),
         cluster_epoch: u32::from(survey.catalog.cluster_epoch().max(identity.cluster_epoch)),
         health: health.into(),
@@ -152,7 +163,7 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
         shards_without_quorum: without_quorum,
         shards_electing: electing,
         drained_node_ids: drained.map(|node| node.node_id.0).collect(),
-        notices: survey.notices(),
+        notices,
         shards_degraded: count(shards.iter().filter(|shard| shard.degraded).count()),
         accounts: count(survey.catalog.accounts.len()),
         anchors,

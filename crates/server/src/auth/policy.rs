@@ -118,6 +118,7 @@ rules! {
     }
     "admin.v1.ClusterService" {
         GetClusterStatus => ADMIN,
+        FinalizeCluster => AUDITED,
         ListNodes => ADMIN,
         ReleaseBallast => AUDITED,
         ListZones => ADMIN,

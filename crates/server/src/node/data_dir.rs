@@ -8,15 +8,16 @@
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 
-use anchorhold_consensus::Identity;
+use anchorhold_consensus::{FormatStore, Identity, StoredFormat};
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::Failover;
 use anchorhold_storage::fs::RealLock;
 use sha2::{Digest, Sha256};
 
 use crate::data_format;
-use crate::error::DataDirError;
+use crate::error::{DataDirError, with_causes};
 
 /// A locked data directory.
 #[derive(Debug)]
@@ -114,6 +115,12 @@ impl DataDir {
         self.write(FAILOVERS_FILE, &failovers)
     }
 
+    /// The format stamp, and the store for a higher one.
+    pub(super) fn format(self: &Arc<Self>) -> Result<StoredFormat, DataDirError> {
+        let store = Arc::new(StampFile(Arc::downgrade(self)));
+        Ok(StoredFormat { version: data_format::stamp(&self.path)?, store })
+    }
+
     fn read<T: serde::de::DeserializeOwned>(&self, name: &str) -> Result<Option<T>, DataDirError> {
         let path = self.path.join(name);
         let text = match fs::read_to_string(&path) {
@@ -144,6 +151,16 @@ impl DataDir {
         file.sync_all().map_err(io)?;
         fs::rename(&beside, &path).map_err(io)?;
         File::open(&self.path).and_then(|directory| directory.sync_all()).map_err(io)
+    }
+}
+
+/// Does not keep the directory locked: the host may outlive its node.
+struct StampFile(Weak<DataDir>);
+
+impl FormatStore for StampFile {
+    fn save(&self, version: u32) -> Result<(), String> {
+        let data_dir = self.0.upgrade().ok_or("the node has stopped")?;
+        data_format::write(&data_dir.path, version).map_err(|error| with_causes(&error))
     }
 }
 

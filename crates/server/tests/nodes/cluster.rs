@@ -323,6 +323,20 @@ impl Cluster {
         self.nodes[node].take().unwrap().shutdown().await;
     }
 
+    /// Restarts all nodes with the format stamp of the previous release, as an upgrade leaves them.
+    /// They must not have stored anything in a newer format.
+    pub(crate) async fn unfinalize(&mut self) {
+        self.stop_all().await;
+        for node in 0..self.nodes.len() {
+            let stamp = r#"{"data_format":2,"written_by":"0.1.0"}"#;
+            std::fs::write(self.dir(node).join("format"), stamp).unwrap();
+        }
+        for node in 0..self.nodes.len() {
+            self.restart(node).await;
+        }
+        self.wait_healthy().await;
+    }
+
     /// Starts a stopped node on its old directory, at its old addresses: nodes that change theirs
     /// all at once do not find each other.
     pub(crate) async fn restart(&mut self, node: usize) {

@@ -8,6 +8,7 @@ mod aliases;
 mod belonging;
 mod deadlines;
 mod fencing;
+mod finalize;
 mod healing;
 mod horizontal;
 mod layouts;

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::{FailoverStore, StoredFailovers};
+use anchorhold_consensus::{FailoverStore, FormatStore, StoredFailovers, StoredFormat};
 use anchorhold_model::ShardId;
 use anchorhold_model::catalog::Failover;
 use anchorhold_storage::fs::MemoryFs;
@@ -157,6 +157,7 @@ pub(crate) struct Disk {
     /// Snapshot files.
     pub(super) files: MemoryFs,
     pub(crate) failovers: Arc<FailoverFile>,
+    pub(crate) format: Arc<FormatFile>,
     /// The node's mutants.
     #[cfg(debug_assertions)]
     pub(crate) hooks: anchorhold_consensus::hooks::Hooks,
@@ -233,6 +234,7 @@ impl Disk {
             wall_ahead_ms: Arc::default(),
             files: MemoryFs::new(),
             failovers: Arc::default(),
+            format: Arc::new(FormatFile { version: 2.into(), is_full: false.into() }),
             #[cfg(debug_assertions)]
             hooks: anchorhold_consensus::hooks::Hooks::default(),
             durable: None,
@@ -272,6 +274,29 @@ impl FailoverStore for FailoverFile {
             return Err("the disk is full".to_owned());
         }
         *self.records.lock() = records.to_vec();
+        Ok(())
+    }
+}
+
+/// A node's `format` file.
+pub(crate) struct FormatFile {
+    pub(crate) version: AtomicU32,
+    /// Whether writes fail.
+    pub(crate) is_full: AtomicBool,
+}
+
+impl FormatFile {
+    pub(crate) fn load(self: &Arc<Self>) -> StoredFormat {
+        StoredFormat { version: self.version.load(Ordering::SeqCst), store: self.clone() }
+    }
+}
+
+impl FormatStore for FormatFile {
+    fn save(&self, version: u32) -> Result<(), String> {
+        if self.is_full.load(Ordering::SeqCst) {
+            return Err("the disk is full".to_owned());
+        }
+        self.version.store(version, Ordering::SeqCst);
         Ok(())
     }
 }

@@ -15,7 +15,6 @@ use anchorhold_proto::convert::{
 use anchorhold_proto::{Failure, FieldError, Reason, text};
 use bytes::Bytes;
 
-use super::restore::check_protocol;
 use crate::api::account::{catalog_with_class, class_of, led, placements, propose, shown};
 use crate::api::presplit::cuts_of;
 use crate::api::region::status::policy;
@@ -56,7 +55,6 @@ pub(super) async fn begin(
     let layout =
         wire::lay_out_account_request::Layout::Cuts(wire::LayoutCuts { keys: request.cuts });
     let cuts = cuts_of(record.account, Some(layout))?;
-    check_protocol(&call)?;
     let catalog = catalog_with_class(&call, &region).await?;
     let class = class_of(&catalog, &region)?;
     record.class = class.class_id;
@@ -76,7 +74,6 @@ pub(super) async fn finish(
 ) -> Result<wire::FinishRestoreResponse, Failure> {
     let backup = required_time("backup_time", request.backup_time)?;
     check_batch("accounts", request.accounts.len())?;
-    check_protocol(&call)?;
     let accounts = request.accounts.into_iter().map(AccountNumber).collect();
     propose(&call, CatalogCommand::FinishRestore { accounts, backup }).await?;
     Ok(wire::FinishRestoreResponse {})

@@ -19,10 +19,6 @@ use super::catalog_serving;
 use crate::api::{Call, refused};
 use crate::coordinator::RoutedWrite;
 use crate::coordinator::alias::Aliases;
-use crate::coordinator::failure::OVERLOAD_PAUSE;
-
-/// The protocol version that has the commands of a restore.
-const RESTORE_PROTOCOL: u32 = 2;
 
 pub(super) async fn get(
     call: Call,
@@ -58,7 +54,6 @@ pub(super) async fn write(
     let restores = restores?;
     let account = one_account("anchors", restores.iter().map(|restore| restore.anchor.id))?;
     check_state(&call, account, backup).await?;
-    check_protocol(&call)?;
     let writes = (0..).zip(restores).map(|(item, restore)| {
         let (key, alias) = (restore.anchor.id.key(), restore.anchor.alias.clone());
         let (operation, write) = (OperationId { request_id, item }, Write::Restore(restore.into()));
@@ -68,16 +63,6 @@ pub(super) async fn write(
     let results =
         outcomes.into_iter().map(|outcome| result(outcome, backup.is_some()).map(i32::from));
     Ok(wire::RestoreAnchorsResponse { results: results.collect::<Result<_, _>>()? })
-}
-
-/// Refuses to propose what some node might not understand.
-pub(super) fn check_protocol(call: &Call) -> Result<(), Failure> {
-    if Some(RESTORE_PROTOCOL) <= call.core.host.cluster_protocol() {
-        return Ok(());
-    }
-    let message = "a node has not been heard since this one started, so its release is not known: \
-                   start it or decommission it";
-    Err(Failure::new(Reason::CatalogUnavailable, message).retry_after(OVERLOAD_PAUSE))
 }
 
 /// Versions are kept in an account that is being restored from this backup, and only there.

@@ -1,0 +1,52 @@
+//! Finalizing an upgrade.
+
+use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
+use anchorhold_proto::admin_v1::{FinalizeClusterRequest, GetClusterStatusRequest};
+use anchorhold_proto::{Reason, reason_of};
+use anchorhold_server::api::require_finalized;
+
+use crate::cluster::{ADMIN_KEY, Cluster};
+
+fn stamps(cluster: &Cluster) -> Vec<u64> {
+    let stamp = |node| {
+        let file = std::fs::read(cluster.dir(node).join("format")).unwrap();
+        serde_json::from_slice::<serde_json::Value>(&file).unwrap()["data_format"].as_u64().unwrap()
+    };
+    (0..cluster.nodes.len()).map(stamp).collect()
+}
+
+fn gate(cluster: &Cluster, node: usize) -> Option<Reason> {
+    let core = cluster.nodes[node].as_ref().unwrap().core();
+    require_finalized(core, "Quotas").err().map(|failure| failure.reason)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
+    let mut cluster = Cluster::start(2).await;
+    assert_eq!(stamps(&cluster), [3, 3]);
+    cluster.unfinalize().await;
+    cluster.add(2).await;
+    cluster.wait_healthy().await;
+    assert_eq!(stamps(&cluster), [2, 2, 2]);
+    assert_eq!(gate(&cluster, 2), Some(Reason::NotFinalized));
+    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    let status = admin.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
+    assert!(!status.finalized && status.notices[0].contains("cluster finalize"), "{status:?}");
+
+    cluster.stop(2).await;
+    let refused = admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap_err();
+    assert_eq!(reason_of(&refused), Some(Reason::FinalizeImpossible));
+    assert!(refused.message().contains("n3 does not answer"), "{refused}");
+    assert_eq!(stamps(&cluster), [2, 2, 2]);
+
+    cluster.restart(2).await;
+    cluster.wait_healthy().await;
+    for _ in 0..2 {
+        let done = admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap().into_inner();
+        assert_eq!((done.data_format, done.node_ids), (3, vec![1, 2, 3]));
+        assert_eq!(stamps(&cluster), [3, 3, 3]);
+    }
+    assert_eq!(gate(&cluster, 2), None);
+    let status = admin.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
+    assert!(status.finalized && status.notices.is_empty(), "{status:?}");
+}
