@@ -13,6 +13,7 @@ mod files;
 mod guard;
 mod namespaces;
 mod regions;
+mod releases;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,8 @@ pub use self::files::Damage;
 pub(crate) use self::guard::PauseGuard;
 pub use self::namespaces::{INSIDE_VARIABLE, available as namespaces_available};
 use self::namespaces::{NAMESPACE_VARIABLE, Namespaces};
+pub(crate) use self::releases::Release;
+use self::releases::Releases;
 pub use self::survey::Survey;
 use crate::control::{CONTROL_VARIABLE, Control, FAILPOINT};
 use crate::cut::Cut;
@@ -124,6 +127,8 @@ pub struct ProcessDriver {
     ca_file: Option<PathBuf>,
     extras: BTreeMap<String, NodeExtras>,
     binary: PathBuf,
+    /// `None` unless the nodes began with the previous release.
+    releases: Option<Releases>,
 }
 
 /// How long all nodes together may take to become ready.
@@ -140,15 +145,22 @@ impl ProcessDriver {
     /// # Errors
     /// If one does not start; nothing is left behind then.
     pub async fn start(config: DriverConfig) -> anyhow::Result<Self> {
-        Self::launch(config, false).await
+        Self::launch(config, false, None).await
     }
 
-    /// As [`Self::start`]; with `has_tls`, every port speaks TLS.
-    pub(crate) async fn launch(config: DriverConfig, has_tls: bool) -> anyhow::Result<Self> {
+    /// As [`Self::start`]; with `has_tls`, every port speaks TLS. With `previous_binary`, all nodes
+    /// begin with that one.
+    pub(crate) async fn launch(
+        config: DriverConfig,
+        has_tls: bool,
+        previous_binary: Option<&Path>,
+    ) -> anyhow::Result<Self> {
         let mut cluster = ProcessCluster::prepare(LaunchConfig {
             binary: match config.kind {
                 DriverKind::Process => config.binary.clone(),
-                DriverKind::Namespaces => wrapper(&config)?,
+                DriverKind::Namespaces => {
+                    wrapper(&config, "anchorhold-in-its-namespace", "", &config.binary)?
+                }
             },
             topology: config.topology.clone(),
             data_dir: config.directory.clone(),
@@ -178,6 +190,8 @@ impl ProcessDriver {
             extras.insert(node.name.clone(), given);
             controls.extend(control.map(|control| (node.name.clone(), control)));
         }
+        let releases = previous_binary.map(|binary| Releases::begin(&config, binary, &mut cluster));
+        let releases = releases.transpose()?;
         cluster.start_all(|_| {}).await?;
         // Canaries in good times: a one-way fault is seen on a connection that is there already.
         fabric.probe(&fabric.links(), READY_MAX).await;
@@ -204,6 +218,7 @@ impl ProcessDriver {
             ca_file,
             extras,
             binary: config.binary,
+            releases,
             nodes,
         })
     }
@@ -599,17 +614,24 @@ async fn join_up(
     Ok((nodes, Fabric::Packets(packets)))
 }
 
-/// What starts a node within its namespace.
-fn wrapper(config: &DriverConfig) -> anyhow::Result<PathBuf> {
+/// Writes a script that runs the shell commands `before`, and then a binary in the node's namespace,
+/// if it has one.
+fn wrapper(
+    config: &DriverConfig,
+    name: &str,
+    before: &str,
+    binary: &Path,
+) -> anyhow::Result<PathBuf> {
     use std::os::unix::fs::PermissionsExt as _;
 
     std::fs::create_dir_all(&config.directory)?;
-    let path = config.directory.join("anchorhold-in-its-namespace");
-    let binary = std::fs::canonicalize(&config.binary)?;
-    let script = format!(
-        "#!/bin/sh\nexec nsenter --target \"${NAMESPACE_VARIABLE}\" --net -- '{}' \"$@\"\n",
-        binary.display()
-    );
+    let path = config.directory.join(name);
+    let binary = std::fs::canonicalize(binary)?.display().to_string().replace('\'', r"'\''");
+    let enter = match config.kind {
+        DriverKind::Process => String::new(),
+        DriverKind::Namespaces => format!("nsenter --target \"${NAMESPACE_VARIABLE}\" --net -- "),
+    };
+    let script = format!("#!/bin/sh\n{before}exec {enter}'{binary}' \"$@\"\n");
     std::fs::write(&path, script)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
     Ok(path)

@@ -117,6 +117,15 @@ pub enum EventKind {
         /// What, and why.
         text: String,
     },
+    /// The previous release was run on the data of an upgraded node.
+    PreviousReleaseTried {
+        /// The node.
+        node: String,
+        /// Whether the cluster had been finalized.
+        is_finalized: bool,
+        /// What it said, if it did not read the data.
+        error: Option<String>,
+    },
 }
 
 /// A node's log before and after a power cut.

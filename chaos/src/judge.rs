@@ -17,6 +17,7 @@ mod regions;
 mod sums;
 mod timeline;
 mod traffic;
+mod upgrade;
 mod verdict;
 mod workload;
 

@@ -2,7 +2,7 @@
 //!
 //! A harness that never saw a violation proves little. Each [`Mutant`] breaks one promise of a node
 //! built with debug assertions; every one is found among real processes (`anchorhold chaos mutants`),
-//! and those that need no second region by the simulation too (`cargo xtask sim test`).
+//! and those that need no second region or release by the simulation too (`cargo xtask sim test`).
 //!
 //! Not here: what a mutant does (`consensus::hooks`).
 
@@ -105,6 +105,13 @@ pub const MUTANTS: &[Mutant] = &[
         scenario: "lagging-copy",
         node: None,
         breaks: &[Invariant::FailoverCompletes, Invariant::NothingLost, Invariant::Linearizable],
+    },
+    Mutant {
+        name: "stamp-at-start",
+        text: "a node raises its format stamp when it starts, without waiting for `cluster finalize`",
+        scenario: "rolling-upgrade",
+        node: None,
+        breaks: &[Invariant::RollbackUntilFinalized],
     },
 ];
 

@@ -17,12 +17,13 @@ mod reshape;
 mod waits;
 mod watch;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anchorhold_cluster::{TLS_FOLDER, Topology};
 use anyhow::Context as _;
+use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::timeout;
@@ -125,7 +126,51 @@ const READ_BACK_MAX: Duration = Duration::from_secs(300);
 /// # Errors
 /// If the run could not be made: what went wrong within it is part of the outcome.
 pub async fn run(
+    config: RunConfig,
+    progress: impl Fn(&RunProgress) + Send + Sync + 'static,
+) -> anyhow::Result<RunOutcome> {
+    run_from_release(config, None, Box::new(progress)).await
+}
+
+/// As [`run`]. In a scenario that upgrades nodes, they begin with `previous_binary`.
+///
+/// # Errors
+/// As [`run`].
+// Not `async`, so that the harness is compiled once, in this crate.
+#[inline(never)]
+pub fn run_from_release(
+    config: RunConfig,
+    previous_binary: Option<PathBuf>,
+    progress: Box<dyn Fn(&RunProgress) + Send + Sync>,
+) -> BoxFuture<'static, anyhow::Result<RunOutcome>> {
+    Box::pin(async move {
+        let previous_binary = check_previous_binary(&config.scenario, previous_binary.as_deref())?;
+        prepare_and_go(config, previous_binary, progress).await
+    })
+}
+
+/// The binary of the previous release, if the scenario uses it.
+///
+/// # Errors
+/// If the scenario needs one, and there is none.
+pub fn check_previous_binary<'a>(
+    scenario: &Scenario,
+    binary: Option<&'a Path>,
+) -> anyhow::Result<Option<&'a Path>> {
+    if !scenario.needs_previous_binary() {
+        return Ok(None);
+    }
+    let name = &scenario.name;
+    let binary = binary.with_context(|| {
+        format!("{name} upgrades nodes: name the previous release with --previous-binary FILE")
+    })?;
+    anyhow::ensure!(binary.is_file(), "--previous-binary: {} is not a file", binary.display());
+    Ok(Some(binary))
+}
+
+async fn prepare_and_go(
     mut config: RunConfig,
+    previous_binary: Option<&Path>,
     progress: impl Fn(&RunProgress) + Send + Sync + 'static,
 ) -> anyhow::Result<RunOutcome> {
     let left_out = if config.has_hooks { Vec::new() } else { config.scenario.leave_out_hooks() };
@@ -157,7 +202,8 @@ pub async fn run(
     let closing = phases.max().unwrap_or_default() + RECOVERY_MAX + READ_BACK_MAX;
     let longest = config.time_max.map_or(Duration::ZERO, |time_max| time_max + closing);
     let longest = longest.max(scenario.timeout);
-    let ran = timeout(longest, go(&config, &directory, clock, &events, progress)).await;
+    let ran =
+        timeout(longest, go(&config, previous_binary, &directory, clock, &events, progress)).await;
     let outcome =
         ran.unwrap_or_else(|_| Err(anyhow::anyhow!("the run took longer than {longest:?}")));
     if let Err(error) = &outcome {
@@ -180,6 +226,7 @@ fn refusal(driver: DriverKind, scenario: &Scenario) -> Option<String> {
 
 async fn go(
     config: &RunConfig,
+    previous_binary: Option<&Path>,
     directory: &RunDirectory,
     clock: RunClock,
     events: &Arc<EventLog>,
@@ -199,7 +246,8 @@ async fn go(
         mutants: config.mutants.clone(),
         node_arguments: [settings_of(scenario), config.node_arguments.clone()].concat(),
     };
-    let driver = Arc::new(ProcessDriver::launch(driver_config, config.asked.tls).await?);
+    let driver = ProcessDriver::launch(driver_config, config.asked.tls, previous_binary).await?;
+    let driver = Arc::new(driver);
     let clients = driver.clients().await?;
     let workloads = start_workloads(scenario, &clients, clock, directory, &mut rng).await?;
     let (topology, directory) = (scenario.topology.clone(), directory.clone());

@@ -179,6 +179,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("leader-loss", include_str!("../scenarios/leader-loss.toml")),
     ("node-kill-storm", include_str!("../scenarios/node-kill-storm.toml")),
     ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),
+    ("rolling-upgrade", include_str!("../scenarios/rolling-upgrade.toml")),
     ("one-way-partitions", include_str!("../scenarios/one-way-partitions.toml")),
     ("flapping-links", include_str!("../scenarios/flapping-links.toml")),
     ("slow-disk-leader", include_str!("../scenarios/slow-disk-leader.toml")),
@@ -323,6 +324,11 @@ impl Scenario {
     /// Whether it cannot run without nodes that can be broken on command.
     pub fn needs_hooks(&self) -> bool {
         self.phases.iter().any(|phase| phase.needs_hooks() && !phase.is_optional)
+    }
+
+    /// Whether it upgrades nodes, which then begin with the binary of the previous release.
+    pub fn needs_previous_binary(&self) -> bool {
+        self.commands().any(|kind| matches!(kind, CommandKind::Upgrade { .. }))
     }
 
     /// Removes the optional phases that need hooks. Returns their names.

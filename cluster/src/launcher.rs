@@ -63,6 +63,8 @@ pub struct NodeExtras {
 pub struct ProcessCluster {
     config: LaunchConfig,
     extras: BTreeMap<String, NodeExtras>,
+    /// The nodes that run another binary than the configured one.
+    binaries: BTreeMap<String, PathBuf>,
     file: StateFile,
     /// One for each node of the state, in its order; `None` while it is down.
     children: Vec<Option<Child>>,
@@ -214,8 +216,8 @@ impl ProcessCluster {
         };
         file.create(&state)?;
         let children = state.nodes.iter().map(|_| None).collect();
-        let (extras, log_starts) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { config, extras, file, children, log_starts, events: Vec::new() })
+        let (extras, binaries, log_starts) = Default::default();
+        Ok(Self { config, extras, binaries, file, children, log_starts, events: Vec::new() })
     }
 
     /// Starts all nodes and waits until each is ready.
@@ -266,6 +268,14 @@ impl ProcessCluster {
     /// What a node is given beside what all are, from its next start on.
     pub fn set_extras(&mut self, name: &str, extras: NodeExtras) {
         self.extras.insert(name.to_owned(), extras);
+    }
+
+    /// The binary that a node runs from its next start on; `None` for the configured one.
+    pub fn set_binary(&mut self, name: &str, binary: Option<PathBuf>) {
+        match binary {
+            Some(binary) => self.binaries.insert(name.to_owned(), binary),
+            None => self.binaries.remove(name),
+        };
     }
 
     /// The process of a node, if it runs.
@@ -538,7 +548,8 @@ impl ProcessCluster {
         let log = OpenOptions::new().create(true).append(true).open(&node.log_file);
         let log = log.map_err(log_error)?;
         let errors = log.try_clone().map_err(log_error)?;
-        let mut command = Command::new(&self.config.binary);
+        let binary = self.binaries.get(&node.name).unwrap_or(&self.config.binary);
+        let mut command = Command::new(binary);
         command
             .arg("start")
             .arg("--data-dir")
@@ -586,7 +597,7 @@ impl ProcessCluster {
         // A group of its own, so that Ctrl-C reaches the launcher alone, which then ends the nodes.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
-        command.spawn().map_err(|source| file_error("run", &self.config.binary, source))
+        command.spawn().map_err(|source| file_error("run", binary, source))
     }
 
     fn is_running(&mut self, index: usize) -> bool {

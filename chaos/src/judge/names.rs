@@ -57,6 +57,8 @@ invariants! {
     SalvageComplete "salvage_complete" "Every anchor that a lost region created is in its pair or in the salvage export.";
     SwitchoverCopiesNothing "switchover_copies_nothing" "A switchover without faults sends no snapshot.";
     PinnedStaysHome "pinned_stays_home" "No other region serves a pinned anchor, or has any field of it in a file or log.";
+    RollbackUntilFinalized "rollback_until_finalized" "The previous release reads an upgraded node's data until the cluster is finalized, and refuses it afterwards.";
+    UpgradeKeepsServing "upgrade_keeps_serving" "In a run that upgrades nodes, no call fails that may use any node.";
 }
 
 impl Invariant {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::deaths::Death;
+use super::upgrade::RollbackCheck;
 use crate::events::{
     Canary, Event, EventKind, FaultEvent, FaultStage, LogRecovery, RegionEvent, Sample, UnreadLog,
 };
@@ -37,6 +38,7 @@ pub(super) struct Story {
     pub(super) regions: Vec<(u64, RegionEvent)>,
     /// Phases that the node binary could not run.
     pub(super) phases_left_out: Vec<String>,
+    pub(super) rollback_checks: Vec<RollbackCheck>,
     pub(super) end_ns: u64,
 }
 
@@ -92,6 +94,14 @@ impl Story {
             }
             EventKind::WaitMissed { text } => self.missed.push(format!("no recovery {text}")),
             EventKind::HarnessError { text } => self.harness_errors.push(text.clone()),
+            EventKind::PreviousReleaseTried { node, is_finalized, error } => {
+                let (node, error) = (node.clone(), error.clone());
+                self.rollback_checks.push(RollbackCheck {
+                    node,
+                    is_finalized: *is_finalized,
+                    error,
+                });
+            }
         }
     }
 

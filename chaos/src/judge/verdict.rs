@@ -8,7 +8,7 @@ use super::collect::{FinalState, histories, read_back_file, read_final_state};
 use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
-use super::{Invariant, budget, deaths, matrix, promises, regions};
+use super::{Invariant, budget, deaths, matrix, promises, regions, upgrade};
 use crate::checker::{Findings, Violation, convergence};
 use crate::events::read_events;
 use crate::history::{End, HistoryReader};
@@ -111,6 +111,7 @@ fn assemble(
     totals.faults = faults.iter().filter(|fault| fault.took != Some(false)).count() as u64;
     promises::judge(story, &mut findings);
     regions::judge(story, &mut findings);
+    upgrade::judge(&story.rollback_checks, &workloads, &mut findings);
     let mut notes = deaths::judge(story, state, &mut findings);
     notes.extend(left_out(story));
     notes.append(&mut findings.notes);

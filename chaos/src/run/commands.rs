@@ -9,6 +9,7 @@ mod canary;
 mod failover;
 mod old_nodes;
 mod probe;
+mod upgrade;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,6 +116,10 @@ impl Commands {
                 let waited = waits::wait(run, &until, longest, run.clock.now_ns()).await;
                 waited.map_err(anyhow::Error::msg)?;
             }
+            CommandKind::Upgrade { nodes } => upgrade::upgrade(run, nodes, longest).await?,
+            CommandKind::RollBack {} => upgrade::roll_back(run, longest).await?,
+            CommandKind::Finalize {} => upgrade::finalize(run, longest).await?,
+            CommandKind::RefusedFinalize {} => upgrade::refused_finalize(run).await?,
         }
         Ok(())
     }

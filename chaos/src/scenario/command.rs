@@ -86,6 +86,18 @@ pub enum CommandKind {
         /// What for.
         until: Condition,
     },
+    /// Restarts nodes with the current release, one after the other.
+    Upgrade {
+        /// Which nodes; none means all that run the previous release.
+        #[serde(default)]
+        nodes: Vec<String>,
+    },
+    /// Restarts all upgraded nodes with the previous release, one after the other.
+    RollBack {},
+    /// `cluster finalize`, then a restart of each node, whose data the previous release must refuse.
+    Finalize {},
+    /// A `cluster finalize` that the cluster must refuse.
+    RefusedFinalize {},
 }
 
 /// Anything that can be waited for.
@@ -130,9 +142,14 @@ impl CommandKind {
             }
             Self::Span { region, others } => [region].into_iter().chain(others).collect(),
             Self::Wait { until } => until.regions(),
-            Self::CheckFenced {} | Self::Salvage {} | Self::Rejoin {} | Self::SearchCanaries {} => {
-                Vec::new()
-            }
+            Self::CheckFenced {}
+            | Self::Salvage {}
+            | Self::Rejoin {}
+            | Self::SearchCanaries {}
+            | Self::Upgrade { .. }
+            | Self::RollBack {}
+            | Self::Finalize {}
+            | Self::RefusedFinalize {} => Vec::new(),
         }
     }
 }
@@ -184,6 +201,11 @@ impl fmt::Display for CommandKind {
             Self::PlantCanary { region } => write!(f, "plant_canary in {region}"),
             Self::SearchCanaries {} => f.write_str("search_canaries"),
             Self::Wait { until } => write!(f, "wait until {until}"),
+            Self::Upgrade { nodes } if nodes.is_empty() => f.write_str("upgrade"),
+            Self::Upgrade { nodes } => write!(f, "upgrade {}", nodes.join(" ")),
+            Self::RollBack {} => f.write_str("roll_back"),
+            Self::Finalize {} => f.write_str("finalize"),
+            Self::RefusedFinalize {} => f.write_str("refused_finalize"),
         }
     }
 }

@@ -30,6 +30,9 @@ pub(super) struct MutantsArgs {
     /// The node binary [default: this one]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
+    /// The binary of the previous release, for the mutants that an upgrade finds
+    #[arg(long, value_name = "FILE")]
+    previous_binary: Option<PathBuf>,
     /// Where to keep the runs
     #[arg(long, value_name = "DIR", default_value = "chaos-runs/mutants")]
     out: PathBuf,
@@ -71,6 +74,11 @@ pub(super) async fn run(args: MutantsArgs) -> anyhow::Result<()> {
     let (mut tried, mut missed) = (Vec::new(), Vec::new());
     let interrupt = Interrupt::listen();
     for mutant in chosen {
+        let is_upgrade = Scenario::load(mutant.scenario)?.0.needs_previous_binary();
+        if is_upgrade && args.names.is_empty() && args.previous_binary.is_none() {
+            output::tell(&format!("{} is left out: it needs --previous-binary", mutant.name));
+            continue;
+        }
         let found = find(mutant, &args, &interrupt).await?;
         if found.is_none() {
             missed.push(mutant.name);
@@ -92,11 +100,12 @@ pub(super) async fn run(args: MutantsArgs) -> anyhow::Result<()> {
 
 fn list(format: Format) -> anyhow::Result<()> {
     let listed = MUTANTS.iter().map(|mutant| {
-        // The simulation has one region.
-        let has_regions = Scenario::load(mutant.scenario)
-            .is_ok_and(|(scenario, _)| 1 < scenario.topology.regions.len());
+        // The simulation has one region and one release.
+        let is_beyond = Scenario::load(mutant.scenario).is_ok_and(|(scenario, _)| {
+            1 < scenario.topology.regions.len() || scenario.needs_previous_binary()
+        });
         let simulation =
-            (!has_regions).then(|| format!("cargo xtask sim --count 600 --mutant {}", mutant.name));
+            (!is_beyond).then(|| format!("cargo xtask sim --count 600 --mutant {}", mutant.name));
         Listed { name: mutant.name, scenario: mutant.scenario, simulation, about: mutant.text }
     });
     let listed: Vec<Listed> = listed.collect();
@@ -131,6 +140,7 @@ async fn find(
         let (scenario, text) = Scenario::load(mutant.scenario)?;
         let how = HowArgs {
             binary: args.binary.clone(),
+            previous_binary: args.previous_binary.clone(),
             out: Some(directory(&args.out, mutant.name, attempt)),
             mutants: vec![NodeMutant {
                 mutant: mutant.name.to_owned(),

@@ -72,6 +72,9 @@ pub(super) struct HowArgs {
     /// The node binary [default: this one; `etcd` for etcd]
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Option<PathBuf>,
+    /// The binary of the previous release, with which the nodes begin in a scenario that upgrades them
+    #[arg(long, value_name = "FILE")]
+    pub(super) previous_binary: Option<PathBuf>,
     /// Let nodes and clients speak TLS, with a CA that is made for the run
     #[arg(long)]
     pub(super) tls: bool,
@@ -163,6 +166,8 @@ async fn run_all(seed: Option<u64>, how: HowArgs) -> anyhow::Result<ExitCode> {
         let (scenario, text) = Scenario::load(name)?;
         if scenario.needs_hooks() && !hooks {
             skipped.push(name);
+        } else if scenario.needs_previous_binary() && how.previous_binary.is_none() {
+            tell(&format!("{name} is left out: it needs --previous-binary"));
         } else {
             scenarios.push((name, (scenario, text)));
         }
@@ -270,6 +275,7 @@ pub(super) async fn one(
     if driver == DriverKind::Namespaces && std::env::var_os(INSIDE_VARIABLE).is_none() {
         return Err(within_a_network_of_its_own());
     }
+    run::check_previous_binary(&scenario, how.previous_binary.as_deref())?;
     let binary = binary(&how)?;
     let (name, asked) = (scenario.name.clone(), how.asked());
     let directory = new_directory(&how, &name, seed)?;
@@ -290,7 +296,8 @@ pub(super) async fn one(
     };
     tell(&format!("{name}, seed {seed}, everything is kept in {}", directory.display()));
     let is_live = std::io::stderr().is_terminal();
-    let running = run::run(config, move |progress| show(progress, is_live));
+    let progress = Box::new(move |progress: &RunProgress| show(progress, is_live));
+    let running = run::run_from_release(config, how.previous_binary, progress);
     let outcome = tokio::select! {
         outcome = running => outcome,
         // Dropping the run ends its cluster.
@@ -347,6 +354,9 @@ fn replay_command(named: &str, seed: u64, how: &HowArgs, rounds: usize) -> Strin
     }
     if how.tls {
         command.push_str(" --tls");
+    }
+    if let Some(binary) = &how.previous_binary {
+        command.push_str(&format!(" --previous-binary {}", binary.display()));
     }
     how.settings.iter().for_each(|setting| command.push_str(&format!(" --set {setting}")));
     how.mutants.iter().for_each(|mutant| command.push_str(&format!(" --mutant {mutant}")));
