@@ -475,6 +475,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_read_for_replication_never_skips_purged_entries() {
+        let submitter = open(&MemoryFs::new(), LogConfig::default());
+        let group = GroupId { shard: 1, incarnation: 1 };
+        let running = watch::Sender::new(false).subscribe();
+        let mut log = GroupLogStorage::new(submitter, group, Arc::new(NeverExits), running);
+        for index in 0..6 {
+            append(&mut log, index).await;
+        }
+        log.purge(log_id(1, 3)).await.unwrap();
+        assert_eq!(log.limited_get_log_entries(3, 6).await.unwrap().len(), 0);
+        assert_eq!(log.limited_get_log_entries(4, 6).await.unwrap().len(), 2);
+    }
+
+    #[tokio::test]
     async fn an_append_to_a_full_disk_waits_for_room_and_is_never_a_failure() {
         let fs = MemoryFs::new();
         let submitter = open(&fs, LogConfig { segment_bytes: 16 << 10, ..LogConfig::default() });

@@ -13,6 +13,7 @@ mod failover;
 mod faults;
 mod fencing;
 mod fitness;
+mod followers;
 mod log_bytes;
 mod members;
 mod merge;

@@ -146,7 +146,11 @@ async fn a_failover_aborts_a_transfer_from_a_named_node() {
 }
 
 /// A shard's newest snapshot file on a running node.
-fn latest_file(cluster: &TestCluster, number: usize, shard: ShardId) -> Option<SnapshotFile> {
+pub(crate) fn latest_file(
+    cluster: &TestCluster,
+    number: usize,
+    shard: ShardId,
+) -> Option<SnapshotFile> {
     let group = GroupId { shard: shard.0, incarnation: 1 };
     cluster.nodes[number].running.as_ref()?.snapshots.latest(group).unwrap()
 }
@@ -192,7 +196,7 @@ type SnapshotHead = (u64, (u64, u64, bool), [u8; 32], u64, Option<ShardDescripto
 const MEMBER_CALL: u32 = 5;
 
 /// Sends a node's file of a shard to a replica, as a member does in the leader's name.
-async fn send_file(
+pub(crate) async fn send_file(
     cluster: &TestCluster,
     (from, to): (usize, usize),
     shard: ShardId,
