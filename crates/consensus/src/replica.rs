@@ -83,6 +83,8 @@ pub struct Replica {
     raft: Raft,
     /// Ends with the state machine.
     machine_ended: tokio::sync::Mutex<Option<oneshot::Receiver<()>>>,
+    /// Held while a received snapshot is checked against the log and installed.
+    installing: tokio::sync::Mutex<()>,
     shared: Arc<MachineShared>,
     applied: watch::Receiver<Applied>,
     proposer: Proposer,
@@ -305,6 +307,7 @@ impl Replica {
             applied: shared.applied.subscribe(),
             raft: raft.clone(),
             machine_ended: tokio::sync::Mutex::new(Some(machine_ended)),
+            installing: tokio::sync::Mutex::default(),
             shared,
             peers: parts.peers.clone(),
             seams: parts.seams.clone(),

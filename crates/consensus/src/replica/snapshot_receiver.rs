@@ -6,10 +6,11 @@ use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotReceiver};
 use bytes::Bytes;
 use futures::StreamExt;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendEntriesResponse;
 use tonic::{Status, Streaming};
 
 use super::Replica;
-use crate::format::types::{LogId, Snapshot, Vote};
+use crate::format::types::{AppendRequest, LogId, Snapshot, Vote};
 use crate::format::wire::{self, SnapshotHead, WireLogId, WireVote};
 use crate::log::fence::{self, Fence};
 use crate::replica::network::CHUNK_TIMEOUT;
@@ -122,26 +123,73 @@ impl Replica {
             .receive(self.group, SnapshotDigest(head.digest), head.bytes)
             .map_err(|error| internal(&error))?;
         self.receive_chunks(&mut receiver, &mut chunks).await?;
-        if self.is_stopped() {
-            return Err(Status::aborted("the replica has stopped"));
-        }
-        let file = self.seams.offload.blocking(|| receiver.finish());
-        let file = file.map_err(|error| Status::data_loss(error.to_string()))?;
-        let meta = snapshot::meta_of(&file).map_err(|error| internal(&error))?;
-        if meta.last_log_id.is_some_and(|id| vote.leader_id.term < id.leader_id.term) {
+        let vote = self.install_if_needed(vote, receiver).await?;
+        Ok(wire::encode(&WireVote::from(&vote)))
+    }
+
+    /// Installs a snapshot that has arrived, unless the log already holds its last entry. Returns
+    /// this replica's vote. If that is the leader's, everything up to that entry is durable here.
+    async fn install_if_needed(
+        &self,
+        leader: Vote,
+        receiver: SnapshotReceiver,
+    ) -> Result<Vote, Status> {
+        let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
+        let offload = &self.seams.offload;
+        let meta = match offload.blocking(|| receiver.describe()) {
+            Ok(file) => snapshot::meta_of(&file).map_err(|error| internal(&error))?,
+            Err(error) => {
+                offload.blocking(|| receiver.abandon()).map_err(|error| internal(&error))?;
+                return Err(Status::data_loss(error.to_string()));
+            }
+        };
+        if meta.last_log_id.is_some_and(|id| leader.leader_id.term < id.leader_id.term) {
             // openraft takes that for impossible, and ends.
             return Err(Status::failed_precondition("the snapshot is of a later term"));
         }
         if self.contradiction(meta.last_log_id).is_some() {
             // What a snapshot holds is committed.
-            self.refuse_other_log(vote, true).await.map_err(Status::failed_precondition)?;
+            self.refuse_other_log(leader, true).await.map_err(Status::failed_precondition)?;
         }
-        let response = self
-            .raft
-            .install_full_snapshot(vote, Snapshot { meta, snapshot: file })
-            .await
-            .map_err(|error| internal(&error))?;
-        Ok(wire::encode(&WireVote::from(&response.vote)))
+        let _installing = self.installing.lock().await;
+        if let Some(vote) = self.commit_through(leader, meta.last_log_id).await? {
+            // A start would prefer the file to the log, and skip the splits and merges in it.
+            offload.blocking(|| receiver.abandon()).map_err(|error| internal(&error))?;
+            return Ok(vote);
+        }
+        if self.is_stopped() {
+            return Err(Status::aborted("the replica has stopped"));
+        }
+        let file = offload.blocking(|| receiver.finish());
+        let snapshot = file.map_err(|error| Status::data_loss(error.to_string()))?;
+        let response = self.raft.install_full_snapshot(leader, Snapshot { meta, snapshot }).await;
+        response.map(|response| response.vote).map_err(|error| internal(&error))
+    }
+
+    /// Tells Raft that a snapshot's last entry is committed, with the empty append that the leader
+    /// could have sent. Returns this replica's vote if the snapshot is not needed: the log holds
+    /// that entry durably, or the leader is outdated.
+    ///
+    /// openraft 0.10.0-alpha.37 must not install a snapshot that ends before the last entry it has
+    /// accepted from the leader: it moves its log progress back, and applies nothing beyond until
+    /// the next entry. It keeps this commit index after a conflict too. So if appends pass the
+    /// entry before the snapshot is installed, they commit it, and openraft ignores the snapshot.
+    ///
+    /// A conflict is answered in the order of openraft's command queue, so the snapshot does not
+    /// wait behind a blocked command, where applies would overtake it.
+    async fn commit_through(
+        &self,
+        leader: Vote,
+        last: Option<LogId>,
+    ) -> Result<Option<Vote>, Status> {
+        let append =
+            AppendRequest { vote: leader, prev_log_id: last, entries: vec![], leader_commit: last };
+        let response = self.raft.append_entries(append).await;
+        Ok(match response.map_err(|error| Status::internal(error.to_string()))? {
+            AppendEntriesResponse::Success => Some(leader),
+            AppendEntriesResponse::HigherVote(higher) => Some(higher),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => None,
+        })
     }
 
     async fn receive_chunks(

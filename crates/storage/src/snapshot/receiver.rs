@@ -111,6 +111,16 @@ impl SnapshotReceiver {
         Ok(())
     }
 
+    /// Reads the header and the footer of what has arrived. The header's checksum is verified, the
+    /// rows are not.
+    ///
+    /// # Errors
+    /// [`SnapshotError::Damaged`], also if bytes are missing; [`SnapshotError::UnknownFormat`];
+    /// [`SnapshotError::Io`].
+    pub fn describe(&self) -> Result<SnapshotFile, SnapshotError> {
+        reader::describe(self.directory.fs(), &self.path)
+    }
+
     /// Verifies the whole file and takes it over under its final name; durable when this returns.
     ///
     /// # Errors
