@@ -315,12 +315,18 @@ impl RaftLogReader<TypeConfig> for GroupLogStorage {
         }))
     }
 
+    /// What is to be replicated. Nothing if `start` is purged, which a stream that is being closed
+    /// can ask for: later entries would make an append with a gap.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read_some(start, end)
+        let mut entries = self.read_some(start, end)?;
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 }
 

@@ -169,6 +169,16 @@ fn named(append: &AppendRequest) -> impl Iterator<Item = LogId> {
     append.prev_log_id.into_iter().chain(append.leader_commit).chain(sent)
 }
 
+/// Whether an append's entries do not follow its previous entry one by one. openraft does not check
+/// that, and a log that is given such entries ends the node.
+fn has_gap(append: &AppendRequest) -> bool {
+    let mut next = append.prev_log_id.map_or(Some(0), |prev| prev.index.checked_add(1));
+    append.entries.iter().any(|entry| {
+        let index = entry.log_id.index;
+        std::mem::replace(&mut next, index.checked_add(1)) != Some(index)
+    })
+}
+
 async fn hand_on_append(
     sessions: &mut BTreeMap<GroupId, Session>,
     replica: &Arc<Replica>,
@@ -178,6 +188,10 @@ async fn hand_on_append(
     permit: &Permit,
 ) {
     let append = match AppendMessage::decode(&question.content) {
+        Ok(append) if has_gap(&append.request) => {
+            drop(answers.try_send(refusal(&question, "the append has a gap in its indexes")));
+            return;
+        }
         Ok(append) if append.to == replica.replica_id().0 => append,
         Ok(_) => {
             drop(answers.try_send(refusal(&question, "another replica was addressed")));
