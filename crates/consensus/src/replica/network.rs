@@ -31,7 +31,7 @@ use tonic::Code;
 
 use crate::format::types::{
     AppendRequest, AppendResult, LogId, PeerNode, Snapshot, TypeConfig, Vote, VoteRequest,
-    VoteResponse,
+    VoteResponse, log_id,
 };
 use crate::format::wire::{
     self, AppendAnswer, AppendMessage, MessageKind, SnapshotHead, TransferMessage, VoteAnswer,
@@ -69,7 +69,7 @@ const FULL_RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// A transfer in which nothing moves for longer is over.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a node may take to say what it has of a snapshot.
+/// How long a node may take to say what it has of a snapshot or a log.
 const HELD_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
@@ -203,6 +203,24 @@ impl ReplicaClient {
         let answer = self.ask(&peer.control, question, option.hard_ttl()).await?;
         let answer: VoteAnswer = wire::decode("a vote's answer", &answer).map_err(unreachable)?;
         Ok(answer.into())
+    }
+
+    /// Asks the replica whether it has a log. `false` also if its node refuses the question, as one
+    /// without the replica does; `None` if there is no answer.
+    ///
+    /// The question is a pre-vote, which changes nothing and is answered with the last log id. Its
+    /// term is too low to be granted, and its log too long to make the replica campaign.
+    pub(crate) async fn has_log(&self) -> Option<bool> {
+        let request = VoteRequest::new(Vote::new(0, 0), Some(log_id(u64::MAX, 0)));
+        let message = wire::encode(&VoteMessage::new(self.target, &request));
+        let question = self.question(MessageKind::PreVote, message, false);
+        let answer = self.peer().ok()?.control.ask(question).ok()?;
+        let (kind, content) = answer.receive(HELD_TIMEOUT).await.ok()?;
+        if kind != MessageKind::Answer {
+            return Some(false);
+        }
+        let answer: VoteAnswer = wire::decode("a vote's answer", &content).ok()?;
+        Some(VoteResponse::from(answer).last_log_id.is_some())
     }
 
     /// What carries appends to a peer.
@@ -639,7 +657,7 @@ impl ReplicaClient {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::types::{Entry, EntryPayload, log_id};
+    use crate::format::types::{Entry, EntryPayload};
 
     fn request(commit: u64, entries: std::ops::Range<u64>) -> AppendRequest {
         let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };

@@ -8,9 +8,11 @@ use std::time::Duration;
 use anchorhold_model::{NodeId, ReplicaId, ShardId};
 use openraft::async_runtime::WatchReceiver;
 
+use crate::format::types::PeerNode;
 use crate::host::Host;
 use crate::host::membership;
 use crate::replica::Replica;
+use crate::replica::network::Network;
 
 /// How often the shards are looked at.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -91,6 +93,12 @@ impl Memory {
             self.empty.insert(key, now);
             let (host, replica) = (host.clone(), replica.clone());
             tokio::spawn(async move {
+                // The matched index is unknown after every election, so the member is asked.
+                let network = Network::of(host.parts(), replica.group(), Arc::default());
+                let member = network.client(key.1.0, &PeerNode { node_id: node.0 }, false);
+                if member.has_log().await != Some(false) {
+                    return;
+                }
                 if let Err(reason) = host.seed(&replica, node, key.1).await {
                     tracing::debug!(%shard, %node, reason, "a member that has nothing stays so");
                 }
