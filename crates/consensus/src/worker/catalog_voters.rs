@@ -15,7 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::format::types::PeerNode;
 use crate::host::Host;
-use crate::host::membership::is_close;
+use crate::host::membership::{change_from, is_close, leave_joint};
 use crate::replica::Replica;
 
 /// How often the members are compared with the nodes.
@@ -45,13 +45,10 @@ pub(crate) async fn keep(host: Host) {
 
 /// Makes the next change that the members need, if any.
 async fn one_step(host: &Host, replica: &Arc<Replica>) {
-    let raft = replica.raft();
-    let metrics = raft.metrics().borrow_watched().clone();
+    let metrics = replica.raft().metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
     if 1 < membership.get_joint_config().len() {
-        let voters = membership.get_joint_config().last().cloned().unwrap_or_default();
-        let result = raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true).await;
-        report("finish a joint change", result.map(drop));
+        report("finish a joint change", leave_joint(replica).await);
         return;
     }
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -92,36 +89,32 @@ async fn one_step(host: &Host, replica: &Arc<Replica>) {
         })
         .collect();
     let step = catalog_voters_in(&regions, &nodes, &members, &lost, &PlacementConfig::default());
-    take(host, replica, &ids, step).await;
+    if let Some(step) = step {
+        let (what, change) = change_for(host, &ids, step);
+        report(what, change_from(replica, &metrics.membership_config, change).await);
+    }
 }
 
-/// Carries a step out; `ids` are the members' replicas by node.
-async fn take(
+/// The change that carries a step out, and its name; `ids` are the members' replicas by node.
+fn change_for(
     host: &Host,
-    replica: &Replica,
     ids: &BTreeMap<NodeId, ReplicaId>,
-    step: Option<CatalogStep>,
-) {
-    let raft = replica.raft();
+    step: CatalogStep,
+) -> (&'static str, ChangeMembers<u64, PeerNode>) {
     let id_of = |node: &NodeId| ids.get(node).map(|id| id.0);
     match step {
-        Some(CatalogStep::AddLearner(node)) => {
-            let peer = PeerNode { node_id: node.0 };
-            let result = raft.add_learner(host.told().id_of(node).0, peer, false).await;
-            report("add a learner", result.map(drop));
+        CatalogStep::AddLearner(node) => {
+            let learner = (host.told().id_of(node).0, PeerNode { node_id: node.0 });
+            ("add a learner", ChangeMembers::AddNodes(BTreeMap::from([learner])))
         }
-        Some(CatalogStep::RemoveLearner(node)) => {
-            let gone: BTreeSet<u64> = id_of(&node).into_iter().collect();
-            let change = ChangeMembers::RemoveNodes(gone);
-            report("remove a learner", raft.change_membership(change, true).await.map(drop));
+        CatalogStep::RemoveLearner(node) => {
+            ("remove a learner", ChangeMembers::RemoveNodes(id_of(&node).into_iter().collect()))
         }
-        Some(CatalogStep::SetVoters(nodes)) => {
+        CatalogStep::SetVoters(nodes) => {
             let voters: BTreeSet<u64> = nodes.iter().filter_map(id_of).collect();
             tracing::info!(?voters, "changing the catalog's voters");
-            let change = ChangeMembers::ReplaceAllVoters(voters);
-            report("change the voters", raft.change_membership(change, true).await.map(drop));
+            ("change the voters", ChangeMembers::ReplaceAllVoters(voters))
         }
-        None => {}
     }
 }
 
