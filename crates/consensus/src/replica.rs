@@ -7,6 +7,7 @@ mod campaign;
 mod candidacy;
 mod digest;
 mod feature_map;
+pub(crate) mod heartbeat;
 pub(crate) mod leader;
 pub(crate) mod listener;
 pub(crate) mod network;

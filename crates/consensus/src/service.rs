@@ -30,6 +30,7 @@ use crate::format::wire::{
 use crate::host::Host;
 use crate::host::{failover, initial_snapshot};
 use crate::replica::Replica;
+use crate::replica::heartbeat::{Heartbeat, RESPONSE_WAIT};
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
 use crate::transport::{CallKind, FENCED_OFF};
@@ -218,7 +219,8 @@ async fn hand_on_append(
     if !current {
         let (requests, queue) = mpsc::channel(SESSION_MAX);
         let replica = Arc::downgrade(replica);
-        let run = run_session(replica.clone(), queue, answers.clone(), permit.clone());
+        let first = Heartbeat::of(&append.request).map(|heartbeat| (question.clone(), heartbeat));
+        let run = run_session(replica.clone(), first, queue, answers.clone(), permit.clone());
         let task = tokio::spawn(permit.clone().unless_outdated(run));
         let session = Session { number: append.session, replica, requests, task };
         if let Some(earlier) = sessions.insert(group, session)
@@ -238,9 +240,10 @@ async fn hand_on_append(
 }
 
 /// Feeds one session's appends to its replica and answers them in order. Ends with the first
-/// conflict: what follows in the pipeline is void.
+/// conflict: what follows in the pipeline is void. `first` is the first append if it is a heartbeat.
 async fn run_session(
     replica: Weak<Replica>,
+    first: Option<(LinkMessage, Heartbeat)>,
     queue: mpsc::Receiver<(LinkMessage, AppendRequest)>,
     answers: Answers,
     mut permit: Permit,
@@ -259,7 +262,15 @@ async fn run_session(
             request
         });
     // When the sender is done, what it sent is still answered.
-    let mut results = std::pin::pin!(raft.stream_append(requests));
+    let mut results = std::pin::pin!(raft.stream_append(requests).peekable());
+    if let Some((question, heartbeat)) = first
+        && tokio::time::timeout(RESPONSE_WAIT, results.as_mut().peek()).await.is_err()
+        && heartbeat.is_satisfied(&raft).await
+    {
+        // The sender ignores Raft's own response, which follows.
+        let content = wire::encode(&AppendAnswer::from(&Ok(heartbeat.prev)));
+        drop(answers.send(answer_to(&question, MessageKind::Answer, content)).await);
+    }
     while let Some(result) = results.next().await {
         if let Some(replica) = replica.upgrade() {
             // Not before: its lease lapsed while it rested, and it would campaign at once.

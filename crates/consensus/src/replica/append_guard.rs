@@ -1,6 +1,7 @@
 //! Keeps outdated appends and responses from passing between openraft and a follower.
 //!
-//! openraft 0.10.0-alpha.37 has two races that its 0.10.2 closes; this module goes with that upgrade.
+//! openraft 0.10.0-alpha.37 has two races here that its 0.10.2 closes; this module goes with that
+//! upgrade. docs/internals/replication.md lists the other faults of that version.
 //!
 //! 1. A replication stream checks that its leader still leads, and then reads the commit index. If
 //!    the replica is deposed in between, the append pairs the old term with a later term's commit,

@@ -71,7 +71,7 @@ async fn a_leader_whose_process_has_ended_is_replaced_without_an_election_timeou
     check_all(&cluster, shard, &[anchor(1).id, anchor(2).id]).await;
 }
 
-/// As while it loads a snapshot, a follower whose disk owes it an entry answers no heartbeat.
+/// As while it loads a snapshot, Raft answers no heartbeat while the disk owes it an entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_that_a_follower_cannot_answer_yet_do_not_pile_up_there() {
     const TASKS_MORE_MAX: usize = 30;
