@@ -27,6 +27,7 @@ use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use super::Host;
+use super::force::Forcer;
 use crate::format::wire::WireError;
 use crate::transport::CallKind;
 use crate::transport::call::PeerCall;
@@ -121,14 +122,15 @@ pub(crate) async fn answer(host: &Host, call: FailoverCall) -> Result<FailoverRe
             let forced = stream::iter(call.forces).map(|force| {
                 let (host, failover) = (host.clone(), failover.clone());
                 async move {
-                    let forced = host.force(&force, &failover).await;
+                    let forced = Forcer { host: &host }.force(&force, &failover).await;
                     forced.err().map(|reason| format!("{}: {reason}", force.shard_id))
                 }
             });
             let refusals: Vec<_> = forced.buffer_unordered(FORCES_MAX).collect().await;
             refusal = refusals.into_iter().flatten().next();
         }
-        Ok(FailoverReply { survivors: host.survivors(), failovers: host.failovers(), refusal })
+        let survivors = Forcer { host: &host }.survivors();
+        Ok(FailoverReply { survivors, failovers: host.failovers(), refusal })
     };
     tokio::spawn(work).await.map_err(|error| error.to_string())?
 }
@@ -136,7 +138,7 @@ pub(crate) async fn answer(host: &Host, call: FailoverCall) -> Result<FailoverRe
 impl Host {
     /// Asks nodes, of which this may be one, for their replicas. Changes nothing.
     pub async fn inspect_survivors(&self, nodes: &[NodeId]) -> Inspection {
-        self.inspect_fenced(nodes, None).await
+        inspect_fenced(self, nodes, None).await
     }
 
     /// Carries a failover out, or finishes it. Returns the shards of both regions' accounts, which
@@ -166,34 +168,34 @@ impl Host {
             }
         }
     }
+}
 
-    async fn inspect_fenced(&self, nodes: &[NodeId], failover: Option<&Failover>) -> Inspection {
-        let call = FailoverCall { failover: failover.cloned(), forces: Vec::new() };
-        let asked = nodes.iter().map(|node| self.ask_failover(*node, call.clone(), REPORT_TIMEOUT));
-        let mut inspection = Inspection::default();
-        for (node, answer) in nodes.iter().zip(join_all(asked).await) {
-            match answer {
-                Ok(reply) => {
-                    inspection.reports.insert(*node, reply.survivors);
-                    inspection.failovers.extend(reply.failovers.into_iter().map(|f| (f.epoch, f)));
-                }
-                Err(reason) => drop(inspection.silent.insert(*node, reason)),
+async fn inspect_fenced(host: &Host, nodes: &[NodeId], failover: Option<&Failover>) -> Inspection {
+    let call = FailoverCall { failover: failover.cloned(), forces: Vec::new() };
+    let asked = nodes.iter().map(|node| ask_failover(host, *node, call.clone(), REPORT_TIMEOUT));
+    let mut inspection = Inspection::default();
+    for (node, answer) in nodes.iter().zip(join_all(asked).await) {
+        match answer {
+            Ok(reply) => {
+                inspection.reports.insert(*node, reply.survivors);
+                inspection.failovers.extend(reply.failovers.into_iter().map(|f| (f.epoch, f)));
             }
+            Err(reason) => drop(inspection.silent.insert(*node, reason)),
         }
-        inspection
     }
+    inspection
+}
 
-    async fn ask_failover(
-        &self,
-        node: NodeId,
-        call: FailoverCall,
-        timeout: Duration,
-    ) -> Result<FailoverReply, String> {
-        if node == self.identity().node_id {
-            return answer(self, call).await;
-        }
-        self.peers().ask(node, &call, timeout).await.map_err(|error| error.to_string())?
+async fn ask_failover(
+    host: &Host,
+    node: NodeId,
+    call: FailoverCall,
+    timeout: Duration,
+) -> Result<FailoverReply, String> {
+    if node == host.identity().node_id {
+        return answer(host, call).await;
     }
+    host.peers().ask(node, &call, timeout).await.map_err(|error| error.to_string())?
 }
 
 /// The nodes that take over: those of the lost region's pair that the failover does not name.
@@ -251,7 +253,7 @@ impl Run<'_> {
         let catalog = self.host.catalog().borrow().clone();
         let nodes: Vec<NodeId> =
             pair_nodes(&catalog, &self.failover).map(|node| node.node_id).collect();
-        let mut inspection = self.host.inspect_fenced(&nodes, Some(&self.failover)).await;
+        let mut inspection = inspect_fenced(self.host, &nodes, Some(&self.failover)).await;
         match inspection.silent.pop_first() {
             Some((node, reason)) => Err(TakeoverError::Node { node, reason }),
             None => Ok(inspection.reports),
@@ -325,7 +327,7 @@ impl Run<'_> {
         let (host, failover) = (self.host, &self.failover);
         let asked = by_node.into_iter().map(|(node, forces)| async move {
             let call = FailoverCall { failover: Some(failover.clone()), forces };
-            let answer = host.ask_failover(node, call, FORCE_TIMEOUT).await;
+            let answer = ask_failover(host, node, call, FORCE_TIMEOUT).await;
             let refusal = answer.map_or_else(Some, |reply| reply.refusal);
             refusal.map(|reason| format!("node {node}, {reason}"))
         });

@@ -48,29 +48,34 @@ const OPEN_POLL: Duration = Duration::from_millis(10);
 const OPEN_POLLS_MAX: usize = 1_000;
 const STOP_REASON: &str = "a failover forces its membership";
 
-impl Host {
+/// Reports and forces the replicas of one node.
+pub(super) struct Forcer<'a> {
+    pub(super) host: &'a Host,
+}
+
+impl Forcer<'_> {
     /// The replicas here that have a log and can be used, the catalog's included.
     pub(super) fn survivors(&self) -> Vec<Survivor> {
         // Taken from the log, not from what is open: a replica that is being forced must not be
         // missing, or a second caller would force another one.
-        let newborns = self.births().all().into_iter().map(|birth| group_of(&birth.child));
+        let newborns = self.host.births().all().into_iter().map(|birth| group_of(&birth.child));
         let groups: BTreeSet<GroupId> =
-            newborns.chain(self.parts().seams.log.groups()).chain([CATALOG_GROUP]).collect();
+            newborns.chain(self.host.parts().seams.log.groups()).chain([CATALOG_GROUP]).collect();
         groups.into_iter().filter_map(|group| self.survivor(group)).collect()
     }
 
     fn survivor(&self, group: GroupId) -> Option<Survivor> {
-        let fence = fence::of(&*self.parts().seams.log, group);
+        let fence = fence::of(&*self.host.parts().seams.log, group);
         if fence.is_some_and(Fence::is_final) {
             return None;
         }
-        let Some(replica) = self.replica_of_group(group) else { return self.unopened(group) };
+        let Some(replica) = self.host.replica_of_group(group) else { return self.unopened(group) };
         let metrics = replica.raft().metrics().borrow_watched().clone();
         let last = self.last_log_id(group)?;
         let applied_term = replica.shared().header.load().applied.map(|(term, _)| term);
         let mut descriptor = replica.state().descriptor.clone();
         if group == CATALOG_GROUP {
-            descriptor.epoch.incarnation = self.catalog().borrow().cluster_epoch().into();
+            descriptor.epoch.incarnation = self.host.catalog().borrow().cluster_epoch().into();
         }
         // Checked last: the log of a stopped replica may have a later membership than its metrics.
         let state = if replica.is_stopped() || !replica.loads().is_multiple_of(2) {
@@ -86,7 +91,7 @@ impl Host {
         let members = membership.nodes().map(|(id, node)| (ReplicaId(*id), NodeId(node.node_id)));
         let voter_sets = membership.get_joint_config().iter();
         Some(Survivor {
-            node_id: self.identity().node_id,
+            node_id: self.host.identity().node_id,
             replica_id: replica.replica_id(),
             descriptor,
             last,
@@ -100,19 +105,19 @@ impl Host {
 
     /// A replica that is not open, if it will be.
     fn unopened(&self, group: GroupId) -> Option<Survivor> {
-        let (shard, card) = (ShardId(group.shard), self.known_card(group));
+        let (shard, card) = (ShardId(group.shard), self.host.known_card(group));
         if card.is_some_and(|card| card.is_gone)
-            || self.merges().is_ended(shard)
-            || self.inner.broken.lock().contains_key(&shard)
+            || self.host.merges().is_ended(shard)
+            || self.host.inner.broken.lock().contains_key(&shard)
         {
             return None;
         }
-        let descriptor = match self.births().of(shard) {
-            Some(birth) => self.known_as(&birth),
-            None => Standing::read(self.parts(), group).ok()?.descriptor()?.clone(),
+        let descriptor = match self.host.births().of(shard) {
+            Some(birth) => self.host.known_as(&birth),
+            None => Standing::read(self.host.parts(), group).ok()?.descriptor()?.clone(),
         };
         Some(Survivor {
-            node_id: self.identity().node_id,
+            node_id: self.host.identity().node_id,
             replica_id: ReplicaId(card.map_or(0, |card| card.replica_id)),
             descriptor,
             last: LogId::default(),
@@ -123,9 +128,9 @@ impl Host {
     }
 
     fn last_log_id(&self, group: GroupId) -> Option<LogId> {
-        let last = self.parts().seams.log.group(group)?.last?;
+        let last = self.host.parts().seams.log.group(group)?.last?;
         #[cfg(debug_assertions)]
-        if self.parts().seams.hooks.has(Mutant::FailoverShortestLog) {
+        if self.host.parts().seams.hooks.has(Mutant::FailoverShortestLog) {
             return Some((last.term, u64::MAX - last.index));
         }
         Some((last.term, last.index))
@@ -139,9 +144,9 @@ impl Host {
         if force.shard_id == ShardId::CATALOG {
             return self.force_catalog(force, failover).await;
         }
-        let replica = self.replica(force.shard_id).ok_or("its replica is not open")?;
+        let replica = self.host.replica(force.shard_id).ok_or("its replica is not open")?;
         self.check_unchanged(&replica, force)?;
-        if !self.withdraw(&replica, STOP_REASON).await {
+        if !self.host.withdraw(&replica, STOP_REASON).await {
             return Err("its replica is not open".to_owned());
         }
         let operation = OperationId { request_id: RequestId(0), item: 0 };
@@ -149,24 +154,24 @@ impl Host {
         let commands = vec![Command { operation, epoch: Epoch::default(), write }];
         let marker = row::encode_entry(&anchorhold_model::Entry { stamp: self.stamp(), commands });
         let appended = self.append_forced(&replica, force, failover, normal_payload(&marker)).await;
-        self.bring_back(&replica.state().descriptor);
+        self.host.bring_back(&replica.state().descriptor);
         if appended.is_ok() {
-            tokio::spawn(self.clone().campaign_when_open(force.shard_id));
+            tokio::spawn(campaign_when_open(self.host.clone(), force.shard_id));
         }
         appended
     }
 
     async fn force_catalog(&self, force: &Force, failover: &Failover) -> Result<(), String> {
-        let _changing = self.inner.changing.lock().await;
-        let old = self.catalog_replica();
+        let _changing = self.host.inner.changing.lock().await;
+        let old = self.host.catalog_replica();
         self.check_unchanged(&old, force)?;
         old.stop(STOP_REASON).await;
         let commands = vec![CatalogCommand::FailOver { failover: failover.clone() }];
         let marker = row::encode_catalog_entry(&CatalogEntry { stamp: self.stamp(), commands });
         let appended = self.append_forced(&old, force, failover, normal_payload(&marker)).await;
-        match Replica::open(self.parts(), CATALOG_GROUP, old.replica_id(), false).await {
+        match Replica::open(self.host.parts(), CATALOG_GROUP, old.replica_id(), false).await {
             Ok(replica) => {
-                self.set_catalog(Arc::clone(&replica));
+                self.host.set_catalog(Arc::clone(&replica));
                 if appended.is_ok() {
                     tokio::spawn(replica.campaign());
                 }
@@ -174,14 +179,14 @@ impl Host {
             }
             Err(error) => {
                 let reason = format!("the catalog cannot be opened: {error}");
-                self.parts().seams.exit.exit(&reason);
+                self.host.parts().seams.exit.exit(&reason);
                 Err(reason)
             }
         }
     }
 
     fn stamp(&self) -> Stamp {
-        Stamp { time: self.parts().stamper.now() }
+        Stamp { time: self.host.parts().stamper.now() }
     }
 
     fn check_unchanged(&self, replica: &Replica, force: &Force) -> Result<(), String> {
@@ -204,7 +209,7 @@ impl Host {
         marker: Payload,
     ) -> Result<(), String> {
         self.check_unchanged(replica, force)?;
-        let (log, group) = (&self.parts().seams.log, replica.group());
+        let (log, group) = (&self.host.parts().seams.log, replica.group());
         let held = log.group(group).unwrap_or_default();
         let index = held.last.map_or(0, |last| last.index + 1);
         let known_term = held.hard_state.map_or(0, |vote| vote.term);
@@ -236,19 +241,19 @@ impl Host {
 
     fn forced_term(&self, known_term: u64, failover: &Failover) -> u64 {
         #[cfg(debug_assertions)]
-        if self.parts().seams.hooks.has(Mutant::FailoverKeepsTerm) {
+        if self.host.parts().seams.hooks.has(Mutant::FailoverKeepsTerm) {
             return known_term;
         }
         (u64::from(failover.epoch) << EPOCH_TERM_SHIFT).max(known_term + 1)
     }
+}
 
-    /// Saves a forced replica the wait for its election timeout.
-    async fn campaign_when_open(self, shard: ShardId) {
-        for _ in 0..OPEN_POLLS_MAX {
-            if let Some(replica) = self.replica(shard) {
-                return replica.campaign().await;
-            }
-            tokio::time::sleep(OPEN_POLL).await;
+/// Saves a forced replica the wait for its election timeout.
+async fn campaign_when_open(host: Host, shard: ShardId) {
+    for _ in 0..OPEN_POLLS_MAX {
+        if let Some(replica) = host.replica(shard) {
+            return replica.campaign().await;
         }
+        tokio::time::sleep(OPEN_POLL).await;
     }
 }

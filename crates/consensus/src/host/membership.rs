@@ -127,52 +127,7 @@ impl Host {
         expected: Epoch,
         change: &MemberChange,
     ) -> Result<Epoch, MemberError> {
-        if self.is_fenced() {
-            return Err(refused("this node is fenced"));
-        }
-        let replica = self.replica(shard).ok_or(MemberError::NotLeader { leader: None })?;
-        let base = Base::of(&replica, expected)?;
-        let is_transfer = matches!(change, MemberChange::TransferLeader { .. });
-        if replica.state().merging.is_some() && !is_transfer {
-            return Err(refused("the shard is being merged"));
-        }
-        match change {
-            MemberChange::AddLearner { node, replica_id } => {
-                self.add_learner(&replica, &base, *node, *replica_id).await?;
-            }
-            MemberChange::ChangeVoters { add, remove } => {
-                self.change_voters(&replica, &base, add, remove).await?;
-            }
-            MemberChange::LeaveJoint => leave_joint(&replica).await?,
-            MemberChange::RemoveLearner { node } => {
-                self.remove_learner(&replica, &base, *node).await?;
-            }
-            MemberChange::TransferLeader { node } => {
-                self.transfer_leader(&replica, &base, *node).await?;
-            }
-        }
-        Ok(replica.state().descriptor.epoch)
-    }
-
-    async fn add_learner(
-        &self,
-        replica: &Arc<Replica>,
-        base: &Base,
-        node: NodeId,
-        replica_id: ReplicaId,
-    ) -> Result<(), MemberError> {
-        if base.id_on(node).is_some() {
-            return Ok(());
-        }
-        let version = replica.state().descriptor.epoch.version;
-        self.seed(replica, node, replica_id).await.map_err(refused)?;
-        let state = replica.state();
-        if state.merging.is_some() || state.descriptor.epoch.version != version {
-            // It was given a beginning that what comes next may not follow from.
-            return Err(refused("the shard was split or merged meanwhile"));
-        }
-        let nodes = BTreeMap::from([(replica_id.0, PeerNode { node_id: node.0 })]);
-        base.change(replica, ChangeMembers::AddNodes(nodes)).await
+        Base::of(self, shard, expected)?.make(change).await
     }
 
     pub(crate) async fn tell_member(&self, node: NodeId, call: &MemberCall) -> Result<(), String> {
@@ -180,105 +135,12 @@ impl Host {
         let answer = answer.map_err(|error| error.to_string())?;
         answer.map_err(|reason| format!("node {node}: {reason}"))
     }
-
-    async fn change_voters(
-        &self,
-        replica: &Arc<Replica>,
-        base: &Base,
-        add: &[NodeId],
-        remove: &[NodeId],
-    ) -> Result<(), MemberError> {
-        if base.is_joint {
-            return Err(refused("a joint change is to be finished first"));
-        }
-        let mut voters = base.voters.clone();
-        for node in remove {
-            let id = base.id_on(*node);
-            voters.retain(|voter| Some(*voter) != id);
-        }
-        for node in add {
-            let id = base.id_on(*node).ok_or_else(|| refused(format!("{node} has no replica")))?;
-            if !base.voters.contains(&id) && !is_close(replica, id) {
-                return Err(refused(format!("{node} has not caught up")));
-            }
-            voters.insert(id);
-        }
-        if voters == base.voters {
-            return Ok(());
-        }
-        if !voters.contains(&replica.replica_id().0) {
-            return Err(refused("the leader is to hand over first"));
-        }
-        let heard = voters.iter().filter(|id| self.is_member_heard(base, **id)).count();
-        if heard * 2 <= voters.len() {
-            return Err(refused("most of the new voters are silent"));
-        }
-        base.change(replica, ChangeMembers::ReplaceAllVoters(voters)).await
-    }
-
-    /// Whether a replica's node was heard of lately.
-    fn is_member_heard(&self, base: &Base, id: u64) -> bool {
-        let node = base.nodes.iter().find(|(_, other)| **other == id).map(|(node, _)| *node);
-        node.is_some_and(|node| {
-            node == self.identity().node_id || self.fitness().other(node).is_some()
-        })
-    }
-
-    async fn remove_learner(
-        &self,
-        replica: &Arc<Replica>,
-        base: &Base,
-        node: NodeId,
-    ) -> Result<(), MemberError> {
-        let Some(id) = base.id_on(node) else { return Ok(()) };
-        if base.voters.contains(&id) {
-            return Err(refused(format!("{node} votes")));
-        }
-        base.change(replica, ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
-        // If it does not hear of it now, its copy of the catalog will tell it.
-        let call = MemberCall::Removed { descriptor: Box::new(replica.state().descriptor.clone()) };
-        let host = self.clone();
-        tokio::spawn(async move {
-            if let Err(reason) = host.tell_member(node, &call).await {
-                tracing::debug!(%node, reason, "a removed replica was not told");
-            }
-        });
-        Ok(())
-    }
-
-    async fn transfer_leader(
-        &self,
-        replica: &Arc<Replica>,
-        base: &Base,
-        node: NodeId,
-    ) -> Result<(), MemberError> {
-        if node == self.identity().node_id {
-            return Ok(());
-        }
-        let id = base.id_on(node).filter(|id| base.voters.contains(id));
-        let id = id.ok_or_else(|| refused(format!("{node} has no vote")))?;
-        if base.is_joint {
-            return Err(refused("a joint change is to be finished first"));
-        }
-        if !is_close(replica, id) {
-            return Err(refused(format!("{node} has not caught up")));
-        }
-        if !self.may_lead(node) {
-            return Err(refused(format!("{node} is silent or should not lead")));
-        }
-        replica.hand_over_to(ReplicaId(id)).await;
-        let led = async {
-            while replica.leader().is_none_or(|leader| leader.node_id != node) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        let led = tokio::time::timeout(TAKE_OVER_TIMEOUT, led).await;
-        led.map_err(|_| refused(format!("{node} did not take over")))
-    }
 }
 
-/// A shard's members as a change finds them.
-struct Base {
+/// A shard that this node leads, and its members as a change finds them.
+struct Base<'a> {
+    host: &'a Host,
+    replica: Arc<Replica>,
     membership: StoredMembership,
     is_joint: bool,
     /// Old and new ones in a joint change.
@@ -286,10 +148,14 @@ struct Base {
     nodes: BTreeMap<NodeId, u64>,
 }
 
-impl Base {
+impl<'a> Base<'a> {
     /// # Errors
     /// If the replica does not lead, or the shard is not where `expected` says.
-    fn of(replica: &Replica, expected: Epoch) -> Result<Self, MemberError> {
+    fn of(host: &'a Host, shard: ShardId, expected: Epoch) -> Result<Self, MemberError> {
+        if host.is_fenced() {
+            return Err(refused("this node is fenced"));
+        }
+        let replica = host.replica(shard).ok_or(MemberError::NotLeader { leader: None })?;
         if !replica.is_leader() {
             let leader = replica.leader().map(|leader| leader.node_id);
             return Err(MemberError::NotLeader { leader });
@@ -304,6 +170,8 @@ impl Base {
         }
         let membership = effective.membership();
         Ok(Self {
+            host,
+            replica,
             is_joint: 1 < membership.get_joint_config().len(),
             voters: membership.voter_ids().collect(),
             nodes: membership.nodes().map(|(id, node)| (NodeId(node.node_id), *id)).collect(),
@@ -315,13 +183,121 @@ impl Base {
         self.nodes.get(&node).copied()
     }
 
+    async fn make(&self, change: &MemberChange) -> Result<Epoch, MemberError> {
+        let is_transfer = matches!(change, MemberChange::TransferLeader { .. });
+        if self.replica.state().merging.is_some() && !is_transfer {
+            return Err(refused("the shard is being merged"));
+        }
+        match change {
+            MemberChange::AddLearner { node, replica_id } => {
+                self.add_learner(*node, *replica_id).await?;
+            }
+            MemberChange::ChangeVoters { add, remove } => self.change_voters(add, remove).await?,
+            MemberChange::LeaveJoint => leave_joint(&self.replica).await?,
+            MemberChange::RemoveLearner { node } => self.remove_learner(*node).await?,
+            MemberChange::TransferLeader { node } => self.transfer_leader(*node).await?,
+        }
+        Ok(self.replica.state().descriptor.epoch)
+    }
+
+    async fn add_learner(&self, node: NodeId, replica_id: ReplicaId) -> Result<(), MemberError> {
+        if self.id_on(node).is_some() {
+            return Ok(());
+        }
+        let version = self.replica.state().descriptor.epoch.version;
+        self.host.seed(&self.replica, node, replica_id).await.map_err(refused)?;
+        let state = self.replica.state();
+        if state.merging.is_some() || state.descriptor.epoch.version != version {
+            // It was given a beginning that what comes next may not follow from.
+            return Err(refused("the shard was split or merged meanwhile"));
+        }
+        let nodes = BTreeMap::from([(replica_id.0, PeerNode { node_id: node.0 })]);
+        self.change(ChangeMembers::AddNodes(nodes)).await
+    }
+
+    async fn change_voters(&self, add: &[NodeId], remove: &[NodeId]) -> Result<(), MemberError> {
+        if self.is_joint {
+            return Err(refused("a joint change is to be finished first"));
+        }
+        let mut voters = self.voters.clone();
+        for node in remove {
+            let id = self.id_on(*node);
+            voters.retain(|voter| Some(*voter) != id);
+        }
+        for node in add {
+            let id = self.id_on(*node).ok_or_else(|| refused(format!("{node} has no replica")))?;
+            if !self.voters.contains(&id) && !is_close(&self.replica, id) {
+                return Err(refused(format!("{node} has not caught up")));
+            }
+            voters.insert(id);
+        }
+        if voters == self.voters {
+            return Ok(());
+        }
+        if !voters.contains(&self.replica.replica_id().0) {
+            return Err(refused("the leader is to hand over first"));
+        }
+        let heard = voters.iter().filter(|id| self.is_member_heard(**id)).count();
+        if heard * 2 <= voters.len() {
+            return Err(refused("most of the new voters are silent"));
+        }
+        self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+    }
+
+    /// Whether a replica's node was heard of lately.
+    fn is_member_heard(&self, id: u64) -> bool {
+        let node = self.nodes.iter().find(|(_, other)| **other == id).map(|(node, _)| *node);
+        node.is_some_and(|node| {
+            node == self.host.identity().node_id || self.host.fitness().other(node).is_some()
+        })
+    }
+
+    async fn remove_learner(&self, node: NodeId) -> Result<(), MemberError> {
+        let Some(id) = self.id_on(node) else { return Ok(()) };
+        if self.voters.contains(&id) {
+            return Err(refused(format!("{node} votes")));
+        }
+        self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
+        // If it does not hear of it now, its copy of the catalog will tell it.
+        let call =
+            MemberCall::Removed { descriptor: Box::new(self.replica.state().descriptor.clone()) };
+        let host = self.host.clone();
+        tokio::spawn(async move {
+            if let Err(reason) = host.tell_member(node, &call).await {
+                tracing::debug!(%node, reason, "a removed replica was not told");
+            }
+        });
+        Ok(())
+    }
+
+    async fn transfer_leader(&self, node: NodeId) -> Result<(), MemberError> {
+        if node == self.host.identity().node_id {
+            return Ok(());
+        }
+        let id = self.id_on(node).filter(|id| self.voters.contains(id));
+        let id = id.ok_or_else(|| refused(format!("{node} has no vote")))?;
+        if self.is_joint {
+            return Err(refused("a joint change is to be finished first"));
+        }
+        if !is_close(&self.replica, id) {
+            return Err(refused(format!("{node} has not caught up")));
+        }
+        if !self.host.may_lead(node) {
+            return Err(refused(format!("{node} is silent or should not lead")));
+        }
+        self.replica.hand_over_to(ReplicaId(id)).await;
+        let led = async {
+            while self.replica.leader().is_none_or(|leader| leader.node_id != node) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let led = tokio::time::timeout(TAKE_OVER_TIMEOUT, led).await;
+        led.map_err(|_| refused(format!("{node} did not take over")))
+    }
+
     /// Makes a change if nobody made one since.
-    async fn change(
-        &self,
-        replica: &Replica,
-        change: ChangeMembers<u64, PeerNode>,
-    ) -> Result<(), MemberError> {
-        change_from(replica, &self.membership, change).await
+    async fn change(&self, change: ChangeMembers<u64, PeerNode>) -> Result<(), MemberError> {
+        change_from(&self.replica, &self.membership, change).await
     }
 }
 

@@ -101,10 +101,10 @@ impl Host {
         }
         let at = match at {
             Some(at) => at,
-            None => self.middle_of(&replica).await?.ok_or(SplitError::NoKey)?,
+            None => middle_of(self, &replica).await?.ok_or(SplitError::NoKey)?,
         };
         propose(&replica, epoch, Write::PrepareSplit { at }, timeout).await?;
-        self.wait_for_count(&replica).await;
+        wait_for_count(self, &replica).await;
         match propose(&replica, epoch, Write::Split { at, child }, timeout).await? {
             Outcome::Split { parent, child } => {
                 tracing::info!(shard = shard.0, child = child.shard_id.0, "the shard is split");
@@ -121,38 +121,38 @@ impl Host {
             | Outcome::Rejected(_) => Err(ProposeError::OutcomeUnknown { shard }.into()),
         }
     }
+}
 
-    /// The key in the middle of a shard's anchors and aliases.
-    async fn middle_of(&self, replica: &Arc<Replica>) -> Result<Option<Key>, SplitError> {
-        let (done, found) = tokio::sync::oneshot::channel();
-        let scanned = Arc::clone(replica);
-        let work = move || {
-            let mut keys: Vec<Key> = Vec::new();
-            let result = scanned.scan_ids(KeyRange::FULL, &mut |id| {
-                keys.push(id.key());
-                ControlFlow::Continue(())
-            });
-            drop(done.send(result.map(|()| split_key(&keys))));
-        };
-        self.parts().seams.offload.spawn(Box::new(work)).await;
-        let unreadable = |reason: String| SplitError::Unreadable { reason };
-        let found = found.await.map_err(|error| unreadable(error.to_string()))?;
-        found.map_err(|error| unreadable(error.to_string()))
-    }
+/// The key in the middle of a shard's anchors and aliases.
+async fn middle_of(host: &Host, replica: &Arc<Replica>) -> Result<Option<Key>, SplitError> {
+    let (done, found) = tokio::sync::oneshot::channel();
+    let scanned = Arc::clone(replica);
+    let work = move || {
+        let mut keys: Vec<Key> = Vec::new();
+        let result = scanned.scan_ids(KeyRange::FULL, &mut |id| {
+            keys.push(id.key());
+            ControlFlow::Continue(())
+        });
+        drop(done.send(result.map(|()| split_key(&keys))));
+    };
+    host.parts().seams.offload.spawn(Box::new(work)).await;
+    let unreadable = |reason: String| SplitError::Unreadable { reason };
+    let found = found.await.map_err(|error| unreadable(error.to_string()))?;
+    found.map_err(|error| unreadable(error.to_string()))
+}
 
-    /// Waits until the replica here has counted, and the others had as much time.
-    async fn wait_for_count(&self, replica: &Replica) {
-        let clock = &self.parts().seams.clock;
-        let begun = clock.monotonic();
-        let counted = async {
-            while replica.is_counting() {
-                tokio::time::sleep(COUNT_POLL).await;
-            }
-        };
-        drop(tokio::time::timeout(COUNT_TIMEOUT, counted).await);
-        let taken = clock.monotonic().saturating_sub(begun);
-        tokio::time::sleep(taken + COUNT_MARGIN).await;
-    }
+/// Waits until the replica here has counted, and the others had as much time.
+async fn wait_for_count(host: &Host, replica: &Replica) {
+    let clock = &host.parts().seams.clock;
+    let begun = clock.monotonic();
+    let counted = async {
+        while replica.is_counting() {
+            tokio::time::sleep(COUNT_POLL).await;
+        }
+    };
+    drop(tokio::time::timeout(COUNT_TIMEOUT, counted).await);
+    let taken = clock.monotonic().saturating_sub(begun);
+    tokio::time::sleep(taken + COUNT_MARGIN).await;
 }
 
 async fn propose(
