@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{CallError, ProposeError};
 use crate::format::wire::WireError;
 use crate::host::Host;
+use crate::seams::BoxFuture;
 use crate::transport::CallKind;
 use crate::transport::call::{AskError, PeerCall};
 
@@ -60,7 +61,18 @@ pub(crate) async fn propose_here(
 }
 
 /// Proposes wherever the leader is, and again until there is an outcome or time is up.
-pub(crate) async fn propose(
+///
+/// Not `async`, so that the future is compiled once, in this crate.
+#[inline(never)]
+pub(crate) fn propose(
+    host: &Host,
+    command: CatalogCommand,
+    timeout: Duration,
+) -> BoxFuture<'_, Result<CatalogOutcome, ProposeError>> {
+    Box::pin(propose_until_done(host, command, timeout))
+}
+
+async fn propose_until_done(
     host: &Host,
     command: CatalogCommand,
     timeout: Duration,

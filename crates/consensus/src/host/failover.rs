@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use super::Host;
 use super::force::Forcer;
 use crate::format::wire::WireError;
+use crate::seams::BoxFuture;
 use crate::transport::CallKind;
 use crate::transport::call::PeerCall;
 
@@ -152,7 +153,7 @@ impl Host {
         allow_missing: bool,
         timeout: Duration,
     ) -> Result<Vec<ShardDescriptor>, TakeoverError> {
-        let mut run = Run {
+        let run = Run {
             host: self,
             failover,
             allow_missing,
@@ -160,30 +161,33 @@ impl Host {
             left: "the lost region is not fenced yet".to_owned(),
             refusal: None,
         };
-        match tokio::time::timeout(timeout, Box::pin(run.all())).await {
-            Ok(done) => done,
-            Err(_) => {
-                let cause = run.refusal.map(|refusal| format!(" (last error: {refusal})"));
-                Err(TakeoverError::Timeout { left: run.left + &cause.unwrap_or_default() })
-            }
-        }
+        run.within(timeout).await
     }
 }
 
-async fn inspect_fenced(host: &Host, nodes: &[NodeId], failover: Option<&Failover>) -> Inspection {
-    let call = FailoverCall { failover: failover.cloned(), forces: Vec::new() };
-    let asked = nodes.iter().map(|node| ask_failover(host, *node, call.clone(), REPORT_TIMEOUT));
-    let mut inspection = Inspection::default();
-    for (node, answer) in nodes.iter().zip(join_all(asked).await) {
-        match answer {
-            Ok(reply) => {
-                inspection.reports.insert(*node, reply.survivors);
-                inspection.failovers.extend(reply.failovers.into_iter().map(|f| (f.epoch, f)));
+/// Not `async`, so that the future is compiled once, in this crate.
+#[inline(never)]
+fn inspect_fenced<'a>(
+    host: &'a Host,
+    nodes: &'a [NodeId],
+    failover: Option<&'a Failover>,
+) -> BoxFuture<'a, Inspection> {
+    Box::pin(async move {
+        let call = FailoverCall { failover: failover.cloned(), forces: Vec::new() };
+        let asked =
+            nodes.iter().map(|node| ask_failover(host, *node, call.clone(), REPORT_TIMEOUT));
+        let mut inspection = Inspection::default();
+        for (node, answer) in nodes.iter().zip(join_all(asked).await) {
+            match answer {
+                Ok(reply) => {
+                    inspection.reports.insert(*node, reply.survivors);
+                    inspection.failovers.extend(reply.failovers.into_iter().map(|f| (f.epoch, f)));
+                }
+                Err(reason) => drop(inspection.silent.insert(*node, reason)),
             }
-            Err(reason) => drop(inspection.silent.insert(*node, reason)),
         }
-    }
-    inspection
+        inspection
+    })
 }
 
 async fn ask_failover(
@@ -225,7 +229,24 @@ struct Run<'a> {
 
 type Reports = BTreeMap<NodeId, Vec<Survivor>>;
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    /// Not `async`, so that the future is compiled once, in this crate.
+    #[inline(never)]
+    fn within(
+        mut self,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Vec<ShardDescriptor>, TakeoverError>> {
+        Box::pin(async move {
+            match tokio::time::timeout(timeout, self.all()).await {
+                Ok(done) => done,
+                Err(_) => {
+                    let cause = self.refusal.map(|refusal| format!(" (last error: {refusal})"));
+                    Err(TakeoverError::Timeout { left: self.left + &cause.unwrap_or_default() })
+                }
+            }
+        })
+    }
+
     async fn all(&mut self) -> Result<Vec<ShardDescriptor>, TakeoverError> {
         // These reports are not used: a node that had no fence yet could still extend other logs.
         self.reports().await?;

@@ -10,6 +10,7 @@ use futures::future::join_all;
 
 use crate::error::FailoverError;
 use crate::host::Host;
+use crate::seams::BoxFuture;
 use crate::transport::CallKind;
 
 /// Longest wait for the replicas to finish what fenced nodes sent before the record.
@@ -30,16 +31,8 @@ impl Host {
     /// # Errors
     /// [`FailoverError`]. The call may be repeated.
     pub async fn record_failover(&self, failover: Failover) -> Result<(), FailoverError> {
-        let fencing = &self.peers().fencing;
-        fencing.record(failover)?;
-        let drained = async {
-            fencing.drained().await;
-            let mut replicas = self.replicas();
-            replicas.push(self.catalog_replica());
-            // Raft takes its messages in order. A replica that has stopped takes none.
-            join_all(replicas.iter().map(|replica| replica.raft().with_raft_state(|_| ()))).await;
-        };
-        tokio::time::timeout(DRAIN_TIMEOUT, drained).await.map_err(|_| FailoverError::Busy)
+        self.peers().fencing.record(failover)?;
+        tokio::time::timeout(DRAIN_TIMEOUT, drained(self)).await.map_err(|_| FailoverError::Busy)
     }
 
     /// The first failover that names this node. A fenced node stays fenced.
@@ -91,4 +84,18 @@ impl Host {
             }
         });
     }
+}
+
+/// Waits until every replica has processed what it received from fenced nodes.
+///
+/// Not `async`, so that the future is compiled once, in this crate.
+#[inline(never)]
+fn drained(host: &Host) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        host.peers().fencing.drained().await;
+        let mut replicas = host.replicas();
+        replicas.push(host.catalog_replica());
+        // Raft takes its messages in order. A replica that has stopped takes none.
+        join_all(replicas.iter().map(|replica| replica.raft().with_raft_state(|_| ()))).await;
+    })
 }

@@ -25,6 +25,7 @@ use crate::format::wire::{self, WireError};
 use crate::host::Host;
 use crate::replica::Replica;
 use crate::replica::proposer::hint;
+use crate::seams::BoxFuture;
 use crate::transport::CallKind;
 use crate::transport::call::PeerCall;
 
@@ -183,21 +184,27 @@ impl<'a> Base<'a> {
         self.nodes.get(&node).copied()
     }
 
-    async fn make(&self, change: &MemberChange) -> Result<Epoch, MemberError> {
-        let is_transfer = matches!(change, MemberChange::TransferLeader { .. });
-        if self.replica.state().merging.is_some() && !is_transfer {
-            return Err(refused("the shard is being merged"));
-        }
-        match change {
-            MemberChange::AddLearner { node, replica_id } => {
-                self.add_learner(*node, *replica_id).await?;
+    /// Not `async`, so that the future is compiled once, in this crate.
+    #[inline(never)]
+    fn make(self, change: &'a MemberChange) -> BoxFuture<'a, Result<Epoch, MemberError>> {
+        Box::pin(async move {
+            let is_transfer = matches!(change, MemberChange::TransferLeader { .. });
+            if self.replica.state().merging.is_some() && !is_transfer {
+                return Err(refused("the shard is being merged"));
             }
-            MemberChange::ChangeVoters { add, remove } => self.change_voters(add, remove).await?,
-            MemberChange::LeaveJoint => leave_joint(&self.replica).await?,
-            MemberChange::RemoveLearner { node } => self.remove_learner(*node).await?,
-            MemberChange::TransferLeader { node } => self.transfer_leader(*node).await?,
-        }
-        Ok(self.replica.state().descriptor.epoch)
+            match change {
+                MemberChange::AddLearner { node, replica_id } => {
+                    self.add_learner(*node, *replica_id).await?;
+                }
+                MemberChange::ChangeVoters { add, remove } => {
+                    self.change_voters(add, remove).await?
+                }
+                MemberChange::LeaveJoint => leave_joint(&self.replica).await?,
+                MemberChange::RemoveLearner { node } => self.remove_learner(*node).await?,
+                MemberChange::TransferLeader { node } => self.transfer_leader(*node).await?,
+            }
+            Ok(self.replica.state().descriptor.epoch)
+        })
     }
 
     async fn add_learner(&self, node: NodeId, replica_id: ReplicaId) -> Result<(), MemberError> {

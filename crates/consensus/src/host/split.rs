@@ -18,6 +18,7 @@ use openraft::async_runtime::WatchReceiver;
 use crate::error::ProposeError;
 use crate::host::Host;
 use crate::replica::Replica;
+use crate::seams::BoxFuture;
 
 /// How often the count is looked at.
 const COUNT_POLL: Duration = Duration::from_millis(5);
@@ -78,8 +79,23 @@ impl Host {
         child: ShardId,
         timeout: Duration,
     ) -> Result<SplitDone, SplitError> {
+        split(self, shard, epoch, at, child, timeout).await
+    }
+}
+
+/// Not `async`, so that the future is compiled once, in this crate.
+#[inline(never)]
+fn split(
+    host: &Host,
+    shard: ShardId,
+    epoch: Epoch,
+    at: Option<Key>,
+    child: ShardId,
+    timeout: Duration,
+) -> BoxFuture<'_, Result<SplitDone, SplitError>> {
+    Box::pin(async move {
         let no_replica = ProposeError::NotLeader { shard, leader: None };
-        let replica = self.replica(shard).ok_or(no_replica)?;
+        let replica = host.replica(shard).ok_or(no_replica)?;
         if !replica.is_leader() {
             return Err(ProposeError::NotLeader { shard, leader: replica.leader() }.into());
         }
@@ -96,15 +112,15 @@ impl Host {
         if 1 < joint {
             return Err(SplitError::NotReady { reason: "its members are changing" });
         }
-        if self.births().of(shard).is_some() || self.births().is_parent(shard) {
+        if host.births().of(shard).is_some() || host.births().is_parent(shard) {
             return Err(SplitError::NotReady { reason: "its last split has not settled" });
         }
         let at = match at {
             Some(at) => at,
-            None => middle_of(self, &replica).await?.ok_or(SplitError::NoKey)?,
+            None => middle_of(host, &replica).await?.ok_or(SplitError::NoKey)?,
         };
         propose(&replica, epoch, Write::PrepareSplit { at }, timeout).await?;
-        wait_for_count(self, &replica).await;
+        wait_for_count(host, &replica).await;
         match propose(&replica, epoch, Write::Split { at, child }, timeout).await? {
             Outcome::Split { parent, child } => {
                 tracing::info!(shard = shard.0, child = child.shard_id.0, "the shard is split");
@@ -120,7 +136,7 @@ impl Host {
             | Outcome::Alias(_)
             | Outcome::Rejected(_) => Err(ProposeError::OutcomeUnknown { shard }.into()),
         }
-    }
+    })
 }
 
 /// The key in the middle of a shard's anchors and aliases.
