@@ -27,7 +27,9 @@ use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use super::Host;
+use super::force::Forcer;
 use crate::format::wire::WireError;
+use crate::seams::BoxFuture;
 use crate::transport::CallKind;
 use crate::transport::call::PeerCall;
 
@@ -121,14 +123,15 @@ pub(crate) async fn answer(host: &Host, call: FailoverCall) -> Result<FailoverRe
             let forced = stream::iter(call.forces).map(|force| {
                 let (host, failover) = (host.clone(), failover.clone());
                 async move {
-                    let forced = host.force(&force, &failover).await;
+                    let forced = Forcer { host: &host }.force(&force, &failover).await;
                     forced.err().map(|reason| format!("{}: {reason}", force.shard_id))
                 }
             });
             let refusals: Vec<_> = forced.buffer_unordered(FORCES_MAX).collect().await;
             refusal = refusals.into_iter().flatten().next();
         }
-        Ok(FailoverReply { survivors: host.survivors(), failovers: host.failovers(), refusal })
+        let survivors = Forcer { host: &host }.survivors();
+        Ok(FailoverReply { survivors, failovers: host.failovers(), refusal })
     };
     tokio::spawn(work).await.map_err(|error| error.to_string())?
 }
@@ -136,7 +139,7 @@ pub(crate) async fn answer(host: &Host, call: FailoverCall) -> Result<FailoverRe
 impl Host {
     /// Asks nodes, of which this may be one, for their replicas. Changes nothing.
     pub async fn inspect_survivors(&self, nodes: &[NodeId]) -> Inspection {
-        self.inspect_fenced(nodes, None).await
+        inspect_fenced(self, nodes, None).await
     }
 
     /// Carries a failover out, or finishes it. Returns the shards of both regions' accounts, which
@@ -150,7 +153,7 @@ impl Host {
         allow_missing: bool,
         timeout: Duration,
     ) -> Result<Vec<ShardDescriptor>, TakeoverError> {
-        let mut run = Run {
+        let run = Run {
             host: self,
             failover,
             allow_missing,
@@ -158,18 +161,21 @@ impl Host {
             left: "the lost region is not fenced yet".to_owned(),
             refusal: None,
         };
-        match tokio::time::timeout(timeout, Box::pin(run.all())).await {
-            Ok(done) => done,
-            Err(_) => {
-                let cause = run.refusal.map(|refusal| format!(" (last error: {refusal})"));
-                Err(TakeoverError::Timeout { left: run.left + &cause.unwrap_or_default() })
-            }
-        }
+        run.within(timeout).await
     }
+}
 
-    async fn inspect_fenced(&self, nodes: &[NodeId], failover: Option<&Failover>) -> Inspection {
+/// Not `async`, so that the future is compiled once, in this crate.
+#[inline(never)]
+fn inspect_fenced<'a>(
+    host: &'a Host,
+    nodes: &'a [NodeId],
+    failover: Option<&'a Failover>,
+) -> BoxFuture<'a, Inspection> {
+    Box::pin(async move {
         let call = FailoverCall { failover: failover.cloned(), forces: Vec::new() };
-        let asked = nodes.iter().map(|node| self.ask_failover(*node, call.clone(), REPORT_TIMEOUT));
+        let asked =
+            nodes.iter().map(|node| ask_failover(host, *node, call.clone(), REPORT_TIMEOUT));
         let mut inspection = Inspection::default();
         for (node, answer) in nodes.iter().zip(join_all(asked).await) {
             match answer {
@@ -181,19 +187,19 @@ impl Host {
             }
         }
         inspection
-    }
+    })
+}
 
-    async fn ask_failover(
-        &self,
-        node: NodeId,
-        call: FailoverCall,
-        timeout: Duration,
-    ) -> Result<FailoverReply, String> {
-        if node == self.identity().node_id {
-            return answer(self, call).await;
-        }
-        self.peers().ask(node, &call, timeout).await.map_err(|error| error.to_string())?
+async fn ask_failover(
+    host: &Host,
+    node: NodeId,
+    call: FailoverCall,
+    timeout: Duration,
+) -> Result<FailoverReply, String> {
+    if node == host.identity().node_id {
+        return answer(host, call).await;
     }
+    host.peers().ask(node, &call, timeout).await.map_err(|error| error.to_string())?
 }
 
 /// The nodes that take over: those of the lost region's pair that the failover does not name.
@@ -223,7 +229,24 @@ struct Run<'a> {
 
 type Reports = BTreeMap<NodeId, Vec<Survivor>>;
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    /// Not `async`, so that the future is compiled once, in this crate.
+    #[inline(never)]
+    fn within(
+        mut self,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Vec<ShardDescriptor>, TakeoverError>> {
+        Box::pin(async move {
+            match tokio::time::timeout(timeout, self.all()).await {
+                Ok(done) => done,
+                Err(_) => {
+                    let cause = self.refusal.map(|refusal| format!(" (last error: {refusal})"));
+                    Err(TakeoverError::Timeout { left: self.left + &cause.unwrap_or_default() })
+                }
+            }
+        })
+    }
+
     async fn all(&mut self) -> Result<Vec<ShardDescriptor>, TakeoverError> {
         // These reports are not used: a node that had no fence yet could still extend other logs.
         self.reports().await?;
@@ -251,7 +274,7 @@ impl Run<'_> {
         let catalog = self.host.catalog().borrow().clone();
         let nodes: Vec<NodeId> =
             pair_nodes(&catalog, &self.failover).map(|node| node.node_id).collect();
-        let mut inspection = self.host.inspect_fenced(&nodes, Some(&self.failover)).await;
+        let mut inspection = inspect_fenced(self.host, &nodes, Some(&self.failover)).await;
         match inspection.silent.pop_first() {
             Some((node, reason)) => Err(TakeoverError::Node { node, reason }),
             None => Ok(inspection.reports),
@@ -325,7 +348,7 @@ impl Run<'_> {
         let (host, failover) = (self.host, &self.failover);
         let asked = by_node.into_iter().map(|(node, forces)| async move {
             let call = FailoverCall { failover: Some(failover.clone()), forces };
-            let answer = host.ask_failover(node, call, FORCE_TIMEOUT).await;
+            let answer = ask_failover(host, node, call, FORCE_TIMEOUT).await;
             let refusal = answer.map_or_else(Some, |reply| reply.refusal);
             refusal.map(|reason| format!("node {node}, {reason}"))
         });
