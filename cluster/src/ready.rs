@@ -5,13 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anchorhold_tls::{Connector, Protocol};
-use http_body_util::{BodyExt as _, Limited};
-use hyper::header::{CONNECTION, HOST};
-use hyper::{Request, Uri};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use anchorhold_tls::{Connector, http};
+use hyper::Uri;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::metrics::Metrics;
@@ -80,23 +75,14 @@ impl HttpPort {
     /// If the node cannot be reached or verified, or does not answer in HTTP within `limit`.
     pub async fn get_within(&self, path: &str, limit: Duration) -> io::Result<HttpAnswer> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidInput, "that is not HOST:PORT");
-        let uri: Uri = self.url.parse().map_err(|_| malformed())?;
-        let authority = uri.authority().ok_or_else(malformed)?;
-        let request = Request::get(path).header(HOST, authority.as_str());
-        let request = request.header(CONNECTION, "close").body(String::new());
-        let request = request.map_err(io::Error::other)?;
-        let answer = async {
-            let stream = TcpStream::connect(authority.as_str()).await?;
-            if uri.scheme_str() != Some("https") {
-                return exchange(stream, request).await;
-            }
-            let connector = Connector::new(self.ca_file.as_deref()).map_err(io::Error::other)?;
-            let stream = connector.connect(authority.host(), stream, Protocol::Http1).await;
-            exchange(stream.map_err(io::Error::other)?, request).await
-        };
-        timeout(limit, answer)
+        let uri = self.url.parse::<Uri>().ok().filter(|uri| uri.port().is_some());
+        let uri = uri.ok_or_else(malformed)?;
+        let connector = async { Connector::new(self.ca_file.as_deref()).map_err(io::Error::other) };
+        let answer = timeout(limit, http::get(&uri, path, "*/*", ANSWER_BYTES_MAX, connector))
             .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time"))?
+            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time"))??;
+        let body = String::from_utf8_lossy(answer.body()).into_owned();
+        Ok(HttpAnswer { status: answer.status().as_u16(), body })
     }
 
     /// Reads `/metrics`.
@@ -151,26 +137,6 @@ impl HttpPort {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Sends one request over a new connection, and reads the whole response.
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<String>,
-) -> io::Result<HttpAnswer> {
-    let no_http =
-        |error| io::Error::new(io::ErrorKind::InvalidData, format!("no HTTP answer: {error}"));
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(no_http)?;
-    let answer = async move {
-        let response = sender.send_request(request).await.map_err(no_http)?;
-        let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(io::Error::other)?.to_bytes();
-        Ok(HttpAnswer { status, body: String::from_utf8_lossy(&body).into_owned() })
-    };
-    // The connection ends with the response, and its errors reach the response too.
-    tokio::join!(answer, connection).0
 }
 
 /// [`HttpPort::get`] in plaintext.

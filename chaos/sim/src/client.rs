@@ -295,7 +295,7 @@ impl Clients {
                     }
                     Ok(Err(status)) => {
                         let reason = reason_of(&status);
-                        if reason.is_some_and(|reason| !reason.code_may_pass()) {
+                        if reason.is_some_and(|reason| !reason.is_transient()) {
                             // Holds too little, or is split by now.
                             break;
                         }
@@ -415,7 +415,7 @@ impl Clients {
                 }
                 Tried::Refused
             }
-            Some(reason) if !reason.code_may_pass() => {
+            Some(reason) if !reason.is_transient() => {
                 self.world.violate(format!("write {} was answered {status:?}", write.number));
                 Tried::Refused
             }
@@ -454,7 +454,7 @@ impl Clients {
                     }
                     true
                 }
-                Some(reason) if !reason.code_may_pass() => {
+                Some(reason) if !reason.is_transient() => {
                     self.world.violate(format!("a read was answered {status:?}"));
                     true
                 }
@@ -543,17 +543,4 @@ fn said(action: Action, serving: Option<&v1::ServingInfo>) -> Action {
     // Nothing said is a promise of nothing, which a read of bounded staleness may not be.
     let staleness_us = staleness.map(micros).max().unwrap_or(u64::MAX);
     Action::StaleRead { staleness_us, allowed_us }
-}
-
-/// Which answers faults explain.
-trait MayPass {
-    fn code_may_pass(self) -> bool;
-}
-
-impl MayPass for Reason {
-    fn code_may_pass(self) -> bool {
-        use anchorhold_proto::NextMove;
-        matches!(self.next_move(), NextMove::Retry | NextMove::RefreshRoutes)
-            || self == Self::DeadlineExceeded
-    }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientError, Reason, admin_v1, v1};
 use anchorhold_proto::SessionToken;
+use anchorhold_proto::text::to_hex;
 use anyhow::Context as _;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -260,7 +261,6 @@ async fn list_shards(
 
 async fn final_shard(shard: &admin_v1::Shard, admins: &BTreeMap<u64, AdminClient>) -> FinalShard {
     let range = shard.range.clone().unwrap_or_default();
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let digests = shard.replicas.iter().map(|replica| async {
         match admins.get(&replica.node_id) {
             Some(admin) => digest(admin, shard.shard_id).await,
@@ -277,8 +277,8 @@ async fn final_shard(shard: &admin_v1::Shard, admins: &BTreeMap<u64, AdminClient
     });
     FinalShard {
         shard_id: shard.shard_id,
-        start: hex(&range.start),
-        end: hex(&range.end),
+        start: to_hex(&range.start),
+        end: to_hex(&range.end),
         leader: shard.leader_node_id,
         degraded: shard.degraded,
         replicas: replicas.collect(),

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use anchorhold_client::{escape_controls, is_display_control};
+pub(crate) use anchorhold_proto::text::{counted, thousands as grouped};
 
 /// Text that may stand between tags or in an attribute.
 pub(super) fn escaped(text: &str) -> String {
@@ -22,24 +23,6 @@ pub(super) fn escaped(text: &str) -> String {
         }
     }
     safe
-}
-
-/// `1234567` as `1,234,567`.
-pub(crate) fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index != 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// A number with its noun: `1 zone`, `3 zones`.
-pub(super) fn counted(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
 }
 
 /// Milliseconds with as many digits as matter: `0.42 ms`, `17 ms`, `1.34 s`.
@@ -108,9 +91,6 @@ mod tests {
 
     #[test]
     fn figures_are_written_for_people() {
-        assert_eq!(grouped(0), "0");
-        assert_eq!(grouped(999), "999");
-        assert_eq!(grouped(1_234_567), "1,234,567");
         assert_eq!(duration(0.417), "0.42 ms");
         assert_eq!(measured("spread_ms", 1_336.0), "1.34 s");
         assert_eq!(measured("spreading_p99_percent", 1_336.0), "1336 %");

@@ -89,11 +89,8 @@ pub(crate) async fn patiently<T, Call: Future<Output = Result<T, ClientError>>>(
 }
 
 fn is_transient(error: &ClientError) -> bool {
-    matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
-        || matches!(
-            error.reason(),
-            Some(Reason::Overloaded | Reason::OperationsFull | Reason::StaleEpoch)
-        )
+    let by_code = matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded);
+    error.reason().map_or(by_code, Reason::is_transient)
 }
 
 /// Says what a failed call was for.

@@ -11,10 +11,10 @@
 //!
 //! A JSON file is `{"format": 1, "sha256": …, "content": …}`, with the checksum of the content's text.
 
-use std::fmt::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anchorhold_model::{Key, KeyRange};
+use anchorhold_proto::text::{array_from_hex, to_hex};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -222,18 +222,8 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     serde_json::from_str(content.get()).map(Some).map_err(unreadable)
 }
 
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 fn from_hex<const N: usize>(text: &str) -> Result<[u8; N], &'static str> {
-    let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..text.len().div_ceil(2)).map(byte).collect();
-    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("not as many hexadecimal digits as needed")
+    array_from_hex(text).ok_or("not as many hexadecimal digits as needed")
 }
 
 impl From<Sha256> for String {

@@ -124,18 +124,15 @@ pub(crate) fn judge(
         Some(Reason::NodeStarting | Reason::NodeStopping | Reason::IssuerUnavailable) => {
             again(quick, true, false)
         }
-        Some(reason) => match reason.next_move() {
-            NextMove::Retry => again(pause, false, false),
-            NextMove::RefreshRoutes => again(Duration::ZERO.max(quick), false, true),
-            // A try's time is shorter than the call's.
-            NextMove::Change if reason == Reason::DeadlineExceeded => again(quick, false, false),
-            NextMove::Reread | NextMove::Change => Verdict::GiveUp,
-        },
+        // A try's time is shorter than the call's.
+        Some(Reason::DeadlineExceeded) => again(quick, false, false),
+        Some(reason) if reason.next_move() == NextMove::RefreshRoutes => again(quick, false, true),
+        Some(reason) if reason.is_transient() => again(pause, false, false),
         // No reason of ours: a proxy, or the transport of the other side.
         None if matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded) => {
             again(quick, true, false)
         }
-        None => Verdict::GiveUp,
+        Some(_) | None => Verdict::GiveUp,
     }
 }
 
@@ -163,8 +160,7 @@ mod tests {
     fn a_reason_that_no_retry_can_mend_is_returned_at_once() {
         for reason in Reason::ALL {
             let is_given_up = verdict(Failure::new(*reason, ""), FIRST) == Verdict::GiveUp;
-            let is_hopeless = matches!(reason.next_move(), NextMove::Change | NextMove::Reread)
-                && *reason != Reason::DeadlineExceeded;
+            let is_hopeless = !reason.is_transient() && *reason != Reason::WrongRegion;
             assert_eq!(is_given_up, is_hopeless, "{reason}");
         }
     }

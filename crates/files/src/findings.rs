@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+pub use anchorhold_proto::text::counted;
+
 use crate::columns::{self, Role, Shape};
 use crate::error::{Error, listed, quoted, shown};
 use crate::names::{self, Field, Rank};
@@ -265,13 +267,4 @@ pub fn describe(columns: &[Column]) -> Vec<String> {
     ];
     let lines = lines.into_iter().filter(|(_, names)| !names.is_empty());
     lines.map(|(what, names)| format!("{what}: {names}")).collect()
-}
-
-/// A number of things, such as `1 row` or `2,000 rows`.
-pub fn counted(count: u64, thing: &str) -> String {
-    let mut digits = count.to_string();
-    for at in (1..digits.len()).rev().skip(2).step_by(3) {
-        digits.insert(at, ',');
-    }
-    format!("{digits} {thing}{}", if count == 1 { "" } else { "s" })
 }

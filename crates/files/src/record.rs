@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anchorhold_proto::text::{array_from_hex, to_hex};
 use anchorhold_proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -60,12 +61,7 @@ pub struct FeatureMapRecord {
 
 impl FeatureMapRecord {
     pub(crate) fn summary(self) -> Option<v1::FeatureMapSummary> {
-        let digits = self.sha256.as_bytes();
-        let bytes = digits.chunks(2).map(|pair| {
-            let pair = std::str::from_utf8(pair).ok().filter(|pair| pair.len() == 2)?;
-            u8::from_str_radix(pair, 16).ok()
-        });
-        let sha256 = bytes.collect::<Option<Vec<u8>>>().filter(|bytes| bytes.len() == 32)?;
+        let sha256 = array_from_hex::<32>(&self.sha256)?.to_vec();
         let Self { format, size_bytes, .. } = self;
         Some(v1::FeatureMapSummary { format, size_bytes, sha256: sha256.into() })
     }
@@ -73,7 +69,7 @@ impl FeatureMapRecord {
 
 impl From<v1::FeatureMapSummary> for FeatureMapRecord {
     fn from(map: v1::FeatureMapSummary) -> Self {
-        let sha256 = map.sha256.iter().map(|byte| format!("{byte:02x}")).collect();
+        let sha256 = to_hex(&map.sha256);
         Self { format: map.format, size_bytes: map.size_bytes, sha256 }
     }
 }

@@ -148,6 +148,47 @@ pub enum Write {
     Restore(Box<crate::Restore>),
 }
 
+impl Write {
+    /// About how many bytes it takes as a command in an entry or a message.
+    pub fn estimated_bytes(&self) -> usize {
+        const FIXED: usize = 160;
+        match self {
+            Self::Claimed { write, .. } => FIXED + write.estimated_bytes(),
+            Self::Create(anchor) => {
+                let properties =
+                    anchor.properties.iter().map(|(key, value)| key.len() + value.len());
+                FIXED
+                    + properties.sum::<usize>()
+                    + anchor.tags.iter().map(|tag| tag.len() + 1).sum::<usize>()
+                    + anchor.creator.len()
+            }
+            Self::Update { patch, .. } => {
+                let properties = patch.properties.iter().flatten();
+                FIXED
+                    + properties.map(|(key, value)| key.len() + value.len()).sum::<usize>()
+                    + patch.tags.iter().flatten().map(|tag| tag.len() + 1).sum::<usize>()
+            }
+            // Its properties take no more, and the names of those that it removes rarely do.
+            Self::Edit { .. } => FIXED + crate::edit::PROPERTIES_BYTES_MAX,
+            Self::SetFeatureMap { map, .. } => {
+                FIXED + map.as_ref().map_or(0, |map| map.content().len())
+            }
+            Self::Delete { .. }
+            | Self::Alias(_)
+            | Self::Tick
+            | Self::Retire { .. }
+            | Self::PrepareSplit { .. }
+            | Self::Incarnate { .. }
+            | Self::Merge(_)
+            | Self::Split { .. } => FIXED,
+            Self::Restore(restore) => FIXED + restore.content_bytes(),
+            Self::Sweep { anchors, operations } => {
+                FIXED + 17 * anchors.len() + 40 * operations.len()
+            }
+        }
+    }
+}
+
 /// A step towards one shard of two neighbours, in the log of one of them. The target's log decides
 /// what becomes of an attempt: `Absorb` or `Forgo`, whichever comes first.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -259,14 +259,27 @@ reasons! {
         "The disks of the shard's nodes are full. Deletes still work. New data is taken again as soon \
          as there is room, without a restart.";
 
-    DeadlineExceeded = "DEADLINE_EXCEEDED", DeadlineExceeded, Change,
-        "The request's time was over before anything was proposed. Nothing was written. Give it a \
-         longer deadline.";
+    DeadlineExceeded = "DEADLINE_EXCEEDED", DeadlineExceeded, Retry,
+        "The request's time was over before anything was proposed. Nothing was written. If it recurs, \
+         give it a longer deadline.";
     ReplicaDamaged = "REPLICA_DAMAGED", DataLoss, Change,
         "A replica's rows are not what it has applied. `anchorhold debug state verify` says what to do.";
     Internal = "INTERNAL", Internal, Change,
         "A bug, or nodes of versions that do not fit. A write may have been done: read before you decide \
          again. The node's log says more; report it.";
+}
+
+impl Reason {
+    /// Whether the same request may succeed after a pause; a write keeps its request id.
+    ///
+    /// `WRONG_REGION` and `NODE_FENCED` are not transient: only another node can serve the request.
+    pub fn is_transient(self) -> bool {
+        match self.next_move() {
+            NextMove::Retry => true,
+            NextMove::RefreshRoutes => self != Self::WrongRegion,
+            NextMove::Reread | NextMove::Change => false,
+        }
+    }
 }
 
 impl fmt::Display for Reason {
@@ -302,7 +315,10 @@ mod tests {
     #[test]
     fn only_codes_that_generic_clients_retry_are_marked_retry() {
         for reason in Reason::ALL {
-            let retried = matches!(reason.code(), Code::Unavailable | Code::ResourceExhausted);
+            let retried = matches!(
+                reason.code(),
+                Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded
+            );
             assert!(retried || reason.next_move() != NextMove::Retry, "{reason}");
         }
     }

@@ -1,4 +1,4 @@
-//! Text forms of opaque values: UUIDs, hexadecimal, checksums.
+//! Text forms of values: UUIDs, hexadecimal, checksums, counts.
 
 /// The 64-bit FNV-1a hash. Finds every change of one byte, and others but for one in 2^64; no
 /// protection against someone who means harm, which tokens do not need: they grant nothing.
@@ -13,7 +13,7 @@ pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
 /// Lower-case hexadecimal.
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
+pub fn to_hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
         text.push(char::from(HEX[usize::from(byte >> 4)]));
@@ -72,6 +72,33 @@ pub fn uuid_number(text: &str) -> Option<u128> {
     Some(number)
 }
 
+/// Reads `N` bytes from hexadecimal digits in either case; `None` if it is anything else.
+pub fn array_from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    from_hex(&text.to_ascii_lowercase())?.try_into().ok()
+}
+
+/// A number with commas between thousands.
+pub fn thousands(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if 0 < index && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// A number with its noun: `1 anchor`, `1,024 anchors`, `2 entries`.
+pub fn counted(number: u64, noun: &str) -> String {
+    match (number, noun.strip_suffix("ry")) {
+        (1, _) => format!("1 {noun}"),
+        (_, Some(stem)) => format!("{} {stem}ries", thousands(number)),
+        (_, None) => format!("{} {noun}s", thousands(number)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -96,6 +123,16 @@ mod tests {
             let _ = uuid_number(&text);
             let _ = from_hex(&text);
         }
+    }
+
+    #[test]
+    fn numbers_are_grouped() {
+        let cases = [(0, "0"), (999, "999"), (1_000, "1,000"), (12_345_678, "12,345,678")];
+        for (number, expected) in cases {
+            assert_eq!(thousands(number), expected);
+        }
+        let nouns = [counted(1, "entry"), counted(0, "entry"), counted(1_000, "key")];
+        assert_eq!(nouns, ["1 entry", "0 entries", "1,000 keys"]);
     }
 
     #[test]

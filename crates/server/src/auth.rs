@@ -18,6 +18,8 @@ use anchorhold_model::catalog::{AccessRole, AccountState, CatalogState};
 use anchorhold_model::{AccountNumber, AnchorId, Timestamp};
 use anchorhold_proto::convert::Scope;
 use anchorhold_proto::credential::token_of_metadata;
+use anchorhold_proto::text::array_from_hex;
+pub use anchorhold_proto::text::to_hex;
 use anchorhold_proto::{Credential, Failure, Reason};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -268,24 +270,9 @@ pub fn digest(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }
 
-/// Lower-case hexadecimal.
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(hex_digit).collect()
-}
-
-fn hex_digit(nibble: u8) -> Option<char> {
-    char::from_digit(u32::from(nibble), 16)
-}
-
 /// 32 bytes from 64 hexadecimal digits in either case.
 pub fn from_hex(text: &str) -> Option<[u8; 32]> {
-    let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
-    let digits = digits.filter(|digits| digits.len() == 64)?;
-    let mut bytes = [0; 32];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = u8::try_from(pair[0] << 4 | pair[1]).ok()?;
-    }
-    Some(bytes)
+    array_from_hex(text)
 }
 
 #[cfg(test)]

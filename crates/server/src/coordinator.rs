@@ -6,7 +6,8 @@
 pub mod alias;
 pub(crate) mod backup;
 pub(crate) mod failure;
-mod feature_map;
+mod reads;
+mod router;
 mod nearest;
 mod list;
 pub(crate) mod localize;
@@ -15,25 +16,26 @@ pub(crate) mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use anchorhold_consensus::MappedAnchor;
 use anchorhold_model::{
     AccountNumber, Anchor, AnchorId, Command, Key, KeyRange, OperationId, Outcome, ShardDescriptor,
-    ShardId, Timestamp, Version, Write,
+    ShardId, Version, Write,
 };
-use anchorhold_proto::convert::{FilterSpec, ReadLevel, ReadSpec};
-use anchorhold_proto::{Demand, Failure, Moment, Reason, SessionToken};
+use anchorhold_proto::convert::{FilterSpec, ReadSpec};
+use anchorhold_proto::{Failure, Moment, SessionToken};
 use futures::StreamExt;
 use futures::stream;
 
+use self::reads::{Get, GetFeatureMap};
+use self::router::{Lot, Router, group, keeps_changing, linearizable, rounds, unexpected};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::{Level, Read, Seen, Served, ShardError, ShardReply, ShardRequest};
+use crate::protocol::{Served, ShardError, ShardReply, ShardRequest};
 
 pub(crate) use self::list::scoped_page;
 pub use self::list::{Page, PageQuery};
 pub use self::nearest::{Found, Near, Unanswered};
 
-/// Rounds of routing that one request takes, at most: each begins because a shard has changed.
-const ROUTINGS_MAX: usize = 8;
 /// Commands that travel to a shard together, at most.
 const CHUNK_COMMANDS_MAX: usize = 256;
 /// Bytes of commands that travel to a shard together, about.
@@ -49,9 +51,6 @@ pub struct RoutedWrite {
     /// What to do.
     pub write: Write,
 }
-
-/// The items of a request that go to one shard together.
-type Lot = (Arc<ShardDescriptor>, Vec<usize>);
 
 /// Which shards contributed to an answer.
 #[derive(Clone, Debug, Default)]
@@ -122,12 +121,10 @@ impl Core {
         let mut open: Vec<usize> = (0..writes.len()).collect();
         // Of these a try at a shard that has changed since may have taken effect.
         let mut unknown: BTreeSet<usize> = BTreeSet::new();
-        for _ in 0..ROUTINGS_MAX {
-            let (chunks, lost) = self.chunks(&writes, &open);
-            for item in lost {
-                results[item] = Some(Err(ShardError::NoReplica));
-            }
-            let asked = chunks.into_iter().map(|(shard, items)| {
+        for () in rounds(deadline) {
+            let (lots, unowned) = group(self, &open, |item| writes[item].key);
+            set_all(&mut results, &unowned, &ShardError::NoReplica);
+            let asked = chunks(&writes, lots).into_iter().map(|(shard, items)| {
                 let commands = items.iter().map(|item| command(&shard, &writes[*item]));
                 let request = ShardRequest::Write { commands: commands.collect() };
                 async move { (items, self.ask(&shard, request, deadline).await) }
@@ -150,7 +147,7 @@ impl Core {
                     Err(error) => set_all(&mut results, &items, &error),
                 }
             }
-            if open.is_empty() || deadline.has_passed() {
+            if open.is_empty() {
                 break;
             }
         }
@@ -160,42 +157,9 @@ impl Core {
                 Err(self.failure(&ShardError::OutcomeUnknown, None))
             }
             Some(Err(error)) => Err(self.failure_at(writes[item].key, &error, None)),
-            None => Err(Failure::new(Reason::StaleEpoch, "the shards keep changing; try again")),
+            None => Err(keeps_changing()),
         });
         (results.collect(), contributions)
-    }
-
-    /// Splits the open writes by shard, and large lots further. Also those that no shard owns.
-    fn chunks(&self, writes: &[RoutedWrite], open: &[usize]) -> (Vec<Lot>, Vec<usize>) {
-        let table = self.routes.table();
-        let mut by_shard: BTreeMap<ShardId, Lot> = BTreeMap::new();
-        let mut lost = Vec::new();
-        for item in open {
-            match table.of_key(writes[*item].key) {
-                Some(shard) => {
-                    let lot = by_shard.entry(shard.shard_id);
-                    lot.or_insert_with(|| (Arc::clone(shard), Vec::new())).1.push(*item);
-                }
-                None => lost.push(*item),
-            }
-        }
-        let mut chunks = Vec::new();
-        for (shard, items) in by_shard.into_values() {
-            let mut chunk = Vec::new();
-            let mut bytes = 0;
-            for item in items {
-                let size = size(&writes[item].write);
-                let is_full = CHUNK_COMMANDS_MAX <= chunk.len() || CHUNK_BYTES_MAX < bytes + size;
-                if is_full && !chunk.is_empty() {
-                    chunks.push((Arc::clone(&shard), std::mem::take(&mut chunk)));
-                    bytes = 0;
-                }
-                bytes += size;
-                chunk.push(item);
-            }
-            chunks.push((shard, chunk));
-        }
-        (chunks, lost)
     }
 
     /// Reads anchors, each at its shard. Results are in the order of the ids.
@@ -205,66 +169,24 @@ impl Core {
         read: &ReadSpec,
         deadline: &Deadline,
     ) -> (Vec<Result<Option<Arc<Anchor>>, Failure>>, Contributions) {
-        let request = |ids, read| ShardRequest::Get { ids, read };
-        let items = |reply| {
-            let ShardReply::Got { anchors, served } = reply else { return None };
-            Some((anchors, served))
-        };
-        self.read_all(ids, Lookup { request, items }, read, deadline).await
+        Router { core: self, read, deadline }.each(ids, Get).await
     }
 
-    /// Reads one item per id, each at its shard. Results are in the order of the ids.
-    async fn read_all<T: Send>(
+    /// Reads an anchor and its feature map as they were at one moment.
+    ///
+    /// # Errors
+    /// A [`Failure`] if the shard does not answer.
+    pub async fn feature_map(
         &self,
-        ids: &[AnchorId],
-        lookup: Lookup<T>,
+        id: AnchorId,
         read: &ReadSpec,
         deadline: &Deadline,
-    ) -> (Vec<Result<T, Failure>>, Contributions) {
-        let lookup = &lookup;
+    ) -> Result<(Option<MappedAnchor>, Contributions), Failure> {
+        let router = Router { core: self, read, deadline };
+        let (found, served) = router.at_key(id.key(), |read| GetFeatureMap(id, read)).await?;
         let mut contributions = Contributions::default();
-        let mut results: Vec<Option<Result<T, Failure>>> = (0..ids.len()).map(|_| None).collect();
-        let mut open: Vec<usize> = (0..ids.len()).collect();
-        for _ in 0..ROUTINGS_MAX {
-            let table = self.routes.table();
-            let mut by_shard: BTreeMap<ShardId, Lot> = BTreeMap::new();
-            for item in open.drain(..) {
-                match table.of_key(ids[item].key()) {
-                    Some(shard) => {
-                        let lot = by_shard.entry(shard.shard_id);
-                        lot.or_insert_with(|| (Arc::clone(shard), Vec::new())).1.push(item);
-                    }
-                    None => results[item] = Some(Err(self.failure(&ShardError::NoReplica, None))),
-                }
-            }
-            let asked = by_shard.into_values().map(|(shard, items)| async move {
-                let wanted = items.iter().map(|item| ids[*item]).collect();
-                (items, self.get_at(&shard, wanted, lookup, read, deadline).await)
-            });
-            let answers = fan_out(asked, self.limits.fan_out_max).await;
-            for (items, answer) in answers {
-                match answer {
-                    Ok((anchors, served)) => {
-                        contributions.note(served);
-                        for (item, anchor) in items.into_iter().zip(anchors) {
-                            results[item] = Some(Ok(anchor));
-                        }
-                    }
-                    Err(Asked::Moved) => open.extend(items),
-                    Err(Asked::Failed(failure)) => {
-                        for item in items {
-                            results[item] = Some(Err(failure.clone()));
-                        }
-                    }
-                }
-            }
-            if open.is_empty() || deadline.has_passed() {
-                break;
-            }
-        }
-        let moved = || Failure::new(Reason::StaleEpoch, "the shards keep changing; try again");
-        let results = results.into_iter().map(|result| result.unwrap_or_else(|| Err(moved())));
-        (results.collect(), contributions)
+        contributions.note(served);
+        Ok((found, contributions))
     }
 
     /// Whether an account holds any visible anchor.
@@ -283,7 +205,7 @@ impl Core {
             filter: FilterSpec::default(),
             after: None,
             limit: 1,
-            read: ReadSpec { level: ReadLevel::Linearizable, session: SessionToken::default() },
+            read: linearizable(),
             passes_over: false,
         };
         loop {
@@ -296,82 +218,27 @@ impl Core {
             }
         }
     }
+}
 
-    async fn get_at<T>(
-        &self,
-        shard: &Arc<ShardDescriptor>,
-        ids: Vec<AnchorId>,
-        lookup: &Lookup<T>,
-        read: &ReadSpec,
-        deadline: &Deadline,
-    ) -> Result<(Vec<T>, Served), Asked> {
-        let read = read_at(shard, read)?;
-        let reply = self.ask(shard, (lookup.request)(ids, read), deadline).await;
-        let items = reply.and_then(|reply| (lookup.items)(reply).ok_or_else(unexpected));
-        items.map_err(|error| self.asked(shard, Err(error), read))
+/// Splits the writes for each shard into chunks of bounded size.
+fn chunks(writes: &[RoutedWrite], lots: BTreeMap<ShardId, Lot>) -> Vec<Lot> {
+    let mut chunks = Vec::new();
+    for (shard, items) in lots.into_values() {
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
+        for item in items {
+            let size = writes[item].write.estimated_bytes();
+            let is_full = CHUNK_COMMANDS_MAX <= chunk.len() || CHUNK_BYTES_MAX < bytes + size;
+            if is_full && !chunk.is_empty() {
+                chunks.push((Arc::clone(&shard), std::mem::take(&mut chunk)));
+                bytes = 0;
+            }
+            bytes += size;
+            chunk.push(item);
+        }
+        chunks.push((shard, chunk));
     }
-
-    /// Why an answer is none.
-    fn asked(
-        &self,
-        shard: &ShardDescriptor,
-        answer: Result<ShardReply, ShardError>,
-        read: Read,
-    ) -> Asked {
-        match answer {
-            Err(ShardError::StaleEpoch { .. }) => Asked::Moved,
-            Err(error) => Asked::Failed(self.failure_at(shard.range.start, &error, Some(read))),
-            Ok(_) => Asked::Failed(self.failure(&unexpected(), Some(read))),
-        }
-    }
-}
-
-/// A read of one item per id: how to ask a shard, and how to take the items from its reply.
-struct Lookup<T> {
-    request: fn(Vec<AnchorId>, Read) -> ShardRequest,
-    items: fn(ShardReply) -> Option<Items<T>>,
-}
-
-/// What one shard has read, and who served.
-type Items<T> = (Vec<T>, Served);
-
-/// Why a shard gave no answer to a read.
-enum Asked {
-    /// It has changed: route anew.
-    Moved,
-    /// What the client is told.
-    Failed(Failure),
-}
-
-impl From<Failure> for Asked {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
-}
-
-/// How to read one shard for a session.
-fn read_at(shard: &ShardDescriptor, read: &ReadSpec) -> Result<Read, Failure> {
-    let level = match read.level {
-        ReadLevel::Linearizable => Level::Linearizable,
-        ReadLevel::BoundedStaleness(staleness_max) => Level::BoundedStaleness { staleness_max },
-        ReadLevel::Local => Level::Local,
-    };
-    let incarnation = shard.epoch.incarnation;
-    let at_least = match read.session.demand(&shard.range, incarnation) {
-        Demand::Reached { revision: 0, shard_time: Timestamp(0) } => None,
-        Demand::Reached { revision, shard_time } => {
-            Some(Seen { incarnation, revision, shard_time })
-        }
-        Demand::LaterIncarnation => {
-            let message = "the session saw a later state of the shard than this node knows of";
-            return Err(Failure::new(Reason::SessionBehind, message));
-        }
-        Demand::EarlierIncarnation => {
-            let message = "the shard was re-founded since the session saw it";
-            return Err(Failure::new(Reason::SessionLost, message));
-        }
-    };
-    Ok(Read { level, at_least })
+    chunks
 }
 
 fn command(shard: &ShardDescriptor, routed: &RoutedWrite) -> Command {
@@ -388,49 +255,13 @@ fn set_all(
     }
 }
 
-fn unexpected() -> ShardError {
-    ShardError::Misunderstood { reason: "an answer to another question".to_owned() }
-}
-
-/// About how many bytes a write takes.
-fn size(write: &Write) -> usize {
-    const FIXED: usize = 200;
-    let text = |anchor: &Anchor| {
-        let properties = anchor.properties.iter().map(|(key, value)| key.len() + value.len());
-        let tags = anchor.tags.iter().map(String::len);
-        properties.chain(tags).sum::<usize>() + anchor.creator.len()
-    };
-    match write {
-        Write::Create(anchor) => FIXED + text(anchor),
-        Write::Restore(restore) => FIXED + restore.content_bytes(),
-        Write::Claimed { write, .. } => FIXED + size(write),
-        Write::Update { patch, .. } => {
-            let properties = patch.properties.iter().flatten();
-            let properties = properties.map(|(key, value)| key.len() + value.len());
-            FIXED + properties.sum::<usize>()
-        }
-        // Its properties take no more, and the names of those that it removes rarely do.
-        Write::Edit { .. } => FIXED + anchorhold_model::edit::PROPERTIES_BYTES_MAX,
-        Write::SetFeatureMap { map, .. } => {
-            FIXED + map.as_ref().map_or(0, |map| map.content().len())
-        }
-        Write::Delete { .. }
-        | Write::Alias(_)
-        | Write::Tick
-        | Write::Retire { .. }
-        | Write::Sweep { .. }
-        | Write::PrepareSplit { .. }
-        | Write::Incarnate { .. }
-        | Write::Merge(_)
-        | Write::Split { .. } => FIXED,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use anchorhold_model::{NodeId, ReplicaRole};
+    use anchorhold_model::{NodeId, ReplicaRole, Timestamp};
+    use anchorhold_proto::Demand;
 
     use super::*;
+    use crate::protocol::Level;
 
     fn range(start: u128, end: u128) -> KeyRange {
         KeyRange { start: Key(start), end: Some(Key(end)) }

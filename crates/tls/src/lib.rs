@@ -14,6 +14,8 @@ mod connector;
 mod error;
 #[cfg(any(test, feature = "generate"))]
 pub mod generate;
+#[cfg(feature = "http")]
+pub mod http;
 mod identity;
 mod node;
 mod revocable;

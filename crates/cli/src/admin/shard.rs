@@ -2,6 +2,7 @@
 
 use anchorhold_client::{admin_v1, v1};
 use anchorhold_model::{Key, NodeId, ReplicaId, ShardId};
+use anchorhold_proto::text::to_hex;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -179,7 +180,7 @@ async fn split(context: &Context, shard: &str, at: Option<&str>) -> anyhow::Resu
     let view = SplitView {
         shard_id: done.shard_id,
         new_shard_id: done.new_shard_id,
-        at: done.at.iter().map(|byte| format!("{byte:02x}")).collect(),
+        at: to_hex(&done.at),
     };
     output::print(context.output, &view, || {
         let (shard, child) = (ShardId(view.shard_id), ShardId(view.new_shard_id));
@@ -270,8 +271,8 @@ impl From<admin_v1::Shard> for ShardView {
             shard_id: shard.shard_id,
             placement_class: shard.placement_class,
             epoch: format!("{}.{}.{}", epoch.incarnation, epoch.version, epoch.conf_version),
-            start: hexadecimal(&range.start),
-            end: hexadecimal(&range.end),
+            start: to_hex(&range.start),
+            end: to_hex(&range.end),
             leader_node_id: shard.leader_node_id,
             term: shard.term,
             revision: shard.revision,
@@ -365,8 +366,4 @@ impl ShardDetail {
 /// The end of a range; the last one has none.
 fn or_end(key: &str) -> &str {
     if key.is_empty() { "the end" } else { key }
-}
-
-fn hexadecimal(key: &[u8]) -> String {
-    key.iter().map(|byte| format!("{byte:02x}")).collect()
 }

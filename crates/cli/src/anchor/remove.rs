@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anchorhold_client::{Client, ClientError, Reason, v1};
-use anchorhold_proto::{NextMove, text};
+use anchorhold_proto::text;
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
@@ -137,9 +137,7 @@ async fn delete_batch(
         v1::BatchDeleteAnchorsRequest { items, request_id: text::uuid_text(rand::random()) };
     let deadline = Instant::now() + BATCH_DEADLINE;
     let may_pass = |error: &ClientError| {
-        let may_pass =
-            |it: Reason| it == Reason::DeadlineExceeded || it.next_move() != NextMove::Change;
-        error.reason().is_some_and(may_pass) && Instant::now() < deadline
+        error.reason().is_some_and(Reason::is_transient) && Instant::now() < deadline
     };
     loop {
         let (mut removed, mut changed, mut failed) = (0, 0, None);

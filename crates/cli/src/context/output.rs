@@ -7,6 +7,7 @@
 use std::io::{self, Write};
 
 use anchorhold_client::{escape_controls, is_display_control};
+pub(crate) use anchorhold_proto::text::{counted, thousands};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
@@ -176,28 +177,6 @@ fn trimmed(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// A number with commas between thousands.
-pub(crate) fn thousands(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if 0 < index && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// A number with its noun: `1 anchor`, `1,024 anchors`, `2 entries`.
-pub(crate) fn counted(number: u64, noun: &str) -> String {
-    match (number, noun.strip_suffix("ry")) {
-        (1, _) => format!("1 {noun}"),
-        (_, Some(stem)) => format!("{} {stem}ries", thousands(number)),
-        (_, None) => format!("{} {noun}s", thousands(number)),
-    }
-}
-
 /// A number of bytes with a binary unit.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
@@ -277,13 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_grouped() {
-        let cases = [(0, "0"), (999, "999"), (1_000, "1,000"), (12_345_678, "12,345,678")];
-        for (number, expected) in cases {
-            assert_eq!(thousands(number), expected);
-        }
-        let nouns = [counted(1, "entry"), counted(0, "entry"), counted(1_000, "key")];
-        assert_eq!(nouns, ["1 entry", "0 entries", "1,000 keys"]);
+    fn bytes_have_binary_units() {
         assert_eq!(bytes(1_023), "1023 B");
         assert_eq!(bytes(1_536), "1.5 KiB");
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anchorhold_client::{AdminClient, Client, ClientError, Reason, admin_v1, v1};
 use anchorhold_files::{Mapping, counted};
 use anchorhold_model::{AccountNumber, Alias, AnchorId, Pose, RequestId};
+use anchorhold_proto::text::to_hex;
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
@@ -265,7 +266,7 @@ fn report_left_out(sent: Sent) {
 
 /// What an import is.
 pub(crate) fn identity(cluster: String, account: AccountNumber, scanned: &Scan) -> ImportIdentity {
-    let digest = scanned.survey.digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = to_hex(&scanned.survey.digest);
     ImportIdentity { cluster, account: account.0, digest, batch_rows: BATCH_ROWS }
 }
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anchorhold_client::v1;
+use anchorhold_proto::text::to_hex;
 use anyhow::Context as _;
 use sha2::{Digest, Sha256};
 
@@ -35,8 +36,7 @@ impl MapDir {
     }
 
     fn path(&self, sha256: &[u8]) -> PathBuf {
-        let name: String = sha256.iter().map(|byte| format!("{byte:02x}")).collect();
-        self.0.join(name)
+        self.0.join(to_hex(sha256))
     }
 
     /// What is wrong with the file of a map, as far as its length tells.

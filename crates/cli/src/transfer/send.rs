@@ -9,7 +9,7 @@ use anchorhold_client::v1::batch_get_anchors_result::Result as Got;
 use anchorhold_client::{Client, ClientError, Reason, v1};
 use anchorhold_files::{Error, Plan, Reader};
 use anchorhold_model::{AccountNumber, AnchorId, RequestId};
-use anchorhold_proto::{NextMove, convert};
+use anchorhold_proto::convert;
 use anyhow::{Context as _, bail};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
@@ -293,9 +293,7 @@ impl Sender {
                 let Some(Created::Error(error)) = &result.result else { continue };
                 let error = ClientError::from(error);
                 // Its request id lets it have one effect, however often it is sent.
-                let is_passing = error.reason().is_some_and(|reason| {
-                    reason == Reason::DeadlineExceeded || reason.next_move() != NextMove::Change
-                });
+                let is_passing = error.reason().is_some_and(Reason::is_transient);
                 // The id is made from file and line, or kept: whatever has it, is this row.
                 if error.reason() == Some(Reason::AnchorExists) {
                     stored.push(anchor);

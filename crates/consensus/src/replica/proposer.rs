@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anchorhold_model::{Command, Entry, Outcome, ShardId, Stamp, Write, row};
+use anchorhold_model::{Command, Entry, Outcome, ShardId, Stamp, row};
 use openraft::errors::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -114,7 +114,7 @@ impl Proposer {
         {
             return Err(ProposeError::Busy { shard: self.shard_id, waiting_bytes });
         }
-        let bytes = commands.iter().map(weight).sum();
+        let bytes = commands.iter().map(|command| command.write.estimated_bytes()).sum();
         let (answer, receiver) = oneshot::channel();
         self.load.add(bytes);
         let ticket = self.batcher.admit(commands.len());
@@ -123,46 +123,6 @@ impl Proposer {
             ProposeError::Stopped { shard: self.shard_id, reason: "it has ended".into() }
         })?;
         Ok(receiver)
-    }
-}
-
-/// Bytes that a command takes in an entry, about.
-fn weight(command: &Command) -> usize {
-    write_weight(&command.write)
-}
-
-fn write_weight(write: &Write) -> usize {
-    const FIXED: usize = 160;
-    match write {
-        Write::Claimed { write, .. } => FIXED + write_weight(write),
-        Write::Create(anchor) => {
-            let properties = anchor.properties.iter().map(|(key, value)| key.len() + value.len());
-            FIXED
-                + properties.sum::<usize>()
-                + anchor.tags.iter().map(|tag| tag.len() + 1).sum::<usize>()
-                + anchor.creator.len()
-        }
-        Write::Update { patch, .. } => {
-            let properties = patch.properties.iter().flatten();
-            FIXED
-                + properties.map(|(key, value)| key.len() + value.len()).sum::<usize>()
-                + patch.tags.iter().flatten().map(|tag| tag.len() + 1).sum::<usize>()
-        }
-        // Its properties take no more, and the names of those that it removes rarely do.
-        Write::Edit { .. } => FIXED + anchorhold_model::edit::PROPERTIES_BYTES_MAX,
-        Write::SetFeatureMap { map, .. } => {
-            FIXED + map.as_ref().map_or(0, |map| map.content().len())
-        }
-        Write::Delete { .. }
-        | Write::Alias(_)
-        | Write::Tick
-        | Write::Retire { .. }
-        | Write::PrepareSplit { .. }
-        | Write::Incarnate { .. }
-        | Write::Merge(_)
-        | Write::Split { .. } => FIXED,
-        Write::Restore(restore) => FIXED + restore.content_bytes(),
-        Write::Sweep { anchors, operations } => FIXED + 17 * anchors.len() + 40 * operations.len(),
     }
 }
 

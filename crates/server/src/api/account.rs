@@ -25,6 +25,7 @@ use super::service::service;
 use super::{Call, Door, account_deletion, issuer, region};
 use crate::auth::Audience::Operators;
 use crate::auth::{account_digest, account_key, digest, to_hex};
+use crate::core::catalog::catch_up_if_led;
 use crate::core::quorum::QuorumLoss;
 use crate::scheduler::presplit;
 
@@ -150,8 +151,13 @@ async fn get(
 ) -> Result<wire::GetAccountResponse, Failure> {
     let missing = || FieldError::invalid("account", "must be set, either `number` or `name`");
     let wanted = request.account.ok_or_else(missing)?;
-    let is_there = |catalog: &CatalogState| find(catalog, &wanted).is_some();
-    let catalog = call.core.catalog_with(is_there, &call.deadline).await?;
+    if find(&call.core.catalog(), &wanted).is_some() {
+        // Its keys and issuers may have changed, or it may be deleted.
+        catch_up_if_led(&call.core, &call.deadline).await?;
+    } else {
+        call.core.catch_up_with_catalog(&call.deadline).await?;
+    }
+    let catalog = call.core.catalog();
     let account =
         find(&catalog, &wanted).ok_or_else(|| account_deletion::not_found(&catalog, &wanted))?;
     Ok(wire::GetAccountResponse { account: Some(to_wire(&catalog, account)) })

@@ -29,10 +29,11 @@ use anchorhold_proto::convert::ReadSpec;
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::{Failure, Reason};
 
-use super::{Contributions, Lookup, RoutedWrite};
+use super::reads::GetClaims;
+use super::router::Router;
+use super::{Contributions, RoutedWrite};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::{ShardReply, ShardRequest};
 
 /// Rounds of one batch, at most. With the pauses, it waits about a second for pending claims.
 const ROUNDS_MAX: u32 = 9;
@@ -242,12 +243,7 @@ impl<'a> Aliases<'a> {
         slots: &[AnchorId],
         read: &ReadSpec,
     ) -> (Vec<Result<Option<AnchorId>, Failure>>, Contributions) {
-        let request = |slots, read| ShardRequest::GetClaims { slots, read };
-        let items = |reply| {
-            let ShardReply::GotClaims { anchors, served } = reply else { return None };
-            Some((anchors, served))
-        };
-        self.core.read_all(slots, Lookup { request, items }, read, self.deadline).await
+        Router { core: self.core, read, deadline: self.deadline }.each(slots, GetClaims).await
     }
 
     async fn take_steps(

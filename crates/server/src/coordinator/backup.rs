@@ -6,13 +6,11 @@ use anchorhold_model::{KeyRange, NodeId};
 use anchorhold_proto::{Failure, Reason};
 use prost::Message;
 
-use super::{Asked, ROUTINGS_MAX};
+use super::reads::Get;
+use super::router::{Router, linearizable};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::{
-    self, Level, NodeReply, NodeRequest, Read, Served, ShardError, ShardReply, ShardRequest,
-    ViewRequest,
-};
+use crate::protocol::{self, NodeReply, NodeRequest, ViewRequest};
 use crate::shard::view;
 
 /// Opens a view of the shard that owns the first key of a range, and reads its first page.
@@ -21,7 +19,9 @@ pub(crate) async fn open<Response: Message + Default>(
     range: KeyRange,
     deadline: &Deadline,
 ) -> Result<Response, Failure> {
-    let seen = current_replica(core, range, deadline).await?;
+    // A linearizable read of nothing finds a replica that has applied every acknowledged write.
+    let router = Router { core, read: &linearizable(), deadline };
+    let (_, seen) = router.at_key(range.start, |read| Get(Vec::new(), read)).await?;
     ask(core, seen.node, ViewRequest::Open { range, seen }, deadline).await
 }
 
@@ -57,26 +57,4 @@ async fn forward(
         return Err(format!("node {node} cannot serve the view"));
     };
     answer
-}
-
-/// Finds a replica that has applied every acknowledged write, by a linearizable read of nothing.
-async fn current_replica(
-    core: &Core,
-    range: KeyRange,
-    deadline: &Deadline,
-) -> Result<Served, Failure> {
-    let read = Read { level: Level::Linearizable, at_least: None };
-    for _ in 0..ROUTINGS_MAX {
-        let shard = core.routes.table().of_key(range.start).cloned();
-        let shard = shard.ok_or_else(|| core.failure(&ShardError::NoReplica, None))?;
-        match core.ask(&shard, ShardRequest::Get { ids: Vec::new(), read }, deadline).await {
-            Ok(ShardReply::Got { served, .. }) => return Ok(served),
-            answer => match core.asked(&shard, answer, read) {
-                Asked::Failed(failure) => return Err(failure),
-                Asked::Moved if deadline.has_passed() => break,
-                Asked::Moved => {}
-            },
-        }
-    }
-    Err(Failure::new(Reason::StaleEpoch, "the shards keep changing; try again"))
 }

@@ -6,10 +6,11 @@ use anchorhold_model::{AccountNumber, Anchor, Key, KeyRange, Space, cover};
 use anchorhold_proto::Failure;
 use anchorhold_proto::convert::{FilterSpec, ReadSpec, RegionSpec};
 
-use super::{Asked, Contributions, ROUTINGS_MAX, read_at};
+use super::Contributions;
+use super::router::{Asked, Router, keeps_changing, rounds};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::{ListQuery, ShardReply, ShardRequest};
+use crate::protocol::ListQuery;
 use crate::shard::{LIST_BYTES_MAX, size};
 
 /// What to list.
@@ -131,10 +132,11 @@ impl Core {
         let begun = ranges.first().map(|range| range.start);
         // Where few anchors pass, a page ends in time with what it has, if only with how far it came.
         let reserve = deadline.remaining() / 2;
-        let mut routings = 0;
+        let mut reroutings = rounds(deadline);
         while let Some(first) = ranges.first().copied() {
             let has_advanced = begun != Some(first.start);
-            if !query.passes_over && has_advanced && deadline.remaining() < reserve {
+            let must_end = || !query.passes_over && has_advanced && deadline.remaining() < reserve;
+            if must_end() {
                 page.next = first.start.0.checked_sub(1).map(Key);
                 return page;
             }
@@ -147,17 +149,16 @@ impl Core {
             }
             // Who goes on behind a silent shard needs time for the others.
             let share = query.passes_over.then(|| self.deadline(deadline.remaining() / 2));
-            let until = share.as_ref().unwrap_or(deadline);
-            match self.page_step(query, &ranges, &mut page, until).await {
+            let deadline = share.as_ref().unwrap_or(deadline);
+            let router = Router { core: self, read: &query.read, deadline };
+            match page_step(router, query, &ranges, &mut page).await {
                 Ok(rest) => ranges = rest,
-                Err(Asked::Moved) if routings < ROUTINGS_MAX => routings += 1,
+                Err(Asked::Moved) if must_end() || reroutings.next().is_some() => {}
                 Err(Asked::Moved) => {
-                    let reason = anchorhold_proto::Reason::StaleEpoch;
-                    let failure = || Failure::new(reason, "the shard keeps changing");
                     if query.passes_over {
-                        page.passed_over.extend(ranges.iter().map(|range| (*range, failure())));
+                        page.passed_over.extend(ranges.iter().map(|it| (*it, keeps_changing())));
                     } else {
-                        page.failure = Some((first, failure()));
+                        page.failure = Some((first, keeps_changing()));
                     }
                     return page;
                 }
@@ -178,39 +179,32 @@ impl Core {
         }
         page
     }
+}
 
-    /// Asks the shard of the first range. Returns the ranges that are left.
-    async fn page_step(
-        &self,
-        query: &PageQuery,
-        ranges: &[KeyRange],
-        page: &mut Page,
-        deadline: &Deadline,
-    ) -> Result<Vec<KeyRange>, Asked> {
-        let Some(first) = ranges.first() else { return Ok(Vec::new()) };
-        let table = self.routes.table();
-        let shard = table.of_key(first.start).ok_or_else(|| {
-            let error = crate::protocol::ShardError::NoReplica;
-            Asked::Failed(self.failure(&error, None))
-        })?;
-        let inside = ranges.iter().map(|range| range.intersect(&shard.range));
-        let read = read_at(shard, &query.read)?;
-        let request = ShardRequest::List(ListQuery {
-            ranges: inside.filter(|range| !range.is_empty()).collect(),
-            space: query.space,
-            region: query.region,
-            filter: query.filter.clone(),
-            limit: query.limit - page.anchors.len(),
-            read,
-        });
-        let (anchors, next, served) = match self.ask(shard, request, deadline).await {
-            Ok(ShardReply::Listed { anchors, next, served }) => (anchors, next, served),
-            answer => return Err(self.asked(shard, answer, read)),
-        };
-        page.anchors.extend(anchors);
-        page.contributions.note(served);
-        Ok(next.or(shard.range.end).map_or_else(Vec::new, |start| from(ranges, start)))
-    }
+/// Asks the shard of the first range. Returns the ranges that are left.
+async fn page_step(
+    router: Router<'_>,
+    query: &PageQuery,
+    ranges: &[KeyRange],
+    page: &mut Page,
+) -> Result<Vec<KeyRange>, Asked> {
+    let Some(first) = ranges.first() else { return Ok(Vec::new()) };
+    let table = router.core.routes.table();
+    let shard = table.of_key(first.start).ok_or_else(|| Asked::Failed(router.unowned()))?;
+    let inside = ranges.iter().map(|range| range.intersect(&shard.range));
+    let inside = inside.filter(|range| !range.is_empty()).collect();
+    let list = |read| ListQuery {
+        ranges: inside,
+        space: query.space,
+        region: query.region,
+        filter: query.filter.clone(),
+        limit: query.limit - page.anchors.len(),
+        read,
+    };
+    let ((anchors, next), served) = router.ask(shard, list).await?;
+    page.anchors.extend(anchors);
+    page.contributions.note(served);
+    Ok(next.or(shard.range.end).map_or_else(Vec::new, |start| from(ranges, start)))
 }
 
 /// What is left of ranges from a key on.

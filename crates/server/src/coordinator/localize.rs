@@ -2,20 +2,18 @@
 //! shards, and merges the answers. Maps never travel.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anchorhold_model::{AccountNumber, AnchorId, ShardDescriptor, ShardId};
+use anchorhold_model::{AccountNumber, AnchorId};
 use anchorhold_proto::convert::{FilterSpec, NearSpec, Prior, ReadSpec};
 use anchorhold_proto::limits::{LANDMARK_MAP_FORMAT, LOCALIZE_MAP_BYTES_MAX};
 use anchorhold_proto::{Failure, Reason, v1};
-use futures::{StreamExt as _, stream};
-use prost::Message as _;
 
-use super::{Asked, Contributions, Near, ROUTINGS_MAX, read_at, unexpected};
+use super::router::Router;
+use super::{Contributions, Near};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::{LocalizeQuery, Served, ShardError, ShardReply, ShardRequest};
+use crate::protocol::LocalizeQuery;
 
 /// One call of Localize.
 pub(crate) struct Localization<'a> {
@@ -53,7 +51,7 @@ impl Localization<'_> {
             Prior::Position(near) => self.candidates(near, &mut gathered).await,
         };
         gathered.response.candidates = u32::try_from(ids.len()).unwrap_or(u32::MAX);
-        self.ask_shards(ids, &mut gathered).await;
+        self.ask_shards(&ids, &mut gathered).await;
         let Gathered { mut response, contributions, failures, is_partial } = gathered;
         response.complete = failures.is_empty() && !is_partial;
         let is_fatal = |failure: &Failure| {
@@ -103,64 +101,21 @@ impl Localization<'_> {
         ids
     }
 
-    async fn ask_shards(&self, mut open: Vec<AnchorId>, gathered: &mut Gathered) {
-        for _ in 0..ROUTINGS_MAX {
-            let table = self.core.routes.table();
-            let mut by_shard: BTreeMap<ShardId, (Arc<ShardDescriptor>, Vec<AnchorId>)> =
-                BTreeMap::new();
-            for id in open.drain(..) {
-                let Some(shard) = table.of_key(id.key()) else {
-                    gathered.failures.push(self.core.failure(&ShardError::NoReplica, None));
-                    continue;
-                };
-                by_shard
-                    .entry(shard.shard_id)
-                    .or_insert_with(|| (Arc::clone(shard), Vec::new()))
-                    .1
-                    .push(id);
+    async fn ask_shards(&self, ids: &[AnchorId], gathered: &mut Gathered) {
+        let router = Router { core: self.core, read: self.read, deadline: self.deadline };
+        let query = |ids, read| {
+            let (filter, observation) = (self.filter.clone(), Arc::clone(&self.observation));
+            LocalizeQuery { ids, filter, observation, read }
+        };
+        let asked = router.by_shard(ids, AnchorId::key, query, |_, answer| match answer {
+            Ok((part, served)) => {
+                gathered.is_partial |= !part.complete;
+                gathered.response.anchors.extend(part.anchors);
+                gathered.response.misses.extend(part.misses);
+                gathered.contributions.note(served);
             }
-            let asked = by_shard.into_values().map(|(shard, ids)| async move {
-                (self.ask_shard(&shard, ids.clone()).await, ids)
-            });
-            let answers: Vec<_> =
-                stream::iter(asked).buffered(self.core.limits.fan_out_max).collect().await;
-            for (answer, ids) in answers {
-                match answer {
-                    Ok((part, served)) => {
-                        gathered.is_partial |= !part.complete;
-                        gathered.response.anchors.extend(part.anchors);
-                        gathered.response.misses.extend(part.misses);
-                        gathered.contributions.note(served);
-                    }
-                    Err(Asked::Moved) => open.extend(ids),
-                    Err(Asked::Failed(failure)) => gathered.failures.push(failure),
-                }
-            }
-            if open.is_empty() {
-                return;
-            }
-        }
-        gathered
-            .failures
-            .push(Failure::new(Reason::StaleEpoch, "the shards keep changing; try again"));
-    }
-
-    async fn ask_shard(
-        &self,
-        shard: &Arc<ShardDescriptor>,
-        ids: Vec<AnchorId>,
-    ) -> Result<(v1::LocalizeResponse, Served), Asked> {
-        let read = read_at(shard, self.read)?;
-        let (filter, observation) = (self.filter.clone(), Arc::clone(&self.observation));
-        let request = ShardRequest::Localize(LocalizeQuery { ids, filter, observation, read });
-        match self.core.ask(shard, request, self.deadline).await {
-            Ok(ShardReply::Localized { response, served }) => {
-                match v1::LocalizeResponse::decode(&*response) {
-                    Ok(response) => Ok((response, served)),
-                    Err(_) => Err(Asked::Failed(self.core.failure(&unexpected(), Some(read)))),
-                }
-            }
-            answer => Err(self.core.asked(shard, answer, read)),
-        }
+            Err(failure) => gathered.failures.push(failure),
+        });
+        asked.await;
     }
 }

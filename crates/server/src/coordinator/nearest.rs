@@ -18,12 +18,13 @@ use anchorhold_proto::Failure;
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, Place, ReadSpec};
 use metrics::histogram;
 
-use super::{Asked, Contributions, ROUTINGS_MAX, read_at};
+use super::Contributions;
+use super::router::{Asked, Router, keeps_changing, rounds};
 use crate::core::Core;
 use crate::core::distance_bounds::KnownBounds;
 use crate::core::routes::RouteTable;
 use crate::deadline::Deadline;
-use crate::protocol::{NearestQuery, Served, ShardError, ShardReply, ShardRequest};
+use crate::protocol::NearestQuery;
 use crate::telemetry::name;
 
 /// What to search for.
@@ -205,109 +206,71 @@ impl Ord for Candidate {
 impl Core {
     /// Finds the nearest anchors of an account.
     pub async fn find_near(&self, near: &Near, deadline: &Deadline) -> Found {
-        for _ in 0..ROUTINGS_MAX {
-            if let Some(found) = self.find_near_once(near, deadline).await {
+        for () in rounds(deadline) {
+            if let Some(found) = search(self, near, deadline).await {
                 return found;
             }
         }
-        let reason = anchorhold_proto::Reason::StaleEpoch;
-        let failure = Failure::new(reason, "the shards keep changing; try again");
-        let range = KeyRange::of_account(near.account);
+        let (range, failure) = (KeyRange::of_account(near.account), keeps_changing());
         let unanswered = vec![Unanswered { range, shard: ShardId::CATALOG, failure }];
         Found { unanswered, ..Found::default() }
     }
+}
 
-    /// One search by the routes as known now; `None` if a shard has changed.
-    async fn find_near_once(&self, near: &Near, deadline: &Deadline) -> Option<Found> {
-        let mut left = self.candidates(near);
-        let mut found = Found::default();
-        let mut wave = WAVE_FIRST;
-        loop {
-            let within_m = found.distance_m_max(near);
-            let parts = left.next_wave(wave, self.limits.fan_out_max, within_m);
-            if parts.is_empty() {
-                histogram!(name::LOCATE_SHARDS).record(f64::from(found.asked));
-                return Some(found);
-            }
-            let count = parts.len();
-            let mut asked = Vec::with_capacity(count);
-            for part in parts {
-                match part {
-                    Part::Shard(shard) => asked.push(shard),
-                    Part::Unowned(range) => found.note_unowned(range, &self.unowned()),
-                }
-            }
-            // A silent shard must leave time for the others, if there are any.
-            let share = if left.heap.is_empty() { 1 } else { 2 };
-            let share = &self.deadline(deadline.remaining() / share);
-            let asked = asked.into_iter().map(|shard| async move {
-                let answer = self.nearest_at(near, &shard, within_m, share).await;
-                (shard, answer)
-            });
-            let answers = super::fan_out(asked, count).await;
-            for (shard, answer) in answers {
-                found.asked += 1;
-                match answer {
-                    Ok((anchors, served)) => {
-                        found.contributions.note(served);
-                        merge(&mut found.anchors, anchors, near.k);
-                    }
-                    Err(Asked::Moved) => return None,
-                    Err(Asked::Failed(failure)) => {
-                        let (range, shard) = (shard.range, shard.shard_id);
-                        found.unanswered.push(Unanswered { range, shard, failure });
-                    }
-                }
-            }
-            wave = wave_after(wave);
+/// One search by the routes as known now; `None` if a shard has changed.
+async fn search(core: &Core, near: &Near, deadline: &Deadline) -> Option<Found> {
+    let (account, space) = (near.account, KeyRange::of_space(near.account, near.place.space()));
+    let from = pose(&near.place);
+    let mut left =
+        Candidates::new(&core.routes.bounds, account, from, parts(&core.routes.table(), &space));
+    let mut found = Found::default();
+    let mut wave = WAVE_FIRST;
+    loop {
+        let within_m = found.distance_m_max(near);
+        let parts = left.next_wave(wave, core.limits.fan_out_max, within_m);
+        if parts.is_empty() {
+            histogram!(name::LOCATE_SHARDS).record(f64::from(found.asked));
+            return Some(found);
         }
-    }
-
-    /// Who may hold an answer.
-    fn candidates(&self, near: &Near) -> Candidates<'_> {
-        let table = self.routes.table();
-        let space = KeyRange::of_space(near.account, near.place.space());
-        let from = pose(&near.place);
-        Candidates::new(&self.routes.bounds, near.account, from, parts(&table, &space))
-    }
-
-    /// What is said of keys that no shard is known to own.
-    fn unowned(&self) -> Failure {
-        self.failure(&ShardError::NoReplica, None)
-    }
-
-    async fn nearest_at(
-        &self,
-        near: &Near,
-        shard: &Arc<ShardDescriptor>,
-        distance_m_max: f64,
-        deadline: &Deadline,
-    ) -> Result<(Vec<(f64, Arc<Anchor>)>, Served), Asked> {
-        let read = read_at(shard, &near.read)?;
-        let request = ShardRequest::Nearest(NearestQuery {
-            keys: shard.range.intersect(&KeyRange::of_account(near.account)),
-            space: near.place.space(),
-            position: near.place.position(),
-            k: near.k,
-            distance_m_max,
-            filter: near.filter.clone(),
-            read,
-            horizontal: near.horizontal,
+        // A silent shard must leave time for the others, if there are any.
+        let share = if left.heap.is_empty() { 1 } else { 2 };
+        let deadline = &core.deadline(deadline.remaining() / share);
+        let router = Router { core, read: &near.read, deadline };
+        let count = parts.len();
+        let asked = parts.into_iter().map(|part| async move {
+            let Part::Shard(shard) = &part else {
+                return (*part.range(), ShardId::CATALOG, Err(Asked::Failed(router.unowned())));
+            };
+            let query = |read| NearestQuery {
+                keys: part.keys_of(account),
+                space: near.place.space(),
+                position: near.place.position(),
+                k: near.k,
+                distance_m_max: within_m,
+                filter: near.filter.clone(),
+                read,
+                horizontal: near.horizontal,
+            };
+            (shard.range, shard.shard_id, router.ask(shard, query).await)
         });
-        match self.ask(shard, request, deadline).await {
-            Ok(ShardReply::Found { anchors, served }) => Ok((anchors, served)),
-            answer => Err(self.asked(shard, answer, read)),
+        for (range, shard, answer) in super::fan_out(asked, count).await {
+            found.asked += 1;
+            match answer {
+                Ok((anchors, served)) => {
+                    found.contributions.note(served);
+                    merge(&mut found.anchors, anchors, near.k);
+                }
+                Err(Asked::Moved) => return None,
+                Err(Asked::Failed(failure)) => {
+                    found.unanswered.push(Unanswered { range, shard, failure });
+                }
+            }
         }
+        wave = wave_after(wave);
     }
 }
 
 impl Found {
-    fn note_unowned(&mut self, range: KeyRange, failure: &Failure) {
-        self.asked += 1;
-        let failure = failure.clone();
-        self.unanswered.push(Unanswered { range, shard: ShardId::CATALOG, failure });
-    }
-
     /// Forgets the shards that did not answer and cannot hold an anchor within a distance.
     pub(crate) fn excuse_beyond(&mut self, distance_m: f64, near: &Near, bounds: &KnownBounds) {
         let (keys, from) = (KeyRange::of_account(near.account), pose(&near.place));

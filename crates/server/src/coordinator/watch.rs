@@ -13,21 +13,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::{AccountNumber, Key, KeyRange};
-use anchorhold_proto::convert::{ReadLevel, ReadSpec, WatchSpec};
+use anchorhold_proto::convert::WatchSpec;
 use anchorhold_proto::limits::PAGE_SIZE_MAX;
 use anchorhold_proto::{
-    ExpiryCursor, Failure, FieldError, QueryHash, Reason, ResumeToken, SessionToken, WatchPosition,
-    v1,
+    ExpiryCursor, Failure, FieldError, QueryHash, Reason, ResumeToken, WatchPosition, v1,
 };
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
 
 use self::events::{Events, HeldPage};
-use super::{Asked, PageQuery, ROUTINGS_MAX, scoped_page};
+use super::reads::Get;
+use super::router::{Asked, Router, keeps_changing, linearizable, rounds};
+use super::{PageQuery, scoped_page};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::{Level, Read, Served, ShardReply, ShardRequest};
+use crate::protocol::Served;
 use crate::shard::follow::{Cursor, Polled, Polls, cut};
 
 /// Bytes of events after which a response takes no further batch.
@@ -72,7 +73,7 @@ impl Watcher {
             filter,
             after: None,
             limit: PAGE_SIZE_MAX as usize,
-            read: ReadSpec { level: ReadLevel::Linearizable, session: SessionToken::default() },
+            read: linearizable(),
             passes_over: false,
         };
         let (keys, ranges) = (KeyRange::of_account(account), scope.ranges());
@@ -272,10 +273,11 @@ async fn present(
     deadline: &Deadline,
 ) -> Result<ResumeToken, Failure> {
     let mut token = ResumeToken::default();
-    for _ in 0..ROUTINGS_MAX {
+    let router = Router { core, read: &linearizable(), deadline };
+    for () in rounds(deadline) {
         let mut parts = cut(&core.routes.table(), keys);
         parts.retain(|part| overlaps(ranges, part) && !token.covers(part));
-        let heads = parts.into_iter().map(|part| head(core, part.start, deadline));
+        let heads = parts.into_iter().map(|part| head(router, part.start));
         let mut heads = stream::iter(heads).buffer_unordered(core.limits.fan_out_max);
         while let Some(head) = heads.next().await {
             match head {
@@ -292,15 +294,11 @@ async fn present(
             return Ok(token);
         }
     }
-    Err(Failure::new(Reason::StaleEpoch, "the shards keep changing; try again"))
+    Err(keeps_changing())
 }
 
 /// The state of a key's shard, by a linearizable read of nothing.
-async fn head(core: &Core, key: Key, deadline: &Deadline) -> Result<Served, Asked> {
-    let shard = core.routes.table().of_key(key).cloned().ok_or(Asked::Moved)?;
-    let read = Read { level: Level::Linearizable, at_least: None };
-    match Box::pin(core.ask(&shard, ShardRequest::Get { ids: Vec::new(), read }, deadline)).await {
-        Ok(ShardReply::Got { served, .. }) => Ok(served),
-        answer => Err(core.asked(&shard, answer, read)),
-    }
+async fn head(router: Router<'_>, key: Key) -> Result<Served, Asked> {
+    let shard = router.core.routes.table().of_key(key).cloned().ok_or(Asked::Moved)?;
+    Ok(router.ask(&shard, |read| Get(Vec::new(), read)).await?.1)
 }

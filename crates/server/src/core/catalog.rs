@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::ReadLevel;
+use anchorhold_consensus::{ReadError, ReadLevel};
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_proto::{Failure, Reason};
 
@@ -98,5 +98,25 @@ impl Core {
         *newest = Some(asked);
         self.catalog_view.is_confirmed.store(true, Ordering::Release);
         true
+    }
+}
+
+/// As [`Core::catch_up_with_catalog`], for reads that must work without a quorum: if no leader answers
+/// within half of the time, the catalog stays as it is.
+///
+/// # Errors
+/// CATALOG_UNAVAILABLE if the leader has answered and this node does not catch up in time.
+pub(crate) async fn catch_up_if_led(core: &Core, deadline: &Deadline) -> Result<(), Failure> {
+    if core.host.is_fenced() {
+        return Ok(());
+    }
+    let wait = (deadline.remaining() / 2).min(CATCH_UP_MAX);
+    match core.host.catalog_replica().read_barrier(ReadLevel::Linearizable, wait).await {
+        Ok(_) | Err(ReadError::NoLeader { .. } | ReadError::Stopped { .. }) => Ok(()),
+        Err(ReadError::Behind { .. }) => {
+            let message =
+                "this node's copy of the catalog is behind; try again, or use another node";
+            Err(Failure::new(Reason::CatalogUnavailable, message).retry_after(START_PAUSE))
+        }
     }
 }

@@ -73,7 +73,7 @@ impl Calls {
             }
             (Some(core), Ok(NodeRequest::Shard(call))) => {
                 let deadline = core.deadline(Duration::from_millis(call.budget_ms));
-                NodeReply::Shard(core.serve(*call, &deadline).await)
+                NodeReply::Shard(crate::shard::dispatch::serve_boxed(&core, *call, &deadline).await)
             }
         };
         protocol::encode(&reply).unwrap_or_default()

@@ -13,6 +13,7 @@ use anchorhold_consensus::CallError;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
+use futures::future::BoxFuture;
 use metrics::counter;
 
 use crate::core::{Core, Place};
@@ -66,22 +67,57 @@ impl Core {
         request: ShardRequest,
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
+        ask_boxed(self, shard, request, deadline).await
+    }
+}
+
+/// Not `async`, so that the future is compiled once, here, and not in each module that awaits it.
+#[inline(never)]
+fn ask_boxed<'a>(
+    core: &'a Core,
+    shard: &'a ShardDescriptor,
+    request: ShardRequest,
+    deadline: &'a Deadline,
+) -> BoxFuture<'a, Result<ShardReply, ShardError>> {
+    Box::pin(async move { Dispatch { core, shard, request: &request, deadline }.run().await })
+}
+
+/// [`Core::serve`] for other modules. It stands beside [`ask_boxed`] to share one compiled copy with it.
+#[inline(never)]
+pub(crate) fn serve_boxed<'a>(
+    core: &'a Core,
+    call: ShardCall,
+    deadline: &'a Deadline,
+) -> BoxFuture<'a, Result<ShardReply, ShardError>> {
+    Box::pin(core.serve(call, deadline))
+}
+
+/// One request on its way to a replica of one shard.
+#[derive(Clone, Copy)]
+struct Dispatch<'a> {
+    core: &'a Core,
+    shard: &'a ShardDescriptor,
+    request: &'a ShardRequest,
+    deadline: &'a Deadline,
+}
+
+impl Dispatch<'_> {
+    async fn run(self) -> Result<ShardReply, ShardError> {
+        let Self { core, shard, request, deadline } = self;
         let mut tries = Tries::default();
         while !deadline.has_passed() && !tries.is_region_down {
-            let Some(node) = self.choose(shard, &request, &tries.failed) else {
-                self.end_round(shard, &request, &mut tries, deadline).await?;
+            let Some(node) = self.choose(&tries.failed) else {
+                self.end_round(&mut tries).await?;
                 continue;
             };
-            let answer = match self.see_alive(node, shard, &request, deadline).await {
-                Ok(()) => {
-                    self.try_node(node, shard, request.clone(), tries.is_slow, deadline).await
-                }
+            let answer = match self.see_alive(node).await {
+                Ok(()) => self.try_node(node, request.clone(), tries.is_slow).await,
                 Err(error) => Err(error),
             };
             let error = match answer {
                 Ok(reply) => {
                     if request.needs_leader() {
-                        self.routes.set_leader(shard.shard_id, Some(node));
+                        core.routes.set_leader(shard.shard_id, Some(node));
                     }
                     return Ok(reply);
                 }
@@ -89,7 +125,7 @@ impl Core {
             };
             match &error {
                 ShardError::StaleEpoch { descriptors, .. } => {
-                    if !self.routes.learn(descriptors.iter().cloned()) {
+                    if !core.routes.learn(descriptors.iter().cloned()) {
                         // The node that refuses knows no more than this one: it is about to.
                         tokio::time::sleep(PAUSE_MIN.min(deadline.remaining())).await;
                     }
@@ -99,7 +135,7 @@ impl Core {
                 // A read may find room at another replica.
                 ShardError::Busy if !request.is_write() => tries.is_busy = true,
                 // The search has used all of the time: elsewhere it would begin anew.
-                ShardError::TimeUp if may_read_all(&request) => return Err(error),
+                ShardError::TimeUp if may_read_all(request) => return Err(error),
                 ShardError::Busy
                 | ShardError::DiskFull
                 | ShardError::NotSplit { .. }
@@ -109,7 +145,7 @@ impl Core {
                 }
                 ShardError::NotLeader { leader } => {
                     let news = leader.filter(|leader| !tries.failed.contains(leader));
-                    self.routes.set_leader(shard.shard_id, news);
+                    core.routes.set_leader(shard.shard_id, news);
                 }
                 ShardError::Merging => {
                     // It takes a few round trips: the same node knows first what comes of it.
@@ -120,15 +156,15 @@ impl Core {
                 ShardError::OutcomeUnknown => {
                     tries.unknown = true;
                     // Who has answered so is slow. To propose it all again would make it slower.
-                    tries.is_slow = !self.silence.lasts(node, self.clock.monotonic());
+                    tries.is_slow = !core.silence.lasts(node, core.clock.monotonic());
                     if !tries.is_slow {
-                        self.pass_over(shard, node, &request);
+                        self.pass_over(node);
                     }
                 }
-                ShardError::Unreachable => self.pass_over(shard, node, &request),
+                ShardError::Unreachable => self.pass_over(node),
                 ShardError::NoLeader | ShardError::Behind if !deadline.has_passed() => {
                     // It had time enough. The next read would wait there as well.
-                    self.lagging.begin(shard.shard_id, node, &request, self.clock.monotonic());
+                    core.lagging.begin(shard.shard_id, node, request, core.clock.monotonic());
                 }
                 ShardError::NoReplica
                 | ShardError::NoLeader
@@ -147,20 +183,15 @@ impl Core {
     ///
     /// # Errors
     /// `Busy` for a photo that no replica had room for: another round would only add to their load.
-    async fn end_round(
-        &self,
-        shard: &ShardDescriptor,
-        request: &ShardRequest,
-        tries: &mut Tries,
-        deadline: &Deadline,
-    ) -> Result<(), ShardError> {
+    async fn end_round(self, tries: &mut Tries) -> Result<(), ShardError> {
+        let Self { core, shard, request, deadline } = self;
         if tries.is_busy && matches!(request, ShardRequest::Localize(_)) {
             return Err(ShardError::Busy);
         }
         // A node that has just started has not heard any region yet, so the voters must be silent too.
-        let now = self.clock.monotonic();
-        tries.is_region_down = shard.voters().all(|voter| self.silence.lasts(voter.node_id, now))
-            && self.home_unavailable(shard.range.start).is_some();
+        let now = core.clock.monotonic();
+        tries.is_region_down = shard.voters().all(|voter| core.silence.lasts(voter.node_id, now))
+            && core.home_unavailable(shard.range.start).is_some();
         if !tries.is_region_down {
             tries.start_round(deadline).await;
         }
@@ -169,47 +200,40 @@ impl Core {
 
     /// Who did not answer is not taken for the leader any more: the next request would begin there. Nor is it
     /// asked before those that answered that they have no leader: they may have one by now.
-    fn pass_over(&self, shard: &ShardDescriptor, node: NodeId, request: &ShardRequest) {
-        let now = self.clock.monotonic();
-        if self.silence.lasts(node, now) {
-            self.lagging.begin(shard.shard_id, node, request, now);
+    fn pass_over(self, node: NodeId) {
+        let Self { core, shard, request, .. } = self;
+        let now = core.clock.monotonic();
+        if core.silence.lasts(node, now) {
+            core.lagging.begin(shard.shard_id, node, request, now);
         }
-        if self.routes.leader(shard.shard_id) == Some(node) {
-            self.routes.set_leader(shard.shard_id, None);
+        if core.routes.leader(shard.shard_id) == Some(node) {
+            core.routes.set_leader(shard.shard_id, None);
         }
     }
 
     /// The next node to ask: those that could not answer such a read after the others, and last those that
     /// were silent a moment ago. `None` if all were asked in this round.
-    fn choose(
-        &self,
-        shard: &ShardDescriptor,
-        request: &ShardRequest,
-        failed: &[NodeId],
-    ) -> Option<NodeId> {
+    fn choose(self, failed: &[NodeId]) -> Option<NodeId> {
+        let Self { core, shard, request, .. } = self;
         let open = |node: &NodeId| !failed.contains(node);
-        let now = self.clock.monotonic();
+        let now = core.clock.monotonic();
         let answers = |node: &NodeId| {
-            open(node) && (*node == self.place.node || !self.silence.lasts(*node, now))
+            open(node) && (*node == core.place.node || !core.silence.lasts(*node, now))
         };
-        let lags = |node: &NodeId| self.lagging.lasts(shard.shard_id, *node, request, now);
-        let first = self.first(shard, request, &|node| answers(node) && !lags(node));
-        let first = first.or_else(|| self.first(shard, request, &answers));
-        first.or_else(|| self.first(shard, request, &open))
+        let lags = |node: &NodeId| core.lagging.lasts(shard.shard_id, *node, request, now);
+        let first = self.first(&|node| answers(node) && !lags(node));
+        let first = first.or_else(|| self.first(&answers));
+        first.or_else(|| self.first(&open))
     }
 
     /// The first open node in the order in which a request is tried.
-    fn first(
-        &self,
-        shard: &ShardDescriptor,
-        request: &ShardRequest,
-        open: &dyn Fn(&NodeId) -> bool,
-    ) -> Option<NodeId> {
-        let here = self.host.replica(shard.shard_id);
+    fn first(self, open: &dyn Fn(&NodeId) -> bool) -> Option<NodeId> {
+        let Self { core, shard, request, .. } = self;
+        let here = core.host.replica(shard.shard_id);
         // After a failover the last known leader is no member any more, and silent.
         let may_lead =
-            |node: &NodeId| shard.replica_on(*node).is_some() || self.host.is_heard(*node);
-        let known = || self.routes.leader(shard.shard_id).filter(open).filter(may_lead);
+            |node: &NodeId| shard.replica_on(*node).is_some() || core.host.is_heard(*node);
+        let known = || core.routes.leader(shard.shard_id).filter(open).filter(may_lead);
         if request.needs_leader() {
             let heard = here.as_ref().and_then(|replica| replica.leader());
             let heard = heard.map(|leader| leader.node_id).filter(open);
@@ -220,38 +244,32 @@ impl Core {
         } else {
             // Nearly every read ends at the first of these: the others are looked up only then.
             let here = here.filter(|replica| replica.has_begun());
-            let here = here.map(|_| self.place.node).filter(open);
+            let here = here.map(|_| core.place.node).filter(open);
             here.or_else(|| {
-                read_order(&self.catalog(), &self.place, shard, known()).into_iter().find(open)
+                read_order(&core.catalog(), &core.place, shard, known()).into_iter().find(open)
             })
         }
     }
 
     /// Finds out whether another node answers before it gets all of the time for a long search.
-    async fn see_alive(
-        &self,
-        node: NodeId,
-        shard: &ShardDescriptor,
-        request: &ShardRequest,
-        deadline: &Deadline,
-    ) -> Result<(), ShardError> {
-        if node == self.place.node || !may_read_all(request) {
+    async fn see_alive(self, node: NodeId) -> Result<(), ShardError> {
+        let Self { core, request, .. } = self;
+        if node == core.place.node || !may_read_all(request) {
             return Ok(());
         }
         let read = Read { level: Level::Local, at_least: None };
         let probe = ShardRequest::Get { ids: Vec::new(), read };
-        self.try_node(node, shard, probe, false, deadline).await.map(drop)
+        self.try_node(node, probe, false).await.map(drop)
     }
 
     async fn try_node(
-        &self,
+        self,
         node: NodeId,
-        shard: &ShardDescriptor,
         request: ShardRequest,
         is_slow: bool,
-        deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
-        let is_here = node == self.place.node;
+        let Self { core, shard, deadline, .. } = self;
+        let is_here = node == core.place.node;
         let timeout = try_time(&request, is_here || is_slow, deadline.remaining());
         let (is_write, needs_leader) = (request.is_write(), request.needs_leader());
         let (kind, answer_bytes) = (request.kind(), answer_bytes(&request));
@@ -261,18 +279,18 @@ impl Core {
         let (budget_ms, range) = (millis(budget), shard.range);
         let call = ShardCall { shard: shard_id, epoch, range, budget_ms, request };
         if is_here {
-            return self.serve(call, &self.deadline(timeout)).await;
+            return core.serve(call, &core.deadline(timeout)).await;
         }
         counter!(name::FORWARDED_TOTAL, "kind" => kind).increment(1);
         let content = protocol::encode(&NodeRequest::Shard(Box::new(call)))?;
         // The other node's time begins when it has all of this.
         let bytes = content.len() + answer_bytes;
         let timeout = with_sending(timeout, bytes, deadline.remaining());
-        let answer = self.host.forward(node, content, timeout);
+        let answer = core.host.forward(node, content, timeout);
         let answer = if needs_leader {
             tokio::select! {
                 answer = answer => answer,
-                () = self.led_elsewhere(shard, node) => {
+                () = self.led_elsewhere(node) => {
                     return Err(if is_write {
                         ShardError::OutcomeUnknown
                     } else {
@@ -284,10 +302,10 @@ impl Core {
             answer.await
         };
         match &answer {
-            Ok(_) => self.silence.end(node),
+            Ok(_) => core.silence.end(node),
             // Hardly anybody answers in less.
             Err(_) if timeout < TRY_TIMEOUT_MIN => {}
-            Err(_) => self.silence.begin(node, self.clock.monotonic()),
+            Err(_) => core.silence.begin(node, core.clock.monotonic()),
         }
         match answer {
             Ok(bytes) => read_reply(&bytes, is_write),
@@ -302,18 +320,18 @@ impl Core {
 
     /// Ends when the replica here hears of another leader than `node`: an answer from there will not
     /// come. Never ends if there is no replica here.
-    async fn led_elsewhere(&self, shard: &ShardDescriptor, node: NodeId) {
-        let at_first = self.heard_leader(shard);
+    async fn led_elsewhere(self, node: NodeId) {
+        let at_first = self.heard_leader();
         loop {
             tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
-            if is_news(at_first, self.heard_leader(shard), node) {
+            if is_news(at_first, self.heard_leader(), node) {
                 return;
             }
         }
     }
 
-    fn heard_leader(&self, shard: &ShardDescriptor) -> Option<NodeId> {
-        let replica = self.host.replica(shard.shard_id)?;
+    fn heard_leader(self) -> Option<NodeId> {
+        let replica = self.core.host.replica(self.shard.shard_id)?;
         replica.leader().map(|leader| leader.node_id)
     }
 }

@@ -351,10 +351,10 @@ impl Core {
             let budget_ms = millis(deadline.remaining());
             let (shard, range) = (replica.shard_id(), replica.state().descriptor.range);
             let call = ShardCall { shard, epoch, range, budget_ms, request };
-            return Box::pin(self.serve(call, deadline)).await.map(|_| ());
+            return super::dispatch::serve_boxed(self, call, deadline).await.map(|_| ());
         }
         let descriptor = Arc::new(replica.state().descriptor.clone());
-        Box::pin(self.ask(&descriptor, request, deadline)).await.map(|_| ())
+        self.ask(&descriptor, request, deadline).await.map(|_| ())
     }
 }
 

@@ -1,18 +1,13 @@
 //! Fetches an issuer's JSON Web Key Set over HTTPS. Follows no redirect and uses no proxy.
 
+use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use anchorhold_model::catalog::Issuer;
-use anchorhold_tls::{Connector, Protocol};
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::header::{ACCEPT, HOST, USER_AGENT};
-use hyper::{Request, Uri};
-use hyper_util::rt::TokioIo;
+use anchorhold_tls::{Connector, http};
+use hyper::Uri;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// How long discovery and the key set may take together.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -72,44 +67,21 @@ async fn discover(issuer: &Issuer) -> Result<String, String> {
 
 async fn get_json(issuer: &Issuer, url: &str) -> Result<Value, String> {
     let uri = check_url(url).map_err(|rule| format!("{url} {rule}"))?;
-    let body = get(issuer, &uri).await.map_err(|error| format!("{url}: {error}"))?;
-    serde_json::from_slice(&body).map_err(|_| format!("{url} did not answer with JSON"))
+    let path = uri.path_and_query().map_or("/", |path| path.as_str());
+    let answer = http::get(&uri, path, "application/json", DOCUMENT_BYTES_MAX, connector(issuer));
+    let answer = answer.await.map_err(|error| format!("{url}: {error}"))?;
+    if !answer.status().is_success() {
+        return Err(format!("{url}: HTTP status {}", answer.status()));
+    }
+    serde_json::from_slice(answer.body()).map_err(|_| format!("{url} did not answer with JSON"))
 }
 
-type Error = Box<dyn std::error::Error + Send + Sync>;
-
-async fn get(issuer: &Issuer, uri: &Uri) -> Result<Bytes, Error> {
-    let is_https = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-    let stream = TcpStream::connect((host(uri), port)).await?;
-    if !is_https {
-        return exchange(stream, uri).await;
-    }
+async fn connector(issuer: &Issuer) -> io::Result<Connector> {
     let ca_pem = issuer.ca_pem.clone();
     // The system's roots are read from disk.
     let connector = tokio::task::spawn_blocking(move || match ca_pem {
         Some(pem) => Connector::from_pem(pem.as_bytes()),
         None => Connector::new(None),
     });
-    exchange(connector.await??.connect(host(uri), stream, Protocol::Http1).await?, uri).await
-}
-
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    uri: &Uri,
-) -> Result<Bytes, Error> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
-        .header(HOST, uri.authority().map_or("", |authority| authority.as_str()))
-        .header(ACCEPT, "application/json")
-        .header(USER_AGENT, "anchorhold")
-        .body(Empty::<Bytes>::new())?;
-    // Ends when the sender and the response are dropped.
-    tokio::spawn(connection);
-    let response = sender.send_request(request).await?;
-    if !response.status().is_success() {
-        return Err(format!("HTTP status {}", response.status()).into());
-    }
-    Ok(Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect().await?.to_bytes())
+    connector.await?.map_err(io::Error::other)
 }

@@ -1,9 +1,11 @@
 //! Keys and accounts, and nodes that have not heard of them yet.
 
-use anchorhold_proto::{admin_v1, v1};
+use anchorhold_proto::{Reason, admin_v1, v1};
 use tonic::Code;
 
 use crate::cluster::{Cluster, eventually, geo, request_id};
+use crate::credentials::reason;
+use crate::slow_disk::{leader_of_catalog, with_stalled_log};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_behind_never_calls_a_key_unknown_that_the_cluster_knows() {
@@ -90,5 +92,31 @@ async fn a_node_that_is_behind_never_says_that_the_cluster_has_no_such_account_o
     })
     .await;
     assert_eq!(found.number, created.number);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_shows_an_account_without_its_new_key_and_none_needs_a_quorum_to_show_it() {
+    async fn named_keys(cluster: &Cluster, node: usize) -> Result<usize, Reason> {
+        let account = Some(admin_v1::get_account_request::Account::Name("a".to_owned()));
+        let got = cluster.accounts(node).get_account(admin_v1::GetAccountRequest { account }).await;
+        Ok(got.map_err(reason)?.into_inner().account.unwrap().named_api_keys.len())
+    }
+    let mut cluster = Cluster::start(3).await;
+    let key = cluster.account("a", 1).await;
+    // Node 0 takes the change.
+    let follower = if leader_of_catalog(&cluster) == Some(2) { 1 } else { 2 };
+    assert_eq!(named_keys(&cluster, follower).await, Ok(0));
+    let while_behind = with_stalled_log(cluster.dir(follower), async {
+        cluster.named_key(&key, v1::AccessRole::Reader).await;
+        named_keys(&cluster, follower).await
+    });
+    assert_eq!(while_behind.await, Err(Reason::CatalogUnavailable));
+    for node in 0..3 {
+        assert_eq!(named_keys(&cluster, node).await, Ok(1));
+    }
+    cluster.stop(0).await;
+    cluster.stop(3 - follower).await;
+    assert_eq!(named_keys(&cluster, follower).await, Ok(1));
     cluster.stop_all().await;
 }

@@ -1,4 +1,4 @@
-//! Aliases, batch deletes and the deletion of an account, on one cluster.
+//! Aliases, batch deletes and the deletion of an account.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,6 +43,20 @@ fn aliased(alias: &str, place: u32) -> v1::Anchor {
 }
 
 impl Account {
+    async fn start(nodes: usize) -> Self {
+        let cluster =
+            Cluster::start_with(nodes, |config| config.limits.deadline_ms_default = 60_000).await;
+        let key = cluster.account("one", 3).await;
+        Self { cluster, key }
+    }
+
+    /// With one anchor, whose alias is [`AZURE`].
+    async fn with_anchor(nodes: usize) -> (Self, v1::Anchor) {
+        let account = Self::start(nodes).await;
+        let anchor = account.create(aliased(AZURE, 1), 1).await.unwrap();
+        (account, anchor)
+    }
+
     fn core(&self, node: usize) -> &Arc<Core> {
         self.cluster.nodes[node].as_ref().unwrap().core()
     }
@@ -61,7 +75,8 @@ impl Account {
             anchor: Some(anchor),
             request_id: request_id(request.into()),
         };
-        let mut client = self.cluster.anchors(request as usize % NODES, &self.key);
+        let mut client =
+            self.cluster.anchors(request as usize % self.cluster.nodes.len(), &self.key);
         answer(client.create_anchor(message).await).map(|reply| reply.anchor.unwrap())
     }
 
@@ -80,36 +95,24 @@ impl Account {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn aliases_are_unique_name_anchors_everywhere_and_go_with_their_account() {
-    let cluster =
-        Cluster::start_with(NODES, |config| config.limits.deadline_ms_default = 60_000).await;
-    let key = cluster.account("one", 3).await;
-    let mut account = Account { cluster, key };
-    let winner = one_of_concurrent_creates_succeeds(&account).await;
-    an_alias_stands_for_the_id(&account, &winner).await;
-    a_confined_token_learns_nothing_from_an_alias(&account, &winner).await;
-    a_retried_delete_spares_the_next_holder(&account).await;
-    an_abandoned_claim_runs_out(&account).await;
-    batches_survive_a_split_and_their_claims_are_swept(&account).await;
-    a_deleted_account_leaves_nothing(&mut account).await;
-    account.cluster.stop_all().await;
-}
-
-async fn one_of_concurrent_creates_succeeds(account: &Account) -> v1::Anchor {
+async fn one_of_concurrent_creates_succeeds() {
+    let mut account = Account::start(NODES).await;
     let results = join_all((1..=12).map(|n| account.create(aliased(AZURE, n), n))).await;
     let refused = results.iter().filter(|result| **result == Err(Reason::AliasExists));
     assert_eq!(refused.count(), 11, "{results:?}");
     let (number, winner) =
         (1..).zip(results).find_map(|(n, result)| Some((n, result.ok()?))).unwrap();
-    assert_eq!(account.create(aliased(AZURE, number), number).await, Ok(winner.clone()));
+    assert_eq!(account.create(aliased(AZURE, number), number).await, Ok(winner));
     assert_eq!(account.create(aliased(" padded", 1), 13).await, Err(Reason::FieldInvalid));
-    winner
+    account.cluster.stop_all().await;
 }
 
-async fn an_alias_stands_for_the_id(account: &Account, anchor: &v1::Anchor) {
+#[tokio::test(flavor = "multi_thread")]
+async fn an_alias_stands_for_the_id() {
+    let (mut account, anchor) = Account::with_anchor(NODES).await;
     let (name, nobody) = (alias_ref(AZURE), alias_ref("nobody"));
     for node in 0..NODES {
-        assert_eq!(account.get(node, AZURE).await.as_ref(), Ok(anchor));
+        assert_eq!(account.get(node, AZURE).await.as_ref(), Ok(&anchor));
     }
     let other = account.cluster.account("other", 1).await;
     let foreign =
@@ -134,7 +137,7 @@ async fn an_alias_stands_for_the_id(account: &Account, anchor: &v1::Anchor) {
         .unwrap();
     assert_eq!(
         (found.anchors[0].anchor.as_ref(), found.ids_not_found),
-        (Some(anchor), vec![nobody.clone()])
+        (Some(&anchor), vec![nobody.clone()])
     );
     let near = |id: &String| {
         v1::LocateRequest::from(v1::NearAnchor { id: id.clone(), ..Default::default() })
@@ -170,9 +173,12 @@ async fn an_alias_stands_for_the_id(account: &Account, anchor: &v1::Anchor) {
     assert_eq!(answer(map).unwrap().feature_map, feature_map);
     let bare = client.delete_feature_map(v1::DeleteFeatureMapRequest::from(&*name)).await;
     assert_eq!(answer(bare).unwrap().anchor.unwrap().feature_map, None);
+    account.cluster.stop_all().await;
 }
 
-async fn a_confined_token_learns_nothing_from_an_alias(account: &Account, anchor: &v1::Anchor) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_confined_token_learns_nothing_from_an_alias() {
+    let (mut account, anchor) = Account::with_anchor(1).await;
     let Some(v1::pose::Frame::Geo(at)) = anchor.pose.unwrap().frame else { panic!("{anchor:?}") };
     let confined = async |latitude_deg| {
         let scope = area(latitude_deg, at.longitude_deg, 100.0);
@@ -196,9 +202,12 @@ async fn a_confined_token_learns_nothing_from_an_alias(account: &Account, anchor
     let created = elsewhere.create_anchor(v1::CreateAnchorRequest::from(new)).await;
     assert_eq!(answer(created), Err(Reason::PermissionDenied));
     assert_eq!(account.get(0, AZURE).await.unwrap().id, anchor.id);
+    account.cluster.stop_all().await;
 }
 
-async fn a_retried_delete_spares_the_next_holder(account: &Account) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retried_delete_spares_the_next_holder() {
+    let (mut account, _) = Account::with_anchor(NODES).await;
     let mut client = account.cluster.anchors(3, &account.key);
     let delete =
         v1::DeleteAnchorRequest { request_id: request_id(20), ..alias_ref(AZURE).as_str().into() };
@@ -210,10 +219,13 @@ async fn a_retried_delete_spares_the_next_holder(account: &Account) {
     let next = account.try_create(aliased(AZURE, 3), 22).await.unwrap();
     client.delete_anchor(delete).await.unwrap();
     assert_eq!(account.get(0, AZURE).await, Ok(next));
+    account.cluster.stop_all().await;
 }
 
 /// What a node leaves behind that crashes between the claim and the anchor.
-async fn an_abandoned_claim_runs_out(account: &Account) {
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abandoned_claim_runs_out() {
+    let mut account = Account::start(1).await;
     let (core, slot) = (account.core(0), "orphan".parse::<Alias>().unwrap().slot(ACCOUNT));
     let operation = OperationId { request_id: RequestId(30), item: 0 };
     let pose = pose_from_wire(aliased("", 1).pose).unwrap();
@@ -223,13 +235,16 @@ async fn an_abandoned_claim_runs_out(account: &Account) {
     let claim = RoutedWrite { key: slot.key(), operation, write };
     core.write_all(vec![claim], &core.deadline(Duration::from_secs(30))).await.0.remove(0).unwrap();
     assert_eq!(account.try_create(aliased("orphan", 2), 31).await, Err(Reason::AliasBusy));
-    assert_eq!(account.get(1, "orphan").await, Err(Reason::AnchorNotFound));
+    assert_eq!(account.get(0, "orphan").await, Err(Reason::AnchorNotFound));
     account.cluster.pass(Duration::from_millis(CLAIM_MS));
     let created = account.create(aliased("orphan", 2), 31).await;
-    assert_eq!(account.get(1, "orphan").await, Ok(created.unwrap()));
+    assert_eq!(account.get(0, "orphan").await, Ok(created.unwrap()));
+    account.cluster.stop_all().await;
 }
 
-async fn batches_survive_a_split_and_their_claims_are_swept(account: &Account) {
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_survive_a_split_and_their_claims_are_swept() {
+    let (mut account, _) = Account::with_anchor(NODES).await;
     let kept = account.claims();
     let mut client = account.cluster.anchors(0, &account.key);
     // The last one repeats the first one's alias.
@@ -253,19 +268,19 @@ async fn batches_survive_a_split_and_their_claims_are_swept(account: &Account) {
     })
     .await;
     let list = v1::ListAnchorsRequest { page_size: 1_000, ..Default::default() };
-    assert_eq!(answer(client.list_anchors(list).await).unwrap().anchors.len(), 202);
+    assert_eq!(answer(client.list_anchors(list).await).unwrap().anchors.len(), 201);
     let nearest = v1::LocateRequest::from(v1::NearPoint::on_earth(0.0, 0.0, 0.0, 1_000));
     let nearest = account.cluster.locates(0, &account.key).locate(nearest).await;
-    assert_eq!(answer(nearest).unwrap().anchors.len(), 202);
+    assert_eq!(answer(nearest).unwrap().anchors.len(), 201);
 
     let names = (0..=200).map(|n| alias_ref(&format!("a{n}"))).collect::<Vec<_>>();
     let mut delete = v1::BatchDeleteAnchorsRequest { request_id: request_id(40), ..names.into() };
-    let stale = v1::BatchDeleteAnchorsItem { id: alias_ref("orphan"), etag: "1-999999".into() };
+    let stale = v1::BatchDeleteAnchorsItem { id: alias_ref(AZURE), etag: "1-999999".into() };
     delete.items.push(stale);
     for _ in 0..2 {
         let results = answer(client.batch_delete_anchors(delete.clone()).await).unwrap().results;
         let failed = results.iter().filter_map(|it| Some((&*it.id, &*it.error.as_ref()?.reason)));
-        let expected = [("alias:a200", "ANCHOR_NOT_FOUND"), ("alias:orphan", "ETAG_MISMATCH")];
+        let expected = [("alias:a200", "ANCHOR_NOT_FOUND"), (&*alias_ref(AZURE), "ETAG_MISMATCH")];
         assert_eq!(failed.collect::<Vec<_>>(), expected);
     }
     // A sweep that is under way may have seen the anchors, so the next one must come due too.
@@ -279,9 +294,12 @@ async fn batches_survive_a_split_and_their_claims_are_swept(account: &Account) {
         tokio::time::timeout(Duration::from_secs(15), swept).await.ok()
     })
     .await;
+    account.cluster.stop_all().await;
 }
 
-async fn a_deleted_account_leaves_nothing(account: &mut Account) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_account_leaves_nothing() {
+    let (mut account, _) = Account::with_anchor(NODES).await;
     let delete = |validate_only| admin_v1::DeleteAccountRequest {
         account: ACCOUNT.0,
         validate_only,
@@ -289,7 +307,7 @@ async fn a_deleted_account_leaves_nothing(account: &mut Account) {
     };
     let mut admin = account.cluster.accounts(0);
     let held = answer(admin.delete_account(delete(true)).await).unwrap();
-    assert!(held.anchors == 2 && 0 < held.replicas, "{held:?}");
+    assert!(held.anchors == 1 && 0 < held.replicas, "{held:?}");
     let named = account.cluster.named_key(&account.key, v1::AccessRole::Owner).await;
     let token = account.cluster.token(&named, terms("phone", v1::AccessRole::Owner)).await.unwrap();
     account.cluster.who(0, &token).await.unwrap();
@@ -328,4 +346,5 @@ async fn a_deleted_account_leaves_nothing(account: &mut Account) {
         .list_anchors(v1::ListAnchorsRequest::default())
         .await;
     assert_eq!(answer(listed).unwrap().anchors, []);
+    account.cluster.stop_all().await;
 }

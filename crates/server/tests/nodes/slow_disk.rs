@@ -1,6 +1,7 @@
 //! Who leads on a disk that is far slower than the others leaves it: shards first, then the catalog.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,17 +9,32 @@ use std::time::Duration;
 use anchorhold_server::node::OpenStores;
 use anchorhold_server::{DiskConfig, NodeError, Stores, telemetry};
 use anchorhold_storage::fs::FileSystem;
-use anchorhold_storage::{Completion, LogLayer, LogStats, LogStore, LogWrite};
+use anchorhold_storage::{Completion, LogError, LogLayer, LogStats, LogStore, LogWrite};
 use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, eventually};
 use crate::splitting::quick;
 
 /// The directory of the node whose disk is slow; none is as long as it is `None`.
-pub(crate) type SlowDisk = Arc<Mutex<Option<std::path::PathBuf>>>;
+pub(crate) type SlowDisk = Arc<Mutex<Option<PathBuf>>>;
 
 /// How long the files on the slow disk take to be counted: longer than a node may take to say how it is.
 const COUNT_TIME: Duration = Duration::from_secs(2);
+
+type HeldCompletion = (Completion, Result<(), LogError>);
+
+/// The completions that stalled logs hold back, by data directory.
+static STALLED: Mutex<BTreeMap<PathBuf, Vec<HeldCompletion>>> = Mutex::new(BTreeMap::new());
+
+/// While `during` runs, no write to the log in a directory completes, so its node applies nothing.
+pub(crate) async fn with_stalled_log<T>(dir: &Path, during: impl Future<Output = T>) -> T {
+    STALLED.lock().insert(dir.to_owned(), Vec::new());
+    let output = during.await;
+    // Under the lock, so that later completions do not overtake these.
+    let mut stalled = STALLED.lock();
+    stalled.remove(dir).unwrap().into_iter().for_each(|(done, result)| done(result));
+    output
+}
 
 /// Stores whose logs say how long their fsyncs take as a test wants it.
 pub(crate) struct TimedStores {
@@ -55,7 +71,7 @@ impl OpenStores for TimedStores {
 struct TimedLog {
     log: Arc<dyn LogStore>,
     slow: SlowDisk,
-    dir: std::path::PathBuf,
+    dir: PathBuf,
     looks: AtomicU64,
 }
 
@@ -65,7 +81,14 @@ impl LogLayer for TimedLog {
     }
 
     fn submit_through(&self, write: LogWrite, done: Completion) {
-        self.log.submit(write, done);
+        let dir = self.dir.clone();
+        let unless_stalled = move |result| {
+            if let Some(held) = STALLED.lock().get_mut(&dir) {
+                return held.push((done, result));
+            }
+            done(result);
+        };
+        self.log.submit(write, Box::new(unless_stalled));
     }
 
     /// Ten fsyncs since the last look, of 1 ms each, or of 300 ms on the slow disk.
@@ -77,7 +100,7 @@ impl LogLayer for TimedLog {
     }
 }
 
-fn leader_of_catalog(cluster: &Cluster) -> Option<usize> {
+pub(crate) fn leader_of_catalog(cluster: &Cluster) -> Option<usize> {
     let leads = |node: &crate::cluster::Running| node.core().host.catalog_replica().is_leader();
     cluster.nodes.iter().position(|node| node.as_ref().is_some_and(leads))
 }

@@ -9,7 +9,6 @@ _PAUSE_S_MIN = 0.02
 _PAUSE_S_MAX = 0.25
 _TRANSIENT_REASONS = {
     "DEADLINE_EXCEEDED",
-    "NODE_FENCED",
     "OPERATIONS_FULL",
     "OVERLOADED",
     "RATE_LIMITED",
@@ -33,10 +32,15 @@ _TLS = re.compile(r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|[Vv]erificati
 
 
 def is_transient(error: AnchorholdError) -> bool:
-    """Whether the same request may succeed later or elsewhere."""
+    """Whether the same request may succeed after a pause."""
     if not error.reason:
         return error.code in _TRANSPORT_CODES
     return error.code == "UNAVAILABLE" or error.reason in _TRANSIENT_REASONS
+
+
+def may_retry(error: AnchorholdError) -> bool:
+    """Whether the same request may succeed after a pause or at another endpoint."""
+    return is_transient(error) or error.reason == "NODE_FENCED"
 
 
 def is_node_at_fault(error: AnchorholdError) -> bool:

@@ -154,7 +154,7 @@ class Call:
             named = error.metadata.get("endpoints", "") if is_direct else ""
             return self._pause_s(error) if self._nodes.leave_region(node, named) else None
         addresses = self._nodes.addresses()
-        if not _retry.is_transient(error) or self._unusable.issuperset(addresses):
+        if not _retry.may_retry(error) or self._unusable.issuperset(addresses):
             return None
         if error.reason == "NOT_LEADER" and is_direct:
             self._redirect = self._nodes.leader(error.metadata.get("leader", ""))

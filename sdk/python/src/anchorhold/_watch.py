@@ -236,7 +236,7 @@ class Watch(Iterator[Event]):
         """Raises unless another stream may help. Opening it refreshes an expired token."""
         if error.code == "UNAUTHENTICATED" or error.reason == "WRONG_REGION":
             return
-        if not _retry.is_transient(error):
+        if not _retry.may_retry(error):
             raise error
         is_at_fault = _retry.is_node_at_fault(error)
         self._transport.nodes.move_on(node, is_at_fault=is_at_fault)

@@ -56,8 +56,6 @@ async fn a_file_with_aliases_is_imported_once_and_removed_by_filter() {
 async fn an_account_is_deleted_after_confirmation_and_again_without_harm() {
     let cluster = shared().await;
     let mut shell = Shell::new(&cluster, &cluster.account(0).await.unwrap());
-    // One node, because the catalog of another may be behind.
-    shell.endpoints = cluster.endpoints().remove(0);
     let created = shell.json(&["account", "create", "to-be-deleted"]);
     shell.api_key = text(&created["api_key"]).to_owned();
     shell.json(&["anchor", "create", "--lat=1", "--lon=2"]);

@@ -4,9 +4,9 @@ use anchorhold_client::{Client, ClientConfig, Reason};
 use anchorhold_cluster::http_get;
 use anchorhold_tests::cluster::shared;
 use anchorhold_tests::rpc::geo_anchor;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{NOT_FOUND, Shell, USAGE, text, until_json};
+use super::{NOT_FOUND, Shell, USAGE, text};
 
 const FAILED: i32 = 1;
 
@@ -22,9 +22,7 @@ async fn a_named_key_creates_tokens_that_end_with_it_and_no_secret_is_logged() {
     let run = |line: &str| shell.json(&words(line));
     let made = run(&format!("account key create {number} --name backend --role contributor"));
     let (key, key_id) = (text(&made["api_key"]), text(&made["key_id"]));
-    // Another node may answer, whose catalog is behind.
-    let both = |keys: &Value| keys.get(1).map(|_| keys.clone());
-    let keys = until_json(&shell, "two keys", &["account", "key", "list", &number], both).await;
+    let keys = run(&format!("account key list {number}"));
     assert_eq!(json!([keys[0]["role"], keys[1]["name"]]), json!(["owner", "backend"]));
 
     let token = |flags: &str| {
@@ -85,11 +83,7 @@ async fn an_issuer_is_trusted_with_a_warning_while_it_is_down() {
     let plain =
         format!("account issuer set {number} http://id.example --audience a --role-claim r");
     shell.fails(&words(&plain), USAGE, "https://");
-    super::until("every node lists it", || async {
-        let listed = shell.json(&["account", "issuer", "list", &number]);
-        if listed[0]["url"] == url.as_str() { Ok(()) } else { Err(listed) }
-    })
-    .await;
+    assert_eq!(shell.json(&["account", "issuer", "list", &number])[0]["url"], url.as_str());
     shell.json(&words(&format!("account issuer remove {issuer}")));
     shell.fails(&words(&format!("account issuer remove {issuer}")), NOT_FOUND, "no issuer");
     closing.abort();

@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 
 use anchorhold_proto::{NextMove, Reason};
+use tonic::Code;
 
-use super::check_generated;
+use super::{check_generated, read};
 
 const HEAD: &str = "\
 # Errors
@@ -22,13 +23,30 @@ fn the_page_of_errors_lists_every_reason() {
     let mut page = String::from(HEAD);
     for reason in Reason::ALL {
         let next = match reason.next_move() {
-            NextMove::Retry => "Retry after a pause, with the same request id",
-            NextMove::RefreshRoutes => "Refresh cached routes, then retry",
+            NextMove::RefreshRoutes if reason.is_transient() => {
+                "Retry after refreshing cached routes"
+            }
+            _ if reason.is_transient() => "Retry after a pause, with the same request id",
+            NextMove::RefreshRoutes => "Send it to a node that the error names",
             NextMove::Reread => "Read again, then decide",
-            NextMove::Change => "Do not retry unchanged",
+            NextMove::Retry | NextMove::Change => "Do not retry unchanged",
         };
         let (code, meaning) = (reason.code(), reason.explanation());
         writeln!(page, "| `{reason}` | {code:?} | {next} | {meaning} |").unwrap();
     }
     check_generated("docs/errors.md", &page);
+}
+
+#[test]
+fn the_api_guide_retries_the_transient_reasons() {
+    let by_code =
+        |reason: &Reason| matches!(reason.code(), Code::Unavailable | Code::DeadlineExceeded);
+    assert!(Reason::ALL.iter().all(|reason| reason.is_transient() || !by_code(reason)));
+    let guide = read("docs/api.md");
+    for start in ["RETRY_REASONS = ", "| any other reason of code `UNAVAILABLE`"] {
+        let line = guide.lines().find(|line| line.starts_with(start)).unwrap();
+        for reason in Reason::ALL.iter().filter(|reason| !by_code(reason)) {
+            assert_eq!(line.contains(reason.as_str()), reason.is_transient(), "{reason}: {line}");
+        }
+    }
 }
