@@ -37,38 +37,40 @@ pub(crate) struct AnchorArgs {
 enum AnchorCommand {
     /// Create an anchor
     Create(Box<CreateArgs>),
-    /// Change an anchor: only what is given changes
+    /// Update the given fields of an anchor
     ///
-    /// Tags replace those that it has. Each property is set or removed by itself.
+    /// The given tags replace all existing tags. Properties are set or removed individually.
     Update(Box<UpdateArgs>),
-    /// Create an anchor, or change one with --id
+    /// Create an anchor, or update one with --id
     Put(Box<PutArgs>),
     /// Show anchors by id
     Get {
-        /// Their ids, or alias:TEXT
+        /// Anchor ids, or alias:TEXT
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
-        /// How fresh: linearizable, bounded:SECONDS or local
+        /// Read consistency: linearizable, bounded:SECONDS or local
         #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
         consistency: ReadLevel,
     },
-    /// List anchors in the order of their ids, which keeps neighbours together
+    /// List anchors in id order, which keeps nearby anchors together
     #[command(visible_alias = "ls")]
     List(ListArgs),
-    /// Count anchors: all, or those that pass a filter
+    /// Count all anchors, or those that match a filter
     Count(CountArgs),
-    /// Remove anchors by id, or all that pass a filter
+    /// Delete anchors by id, or all that match a filter
     ///
-    /// With a filter it counts them and asks first. After an interruption, run it again.
+    /// With a filter, counts the matches and asks for confirmation. After an interruption, run it
+    /// again.
     #[command(visible_alias = "delete")]
     Rm(RemoveArgs),
-    /// Give an anchor a feature map, by which a camera finds it again; read it or take it away
+    /// Build, upload, download or delete an anchor's feature map, which is used for localization
     #[command(subcommand)]
     Map(MapCommand),
     /// Print the changes of anchors as they happen, until Ctrl-C
     ///
-    /// With `-o json` each event is one line. After each group of events, and after 5 s of silence, comes a
-    /// line of type `progress` with the token for --resume. Exit code 5 means that changes are missing.
+    /// With `-o json` each event is one line. A line of type `progress` with the token for --resume
+    /// follows each group of events, and 5 s without events. Exit code 5 means that changes were
+    /// missed.
     Watch(watch::WatchArgs),
 }
 
@@ -76,10 +78,10 @@ enum AnchorCommand {
 struct ListArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Anchors to list, at most
+    /// Maximum number of anchors to list
     #[arg(long, default_value_t = 100)]
     limit: usize,
-    /// How fresh: linearizable, bounded:SECONDS or local
+    /// Read consistency: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
 }

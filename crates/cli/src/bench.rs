@@ -42,31 +42,31 @@ pub(crate) struct BenchArgs {
 
 #[derive(Args, Debug)]
 struct LoadArgs {
-    /// Requests open at once, at most: 1 to 10,000
+    /// Maximum number of concurrent requests: 1 to 10,000
     #[arg(long, global = true, default_value_t = 64, value_parser = value_parser!(u32).range(1..=10_000))]
     clients: u32,
-    /// Requests per second in all (open loop), 0.001 to 10,000,000: latencies count from the time that
-    /// each was due [default: each client sends when its last request was answered]
+    /// Total requests per second (open loop), 0.001 to 10,000,000; latency is measured from each
+    /// request's scheduled time [default: each client sends after its previous response]
     #[arg(long, global = true, value_name = "PER_SECOND", value_parser = rate)]
     rate: Option<f64>,
     /// How long to measure: seconds, or a duration such as 5m; at most 7d
     #[arg(long, global = true, default_value = "10", value_name = "SECONDS", value_parser = run_time)]
     duration: Duration,
-    /// How long to run before that
+    /// How long to run before measuring
     #[arg(long, global = true, default_value = "2", value_name = "SECONDS", value_parser = run_time)]
     warm_up: Duration,
     /// HTTP/2 connections to each node: 1 to 1,000
     #[arg(long, global = true, default_value_t = 1, value_parser = value_parser!(u16).range(1..=1_000))]
     connections: u16,
-    /// Make each request a gRPC call of its own, as clients in other languages do [default: small ones
-    /// share a stream]
+    /// Send each request as a separate gRPC call, as clients in other languages do [default: small
+    /// requests share a stream]
     #[arg(long, global = true)]
     unary: bool,
     /// HTTP address of a node to read counters from; may be given several times [default: the
     /// demo's nodes]
     #[arg(long, global = true, value_name = "HOST:PORT", value_parser = crate::context::http_address)]
     metrics: Vec<String>,
-    /// Makes places and choices repeatable
+    /// Random seed for positions and choices
     #[arg(long, global = true, default_value_t = 1)]
     seed: u64,
 }
@@ -87,16 +87,16 @@ enum BenchCommand {
         /// Anchors in each request: 1 to 1,000
         #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=1_000))]
         batch: u32,
-        /// How fresh: linearizable, bounded:SECONDS or local
+        /// Read consistency: linearizable, bounded:SECONDS or local
         #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
         consistency: ReadLevel,
     },
     /// Find the nearest anchors to points near stored ones
     Locate {
-        /// How many: 1 to 1,000
+        /// Number of anchors to find: 1 to 1,000
         #[arg(short, long = "count", value_name = "COUNT", default_value_t = 10, value_parser = value_parser!(u32).range(1..=i64::from(NEIGHBOURS_MAX)))]
         k: u32,
-        /// How fresh: linearizable, bounded:SECONDS or local
+        /// Read consistency: linearizable, bounded:SECONDS or local
         #[arg(long, default_value = "bounded:1", value_parser = ReadLevel::parse)]
         consistency: ReadLevel,
         /// Search by horizontal distance, without a height
@@ -105,17 +105,18 @@ enum BenchCommand {
     },
     /// Localize synthetic photos among many anchors with maps; use few --clients, such as 2
     Localize(localize::LocalizeArgs),
-    /// Split the largest shard under writes all over the Earth, and say for how long the keys of
-    /// each side took none; needs the operators' key as well
+    /// Split the largest shard under writes all over the Earth, and measure the write pause on each
+    /// side; also needs the admin key
     Split {
-        /// Anchors that the shard holds at least, up to 100,000,000: missing ones are written first
+        /// Minimum number of anchors in the shard, up to 100,000,000; missing ones are written
+        /// first
         #[arg(long, default_value_t = 200_000, value_parser = value_parser!(u64).range(..=100_000_000))]
         anchors: u64,
         /// Merge both sides again afterwards, under the same writes
         #[arg(long)]
         merge: bool,
     },
-    /// Measure what idle watches cost the nodes, then how soon an event follows its acknowledgement
+    /// Measure the cost of idle watches, then the delay from a write's acknowledgement to its event
     /// [default rate: 100]
     Watch(watch::WatchArgs),
 }

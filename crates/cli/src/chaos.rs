@@ -26,10 +26,10 @@ use crate::context::output::{self, Format};
 const EXIT_CODES: &str = "\
 Exit codes:
   0  passed
-  1  an invariant was broken, or a bug that was put in was not found
+  1  an invariant was violated, or an injected bug was not detected
   2  a budget was missed
-  3  inconclusive: something could not be decided
-  4  the harness could not do what it was asked; wrong usage and scenarios that are not valid, too";
+  3  inconclusive: a check could not be decided
+  4  harness error, wrong usage or invalid scenario";
 
 /// Flags of `chaos`.
 #[derive(Args, Debug)]
@@ -41,60 +41,62 @@ pub(crate) struct ChaosArgs {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Run a scenario on a cluster of its own, and keep everything that happened
+    /// Run a scenario on a new cluster and record the run
     ///
-    /// Exit codes: 0 passed, 1 an invariant was broken, 2 a budget was missed, 3 inconclusive, 4
-    /// the harness could not do what it was asked, or was asked for what there is not.
+    /// Exit codes: 0 passed, 1 an invariant was violated, 2 a budget was missed, 3 inconclusive, 4
+    /// harness error, wrong usage or invalid scenario.
     Run(run::RunArgs),
-    /// List the scenarios that come with this binary, the catalogue of faults, or the failpoints
+    /// List the built-in scenarios, the faults or the failpoints
     #[command(visible_alias = "ls")]
     List(list::ListArgs),
-    /// Put bugs into nodes, one after the other, and see that each is found
+    /// Inject known bugs (mutants) into nodes, one at a time, and check that each is detected
     ///
-    /// Takes a node that can be broken from inside: a dev build, or one of `--profile chaos`. Fails if one is not found.
+    /// Needs a binary with fault injection: a dev build, or one built with `--profile chaos`. Fails
+    /// if a mutant is not detected.
     Mutants(mutants::MutantsArgs),
-    /// Add up runs: faults, acknowledged operations, lost, violations, hits of each kind of fault
+    /// Summarize runs: faults, acknowledged and lost operations, violations, and hits per fault
+    /// kind
     ///
-    /// Exits with the code of the worst of them.
+    /// Exits with the code of the worst run.
     Sum(sum::SumArgs),
-    /// Run again what a directory holds: same scenario, same seed
+    /// Repeat a recorded run with the same scenario and seed
     Replay(run::ReplayArgs),
-    /// Say what this machine and this binary can do, and why not
+    /// Check which chaos features this machine and binary support, and explain missing ones
     Doctor(doctor::DoctorArgs),
-    /// Kill the node that leads most shards, over and over, while clients write
+    /// Repeatedly kill the node that leads the most shards, while clients write
     ///
     /// Starts three zones as real processes in a temporary directory. Fails if an acknowledged
     /// write cannot be read back.
     Failover(FailoverArgs),
-    /// Measure what shards cost that nothing is asked of, and kill the node that leads most of them
+    /// Measure the cost of idle shards, then kill the node that leads the most of them
     ///
     /// Starts three zones as real processes in a temporary directory.
     Idle(idle::IdleArgs),
-    /// Judge a run again, from its record alone
+    /// Check a recorded run again, using only its recorded history
     ///
-    /// Exit codes: 0 passed, 1 an invariant was broken, 2 a budget was missed, 3 inconclusive, 4
-    /// the harness could not do what it was asked, or was asked for what there is not.
+    /// Exit codes: 0 passed, 1 an invariant was violated, 2 a budget was missed, 3 inconclusive, 4
+    /// harness error, wrong usage or invalid scenario.
     Check(judge::CheckArgs),
-    /// Write the page of a judged run again
+    /// Regenerate the HTML report of a checked run
     Report(judge::ReportArgs),
 }
 
 /// Flags of `chaos failover`.
 #[derive(Args, Debug)]
 struct FailoverArgs {
-    /// Kills: 1 to 100,000
+    /// Number of kills: 1 to 100,000
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u32).range(1..=i64::from(ROUNDS_MAX)))]
     rounds: u32,
-    /// Clients that write at the same time: 1 to 1,000
+    /// Number of concurrent writers: 1 to 1,000
     #[arg(long, default_value_t = 6, value_parser = value_parser!(u32).range(1..=i64::from(CLIENTS_MAX)))]
     clients: u32,
-    /// Shards that they write to: at most 4,096
+    /// Number of shards to write to: at most 4,096
     #[arg(long, default_value_t = 6, value_parser = value_parser!(u32).range(..=i64::from(ACCOUNT_SHARDS_MAX)))]
     shards: u32,
-    /// Everything random follows from it
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Form of the report
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }

@@ -35,8 +35,8 @@ use self::text_file::read_key;
 /// Flags of every command that talks to a cluster.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
-    /// Client address of a node, after https:// for TLS; may be given several times [default: the
-    /// context's, else the demo that runs here, else 127.0.0.1:6480]
+    /// Client address of a node, prefixed with https:// for TLS; may be given several times
+    /// [default: the context's, else the local demo, else 127.0.0.1:6480]
     #[arg(
         long,
         global = true,
@@ -63,7 +63,7 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     api_key: Option<String>,
-    /// The operators' key; --admin-key-file keeps it out of the process list
+    /// The admin key; --admin-key-file keeps it out of the process list
     #[arg(
         long,
         global = true,
@@ -73,7 +73,7 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     admin_key: Option<String>,
-    /// File whose first line is the operators' key
+    /// File whose first line is the admin key
     #[arg(
         long,
         global = true,
@@ -82,7 +82,7 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     admin_key_file: Option<PathBuf>,
-    /// Data directory of the demo that is meant, if several run
+    /// Data directory of the demo to use, if several are running
     #[arg(
         long,
         global = true,
@@ -101,7 +101,7 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     timeout: Option<Duration>,
-    /// The form of results
+    /// Output format
     #[arg(
         short,
         long,

@@ -43,26 +43,27 @@ pub(crate) struct DemoArgs {
     /// Start 2 regions (north and south, paired) or 3 (with east, spanned), each with three zones
     #[arg(long, value_name = "N", conflicts_with = "topology", value_parser = Regions::parse)]
     regions: Option<Regions>,
-    /// Another shape: a topology file, see cluster/ in the source
+    /// Use the cluster layout in this topology file; see cluster/ in the source
     #[arg(long, value_name = "FILE", conflicts_with = "nodes_per_zone")]
     topology: Option<PathBuf>,
-    /// Keep everything in this directory, and continue what is in it [default: a temporary one]
+    /// Keep all data in this directory, and resume a demo that it already holds [default: a
+    /// temporary one]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Load these anchors instead of the world's airports: CSV, GeoJSON or NDJSON
     #[arg(long, value_name = "FILE")]
     anchors: Option<PathBuf>,
-    /// Start, load, query, kill a zone, prove that nothing was lost, and exit. With --regions: kill a
-    /// region, recover, and compare the loss with the promise
+    /// Start, load, query, kill a zone, verify that nothing was lost, and exit. With --regions:
+    /// kill a region, recover, and check the lost writes against the guarantee
     #[arg(long)]
     once: bool,
-    /// Let all ports speak TLS, with a CA that is made for the demo; a --data-dir keeps to it
+    /// Use TLS on all ports, with a CA created for the demo; a --data-dir remembers this choice
     #[arg(long)]
     tls: bool,
-    /// More settings for every node, such as consensus.heartbeat_ms=50
+    /// Override a setting on all nodes, such as consensus.heartbeat_ms=50
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
-    /// Form of the result: where the cluster is, and with --once the figures of the proof
+    /// Output format of the cluster's addresses and, with --once, of the verification results
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }

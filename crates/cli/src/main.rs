@@ -49,7 +49,7 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Start a whole cluster on this machine, with real places in it
+    /// Start a local demo cluster, loaded with real places
     Demo(demo::DemoArgs),
     /// Run one node
     Start(Box<start::StartArgs>),
@@ -59,43 +59,43 @@ enum Command {
     Cert(cert::CertArgs),
     /// Save the endpoints and key files of clusters under names, and select one
     Context(contexts::ContextArgs),
-    /// Show how the cluster is
+    /// Show the cluster's health and its tolerance of zone failures
     Cluster(cluster::ClusterArgs),
-    /// List and drain zones, and kill and start those of the demo
+    /// List, drain and resume zones; kill and start demo zones
     Zone(cluster::ZoneArgs),
-    /// Pin, pair and span regions, switch and fail over, and kill and start those of the demo
+    /// Pin, pair, span, switch over and fail over regions; kill and start demo regions
     Region(region::RegionArgs),
-    /// List nodes, let them rest or leave, ask what keeps them
+    /// List, drain and decommission nodes
     Node(cluster::NodeArgs),
-    /// List shards, move their replicas and leaders
+    /// List, split and merge shards, and move their replicas and leaders
     Shard(shard::ShardArgs),
-    /// List and cancel the changes of shards that are under way
+    /// List and cancel operators (scheduled changes of shards)
     Operator(placement::OperatorArgs),
-    /// Say whether the cluster moves replicas and leaders by itself
+    /// Show, pause, resume or limit the automatic scheduling of replicas and leaders
     Scheduler(placement::SchedulerArgs),
-    /// Create and list accounts, make and revoke their keys
+    /// Create, list and delete accounts, and manage their keys and token issuers
     Account(account::AccountArgs),
     /// Create short-lived tokens, and show what a key or token allows
     Token(token::TokenArgs),
-    /// Create, show, list, change and remove anchors
+    /// Create, show, list, update and delete anchors
     Anchor(anchor::AnchorArgs),
-    /// Find anchors by place
+    /// Find anchors by position
     Locate(locate::LocateArgs),
     /// Find where a photo was taken, relative to the anchors that it shows
     Localize(Box<localize::LocalizeArgs>),
-    /// Store the anchors of a CSV, GeoJSON or NDJSON file
+    /// Import anchors from a CSV, GeoJSON or NDJSON file
     Import(import::ImportArgs),
-    /// Write all anchors to a CSV, GeoJSON or NDJSON file
+    /// Export all anchors to a CSV, GeoJSON or NDJSON file
     Export(export::ExportArgs),
     /// Back accounts up to a directory or to S3, verify backups, and restore them
     Backup(backup::BackupArgs),
     /// Measure writes, reads and searches
     Bench(bench::BenchArgs),
-    /// Say what the planner would do now, or try it on a simulated cluster
+    /// Explain what the planner would do now, or run it on a simulated cluster
     Plan(plan::PlanArgs),
-    /// Break a cluster on purpose, and check that nothing was lost
+    /// Inject faults into a test cluster, and check that nothing was lost
     Chaos(chaos::ChaosArgs),
-    /// Look at what a node has on its disk, whether it runs or not, or collect a bug report
+    /// Inspect the files of a running or stopped node, or collect a bug report
     Debug(debug::DebugArgs),
     /// Print completions for a shell
     Completions {

@@ -13,10 +13,10 @@ use crate::context::output::{self, Format, counted};
 /// Flags of `man`.
 #[derive(Args, Debug)]
 pub(crate) struct ManArgs {
-    /// Where the pages go; created if it is missing, and pages of the same name are replaced
+    /// Output directory; created if it is missing, and pages of the same name are replaced
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// The form of results
+    /// Output format
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
     output: Format,
 }

@@ -23,38 +23,38 @@ pub(crate) struct AccountArgs {
 
 #[derive(Subcommand, Debug)]
 enum AccountCommand {
-    /// Create an account and print its first API key, which is shown this once
+    /// Create an account and print its first API key, which is shown only once
     Create {
-        /// Its unique name: a-z, 0-9 and '-'
+        /// Unique account name: a-z, 0-9 and '-'
         name: String,
-        /// Shards to lay it out over, evenly over Earth
+        /// Pre-split the account into this many shards, evenly over Earth
         #[arg(long, default_value_t = 1)]
         shards: u32,
-        /// The number that it is to have, to restore anchors of an account with that number
+        /// Use this account number, to restore anchors of an account that had it
         #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
         number: u32,
         /// Placement class [default: the cluster's]
         #[arg(long, value_name = "CLASS", default_value = "", hide_default_value = true)]
         class: String,
-        /// The region that it lives in [default: that of the cluster's first node]
+        /// Home region of the account [default: that of the cluster's first node]
         #[arg(long, conflicts_with = "class", value_parser = NonEmptyStringValueParser::new())]
         region: Option<String>,
     },
     /// List the accounts
     #[command(visible_alias = "ls")]
     List,
-    /// Delete an account with its keys, anchors and feature maps, for good
+    /// Permanently delete an account with its keys, anchors and feature maps
     ///
-    /// Its name is free at once. Waits until the nodes have dropped its replicas; after an interruption,
-    /// run it again.
+    /// The name can be reused at once. Waits until the nodes have dropped the account's replicas;
+    /// after an interruption, run it again.
     #[command(visible_alias = "rm")]
     Delete(super::account_deletion::DeleteArgs),
-    /// Make and revoke API keys
+    /// Create, list, rotate and revoke API keys
     Key {
         #[command(subcommand)]
         command: KeyCommand,
     },
-    /// Let an account trust the tokens of OpenID Connect issuers
+    /// Manage the OpenID Connect issuers whose tokens an account accepts
     Issuer {
         #[command(subcommand)]
         command: IssuerCommand,
@@ -63,7 +63,7 @@ enum AccountCommand {
 
 #[derive(Subcommand, Debug)]
 enum KeyCommand {
-    /// Make a key with a name and a role, or a second primary key
+    /// Create a key with a name and a role, or a second primary key
     Create {
         /// Name or number of the account
         account: String,
@@ -80,7 +80,7 @@ enum KeyCommand {
         /// Name or number of the account
         account: String,
     },
-    /// Make a primary key; of two that there are, the older one is revoked
+    /// Create a primary key; if the account already has two, revoke the older one
     Rotate {
         /// Name or number of the account
         account: String,

@@ -21,7 +21,7 @@ use crate::context::quoted;
 pub(crate) struct CertArgs {
     #[command(subcommand)]
     command: CertCommand,
-    /// The form of results
+    /// Output format
     #[arg(short, long, global = true, value_enum, value_name = "FORM", default_value_t)]
     output: Format,
 }
@@ -32,7 +32,7 @@ enum CertCommand {
     Init(InitArgs),
     /// Create or renew a node's certificate and key: NAME.crt and NAME.key
     Issue(IssueArgs),
-    /// Show whom certificates name and when they expire
+    /// Show the subjects, hosts and expiry times of certificates
     Show {
         /// PEM files of certificates
         #[arg(required = true)]
@@ -68,7 +68,7 @@ struct IssueArgs {
     /// Where the CA is, and where the files go
     #[arg(long, default_value = DIRECTORY_DEFAULT)]
     dir: PathBuf,
-    /// How long the certificate is valid; it ends with the CA at the latest
+    /// How long the certificate is valid; it expires no later than the CA
     #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=i64::from(DAYS_MAX)))]
     days: u32,
     /// Replace an existing certificate and key

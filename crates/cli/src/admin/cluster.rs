@@ -25,13 +25,14 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Subcommand, Debug)]
 enum ClusterCommand {
-    /// Show how the cluster is
+    /// Show the cluster's health
     Status {
-        /// End with exit code 3 unless it is healthy and, with several zones, could lose any one of them
+        /// Exit with code 3 unless the cluster is healthy and, with several zones, could lose any
+        /// one of them
         #[arg(long)]
         check: bool,
     },
-    /// Show for each zone what would happen if it died now
+    /// Show for each zone what would happen if it failed now
     Headroom,
 }
 
@@ -49,41 +50,41 @@ enum NodeCommand {
     /// List the nodes
     #[command(visible_alias = "ls")]
     List,
-    /// Give the space of a node's ballast back, so that deletes can be written on its full disk
+    /// Free a node's reserved disk space (ballast), so that deletes can be written on its full disk
     ReleaseBallast {
         /// The node: its id, an address, or its name in the demo
         node: String,
     },
-    /// Let a node give its leaderships away, so that it can be stopped for a while
+    /// Transfer leadership away from a node, so that it can be stopped temporarily
     Drain {
         /// The node: its id, an address, or its name in the demo
         node: String,
-        /// Wait until it leads nothing
+        /// Wait until the node leads no shard
         #[arg(long)]
         wait: bool,
     },
-    /// Let a node serve again
+    /// Return a node to normal service
     Resume {
         /// The node: its id, an address, or its name in the demo
         node: String,
     },
-    /// Expect a node's silence for a while: nothing is rebuilt for it
+    /// Start a maintenance window; the node's replicas are not rebuilt while it is down
     Maintenance {
         /// The node: its id, an address, or its name in the demo
         node: String,
-        /// For how long: seconds, or a duration such as 30m
+        /// Length of the window: seconds, or a duration such as 30m
         #[arg(long = "for", value_name = "SECONDS", value_parser = seconds)]
         duration: Duration,
     },
-    /// Let a node give its replicas away; it is removed for good when it holds none
+    /// Move all replicas off a node, then remove it from the cluster permanently
     Decommission {
         /// The node: its id, an address, or its name in the demo
         node: String,
-        /// Wait until it holds nothing
+        /// Wait until the node holds no replica
         #[arg(long)]
         wait: bool,
     },
-    /// Say what blocks a node's drain or decommission, or would block a decommission
+    /// Explain what blocks a node's drain or decommission, or would block a decommission
     WhyBlocked {
         /// The node: its id, an address, or its name in the demo
         node: String,
@@ -104,31 +105,31 @@ enum ZoneCommand {
     /// List the zones
     #[command(visible_alias = "ls")]
     List,
-    /// Let all nodes of a zone give their leaderships away
+    /// Transfer leadership away from all nodes of a zone
     Drain {
         /// The zone
         zone: String,
-        /// Its region, where several have a zone of this name
+        /// The zone's region, if several regions have a zone of this name
         #[arg(long)]
         region: Option<String>,
-        /// Wait until they lead nothing
+        /// Wait until the zone's nodes lead no shard
         #[arg(long)]
         wait: bool,
     },
-    /// Let the drained nodes of a zone serve again
+    /// Return the drained nodes of a zone to normal service
     Resume {
         /// The zone
         zone: String,
-        /// Its region, where several have a zone of this name
+        /// The zone's region, if several regions have a zone of this name
         #[arg(long)]
         region: Option<String>,
     },
-    /// Kill a zone of the demo that runs here: SIGKILL to each of its nodes, as in a power cut
+    /// Kill a zone of the local demo: send SIGKILL to each of its nodes, as in a power cut
     Kill {
         /// The zone, such as b
         zone: String,
     },
-    /// Start a zone of the demo again and wait until its nodes are ready
+    /// Restart a zone of the demo and wait until its nodes are ready
     Start {
         /// The zone, such as b
         zone: String,

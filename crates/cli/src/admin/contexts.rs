@@ -21,7 +21,7 @@ use crate::context::{CONTEXT_VARIABLE, DEMO_VARIABLE, ENDPOINTS_VARIABLE};
 pub(crate) struct ContextArgs {
     #[command(subcommand)]
     command: ContextCommand,
-    /// The form of results
+    /// Output format
     #[arg(short, long, global = true, value_enum, value_name = "FORM", default_value_t)]
     output: Format,
 }
@@ -30,12 +30,12 @@ pub(crate) struct ContextArgs {
 enum ContextCommand {
     /// Save a cluster's endpoints, CA file and key files under a name
     Add(AddArgs),
-    /// Select the context of commands that name no cluster
+    /// Select the default context, for commands that name no cluster
     Use {
         /// The context
         #[arg(required_unless_present = "none")]
         name: Option<String>,
-        /// Select none: such commands go to the demo, or to 127.0.0.1:6480
+        /// Clear the default context: commands then use the demo, or 127.0.0.1:6480
         #[arg(long, conflicts_with = "name")]
         none: bool,
     },
@@ -47,7 +47,7 @@ enum ContextCommand {
         /// The context [default: the one that ANCHORHOLD_CONTEXT names, else the current one]
         name: Option<String>,
     },
-    /// Remove a context; its key files stay
+    /// Remove a context; its key files are kept
     #[command(visible_alias = "delete")]
     Rm {
         /// The context
@@ -57,10 +57,10 @@ enum ContextCommand {
 
 #[derive(Args, Debug)]
 struct AddArgs {
-    /// Its name: letters, digits, '.', '_' and '-'
+    /// Context name: letters, digits, '.', '_' and '-'
     #[arg(value_parser = parse_name)]
     name: String,
-    /// Client address of a node, after https:// for TLS; may be given several times
+    /// Client address of a node, prefixed with https:// for TLS; may be given several times
     #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',')]
     endpoint: Vec<String>,
     /// The CAs to trust (PEM); turns TLS on for endpoints without a scheme

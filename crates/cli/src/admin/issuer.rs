@@ -45,10 +45,10 @@ pub(super) struct SetArgs {
     /// The claim that holds reader, contributor or owner, such as roles or realm_access.roles
     #[arg(long, value_name = "CLAIM", group = "roles")]
     role_claim: Option<String>,
-    /// The role of a token that names none [default: it is refused]
+    /// Role of a token that names no role [default: the token is rejected]
     #[arg(long, value_enum, value_name = "ROLE", group = "roles")]
     default_role: Option<Role>,
-    /// Where its keys are [default: as its discovery document says]
+    /// URL of the issuer's signing keys [default: from its discovery document]
     #[arg(long, value_name = "URL")]
     jwks_url: Option<String>,
     /// The CA of its HTTPS server, as PEM [default: the nodes' system roots]

@@ -35,10 +35,10 @@ pub(crate) struct OperatorArgs {
 
 #[derive(Subcommand, Debug)]
 enum OperatorCommand {
-    /// List the changes of shards that are under way
+    /// List the running operators (scheduled changes of shards)
     #[command(visible_alias = "ls")]
     List,
-    /// Give the change of a shard up; what of it is done stays done
+    /// Cancel a shard's operator; finished steps remain
     Cancel {
         /// The shard's id, as `shard list` shows it
         shard: String,
@@ -56,18 +56,18 @@ pub(crate) struct SchedulerArgs {
 
 #[derive(Subcommand, Debug)]
 enum SchedulerCommand {
-    /// Show whether the cluster moves replicas and leaders by itself, and how many at once
+    /// Show whether the scheduler is paused, and its concurrency limits
     Show,
-    /// Let the cluster start no change by itself; those under way go on
+    /// Pause automatic scheduling; running operators continue
     Pause,
-    /// Let the cluster start changes again
+    /// Resume automatic scheduling
     Resume,
-    /// Say how much may change at once; 0 is as configured
+    /// Set the scheduler's concurrency limits; 0 restores the configured value
     Limit {
-        /// Changes at once
+        /// Maximum number of concurrent operators
         #[arg(long)]
         operators: Option<u32>,
-        /// Replicas built on one node at once
+        /// Maximum number of replicas being built on one node at once
         #[arg(long)]
         incoming: Option<u32>,
     },

@@ -32,15 +32,15 @@ pub(crate) struct PlanArgs {
 
 #[derive(Subcommand, Debug)]
 enum PlanCommand {
-    /// Say what the cluster would do now by itself, and why it does not do more
+    /// Show what the scheduler would do now, and what blocks further changes
     #[command(long_flag = "explain")]
     Explain(ClientArgs),
-    /// Run the planner on a simulated cluster of any size and see what it does
+    /// Run the planner on a simulated cluster of any size and report the result
     ///
-    /// It keeps to the limits that a node has by default, and to the bandwidth. With very many shards
-    /// those limits take thousands of rounds: try --operators and --incoming, or --unlimited.
+    /// The simulation applies a node's default limits and the bandwidth limit. With very many
+    /// shards it then takes thousands of rounds: try --operators and --incoming, or --unlimited.
     ///
-    /// Ends with exit code 3 if a scenario does not come to its end, or anything is moved back.
+    /// Exits with code 3 if a scenario does not converge, or if a move is reversed.
     Simulate(SimulateArgs),
 }
 
@@ -53,57 +53,59 @@ struct SimulateArgs {
     /// Shards, spread over all regions
     #[arg(long, default_value_t = 10_000)]
     shards: u64,
-    /// Regions
+    /// Number of regions
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     regions: u64,
-    /// Zones of each region
+    /// Number of zones in each region
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     zones: u64,
-    /// What happens, one after the other: to the first region's first zone
+    /// Events to simulate, in order; they affect the first zone of the first region
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["kill-zone", "return-zone"])]
     event: Vec<EventName>,
-    /// Nodes that fail with a rack, leave, or are added to each zone; a tenth of a zone if not said
+    /// Number of nodes that fail with a rack, leave, or are added to each zone [default: a tenth of
+    /// a zone]
     #[arg(long)]
     count: Option<u64>,
-    /// Size of a shard on average, in MiB
+    /// Average shard size in MiB
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..=1024))]
     shard_mib: u64,
-    /// What a disk holds, in percent of what the fullest holds at first
+    /// Disk capacity, in percent of the initial usage of the fullest disk
     #[arg(long, default_value_t = 220, value_parser = clap::value_parser!(u64).range(101..=10_000))]
     capacity_percent: u64,
     /// MiB per second that a node sends and receives for new replicas
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     bandwidth_mib: u64,
-    /// Virtual seconds between two plans [default: as on a node; 5 with --unlimited]
+    /// Simulated seconds between two plans [default: as on a node; 5 with --unlimited]
     #[arg(long, value_parser = crate::context::duration::whole_seconds::<3_600>)]
     round_s: Option<u64>,
-    /// Changes at the same time, at most [default: placement.operators_max of a node]
+    /// Maximum number of concurrent operators [default: placement.operators_max of a node]
     #[arg(long)]
     operators: Option<NonZeroUsize>,
-    /// Replicas built on a node at the same time, at most [default: placement.incoming_max of a node]
+    /// Maximum number of replicas being built on one node at once [default: placement.incoming_max
+    /// of a node]
     #[arg(long)]
     incoming: Option<NonZeroUsize>,
-    /// Keep to no limit but the bandwidth: the shortest time that is possible, in few rounds
+    /// Apply only the bandwidth limit: gives the shortest possible time, in few rounds
     #[arg(long, conflicts_with_all = ["operators", "incoming"])]
     unlimited: bool,
-    /// Rounds per event, at most
+    /// Maximum number of rounds per event
     #[arg(long, default_value_t = 5_000)]
     rounds_max: u64,
-    /// Everything random follows from it
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Form of the report
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum EventName {
-    /// Nothing
+    /// No event; only let the cluster settle
     Settle,
     /// All nodes of a zone stop
     KillZone,
-    /// They start again
+    /// The stopped nodes restart
     ReturnZone,
     /// Some nodes of a zone stop
     FailRack,
@@ -111,7 +113,7 @@ enum EventName {
     DamageLogs,
     /// Empty nodes join every zone
     AddNodes,
-    /// Some nodes of a zone are to leave
+    /// Some nodes of a zone are decommissioned
     Decommission,
 }
 

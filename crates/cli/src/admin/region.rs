@@ -23,10 +23,10 @@ pub(crate) struct RegionArgs {
 
 #[derive(Subcommand, Debug)]
 enum RegionCommand {
-    /// Show who serves each region's accounts, where their copy is, and how recent it is
+    /// Show which region serves each region's accounts, where their copy is, and its lag
     Status {
-        /// End with exit code 3 if a shard of a paired or spanned region has no copy, or a copy lags
-        /// by more than 10 s
+        /// Exit with code 3 if a shard of a paired or spanned region has no copy, or a copy lags by
+        /// more than 10 s
         #[arg(long)]
         check: bool,
         /// Show a line for each account too
@@ -39,47 +39,49 @@ enum RegionCommand {
         /// The region
         region: String,
     },
-    /// Let two regions keep a copy of each other's accounts, present and future. Cannot be undone
+    /// Pair two regions: each keeps a copy of the other's present and future accounts. Cannot be
+    /// undone
     Pair {
-        /// One region
+        /// The first region
         region: String,
-        /// The other one
+        /// The second region
         pair: String,
         /// Wait until every shard has its copy
         #[arg(long)]
         wait: bool,
     },
-    /// Spread a region's accounts over three regions, so that the loss of any one loses nothing and
-    /// needs no action. Cannot be undone
+    /// Replicate a region's accounts across three regions, so that losing any one region loses no
+    /// data and needs no action. Cannot be undone
     Span {
-        /// The region whose accounts are spread; their leaders stay there
+        /// The region whose accounts are replicated; their leaders stay there
         region: String,
         /// The two other regions
         #[arg(num_args = 2, required = true, value_name = "OTHER")]
         others: Vec<String>,
-        /// Wait until every shard is spread
+        /// Wait until every shard spans the three regions
         #[arg(long)]
         wait: bool,
     },
-    /// Let the other region of a pair serve a region's accounts: planned, without loss
+    /// Switch a region's accounts over to the other region of its pair: planned, without data loss
     Switchover {
         /// The region that the accounts were created in
         region: String,
-        /// The region that is to serve them: the pair, or the region itself for the way back
+        /// The region that will serve the accounts: the paired one, or the original one to switch
+        /// back
         #[arg(long, value_name = "REGION")]
         to: String,
-        /// Wait until it serves every shard
+        /// Wait until that region serves every shard
         #[arg(long)]
         wait: bool,
     },
-    /// Let the pair take over from a lost region. Without --apply this only prints the plan
+    /// Fail a lost region over to its paired region. Without --apply, only print the plan
     Failover(failover::FailoverArgs),
-    /// Kill a region of the demo that runs here: SIGKILL to each of its nodes
+    /// Kill a region of the local demo: send SIGKILL to each of its nodes
     Kill {
         /// The region, such as north
         region: String,
     },
-    /// Start a region of the demo again and wait until its nodes are ready
+    /// Restart a region of the demo and wait until its nodes are ready
     Start(demo::StartArgs),
 }
 

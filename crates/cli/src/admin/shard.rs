@@ -24,26 +24,26 @@ pub(crate) struct ShardArgs {
 
 #[derive(Subcommand, Debug)]
 enum ShardCommand {
-    /// List the shards in the order of their keys
+    /// List the shards in key order
     #[command(visible_alias = "ls")]
     List {
         /// Only shards that hold anchors of this account, by name or number
         #[arg(long)]
         account: Option<String>,
     },
-    /// Show one shard, and why it is where it is
+    /// Show one shard and explain its placement
     Show {
         /// The shard's id, as `shard list` shows it
         shard: String,
     },
-    /// Let another voter lead a shard
+    /// Transfer a shard's leadership to another voter
     Transfer {
         /// The shard's id, as `shard list` shows it
         shard: String,
-        /// The node that is to lead it
+        /// The node that becomes the leader
         #[arg(long, value_name = "NODE")]
         to: String,
-        /// Wait until it does
+        /// Wait until that node is the leader
         #[arg(long)]
         wait: bool,
     },
@@ -51,23 +51,23 @@ enum ShardCommand {
     Move {
         /// The shard's id, as `shard list` shows it
         shard: String,
-        /// The node that holds it now
+        /// The node that holds the replica now
         #[arg(long, value_name = "NODE")]
         from: String,
-        /// The node that gets it
+        /// The node that receives the replica
         #[arg(long, value_name = "NODE")]
         to: String,
-        /// Wait until it is there and the old one is gone
+        /// Wait until the new replica is in place and the old one is removed
         #[arg(long)]
         wait: bool,
     },
-    /// Compare what the replicas of a shard hold at one index. Reads every row of every replica.
-    /// Ends with 7 if two differ
+    /// Check that a shard's replicas hold the same data at one log index. Reads every row of every
+    /// replica. Exits with code 7 if two differ
     Compare {
         /// The shard's id, as `shard list` shows it
         shard: String,
     },
-    /// Make a shard part of its left neighbour while both serve
+    /// Merge a shard into its left neighbour, without downtime
     Merge {
         /// The shard, such as s12 or 12
         shard: String,
@@ -75,11 +75,11 @@ enum ShardCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Split a shard in two while it serves
+    /// Split a shard in two, without downtime
     Split {
         /// The shard, such as s12 or 12
         shard: String,
-        /// First key of the new shard: an anchor's id, or 32 hex digits; the median if left out
+        /// First key of the new shard: an anchor's id, or 32 hex digits [default: the median key]
         #[arg(long)]
         at: Option<String>,
     },

@@ -20,9 +20,9 @@ pub(crate) struct TokenArgs {
 
 #[derive(Subcommand, Debug)]
 enum TokenCommand {
-    /// Exchange the account's key for a token, and print only that
+    /// Exchange the account's key for a token, and print only the token
     Create(CreateArgs),
-    /// Show whom the cluster takes the given key or token for, and what it allows
+    /// Show the identity and permissions of the given key or token
     Show,
 }
 
@@ -30,13 +30,13 @@ enum TokenCommand {
 struct CreateArgs {
     /// Who uses the token, such as a user's or a device's id
     subject: String,
-    /// What it may do, at most what the key may
+    /// The token's role; it cannot exceed the key's
     #[arg(long, value_enum, default_value = "reader")]
     role: Role,
-    /// How long it is valid, up to 24h
+    /// How long the token is valid, up to 24h
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = seconds)]
     lifetime: Duration,
-    /// Confine it to the anchors around this point
+    /// Restrict the token to anchors around this point
     #[arg(
         long,
         value_name = "LAT,LON",
@@ -48,7 +48,7 @@ struct CreateArgs {
     /// The radius around --near in meters
     #[arg(long, value_name = "METERS", requires = "near")]
     radius_m: Option<f64>,
-    /// Confine it to this local space
+    /// Restrict the token to this local space
     #[arg(long, value_name = "NUMBER", conflicts_with = "near")]
     space: Option<u32>,
 }

@@ -16,21 +16,21 @@ use crate::context::output::{self, counted};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MapCommand {
-    /// Make a map from posed photos and give it to an anchor, so that `localize` finds it
+    /// Build an anchor's feature map from photos with known poses, so that `localize` finds it
     Build(BuildArgs),
-    /// Give an anchor a feature map, in place of the one that it has
+    /// Upload an anchor's feature map, replacing any existing one
     Put {
         /// The anchor's id
         id: String,
         /// The file that holds the map; `-` is standard input
         file: PathBuf,
-        /// How to read it: a name for those who will
+        /// Name of the map's format, which tells its readers how to decode it
         #[arg(long, value_name = "NAME")]
         format: String,
-        /// Only if the anchor is still in this state
+        /// Write only if the anchor still has this etag
         #[arg(long)]
         etag: Option<String>,
-        /// A UUID that names this write: sent again, it has one effect
+        /// Idempotency key (a UUID): a retry with the same one takes effect only once
         #[arg(long, value_name = "UUID")]
         request_id: Option<String>,
     },
@@ -40,16 +40,16 @@ pub(crate) enum MapCommand {
         id: String,
         /// The file [default: standard output]
         file: Option<PathBuf>,
-        /// How fresh: linearizable, bounded:SECONDS or local
+        /// Read consistency: linearizable, bounded:SECONDS or local
         #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
         consistency: ReadLevel,
     },
-    /// Take an anchor's feature map away
+    /// Delete an anchor's feature map
     #[command(visible_alias = "delete")]
     Rm {
         /// The anchor's id
         id: String,
-        /// Only if the anchor is still in this state
+        /// Delete only if the anchor still has this etag
         #[arg(long)]
         etag: Option<String>,
     },

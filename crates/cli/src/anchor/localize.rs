@@ -28,13 +28,13 @@ pub(crate) struct LocalizeArgs {
     client: ClientArgs,
     /// A JPEG or PNG file
     photo: PathBuf,
-    /// Look in this anchor's map; may be given up to 64 times, and then no position is used
+    /// Search this anchor's map, ignoring the position; may be given up to 64 times
     #[arg(long = "anchor", value_name = "ID")]
     anchors: Vec<String>,
-    /// Look in the maps around this position [default: the photo's GPS position]
+    /// Search the maps around this position [default: the photo's GPS position]
     #[arg(long, value_name = "LAT,LON", value_parser = Point::parse, allow_hyphen_values = true)]
     near: Option<Point>,
-    /// Take --near as X,Y in this local space
+    /// Interpret --near as X,Y in this local space
     #[arg(long, value_name = "NUMBER", requires = "near")]
     space: Option<u32>,
     /// The accuracy of the position in meters [default: the photo's, or 30]
@@ -47,11 +47,11 @@ pub(crate) struct LocalizeArgs {
     /// "PINHOLE 800 600 700 700 400 300" [default: a guess from EXIF, which is refined]
     #[arg(long, value_name = "MODEL WIDTH HEIGHT PARAMS...")]
     camera: Option<Camera>,
-    /// Refine the focal length, which is uncertain by this share, 0 to 1, and the principal point
-    /// [default: 0 with --camera]
+    /// Refine the focal length and the principal point, given this relative uncertainty of the
+    /// focal length, 0 to 1 [default: 0 with --camera]
     #[arg(long, value_name = "SHARE")]
     focal_sigma: Option<f64>,
-    /// The direction in which things fall, in the camera's frame: x right, y down, z forward
+    /// Direction of gravity in the camera's frame: x right, y down, z forward
     #[arg(long, value_name = "X,Y,Z", value_parser = direction, allow_hyphen_values = true)]
     gravity: Option<Gravity>,
     /// The kind of features [default: sift, then orb if there are such maps]
@@ -62,7 +62,7 @@ pub(crate) struct LocalizeArgs {
     draw: Option<PathBuf>,
     #[command(flatten)]
     filter: FilterArgs,
-    /// How fresh: linearizable, bounded:SECONDS or local
+    /// Read consistency: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
 }

@@ -15,8 +15,8 @@ use crate::context::{ClientArgs, Context};
 pub(crate) struct LocateArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// The nearest anchors to this point: by horizontal distance, or in true 3-D meters if the height
-    /// above the WGS84 ellipsoid is given
+    /// Find the anchors nearest to this point: by horizontal distance, or by 3-D distance if the
+    /// height above the WGS84 ellipsoid is given
     #[arg(
         long,
         value_name = "LAT,LON[,HEIGHT]",
@@ -25,10 +25,10 @@ pub(crate) struct LocateArgs {
         group = "criterion"
     )]
     near: Option<Point>,
-    /// The nearest anchors to this anchor, in true 3-D meters unless --horizontal
+    /// Find the anchors nearest to this anchor: by 3-D distance, unless --horizontal is given
     #[arg(long, value_name = "ID", group = "criterion", conflicts_with = "space")]
     near_anchor: Option<String>,
-    /// All anchors in this rectangle; with --space, X_MIN,Y_MIN,X_MAX,Y_MAX
+    /// Find all anchors in this rectangle; with --space, X_MIN,Y_MIN,X_MAX,Y_MAX
     #[arg(
         long,
         value_name = "SOUTH,WEST,NORTH,EAST",
@@ -37,7 +37,7 @@ pub(crate) struct LocateArgs {
         group = "criterion"
     )]
     within: Option<Rectangle>,
-    /// How many
+    /// Number of anchors to find
     #[arg(short, long = "count", value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     k: u32,
     /// With --near or --near-anchor: only anchors within this distance in meters
@@ -47,10 +47,10 @@ pub(crate) struct LocateArgs {
     distance: DistanceArgs,
     #[command(flatten)]
     filter: FilterArgs,
-    /// How fresh: linearizable, bounded:SECONDS or local
+    /// Read consistency: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
-    /// Fail if a shard does not answer, instead of saying that something may be missing
+    /// Fail if a shard does not respond, instead of warning that the result may be incomplete
     #[arg(long)]
     require_complete: bool,
 }

@@ -33,10 +33,10 @@ pub(crate) struct BuildArgs {
     /// Keep at most this many landmarks [default: as many as fit 1 MiB]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(50..))]
     landmarks: Option<u32>,
-    /// The direction in which things fall, in the model's frame, such as 0,0,-1
+    /// Direction of gravity in the model's frame, such as 0,0,-1
     #[arg(long, value_name = "X,Y,Z", value_parser = direction, allow_hyphen_values = true)]
     gravity: Option<Gravity>,
-    /// Only if the anchor is still in this state
+    /// Write only if the anchor still has this etag
     #[arg(long)]
     etag: Option<String>,
 }

@@ -115,8 +115,8 @@ pub(crate) struct DistanceArgs {
     /// Measure horizontally, also from a point that has a height
     #[arg(long)]
     horizontal: bool,
-    /// Only anchors at these heights in meters, such as one floor; an end may be left empty. Measures
-    /// horizontally
+    /// Only anchors in this height range in meters, such as one floor; either bound may be omitted.
+    /// Measures horizontally
     #[arg(long, value_name = "MIN,MAX", value_parser = height_band, allow_hyphen_values = true)]
     pub(crate) heights: Option<v1::HeightBand>,
     /// The accuracy of your position in meters: widens --radius-m by it, and by each anchor's own

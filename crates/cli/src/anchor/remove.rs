@@ -29,18 +29,18 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Args, Debug)]
 pub(super) struct RemoveArgs {
-    /// Their ids, or alias:TEXT
+    /// Anchor ids, or alias:TEXT
     #[arg(value_name = "ID")]
     ids: Vec<String>,
-    /// Only if the anchor is still in this state
+    /// Delete only if the anchor still has this etag
     #[arg(long, requires = "ids")]
     etag: Option<String>,
     #[command(flatten)]
     selection: Selection,
-    /// Remove every anchor of the account
+    /// Delete every anchor of the account
     #[arg(long)]
     all: bool,
-    /// Count the anchors that pass the filter, show the first ten, and remove none
+    /// Count the anchors that match the filter and show the first ten, without deleting any
     #[arg(long, conflicts_with = "ids")]
     dry_run: bool,
     /// Do not ask for confirmation

@@ -44,7 +44,7 @@ pub(super) struct Selection {
         requires = "radius_m"
     )]
     near: Option<Point>,
-    /// With --near: how near, in meters
+    /// With --near: the radius in meters
     #[arg(long, requires = "near", value_name = "METERS")]
     radius_m: Option<f64>,
 }
@@ -53,7 +53,7 @@ pub(super) struct Selection {
 pub(super) struct CountArgs {
     #[command(flatten)]
     selection: Selection,
-    /// How fresh: linearizable, bounded:SECONDS or local
+    /// Read consistency: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
 }

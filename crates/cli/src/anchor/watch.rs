@@ -20,7 +20,7 @@ use crate::context::signal::stop_signal;
 pub(super) struct WatchArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Begin with the anchors that exist already
+    /// Print the existing anchors first
     #[arg(long)]
     existing: bool,
     /// Continue after this token, from a watch with the same area and filter

@@ -19,10 +19,11 @@ use crate::context::exit::{Exit, Failure};
 pub(super) struct CreateArgs {
     #[command(flatten)]
     fields: FieldArgs,
-    /// Who created it; stays as it was first
+    /// Who created the anchor. Cannot be changed
     #[arg(long)]
     creator: Option<String>,
-    /// Your own id for it, unique in the account; alias:TEXT then stands for its id. Cannot be changed
+    /// Your own id for the anchor, unique in the account; alias:TEXT then stands for its id. Cannot
+    /// be changed
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     alias: Option<String>,
 }
@@ -31,7 +32,7 @@ pub(super) struct CreateArgs {
 pub(super) struct UpdateArgs {
     /// The anchor's id, or alias:TEXT
     id: String,
-    /// Only if the anchor is still in this state
+    /// Write only if the anchor still has this etag
     #[arg(long)]
     etag: Option<String>,
     #[command(flatten)]
@@ -42,18 +43,18 @@ pub(super) struct UpdateArgs {
     /// Remove all tags
     #[arg(long, conflicts_with = "tag")]
     clear_tags: bool,
-    /// Let the anchor never expire
+    /// Remove the expiry time
     #[arg(long, conflicts_with = "expire_time")]
     clear_expire_time: bool,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct PutArgs {
-    /// Change this anchor instead of creating one; only what is given changes. Tags replace those that it
-    /// has, properties are added to them
+    /// Update the given fields of this anchor instead of creating one. Tags replace the existing
+    /// tags; properties are added to the existing properties
     #[arg(long, conflicts_with_all = ["creator", "alias"])]
     id: Option<String>,
-    /// With --id: only if the anchor is still in this state
+    /// With --id: update only if the anchor still has this etag
     #[arg(long, requires = "id")]
     etag: Option<String>,
     #[command(flatten)]
@@ -93,21 +94,22 @@ struct FieldArgs {
     /// Vertical accuracy at 95 % in meters
     #[arg(long, value_name = "METERS")]
     vertical_accuracy: Option<f64>,
-    /// A label; may be given several times
+    /// A tag; may be given several times
     #[arg(long)]
     tag: Vec<String>,
-    /// A fact; may be given several times
+    /// A property; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     property: Vec<(String, String)>,
     /// When the anchor stops being visible: a time such as 2027-01-31T12:00:00Z, or a duration from now
     /// such as 7d
     #[arg(long, value_name = "TIME", value_parser = expiry)]
     expire_time: Option<Expiry>,
-    /// How good a reference it is, from 0 to 1
+    /// The anchor's quality as a reference, from 0 to 1
     #[arg(long)]
     quality: Option<f64>,
-    /// A UUID that names this write: the same command with it has one effect. Use a new one for any other
-    /// write. A change needs the --etag that was read, too, if others write the anchor as well
+    /// Idempotency key (a UUID): repeating the command with it takes effect only once. Use a new
+    /// one for every other write. If others also write the anchor, an update needs the --etag that
+    /// was read, too
     #[arg(long, value_name = "UUID")]
     request_id: Option<String>,
 }

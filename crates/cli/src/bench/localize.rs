@@ -37,7 +37,8 @@ pub(super) struct LocalizeArgs {
     /// Landmarks of each map: 50 to 7,000
     #[arg(long, default_value_t = 500, value_parser = value_parser!(u16).range(50..=7_000))]
     landmarks: u16,
-    /// Keypoints of each photo beside those of the landmarks, of which half are misplaced: at most 9,000
+    /// Unrelated keypoints added to each photo, at most 9,000; half of the landmarks' own keypoints
+    /// are also misplaced
     #[arg(long, default_value_t = 1_500, value_parser = value_parser!(u16).range(..=9_000))]
     clutter: u16,
     /// The accuracy of the position that is sent, in meters
@@ -46,7 +47,7 @@ pub(super) struct LocalizeArgs {
     /// How far the camera may be from an anchor, in meters [default: 100]
     #[arg(long, value_name = "METERS")]
     range_m: Option<f64>,
-    /// How fresh: linearizable, bounded:SECONDS or local
+    /// Read consistency: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
 }

@@ -17,7 +17,7 @@ pub(crate) struct DoctorArgs {
     /// The node binary [default: this one]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Form of the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }

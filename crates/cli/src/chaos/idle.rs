@@ -12,22 +12,22 @@ use crate::context::output::{self, Format};
 /// Flags of `chaos idle`.
 #[derive(Args, Debug)]
 pub(crate) struct IdleArgs {
-    /// Shards that nothing is asked of: 1 to 4,096
+    /// Number of idle shards: 1 to 4,096
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=4_096))]
     shards: u32,
     /// Time without a read or a write after which a shard is quiesced: seconds, or a duration such as 500ms
     #[arg(long, default_value = "5", value_name = "SECONDS", value_parser = run_time)]
     quiesce_after: Duration,
-    /// No shard ever rests: for comparison
+    /// Disable quiescence, for comparison
     #[arg(long, conflicts_with = "quiesce_after")]
     awake: bool,
     /// How long CPU time is measured: seconds, or a duration such as 5m; at most 7d
     #[arg(long, default_value = "20", value_name = "SECONDS", value_parser = run_time)]
     duration: Duration,
-    /// Everything random follows from it
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Form of the report
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }

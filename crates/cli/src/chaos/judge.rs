@@ -15,7 +15,7 @@ use crate::context::output::{self, Format};
 pub(super) struct CheckArgs {
     /// The run's directory
     directory: PathBuf,
-    /// Form of what is printed
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }
@@ -25,7 +25,7 @@ pub(super) struct CheckArgs {
 pub(super) struct ReportArgs {
     /// The run's directory
     directory: PathBuf,
-    /// Form of what is printed
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }

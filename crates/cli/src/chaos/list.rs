@@ -12,10 +12,10 @@ pub(super) struct ListArgs {
     /// List the faults instead
     #[arg(long)]
     faults: bool,
-    /// List the failpoints instead: the places at which `crash_at` ends a node
+    /// List the failpoints instead: the places at which `crash_at` crashes a node
     #[arg(long, conflicts_with = "faults")]
     failpoints: bool,
-    /// Form of the list
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }

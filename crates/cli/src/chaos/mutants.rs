@@ -16,15 +16,15 @@ use crate::context::output::{self, Format};
 /// Flags of `chaos mutants`.
 #[derive(Args, Debug)]
 pub(super) struct MutantsArgs {
-    /// Which ones [default: all]
+    /// Mutants to run [default: all]
     names: Vec<String>,
-    /// Only list them, and what finds each
+    /// Only list the mutants and what detects each
     #[arg(long)]
     list: bool,
-    /// Everything random follows from it
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Runs of one mutant until it is given up, at most 1,000: threads have their own timing
+    /// Maximum number of runs per mutant, up to 1,000; detection depends on thread timing
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(..=1_000))]
     tries: u32,
     /// The node binary [default: this one]
@@ -33,7 +33,7 @@ pub(super) struct MutantsArgs {
     /// Where to keep the runs
     #[arg(long, value_name = "DIR", default_value = "chaos-runs/mutants")]
     out: PathBuf,
-    /// Form of the result
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }

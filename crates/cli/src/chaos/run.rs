@@ -29,15 +29,15 @@ use crate::context::output::{self, Format, error_text, narrate, tell, tell_lines
 #[derive(Args, Debug)]
 #[command(override_usage = "anchorhold chaos run [OPTIONS] <SCENARIO | --all>")]
 pub(crate) struct RunArgs {
-    /// A scenario that comes with this binary, or a file
+    /// Name of a built-in scenario, or a scenario file
     #[arg(required_unless_present = "all")]
     scenario: Option<String>,
-    /// Every scenario that comes with this binary, one after the other, and their sums
+    /// Run every built-in scenario in turn, and print the totals
     #[arg(long, conflicts_with_all = ["scenario", "out"])]
     all: bool,
     #[command(flatten)]
     how: HowArgs,
-    /// Everything random follows from it [default: the scenario's, else a random one]
+    /// Random seed [default: the scenario's, else a random one]
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -54,16 +54,16 @@ pub(crate) struct ReplayArgs {
 /// How to run, whatever is run.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct HowArgs {
-    /// Rounds, instead of the scenario's: at most 100,000
+    /// Override the scenario's number of rounds: at most 100,000
     #[arg(long, value_parser = RangedU64ValueParser::<usize>::new().range(..=u64::from(ROUNDS_MAX)))]
     pub(super) rounds: Option<usize>,
-    /// Go through the phases over and over for this long: minutes, or a duration such as 2h; at most 7d
+    /// Repeat the phases for this long: minutes, or a duration such as 2h; at most 7d
     #[arg(long, value_name = "MINUTES", conflicts_with = "rounds", value_parser = run_minutes)]
     pub(super) minutes: Option<f64>,
-    /// What runs the nodes
+    /// How to run the nodes
     #[arg(long, default_value = "process", value_parser = ["process", NETNS])]
     pub(super) driver: String,
-    /// What is run: this store, or etcd with the same faults, to compare
+    /// System under test: Anchorhold, or etcd with the same faults for comparison
     #[arg(long, default_value = "anchorhold", value_parser = ["anchorhold", ETCD])]
     pub(super) system: String,
     /// Where to keep the run; must not exist yet [default: chaos-runs/SCENARIO-SEED]
@@ -72,19 +72,20 @@ pub(super) struct HowArgs {
     /// The node binary [default: this one; `etcd` for etcd]
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Option<PathBuf>,
-    /// Let nodes and clients speak TLS, with a CA that is made for the run
+    /// Use TLS for nodes and clients, with a CA created for the run
     #[arg(long)]
     pub(super) tls: bool,
     /// Keep the nodes' data too
     #[arg(long)]
     pub(super) keep_data: bool,
-    /// Any setting of the nodes, such as consensus.heartbeat_ms=50
+    /// Override a setting on all nodes, such as consensus.heartbeat_ms=50
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(super) settings: Vec<String>,
-    /// A bug to put in, to see that it is found: NAME, or NAME@NODE; see `chaos mutants --list`
+    /// Inject a known bug to check that it is detected: NAME or NAME@NODE; see `chaos mutants
+    /// --list`
     #[arg(long = "mutant", value_name = "NAME[@NODE]")]
     pub(super) mutants: Vec<NodeMutant>,
-    /// Form of the report
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(super) output: Format,
 }

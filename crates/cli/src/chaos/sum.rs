@@ -14,10 +14,10 @@ use crate::context::output::{self, Format};
 /// Flags of `chaos sum`.
 #[derive(Args, Debug)]
 pub(super) struct SumArgs {
-    /// Directories of judged runs; one that holds no run is passed over
+    /// Directories of checked runs; a directory without a run is skipped
     #[arg(required = true)]
     directories: Vec<PathBuf>,
-    /// Form of what is printed
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
 }

@@ -35,9 +35,9 @@ Exit codes:
   3  the cluster is not healthy, or could not lose a zone or region (`status --check`)
   4  not found
   5  conflict: it exists already, or has changed since
-  6  unavailable: nobody answered in time
-  7  damaged: what `debug` or `backup` read is not what was written
- 70  `start`: the node ended itself to keep a promise; start it again
+  6  unavailable: no node responded in time
+  7  damaged: `debug` or `backup` found corrupt data
+ 70  `start`: the node stopped itself rather than risk a guarantee; restart it
 `chaos` has codes of its own: `anchorhold chaos --help`";
 
 /// An error that knows its exit code, and what to do next.

@@ -14,12 +14,12 @@ use serde::Serialize;
 /// The form of results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people. May change between versions.
+    /// Human-readable. May change between versions.
     #[default]
     Table,
     /// JSON. Fields are added, never renamed or removed.
     Json,
-    /// The same as YAML.
+    /// YAML, with the same fields as JSON.
     Yaml,
 }
 

@@ -18,7 +18,7 @@ use crate::node::start::{self, SettingArgs};
 pub(crate) struct ConfigArgs {
     #[command(subcommand)]
     command: ConfigCommand,
-    /// The form of results
+    /// Output format
     #[arg(short, long, global = true, value_enum, value_name = "FORM", default_value_t)]
     output: Format,
 }

@@ -36,28 +36,29 @@ pub(crate) struct DebugArgs {
 
 #[derive(Subcommand, Debug)]
 enum DebugCommand {
-    /// Look at the Raft log
+    /// Inspect the Raft log
     #[command(subcommand)]
     Log(LogCommand),
-    /// Look at the applied state
+    /// Inspect the applied state
     #[command(subcommand)]
     State(StateCommand),
-    /// Look at the snapshot files
+    /// Inspect the snapshot files
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Pack the cluster's status, metrics and configuration into one .tar.gz for a bug report
     ///
-    /// It holds no keys and no anchors, but addresses, names and shard ranges, which are places. Parts
-    /// that cannot be fetched are named in its manifest.json and do not change the exit code.
+    /// The bundle contains no keys and no anchors. It does contain addresses, names and shard
+    /// ranges, which reveal locations. Parts that cannot be fetched are listed in its manifest.json
+    /// and do not change the exit code.
     Bundle(BundleArgs),
 }
 
 #[derive(Args, Debug)]
 struct Subject {
-    /// The node's data directory; the node must not run
+    /// The node's data directory; the node must be stopped
     #[arg(long, value_name = "DIR", default_value = "anchorhold-data")]
     data_dir: PathBuf,
-    /// Ask this running node, as `node list` names it, instead of looking at a directory
+    /// Query this running node, as `node list` names it, instead of reading a directory
     #[arg(long, value_name = "NODE", conflicts_with = "data_dir")]
     node: Option<String>,
 }
@@ -66,7 +67,7 @@ struct Subject {
 struct Paced {
     #[command(flatten)]
     subject: Subject,
-    /// MiB that a running node reads per second, at most
+    /// Maximum read rate of a running node, in MiB per second
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     rate: u64,
 }
@@ -76,10 +77,10 @@ enum LogCommand {
     /// List the Raft groups in the log
     #[command(visible_alias = "list")]
     Ls(Subject),
-    /// Check that the log is what was written; exit code 7 if not
+    /// Check the log for corruption; exit code 7 if it is damaged
     ///
-    /// Of a stopped node (--data-dir) everything is read. A running one (--node) reads its live entries only:
-    /// stop it to have frames, votes and seals checked too.
+    /// For a stopped node (--data-dir), reads the whole log. A running node (--node) reads only its
+    /// live entries: stop it to check frames, votes and seals too.
     Verify(Paced),
     /// List the entries of one group
     Dump {
@@ -88,10 +89,10 @@ enum LogCommand {
         /// The group's shard, such as s12; 0 is the catalog
         #[arg(long, value_parser = crate::context::lookup::parse_shard)]
         shard: u64,
-        /// First index
+        /// First log index to list
         #[arg(long, default_value_t = 0)]
         from: u64,
-        /// Entries, at most
+        /// Maximum number of entries to list
         #[arg(long, default_value_t = 1_000)]
         limit: u64,
     },
@@ -99,11 +100,11 @@ enum LogCommand {
 
 #[derive(Subcommand, Debug)]
 enum StateCommand {
-    /// Read every row and check that it means something; exit code 7 if not
+    /// Check that every row can be read and decoded; exit code 7 if not
     Verify {
         #[command(flatten)]
         paced: Paced,
-        /// Where a copy of the directory's state is made: needs as much room as the state takes
+        /// Directory for a temporary copy of the state; needs as much free space as the state takes
         #[arg(long, value_name = "DIR", conflicts_with = "node")]
         scratch: Option<PathBuf>,
     },
@@ -114,7 +115,7 @@ enum StateCommand {
 
 #[derive(Subcommand, Debug)]
 enum SnapshotCommand {
-    /// Read every snapshot file and check that it is what was written; exit code 7 if not
+    /// Check every snapshot file for corruption; exit code 7 if one is damaged
     Verify(Subject),
 }
 

@@ -28,13 +28,13 @@ pub(crate) struct StartArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     settings: SettingArgs,
-    /// Shut down when standard input closes: for whoever starts nodes as child processes
+    /// Shut down when standard input closes; for programs that run nodes as child processes
     #[arg(long)]
     exit_with_stdin: bool,
     /// Check and print the merged configuration, and exit
     #[arg(long)]
     print_config: bool,
-    /// The form in which --print-config prints; `table` is TOML [default: table]
+    /// Output format of --print-config; `table` is TOML [default: table]
     #[arg(short, long, value_enum, value_name = "FORM", requires = "print_config")]
     output: Option<Format>,
 }
@@ -42,37 +42,37 @@ pub(crate) struct StartArgs {
 // The flags and variables that override a configuration file. No doc comment: clap would show it.
 #[derive(Args, Debug, Default)]
 pub(crate) struct SettingArgs {
-    /// Where log, state, snapshots and the node's identity are kept [default: anchorhold-data]
+    /// Directory for the log, state, snapshots and node identity [default: anchorhold-data]
     #[arg(long, value_name = "DIR", env = "ANCHORHOLD_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// Geography that the node stands in [default: local]
+    /// Geographic region of the node [default: local]
     #[arg(long, value_name = "NAME", env = "ANCHORHOLD_REGION")]
     region: Option<String>,
     /// Failure domain within the region [default: zone-1]
     #[arg(long, value_name = "NAME", env = "ANCHORHOLD_ZONE")]
     zone: Option<String>,
-    /// Where clients are listened to [default: 127.0.0.1:6480]
+    /// Listen address for clients [default: 127.0.0.1:6480]
     #[arg(long, value_name = "IP:PORT", env = "ANCHORHOLD_CLIENT_ADDRESS")]
     client_address: Option<String>,
-    /// Where other nodes are listened to [default: 127.0.0.1:6481]
+    /// Listen address for other nodes [default: 127.0.0.1:6481]
     #[arg(long, value_name = "IP:PORT", env = "ANCHORHOLD_PEER_ADDRESS")]
     peer_address: Option<String>,
-    /// Where /metrics, /livez and /readyz are served [default: 127.0.0.1:6482]
+    /// Listen address for /metrics, /livez and /readyz [default: 127.0.0.1:6482]
     #[arg(long, value_name = "IP:PORT", env = "ANCHORHOLD_HTTP_ADDRESS")]
     http_address: Option<String>,
-    /// Where clients reach this node, if that is not the address it listens on
+    /// Address advertised to clients, if it differs from the listen address
     #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_CLIENT_ADVERTISED")]
     client_advertised: Option<String>,
-    /// Where other nodes reach this node, if that is not the address it listens on
+    /// Address advertised to other nodes, if it differs from the listen address
     #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_PEER_ADVERTISED")]
     peer_advertised: Option<String>,
-    /// Peer address of a member to ask for admission; may be given several times
+    /// Join a cluster through the member with this peer address; may be given several times
     #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_JOIN", value_delimiter = ',')]
     join: Vec<String>,
     /// Create a new cluster with this name, if the data directory belongs to none yet
     #[arg(long, value_name = "NAME", env = "ANCHORHOLD_BOOTSTRAP", conflicts_with = "join")]
     bootstrap: Option<String>,
-    /// Answer reads on a node that a region failover has fenced, to export the writes that were lost
+    /// Serve reads on a node that a region failover has fenced, to export the lost writes
     #[arg(long)]
     salvage: bool,
     /// The node's certificate (PEM), followed by any intermediates; turns TLS on
@@ -81,33 +81,34 @@ pub(crate) struct SettingArgs {
     /// The private key of that certificate (PEM)
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_TLS_KEY_FILE")]
     tls_key_file: Option<PathBuf>,
-    /// The CAs whose node certificates open the peer port (PEM)
+    /// The CAs whose node certificates are accepted on the peer port (PEM)
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_TLS_CA_FILE")]
     tls_ca_file: Option<PathBuf>,
-    /// required, or while a cluster moves to TLS: allowed, then preferred [default: required]
+    /// TLS mode: required, or while a cluster migrates to TLS, first allowed and then preferred
+    /// [default: required]
     #[arg(long, value_name = "MODE", env = "ANCHORHOLD_TLS_MODE")]
     tls_mode: Option<String>,
-    /// Listen beyond loopback although plaintext is accepted; for trusted networks only
+    /// Allow plaintext connections on non-loopback addresses; for trusted networks only
     #[arg(long)]
     insecure: bool,
     /// Origin of web pages that may call the client port from a browser, or * for any; may be given
     /// several times
     #[arg(long, value_name = "ORIGIN", env = "ANCHORHOLD_CORS_ORIGINS", value_delimiter = ',')]
     cors_origin: Vec<String>,
-    /// File whose first line is the admin key; without one the admin services are closed
+    /// File whose first line is the admin key; without one the admin services are disabled
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_ADMIN_KEY_FILE")]
     admin_key_file: Option<PathBuf>,
     /// File to which administrators' actions and refused credentials are appended, as JSON lines
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_AUDIT_LOG")]
     audit_log: Option<String>,
-    /// What the log on standard error looks like: pretty or json [default: pretty]
+    /// Format of the log on standard error: pretty or json [default: pretty]
     #[arg(long, value_name = "FORMAT", env = "ANCHORHOLD_LOG_FORMAT")]
     log_format: Option<String>,
-    /// Which log lines are written, such as info or anchorhold_consensus=debug,info [default:
-    /// info,openraft=error]
+    /// Log filter, such as info or anchorhold_consensus=debug,info [default: info,openraft=error]
     #[arg(long, value_name = "FILTER", env = "ANCHORHOLD_LOG_FILTER")]
     log_filter: Option<String>,
-    /// Any setting of the configuration file, such as consensus.heartbeat_ms=50 or placement.down_ms=10m
+    /// Override any setting of the configuration file, such as consensus.heartbeat_ms=50 or
+    /// placement.down_ms=10m
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
 }

@@ -41,7 +41,7 @@ pub(crate) struct BackupArgs {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Back up the accounts with their keys, anchors and feature maps, while the cluster serves
+    /// Back up the accounts with their keys, anchors and feature maps, without downtime
     Create {
         #[command(flatten)]
         location: LocationArgs,
@@ -58,14 +58,14 @@ enum Command {
         #[command(flatten)]
         location: LocationArgs,
     },
-    /// Read every file of a backup, and name those that are damaged; needs no cluster
+    /// Read every file of a backup and list the damaged ones; needs no cluster
     Verify {
         #[command(flatten)]
         location: LocationArgs,
         /// The backup's name [default: the newest finished one]
         backup: Option<String>,
     },
-    /// Verify a backup and write it into the cluster; run it again to resume
+    /// Verify a backup and restore it into the cluster; run it again to resume
     Restore(Box<RestoreArgs>),
 }
 
@@ -87,7 +87,7 @@ struct RestoreArgs {
     /// Only this account
     #[arg(long, value_name = "NAME")]
     account: Option<String>,
-    /// In accounts that exist, bring back the anchors that are missing
+    /// In existing accounts, restore only the missing anchors
     #[arg(long, conflicts_with = "overwrite")]
     missing_only: bool,
     /// In accounts that exist, also replace anchors that were changed since the backup

@@ -28,11 +28,11 @@ pub(crate) struct ExportArgs {
     client: ClientArgs,
     /// The file to write; compressed if its name ends in .gz [default: standard output]
     file: Option<PathBuf>,
-    /// Its format [default: told by the name, or ndjson]
+    /// File format [default: detected from the file name, else ndjson]
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
-    /// A directory for the anchors' feature maps, which `import` takes, too; maps that are there
-    /// already are not fetched again
+    /// Write the anchors' feature maps to this directory, for `import --feature-maps`; maps that
+    /// are already there are not fetched again
     #[arg(long, value_name = "DIR")]
     feature_maps: Option<PathBuf>,
     #[command(flatten)]
@@ -40,7 +40,7 @@ pub(crate) struct ExportArgs {
     /// Only anchors created or changed at this time or later: RFC 3339, or a duration ago such as 2h
     #[arg(long, value_name = "TIME", value_parser = time)]
     changed_since: Option<Timestamp>,
-    /// How fresh: linearizable, bounded:SECONDS or local
+    /// Read consistency: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
 }

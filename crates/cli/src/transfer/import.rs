@@ -43,27 +43,28 @@ pub(crate) struct ImportArgs {
     /// A tag for every anchor; may be given several times
     #[arg(long)]
     tag: Vec<String>,
-    /// The directory that `export --feature-maps` has filled
+    /// Read feature maps from this directory, written by `export --feature-maps`
     #[arg(long, value_name = "DIR")]
     feature_maps: Option<PathBuf>,
-    /// Restore: anchors keep the ids that `export` has written, and those that are there already stay as
-    /// they are. Sends the whole file each time
+    /// Restore an export: anchors keep their exported ids, and existing anchors are left unchanged.
+    /// Sends the whole file each time
     #[arg(long)]
     keep_ids: bool,
-    /// Leave bad rows out instead of importing nothing
+    /// Skip invalid rows instead of rejecting the whole file
     #[arg(long)]
     skip_bad: bool,
     /// Read and check the file and write nothing
     #[arg(long)]
     dry_run: bool,
-    /// Shards that an account without anchors is cut into, at the quantiles of this file; needs
-    /// the admin key [default: one for each 100,000 anchors]
+    /// Pre-split an empty account into this many shards, at the quantiles of this file; needs the
+    /// admin key [default: one for each 100,000 anchors]
     #[arg(long)]
     shards: Option<u32>,
-    /// Batches sent at once
+    /// Number of batches sent concurrently
     #[arg(long, default_value_t = 16)]
     parallel: usize,
-    /// Where the progress is kept [default: beside the file; for a pipe, in the current directory]
+    /// Checkpoint file for resuming [default: beside the input file; for a pipe, in the current
+    /// directory]
     #[arg(long, value_name = "FILE")]
     progress_file: Option<PathBuf>,
     #[command(flatten)]

@@ -37,17 +37,17 @@ const HEADING: &str = "Reading";
 /// See the module.
 #[derive(Args, Debug)]
 pub(super) struct ReadingArgs {
-    /// The file's format [default: told by its name, else by its contents]
+    /// File format [default: detected from the file name, else from the contents]
     #[arg(long, value_enum, help_heading = HEADING)]
     format: Option<FileFormat>,
-    /// What a column is called in this file; with an empty NAME, no column is that field. May be given
+    /// Read FIELD from the column NAME; with an empty NAME, read it from no column. May be given
     /// several times
     #[arg(long, value_name = "FIELD=NAME", value_parser = pair, help_heading = HEADING)]
     column: Vec<(String, String)>,
-    /// The only columns that become properties; a final * matches any ending
+    /// Keep only these columns as properties; a final * matches any ending
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', help_heading = HEADING)]
     keep: Vec<String>,
-    /// Columns that are left out; a final * matches any ending
+    /// Ignore these columns; a final * matches any ending
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', help_heading = HEADING)]
     drop: Vec<String>,
     /// The encoding of a file without a byte-order mark, such as windows-1250 or shift_jis [default:
@@ -60,10 +60,10 @@ pub(super) struct ReadingArgs {
     /// The unit of the file's heights [default: m]
     #[arg(long, value_enum, value_name = "UNIT", help_heading = HEADING)]
     height_unit: Option<HeightUnit>,
-    /// The file has latitude and longitude the wrong way round
+    /// Swap latitude and longitude, for a file that has them reversed
     #[arg(long, help_heading = HEADING)]
     swap_lat_lon: bool,
-    /// Positions are WGS84, whatever the file's `crs` says
+    /// Treat positions as WGS84, whatever the file's `crs` says
     #[arg(long, help_heading = HEADING)]
     ignore_crs: bool,
     /// CSV: the names of the columns of a file without a header
@@ -78,7 +78,7 @@ pub(super) struct ReadingArgs {
     /// CSV: allow rows that differ from the header in empty cells at their end
     #[arg(long, help_heading = HEADING)]
     ragged_rows: bool,
-    /// CSV: add its column's number to a repeated name, as in name_5
+    /// CSV: append the column number to a repeated column name, as in name_5
     #[arg(long, help_heading = HEADING)]
     number_duplicates: bool,
 }

@@ -18,10 +18,10 @@ use crate::context::{ClientArgs, Context, quoted};
 pub(super) struct StartArgs {
     /// The region, such as north
     region: String,
-    /// After a failover: start its fenced nodes on their old disks, for an export of what they alone have
+    /// After a failover: start the fenced nodes on their old disks, to export the lost writes
     #[arg(long, conflicts_with = "empty")]
     salvage: bool,
-    /// After a failover: erase the disks of its fenced nodes, and let them join as new nodes
+    /// After a failover: erase the disks of the fenced nodes and join them as new nodes
     #[arg(long)]
     empty: bool,
 }

@@ -22,19 +22,21 @@ use crate::context::{ClientArgs, Context, lookup, quoted};
 /// `anchorhold region failover`.
 #[derive(Args, Debug)]
 pub(super) struct FailoverArgs {
-    /// The region that is lost
+    /// The lost region
     region: String,
-    /// Do it: the region's nodes are removed for good, and writes after the last sync time may be lost.
-    /// If it is interrupted, run it again
+    /// Run the failover: the region's nodes are removed permanently, and writes after the last sync
+    /// time may be lost. If it is interrupted, run it again
     #[arg(long, requires = "confirm_stopped")]
     apply: bool,
-    /// The region's name again: it is stopped, or what it still acknowledges may be missing
+    /// Repeat the region's name to confirm that it is stopped, or that writes it still acknowledges
+    /// may be lost
     #[arg(long, value_name = "REGION", requires = "apply")]
     confirm_stopped: Option<String>,
-    /// A node of the pair that does not answer; it is removed for good too. May be given several times
+    /// Proceed without this unreachable node of the paired region, and remove it permanently too.
+    /// May be given several times
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     without: Vec<String>,
-    /// Let key ranges that have no copy start empty
+    /// Recreate key ranges that have no copy as empty shards
     #[arg(long)]
     allow_missing: bool,
 }
