@@ -18,6 +18,7 @@ use tonic::transport::Endpoint;
 use crate::connection::Connection;
 use crate::download::Downloads;
 use crate::link::Link;
+use crate::method::Method;
 use crate::{ClientConfig, ClientError, RetryConfig};
 
 /// A node as this process sees it.
@@ -29,6 +30,9 @@ pub(crate) struct Node {
     next: AtomicUsize,
     /// Milliseconds since the pool's start until which it is passed over; 0 since it has answered.
     rests_until_ms: AtomicU64,
+    /// Milliseconds since the pool's start at which it last answered a read, and a write. A leader
+    /// that is cut off from its peers still answers local reads.
+    answered_ms: [AtomicU64; 2],
 }
 
 /// The given endpoints, the nodes that the routes name, and those that were named since as leaders.
@@ -152,6 +156,7 @@ impl Pool {
             connections: connections.map(|it| Connection::new(it, link())).collect(),
             next: AtomicUsize::new(0),
             rests_until_ms: AtomicU64::new(0),
+            answered_ms: Default::default(),
         })
     }
 
@@ -166,6 +171,18 @@ impl Pool {
         if node.is_suspect() {
             node.rests_until_ms.store(0, Ordering::Relaxed);
         }
+    }
+
+    /// Notes that a node has served a call, or refused it because of load.
+    pub(crate) fn note_answer(&self, node: &Node, method: Method, at: Instant) {
+        let at_ms = millis(at.saturating_duration_since(self.start));
+        node.answered_ms[usize::from(method.writes())].fetch_max(at_ms, Ordering::Relaxed);
+    }
+
+    /// Whether a node has lately answered a write, if the method is one, or else a read.
+    pub(crate) fn has_answered(&self, node: &Node, method: Method, within: Duration) -> bool {
+        let at_ms = node.answered_ms[usize::from(method.writes())].load(Ordering::Relaxed);
+        self.now_ms().saturating_sub(at_ms) < millis(within)
     }
 
     /// Whether a node is passed over for now.

@@ -54,7 +54,7 @@ pub struct RetryConfig {
     /// How long a node may be silent before another one is asked as well; longer while answers
     /// usually take longer, and never longer than `attempt_timeout`. The time that a large request may
     /// take to leave is added. A node that has not answered since it last failed has a quarter of it. The
-    /// first answer counts.
+    /// first answer counts. At most one call in twenty is hedged, except away from a node that answers nothing.
     pub hedge_after: Duration,
     /// The pause after the first failure that is no matter of a single node.
     pub pause_min: Duration,

@@ -103,7 +103,13 @@ pub(crate) fn judge(
         is_node_at_fault,
         refresh,
     };
-    let pause = failure.retry_after.unwrap_or_else(|| backoff(tries.pauses, config, jitter));
+    let backoff = backoff(tries.pauses, config, jitter);
+    let pause = match failure.retry_after {
+        Some(asked) if failure.code == Code::ResourceExhausted => asked.max(backoff),
+        // Backing off from an election would only lengthen the outage.
+        Some(asked) => asked,
+        None => backoff,
+    };
     // Each node gets one quick try before anything is waited for.
     let quick = if tries.sent < tries.nodes { Duration::ZERO } else { pause };
     // One node may have a bad certificate. If all have, waiting for the deadline mends nothing.
@@ -231,6 +237,16 @@ mod tests {
             Verdict::Again { pause, is_node_at_fault: false, .. } if pause == later
         );
         assert!(is_obeyed, "{verdict:?}");
+    }
+
+    #[test]
+    fn a_call_that_is_refused_again_and_again_waits_longer_than_it_is_told() {
+        let failure = Failure::new(Reason::Overloaded, "").retry_after(Duration::from_millis(100));
+        let pause_ms = |pauses| match verdict(failure.clone(), Tries { pauses, ..FIRST }) {
+            Verdict::Again { pause, .. } => pause.as_millis(),
+            Verdict::GiveUp => panic!("given up"),
+        };
+        assert_eq!([0, 3, 9].map(pause_ms), [100, 120, 187]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Retries, redirects and deadlines against scripted nodes in this process.
 
 mod fake;
+mod hedging;
 mod multiplex;
 mod regions;
 mod request_ids;

@@ -2,6 +2,7 @@
 //!
 //! Which node is asked follows from the routes; what a failure means is decided by `retry`.
 
+mod hedge;
 pub(crate) mod stream;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
+use self::hedge::HedgeBudget;
 use crate::channel::{Node, Pool};
 use crate::method::{self, Method};
 use crate::patience::Patience;
@@ -47,6 +49,7 @@ pub(crate) struct Transport {
     random: Mutex<StdRng>,
     /// How long answers take, by the methods' paths.
     patience: Mutex<BTreeMap<&'static str, Patience>>,
+    hedges: Mutex<HedgeBudget>,
     uploads: Uploads,
 }
 
@@ -71,6 +74,8 @@ struct Progress {
     redirect: Option<Arc<Node>>,
     /// Nodes that were asked and have neither answered nor been passed over.
     silent: Vec<Arc<Node>>,
+    /// When the last try was sent, unless one has failed since: the next is a retry then, not a hedge.
+    unanswered_since: Option<Instant>,
     /// Whether the routes must be learnt again before the next try.
     is_refresh_due: bool,
     /// The failure to report if time runs out.
@@ -106,6 +111,7 @@ impl Transport {
             is_refresh_due: AtomicBool::new(false),
             random: Mutex::new(random),
             patience: Mutex::default(),
+            hedges: Mutex::default(),
             uploads: Uploads::default(),
         }))
     }
@@ -119,6 +125,11 @@ impl Transport {
     /// What the client was told.
     pub(crate) fn config(&self) -> &ClientConfig {
         &self.config
+    }
+
+    #[cfg(test)]
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
     }
 
     /// The routes, if they have been learnt.
@@ -145,6 +156,7 @@ impl Transport {
         let _turn = OptionFuture::from(turn).await;
         let upload = self.uploads.begin(call.body.len());
         let mut progress = Progress::new(self.config.direct);
+        self.hedges.lock().note_call();
         let mut open = FuturesUnordered::new();
         let mut send_at = Some(Instant::now());
         loop {
@@ -152,8 +164,7 @@ impl Transport {
             if send_at.is_some_and(|at| at <= Instant::now()) {
                 let routes = self.routes();
                 let node = self.choose(call.target, routes.as_deref(), &mut progress, open.len());
-                progress.tries.sent += 1;
-                progress.silent.push(node.clone());
+                progress.note_sent(&node);
                 send_at = self.hedge_at(call.method, &node, &upload, open.len() + 1);
                 open.push(self.try_once(node, &call, &upload, progress.timeouts, &transfer));
             }
@@ -167,7 +178,7 @@ impl Transport {
                     Ok(None) => continue,
                     Err(_) if transfer.busy_until().is_some() => continue,
                     Err(_) => {
-                        self.pass_over_silent(&mut progress);
+                        send_at = self.allow_try(call.method, &mut progress).err().or(send_at);
                         continue;
                     }
                 },
@@ -218,6 +229,10 @@ impl Transport {
         let Verdict::Again { pause, leader, is_node_at_fault, refresh } = verdict else {
             return None;
         };
+        if failure.reason == Some(Reason::Overloaded) {
+            self.pool.note_answer(&node, call.method, Instant::now());
+            self.hedges.lock().pause(pause);
+        }
         if is_node_at_fault {
             self.pool.rest(&node);
             progress.tried.push(node.clone());
@@ -276,14 +291,6 @@ impl Transport {
         Some(Instant::now() + wait.saturating_mul(turns))
     }
 
-    /// Notes that nodes have been silent for longer than usual.
-    fn pass_over_silent(&self, progress: &mut Progress) {
-        for node in progress.silent.drain(..) {
-            self.pool.rest(&node);
-            progress.tried.push(node);
-        }
-    }
-
     /// One try, and how it went.
     async fn try_once<Reply>(
         &self,
@@ -309,6 +316,7 @@ impl Transport {
         upload.note(took);
         if let Ok(took) = took {
             self.note_answer(call.method, took);
+            self.pool.note_answer(&node, call.method, begun + took);
         }
         (node, sent)
     }
@@ -521,12 +529,20 @@ impl Progress {
             tried: Vec::new(),
             redirect: None,
             silent: Vec::new(),
+            unanswered_since: None,
             is_refresh_due: false,
             last: None,
         }
     }
 
+    fn note_sent(&mut self, node: &Arc<Node>) {
+        self.tries.sent += 1;
+        self.silent.push(node.clone());
+        self.unanswered_since = Some(Instant::now());
+    }
+
     fn note(&mut self, origin: Origin, failure: &ReceivedFailure) {
+        self.unanswered_since = None;
         self.is_maybe_written |= match origin {
             Origin::NotSent => false,
             Origin::NoAnswer => true,

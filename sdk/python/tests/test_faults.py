@@ -148,6 +148,16 @@ class Retries(Scripted):
             self.client(node).create_anchor(POSE)
         sleep.assert_any_call(3)
 
+    def test_an_overloaded_node_is_asked_less_and_less_often(self) -> None:
+        refused = Fail("RESOURCE_EXHAUSTED", "OVERLOADED", retry_after_s=0.1)
+        node = self.node(*[refused] * 6, CREATED)
+        with mock.patch("anchorhold._transport.time") as time:
+            time.monotonic.return_value = 0.0
+            self.client(node).create_anchor(POSE)
+        pauses = [call.args[0] for call in time.sleep.call_args_list]
+        self.assertEqual(pauses[:3], [0.1] * 3)
+        self.assertGreaterEqual(min(pauses[4:]), 0.125)
+
     def test_redirects_are_followed_only_by_a_direct_client(self):
         for code, reason, key in [
             ("UNAVAILABLE", "NOT_LEADER", "leader"),
