@@ -6,6 +6,7 @@
 
 mod account;
 mod account_deletion;
+mod admit;
 mod anchor;
 mod audit_event;
 pub(crate) mod auth_layer;
@@ -56,7 +57,6 @@ use crate::audit::AuditLog;
 use crate::auth::{Audience, Caller};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
-use crate::core::request_limiter::Full;
 use crate::deadline::Deadline;
 use crate::telemetry::{MethodMetrics, name};
 use crate::token::Verifier;
@@ -110,6 +110,8 @@ struct CallOptions {
     /// The part of the timeout that the upload has taken.
     elapsed: Duration,
     response_bytes_max: Option<usize>,
+    /// What the call counts for at admission.
+    cost: usize,
 }
 
 /// Kept open for the reply to travel before the client gives up, at most.
@@ -163,6 +165,7 @@ impl Door {
             elapsed: arrival.map_or(Duration::ZERO, |arrival| now.saturating_sub(arrival.0)),
             response_bytes_max: response_limit::from_metadata(request.metadata())
                 .map_err(|failure| count_failure(method, failure))?,
+            cost: admit::cost(request.get_ref()),
         };
         let question = request.into_inner();
         let audited = self.audit.as_deref().zip(attempt).filter(|(_, it)| it.rule.is_audited);
@@ -189,19 +192,23 @@ impl Door {
     {
         let core = &self.core;
         let begun = core.clock.monotonic();
-        let admitted = core.slots.take(caller.account().ok(), core.limits.requests_max);
+        let CallOptions { timeout, elapsed, response_bytes_max, cost, .. } = options;
+        let (account, time) = (caller.account().ok(), budget(timeout, elapsed, &core.limits));
+        let deadline = core.deadline(time);
         let allowed = caller.admit(audience).and_then(|()| salvage::check_method(core, method));
         let audited =
             options.attempt.filter(|_| self.audit.is_some()).map(|it| (it, caller.clone()));
-        let result = match (admitted.map_err(full), allowed) {
-            (Ok(_slot), Ok(())) => {
-                let CallOptions { timeout, elapsed, response_bytes_max, .. } = options;
-                let deadline = core.deadline(budget(timeout, elapsed, &core.limits));
+        let admitted = match allowed {
+            Ok(()) => admit::admit(core, account, cost, time).await,
+            Err(failure) => Err(failure),
+        };
+        let result = match admitted {
+            Ok(_admitted) => {
                 let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
                 let core = Arc::clone(core);
                 work(Call { core, caller, deadline, response_bytes_max, subjects }).await
             }
-            (Err(failure), _) | (_, Err(failure)) => Err(failure),
+            Err(failure) => Err(failure),
         };
         let took = self.core.clock.monotonic().saturating_sub(begun);
         self.count(method, result.is_ok(), took);
@@ -251,18 +258,6 @@ impl Core {
         let message = "the account has left too many answers unread";
         Err(Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE))
     }
-}
-
-/// What a client is told when there is no place for its request.
-fn full(full: Full) -> Failure {
-    let (reason, message) = match full {
-        Full::Node => ("requests_max", "the node works on as many requests as it may"),
-        Full::Account => {
-            ("account_requests", "the node works on as many requests of this account as it may")
-        }
-    };
-    counter!(name::REFUSED_TOTAL, "reason" => reason).increment(1);
-    Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE)
 }
 
 impl Call {

@@ -149,9 +149,11 @@ pub struct Limits {
     pub message_bytes_max: usize,
     /// Requests that one connection may have open, and calls that one multiplexed stream may, at most.
     pub connection_requests_max: usize,
-    /// Requests that are worked on at once, at most, and three quarters of it for one account; beyond it
-    /// RESOURCE_EXHAUSTED.
+    /// Upper bound of the node's adaptive limit of calls that are worked on at once; a batch counts one for
+    /// each 10 items. At the limit, an account that has its share waits or gets OVERLOADED.
     pub requests_max: usize,
+    /// Milliseconds that the median call may take under load. Above it, the node works on fewer calls at once.
+    pub latency_target_ms: u64,
     /// Bytes of answers that clients have yet to read; beyond it RESOURCE_EXHAUSTED for each account that has
     /// left more than a 64th of it unread.
     pub unsent_bytes_max: usize,
@@ -249,6 +251,7 @@ impl Default for Limits {
             message_bytes_max: anchorhold_proto::limits::MESSAGE_BYTES_MAX,
             connection_requests_max: 1_024,
             requests_max: 8_192,
+            latency_target_ms: 250,
             unsent_bytes_max: 256 << 20,
             subject_calls_per_second: 100,
             fan_out_max: 16,

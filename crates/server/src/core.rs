@@ -1,5 +1,6 @@
 //! What every request of one node shares.
 
+pub(crate) mod admission;
 pub mod catalog;
 pub(crate) mod compaction_claim;
 pub mod disk;
@@ -32,6 +33,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::{Semaphore, watch};
 
+use self::admission::Admission;
 use self::catalog::CatalogView;
 use self::compaction_claim::Claim;
 use self::disk::Disk;
@@ -110,8 +112,10 @@ pub struct Core {
     pub(crate) sync: SyncState,
     /// Whether this node writes its state anew, or is about to.
     pub(crate) renewal_claim: Claim,
-    /// Calls of clients that are worked on.
+    /// Calls of administrators that are worked on.
     pub slots: Slots,
+    /// Calls of accounts that are worked on, or wait.
+    pub(crate) admission: Admission,
     /// Answers that clients have yet to read.
     pub unsent: Arc<Unsent>,
     /// Whether the node was ready for traffic at some moment since the start.
@@ -182,6 +186,7 @@ impl Core {
         let histories = Arc::new(Histories::new(&parts.limits, Arc::clone(&parts.clock)));
         let core = Self {
             histories,
+            admission: Admission::new(&parts.limits, Arc::clone(&parts.clock)),
             catalog: parts.host.catalog(),
             host: parts.host,
             indexes: parts.indexes,

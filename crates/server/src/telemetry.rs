@@ -58,6 +58,7 @@ pub fn metrics() -> Option<&'static PrometheusHandle> {
             match builder.map(PrometheusBuilder::install_recorder) {
                 Ok(Ok(handle)) => {
                     describe();
+                    describe_load();
                     describe_watches();
                     describe_regions();
                     describe_tls();
@@ -131,6 +132,8 @@ pub mod name {
     pub const RPC_SECONDS: &str = "anchorhold_rpc_server_call_duration_seconds";
     /// Gauge.
     pub const RPC_OPEN: &str = "anchorhold_rpc_server_calls_open";
+    /// Gauge.
+    pub const ADMISSION_LIMIT: &str = "anchorhold_admission_limit";
     /// Counter by reason.
     pub const REFUSED_TOTAL: &str = "anchorhold_admission_rejected_total";
     /// Counter by result.
@@ -351,6 +354,14 @@ fn describe_conventional() {
     gauge!(name::PROCESS_MAX_FDS, "Limit of open file descriptors");
     gauge!(name::PROCESS_THREADS, "Threads of the process; Linux only");
     gauge!(name::PROCESS_START, "Start of the process, since the Unix epoch; Linux only");
+}
+
+fn describe_load() {
+    use metrics::describe_gauge as gauge;
+    gauge!(
+        name::ADMISSION_LIMIT,
+        "Calls that the node works on at once before accounts are held to their shares; adapts to latency"
+    );
 }
 
 fn describe_tls() {

@@ -217,6 +217,7 @@ impl Line {
             timeout,
             elapsed: Duration::ZERO,
             response_bytes_max,
+            cost: 1,
         };
         let work = |call| work(call, question);
         let answer = self.door.answer(method, Audience::Accounts, caller, options, work).await?;

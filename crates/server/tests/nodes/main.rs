@@ -19,6 +19,7 @@ mod merging;
 mod multiplex;
 mod credentials;
 mod oidc;
+mod overload;
 mod permissions;
 mod readiness;
 mod regions;

@@ -1,0 +1,80 @@
+//! What a call costs at admission, and what its caller is told if it is refused.
+//!
+//! Not here: which calls are admitted (`core::admission`).
+
+use std::any::Any;
+use std::time::Duration;
+
+use anchorhold_model::AccountNumber;
+use anchorhold_proto::{Failure, Reason, v1};
+use metrics::counter;
+
+use crate::coordinator::failure::OVERLOAD_PAUSE;
+use crate::core::Core;
+use crate::core::admission::{Permit, Refused};
+use crate::core::request_limiter::Slot;
+use crate::telemetry::name;
+
+/// Items of a batch that cost as much as one call.
+const ITEMS_PER_CALL: usize = 10;
+
+/// A call that the node works on, until this is dropped.
+pub(super) enum Admitted<'a> {
+    Account { _permit: Permit<'a> },
+    Administrator { _slot: Slot<'a> },
+}
+
+/// The cost of a request, at least 1.
+pub(super) fn cost(request: &dyn Any) -> usize {
+    let creates = request.downcast_ref().map(|it: &v1::BatchCreateAnchorsRequest| it.anchors.len());
+    let gets = request.downcast_ref().map(|it: &v1::BatchGetAnchorsRequest| it.ids.len());
+    let deletes = request.downcast_ref().map(|it: &v1::BatchDeleteAnchorsRequest| it.items.len());
+    creates.or(gets).or(deletes).unwrap_or(1).div_ceil(ITEMS_PER_CALL).max(1)
+}
+
+/// Admits a call that may take `time`. Administrators have no account, and a bound of their own.
+///
+/// # Errors
+/// OVERLOADED.
+pub(super) async fn admit(
+    core: &Core,
+    account: Option<AccountNumber>,
+    cost: usize,
+    time: Duration,
+) -> Result<Admitted<'_>, Failure> {
+    let Some(account) = account else {
+        let slot = core.slots.take(None, core.limits.requests_max).map_err(|_| {
+            let message = "the node works on as many calls of administrators as it may";
+            overloaded("requests_max", message, OVERLOAD_PAUSE)
+        })?;
+        return Ok(Admitted::Administrator { _slot: slot });
+    };
+    match core.admission.admit(account, cost, time, &core.limits).await {
+        Ok(permit) => Ok(Admitted::Account { _permit: permit }),
+        Err(Refused { retry_after }) => {
+            let message = "the node is at its limit, and this account is using its share";
+            Err(overloaded("account_requests", message, retry_after))
+        }
+    }
+}
+
+fn overloaded(label: &'static str, message: &str, retry_after: Duration) -> Failure {
+    counter!(name::REFUSED_TOTAL, "reason" => label).increment(1);
+    Failure::new(Reason::Overloaded, message).retry_after(retry_after)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_costs_one_and_a_batch_one_for_each_ten_items() {
+        let ids = |count| vec![String::new(); count];
+        let gets = [0, 10, 11].map(|count| cost(&v1::BatchGetAnchorsRequest::from(ids(count))));
+        assert_eq!(gets, [1, 1, 2]);
+        assert_eq!(cost(&v1::BatchDeleteAnchorsRequest::from(ids(30))), 3);
+        let anchors = vec![v1::Anchor::default(); 500];
+        assert_eq!(cost(&v1::BatchCreateAnchorsRequest::from(anchors)), 50);
+        assert_eq!(cost(&v1::CreateAnchorRequest::default()), 1);
+    }
+}

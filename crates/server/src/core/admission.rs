@@ -1,0 +1,217 @@
+//! Decides which calls of accounts a node works on, which wait, and which are refused.
+//!
+//! Below the node's limit every call begins at once. At the limit, only an account below its share
+//! begins another: the limit divided by the accounts with open calls. Further calls wait in their
+//! account's queue, which holds as many calls as the share. A call is refused if that is full, or if it
+//! has waited for half of its time.
+//!
+//! Invariants: a call that is refused has not begun. An account below its share, or without an open
+//! call, is never refused. An account with waiting calls has an open one, whose end lets the next begin.
+//!
+//! Not here: a call's cost, and what a client is told (`api::admit`).
+
+mod limit;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_consensus::Clock;
+use anchorhold_model::AccountNumber;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use self::limit::AdaptiveLimit;
+use crate::config::Limits;
+
+/// A call with less time does not wait: it would begin too late to be answered.
+const WAITING_TIME_MIN: Duration = Duration::from_millis(500);
+const RETRY_AFTER_MIN: Duration = Duration::from_millis(100);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
+/// Between the retries of an account's refused calls, for each unit of cost. Refusals take CPU time too.
+const RETRY_SPACING: Duration = Duration::from_micros(500);
+
+/// The open and waiting calls of one node.
+pub(crate) struct Admission {
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+struct State {
+    limit: AdaptiveLimit,
+    /// The accounts with open calls.
+    accounts: BTreeMap<AccountNumber, Account>,
+    open_calls: usize,
+    next_ticket: u64,
+}
+
+#[derive(Default)]
+struct Account {
+    /// The cost of its open calls.
+    open: usize,
+    /// Ordered by ticket.
+    waiting: VecDeque<Waiting>,
+    /// When the call that was refused last may come back.
+    retry_at: Duration,
+}
+
+struct Waiting {
+    ticket: u64,
+    cost: usize,
+    begin: oneshot::Sender<()>,
+}
+
+/// An open call. It ends when this is dropped.
+pub(crate) struct Permit<'a> {
+    admission: &'a Admission,
+    account: AccountNumber,
+    cost: usize,
+    begun: Duration,
+    /// Set while the call may still be in the queue.
+    ticket: Option<u64>,
+}
+
+/// The node is at its limit, and the account has its share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Refused {
+    pub(crate) retry_after: Duration,
+}
+
+impl Admission {
+    pub(crate) fn new(limits: &Limits, clock: Arc<dyn Clock>) -> Self {
+        let limit = AdaptiveLimit::new(limits);
+        let state = State { limit, accounts: BTreeMap::new(), open_calls: 0, next_ticket: 0 };
+        Self { clock, state: Mutex::new(state) }
+    }
+
+    /// Lets a call begin, now or after a wait. `cost` is at least 1; `time` is what the call may take.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub(crate) async fn admit(
+        &self,
+        account: AccountNumber,
+        cost: usize,
+        time: Duration,
+        limits: &Limits,
+    ) -> Result<Permit<'_>, Refused> {
+        let begun = self.clock.monotonic();
+        let (ticket, turn) = {
+            let mut state = self.state.lock();
+            state.limit.configure(limits);
+            state.limit.adapt(begun);
+            state.begin_waiting(account, begun);
+            if state.has_room(account) {
+                state.begin(account, cost, begun);
+                return Ok(Permit { admission: self, account, cost, begun, ticket: None });
+            }
+            let queued = (WAITING_TIME_MIN <= time).then(|| state.enqueue(account, cost));
+            queued.flatten().ok_or_else(|| state.refuse(account, cost, begun))?
+        };
+        let mut permit = Permit { admission: self, account, cost, begun, ticket: Some(ticket) };
+        let has_begun = tokio::time::timeout(time / 2, turn).await.is_ok();
+        let now = self.clock.monotonic();
+        if !has_begun {
+            let mut state = self.state.lock();
+            state.begin_waiting(account, now);
+            if state.position(account, ticket).is_some() {
+                return Err(state.refuse(account, cost, now));
+            }
+        }
+        (permit.begun, permit.ticket) = (now, None);
+        Ok(permit)
+    }
+
+    /// The current limit of the open calls' cost.
+    pub(crate) fn limit(&self) -> usize {
+        self.state.lock().limit.get()
+    }
+
+    /// Calls that have begun and not ended.
+    pub(crate) fn open_calls(&self) -> usize {
+        self.state.lock().open_calls
+    }
+}
+
+impl State {
+    fn share(&self) -> usize {
+        (self.limit.get() / self.accounts.len().max(1)).max(1)
+    }
+
+    fn has_room(&self, account: AccountNumber) -> bool {
+        !self.limit.is_reached()
+            || self.accounts.get(&account).is_none_or(|own| own.open < self.share())
+    }
+
+    fn begin(&mut self, account: AccountNumber, cost: usize, now: Duration) {
+        self.accounts.entry(account).or_default().open += cost;
+        self.open_calls += 1;
+        self.limit.begin(cost, now);
+    }
+
+    /// Begins an account's waiting calls, oldest first, while there is room.
+    fn begin_waiting(&mut self, account: AccountNumber, now: Duration) {
+        while self.has_room(account)
+            && let Some(next) =
+                self.accounts.get_mut(&account).and_then(|it| it.waiting.pop_front())
+        {
+            self.begin(account, next.cost, now);
+            // If its caller has just left, the permit ends the call.
+            let _ = next.begin.send(());
+        }
+    }
+
+    /// Returns the call's ticket and what tells it to begin; `None` if the queue is full.
+    fn enqueue(
+        &mut self,
+        account: AccountNumber,
+        cost: usize,
+    ) -> Option<(u64, oneshot::Receiver<()>)> {
+        let (share, ticket) = (self.share(), self.next_ticket);
+        let own = self.accounts.get_mut(&account).filter(|own| own.waiting.len() < share)?;
+        let (begin, turn) = oneshot::channel();
+        own.waiting.push_back(Waiting { ticket, cost, begin });
+        self.next_ticket += 1;
+        Some((ticket, turn))
+    }
+
+    fn position(&self, account: AccountNumber, ticket: u64) -> Option<usize> {
+        self.accounts.get(&account)?.waiting.binary_search_by_key(&ticket, |it| it.ticket).ok()
+    }
+
+    /// Gives each refused call a later time than the last, so that they do not come back at once.
+    fn refuse(&mut self, account: AccountNumber, cost: usize, now: Duration) -> Refused {
+        let Some(own) = self.accounts.get_mut(&account) else {
+            return Refused { retry_after: RETRY_AFTER_MIN };
+        };
+        let spacing = RETRY_SPACING.saturating_mul(u32::try_from(cost).unwrap_or(u32::MAX));
+        let retry_after = own.retry_at.saturating_sub(now).saturating_add(spacing);
+        let retry_after = retry_after.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
+        own.retry_at = now + retry_after;
+        Refused { retry_after }
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        let (account, now) = (self.account, self.admission.clock.monotonic());
+        let mut state = self.admission.state.lock();
+        let position = self.ticket.and_then(|ticket| state.position(account, ticket));
+        let Some(own) = state.accounts.get_mut(&account) else { return };
+        if let Some(position) = position {
+            own.waiting.remove(position);
+            return;
+        }
+        own.open -= self.cost;
+        if own.open == 0 && own.waiting.is_empty() {
+            state.accounts.remove(&account);
+        }
+        state.open_calls -= 1;
+        state.limit.end(self.cost, now.saturating_sub(self.begun), now);
+        state.limit.adapt(now);
+        state.begin_waiting(account, now);
+    }
+}
+
+#[cfg(test)]
+mod tests;
