@@ -3,6 +3,7 @@
 //! `events.jsonl` holds one JSON object a line, in the order in which things happened, written as
 //! they happen: a run that was cut off is readable up to its last whole line.
 
+mod flood;
 mod region;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use anyhow::Context as _;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub use self::flood::{Election, FloodEvent};
 pub use self::region::{
     AccountPromise, CanarySearch, FailoverEvent, FenceCheck, RegionEvent, SwitchoverEvent,
 };
@@ -93,6 +95,8 @@ pub enum EventKind {
         /// Replicas that moved to another node.
         moves: u64,
     },
+    /// A flood is over.
+    Flood(FloodEvent),
     /// Something happened to regions.
     Region(RegionEvent),
     /// Optional phases are not run, because the node binary has no hooks.

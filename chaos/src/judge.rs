@@ -12,6 +12,7 @@ mod deaths;
 mod gaps;
 mod matrix;
 mod names;
+mod overload;
 mod promises;
 mod regions;
 mod sums;

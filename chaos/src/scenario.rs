@@ -164,6 +164,7 @@ pub enum Wait {
 /// Scenarios that come with the harness, by name.
 const SHIPPED: &[(&str, &str)] = &[
     ("zone-loss", include_str!("../scenarios/zone-loss.toml")),
+    ("zone-loss-overload", include_str!("../scenarios/zone-loss-overload.toml")),
     ("region-loss", include_str!("../scenarios/region-loss.toml")),
     ("region-loss-moves", include_str!("../scenarios/region-loss-moves.toml")),
     ("region-loss-200", include_str!("../scenarios/region-loss-200.toml")),

@@ -31,11 +31,11 @@ mod wire;
 
 pub(crate) use self::access::{Clients, client_config, make_key, revoke_key};
 pub use self::access::{ClusterAccess, NodeAccess};
-pub(crate) use self::config::at_most;
 pub use self::config::{
     CLIENTS_MAX, ExpiryConfig, ListConfig, NearestConfig, RegisterConfig, SessionConfig, SetConfig,
     WatchConfig, WorkloadConfig,
 };
+pub(crate) use self::config::{at_most, count};
 pub(crate) use self::pace::Pace;
 pub use self::running::{Progress, RunningWorkload, start};
 pub(crate) use self::running::{make_account, start_in};

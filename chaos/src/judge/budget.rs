@@ -170,7 +170,8 @@ pub(super) fn measure_of(fault: &FaultResult, name: &str) -> Option<f64> {
 /// Whether a measure has one value a fault; the others are of all operations, or of regions.
 fn is_per_fault(budget: &Budget) -> bool {
     let of_regions = ["sync_lag_ms", "failover_ms", "switchover_pause_ms", "region_gap_ms"];
-    !matches!(budget.name, "write_ms" | "read_ms") && !of_regions.contains(&budget.name)
+    !matches!(budget.name, "write_ms" | "read_ms" | "quiet_write_ms" | "flood_rate_loss_percent")
+        && !of_regions.contains(&budget.name)
 }
 
 /// Holds the measures against the budgets that were asked for.

@@ -51,6 +51,9 @@ invariants! {
     ZonesDistinct "zones_distinct" "After the heal the voters of a shard stand in different zones.";
     PromisesKept "promises_kept" "After a power cut a node's log reaches the last term in which it voted and the last entry that it applied.";
     NodesRunOn "nodes_run_on" "No node ends by itself, unless a fault gives it a reason: an error of its disk, damage to its files, a failpoint.";
+    QuietAccountServed "quiet_account_served" "No call of a workload fails while another account floods the cluster.";
+    RefusedWritesAbsent "refused_writes_absent" "A write of a flood that was refused as OVERLOADED has no effect.";
+    NoElectionByLoad "no_election_by_load" "During a flood a shard keeps its term, unless a fault hits its leader.";
     FailoverCompletes "failover_completes" "A failover that is applied while its pair is up comes to an end: every shard takes writes.";
     EtagsKept "etags_kept" "An anchor that survives a failover keeps its etag.";
     FencedNodesSilent "fenced_nodes_silent" "A node that a failover removed answers no client after its first contact with the other side, also after a restart.";
@@ -183,6 +186,14 @@ pub const BUDGETS: &[Budget] = &[
     Budget { name: "spreading_p99_percent", text: "the one in percent of the other" },
     Budget { name: "write_ms", text: "time that one acknowledged write took, of the whole run" },
     Budget { name: "read_ms", text: "time that one answered read took, of the whole run" },
+    Budget {
+        name: "quiet_write_ms",
+        text: "time that a workload's write took, in the worst flood",
+    },
+    Budget {
+        name: "flood_rate_loss_percent",
+        text: "how far a flood's rate was below the best of the floods with fewer writers",
+    },
     Budget { name: "sync_lag_ms", text: "lag of the last sync time under load, without faults" },
     Budget { name: "failover_ms", text: "from applying a failover until every shard took a write" },
     Budget {

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use super::deaths::Death;
 use crate::events::{
-    Canary, Event, EventKind, FaultEvent, FaultStage, LogRecovery, RegionEvent, Sample, UnreadLog,
+    Canary, Event, EventKind, FaultEvent, FaultStage, FloodEvent, LogRecovery, RegionEvent, Sample,
+    UnreadLog,
 };
 use crate::report::{PhaseSpan, Second};
 
@@ -33,6 +34,7 @@ pub(super) struct Story {
     pub(super) spared_logs: BTreeMap<u32, Vec<String>>,
     /// Splits, merges and moves, each from when it was asked for until it was seen through.
     shard_changes: Vec<(Range<u64>, [u64; 3])>,
+    pub(super) floods: Vec<FloodEvent>,
     /// What happened to regions, by time.
     pub(super) regions: Vec<(u64, RegionEvent)>,
     /// Phases that the node binary could not run.
@@ -83,6 +85,7 @@ impl Story {
             EventKind::LogsSpared { fault, nodes } => {
                 self.spared_logs.insert(*fault, nodes.clone());
             }
+            EventKind::Flood(flood) => self.floods.push(flood.clone()),
             EventKind::Region(event) => self.regions.push((t_ns, event.clone())),
             EventKind::PhasesLeftOut { names } => self.phases_left_out.clone_from(names),
             EventKind::Failpoints { hits } => self.failpoints.clone_from(hits),

@@ -8,7 +8,7 @@ use super::collect::{FinalState, histories, read_back_file, read_final_state};
 use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
-use super::{Invariant, budget, deaths, matrix, promises, regions};
+use super::{Invariant, budget, deaths, matrix, overload, promises, regions};
 use crate::checker::{Findings, Violation, convergence};
 use crate::events::read_events;
 use crate::history::{End, HistoryReader};
@@ -98,7 +98,8 @@ fn assemble(
     let (mut writes_ms, mut reads_ms) = (Vec::new(), Vec::new());
     let losses: Vec<_> = judged.iter().flat_map(|one| one.losses.clone()).collect();
     let mut regions = regions::report(&description.topology_text, story, &traffic, &losses);
-    let figures = regions::figures(regions.as_ref());
+    let mut figures = regions::figures(regions.as_ref());
+    figures.extend(overload::figures(story, &traffic));
     for one in judged {
         totals.extend(&one.share.totals);
         workloads.push(summary(&one));
@@ -109,13 +110,14 @@ fn assemble(
     }
     [totals.splits, totals.merges, totals.moves] = story.shard_changes(0..u64::MAX);
     totals.faults = faults.iter().filter(|fault| fault.took != Some(false)).count() as u64;
+    let asked: BTreeSet<Invariant> =
+        description.invariants.iter().filter_map(|name| Invariant::named(name)).collect();
+    overload::judge(story, &traffic, &asked, &mut findings);
     promises::judge(story, &mut findings);
     regions::judge(story, &mut findings);
     let mut notes = deaths::judge(story, state, &mut findings);
     notes.extend(left_out(story));
     notes.append(&mut findings.notes);
-    let asked: BTreeSet<Invariant> =
-        description.invariants.iter().filter_map(|name| Invariant::named(name)).collect();
     if asked.contains(&Invariant::SwitchoverCopiesNothing) {
         regions::judge_snapshots(story, &mut findings);
     }

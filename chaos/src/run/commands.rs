@@ -7,6 +7,7 @@
 
 mod canary;
 mod failover;
+mod flood;
 mod old_nodes;
 mod probe;
 
@@ -20,6 +21,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::canary::Canary;
+use self::flood::FloodAccount;
 use super::{Run, waits};
 use crate::events::{EventKind, FailoverEvent, RegionEvent, SwitchoverEvent};
 use crate::scenario::{Command, CommandKind, Condition, RegionWait};
@@ -33,6 +35,7 @@ pub(super) struct Commands {
     /// Whether a failover has begun and is not complete.
     pub(super) is_failing_over: bool,
     canaries: Vec<Canary>,
+    flood_account: Option<FloodAccount>,
 }
 
 /// How long one call of an administrator may take, retries included.
@@ -46,6 +49,7 @@ impl Commands {
             last_failover: None,
             is_failing_over: false,
             canaries: Vec::new(),
+            flood_account: None,
         }
     }
 
@@ -99,6 +103,15 @@ impl Commands {
                 client
                     .create_anchor(v1::CreateAnchorRequest { anchor, ..Default::default() })
                     .await?;
+            }
+            CommandKind::Flood { writers, batch, for_s } => {
+                let account = match self.flood_account.take() {
+                    Some(account) => account,
+                    None => FloodAccount::create(run, &mut self.rng).await?,
+                };
+                let (size, lasts) =
+                    ((writers, batch.unwrap_or(1)), Duration::from_secs(for_s.into()));
+                self.flood_account.insert(account).flood(run, size, lasts, &mut self.rng).await?;
             }
             CommandKind::CheckFenced {} => old_nodes::check_fenced(run, lost()?).await?,
             CommandKind::Salvage {} => old_nodes::salvage(run, lost()?).await?,

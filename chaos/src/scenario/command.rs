@@ -68,6 +68,15 @@ pub enum CommandKind {
         /// The account's region.
         region: String,
     },
+    /// Creates anchors in an account of its own, as fast as the cluster lets it.
+    Flood {
+        /// Writers, each with one call at a time.
+        writers: u32,
+        /// Anchors in each call; 1 if unset.
+        batch: Option<u32>,
+        /// Seconds that it lasts.
+        for_s: u32,
+    },
     /// Waits until the nodes of the last failover report that they are fenced, then calls them.
     CheckFenced {},
     /// Restarts the nodes of the last failover with `--salvage`, and exports every workload's account.
@@ -129,6 +138,7 @@ impl CommandKind {
                 vec![region, other]
             }
             Self::Span { region, others } => [region].into_iter().chain(others).collect(),
+            Self::Flood { .. } => Vec::new(),
             Self::Wait { until } => until.regions(),
             Self::CheckFenced {} | Self::Salvage {} | Self::Rejoin {} | Self::SearchCanaries {} => {
                 Vec::new()
@@ -178,6 +188,7 @@ impl fmt::Display for CommandKind {
             Self::Failover { region, .. } => write!(f, "failover {region}"),
             Self::RefusedFailover { region } => write!(f, "refused_failover {region}"),
             Self::CreateAccount { region } => write!(f, "create_account in {region}"),
+            Self::Flood { writers, .. } => write!(f, "flood with {writers} writers"),
             Self::CheckFenced {} => f.write_str("check_fenced"),
             Self::Salvage {} => f.write_str("salvage"),
             Self::Rejoin {} => f.write_str("rejoin"),

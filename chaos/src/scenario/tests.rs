@@ -236,6 +236,17 @@ fn mistakes_in_commands_and_regions_are_pointed_at() {
 }
 
 #[test]
+fn a_flood_has_bounds() {
+    for (settings, words) in [
+        ("writers = 0, for_s = 1", "writers must be at least 1"),
+        ("writers = 1001, batch = 1000, for_s = 1", "writers is 1,001; it must be at most 1,000"),
+    ] {
+        let command = format!("command = [{{ kind = \"flood\", {settings} }}]");
+        check_error(&format!("[[phase]]\nname = \"p\"\nfor_s = 1\n{command}\n"), "7:30", words);
+    }
+}
+
+#[test]
 fn zones_and_regions_are_lost_without_hooks_too() {
     for name in Scenario::shipped() {
         let (mut scenario, _) = Scenario::load(name).unwrap();

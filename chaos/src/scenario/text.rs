@@ -16,7 +16,7 @@ use super::{
     SwarmConfig, failpoint, swarm,
 };
 use crate::judge::{BUDGETS, Budget, Invariant, Statistic};
-use crate::workload::{WorkloadConfig, at_most};
+use crate::workload::{WorkloadConfig, at_most, count};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -100,6 +100,9 @@ const SECONDS_MAX: f64 = 604_800.0;
 const WORKLOADS_MAX: usize = 32;
 /// Faults that a swarm draws for one phase on average, or has on at once, at most.
 const SWARM_FAULTS_MAX: u32 = 100_000;
+/// Writers of a flood, and anchors in all their calls at one moment, at most.
+const FLOOD_WRITERS_MAX: u32 = 100_000;
+const FLOOD_ANCHORS_MAX: u32 = 1_000_000;
 /// The longest wait before a node is killed during a failover: 10 minutes.
 const KILL_WITHIN_MS_MAX: u64 = 600_000;
 
@@ -300,8 +303,18 @@ fn build_command(
         at_most("kill_within_ms", ms, KILL_WITHIN_MS_MAX)
             .map_err(|problem| (named_in(text, span.clone(), &problem), problem))?;
     }
+    if let CommandKind::Flood { writers, batch, for_s } = kind {
+        check_flood(writers, batch.unwrap_or(1), for_s)
+            .map_err(|problem| (named_in(text, span.clone(), &problem), problem))?;
+    }
     check_regions(kind.regions(), places).map_err(|problem| (span, problem))?;
     Ok(Command { kind, after })
+}
+
+fn check_flood(writers: u32, batch: u32, for_s: u32) -> Result<(), String> {
+    count("batch", batch, 1_000)?;
+    count("writers", writers, (FLOOD_ANCHORS_MAX / batch).min(FLOOD_WRITERS_MAX))?;
+    count("for_s", for_s, 3_600)
 }
 
 /// The place within a span of what a message names first, in backticks or as its first word; the

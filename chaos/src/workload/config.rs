@@ -247,7 +247,8 @@ impl WorkloadConfig {
     }
 }
 
-fn count(name: &str, value: u32, max: u32) -> Result<(), String> {
+/// Refuses 0, and a setting above its bound.
+pub(crate) fn count(name: &str, value: u32, max: u32) -> Result<(), String> {
     if value == 0 { Err(format!("{name} must be at least 1")) } else { at_most(name, value, max) }
 }
 
