@@ -125,6 +125,14 @@ await step("the admin key, read from its file, adds counts and health", async ()
   await shows(page, "#regions", /Can(not)? be lost/);
 });
 
+await step("the cluster page shows the rate and latency of an account's calls", async () => {
+  await page.getByRole("link", { name: "Map" }).click();
+  await search("47.3102, 8.5");
+  await shows(page, "#results h3", "stop 10");
+  await page.getByRole("link", { name: "Cluster" }).click();
+  await shows(page, "#calls", /demo.*\d ms/);
+});
+
 await step("a killed zone turns unhealthy, its leaders move, and it heals", async () => {
   const leader = await page.locator(".zone:not([aria-label='local/c']):has(.leader)").first().getAttribute("aria-label");
   const name = leader?.split("/")[1] ?? assert.fail("only zone c leads");

@@ -7,6 +7,7 @@ import { byId, type Child, el, swatch, table, update } from "../dom.js";
 import { bytes, clock, counted, thousands, words } from "../format.js";
 import { nodeName, type Placement, poll, readPlacement, type Shard, shardName, type Topology } from "../topology.js";
 import type { Zones } from "../zones.js";
+import { type CallStats, callTables, readCallStats } from "./calls.js";
 import { type Change, changesBetween, healthTone } from "./history.js";
 import { badge, regionCards } from "./regions.js";
 
@@ -17,21 +18,24 @@ const PROBLEMS_MAX = 5;
 export class ClusterPage {
   private topology: Topology | undefined;
   private placement: Placement | undefined;
+  private calls: CallStats;
   private changes: Change[] = [];
 
   constructor(private readonly zones: Zones) {}
 
   start({ account, admin, signal }: Session): void {
     [this.topology, this.placement, this.changes] = [undefined, undefined, []];
+    this.calls = undefined;
+    byId("calls-section").hidden = !admin;
     byId("account-only").hidden = !account || !!admin;
     byId("moves-section").hidden = !admin;
     this.render();
     if (!admin) return;
     void poll(signal, async () => {
       if (byId("cluster-page").hidden) return;
-      const placement = await readPlacement(admin, signal);
+      const [placement, calls] = await Promise.all([readPlacement(admin, signal), readCallStats(admin, signal)]);
       if (isAborted(signal)) return;
-      this.placement = placement;
+      [this.placement, this.calls] = [placement, calls];
       this.render();
     });
   }
@@ -49,6 +53,7 @@ export class ClusterPage {
     if (!topology || byId("cluster-page").hidden) return;
     update(byId("summary"), ...summary(topology));
     update(byId("regions"), ...regionCards(topology, this.placement, this.zones));
+    update(byId("calls"), ...callTables(this.calls));
     update(byId("moves"), ...moves(this.placement));
     const changes = this.changes.map(({ time, tone, text }) => el("li", el("time", clock(time)), el(`span.dot.${tone}`), el("span", text)));
     update(byId("history"), changes.length > 0 ? el("ul.history", ...changes) : el("p.hint", "Nothing has changed since you signed in."));

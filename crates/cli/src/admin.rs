@@ -14,3 +14,4 @@ pub(crate) mod region;
 pub(crate) mod shard;
 mod issuer;
 pub(crate) mod token;
+pub(crate) mod top;

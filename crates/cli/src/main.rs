@@ -61,6 +61,8 @@ enum Command {
     Context(contexts::ContextArgs),
     /// Show how the cluster is
     Cluster(cluster::ClusterArgs),
+    /// Show calls, errors and latency by node, account and shard
+    Top(admin::top::TopArgs),
     /// List and drain zones, and kill and start those of the demo
     Zone(cluster::ZoneArgs),
     /// Pin, pair and span regions, switch and fail over, and kill and start those of the demo
@@ -158,6 +160,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Cert(args) => cert::run(args),
         Command::Context(args) => contexts::run(args),
         Command::Cluster(args) => cluster::cluster(args).await,
+        Command::Top(args) => admin::top::run(args).await,
         Command::Zone(args) => cluster::zone(args).await,
         Command::Region(args) => region::run(args).await,
         Command::Node(args) => cluster::node(args).await,

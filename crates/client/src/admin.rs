@@ -119,6 +119,8 @@ impl AdminClient {
 
     // Answered by the node that is asked: give that one endpoint only.
     reads! {
+        /// Counts the calls that accounts have lately made at a node.
+        get_call_stats(GetCallStatsRequest) -> GetCallStatsResponse = GET_CALL_STATS;
         /// Lists the Raft groups in a node's log.
         list_log_groups(ListLogGroupsRequest) -> ListLogGroupsResponse = LIST_LOG_GROUPS;
         /// Lists entries of a group in a node's log.

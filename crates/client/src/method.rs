@@ -113,6 +113,7 @@ methods! {
     GET_CLUSTER_STATUS = Read "/anchorhold.admin.v1.ClusterService/GetClusterStatus";
     LIST_NODES = Read "/anchorhold.admin.v1.ClusterService/ListNodes";
     RELEASE_BALLAST = Write "/anchorhold.admin.v1.ClusterService/ReleaseBallast";
+    GET_CALL_STATS = Read "/anchorhold.admin.v1.ClusterService/GetCallStats";
     LIST_ZONES = Read "/anchorhold.admin.v1.ClusterService/ListZones";
     LIST_SHARDS = Read "/anchorhold.admin.v1.ClusterService/ListShards";
     SPLIT_SHARD = Write "/anchorhold.admin.v1.ClusterService/SplitShard";

@@ -13,6 +13,7 @@ pub(crate) mod auth_layer;
 mod authorize;
 mod backup;
 mod batch_delete;
+mod call_stats;
 mod cluster;
 mod confinement;
 mod debug;
@@ -38,6 +39,7 @@ mod watch;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,11 +54,13 @@ use tonic::{Code, Request, Response, Status};
 
 use self::audit_event::Action;
 use self::authorize::Attempt;
+use self::call_stats::Ended;
 use self::rate_limiter::RateLimiter;
 use crate::audit::AuditLog;
 use crate::auth::{Audience, Caller};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
+use crate::core::slow_calls::with_slowest_shard;
 use crate::deadline::Deadline;
 use crate::telemetry::{MethodMetrics, name};
 use crate::token::Verifier;
@@ -202,15 +206,23 @@ impl Door {
             Ok(()) => admit::admit(core, account, cost, time).await,
             Err(failure) => Err(failure),
         };
-        let result = match admitted {
+        let (result, slowest) = match admitted {
             Ok(_admitted) => {
                 let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
                 let core = Arc::clone(core);
-                work(Call { core, caller, deadline, response_bytes_max, subjects }).await
+                let call = Call { core, caller, deadline, response_bytes_max, subjects };
+                let mut work = pin!(with_slowest_shard(work(call)));
+                let result = work.as_mut().await;
+                (result, work.take_value().and_then(|slowest| slowest.get()))
             }
-            Err(failure) => Err(failure),
+            Err(failure) => (Err(failure), None),
         };
-        let took = self.core.clock.monotonic().saturating_sub(begun);
+        let now = core.clock.monotonic();
+        let took = now.saturating_sub(begun);
+        if let Some(account) = account {
+            let failure = result.as_ref().err().map(|failure| failure.reason);
+            Ended { method, account, slowest, took, failure }.note(core, now);
+        }
         self.count(method, result.is_ok(), took);
         if let (Err(failure), Some((attempt, caller))) = (&result, audited) {
             self.audit_refusal(attempt, failure, || audit_event::caller(&caller));

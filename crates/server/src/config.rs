@@ -154,6 +154,8 @@ pub struct Limits {
     pub requests_max: usize,
     /// Milliseconds that the median call may take under load. Above it, the node works on fewer calls at once.
     pub latency_target_ms: u64,
+    /// Milliseconds from which an account's call is logged as slow, ten calls a second at most; 0 logs none.
+    pub slow_call_ms: u64,
     /// Bytes of answers that clients have yet to read; beyond it RESOURCE_EXHAUSTED for each account that has
     /// left more than a 64th of it unread.
     pub unsent_bytes_max: usize,
@@ -252,6 +254,7 @@ impl Default for Limits {
             connection_requests_max: 1_024,
             requests_max: 8_192,
             latency_target_ms: 250,
+            slow_call_ms: 1_000,
             unsent_bytes_max: 256 << 20,
             subject_calls_per_second: 100,
             fan_out_max: 16,

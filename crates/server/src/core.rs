@@ -1,6 +1,7 @@
 //! What every request of one node shares.
 
 pub(crate) mod admission;
+pub(crate) mod call_stats;
 pub mod catalog;
 pub(crate) mod compaction_claim;
 pub mod disk;
@@ -14,6 +15,7 @@ pub mod response_budget;
 pub mod routes;
 pub mod scan_limiter;
 pub(crate) mod shard_views;
+pub(crate) mod slow_calls;
 mod status;
 pub(crate) mod suspects;
 pub(crate) mod sync_state;
@@ -34,6 +36,7 @@ use rand::rngs::StdRng;
 use tokio::sync::{Semaphore, watch};
 
 use self::admission::Admission;
+use self::call_stats::CallStats;
 use self::catalog::CatalogView;
 use self::compaction_claim::Claim;
 use self::disk::Disk;
@@ -43,6 +46,7 @@ use self::request_limiter::Slots;
 use self::response_budget::Unsent;
 use self::routes::Routes;
 use self::scan_limiter::ScanRoom;
+use self::slow_calls::SlowCalls;
 use self::suspects::{Lagging, Silence};
 use self::sync_state::SyncState;
 use crate::auth::Access;
@@ -116,6 +120,8 @@ pub struct Core {
     pub slots: Slots,
     /// Calls of accounts that are worked on, or wait.
     pub(crate) admission: Admission,
+    pub(crate) call_stats: CallStats,
+    pub(crate) slow_calls: SlowCalls,
     /// Answers that clients have yet to read.
     pub unsent: Arc<Unsent>,
     /// Whether the node was ready for traffic at some moment since the start.
@@ -187,6 +193,8 @@ impl Core {
         let core = Self {
             histories,
             admission: Admission::new(&parts.limits, Arc::clone(&parts.clock)),
+            call_stats: CallStats::new(parts.clock.monotonic()),
+            slow_calls: SlowCalls::default(),
             catalog: parts.host.catalog(),
             host: parts.host,
             indexes: parts.indexes,

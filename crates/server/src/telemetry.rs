@@ -132,6 +132,8 @@ pub mod name {
     pub const RPC_SECONDS: &str = "anchorhold_rpc_server_call_duration_seconds";
     /// Gauge.
     pub const RPC_OPEN: &str = "anchorhold_rpc_server_calls_open";
+    /// Counter by account and result.
+    pub const ACCOUNT_CALLS_TOTAL: &str = "anchorhold_account_calls_total";
     /// Gauge.
     pub const ADMISSION_LIMIT: &str = "anchorhold_admission_limit";
     /// Counter by reason.
@@ -357,7 +359,11 @@ fn describe_conventional() {
 }
 
 fn describe_load() {
-    use metrics::describe_gauge as gauge;
+    use metrics::{describe_counter as counter, describe_gauge as gauge};
+    counter!(
+        name::ACCOUNT_CALLS_TOTAL,
+        "Calls by account number and result (ok, error, overloaded); accounts after the first 100 that call are counted as other"
+    );
     gauge!(
         name::ADMISSION_LIMIT,
         "Calls that the node works on at once before accounts are held to their shares; adapts to latency"

@@ -3,6 +3,7 @@
 mod bundle;
 mod config;
 mod contexts;
+mod top;
 mod traces;
 
 use std::fs;

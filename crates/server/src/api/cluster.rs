@@ -52,6 +52,8 @@ service! {
             = "ListNodes", Operators, list_nodes;
         release_ballast(wire::ReleaseBallastRequest) -> wire::ReleaseBallastResponse
             = "ReleaseBallast", Operators, release_ballast;
+        get_call_stats(wire::GetCallStatsRequest) -> wire::GetCallStatsResponse
+            = "GetCallStats", Operators, super::call_stats::get;
         list_zones(wire::ListZonesRequest) -> wire::ListZonesResponse
             = "ListZones", Operators, list_zones;
         list_shards(wire::ListShardsRequest) -> wire::ListShardsResponse

@@ -120,6 +120,7 @@ rules! {
         GetClusterStatus => ADMIN,
         ListNodes => ADMIN,
         ReleaseBallast => AUDITED,
+        GetCallStats => ADMIN,
         ListZones => ADMIN,
         ListShards => ADMIN,
         SplitShard => AUDITED,

@@ -81,6 +81,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("limits.connection_requests_max", 1, COUNT_MAX),
     ("limits.requests_max", 1, COUNT_MAX),
     ("limits.latency_target_ms", 1, MS_MAX),
+    ("limits.slow_call_ms", 0, MS_MAX),
     ("limits.unsent_bytes_max", 1, BYTES_MAX),
     ("limits.fan_out_max", 1, COUNT_MAX),
     ("limits.scans_max", 1, COUNT_MAX),

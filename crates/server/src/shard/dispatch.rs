@@ -15,7 +15,8 @@ use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
 use metrics::counter;
 
-use crate::core::{Core, Place};
+use crate::core::call_stats::Outcome;
+use crate::core::{Core, Place, slow_calls};
 use crate::deadline::Deadline;
 use crate::protocol::{
     self, Level, NodeReply, NodeRequest, Read, ShardCall, ShardError, ShardReply, ShardRequest,
@@ -61,6 +62,27 @@ impl Core {
     /// [`ShardError`]. `StaleEpoch` is returned at once, after it was learned: the caller routes
     /// anew. `OutcomeUnknown` if a write may have taken effect.
     pub async fn ask(
+        &self,
+        shard: &Arc<ShardDescriptor>,
+        request: ShardRequest,
+        deadline: &Deadline,
+    ) -> Result<ShardReply, ShardError> {
+        let begun = self.clock.monotonic();
+        let answer = self.ask_replicas(shard, request, deadline).await;
+        let now = self.clock.monotonic();
+        let outcome = match &answer {
+            // The caller routes anew, and its client sees no error.
+            Ok(_) | Err(ShardError::StaleEpoch { .. }) => Outcome::Ok,
+            Err(ShardError::Busy) => Outcome::Overloaded,
+            Err(_) => Outcome::Error,
+        };
+        let took = now.saturating_sub(begun);
+        self.call_stats.note_request(shard.shard_id, outcome, took, now);
+        slow_calls::note_request(shard.shard_id, took);
+        answer
+    }
+
+    async fn ask_replicas(
         &self,
         shard: &Arc<ShardDescriptor>,
         request: ShardRequest,
