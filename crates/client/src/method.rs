@@ -114,6 +114,7 @@ methods! {
     FINALIZE_CLUSTER = LongWrite "/anchorhold.admin.v1.ClusterService/FinalizeCluster";
     LIST_NODES = Read "/anchorhold.admin.v1.ClusterService/ListNodes";
     RELEASE_BALLAST = Write "/anchorhold.admin.v1.ClusterService/ReleaseBallast";
+    GET_CALL_STATS = Read "/anchorhold.admin.v1.ClusterService/GetCallStats";
     LIST_ZONES = Read "/anchorhold.admin.v1.ClusterService/ListZones";
     LIST_SHARDS = Read "/anchorhold.admin.v1.ClusterService/ListShards";
     SPLIT_SHARD = Write "/anchorhold.admin.v1.ClusterService/SplitShard";

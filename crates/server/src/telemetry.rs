@@ -58,6 +58,7 @@ pub fn metrics() -> Option<&'static PrometheusHandle> {
             match builder.map(PrometheusBuilder::install_recorder) {
                 Ok(Ok(handle)) => {
                     describe();
+                    describe_load();
                     describe_watches();
                     describe_regions();
                     describe_tls();
@@ -131,6 +132,10 @@ pub mod name {
     pub const RPC_SECONDS: &str = "anchorhold_rpc_server_call_duration_seconds";
     /// Gauge.
     pub const RPC_OPEN: &str = "anchorhold_rpc_server_calls_open";
+    /// Counter by account and result.
+    pub const ACCOUNT_CALLS_TOTAL: &str = "anchorhold_account_calls_total";
+    /// Gauge.
+    pub const ADMISSION_LIMIT: &str = "anchorhold_admission_limit";
     /// Counter by reason.
     pub const REFUSED_TOTAL: &str = "anchorhold_admission_rejected_total";
     /// Counter by result.
@@ -351,6 +356,18 @@ fn describe_conventional() {
     gauge!(name::PROCESS_MAX_FDS, "Limit of open file descriptors");
     gauge!(name::PROCESS_THREADS, "Threads of the process; Linux only");
     gauge!(name::PROCESS_START, "Start of the process, since the Unix epoch; Linux only");
+}
+
+fn describe_load() {
+    use metrics::{describe_counter as counter, describe_gauge as gauge};
+    counter!(
+        name::ACCOUNT_CALLS_TOTAL,
+        "Calls by account number and result (ok, error, overloaded); accounts after the first 100 that call are counted as other"
+    );
+    gauge!(
+        name::ADMISSION_LIMIT,
+        "Calls that the node works on at once before accounts are held to their shares; adapts to latency"
+    );
 }
 
 fn describe_tls() {

@@ -121,6 +121,7 @@ rules! {
         FinalizeCluster => AUDITED,
         ListNodes => ADMIN,
         ReleaseBallast => AUDITED,
+        GetCallStats => ADMIN,
         ListZones => ADMIN,
         ListShards => ADMIN,
         SplitShard => AUDITED,

@@ -16,7 +16,8 @@ use anchorhold_proto::limits;
 use futures::future::BoxFuture;
 use metrics::counter;
 
-use crate::core::{Core, Place};
+use crate::core::call_stats::Outcome;
+use crate::core::{Core, Place, slow_calls};
 use crate::deadline::Deadline;
 use crate::protocol::{
     self, Level, NodeReply, NodeRequest, Read, ShardCall, ShardError, ShardReply, ShardRequest,
@@ -79,7 +80,21 @@ fn ask_boxed<'a>(
     request: ShardRequest,
     deadline: &'a Deadline,
 ) -> BoxFuture<'a, Result<ShardReply, ShardError>> {
-    Box::pin(async move { Dispatch { core, shard, request: &request, deadline }.run().await })
+    Box::pin(async move {
+        let begun = core.clock.monotonic();
+        let answer = Dispatch { core, shard, request: &request, deadline }.run().await;
+        let now = core.clock.monotonic();
+        let outcome = match &answer {
+            // The caller routes anew, and its client sees no error.
+            Ok(_) | Err(ShardError::StaleEpoch { .. }) => Outcome::Ok,
+            Err(ShardError::Busy) => Outcome::Overloaded,
+            Err(_) => Outcome::Error,
+        };
+        let took = now.saturating_sub(begun);
+        core.call_stats.note_request(shard.shard_id, outcome, took, now);
+        slow_calls::note_request(shard.shard_id, took);
+        answer
+})
 }
 
 /// [`Core::serve`] for other modules. It stands beside [`ask_boxed`] to share one compiled copy with it.

@@ -20,6 +20,7 @@ mod merging;
 mod multiplex;
 mod credentials;
 mod oidc;
+mod overload;
 mod permissions;
 mod readiness;
 mod regions;
