@@ -235,8 +235,13 @@ fn had_a_leader(log: &dyn LogStore, group: GroupId) -> bool {
 
 /// Whether a command makes the shard larger. Everything else is how a full disk gets room.
 fn adds_data(command: &Command) -> bool {
-    match command.write {
-        Write::Alias(ref step) => matches!(step, anchorhold_model::AliasStep::Claim { .. }),
+    write_adds_data(&command.write)
+}
+
+fn write_adds_data(write: &Write) -> bool {
+    match write {
+        Write::Guarded { write, .. } => write_adds_data(write),
+        Write::Alias(step) => matches!(step, anchorhold_model::AliasStep::Claim { .. }),
         Write::Create(_)
         | Write::Claimed { .. }
         | Write::Restore(_)

@@ -19,6 +19,7 @@
 //! Not here: what is acceptable from a client (`server`), when to sweep (`consensus`).
 
 mod alias;
+mod guard;
 mod merge;
 mod overlay;
 mod restore;

@@ -146,6 +146,15 @@ pub enum Write {
     },
     /// Put an anchor of a backup back.
     Restore(Box<crate::Restore>),
+    /// A change of an anchor by a restricted credential. Needs format 3.
+    Guarded {
+        /// The anchor.
+        id: AnchorId,
+        /// What it must be like before and after.
+        guard: Box<crate::Guard>,
+        /// The change.
+        write: Box<Write>,
+    },
 }
 
 /// A step towards one shard of two neighbours, in the log of one of them. The target's log decides
@@ -323,4 +332,8 @@ pub enum Rejection {
         /// The time of the anchor's shard.
         shard_time: Timestamp,
     },
+    /// The anchor, or its new pose, lies outside the guard's space or circle.
+    OutsideScope,
+    /// The anchor's creator is not the guard's.
+    NotCreator,
 }

@@ -17,6 +17,7 @@ pub mod cover;
 pub mod digest;
 pub mod edit;
 pub mod feature_map;
+pub mod guard;
 pub mod id;
 pub mod restore;
 pub mod row;
@@ -35,6 +36,7 @@ pub use command::{
 };
 pub use edit::FieldEdit;
 pub use feature_map::{FEATURE_MAP_BYTES_MAX, FeatureMap, FeatureMapSummary};
+pub use guard::Guard;
 pub use id::{AccountNumber, AnchorId, AnchorIdError, HomeCell, Key, KeyRange};
 pub use restore::{Restore, RestoreMode};
 pub use shard::{

@@ -248,11 +248,11 @@ reasons! {
         "The node is shutting down, or has left the cluster. Use another one.";
 
     Overloaded = "OVERLOADED", ResourceExhausted, Retry,
-        "Too much is in flight on the shard or the node, or the account leaves its answers unread. The \
+        "Too much is in flight on the shard or the node, or the caller leaves its responses unread. The \
          `RetryInfo` detail says when to come back. Nothing was written.";
     RateLimited = "RATE_LIMITED", ResourceExhausted, Retry,
-        "The token's subject has made too many calls. The `RetryInfo` detail says when to come back. \
-         Nothing was written.";
+        "The token's subject has made too many calls, or too many calls from this address had an invalid \
+         credential. The `RetryInfo` detail says when to come back. Nothing was written.";
     OperationsFull = "OPERATIONS_FULL", ResourceExhausted, Retry,
         "The shard, or the catalog, remembers as many request ids as it may. It forgets them after 15 \
          minutes. Nothing was written.";

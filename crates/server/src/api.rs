@@ -15,6 +15,7 @@ mod batch_delete;
 mod cluster;
 mod confinement;
 mod debug;
+mod failed_auth;
 mod feature_map;
 pub(crate) mod finalize;
 mod issuer;
@@ -27,6 +28,8 @@ mod presplit;
 mod rate_limiter;
 mod region;
 mod reply;
+mod request_budget;
+mod response_guard;
 mod response_limit;
 mod routing;
 mod salvage;
@@ -52,11 +55,13 @@ use tonic::{Code, Request, Response, Status};
 
 use self::audit_event::Action;
 use self::authorize::Attempt;
+use self::failed_auth::FailedAuth;
 use self::rate_limiter::RateLimiter;
 use crate::audit::AuditLog;
 use crate::auth::{Audience, Caller};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
+use crate::core::fair_budget::Holder;
 use crate::core::request_limiter::Full;
 use crate::deadline::Deadline;
 use crate::telemetry::{MethodMetrics, name};
@@ -86,6 +91,7 @@ pub struct Door {
     methods: Arc<RwLock<BTreeMap<&'static str, MethodMetrics>>>,
     tokens: Arc<Verifier>,
     subjects: Arc<RateLimiter>,
+    failed_auth: Arc<FailedAuth>,
     audit: Option<Arc<AuditLog>>,
 }
 
@@ -122,7 +128,8 @@ impl Door {
     pub fn new(core: Arc<Core>) -> Self {
         let tokens = Arc::new(Verifier::new(KeySets::new(Arc::clone(&core.clock))));
         let subjects = Arc::new(RateLimiter::new(core.limits.subject_calls_per_second));
-        Self { core, methods: Arc::default(), tokens, subjects, audit: None }
+        let failed_auth = Arc::new(FailedAuth::new(core.limits.auth_failures_per_second));
+        Self { core, methods: Arc::default(), tokens, subjects, failed_auth, audit: None }
     }
 
     /// The same with an audit log in this file, if one is named.
@@ -246,11 +253,15 @@ impl Core {
     /// # Errors
     /// OVERLOADED.
     pub fn check_unread(&self, account: Option<AccountNumber>) -> Result<(), Failure> {
-        if self.unsent.has_room(account, self.limits.unsent_bytes_max) {
+        self.check_unread_of(&Holder::keys_of(account))
+    }
+
+    fn check_unread_of(&self, holder: &Holder) -> Result<(), Failure> {
+        if self.unsent.has_room_for(holder, self.limits.unsent_bytes_max) {
             return Ok(());
         }
         counter!(name::REFUSED_TOTAL, "reason" => "unsent_bytes").increment(1);
-        let message = "the account has left too many answers unread";
+        let message = "the account, or the token's subject, has left too many responses unread";
         Err(Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE))
     }
 }
@@ -274,6 +285,11 @@ impl Call {
     /// PERMISSION_DENIED for operators.
     pub fn account(&self) -> Result<AccountNumber, Failure> {
         self.caller.account()
+    }
+
+    /// Refuses another response to a caller that has left too many unread.
+    fn check_unread(&self) -> Result<(), Failure> {
+        self.core.check_unread_of(&Holder::of(&self.caller))
     }
 
     /// Counts further calls in the rate limit of a token's subject, once the size of this one is known.
@@ -394,6 +410,9 @@ pub fn refused(rejection: &Rejection) -> Failure {
                 .retry_after(Duration::from_millis(50))
         }
         Rejection::ClaimExpired { .. } => crate::coordinator::alias::busy(),
+        // Use another credential.
+        Rejection::OutsideScope => confinement::outside("the anchor or its new position"),
+        Rejection::NotCreator => confinement::not_creator(),
         // Name another key.
         Rejection::InvalidSplit => {
             Failure::new(Reason::SplitImpossible, "the shard cannot be split at this key")

@@ -152,9 +152,15 @@ pub struct Limits {
     /// Requests that are worked on at once, at most, and three quarters of it for one account; beyond it
     /// RESOURCE_EXHAUSTED.
     pub requests_max: usize,
-    /// Bytes of answers that clients have yet to read; beyond it RESOURCE_EXHAUSTED for each account that has
-    /// left more than a 64th of it unread.
+    /// Bytes of responses that clients have yet to read, and an eighth of it for the subject of a token; beyond
+    /// it RESOURCE_EXHAUSTED for each account or subject that has left more than a 64th of it unread.
     pub unsent_bytes_max: usize,
+    /// Bytes of requests over 16 KiB, after inflating, that are received or worked on at once; shared as
+    /// `unsent_bytes_max` is.
+    pub received_bytes_max: usize,
+    /// Calls a second with an invalid credential from one address, and twice as many at once; beyond it they
+    /// are delayed or RATE_LIMITED. Valid credentials are served regardless. 0 means no limit.
+    pub auth_failures_per_second: u64,
     /// Calls a second that the subject of a token may make on this node, and twice as many at once; beyond it
     /// RATE_LIMITED. A batch, list, feature map or Localize counts for 10. 0 means no limit.
     pub subject_calls_per_second: u64,
@@ -170,8 +176,8 @@ pub struct Limits {
     pub localize_queue_max: usize,
     /// Bytes of decoded landmark maps that are kept in memory.
     pub map_cache_bytes_max: usize,
-    /// Watch streams that this node serves at once, at most, and three quarters of it for one account;
-    /// beyond it RESOURCE_EXHAUSTED.
+    /// Watch streams that this node serves at once, at most, three quarters of it for one account and an
+    /// eighth for the subject of a token; beyond it RESOURCE_EXHAUSTED.
     pub watches_max: usize,
     /// Bytes of recent changes that this node keeps in memory for watches that lag or resume.
     pub watch_history_bytes_max: usize,
@@ -250,6 +256,8 @@ impl Default for Limits {
             connection_requests_max: 1_024,
             requests_max: 8_192,
             unsent_bytes_max: 256 << 20,
+            received_bytes_max: 256 << 20,
+            auth_failures_per_second: 100,
             subject_calls_per_second: 100,
             fan_out_max: 16,
             scans_max: 16,

@@ -403,7 +403,7 @@ fn size(write: &Write) -> usize {
     match write {
         Write::Create(anchor) => FIXED + text(anchor),
         Write::Restore(restore) => FIXED + restore.content_bytes(),
-        Write::Claimed { write, .. } => FIXED + size(write),
+        Write::Claimed { write, .. } | Write::Guarded { write, .. } => FIXED + size(write),
         Write::Update { patch, .. } => {
             let properties = patch.properties.iter().flatten();
             let properties = properties.map(|(key, value)| key.len() + value.len());

@@ -4,6 +4,7 @@ pub mod catalog;
 pub(crate) mod compaction_claim;
 pub mod disk;
 pub(crate) mod distance_bounds;
+pub(crate) mod fair_budget;
 pub mod load;
 pub mod operator_steps;
 pub(crate) mod quorum;

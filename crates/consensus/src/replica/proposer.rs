@@ -134,7 +134,7 @@ fn weight(command: &Command) -> usize {
 fn write_weight(write: &Write) -> usize {
     const FIXED: usize = 160;
     match write {
-        Write::Claimed { write, .. } => FIXED + write_weight(write),
+        Write::Claimed { write, .. } | Write::Guarded { write, .. } => FIXED + write_weight(write),
         Write::Create(anchor) => {
             let properties = anchor.properties.iter().map(|(key, value)| key.len() + value.len());
             FIXED

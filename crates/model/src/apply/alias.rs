@@ -133,7 +133,7 @@ impl<R: Records> Overlay<'_, R> {
     }
 
     /// The rejection of a shard that does not own the id, or takes no writes at present.
-    fn refuse_closed(&self, command: &Command, id: AnchorId) -> Option<Outcome> {
+    pub(super) fn refuse_closed(&self, command: &Command, id: AnchorId) -> Option<Outcome> {
         let shard = self.shard();
         let descriptor = &shard.descriptor;
         if !command.epoch.routes_to(descriptor.epoch) || !descriptor.range.contains_id(id) {

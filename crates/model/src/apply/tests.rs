@@ -1,4 +1,5 @@
 mod alias;
+mod guard;
 mod merge;
 mod restore;
 mod split;

@@ -25,6 +25,7 @@ impl<R: Records> Overlay<'_, R> {
             Write::Claimed { id, write_before, write } => {
                 self.run_claimed(command, (*id, *write_before), write)
             }
+            Write::Guarded { id, guard, write } => self.run_guarded(command, (*id, guard), write),
             // Time has moved on already, whoever asked for it.
             Write::Tick => Ok(Outcome::Ticked),
             Write::Retire { only_asks } => Ok(self.retire(command, *only_asks)),
@@ -87,6 +88,7 @@ impl<R: Records> Overlay<'_, R> {
             | Write::Incarnate { .. }
             | Write::Alias(_)
             | Write::Claimed { .. }
+            | Write::Guarded { .. }
             | Write::Merge(_) => Ok(Outcome::Ticked),
         };
         match effect {
@@ -333,6 +335,7 @@ pub(super) fn write_digest(write: &Write) -> u64 {
         | Write::Incarnate { .. }
         | Write::Alias(_)
         | Write::Claimed { .. }
+        | Write::Guarded { .. }
         | Write::Split { .. } => digest::content_digest(write),
     }
 }

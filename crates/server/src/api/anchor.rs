@@ -15,11 +15,10 @@ use anchorhold_proto::v1::anchor_service_server::AnchorService;
 use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
 
 use super::batch_delete::batch_delete;
-use super::confinement::{self, Change};
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
 use super::service::service;
-use super::{Call, Door, feature_map, refused, response_limit};
+use super::{Call, Door, confinement, feature_map, refused, response_limit};
 use crate::auth::Audience::Accounts;
 use crate::auth::own;
 use crate::coordinator::alias::Aliases;
@@ -258,7 +257,6 @@ async fn batch_get(
     request: v1::BatchGetAnchorsRequest,
 ) -> Result<v1::BatchGetAnchorsResponse, Failure> {
     use v1::batch_get_anchors_result::Result as Item;
-    let account = call.account()?;
     check_batch("ids", request.ids.len())?;
     let parsed = names::parse(request.ids.iter(), |item| format!("ids[{item}]"))?;
     let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
@@ -266,7 +264,7 @@ async fn batch_get(
     let owned: Vec<_> = ids.iter().flatten().copied().collect();
     let (results, mut contributions) = call.core.get_all(&owned, &read, &call.deadline).await;
     contributions.merge(&asked);
-    call.core.check_unread(Some(account))?;
+    call.check_unread()?;
     let mut results = results.into_iter();
     let items = parsed.iter().zip(ids).map(|(name, id)| {
         let result = id.and_then(|_| results.next().unwrap_or_else(|| Err(lost())));
@@ -293,15 +291,16 @@ pub(super) async fn update(
     call: Call,
     mut request: v1::UpdateAnchorRequest,
 ) -> Result<v1::UpdateAnchorResponse, Failure> {
-    let account = call.account()?;
-    if let Some(anchor) = &mut request.anchor {
-        let purpose = Purpose::Write(request_id_from_wire(&request.request_id)?);
-        let (id, _) = names::resolve_one(&call, ("anchor.id", &anchor.id), purpose).await?;
-        anchor.id = anchorhold_proto::text::uuid_text(id.key().0);
-    }
+    let anchor = request.anchor.as_mut().ok_or_else(|| FieldError::missing("anchor"))?;
+    let name = names::stand_in(call.account()?, "anchor.id", &mut anchor.id)?;
     let update = anchor_update_from_wire(request)?;
-    let id = own(account, update.id)?;
-    confinement::check_change(&call, id, Change::Patch(&update.patch)).await?;
+    let (id, _) = names::resolve_name(&call, name, Purpose::Write(update.request_id)).await?;
+    let (patch, if_version) = (Box::new(update.patch), update.if_version);
+    let write = match update.edits {
+        edits if edits.is_empty() => Write::Update { id, patch, if_version },
+        edits => Write::Edit { id, patch, edits, if_version },
+    };
+    confinement::check_change(&call, id, &write).await?;
     if update.creator.is_some() || update.alias.is_some() {
         // They never change, so the check need not be atomic with the write. If the anchor is gone,
         // the write says so, or repeats its first outcome.
@@ -319,11 +318,6 @@ pub(super) async fn update(
             }
         }
     }
-    let (patch, if_version) = (Box::new(update.patch), update.if_version);
-    let write = match update.edits {
-        edits if edits.is_empty() => Write::Update { id, patch, if_version },
-        edits => Write::Edit { id, patch, edits, if_version },
-    };
     let (anchor, contributions) = change_one(&call, id, update.request_id, write).await?;
     Ok(v1::UpdateAnchorResponse {
         anchor,
@@ -337,10 +331,11 @@ pub(super) async fn delete(
     request: v1::DeleteAnchorRequest,
 ) -> Result<v1::DeleteAnchorResponse, Failure> {
     let request_id = request_id_from_wire(&request.request_id)?;
+    let if_version = etag::to_version(&request.etag)?;
     let (id, _) =
         names::resolve_one(&call, ("id", &request.id), Purpose::Write(request_id)).await?;
-    let write = Write::Delete { id, if_version: etag::to_version(&request.etag)? };
-    confinement::check_change(&call, id, Change::Delete).await?;
+    let write = Write::Delete { id, if_version };
+    confinement::check_change(&call, id, &write).await?;
     let (outcome, contributions) = write_one(&call, id, request_id, write).await?;
     match outcome {
         Outcome::Deleted { .. } => Ok(v1::DeleteAnchorResponse {
@@ -394,6 +389,7 @@ async fn write_one(
     write: Write,
 ) -> Result<(Outcome, Contributions), Failure> {
     let operation = OperationId { request_id: call.request_id(request_id), item: 0 };
+    let write = confinement::guarded(call, id, write);
     let routed = RoutedWrite { key: id.key(), operation, write };
     let (mut outcomes, contributions) = call.core.write_all(vec![routed], &call.deadline).await;
     Ok((outcomes.pop().ok_or_else(lost)??, contributions))
@@ -418,7 +414,7 @@ async fn list(
         passes_over: false,
     };
     let page = scoped_page(&call.core, &mut query, &call.deadline).await;
-    call.core.check_unread(Some(account))?;
+    call.check_unread()?;
     let next = match (page.next, page.failure) {
         (next, None) => next,
         // What was found is a page of its own; the next one meets the failure again, or not.

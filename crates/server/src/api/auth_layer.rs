@@ -1,5 +1,5 @@
 //! Finds out who calls, and lets nobody else in, before anything of a request's content is read. Counts the
-//! answers until they are sent.
+//! requests until they are answered, and the answers until they are sent.
 //!
 //! gRPC makes a message of the whole content before a method learns who calls. An empty item takes two
 //! bytes of it and hundreds of memory: a stranger's request of a few megabytes would take gigabytes, and so
@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_proto::{Failure, Reason};
-use axum::http::{Request, Response};
+use axum::http::{Request, Response, header};
 use futures::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
 use tokio::sync::{Semaphore, watch};
@@ -23,8 +23,11 @@ use tower::layer::layer_fn;
 use tower::{Layer, Service};
 
 use super::authorize::Attempt;
+use super::request_budget::Meter;
+use super::response_guard::{MULTIPLEX, Recipient};
 use crate::api::{Door, count_failure};
-use crate::auth::{Audience, policy};
+use crate::auth::policy;
+use crate::core::fair_budget::{FairBudget, Holder};
 use crate::core::response_budget::until_sent;
 use crate::telemetry::spans::CallSpan;
 
@@ -45,6 +48,8 @@ pub(crate) struct Gate<Inner> {
     door: Door,
     /// Places for calls of reflection.
     reflections: Arc<Semaphore>,
+    /// Bytes of the requests that are received or worked on.
+    received: Arc<FairBudget>,
     stopping: watch::Receiver<bool>,
     inner: Inner,
 }
@@ -54,9 +59,11 @@ pub(crate) fn layer<Inner>(
     stopping: watch::Receiver<bool>,
 ) -> impl Layer<Inner, Service = Gate<Inner>> + Clone + use<Inner> {
     let reflections = Arc::new(Semaphore::new(REFLECTIONS_MAX));
+    let received = Arc::new(FairBudget::default());
     layer_fn(move |inner| Gate {
         door: door.clone(),
         reflections: Arc::clone(&reflections),
+        received: Arc::clone(&received),
         stopping: stopping.clone(),
         inner,
     })
@@ -86,6 +93,7 @@ where
         let next = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, next);
         let (door, reflections) = (self.door.clone(), Arc::clone(&self.reflections));
+        let received = Arc::clone(&self.received);
         let is_reflection = request.uri().path().starts_with(REFLECTION);
         let stopping = is_reflection.then(|| self.stopping.clone());
         let is_served = |path: &str| policy::rule(path).is_some();
@@ -106,26 +114,31 @@ where
             }
             let (mut parts, body) = request.into_parts();
             let metadata = MetadataMap::from_headers(mem::take(&mut parts.headers));
+            let remote = parts.extensions.get::<RemoteAddress>().and_then(|remote| remote.0);
             let Some(rule) = policy::rule(parts.uri.path()) else {
                 // Strangers must not be able to make new labels.
-                let refused = door.let_in(&metadata, Audience::Anyone).await.err();
+                let refused = door.authenticate(None, remote, &metadata).await.err();
                 let status = refused.map(|failure| count_failure("unknown", failure));
                 return Ok(status.unwrap_or_else(|| Status::unimplemented("")).into_http());
             };
-            let remote = parts.extensions.get::<RemoteAddress>().and_then(|remote| remote.0);
             let attempt = Attempt { rule, remote };
             let caller = door.authorize(attempt, &metadata).await;
             parts.headers = metadata.into_headers();
-            match caller {
-                Ok(caller) => {
-                    let account = caller.account().ok();
-                    parts.extensions.insert(caller);
-                    parts.extensions.insert(attempt);
-                    let answer = inner.call(Request::from_parts(parts, body)).await?;
-                    Ok(answer.map(|body| door.core().unsent.count(account, body)))
-                }
-                Err(failure) => Ok(count_failure(rule.method, failure).into_http()),
-            }
+            let caller = match caller {
+                Ok(caller) => caller,
+                Err(failure) => return Ok(count_failure(rule.method, failure).into_http()),
+            };
+            let holder = Holder::of(&caller);
+            let authorization = parts.headers.get(header::AUTHORIZATION).cloned();
+            parts.extensions.insert(caller);
+            parts.extensions.insert(attempt);
+            let (body, _reservation) = if rule.method == MULTIPLEX {
+                (body, Default::default())
+            } else {
+                Meter::new(received, holder.clone(), rule.method, &door.core.limits).wrap(body)
+            };
+            let answer = inner.call(Request::from_parts(parts, body)).await?;
+            Ok(answer.map(|body| Recipient { door, attempt, holder, authorization }.guard(body)))
         });
         match span {
             Some(span) => Box::pin(async move { Ok(span.end_with(answer.await?)) }),

@@ -13,9 +13,10 @@ use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 use tonic::metadata::MetadataMap;
 
-use super::{Door, audit_event, budget, timeout_of};
+use super::{Door, audit_event, budget, failed_auth, timeout_of};
 use crate::auth::policy::Rule;
 use crate::auth::{self, Audience, Caller};
+use crate::core::fair_budget::Holder;
 use crate::core::regions;
 use crate::telemetry::name;
 
@@ -36,17 +37,35 @@ impl Door {
         attempt: Attempt,
         metadata: &MetadataMap,
     ) -> Result<Caller, Failure> {
-        let caller = self.authenticate(Some(attempt), metadata).await?;
+        let caller = self.authenticate(Some(attempt), attempt.remote, metadata).await?;
         self.check_rate(&caller, attempt.rule.cost)?;
         caller.check(attempt.rule.permission).inspect_err(|failure| {
             counter!(name::REFUSED_TOTAL, "reason" => "permission").increment(1);
             self.audit_refusal(attempt, failure, || audit_event::caller(&caller));
         })?;
-        self.core.check_unread(caller.account().ok())?;
+        self.core.check_unread_of(&Holder::of(&caller))?;
         if attempt.rule.carries_anchors {
             self.check_residency(&caller)?;
         }
         Ok(caller)
+    }
+
+    /// Whether a call that was authorized may go on. The catalog here has known its credential, so no
+    /// newer one is asked for.
+    pub(super) async fn reauthorize(
+        &self,
+        attempt: Attempt,
+        metadata: &MetadataMap,
+    ) -> Result<(), Failure> {
+        self.check_member()?;
+        let catalog = self.core.catalog();
+        let caller = self.identify(&catalog, metadata).await.inspect_err(|failure| {
+            self.audit_refusal(attempt, failure, || {
+                audit_event::claimed_caller(&catalog, metadata)
+            });
+        })?;
+        caller.check(attempt.rule.permission)?;
+        if attempt.rule.carries_anchors { self.check_residency(&caller) } else { Ok(()) }
     }
 
     /// Who calls, by the metadata of a request, if it is of the audience and there is room for the answer.
@@ -60,25 +79,22 @@ impl Door {
         metadata: &MetadataMap,
         audience: Audience,
     ) -> Result<Caller, Failure> {
-        let caller = self.authenticate(None, metadata).await?;
+        let caller = self.authenticate(None, None, metadata).await?;
         caller.admit(audience)?;
-        self.core.check_unread(caller.account().ok())?;
+        self.core.check_unread_of(&Holder::of(&caller))?;
         Ok(caller)
     }
 
     /// A caller whom the catalog here does not know may be in a newer one: nobody is turned away by an old
     /// view.
-    async fn authenticate(
+    pub(super) async fn authenticate(
         &self,
         attempt: Option<Attempt>,
+        remote: Option<SocketAddr>,
         metadata: &MetadataMap,
     ) -> Result<Caller, Failure> {
         let core = &self.core;
-        if core.host.has_left() {
-            // It hears of no key that is revoked.
-            let message = "this node has left the cluster: ask another one";
-            return Err(Failure::new(Reason::NodeStopping, message));
-        }
+        self.check_member()?;
         let known = core.catalog();
         let audit = |failure: &Failure| {
             if let Some(attempt) = attempt {
@@ -87,26 +103,42 @@ impl Door {
                 });
             }
         };
-        let caller = match self.identify(&known, metadata).await {
-            Err(failure) if auth::is_matter_of_catalog(&failure, metadata) => {
-                let deadline =
-                    core.deadline(budget(timeout_of(metadata), Duration::ZERO, &core.limits));
-                let caught_up = Box::pin(core.catch_up_with_catalog(&deadline)).await;
-                // The caller is told to try again, and the log what the catalog here says.
-                caught_up.inspect_err(|_| audit(&failure))?;
-                let current = core.catalog();
-                if Arc::ptr_eq(&known, &current) {
-                    Err(failure)
-                } else {
-                    self.identify(&current, metadata).await
-                }
-            }
-            decided => decided,
+        let failure = match self.identify(&known, metadata).await {
+            Ok(caller) => return Ok(caller),
+            Err(failure) => failure,
         };
-        caller.inspect_err(|failure| {
-            audit(failure);
+        let is_limited = failure.reason == Reason::CredentialInvalid
+            && !Box::pin(self.failed_auth.admit(remote, &*core.clock)).await;
+        if !is_limited && auth::is_matter_of_catalog(&failure, metadata) {
+            let deadline =
+                core.deadline(budget(timeout_of(metadata), Duration::ZERO, &core.limits));
+            let caught_up = Box::pin(core.catch_up_with_catalog(&deadline)).await;
+            // The caller is told to try again, and the log what the catalog here says.
+            caught_up.inspect_err(|_| audit(&failure))?;
+        }
+        let current = core.catalog();
+        let caller = if Arc::ptr_eq(&known, &current) {
+            Err(failure)
+        } else {
+            self.identify(&current, metadata).await
+        };
+        caller.map_err(|failure| {
+            audit(&failure);
+            if is_limited {
+                return failed_auth::too_many();
+            }
             counter!(name::REFUSED_TOTAL, "reason" => "credential").increment(1);
+            failure
         })
+    }
+
+    fn check_member(&self) -> Result<(), Failure> {
+        if self.core.host.has_left() {
+            // It hears of no key that is revoked.
+            let message = "this node has left the cluster: ask another one";
+            return Err(Failure::new(Reason::NodeStopping, message));
+        }
+        Ok(())
     }
 
     async fn identify(

@@ -30,6 +30,7 @@ pub(super) async fn batch_delete(
         let Ok(id) = id else { continue };
         let (operation, write) =
             (names::operation(request_id, item), Write::Delete { id: *id, if_version });
+        let write = confinement::guarded(&call, *id, write);
         writes.push(RoutedWrite { key: id.key(), operation, write });
     }
     let (outcomes, contributions) = call.core.write_all(writes, &call.deadline).await;

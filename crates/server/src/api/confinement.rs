@@ -2,26 +2,19 @@
 //! not delete by expiry.
 //!
 //! Searches carry the scope to the shards in their filter, so that limits, pages and neighbors count
-//! only what the token may see. A write by id reads the anchor first. That is not atomic: a write can
-//! reach an anchor that another caller moves out of the scope at the same moment.
+//! only what the token may see. A write by id reads the anchor first, and carries a [`Guard`] that the
+//! shard checks again when it applies the write. Guards need format 3: until the cluster is finalized, a
+//! write can reach an anchor that another write moves at the same moment.
 
 use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
 use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
-use anchorhold_model::{Alias, AnchorId, AnchorPatch, Pose, Space};
+use anchorhold_model::{Alias, AnchorId, Guard, Pose, Space, Write};
 use anchorhold_proto::convert::{NearSpec, Place, RegionSpec, Scope, read_from_wire};
 use anchorhold_proto::{Failure, Reason};
 
-use super::Call;
 use super::anchor::lost;
-
-/// A change to an existing anchor.
-#[derive(Clone, Copy)]
-pub(super) enum Change<'a> {
-    Patch(&'a AnchorPatch),
-    FeatureMap,
-    Delete,
-}
+use super::{Call, refused};
 
 /// Refuses a pose outside the caller's scope.
 pub(super) fn check_pose(call: &Call, pose: &Pose) -> Result<(), Failure> {
@@ -41,18 +34,39 @@ pub(super) fn check_alias(call: &Call, alias: Option<&Alias>) -> Result<(), Fail
     Err(Failure::new(Reason::PermissionDenied, message))
 }
 
+/// What the caller's changes are restricted to; `None` for the whole account.
+fn guard(call: &Call) -> Option<Guard> {
+    let scope = call.caller.scope();
+    let circle = scope.and_then(|scope| match scope {
+        Scope::Area { center, radius } => Some((center, radius)),
+        Scope::LocalSpace(_) => None,
+    });
+    let guard = Guard { space: scope.map(|scope| scope.space()), circle, creator: None };
+    (guard != Guard::default()).then_some(guard)
+}
+
+/// A change as it is proposed: under the caller's guard, once all nodes can apply one.
+pub(super) fn guarded(call: &Call, id: AnchorId, write: Write) -> Write {
+    match guard(call).filter(|_| call.core.host.protocol().is_finalized()) {
+        Some(guard) => write.guarded(id, guard),
+        None => write,
+    }
+}
+
 /// As [`check_change`] for a batch of deletes: replaces each id that the caller may not delete by why not.
 pub(super) async fn check_deletes(
     call: &Call,
     ids: &mut [Result<AnchorId, Failure>],
 ) -> Result<(), Failure> {
-    if call.caller.scope().is_none() {
-        return Ok(());
-    }
+    let Some(guard) = guard(call) else { return Ok(()) };
     let named: Vec<_> = ids.iter().flatten().copied().collect();
     let (found, _) = call.core.get_all(&named, &read_from_wire(None)?, &call.deadline).await;
     for (id, found) in ids.iter_mut().filter(|id| id.is_ok()).zip(found) {
-        let allowed = found.and_then(|found| found.map_or(Ok(()), |it| check_pose(call, &it.pose)));
+        let allowed = found.and_then(|found| {
+            let Some(stored) = found else { return Ok(()) };
+            let delete = Write::Delete { id: stored.id, if_version: None };
+            guard.check(&stored, &delete).map_err(|rejection| refused(&rejection))
+        });
         if let Err(failure) = allowed {
             *id = Err(failure);
         }
@@ -60,25 +74,22 @@ pub(super) async fn check_deletes(
     Ok(())
 }
 
-/// Refuses a change that the caller may not make. Reads nothing for an owner without a scope.
-pub(super) async fn check_change(
-    call: &Call,
-    id: AnchorId,
-    change: Change<'_>,
-) -> Result<(), Failure> {
+/// Refuses a change that the caller may not make. Reads nothing for an owner without a guard.
+pub(super) async fn check_change(call: &Call, id: AnchorId, write: &Write) -> Result<(), Failure> {
     let mut expiry = None;
-    if let Change::Patch(patch) = change {
+    if let Write::Update { patch, .. } | Write::Edit { patch, .. } = write {
         patch.pose.as_ref().map_or(Ok(()), |pose| check_pose(call, pose))?;
         expiry =
             patch.expire_time.flatten().filter(|_| call.caller.role() != Some(AccessRole::Owner));
     }
-    if call.caller.scope().is_none() && expiry.is_none() {
+    let guard = guard(call);
+    if guard.is_none() && expiry.is_none() {
         return Ok(());
     }
     let (mut found, _) = call.core.get_all(&[id], &read_from_wire(None)?, &call.deadline).await;
     // If it is gone, the shard says so, or repeats a retry's first outcome.
     let Some(stored) = found.pop().ok_or_else(lost)?? else { return Ok(()) };
-    check_pose(call, &stored.pose)?;
+    guard.unwrap_or_default().check(&stored, write).map_err(|rejection| refused(&rejection))?;
     if expiry.is_some_and(|new| stored.expire_time.is_none_or(|old| new < old)) {
         let message = "bringing an anchor's expiry forward deletes it, which needs the role owner";
         return Err(Failure::new(Reason::PermissionDenied, message));
@@ -133,7 +144,12 @@ fn gap_m(scope: &Scope, place: &Place) -> f64 {
     }
 }
 
-fn outside(what: &str) -> Failure {
+pub(super) fn outside(what: &str) -> Failure {
     let message = format!("{what} lies outside the area or space that the token is confined to");
     Failure::new(Reason::OutsideScope, message)
+}
+
+pub(super) fn not_creator() -> Failure {
+    let message = "the token may change only anchors whose creator is its subject";
+    Failure::new(Reason::PermissionDenied, message)
 }

@@ -4,17 +4,16 @@ use std::sync::Arc;
 
 use anchorhold_model::{FeatureMap, Write};
 use anchorhold_proto::convert::{
-    feature_map_from_wire, feature_map_to_wire, landmark_map_from_wire, read_from_wire,
+    AnchorRef, feature_map_from_wire, feature_map_to_wire, landmark_map_from_wire, read_from_wire,
     request_id_from_wire,
 };
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::{Failure, FieldError, Reason, etag, v1};
 
-use super::Call;
 use super::anchor::{change_one, not_found};
-use super::confinement::{self, Change};
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
+use super::{Call, confinement};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 
 pub(super) async fn set(
@@ -22,16 +21,17 @@ pub(super) async fn set(
     request: v1::SetFeatureMapRequest,
 ) -> Result<v1::SetFeatureMapResponse, Failure> {
     let request_id = request_id_from_wire(&request.request_id)?;
-    let (id, _) =
-        names::resolve_one(&call, ("id", &request.id), Purpose::Write(request_id)).await?;
+    let name = AnchorRef::from_wire(&request.id).map_err(|error| error.within("id"))?;
     let if_version = etag::to_version(&request.etag)?;
     let (mut wire, mut map) = (request.feature_map, Err(FieldError::missing("feature_map")));
     // It is hashed: not on a thread that others wait for.
     call.core
         .offload
         .in_place(&mut || map = feature_map_from_wire(wire.take()).and_then(check_content));
-    let write = Write::SetFeatureMap { id, map: Some(map?), if_version };
-    confinement::check_change(&call, id, Change::FeatureMap).await?;
+    let map = Some(map?);
+    let (id, _) = names::resolve_name(&call, name, Purpose::Write(request_id)).await?;
+    let write = Write::SetFeatureMap { id, map, if_version };
+    confinement::check_change(&call, id, &write).await?;
     let (anchor, contributions) = change_one(&call, id, request_id, write).await?;
     Ok(v1::SetFeatureMapResponse {
         anchor,
@@ -53,7 +53,6 @@ pub(super) async fn get(
     call: Call,
     request: v1::GetFeatureMapRequest,
 ) -> Result<v1::GetFeatureMapResponse, Failure> {
-    let account = call.account()?;
     let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
     let (id, asked) = names::resolve_one(&call, ("id", &request.id), Purpose::Read(&read)).await?;
     let room = Arc::clone(&call.core.map_room).try_acquire_owned().map_err(|_| {
@@ -62,7 +61,7 @@ pub(super) async fn get(
     })?;
     let (found, mut contributions) = call.core.feature_map(id, &read, &call.deadline).await?;
     contributions.merge(&asked);
-    call.core.check_unread(Some(account))?;
+    call.check_unread()?;
     let seen = session_token(&contributions);
     let (anchor, map) = found.ok_or_else(|| not_found().having_seen(&seen))?;
     confinement::check_pose(&call, &anchor.pose)?;
@@ -82,11 +81,11 @@ pub(super) async fn delete(
     request: v1::DeleteFeatureMapRequest,
 ) -> Result<v1::DeleteFeatureMapResponse, Failure> {
     let request_id = request_id_from_wire(&request.request_id)?;
+    let if_version = etag::to_version(&request.etag)?;
     let (id, _) =
         names::resolve_one(&call, ("id", &request.id), Purpose::Write(request_id)).await?;
-    let write =
-        Write::SetFeatureMap { id, map: None, if_version: etag::to_version(&request.etag)? };
-    confinement::check_change(&call, id, Change::FeatureMap).await?;
+    let write = Write::SetFeatureMap { id, map: None, if_version };
+    confinement::check_change(&call, id, &write).await?;
     let (anchor, contributions) = change_one(&call, id, request_id, write).await?;
     Ok(v1::DeleteFeatureMapResponse {
         anchor,

@@ -52,7 +52,7 @@ async fn localize(
     let mut replaced = Replaced::default();
     if let Some(v1::localize_request::Prior::Anchors(anchors)) = &mut request.prior {
         let field = |item| format!("anchors.ids[{item}]");
-        replaced = Replaced::within(&call, &mut anchors.ids, field, request.read.as_ref()).await?;
+        replaced = Replaced::within(account, &mut anchors.ids, field)?;
     }
     let mut spec = localize_from_wire(request)?;
     spec.filter.scope = call.caller.scope();
@@ -67,10 +67,17 @@ async fn localize(
         observation = checked.map(|_| Arc::from(spec.observation.encode_to_vec()));
     });
     drop(spec.observation);
+    let observation = observation.map_err(|error| error.within("observation"))?;
+    if let Prior::Anchors(ids) = &mut spec.prior {
+        replaced.resolve(&call, ids, &spec.read).await?;
+        // An anchor may be named by both its id and its alias.
+        ids.sort_unstable();
+        ids.dedup();
+    }
     let localization = Localization {
         core: &call.core,
         account,
-        observation: observation.map_err(|error| error.within("observation"))?,
+        observation,
         filter: spec.filter,
         read: &spec.read,
         deadline: &call.deadline,

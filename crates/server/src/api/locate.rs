@@ -60,8 +60,14 @@ pub(super) async fn locate(
     mut request: v1::LocateRequest,
 ) -> Result<v1::LocateResponse, Failure> {
     let account = call.account()?;
-    let replaced = replace_aliases(&call, &mut request).await?;
+    let mut replaced = replace_aliases(account, &mut request)?;
     let mut spec = locate_from_wire(request)?;
+    let named: &mut [AnchorId] = match &mut spec.criterion {
+        Criterion::Ids(ids) => ids,
+        Criterion::NearAnchor(near) => std::slice::from_mut(&mut near.id),
+        Criterion::Near(_) | Criterion::Region(_) => &mut [],
+    };
+    replaced.resolve(&call, named, &spec.read).await?;
     spec.filter.scope = call.caller.scope();
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());
     let mut located = match spec.criterion.clone() {
@@ -88,7 +94,7 @@ pub(super) async fn locate(
             return Err(incomplete(first, require_complete));
         }
     }
-    call.core.check_unread(Some(account))?;
+    call.check_unread()?;
     call.charge(located.anchors.len() / ANCHORS_PER_CALL);
     located.contributions.merge(&replaced.seen);
     let mut response = reply(&call, account, &demanded, located);
@@ -97,19 +103,18 @@ pub(super) async fn locate(
     Ok(response)
 }
 
-async fn replace_aliases(
-    call: &Call,
+fn replace_aliases(
+    account: AccountNumber,
     request: &mut v1::LocateRequest,
 ) -> Result<Replaced, Failure> {
     use v1::locate_request::Criterion::{Ids, NearAnchor, NearPoint, Region};
-    let read = request.read.as_ref();
     match &mut request.criterion {
         Some(Ids(ids)) => {
-            Replaced::within(call, &mut ids.ids, |item| format!("ids.ids[{item}]"), read).await
+            Replaced::within(account, &mut ids.ids, |item| format!("ids.ids[{item}]"))
         }
         Some(NearAnchor(near)) => {
             let names = std::slice::from_mut(&mut near.id);
-            Replaced::within(call, names, |_| "near_anchor.id".to_owned(), read).await
+            Replaced::within(account, names, |_| "near_anchor.id".to_owned())
         }
         Some(NearPoint(_) | Region(_)) | None => Ok(Replaced::default()),
     }

@@ -27,7 +27,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::authorize::Attempt;
 use super::service::service;
 use super::{Call, CallOptions, Door, anchor, caller_of, count_failure, locate, response_limit};
-use crate::auth::{Audience, Caller, policy};
+use crate::auth::{Audience, policy};
+use crate::core::fair_budget::Holder;
 use crate::core::response_budget::Share;
 use crate::telemetry::spans::CallSpan;
 
@@ -50,12 +51,13 @@ impl Multiplexing {
     ) -> Result<Response<Answers>, Status> {
         let caller = caller_of(&request)?;
         caller.admit(Audience::Accounts)?;
+        let holder = Holder::of(&caller);
         let remote = request.extensions().get::<Attempt>().and_then(|attempt| attempt.remote);
         let (metadata, _, calls) = request.into_parts();
         let mut stopping = self.stopping.clone();
         let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
         Ok(Response::new(Answers {
-            line: Arc::new(Line { door: self.door.clone(), metadata, caller, remote }),
+            line: Arc::new(Line { door: self.door.clone(), metadata, holder, remote }),
             calls: calls.take_until(stopped).boxed().fuse(),
             open: JoinSet::new(),
         }))
@@ -79,10 +81,10 @@ impl Answers {
     /// Whether another call is read. An account that leaves too much unread has one at a time, as on a unary
     /// stream: refusals take memory, too.
     fn takes_more(&self) -> bool {
-        let (core, account) = (&self.line.door.core, self.line.caller.account().ok());
+        let core = &self.line.door.core;
         self.open.is_empty()
             || self.open.len() < core.limits.connection_requests_max
-                && core.unsent.has_room(account, core.limits.unsent_bytes_max)
+                && core.unsent.has_room_for(&self.line.holder, core.limits.unsent_bytes_max)
     }
 }
 
@@ -111,7 +113,7 @@ struct Line {
     /// Holds the key, which may be revoked while the stream lasts.
     metadata: MetadataMap,
     /// Who has opened it.
-    caller: Caller,
+    holder: Holder,
     remote: Option<SocketAddr>,
 }
 
@@ -123,7 +125,7 @@ impl Line {
             Err(status) => CallResult::Status(status.into()),
         };
         let answer = MultiplexResponse { call_id, result: Some(result) };
-        let unsent = self.door.core.unsent.take(self.caller.account().ok(), answer.encoded_len());
+        let unsent = self.door.core.unsent.take_for(&self.holder, answer.encoded_len());
         (answer, unsent)
     }
 

@@ -3,12 +3,15 @@
 //! An alias takes two reads: its claim, then the anchor that the claim names. It resolves only if that
 //! anchor has the alias and the caller may see it; otherwise the answer is the same as for an alias that
 //! nobody has. The method then goes on as for an id, with all of its checks.
+//!
+//! Resolving waits for shards, so a method validates its whole request first. Meanwhile an alias is
+//! represented by its slot, an id that no anchor has.
 
 use std::collections::BTreeMap;
 
-use anchorhold_model::{Alias, Anchor, AnchorId, OperationId, RequestId};
+use anchorhold_model::{AccountNumber, Alias, Anchor, AnchorId, OperationId, RequestId};
 use anchorhold_proto::convert::{ALIAS_PREFIX, AnchorRef, ReadSpec, check_batch, read_from_wire};
-use anchorhold_proto::{Failure, Reason, v1};
+use anchorhold_proto::{Failure, Reason};
 
 use super::reply::session_token;
 use super::{Call, confinement};
@@ -32,6 +35,28 @@ pub(super) async fn resolve_one(
     purpose: Purpose<'_>,
 ) -> Result<(AnchorId, Contributions), Failure> {
     let name = AnchorRef::from_wire(name).map_err(|error| error.within(field))?;
+    resolve_name(call, name, purpose).await
+}
+
+/// Checks the name in a field, and leaves an id there, so that the request can be converted.
+pub(super) fn stand_in(
+    account: AccountNumber,
+    field: &str,
+    text: &mut String,
+) -> Result<AnchorRef, Failure> {
+    let name = AnchorRef::from_wire(text).map_err(|error| error.within(field))?;
+    if let AnchorRef::Alias(alias) = &name {
+        *text = alias.slot(account).to_string();
+    }
+    Ok(name)
+}
+
+/// As [`resolve_one`], for a name that is checked already.
+pub(super) async fn resolve_name(
+    call: &Call,
+    name: AnchorRef,
+    purpose: Purpose<'_>,
+) -> Result<(AnchorId, Contributions), Failure> {
     if let AnchorRef::Id(id) = name {
         return Ok((own(call.account()?, id)?, Contributions::default()));
     }
@@ -118,9 +143,11 @@ pub(super) fn operation(request_id: RequestId, item: usize) -> OperationId {
     OperationId { request_id, item: u32::try_from(item).unwrap_or(u32::MAX) }
 }
 
-/// The aliases of a search that were replaced by ids before the request was converted.
+/// The aliases of a search, which are replaced by ids before the request is converted.
 #[derive(Default)]
 pub(super) struct Replaced {
+    /// By their slots.
+    aliases: BTreeMap<AnchorId, AnchorRef>,
     /// The names as given, by the ids that stand for them.
     names: BTreeMap<String, String>,
     /// The shards that were asked.
@@ -128,34 +155,53 @@ pub(super) struct Replaced {
 }
 
 impl Replaced {
-    /// Replaces the aliases among `names`. One that nobody has becomes an id that nobody has, its slot.
-    /// `field` gives the path of an item.
-    pub(super) async fn within(
-        call: &Call,
+    /// Replaces the aliases among `names` by their slots. `field` gives the path of an item.
+    pub(super) fn within(
+        account: AccountNumber,
         names: &mut [String],
         field: impl Fn(usize) -> String,
-        read: Option<&v1::ReadOptions>,
     ) -> Result<Self, Failure> {
+        let mut replaced = Self::default();
         // A batch that is too large is refused by the conversion.
         let has_alias = names.iter().any(|name| name.starts_with(ALIAS_PREFIX));
         if !has_alias || check_batch("ids", names.len()).is_err() {
-            return Ok(Self::default());
+            return Ok(replaced);
         }
-        let parsed = parse(names.iter(), field)?;
-        let read = read_from_wire(read.cloned()).map_err(|error| error.within("read"))?;
-        let (ids, seen) = Box::pin(resolve(call, &parsed, Purpose::Read(&read))).await?;
-        let mut replaced = Self { names: BTreeMap::new(), seen };
-        for ((name, parsed), id) in names.iter_mut().zip(parsed).zip(ids) {
-            let AnchorRef::Alias(alias) = parsed else { continue };
-            let id = match id {
-                Err(failure) if failure.reason == Reason::AnchorNotFound => {
-                    alias.slot(call.account()?)
-                }
-                id => id?,
-            };
-            replaced.names.insert(id.to_string(), std::mem::replace(name, id.to_string()));
+        for (item, text) in names.iter_mut().enumerate() {
+            if let AnchorRef::Alias(alias) = stand_in(account, &field(item), text)? {
+                replaced.aliases.insert(alias.slot(account), AnchorRef::Alias(alias));
+            }
         }
         Ok(replaced)
+    }
+
+    /// Replaces the slots among `ids` by the anchors that have the aliases. The slot of an alias that
+    /// nobody has stays.
+    pub(super) async fn resolve(
+        &mut self,
+        call: &Call,
+        ids: &mut [AnchorId],
+        read: &ReadSpec,
+    ) -> Result<(), Failure> {
+        if self.aliases.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<_> = self.aliases.values().cloned().collect();
+        let (found, seen) = Box::pin(resolve(call, &names, Purpose::Read(read))).await?;
+        self.seen = seen;
+        let mut resolved = BTreeMap::new();
+        for ((slot, name), id) in self.aliases.iter().zip(found) {
+            let id = match id {
+                Err(failure) if failure.reason == Reason::AnchorNotFound => *slot,
+                id => id?,
+            };
+            resolved.insert(*slot, id);
+            self.names.insert(id.to_string(), name.to_string());
+        }
+        for id in ids {
+            *id = resolved.get(id).copied().unwrap_or(*id);
+        }
+        Ok(())
     }
 
     /// Gives an id in a response the name that the request had for it.

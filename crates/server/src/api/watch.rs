@@ -1,7 +1,9 @@
-//! `WatchService`: admits a stream, and ends it when its caller or this node may not go on.
+//! `WatchService`: admits a stream, and ends it when this node may not go on.
 //!
-//! A stream is a task that is at most two responses ahead of its client; they count as the account's
+//! A stream is a task that is at most two responses ahead of its client; they count as the caller's
 //! unread bytes. A client that does not read holds it up: it lags in the replicas' histories until they end.
+//!
+//! Not here: ending a stream with its credential (`response_guard`).
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,14 +18,13 @@ use futures::stream::{self, BoxStream};
 use metrics::{counter, gauge};
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::authorize::Attempt;
 use super::service::service;
 use super::{Call, Door, confinement};
 use crate::auth::Audience;
 use crate::coordinator::watch::Watcher;
+use crate::core::fair_budget::{FairBudget, Holder};
 use crate::core::request_limiter::{Full, Slots};
 use crate::core::response_budget::Share;
 use crate::deadline::Deadline;
@@ -32,8 +33,6 @@ use crate::telemetry::name;
 
 /// Time without events after which a progress mark is sent.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Age of the last check of the credential at which a response waits for another.
-const AUTHORIZED_MAX: Duration = Duration::from_secs(1);
 /// How long a client may leave a response unread before what was fetched for it is dropped.
 const UNREAD_MAX: Duration = Duration::from_secs(1);
 /// When a client that found no room may come back.
@@ -48,6 +47,8 @@ pub(crate) struct Watches {
     door: Door,
     polls: Arc<Polls>,
     slots: Arc<Slots>,
+    /// Keeps one subject from taking all of its account's slots.
+    streams: Arc<FairBudget>,
     stopping: watch::Receiver<bool>,
 }
 
@@ -55,9 +56,7 @@ pub(crate) struct Watches {
 struct Opening {
     account: AccountNumber,
     spec: WatchSpec,
-    /// Holds the credential, which may be revoked or expire while the stream lasts.
-    metadata: MetadataMap,
-    attempt: Attempt,
+    holder: Holder,
     /// For the first response.
     deadline: Deadline,
 }
@@ -72,23 +71,20 @@ impl Watches {
     /// The service behind a door. Its streams end once `stopping` says so.
     pub(crate) fn new(door: Door, stopping: watch::Receiver<bool>) -> Self {
         let polls = Arc::new(Polls::new(Arc::clone(&door.core)));
-        Self { door, polls, slots: Arc::default(), stopping }
+        Self { door, polls, slots: Arc::default(), streams: Arc::default(), stopping }
     }
 
     async fn open(
         &self,
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<ResponseStream>, Status> {
-        let metadata = request.metadata().clone();
-        let attempt = request.extensions().get::<Attempt>().copied();
         let work = |call: Call, request: v1::WatchRequest| async move {
             let account = call.account()?;
             let cluster_id = call.core.host.identity().cluster_id;
             let spec = watch_from_wire(cluster_id, account.0, call.caller.scope(), request)?;
             confinement::check_region(&call, spec.space, spec.region.as_ref())?;
-            let unchecked = || Failure::new(Reason::Internal, "nobody has authorized the call");
-            let attempt = attempt.ok_or_else(unchecked)?;
-            let opening = Opening { account, spec, metadata, attempt, deadline: call.deadline };
+            let holder = Holder::of(&call.caller);
+            let opening = Opening { account, spec, holder, deadline: call.deadline };
             let (sender, mut receiver) = mpsc::channel(1);
             tokio::spawn(self.clone().run(opening, sender));
             let broken = || Failure::new(Reason::Internal, "the watch ended without a response");
@@ -107,6 +103,11 @@ impl Watches {
         let slot = match self.slots.take(Some(opening.account), core.limits.watches_max) {
             Ok(slot) => slot,
             Err(full) => return drop(responses.send(Err(no_room(full))).await),
+        };
+        let Some(share) = self.streams.try_take(&opening.holder, 1, core.limits.watches_max) else {
+            drop(slot);
+            let message = "the node serves as many watches of this subject as it may";
+            return drop(responses.send(Err(overloaded("subject_watches", message))).await);
         };
         gauge!(name::WATCHES_OPEN).increment(1);
         let mut stopping = self.stopping.clone();
@@ -127,20 +128,17 @@ impl Watches {
             // A client that has left needs no reason.
             let _ = responses.send(Err(failure)).await;
         }
-        drop(slot);
+        drop((share, slot));
         gauge!(name::WATCHES_OPEN).decrement(1);
     }
 
     async fn stream(&self, opening: Opening, responses: &Responses) -> Result<Infallible, Failure> {
-        let Opening { account, spec, metadata, mut attempt, deadline } = opening;
-        // The stream has paid its subject's rate limit once.
-        attempt.rule.cost = 0;
-        let (clock, events) = (&self.door.core.clock, counter!(name::WATCH_EVENTS_TOTAL));
-        let mut authorized = clock.monotonic();
+        let Opening { account, spec, holder, deadline } = opening;
+        let events = counter!(name::WATCH_EVENTS_TOTAL);
         let mut watcher = Watcher::start(Arc::clone(&self.polls), account, spec, &deadline).await?;
         let mut response = watcher.mark();
         loop {
-            let unread = self.door.core.unsent.take(Some(account), response.encoded_len());
+            let unread = self.door.core.unsent.take_for(&holder, response.encoded_len());
             let room = match tokio::time::timeout(UNREAD_MAX, responses.reserve()).await {
                 Ok(room) => room,
                 Err(_) => {
@@ -149,13 +147,9 @@ impl Watches {
                 }
             };
             let room = room.map_err(|_| Failure::new(Reason::Internal, "the client has left"))?;
-            if authorized + AUTHORIZED_MAX <= clock.monotonic() {
-                self.door.authorize(attempt, &metadata).await?;
-                authorized = clock.monotonic();
-            }
             events.increment(response.events.len() as u64);
             room.send(Ok((response, unread)));
-            self.door.core.check_unread(Some(account))?;
+            self.door.core.check_unread_of(&holder)?;
             response = watcher.next(SILENCE_MAX).await?;
         }
     }
@@ -168,6 +162,10 @@ fn no_room(full: Full) -> Failure {
             ("account_watches", "the node serves as many watches of this account as it may")
         }
     };
+    overloaded(reason, message)
+}
+
+fn overloaded(reason: &'static str, message: &str) -> Failure {
     counter!(name::REFUSED_TOTAL, "reason" => reason).increment(1);
     Failure::new(Reason::Overloaded, message).retry_after(FULL_PAUSE)
 }

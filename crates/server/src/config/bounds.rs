@@ -81,6 +81,8 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("limits.connection_requests_max", 1, COUNT_MAX),
     ("limits.requests_max", 1, COUNT_MAX),
     ("limits.unsent_bytes_max", 1, BYTES_MAX),
+    ("limits.received_bytes_max", 1, BYTES_MAX),
+    ("limits.auth_failures_per_second", 0, COUNT_MAX),
     ("limits.fan_out_max", 1, COUNT_MAX),
     ("limits.scans_max", 1, COUNT_MAX),
     ("limits.localize_threads", 0, 256),

@@ -1,82 +1,57 @@
-//! Answers that clients have yet to read: how many bytes they take, of all and of one account.
+//! Answers that clients have yet to read: how many bytes they take, of all and of each holder.
 //!
 //! Over one connection a client can ask a thousand things and read no answer; all of them are kept for it.
 //! So whoever leaves much unread is told no more while there is too much of it.
 //!
-//! Not here: how much that is (`config`), what a client is told (`api`).
+//! Not here: who is refused (`fair_budget`), how much that is (`config`), what a client is told (`api`).
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anchorhold_model::AccountNumber;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use parking_lot::Mutex;
 use tonic::body::Body;
 
-/// Who has at most this part of what all may leave unread is always answered: what nobody reads may stay for
-/// ever, and must not keep others waiting as long.
-const LITTLE_SHARE: usize = 64;
+pub use super::fair_budget::Share;
+use super::fair_budget::{FairBudget, Holder};
+
 /// What an answer takes beside its bytes, about: a stream and a task.
 const ANSWER_BYTES: usize = 2 << 10;
 
 /// Bytes of answers that clients have yet to read.
 #[derive(Default)]
 pub struct Unsent {
-    all: AtomicUsize,
-    /// Of each account that has any.
-    of: Mutex<BTreeMap<AccountNumber, usize>>,
-}
-
-/// Some of these bytes, until it is dropped.
-pub struct Share {
-    unsent: Arc<Unsent>,
-    account: Option<AccountNumber>,
-    bytes: usize,
+    budget: Arc<FairBudget>,
 }
 
 impl Unsent {
-    /// Whether there is room for another answer to an account; `None` for operators. `most` is how many bytes
-    /// all may leave unread.
+    /// Whether there is room for another answer to an account's keys; `None` for operators. `most` is how many
+    /// bytes all may leave unread.
     pub fn has_room(&self, account: Option<AccountNumber>, most: usize) -> bool {
-        if self.all.load(Ordering::Relaxed) < most {
-            return true;
-        }
-        let of = self.of.lock();
-        let own = account.and_then(|account| of.get(&account));
-        own.is_none_or(|own| *own <= most / LITTLE_SHARE)
+        self.has_room_for(&Holder::keys_of(account), most)
     }
 
     /// The same answer, counted until it is sent.
     pub fn count(self: &Arc<Self>, account: Option<AccountNumber>, answer: Body) -> Body {
-        let unsent = Arc::clone(self);
-        until_sent(answer, move |part| unsent.take(account, part.len()))
+        self.count_for(Holder::keys_of(account), answer)
     }
 
     /// Counts an answer of so many bytes.
     pub fn take(self: &Arc<Self>, account: Option<AccountNumber>, bytes: usize) -> Share {
-        let bytes = bytes + ANSWER_BYTES;
-        self.all.fetch_add(bytes, Ordering::Relaxed);
-        if let Some(account) = account {
-            *self.of.lock().entry(account).or_default() += bytes;
-        }
-        Share { unsent: Arc::clone(self), account, bytes }
+        self.take_for(&Holder::keys_of(account), bytes)
     }
-}
 
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.unsent.all.fetch_sub(self.bytes, Ordering::Relaxed);
-        let Some(account) = self.account else { return };
-        let mut of = self.unsent.of.lock();
-        if let Entry::Occupied(mut own) = of.entry(account) {
-            *own.get_mut() -= self.bytes;
-            if *own.get() == 0 {
-                own.remove();
-            }
-        }
+    pub(crate) fn has_room_for(&self, holder: &Holder, most: usize) -> bool {
+        self.budget.has_room(holder, most)
+    }
+
+    pub(crate) fn count_for(self: &Arc<Self>, holder: Holder, answer: Body) -> Body {
+        let unsent = Arc::clone(self);
+        until_sent(answer, move |part| unsent.take_for(&holder, part.len()))
+    }
+
+    pub(crate) fn take_for(&self, holder: &Holder, bytes: usize) -> Share {
+        self.budget.take(holder, bytes + ANSWER_BYTES)
     }
 }
 
@@ -142,8 +117,7 @@ mod tests {
         drop(rest);
         assert!(unsent.has_room(greedy, MOST));
         drop((small, other_part));
-        assert_eq!(unsent.all.load(Ordering::Relaxed), 0);
-        assert!(unsent.of.lock().is_empty(), "nothing is kept of accounts that rest");
+        assert!(unsent.budget.is_unused(), "nothing is kept of accounts that rest");
     }
 
     #[tokio::test]

@@ -9,6 +9,8 @@ mod belonging;
 mod deadlines;
 mod fencing;
 mod finalize;
+mod grants;
+mod guards;
 mod healing;
 mod horizontal;
 mod layouts;

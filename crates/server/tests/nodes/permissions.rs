@@ -254,6 +254,7 @@ async fn every_method_takes_exactly_the_credentials_that_the_table_says() {
     let mut cluster = Cluster::start_with(1, |config| {
         config.limits.deadline_ms_default = 60_000;
         config.limits.subject_calls_per_second = 0;
+        config.limits.auth_failures_per_second = 0;
     })
     .await;
     let primary = cluster.account("mine", 1).await;

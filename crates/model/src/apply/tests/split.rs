@@ -42,6 +42,7 @@ fn route(entry: &Entry, parent: &MemoryShard, child: &MemoryShard) -> (Entry, En
             | Write::Merge(_)
             | Write::Alias(_)
             | Write::Claimed { .. }
+            | Write::Guarded { .. }
             | Write::Split { .. } => true,
         };
         let commands = entry.commands.iter().filter(|command| is_mine(&command.write));
@@ -259,6 +260,7 @@ proptest! {
             | Write::Merge(_)
             | Write::Alias(_)
             | Write::Claimed { .. }
+            | Write::Guarded { .. }
             | Write::Split { .. } => return Ok(()),
         };
         let (_, child) = split(&mut shard, at.key());

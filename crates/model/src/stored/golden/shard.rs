@@ -112,7 +112,17 @@ fn writes() -> Vec<Write> {
             map: Some(testing::feature_map(7, 3)),
             mode: RestoreMode::IfMissing,
         })),
+        Write::Tick.guarded(id, guard()),
     ]
+}
+
+fn guard() -> crate::Guard {
+    let center = anchorhold_geometry::GeoPoint::new(47.5, 8.25, 0.0).unwrap();
+    crate::Guard {
+        space: Some(crate::Space::Local(3)),
+        circle: Some((center, anchorhold_geometry::Meters::new(50.0).unwrap())),
+        creator: Some("phone".to_owned()),
+    }
 }
 
 fn edits() -> Vec<crate::FieldEdit> {
@@ -161,6 +171,8 @@ fn rejections() -> Vec<Rejection> {
         Rejection::FeatureMapNotFound,
         Rejection::PropertiesTooLarge { entries: 65, bytes: 2 },
         Rejection::ClaimExpired { shard_time: Timestamp(1) },
+        Rejection::OutsideScope,
+        Rejection::NotCreator,
     ]
 }
 
@@ -212,5 +224,6 @@ fn stored_bytes_of_a_shard_do_not_change() {
         RestoreMode::IfMissing,
         RestoreMode::Replace(VERSION),
     ]);
+    golden.variants(&[crate::Space::Earth, crate::Space::Local(3)]);
     expect_file!["shard.txt"].assert_eq(&golden.0);
 }

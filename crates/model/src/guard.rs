@@ -1,0 +1,73 @@
+//! Conditions on the anchor that a restricted credential changes.
+//!
+//! `apply` checks them against the stored anchor, so no other write comes between check and change.
+//! Otherwise two edits of one coordinate each, both allowed alone, could leave a circle together.
+//!
+//! Not here: which credential has which guard (`server`).
+
+use anchorhold_geometry::{GeoPoint, Meters};
+use serde::{Deserialize, Serialize};
+
+use crate::{Anchor, AnchorId, Pose, Rejection, Space, Write, edit};
+
+/// What an anchor must be like before and after a change. `None` allows anything.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Guard {
+    /// Its space.
+    pub space: Option<Space>,
+    /// A center at height 0, and the largest horizontal distance from it.
+    pub circle: Option<(GeoPoint, Meters)>,
+    /// Its creator.
+    pub creator: Option<String>,
+}
+
+impl Guard {
+    /// Decides whether `write` may change `stored`.
+    ///
+    /// # Errors
+    /// [`Rejection::OutsideScope`] or [`Rejection::NotCreator`].
+    pub fn check(&self, stored: &Anchor, write: &Write) -> Result<(), Rejection> {
+        self.check_pose(&stored.pose)?;
+        if self.creator.as_ref().is_some_and(|creator| *creator != stored.creator) {
+            return Err(Rejection::NotCreator);
+        }
+        new_pose(stored, write).map_or(Ok(()), |pose| self.check_pose(&pose))
+    }
+
+    fn check_pose(&self, pose: &Pose) -> Result<(), Rejection> {
+        let is_within = |(center, radius): (GeoPoint, Meters)| {
+            center.to_ecef().distance_m(pose.projection()) <= radius.get()
+        };
+        let is_inside = self.space.is_none_or(|space| space == pose.space())
+            && self.circle.is_none_or(is_within);
+        if is_inside { Ok(()) } else { Err(Rejection::OutsideScope) }
+    }
+}
+
+/// The pose that a write gives an anchor. Edits that cannot be resolved give none: `apply` rejects them.
+fn new_pose(stored: &Anchor, write: &Write) -> Option<Pose> {
+    match write {
+        Write::Update { patch, .. } => patch.pose,
+        Write::Edit { patch, edits, .. } => edit::resolve(stored, patch, edits).ok()?.pose,
+        Write::Create(anchor) => Some(anchor.pose),
+        Write::Restore(restore) => Some(restore.anchor.pose),
+        Write::Claimed { write, .. } | Write::Guarded { write, .. } => new_pose(stored, write),
+        Write::Delete { .. }
+        | Write::SetFeatureMap { .. }
+        | Write::Tick
+        | Write::Retire { .. }
+        | Write::Sweep { .. }
+        | Write::PrepareSplit { .. }
+        | Write::Split { .. }
+        | Write::Merge(_)
+        | Write::Incarnate { .. }
+        | Write::Alias(_) => None,
+    }
+}
+
+impl Write {
+    /// The same change of the anchor `id`, under a guard.
+    pub fn guarded(self, id: AnchorId, guard: Guard) -> Self {
+        Self::Guarded { id, guard: Box::new(guard), write: Box::new(self) }
+    }
+}

@@ -1,0 +1,193 @@
+//! Bounds the bytes of the requests that a node holds, before they are received or inflated.
+//!
+//! A request's body passes through here on its way to the decoder. A message counts from its header,
+//! which names its length, until its call is answered. A compressed one is first inflated into a sink,
+//! which takes no memory, and the decoder gets its last bytes only if there is room for the result. The
+//! size that gzip states at its end is of no use for this: the client chooses it.
+//!
+//! Small messages are not counted, nor those of a multiplexed stream: the limits on calls bound them.
+
+use std::io::{self, Read as _};
+use std::sync::Arc;
+
+use anchorhold_proto::{Failure, Reason};
+use flate2::read::GzDecoder;
+use futures::StreamExt as _;
+use http_body_util::{BodyStream, StreamBody};
+use metrics::counter;
+use parking_lot::Mutex;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::count_failure;
+use crate::config::Limits;
+use crate::coordinator::failure::OVERLOAD_PAUSE;
+use crate::core::fair_budget::{FairBudget, Holder, Share};
+use crate::telemetry::name;
+
+/// A message of at most so many bytes is not counted.
+const SMALL_BYTES: usize = 16 << 10;
+/// A flag for compression, and the length. Source: gRPC over HTTP2, "Length-Prefixed-Message".
+const HEADER_BYTES: usize = 5;
+
+/// Keeps a request's bytes counted until it is dropped.
+#[derive(Clone, Default)]
+pub(super) struct Reservation(Arc<Mutex<Option<Share>>>);
+
+/// Follows the one message of a request.
+pub(super) struct Meter {
+    budget: Arc<FairBudget>,
+    holder: Holder,
+    method: &'static str,
+    bytes_max: usize,
+    message_bytes_max: usize,
+    reservation: Reservation,
+    header: [u8; HEADER_BYTES],
+    /// Bytes so far, those of the header included.
+    received: usize,
+    /// The message so far, if it is compressed.
+    compressed: Vec<u8>,
+}
+
+impl Meter {
+    pub(super) fn new(
+        budget: Arc<FairBudget>,
+        holder: Holder,
+        method: &'static str,
+        limits: &Limits,
+    ) -> Self {
+        Self {
+            budget,
+            holder,
+            method,
+            bytes_max: limits.received_bytes_max,
+            message_bytes_max: limits.message_bytes_max,
+            reservation: Reservation::default(),
+            header: [0; HEADER_BYTES],
+            received: 0,
+            compressed: Vec::new(),
+        }
+    }
+
+    /// The same body, which fails with OVERLOADED if there is no room for its message.
+    pub(super) fn wrap(mut self, body: Body) -> (Body, Reservation) {
+        let reservation = self.reservation.clone();
+        let frames = BodyStream::new(body).map(move |frame| {
+            let frame = frame?;
+            frame.data_ref().map_or(Ok(()), |data| self.receive(data))?;
+            Ok::<_, Status>(frame)
+        });
+        (Body::new(StreamBody::new(frames)), reservation)
+    }
+
+    fn receive(&mut self, data: &[u8]) -> Result<(), Status> {
+        let missing = HEADER_BYTES.saturating_sub(self.received);
+        let (head, content) = data.split_at(missing.min(data.len()));
+        self.header[HEADER_BYTES - missing..][..head.len()].copy_from_slice(head);
+        self.received += data.len();
+        let [flag, length @ ..] = self.header;
+        let (is_compressed, length) = (flag == 1, u32::from_be_bytes(length) as usize);
+        // The decoder refuses a message that is too large by its header.
+        if data.is_empty() || self.received < HEADER_BYTES || self.message_bytes_max < length {
+            return Ok(());
+        }
+        if HEADER_BYTES + length < self.received {
+            // As the decoder would, but only after it has inflated the second one.
+            return Err(Status::internal("More than one request message."));
+        }
+        if 0 < missing {
+            self.reserve(if is_compressed { 2 * length } else { length })?;
+        }
+        if is_compressed {
+            self.compressed.extend_from_slice(content);
+            if self.compressed.len() == length {
+                let compressed = std::mem::take(&mut self.compressed);
+                // Its own compressed bytes must not be what it is refused for.
+                *self.reservation.0.lock() = None;
+                self.reserve(length + inflated_bytes(&compressed, self.message_bytes_max))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<(), Status> {
+        if bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+        let Some(share) = self.budget.try_take(&self.holder, bytes, self.bytes_max) else {
+            counter!(name::REFUSED_TOTAL, "reason" => "received_bytes").increment(1);
+            let message = "the node holds as many bytes of this caller's requests as it may \
+                           (limits.received_bytes_max)";
+            let failure = Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE);
+            return Err(count_failure(self.method, failure));
+        };
+        *self.reservation.0.lock() = Some(share);
+        Ok(())
+    }
+}
+
+/// The memory that the decoder will take for a gzip stream. It stops at `bytes_max`, and may get that
+/// far before it finds damage.
+fn inflated_bytes(compressed: &[u8], bytes_max: usize) -> usize {
+    let mut inflated = GzDecoder::new(compressed).take(bytes_max as u64);
+    let bytes = io::copy(&mut inflated, &mut io::sink()).ok();
+    bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(bytes_max)
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_model::AccountNumber;
+    use anchorhold_proto::reason_of;
+    use flate2::Compression;
+    use flate2::read::GzEncoder;
+
+    use super::*;
+
+    const BYTES_MAX: usize = 64 << 10;
+
+    fn meter(budget: &Arc<FairBudget>) -> Meter {
+        let limits = Limits { received_bytes_max: BYTES_MAX, ..Limits::default() };
+        Meter::new(Arc::clone(budget), Holder::keys_of(Some(AccountNumber(1))), "Locate", &limits)
+    }
+
+    fn message(flag: u8, content: &[u8]) -> Vec<u8> {
+        [&[flag][..], &u32::try_from(content.len()).unwrap().to_be_bytes(), content].concat()
+    }
+
+    fn gzip(bytes: usize) -> Vec<u8> {
+        let mut compressed = Vec::new();
+        let mut encoder = GzEncoder::new(io::repeat(7).take(bytes as u64), Compression::fast());
+        encoder.read_to_end(&mut compressed).unwrap();
+        compressed
+    }
+
+    #[test]
+    fn a_message_counts_with_its_inflated_size_however_it_is_split_and_whatever_it_states() {
+        let budget = Arc::new(FairBudget::default());
+        let understated = [gzip(BYTES_MAX), 1_u32.to_le_bytes().to_vec()].concat();
+        let large = [
+            message(0, &vec![7; BYTES_MAX]),
+            message(1, &gzip(BYTES_MAX)),
+            message(1, &understated),
+        ];
+        for (large, piece) in
+            large.iter().flat_map(|large| [(large, 1), (large, 3), (large, 1 << 20)])
+        {
+            let receive =
+                |meter: &mut Meter| large.chunks(piece).try_for_each(|it| meter.receive(it));
+            let mut first = meter(&budget);
+            receive(&mut first).unwrap();
+            let refused = receive(&mut meter(&budget)).unwrap_err();
+            assert_eq!(reason_of(&refused), Some(Reason::Overloaded));
+            meter(&budget).receive(&message(1, &gzip(100))).expect("a small one passes");
+            drop(first);
+            assert!(budget.is_unused());
+        }
+    }
+
+    #[test]
+    fn a_second_message_does_not_reach_the_decoder() {
+        let two = [message(0, b"x"), message(1, &gzip(BYTES_MAX))].concat();
+        assert_eq!(meter(&Arc::default()).receive(&two).unwrap_err().code(), tonic::Code::Internal);
+    }
+}
