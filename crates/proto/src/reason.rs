@@ -105,7 +105,7 @@ reasons! {
         "The token has expired. Get a new one and send the request again.";
     PermissionDenied = "PERMISSION_DENIED", PermissionDenied, Change,
         "The credential is valid but not for this: its role is too low, it is an account's on the admin \
-         services, or it is the admin key on an account's.";
+         services, it is the admin key on an account's, or it is a token that changes only its own anchors.";
     OutsideScope = "OUTSIDE_SCOPE", PermissionDenied, Change,
         "The token is confined to an area or a local space, and the anchor or the search lies outside.";
     WrongAccount = "WRONG_ACCOUNT", PermissionDenied, Change,

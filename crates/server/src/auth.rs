@@ -59,12 +59,29 @@ pub struct Grant {
     pub expire_time: Option<Timestamp>,
     /// What a token is confined to.
     pub scope: Option<Scope>,
+    /// Whether a token changes only the anchors whose creator is its subject.
+    pub own: bool,
+}
+
+/// The role that the calls of a credential are checked against: a contributor that changes only its own
+/// anchors may also delete them.
+pub(crate) fn effective_role(role: AccessRole, own: bool) -> AccessRole {
+    if own && role == AccessRole::Contributor { AccessRole::Owner } else { role }
 }
 
 impl Grant {
     pub(crate) fn of_key(account: AccountNumber, key_id: &str, role: AccessRole) -> Self {
         let key_id = key_id.to_owned();
-        Self { account, role, key_id, issuer: None, subject: None, expire_time: None, scope: None }
+        Self {
+            account,
+            role,
+            key_id,
+            issuer: None,
+            subject: None,
+            expire_time: None,
+            scope: None,
+            own: false,
+        }
     }
 }
 
@@ -179,11 +196,13 @@ impl Caller {
         match (permission, self.grant()) {
             (Permission::AnyCredential, _) => Ok(()),
             (Permission::Admin, _) => self.admit(Audience::Operators),
-            (Permission::Role(needed), Some(grant)) if grant.role < needed => denied(format!(
-                "this needs the role {}, and the credential has the role {}",
-                needed.as_str(),
-                grant.role.as_str()
-            )),
+            (Permission::Role(needed), Some(grant)) if self.role() < Some(needed) => {
+                denied(format!(
+                    "this needs the role {}, and the credential has the role {}",
+                    needed.as_str(),
+                    grant.role.as_str()
+                ))
+            }
             (Permission::ApiKey, Some(grant)) if grant.subject.is_some() => {
                 denied("this needs an API key, not a token".to_owned())
             }
@@ -199,12 +218,12 @@ impl Caller {
         }
     }
 
-    /// The caller's role in its account; `None` for the admin key.
+    /// The role that the caller acts with in its account; `None` for the admin key.
     pub fn role(&self) -> Option<AccessRole> {
         match self {
             Self::Admin => None,
             Self::Account { .. } => Some(AccessRole::Owner),
-            Self::Granted(grant) => Some(grant.role),
+            Self::Granted(grant) => Some(effective_role(grant.role, grant.own)),
         }
     }
 
@@ -212,6 +231,11 @@ impl Caller {
     pub(crate) fn subject(&self) -> Option<(AccountNumber, &Arc<str>)> {
         let grant = self.grant()?;
         Some((grant.account, grant.subject.as_ref()?))
+    }
+
+    /// The subject of a token that changes only its own anchors.
+    pub(crate) fn own_subject(&self) -> Option<&str> {
+        self.grant().filter(|grant| grant.own)?.subject.as_deref()
     }
 
     /// What the caller's token is confined to.

@@ -133,6 +133,16 @@ class Calls(unittest.TestCase):
         self.assertRaises(ah.PermissionDenied, device.delete_anchor, anchor)
         self.assertRaises(ah.PermissionDenied, device.create_anchor, ah.LocalPose(6, 0, 0))
 
+    def test_an_own_token_changes_only_the_anchors_that_it_created(self) -> None:
+        token = self.client.create_token("tablet", own=True)
+        device = self.enterContext(self.cluster.client(token=token))
+        other = self.client.create_anchor(ah.LocalPose(12, 0, 0))
+        mine = device.create_anchor(ah.LocalPose(12, 1, 0), creator="somebody else")
+        self.assertEqual(mine.creator, "tablet")
+        self.assertRaises(ah.PermissionDenied, device.delete_anchor, other)
+        device.delete_anchor(mine)
+        self.assertEqual([anchor.id for anchor in device.list_anchors(space=12)], [other.id])
+
     def test_a_watch_has_the_existing_anchors_and_continues_from_its_token(self):
         anchor = self.client.create_anchor(ah.LocalPose(8, 0, 0))
         with self.client.watch(space=8, include_existing=True) as watch:

@@ -48,6 +48,10 @@ pub(super) struct SetArgs {
     /// The role of a token that names none [default: it is refused]
     #[arg(long, value_enum, value_name = "ROLE", group = "roles")]
     default_role: Option<Role>,
+    /// Its tokens' anchors get their subject as creator, and a contributor or owner may update and delete
+    /// those and no others
+    #[arg(long)]
+    own: bool,
     /// Where its keys are [default: as its discovery document says]
     #[arg(long, value_name = "URL")]
     jwks_url: Option<String>,
@@ -64,6 +68,7 @@ struct IssuerView {
     default_role: Option<Role>,
     jwks_url: Option<String>,
     has_own_ca: bool,
+    own: bool,
 }
 
 #[derive(Serialize)]
@@ -82,8 +87,10 @@ pub(super) async fn run(
     match command {
         IssuerCommand::Set(args) => set(context, admin, args).await,
         IssuerCommand::List { account } => {
-            let issuers = account::get(admin, &account).await?.issuers;
-            let views: Vec<IssuerView> = issuers.into_iter().map(IssuerView::from).collect();
+            let account = account::get(admin, &account).await?;
+            let plain = account.issuers.into_iter().map(|issuer| IssuerView::new(issuer, false));
+            let own = account.own_issuers.into_iter().map(|issuer| IssuerView::new(issuer, true));
+            let views: Vec<IssuerView> = plain.chain(own).collect();
             output::print(context.output, &views, || table(&views))
         }
         IssuerCommand::Remove(IssuerId { account, url, audience }) => {
@@ -112,11 +119,19 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
         default_role: args.default_role.map(Role::to_wire).unwrap_or_default(),
     };
     let account = account::number(admin, &args.id.account).await?;
-    let request =
-        admin_v1::SetIssuerRequest { account, issuer: Some(issuer.clone()), ..Default::default() };
+    let request = admin_v1::SetIssuerRequest {
+        account,
+        issuer: (!args.own).then(|| issuer.clone()),
+        own_issuer: args.own.then(|| issuer.clone()),
+        ..Default::default()
+    };
     let reply = admin.set_issuer(request).await?;
     let fetch_error = given(reply.fetch_error);
-    let trusted = Trusted { issuer: issuer.into(), signing_keys: reply.signing_keys, fetch_error };
+    let trusted = Trusted {
+        issuer: IssuerView::new(issuer, args.own),
+        signing_keys: reply.signing_keys,
+        fetch_error,
+    };
     output::print(context.output, &trusted, || table(std::slice::from_ref(&trusted.issuer)))?;
     output::tell(&match trusted.fetch_error {
         Some(error) => {
@@ -134,17 +149,18 @@ fn table(issuers: &[IssuerView]) -> String {
             issuer.audience.clone(),
             issuer.role_claim.clone().unwrap_or_default(),
             issuer.default_role.map(Role::name).unwrap_or_default().to_owned(),
+            if issuer.own { "own anchors" } else { "any anchor" }.to_owned(),
         ]
     });
-    output::table(["ISSUER", "AUDIENCE", "ROLE CLAIM", "DEFAULT ROLE"], rows)
+    output::table(["ISSUER", "AUDIENCE", "ROLE CLAIM", "DEFAULT ROLE", "CHANGES"], rows)
 }
 
 fn given(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-impl From<admin_v1::Issuer> for IssuerView {
-    fn from(issuer: admin_v1::Issuer) -> Self {
+impl IssuerView {
+    fn new(issuer: admin_v1::Issuer, own: bool) -> Self {
         Self {
             url: issuer.url,
             audience: issuer.audience,
@@ -152,6 +168,7 @@ impl From<admin_v1::Issuer> for IssuerView {
             default_role: Role::from_wire(issuer.default_role),
             jwks_url: given(issuer.jwks_url),
             has_own_ca: !issuer.ca_pem.is_empty(),
+            own,
         }
     }
 }

@@ -30,9 +30,18 @@ enum TokenCommand {
 struct CreateArgs {
     /// Who uses the token, such as a user's or a device's id
     subject: String,
-    /// What it may do, at most what the key may
-    #[arg(long, value_enum, default_value = "reader")]
+    /// What it may do, at most what the key may; contributor by default with --own
+    #[arg(
+        long,
+        value_enum,
+        default_value = "reader",
+        default_value_if("own", "true", "contributor")
+    )]
     role: Role,
+    /// Its anchors get its subject as their creator, and it may update and delete those and no others.
+    /// Needs an owner's key
+    #[arg(long)]
+    own: bool,
     /// How long it is valid, up to 24h
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = seconds)]
     lifetime: Duration,
@@ -105,6 +114,7 @@ struct Identity {
     expire_time: Option<String>,
     area: Option<Area>,
     space: Option<u32>,
+    own: bool,
 }
 
 #[derive(Serialize)]
@@ -135,8 +145,11 @@ async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
         v1::token_scope::Kind::Area(v1::Circle { center: Some(center), radius_m })
     });
     let kind = area.or(args.space.map(v1::token_scope::Kind::LocalSpace));
+    let (subject, own_subject) =
+        if args.own { (String::new(), args.subject) } else { (args.subject, String::new()) };
     let request = v1::CreateTokenRequest {
-        subject: args.subject,
+        subject,
+        own_subject,
         role: args.role.to_wire(),
         lifetime: Some(duration_to_wire(args.lifetime)),
         scope: kind.map(|kind| v1::TokenScope { kind: Some(kind) }),
@@ -146,7 +159,8 @@ async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
     let created = Created { token: reply.token, expire_time };
     output::print(context.output, &created, || created.token.clone())?;
     let until = created.expire_time.unwrap_or_default();
-    output::tell(&format!("role {}, valid until {until}", args.role.name()));
+    let own = if args.own { " for its own anchors" } else { "" };
+    output::tell(&format!("role {}{own}, valid until {until}", args.role.name()));
     Ok(())
 }
 
@@ -181,6 +195,7 @@ impl From<admin_v1::WhoAmIResponse> for Identity {
             expire_time: reply.expire_time.map(|time| time.to_string()),
             area,
             space,
+            own: reply.own,
         }
     }
 }
@@ -200,6 +215,7 @@ impl Identity {
             ("subject", self.subject.clone()),
             ("expires", self.expire_time.clone()),
             ("confined to", area.or(self.space.map(|number| format!("local space {number}")))),
+            ("changes", self.own.then(|| "only its own anchors".to_owned())),
         ];
         let facts = facts.into_iter().filter_map(|(name, value)| Some((name, value?)));
         output::facts(&facts.collect::<Vec<_>>())

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{ApiKey, CatalogChange, CatalogOutcome, CatalogRejection, Draft, check_name};
 use crate::AccountNumber;
@@ -57,7 +57,7 @@ pub struct NamedKey {
 }
 
 /// An OpenID Connect issuer whose tokens an account accepts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issuer {
     /// The `iss` claim of its tokens.
     pub url: String,
@@ -71,6 +71,42 @@ pub struct Issuer {
     pub role_claim: Option<String>,
     /// The role of a token that names none; `None` to refuse it.
     pub default_role: Option<AccessRole>,
+    /// Whether its tokens change only the anchors whose creator is their subject. Needs format 3.
+    pub own: bool,
+}
+
+/// The last position of an encoded [`Issuer`]. The first two variants have the bytes of the `Option` that
+/// stood there, so `own` travels wherever an issuer does: in rows, entries and peer messages.
+#[derive(Serialize, Deserialize)]
+enum IssuerTail {
+    NoDefaultRole,
+    DefaultRole(AccessRole),
+    Own(Option<AccessRole>),
+}
+
+impl Serialize for Issuer {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { url, audience, jwks_url, ca_pem, role_claim, default_role, own } = self;
+        let tail = match (*own, *default_role) {
+            (false, None) => IssuerTail::NoDefaultRole,
+            (false, Some(role)) => IssuerTail::DefaultRole(role),
+            (true, role) => IssuerTail::Own(role),
+        };
+        (url, audience, jwks_url, ca_pem, role_claim, tail).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Issuer {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (url, audience, jwks_url, ca_pem, role_claim, tail) =
+            Deserialize::deserialize(deserializer)?;
+        let (own, default_role) = match tail {
+            IssuerTail::NoDefaultRole => (false, None),
+            IssuerTail::DefaultRole(role) => (false, Some(role)),
+            IssuerTail::Own(role) => (true, role),
+        };
+        Ok(Self { url, audience, jwks_url, ca_pem, role_claim, default_role, own })
+    }
 }
 
 impl Issuer {

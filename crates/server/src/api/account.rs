@@ -485,7 +485,8 @@ fn to_wire(catalog: &CatalogState, account: &AccountRecord) -> wire::Account {
         });
     wire::Account {
         named_api_keys: named.collect(),
-        issuers: access.flat_map(|access| &access.issuers).map(issuer::to_wire).collect(),
+        issuers: access.clone().flat_map(|access| issuer::listed(access, false)).collect(),
+        own_issuers: access.flat_map(|access| issuer::listed(access, true)).collect(),
         number: account.account.0,
         name: account.name.clone(),
         placement_class: class.map(|class| class.name.clone()).unwrap_or_default(),

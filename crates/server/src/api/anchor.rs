@@ -152,8 +152,9 @@ async fn create_all(
     let mut results: Vec<Result<v1::Anchor, Failure>> = Vec::with_capacity(items.len());
     let mut open = Vec::new();
     for (item, new) in items.into_iter().enumerate() {
-        let allowed = |new: NewAnchor| {
+        let allowed = |mut new: NewAnchor| {
             confinement::check_pose(call, &new.draft.pose)?;
+            new.draft.creator = confinement::creator(call, new.draft.creator, new.id.is_some())?;
             confinement::check_alias(call, new.alias.as_ref()).map(|()| new)
         };
         match new.and_then(allowed) {

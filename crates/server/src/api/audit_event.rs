@@ -107,6 +107,7 @@ pub(super) fn caller(caller: &Caller) -> Fields {
             role: grant.role.as_str(),
             subject: grant.subject.as_deref(),
             issuer: grant.issuer.as_deref(),
+            own: grant.own.then_some(true),
         },
     }
 }
@@ -179,7 +180,7 @@ fn nested_target(request: &dyn Any) -> Option<Fields> {
         return Some(fields!(account: request.account, key_id: key_id));
     }
     if let Some(request) = request.downcast_ref::<wire::SetIssuerRequest>() {
-        let issuer = request.issuer.as_ref()?;
+        let issuer = request.issuer.as_ref().or(request.own_issuer.as_ref())?;
         // One with a password is refused, and not logged.
         let url = |url: &str| crate::token::check_url(url).ok().map(|_| url.to_owned());
         return Some(fields! {
@@ -189,6 +190,7 @@ fn nested_target(request: &dyn Any) -> Option<Fields> {
             jwks_url: url(&issuer.jwks_url),
             role_claim: issuer.role_claim.as_str(),
             default_role: role(issuer.default_role),
+            own: request.own_issuer.is_some().then_some(true),
         });
     }
     let scheduler = request.downcast_ref::<wire::UpdateSchedulerRequest>()?.scheduler.as_ref()?;

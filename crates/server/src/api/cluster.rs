@@ -503,6 +503,7 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
         expire_time: grant.expire_time.map(time_to_wire),
         scope: grant.scope.map(Scope::to_wire),
         issuer: grant.issuer.unwrap_or_default(),
+        own: grant.own,
     }
 }
 

@@ -1,5 +1,5 @@
-//! The checks of a caller's rights that need the message: a token's scope, and that a contributor does
-//! not delete by expiry.
+//! The checks of a caller's rights that need the message: a token's scope, that a token changes only
+//! its own anchors, and that a contributor does not delete by expiry.
 //!
 //! Searches carry the scope to the shards in their filter, so that limits, pages and neighbors count
 //! only what the token may see. A write by id reads the anchor first, and carries a [`Guard`] that the
@@ -11,6 +11,7 @@ use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
 use anchorhold_model::{Alias, AnchorId, Guard, Pose, Space, Write};
 use anchorhold_proto::convert::{NearSpec, Place, RegionSpec, Scope, read_from_wire};
+use anchorhold_proto::limits::CREATOR_BYTES_MAX;
 use anchorhold_proto::{Failure, Reason};
 
 use super::anchor::lost;
@@ -34,6 +35,20 @@ pub(super) fn check_alias(call: &Call, alias: Option<&Alias>) -> Result<(), Fail
     Err(Failure::new(Reason::PermissionDenied, message))
 }
 
+/// The creator of a new anchor: the subject of a token that changes only its own, else as `given`.
+pub(super) fn creator(call: &Call, given: String, keeps_id: bool) -> Result<String, Failure> {
+    let Some(subject) = call.caller.own_subject() else { return Ok(given) };
+    let message = if keeps_id {
+        // It could take the place of another creator's deleted anchor.
+        "a token that changes only its own anchors cannot choose their ids"
+    } else if CREATOR_BYTES_MAX < subject.len() {
+        "the token's subject has more than 128 bytes, so it cannot be an anchor's creator"
+    } else {
+        return Ok(subject.to_owned());
+    };
+    Err(Failure::new(Reason::PermissionDenied, message))
+}
+
 /// What the caller's changes are restricted to; `None` for the whole account.
 fn guard(call: &Call) -> Option<Guard> {
     let scope = call.caller.scope();
@@ -41,7 +56,8 @@ fn guard(call: &Call) -> Option<Guard> {
         Scope::Area { center, radius } => Some((center, radius)),
         Scope::LocalSpace(_) => None,
     });
-    let guard = Guard { space: scope.map(|scope| scope.space()), circle, creator: None };
+    let creator = call.caller.own_subject().map(str::to_owned);
+    let guard = Guard { space: scope.map(|scope| scope.space()), circle, creator };
     (guard != Guard::default()).then_some(guard)
 }
 

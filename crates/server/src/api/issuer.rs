@@ -1,11 +1,12 @@
 //! The methods of `AccountService` that are about the OIDC issuers that an account trusts.
 
 use anchorhold_model::AccountNumber;
-use anchorhold_model::catalog::{AccessChange, CatalogCommand, Issuer};
+use anchorhold_model::catalog::{AccessChange, AccountAccess, CatalogCommand, Issuer};
 use anchorhold_proto::convert::{access_role_from_wire, access_role_to_wire, request_id_from_wire};
 use anchorhold_proto::{Failure, FieldError, admin_v1 as wire};
 
 use super::cluster::count;
+use super::finalize::require_finalized;
 use super::{Call, account};
 use crate::token::check_url;
 use crate::token::key_sets::KeySets;
@@ -19,8 +20,15 @@ pub(super) async fn set(
     request: wire::SetIssuerRequest,
     key_sets: &KeySets,
 ) -> Result<wire::SetIssuerResponse, Failure> {
-    let issuer = request.issuer.ok_or_else(|| FieldError::missing("issuer"))?;
-    let issuer = from_wire(issuer).map_err(|error| error.within("issuer"))?;
+    let issuer = match (request.issuer, request.own_issuer) {
+        (Some(issuer), None) => from_wire(issuer, false).map_err(|error| error.within("issuer")),
+        (None, Some(issuer)) => from_wire(issuer, true).map_err(|error| error.within("own_issuer")),
+        (None, None) => Err(FieldError::missing("issuer")),
+        (Some(_), Some(_)) => {
+            Err(FieldError::invalid("issuer", "must be unset if `own_issuer` is set"))
+        }
+    }?;
+    check_format(&call, &issuer)?;
     let change = AccessChange::SetIssuer(issuer.clone());
     propose(&call, request.account, &request.request_id, change).await?;
     let catalog = account::shown(&call, |catalog| {
@@ -64,7 +72,12 @@ async fn propose(
     account::propose(call, command).await.map(drop)
 }
 
-pub(super) fn from_wire(issuer: wire::Issuer) -> Result<Issuer, FieldError> {
+/// Refuses an issuer that the previous release cannot read, until the upgrade is finalized.
+pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> {
+    if issuer.own { require_finalized(&call.core, "Issuers with --own") } else { Ok(()) }
+}
+
+pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, FieldError> {
     let wire::Issuer { url, audience, jwks_url, ca_pem, role_claim, default_role } = issuer;
     for (field, text) in [
         ("url", &url),
@@ -94,11 +107,17 @@ pub(super) fn from_wire(issuer: wire::Issuer) -> Result<Issuer, FieldError> {
     if role_claim.is_none() && default_role.is_none() {
         return Err(FieldError::invalid("role_claim", "must be set unless `default_role` is"));
     }
-    Ok(Issuer { url, audience, jwks_url, ca_pem, role_claim, default_role })
+    Ok(Issuer { url, audience, jwks_url, ca_pem, role_claim, default_role, own })
 }
 
-pub(super) fn to_wire(issuer: &Issuer) -> wire::Issuer {
-    let Issuer { url, audience, jwks_url, ca_pem, role_claim, default_role } = issuer.clone();
+/// An account's issuers with or without the rule `own`, which the wire keeps in two lists.
+pub(super) fn listed(access: &AccountAccess, own: bool) -> Vec<wire::Issuer> {
+    access.issuers.iter().filter(|issuer| issuer.own == own).map(to_wire).collect()
+}
+
+fn to_wire(issuer: &Issuer) -> wire::Issuer {
+    let Issuer { url, audience, jwks_url, ca_pem, role_claim, default_role, own: _ } =
+        issuer.clone();
     wire::Issuer {
         url,
         audience,

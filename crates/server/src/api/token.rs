@@ -5,13 +5,16 @@ use std::time::Duration;
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::{AccessChange, AccessRole, CatalogCommand};
 use anchorhold_proto::convert::{Scope, access_role_from_wire, time_to_wire};
+use anchorhold_proto::limits::CREATOR_BYTES_MAX;
 use anchorhold_proto::v1::token_service_server::TokenService;
 use anchorhold_proto::{Credential, Failure, FieldError, Reason, v1};
 use tonic::{Request, Response, Status};
 
+use super::finalize::require_finalized;
 use super::service::service;
 use super::{Call, Door, account};
 use crate::auth::Audience::Accounts;
+use crate::auth::effective_role;
 use crate::token::SUBJECT_BYTES_MAX;
 use crate::token::own::{SigningKey, Terms};
 
@@ -62,6 +65,14 @@ async fn create(
             format!("a key cannot create a token with the higher role {}", terms.role.as_str());
         return Err(Failure::new(Reason::PermissionDenied, message));
     }
+    if terms.own {
+        // The key chooses the subject, so it could delete the anchors of any creator.
+        if call.caller.role() < Some(effective_role(terms.role, true)) {
+            let message = "a token that may delete its own anchors needs a key with the role owner";
+            return Err(Failure::new(Reason::PermissionDenied, message));
+        }
+        require_finalized(&call.core, "Tokens with --own")?;
+    }
     let catalog = call.core.catalog();
     if catalog.token_key(&key.key_id) != Some((account, &key.public_key)) {
         // Once for each API key.
@@ -76,7 +87,19 @@ async fn create(
 }
 
 fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, FieldError> {
-    if request.subject.is_empty() || SUBJECT_BYTES_MAX < request.subject.len() {
+    let own = !request.own_subject.is_empty();
+    if own && !request.subject.is_empty() {
+        return Err(FieldError::invalid("subject", "must be empty if `own_subject` is set"));
+    }
+    if CREATOR_BYTES_MAX < request.own_subject.len() {
+        let problem = format!("must have at most {CREATOR_BYTES_MAX} bytes, as a creator does");
+        return Err(FieldError::invalid("own_subject", problem));
+    }
+    let (subject, default_role) = match own {
+        true => (request.own_subject, AccessRole::Contributor),
+        false => (request.subject, AccessRole::Reader),
+    };
+    if subject.is_empty() || SUBJECT_BYTES_MAX < subject.len() {
         return Err(FieldError::invalid("subject", "must have 1 to 255 bytes"));
     }
     let lifetime = request.lifetime.map_or(Ok(LIFETIME_DEFAULT), Duration::try_from).ok();
@@ -85,9 +108,10 @@ fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, Field
         .ok_or_else(|| FieldError::invalid("lifetime", "must be from 1 second to 24 hours"))?;
     let scope = request.scope.map(Scope::from_wire).transpose();
     Ok(Terms {
-        role: access_role_from_wire("role", request.role)?.unwrap_or(AccessRole::Reader),
+        role: access_role_from_wire("role", request.role)?.unwrap_or(default_role),
         scope: scope.map_err(|error| error.within("scope"))?,
-        subject: request.subject,
+        subject,
+        own,
         expire_time_s: now.0.div_ceil(1_000) + lifetime.as_secs(),
     })
 }

@@ -65,6 +65,7 @@ pub(super) async fn verify(
         issuer: Some(issuer.url.clone()),
         subject: Some(subject(&claims.sub)?),
         expire_time: Some(timestamp(claims.exp)?),
+        own: issuer.own,
         ..Grant::of_key(account, "", role)
     };
     let not_before = timestamp(claims.nbf.unwrap_or(0.0))?.0.saturating_sub(NOT_BEFORE_LEEWAY_MS);

@@ -16,7 +16,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde::{Deserialize, Serialize};
 
 use super::{Signer, Verified, decode, invalid, provider};
-use crate::auth::Grant;
+use crate::auth::{Grant, effective_role};
 
 /// The `iss` claim. It is no URL, so no account can trust an issuer of this name.
 pub(super) const ISSUER: &str = "anchorhold";
@@ -38,6 +38,9 @@ struct Claims {
     area: Option<[f64; 3]>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     space: Option<u32>,
+    /// Whether it changes only the anchors whose creator is `sub`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    own: bool,
 }
 
 /// What a new token is to allow.
@@ -45,6 +48,7 @@ pub(crate) struct Terms {
     pub(crate) subject: String,
     pub(crate) role: AccessRole,
     pub(crate) scope: Option<Scope>,
+    pub(crate) own: bool,
     /// Seconds since 1970.
     pub(crate) expire_time_s: u64,
 }
@@ -88,6 +92,7 @@ impl SigningKey {
             role: terms.role.as_str().to_owned(),
             area,
             space,
+            own: terms.own,
         };
         let header = Header { kid: Some(self.key_id.clone()), ..Header::new(Algorithm::EdDSA) };
         let key = EncodingKey::from_ed_der(&self.seed);
@@ -110,7 +115,7 @@ pub(super) fn verify(
     let role = AccessRole::from_name(&claims.role).ok_or_else(malformed)?;
     // Whoever holds the API key can derive the signing key, and sign any claims without a node.
     let role_max = catalog.named_key(account, key_id).map_or(AccessRole::Owner, |key| key.role);
-    if role_max < role {
+    if role_max < effective_role(role, claims.own) {
         return Err(invalid("the token's role is higher than its key's"));
     }
     let kind = match (claims.area, claims.space) {
@@ -127,6 +132,7 @@ pub(super) fn verify(
         subject: Some(super::oidc::subject(&claims.sub)?),
         expire_time: Some(Timestamp(claims.exp.saturating_mul(1_000))),
         scope: scope.transpose().map_err(|_| malformed())?,
+        own: claims.own,
         ..Grant::of_key(account, key_id, role)
     };
     let signer = Signer::Key(*public_key);

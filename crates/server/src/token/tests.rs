@@ -41,8 +41,15 @@ fn the_highest_role_that_the_claim_names_counts() {
     use AccessRole::{Contributor, Owner, Reader};
     let role = |claim: &str, default_role, claims: Value| {
         let (url, audience, role_claim) = (String::new(), String::new(), Some(claim.to_owned()));
-        let issuer =
-            Issuer { url, audience, jwks_url: None, ca_pem: None, role_claim, default_role };
+        let issuer = Issuer {
+            url,
+            audience,
+            jwks_url: None,
+            ca_pem: None,
+            role_claim,
+            default_role,
+            own: false,
+        };
         oidc::role(&issuer, &claims)
     };
     assert_eq!(role("role", None, json!({"role": "owner"})), Some(Owner));

@@ -16,6 +16,11 @@ pub(crate) fn terms(subject: &str, role: AccessRole) -> v1::CreateTokenRequest {
     v1::CreateTokenRequest { subject: subject.to_owned(), role: role.into(), ..Default::default() }
 }
 
+/// A token that changes only its own anchors.
+pub(crate) fn own_terms(subject: &str) -> v1::CreateTokenRequest {
+    v1::CreateTokenRequest { own_subject: subject.to_owned(), ..Default::default() }
+}
+
 pub(crate) fn area(latitude_deg: f64, longitude_deg: f64, radius_m: f64) -> Option<v1::TokenScope> {
     let center = Some(v1::LatLon { latitude_deg, longitude_deg });
     Some(v1::TokenScope {

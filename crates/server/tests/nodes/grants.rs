@@ -16,7 +16,7 @@ use prost::Message as _;
 use prost_types::FieldMask;
 
 use crate::cluster::{Cluster, geo};
-use crate::credentials::{area, local_space, reason, terms};
+use crate::credentials::{area, local_space, own_terms, reason, terms};
 use crate::multiplex::Line;
 
 const SUBJECT: &str = "phone";
@@ -152,8 +152,10 @@ async fn populated(cluster: &Cluster, name: &str) -> String {
 async fn check_grant(cluster: &Cluster, name: &str, terms: v1::CreateTokenRequest) {
     let key = populated(cluster, name).await;
     let scope = terms.scope.map(|scope| Scope::from_wire(scope).unwrap());
+    let own = !terms.own_subject.is_empty();
     let is_granted = |anchor: &v1::Anchor| {
-        scope.is_none_or(|scope| scope.contains(&pose_from_wire(anchor.pose).unwrap()))
+        (!own || anchor.creator == SUBJECT)
+            && scope.is_none_or(|scope| scope.contains(&pose_from_wire(anchor.pose).unwrap()))
     };
     let token = cluster.token(&key, terms).await.unwrap();
     let (mut runner, mut changes) = (TestRunner::deterministic(), 0);
@@ -208,7 +210,15 @@ async fn a_restricted_token_changes_nothing_outside_its_grant_and_moves_nothing_
     .await;
     single_coordinates_do_not_leave_a_circle(&cluster).await;
     let confined = |scope| v1::CreateTokenRequest { scope, ..terms(SUBJECT, Owner) };
-    let grants = [("circle", confined(area(47.0, 8.5, 50.0))), ("space", confined(local_space(3)))];
+    let grants = [
+        ("circle", confined(area(47.0, 8.5, 50.0))),
+        ("space", confined(local_space(3))),
+        ("own", own_terms(SUBJECT)),
+        (
+            "own-in-circle",
+            v1::CreateTokenRequest { scope: area(47.0, 8.5, 50.0), ..own_terms(SUBJECT) },
+        ),
+    ];
     join_all(grants.map(|(name, terms)| check_grant(&cluster, name, terms))).await;
     cluster.stop_all().await;
 }

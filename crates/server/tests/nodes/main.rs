@@ -22,6 +22,7 @@ mod merging;
 mod multiplex;
 mod credentials;
 mod oidc;
+mod own;
 mod permissions;
 mod readiness;
 mod regions;

@@ -142,6 +142,39 @@ async fn bad_tokens_are_refused(cluster: &Cluster, issuer: &Issuer, key: &Signin
     }
 }
 
+async fn the_own_rule_applies_to_tokens_in_use(
+    cluster: &Cluster,
+    account: u32,
+    issuer: &Issuer,
+    key: &SigningKey,
+) {
+    let token =
+        |sub: &str, role: &str| key.sign(&issuer.claims(json!({"sub": sub, "roles": role})));
+    let (ann, bob) = (token("ann", "contributor"), token("bob", "owner"));
+    assert!(!cluster.who(0, &bob).await.unwrap().own);
+    let own_issuer = Some(issuer.settings());
+    let request = admin_v1::SetIssuerRequest { account, own_issuer, ..Default::default() };
+    cluster.accounts(0).set_issuer(request).await.unwrap();
+    let create = async |token: &str| {
+        let request = v1::CreateAnchorRequest::from(geo(47.0, 8.5, 0.0));
+        let created = cluster.anchors(0, token).create_anchor(request).await;
+        created.map(|created| created.into_inner().anchor.unwrap()).map_err(reason)
+    };
+    let anchor = create(&ann).await.unwrap();
+    assert_eq!(anchor.creator, "ann");
+    for refused in [token("ann", "reader"), token(&"x".repeat(129), "contributor")] {
+        assert_eq!(create(&refused).await, Err(Reason::PermissionDenied));
+    }
+    let delete = async |token: &str| {
+        let request = v1::DeleteAnchorRequest::from(&*anchor.id);
+        cluster.anchors(0, token).delete_anchor(request).await.map(drop).map_err(reason)
+    };
+    assert_eq!(delete(&bob).await, Err(Reason::PermissionDenied));
+    assert_eq!(delete(&ann).await, Ok(()));
+    trust(cluster, account, issuer.settings()).await.unwrap();
+    assert!(!cluster.who(0, &bob).await.unwrap().own);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_issuers_tokens_work_through_key_rotation_and_an_outage_until_trust_ends() {
     let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
@@ -170,6 +203,7 @@ async fn an_issuers_tokens_work_through_key_rotation_and_an_outage_until_trust_e
     assert_eq!(create(&reader).await, Err(Reason::PermissionDenied));
     assert_eq!(create(&old.sign(&issuer.claims(json!({"roles": "contributor"})))).await, Ok(()));
     bad_tokens_are_refused(&cluster, &issuer, &old).await;
+    the_own_rule_applies_to_tokens_in_use(&cluster, account, &issuer, &old).await;
 
     // A token of the new key makes the node fetch again, which ends the old key's tokens.
     *issuer.keys.lock() = vec![new.jwk()];

@@ -17,12 +17,13 @@ use tower::ServiceExt as _;
 
 use self::{Needs::*, Reach::*};
 use crate::cluster::{ADMIN_KEY, Cluster, geo};
-use crate::credentials::{area, local_space, reason, terms};
+use crate::credentials::{area, local_space, own_terms, reason, terms};
 use crate::localize;
 use crate::multiplex::Line;
 
 /// In the anchor's tags and its map: a response that holds it has shown the anchor.
 const MARKER: &str = "confidential";
+const CREATOR: &str = "tablet";
 const HERE: (f64, f64) = (47.0, 8.5);
 
 #[derive(Clone, Copy, PartialEq)]
@@ -123,6 +124,10 @@ enum Kind {
     Refused(Reason),
     Key(AccessRole),
     Token(AccessRole),
+    /// A token that changes only its own anchors, and whether the test's anchor is one.
+    Own {
+        is_creator: bool,
+    },
     OtherAccount,
     ConfinedElsewhere,
     Administrator,
@@ -134,7 +139,8 @@ fn expected(kind: Kind, needs: Needs, reach: Reach) -> Result<(), Reason> {
         (Kind::Refused(reason), ..) => Err(reason),
         (_, Anything, _) | (Kind::Administrator, Admin, _) => Ok(()),
         (Kind::Administrator, ..) | (_, Admin, _) => denied,
-        (Kind::Token(_) | Kind::ConfinedElsewhere, Key, _) => denied,
+        (Kind::Token(_) | Kind::Own { .. } | Kind::ConfinedElsewhere, Key, _) => denied,
+        (Kind::Own { is_creator: false }, Role(Contributor | Owner), ById) => denied,
         (Kind::Key(role) | Kind::Token(role), Role(needed), _) if role < needed => denied,
         (Kind::OtherAccount, _, ById) => Err(Reason::WrongAccount),
         (Kind::ConfinedElsewhere, _, ById | ByPlace) => Err(Reason::OutsideScope),
@@ -164,6 +170,11 @@ async fn credentials(cluster: &Cluster, primary: &str) -> Vec<(Kind, String)> {
         (Kind::Token(Owner), confined(area(HERE.0, HERE.1, 100.0)).await),
         (Kind::ConfinedElsewhere, confined(area(HERE.0 + 0.1, HERE.1, 100.0)).await),
         (Kind::ConfinedElsewhere, confined(local_space(3)).await),
+        (Kind::Own { is_creator: true }, cluster.token(primary, own_terms(CREATOR)).await.unwrap()),
+        (
+            Kind::Own { is_creator: false },
+            cluster.token(primary, own_terms("phone")).await.unwrap(),
+        ),
         (Kind::OtherAccount, cluster.account("other", 1).await),
         (Kind::Administrator, ADMIN_KEY.to_owned()),
     ];
@@ -203,7 +214,7 @@ fn holds(response: &[u8], text: &str) -> bool {
 /// A batch is refused item by item.
 fn outcome(result: &Result<Bytes, Reason>) -> Result<(), Reason> {
     let response = result.as_ref().map_err(|reason| *reason)?;
-    let of_item = [Reason::WrongAccount, Reason::OutsideScope];
+    let of_item = [Reason::WrongAccount, Reason::OutsideScope, Reason::PermissionDenied];
     of_item.into_iter().find(|reason| holds(response, reason.as_str())).map_or(Ok(()), Err)
 }
 
@@ -235,7 +246,8 @@ fn multiplexed(name: &str) -> Option<MultiplexedMethod> {
 
 async fn new_anchor(cluster: &Cluster, primary: &str) -> String {
     let mut anchors = cluster.anchors(0, primary);
-    let anchor = v1::Anchor { tags: vec![MARKER.to_owned()], ..here() };
+    let anchor =
+        v1::Anchor { tags: vec![MARKER.to_owned()], creator: CREATOR.to_owned(), ..here() };
     let created = anchors.create_anchor(v1::CreateAnchorRequest::from(anchor)).await.unwrap();
     let id = created.into_inner().anchor.unwrap().id;
     anchors.set_feature_map(set_map(&id)).await.unwrap();

@@ -423,16 +423,24 @@ class Client:
         self,
         subject: str,
         *,
-        role: Literal["reader", "contributor", "owner"] = "reader",
+        role: Literal["reader", "contributor", "owner"] | None = None,
         lifetime: float | timedelta = 3_600,
         scope: Circle | int | None = None,
+        own: bool = False,
     ) -> Token:
         """Signs a token for a user or device, valid for `lifetime` seconds. Needs an API key.
 
         `scope` confines it to a circle on Earth, or to the local space with that number.
+        With `own` its anchors get `subject` as their creator, and it may update and delete those
+        and no others; that needs an owner's key. `role` is reader by default, or contributor with
+        `own`.
         """
+        subject = _check.text("subject", subject)
+        if role is None:
+            role = "contributor" if own else "reader"
         request = token_service_pb2.CreateTokenRequest(
-            subject=_check.text("subject", subject),
+            subject="" if own else subject,
+            own_subject=subject if own else "",
             role=_check.choice("role", role, _ROLES),
             scope=_wire.scope(scope),
         )

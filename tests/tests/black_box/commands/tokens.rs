@@ -39,6 +39,13 @@ async fn a_named_key_creates_tokens_that_end_with_it_and_no_secret_is_logged() {
         FAILED,
         "higher role",
     );
+    shell.fails(&words(&format!("token create x --own --api-key {key}")), FAILED, "role owner");
+    let own = run("token create cyd --own");
+    let shown = run(&format!("token show --api-key {}", text(&own["token"])));
+    assert_eq!(
+        json!([shown["subject"], shown["role"], shown["own"]]),
+        json!(["cyd", "contributor", true])
+    );
     shell.fails(&words("token create x --lifetime 25h"), USAGE, "24 hours");
     shell.fails(&words(&format!("locate --near 47,8 --api-key {confined}")), FAILED, "confined");
 
@@ -80,14 +87,19 @@ async fn an_issuer_is_trusted_with_a_warning_while_it_is_down() {
     let url = format!("http://{}", listener.local_addr().unwrap());
     let closing = tokio::spawn(async move { while listener.accept().await.is_ok() {} });
     let issuer = format!("{number} {url} --audience app");
-    let set = shell.json(&words(&format!("account issuer set {issuer} --default-role reader")));
+    let set =
+        shell.json(&words(&format!("account issuer set {issuer} --default-role reader --own")));
     assert!(text(&set["fetch_error"]).contains("openid-configuration"), "{set}");
     let plain =
         format!("account issuer set {number} http://id.example --audience a --role-claim r");
     shell.fails(&words(&plain), USAGE, "https://");
     super::until("every node lists it", || async {
         let listed = shell.json(&["account", "issuer", "list", &number]);
-        if listed[0]["url"] == url.as_str() { Ok(()) } else { Err(listed) }
+        if listed[0]["url"] == url.as_str() && listed[0]["own"] == true {
+            Ok(())
+        } else {
+            Err(listed)
+        }
     })
     .await;
     shell.json(&words(&format!("account issuer remove {issuer}")));

@@ -41,6 +41,7 @@ fn issuer(audience: &str) -> AccessChange {
         ca_pem: None,
         role_claim: None,
         default_role: Some(AccessRole::Reader),
+        own: false,
     })
 }
 

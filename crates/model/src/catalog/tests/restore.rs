@@ -25,6 +25,7 @@ fn rows(number: u32, name: &str) -> (AccountRecord, AccountAccess) {
             ca_pem: None,
             role_claim: None,
             default_role: Some(AccessRole::Reader),
+            own: false,
         }],
     };
     (record, access)

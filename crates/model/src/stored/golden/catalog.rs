@@ -42,6 +42,7 @@ fn issuer() -> Issuer {
         ca_pem: Some(text("ca")),
         role_claim: Some(text("claim")),
         default_role: Some(AccessRole::Owner),
+        own: false,
     }
 }
 
@@ -346,5 +347,8 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     golden.bytes("access key", &changes()[16].row().0);
     golden.variants(&access_changes());
     golden.variants(&[AccessRole::Reader, AccessRole::Contributor, AccessRole::Owner]);
+    let issuers = vec![Issuer { default_role: None, ..issuer() }, Issuer { own: true, ..issuer() }];
+    let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
+    golden.record("Access+own", &CatalogChange::Access(access));
     expect_file!["catalog.txt"].assert_eq(&golden.0);
 }

@@ -55,6 +55,7 @@ pub(super) async fn begin(
     let layout =
         wire::lay_out_account_request::Layout::Cuts(wire::LayoutCuts { keys: request.cuts });
     let cuts = cuts_of(record.account, Some(layout))?;
+    access.issuers.iter().try_for_each(|issuer| issuer::check_format(&call, issuer))?;
     let catalog = catalog_with_class(&call, &region).await?;
     let class = class_of(&catalog, &region)?;
     record.class = class.class_id;
@@ -103,7 +104,8 @@ fn listed(catalog: &CatalogState, record: &AccountRecord) -> wire::ListedAccount
         create_time: Some(time_to_wire(record.create_time)),
         keys: record.keys.iter().map(key).collect(),
         named_keys: access.named_keys.iter().map(named).collect(),
-        issuers: access.issuers.iter().map(issuer::to_wire).collect(),
+        issuers: issuer::listed(access, false),
+        own_issuers: issuer::listed(access, true),
         region: Some(region(class.and_then(ClassRecord::region).unwrap_or_default(), class)),
     };
     let starts = catalog.shards_of(record.account).skip(1).map(|shard| shard.range.start);
@@ -155,8 +157,15 @@ fn account_from_wire(
     });
     let named_keys: Result<_, FieldError> = named_keys.collect();
     access.named_keys = named_keys.map_err(|error| error.within("named_keys"))?;
-    let issuers: Result<_, _> = account.issuers.into_iter().map(issuer::from_wire).collect();
-    access.issuers = issuers.map_err(|error| error.within("issuers"))?;
+    for (field, issuers, own) in
+        [("issuers", account.issuers, false), ("own_issuers", account.own_issuers, true)]
+    {
+        for issuer in issuers {
+            access
+                .issuers
+                .push(issuer::from_wire(issuer, own).map_err(|error| error.within(field))?);
+        }
+    }
     let record = AccountRecord {
         account: access.account,
         name: account.name,
