@@ -146,6 +146,15 @@ pub enum Write {
     },
     /// Put an anchor of a backup back.
     Restore(Box<crate::Restore>),
+    /// A change of an anchor by a restricted credential. Needs format 3.
+    Guarded {
+        /// The anchor.
+        id: AnchorId,
+        /// What it must be like before and after.
+        guard: Box<crate::Guard>,
+        /// The change.
+        write: Box<Write>,
+    },
 }
 
 impl Write {
@@ -153,7 +162,7 @@ impl Write {
     pub fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 160;
         match self {
-            Self::Claimed { write, .. } => FIXED + write.estimated_bytes(),
+            Self::Claimed { write, .. } | Self::Guarded { write, .. } => FIXED + write.estimated_bytes(),
             Self::Create(anchor) => {
                 let properties =
                     anchor.properties.iter().map(|(key, value)| key.len() + value.len());
@@ -364,4 +373,8 @@ pub enum Rejection {
         /// The time of the anchor's shard.
         shard_time: Timestamp,
     },
+    /// The anchor, or its new pose, lies outside the guard's space or circle.
+    OutsideScope,
+    /// The anchor's creator is not the guard's.
+    NotCreator,
 }

@@ -105,7 +105,7 @@ reasons! {
         "The token has expired. Get a new one and send the request again.";
     PermissionDenied = "PERMISSION_DENIED", PermissionDenied, Change,
         "The credential is valid but not for this: its role is too low, it is an account's on the admin \
-         services, or it is the admin key on an account's.";
+         services, it is the admin key on an account's, or it is a token that changes only its own anchors.";
     OutsideScope = "OUTSIDE_SCOPE", PermissionDenied, Change,
         "The token is confined to an area or a local space, and the anchor or the search lies outside.";
     WrongAccount = "WRONG_ACCOUNT", PermissionDenied, Change,
@@ -248,11 +248,11 @@ reasons! {
         "The node is shutting down, or has left the cluster. Use another one.";
 
     Overloaded = "OVERLOADED", ResourceExhausted, Retry,
-        "Too much is in flight on the shard or the node, or the account leaves its answers unread. The \
+        "Too much is in flight on the shard or the node, or the caller leaves its responses unread. The \
          `RetryInfo` detail says when to come back. Nothing was written.";
     RateLimited = "RATE_LIMITED", ResourceExhausted, Retry,
-        "The token's subject has made too many calls. The `RetryInfo` detail says when to come back. \
-         Nothing was written.";
+        "The token's subject has made too many calls, or too many calls from this address had an invalid \
+         credential. The `RetryInfo` detail says when to come back. Nothing was written.";
     OperationsFull = "OPERATIONS_FULL", ResourceExhausted, Retry,
         "The shard, or the catalog, remembers as many request ids as it may. It forgets them after 15 \
          minutes. Nothing was written.";

@@ -17,6 +17,7 @@ mod call_stats;
 mod cluster;
 mod confinement;
 mod debug;
+mod failed_auth;
 mod feature_map;
 pub(crate) mod finalize;
 mod issuer;
@@ -29,6 +30,8 @@ mod presplit;
 mod rate_limiter;
 mod region;
 mod reply;
+mod request_budget;
+mod response_guard;
 mod response_limit;
 mod routing;
 mod salvage;
@@ -56,11 +59,14 @@ use tonic::{Code, Request, Response, Status};
 use self::audit_event::Action;
 use self::authorize::Attempt;
 use self::call_stats::Ended;
+use self::failed_auth::FailedAuth;
 use self::rate_limiter::RateLimiter;
 use crate::audit::AuditLog;
 use crate::auth::{Audience, Caller};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
+use crate::core::fair_budget::Holder;
+use crate::core::request_limiter::Full;
 use crate::core::slow_calls::with_slowest_shard;
 use crate::deadline::Deadline;
 use crate::telemetry::{MethodMetrics, name};
@@ -90,6 +96,7 @@ pub struct Door {
     methods: Arc<RwLock<BTreeMap<&'static str, MethodMetrics>>>,
     tokens: Arc<Verifier>,
     subjects: Arc<RateLimiter>,
+    failed_auth: Arc<FailedAuth>,
     audit: Option<Arc<AuditLog>>,
 }
 
@@ -128,7 +135,8 @@ impl Door {
     pub fn new(core: Arc<Core>) -> Self {
         let tokens = Arc::new(Verifier::new(KeySets::new(Arc::clone(&core.clock))));
         let subjects = Arc::new(RateLimiter::new(core.limits.subject_calls_per_second));
-        Self { core, methods: Arc::default(), tokens, subjects, audit: None }
+        let failed_auth = Arc::new(FailedAuth::new(core.limits.auth_failures_per_second));
+        Self { core, methods: Arc::default(), tokens, subjects, failed_auth, audit: None }
     }
 
     /// The same with an audit log in this file, if one is named.
@@ -265,11 +273,15 @@ impl Core {
     /// # Errors
     /// OVERLOADED.
     pub fn check_unread(&self, account: Option<AccountNumber>) -> Result<(), Failure> {
-        if self.unsent.has_room(account, self.limits.unsent_bytes_max) {
+        self.check_unread_of(&Holder::keys_of(account))
+    }
+
+    fn check_unread_of(&self, holder: &Holder) -> Result<(), Failure> {
+        if self.unsent.has_room_for(holder, self.limits.unsent_bytes_max) {
             return Ok(());
         }
         counter!(name::REFUSED_TOTAL, "reason" => "unsent_bytes").increment(1);
-        let message = "the account has left too many answers unread";
+        let message = "the account, or the token's subject, has left too many responses unread";
         Err(Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE))
     }
 }
@@ -281,6 +293,11 @@ impl Call {
     /// PERMISSION_DENIED for operators.
     pub fn account(&self) -> Result<AccountNumber, Failure> {
         self.caller.account()
+    }
+
+    /// Refuses another response to a caller that has left too many unread.
+    fn check_unread(&self) -> Result<(), Failure> {
+        self.core.check_unread_of(&Holder::of(&self.caller))
     }
 
     /// Counts further calls in the rate limit of a token's subject, once the size of this one is known.
@@ -401,6 +418,9 @@ pub fn refused(rejection: &Rejection) -> Failure {
                 .retry_after(Duration::from_millis(50))
         }
         Rejection::ClaimExpired { .. } => crate::coordinator::alias::busy(),
+        // Use another credential.
+        Rejection::OutsideScope => confinement::outside("the anchor or its new position"),
+        Rejection::NotCreator => confinement::not_creator(),
         // Name another key.
         Rejection::InvalidSplit => {
             Failure::new(Reason::SplitImpossible, "the shard cannot be split at this key")
