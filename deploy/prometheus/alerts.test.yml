@@ -231,6 +231,31 @@ tests:
           - { value: 1, labels: '{alertname="AnchorholdCertificateExpiring", instance="a"}' }
           - { value: 1, labels: '{alertname="AnchorholdCertificateReloadFailing", instance="a"}' }
 
+  - name: a quota fires from 90 % on, and goes on when the catalog's leader changes
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_account_quota_used_ratio{job="anchorhold", instance="a", account="7", resource="bytes"}'
+        values: 0.89x4 0.9x2 stale
+      - series: 'anchorhold_account_quota_used_ratio{job="anchorhold", instance="b", account="7", resource="bytes"}'
+        values: _x8 0.95 0.5
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdQuotaAlmostUsed"}' }
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdQuotaAlmostUsed"}' }
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+
   - name: damage and the first difference fire for an hour
     interval: 1m
     input_series:

@@ -179,6 +179,20 @@ groups:
             Its log says why. Give it a readable certificate and the key that matches it.
           runbook: docs/tls.md#renew-a-certificate
 
+  - name: anchorhold-accounts
+    rules:
+      # Without the instance, which changes with the catalog's leader.
+      - alert: AnchorholdQuotaAlmostUsed
+        expr: max by (job, account, resource) (anchorhold_account_quota_used_ratio) >= 0.9
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Account {{ $labels.account }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}."
+          remedy: >-
+            At 100 % its writes that add fail. Ask its owner to delete anchors, or raise the limit with
+            `anchorhold account quota set`.
+          runbook: docs/quotas.md#when-a-quota-is-used-up
+
   - name: anchorhold-data
     rules:
       - alert: AnchorholdDataDamaged

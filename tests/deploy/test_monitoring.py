@@ -76,6 +76,8 @@ class Monitoring(unittest.TestCase):
         shards = json.loads(run(binary, "shard", "list", f"--demo={data}", "-ojson"))
         compare = (binary, "shard", "compare", str(shards[-1]["shard_id"]), f"--demo={data}")
         wait_for("a comparison", lambda: run(*compare))
+        # Its gauge appears with the first quota.
+        run(binary, "account", "quota", "set", "demo", "--anchors=10", f"--demo={data}")
         return json.loads(printed.read_text())
 
 

@@ -148,7 +148,9 @@ pub async fn restore(
     let layouts = check(location, backup, &planned, &options.selection, observer).await?;
     for (one, layout) in planned.iter().zip(&layouts) {
         one.note.iter().for_each(|note| observer(Event::Note(note.clone())));
-        if one.target == Target::New && !options.dry_run {
+        // The quota is set in a second step, which an interrupted restore may have missed.
+        let may_lack_quota = one.target != Target::InUse && one.account.quota.is_some();
+        if (one.target == Target::New || may_lack_quota) && !options.dry_run {
             begin(admin, one, layout, backup_time, observer).await?;
         }
     }

@@ -13,4 +13,5 @@ pub(crate) mod plan;
 pub(crate) mod region;
 pub(crate) mod shard;
 mod issuer;
+mod quota;
 pub(crate) mod token;

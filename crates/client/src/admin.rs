@@ -85,6 +85,10 @@ impl AdminClient {
         set_issuer(SetIssuerRequest) -> SetIssuerResponse = SET_ISSUER;
         /// Ends an account's trust in an OIDC issuer.
         delete_issuer(DeleteIssuerRequest) -> DeleteIssuerResponse = DELETE_ISSUER;
+        /// Sets some limits of an account, and keeps the others.
+        set_quota(SetQuotaRequest) -> SetQuotaResponse = SET_QUOTA;
+        /// Removes all limits of an account.
+        clear_quota(ClearQuotaRequest) -> ClearQuotaResponse = CLEAR_QUOTA;
         /// Makes an API key in place of the older of two.
         rotate_api_key(RotateApiKeyRequest) -> RotateApiKeyResponse = ROTATE_API_KEY;
         /// Revokes an API key.
@@ -96,6 +100,8 @@ impl AdminClient {
     reads! {
         /// Reads an account.
         get_account(GetAccountRequest) -> GetAccountResponse = GET_ACCOUNT;
+        /// Reads an account's quota and its usage.
+        get_quota(GetQuotaRequest) -> GetQuotaResponse = GET_QUOTA;
         /// Lists one page of accounts.
         list_accounts(ListAccountsRequest) -> ListAccountsResponse = LIST_ACCOUNTS;
         /// Sums the cluster up.

@@ -100,6 +100,9 @@ methods! {
     CREATE_NAMED_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/CreateNamedApiKey";
     SET_ISSUER = LongWrite "/anchorhold.admin.v1.AccountService/SetIssuer";
     DELETE_ISSUER = Write "/anchorhold.admin.v1.AccountService/DeleteIssuer";
+    GET_QUOTA = Read "/anchorhold.admin.v1.AccountService/GetQuota";
+    SET_QUOTA = LongWrite "/anchorhold.admin.v1.AccountService/SetQuota";
+    CLEAR_QUOTA = LongWrite "/anchorhold.admin.v1.AccountService/ClearQuota";
     ROTATE_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/RotateApiKey";
     REVOKE_API_KEY = Write "/anchorhold.admin.v1.AccountService/RevokeApiKey";
     LAY_OUT_ACCOUNT = LongWrite "/anchorhold.admin.v1.AccountService/LayOutAccount";

@@ -17,6 +17,7 @@ mod command;
 mod deletion;
 mod node;
 mod operator;
+mod quota;
 mod record;
 mod region;
 mod restore;
@@ -30,6 +31,7 @@ pub use change::CatalogChange;
 pub use command::{CatalogCommand, CatalogEntry, CatalogOutcome, CatalogRejection};
 pub use deletion::DeletedAccount;
 pub use operator::{OPERATORS_MAX, Operator, OperatorRecord, Reason, SchedulerRecord, Step};
+pub use quota::{Quota, QuotaRecord};
 pub use record::{
     AccountRecord, AccountState, ApiKey, CatalogOperation, ClassKind, ClassRecord, ClusterRecord,
     Counters, NodeRecord, NodeState, RegionRecord, Wish, ZoneRecord,
@@ -118,14 +120,15 @@ pub fn apply_entry(
     (outcomes, changes)
 }
 
-/// Whether a command is taken however many requests are kept: a key that has leaked must go, and a shard
-/// that has grown must split.
+/// Whether a command is taken however many requests are kept: a key that has leaked must go, a shard
+/// that has grown must split, and an account that floods the cluster must be limited.
 fn cannot_wait(command: &CatalogCommand) -> bool {
     matches!(
         command,
         CatalogCommand::RevokeKey { .. }
             | CatalogCommand::ChangeAccess { change: AccessChange::DeleteIssuer { .. }, .. }
             | CatalogCommand::ReserveShard { .. }
+            | CatalogCommand::SetQuota { .. }
     )
 }
 
@@ -237,6 +240,7 @@ impl Draft<'_> {
             CatalogCommand::DeleteAccount { account, .. } => {
                 self.delete_account(cluster_epoch, *account)
             }
+            CatalogCommand::SetQuota { account, limits, .. } => self.set_quota(*account, *limits),
         }
     }
 

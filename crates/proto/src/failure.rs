@@ -68,6 +68,12 @@ pub const METADATA_PAIR: &str = "pair";
 /// The metadata key that is set, to `lost`, if a call failed because no majority of a shard's voters
 /// answers. The reason is the one that the call would have without it.
 pub const METADATA_QUORUM: &str = "quorum";
+/// The metadata key of what is limited, `anchors` or `bytes`, in QUOTA_EXCEEDED.
+pub const METADATA_RESOURCE: &str = "resource";
+/// The metadata key of the quota, in QUOTA_EXCEEDED.
+pub const METADATA_LIMIT: &str = "limit";
+/// The metadata key of the usage, in QUOTA_EXCEEDED.
+pub const METADATA_USED: &str = "used";
 
 impl Failure {
     /// A failure without further facts.

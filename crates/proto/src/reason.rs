@@ -245,8 +245,11 @@ reasons! {
         "Too much is in flight on the shard or the node, or the account leaves its answers unread. The \
          `RetryInfo` detail says when to come back. Nothing was written.";
     RateLimited = "RATE_LIMITED", ResourceExhausted, Retry,
-        "The token's subject has made too many calls. The `RetryInfo` detail says when to come back. \
-         Nothing was written.";
+        "The token's subject, or an account with a quota of calls, has made too many calls. The `RetryInfo` \
+         detail says when to come back. Nothing was written.";
+    QuotaExceeded = "QUOTA_EXCEEDED", ResourceExhausted, Change,
+        "The write would take the account past its quota. `resource` is `anchors` or `bytes`, `limit` the \
+         quota and `used` the usage. Reads and deletes still work. Nothing was written.";
     OperationsFull = "OPERATIONS_FULL", ResourceExhausted, Retry,
         "The shard, or the catalog, remembers as many request ids as it may. It forgets them after 15 \
          minutes. Nothing was written.";

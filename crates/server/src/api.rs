@@ -23,6 +23,7 @@ mod multiplex;
 mod names;
 mod placement;
 mod presplit;
+mod quota;
 mod rate_limiter;
 mod region;
 mod reply;

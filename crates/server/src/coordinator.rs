@@ -10,6 +10,7 @@ mod feature_map;
 mod nearest;
 mod list;
 pub(crate) mod localize;
+pub(crate) mod quota;
 pub(crate) mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};

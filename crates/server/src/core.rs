@@ -7,6 +7,7 @@ pub(crate) mod distance_bounds;
 pub mod load;
 pub mod operator_steps;
 pub(crate) mod quorum;
+pub(crate) mod quota;
 pub(crate) mod regions;
 pub mod request_limiter;
 pub mod response_budget;
@@ -125,6 +126,8 @@ pub struct Core {
     /// Calls of Localize that clients have sent to this node.
     pub(crate) localize_calls: Slots,
     pub(crate) localizer: Localizer,
+    /// What this node has admitted of the accounts that have a quota.
+    pub(crate) quotas: quota::Ledgers,
     /// What backups read.
     pub(crate) views: shard_views::ShardViews,
     /// The recent changes of the replicas here.
@@ -217,6 +220,7 @@ impl Core {
             localize_slots: Slots::default(),
             localize_calls: Slots::default(),
             localizer,
+            quotas: quota::Ledgers::default(),
             views: shard_views::ShardViews::default(),
             random: Mutex::new(parts.random),
         };

@@ -270,6 +270,11 @@ pub enum ShardRequest {
         /// How to read.
         read: Read,
     },
+    /// How much the shard holds. Needs format 3.
+    Usage {
+        /// How to read.
+        read: Read,
+    },
 }
 
 /// A photo, and the anchors of one shard and account in whose maps to look for it.
@@ -442,6 +447,13 @@ pub enum ShardReply {
         /// Who served.
         served: Served,
     },
+    /// How much the shard holds.
+    Usage {
+        /// Anchors stored.
+        anchors: u64,
+        /// Bytes stored.
+        bytes: u64,
+    },
 }
 
 /// Which view of which replica an answer came from.
@@ -549,6 +561,7 @@ impl ShardRequest {
             Self::Get { .. }
             | Self::GetFeatureMap { .. }
             | Self::GetClaims { .. }
+            | Self::Usage { .. }
             | Self::List(_)
             | Self::Nearest(_)
             | Self::Localize(_) => false,
@@ -566,6 +579,7 @@ impl ShardRequest {
             Self::Write { .. } | Self::Tick { .. } | Self::Split { .. } | Self::Merge(_) => None,
             Self::Get { read, .. }
             | Self::GetFeatureMap { read, .. }
+            | Self::Usage { read }
             | Self::GetClaims { read, .. } => Some(read),
             Self::List(query) => Some(&query.read),
             Self::Nearest(query) => Some(&query.read),
@@ -581,6 +595,7 @@ impl ShardRequest {
             Self::Get { .. } => "get",
             Self::GetFeatureMap { .. } => "get_feature_map",
             Self::GetClaims { .. } => "get_aliases",
+            Self::Usage { .. } => "usage",
             Self::List(_) => "list",
             Self::Nearest(_) => "nearest",
             Self::Localize(_) => "localize",
@@ -594,7 +609,7 @@ impl ShardReply {
     /// Who served; `None` for ticks.
     pub fn served(&self) -> Option<&Served> {
         match self {
-            Self::Ticked | Self::Split { .. } | Self::Merged(_) => None,
+            Self::Ticked | Self::Split { .. } | Self::Merged(_) | Self::Usage { .. } => None,
             Self::Written { served, .. }
             | Self::Got { served, .. }
             | Self::GotFeatureMap { served, .. }
@@ -622,6 +637,7 @@ impl ShardReply {
             | Self::Split { .. }
             | Self::Merged(_)
             | Self::Localized { .. }
+            | Self::Usage { .. }
             | Self::GotClaims { .. } => None,
         };
         anchor.map(|anchor| anchor.id)

@@ -90,6 +90,7 @@ impl Core {
             ShardRequest::GetClaims { slots, read } => {
                 self.get_claims(replica, &slots, &read, routed, deadline).await
             }
+            ShardRequest::Usage { read } => self.usage(replica, &read, routed, deadline).await,
             ShardRequest::List(query) => self.list(replica, &query, routed, deadline).await,
             ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
             ShardRequest::Localize(query) => {

@@ -60,6 +60,7 @@ pub fn metrics() -> Option<&'static PrometheusHandle> {
                     describe();
                     describe_watches();
                     describe_regions();
+                    describe_usage();
                     describe_tls();
                     describe_conventional();
                     Some(handle)
@@ -229,6 +230,12 @@ pub mod name {
     pub const ACCOUNT_SYNC_LAG: &str = "anchorhold_account_sync_lag_seconds";
     /// Gauge by region.
     pub const SHARDS_WITHOUT_COPY: &str = "anchorhold_region_shards_without_copy";
+    /// Gauge by account.
+    pub const ACCOUNT_ANCHORS: &str = "anchorhold_account_anchors";
+    /// Gauge by account.
+    pub const ACCOUNT_BYTES: &str = "anchorhold_account_bytes";
+    /// Gauge by account and resource.
+    pub const ACCOUNT_QUOTA_USED: &str = "anchorhold_account_quota_used_ratio";
     /// Counter by port and reason.
     pub const TLS_HANDSHAKE_FAILURES_TOTAL: &str = "anchorhold_tls_handshake_failures_total";
     /// Counter by port.
@@ -351,6 +358,22 @@ fn describe_conventional() {
     gauge!(name::PROCESS_MAX_FDS, "Limit of open file descriptors");
     gauge!(name::PROCESS_THREADS, "Threads of the process; Linux only");
     gauge!(name::PROCESS_START, "Start of the process, since the Unix epoch; Linux only");
+}
+
+fn describe_usage() {
+    use metrics::describe_gauge as gauge;
+    gauge!(
+        name::ACCOUNT_ANCHORS,
+        "Anchors of the 100 accounts that have most, by number, and of the rest as `other`; only on the catalog's leader"
+    );
+    gauge!(
+        name::ACCOUNT_BYTES,
+        "Bytes in one replica of the 100 largest accounts, by number, and of the rest as `other`; only on the catalog's leader"
+    );
+    gauge!(
+        name::ACCOUNT_QUOTA_USED,
+        "Usage divided by quota, for the 100 fullest quotas of anchors or bytes; only on the catalog's leader"
+    );
 }
 
 fn describe_tls() {

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::issuer::{self, IssuerCommand};
+use super::quota::{self, Limits, QuotaCommand};
 use super::token::Role;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output;
@@ -59,6 +60,11 @@ enum AccountCommand {
         #[command(subcommand)]
         command: IssuerCommand,
     },
+    /// Limit an account's anchors, bytes and calls
+    Quota {
+        #[command(subcommand)]
+        command: QuotaCommand,
+    },
 }
 
 #[derive(Subcommand, Debug)]
@@ -102,6 +108,11 @@ struct AccountView {
     shards: u32,
     key_ids: Vec<String>,
     create_time: Option<String>,
+    /// `None` if the node does not report usage.
+    anchors: Option<u64>,
+    bytes: Option<u64>,
+    shards_missing: u32,
+    quota: Limits,
     /// Only when it was just made.
     #[serde(skip_serializing_if = "Option::is_none")]
     api_key: Option<String>,
@@ -150,6 +161,7 @@ pub(crate) async fn run(args: AccountArgs) -> anyhow::Result<()> {
         AccountCommand::Delete(args) => super::account_deletion::run(&context, &admin, args).await,
         AccountCommand::Key { command } => key(&context, &admin, command).await,
         AccountCommand::Issuer { command } => issuer::run(&context, &admin, command).await,
+        AccountCommand::Quota { command } => quota::run(&context, &admin, command).await,
     }
 }
 
@@ -173,10 +185,23 @@ async fn list(context: &Context, admin: &AdminClient) -> anyhow::Result<()> {
                 account.shards.to_string(),
                 account.key_ids.join(", "),
                 account.create_time.clone().unwrap_or_default(),
+                used(account.anchors, account.quota.anchors, output::thousands),
+                used(account.bytes, account.quota.bytes, output::bytes),
             ]
         });
-        output::table(["NUMBER", "NAME", "CLASS", "SHARDS", "KEYS", "CREATED"], rows)
-    })
+        output::table(
+            ["NUMBER", "NAME", "CLASS", "SHARDS", "KEYS", "CREATED", "ANCHORS", "BYTES"],
+            rows,
+        )
+    })?;
+    quota::warn_of_missing_shards(views.iter().map(|account| account.shards_missing).sum());
+    Ok(())
+}
+
+/// A usage, and its limit if there is one.
+fn used(used: Option<u64>, limit: Option<u64>, text: fn(u64) -> String) -> String {
+    let used = used.map_or_else(|| "-".to_owned(), text);
+    limit.map_or_else(|| used.clone(), |limit| format!("{used} of {}", text(limit)))
 }
 
 async fn key(context: &Context, admin: &AdminClient, command: KeyCommand) -> anyhow::Result<()> {
@@ -297,6 +322,10 @@ impl From<admin_v1::Account> for AccountView {
             shards: account.shards,
             key_ids: account.api_keys.into_iter().chain(named).map(|key| key.key_id).collect(),
             create_time: account.create_time.map(|time| time.to_string()),
+            anchors: account.usage.map(|usage| usage.anchors),
+            bytes: account.usage.map(|usage| usage.bytes),
+            shards_missing: account.usage.map_or(0, |usage| usage.shards_missing),
+            quota: account.quota.into(),
             api_key: None,
         }
     }

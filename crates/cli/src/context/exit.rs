@@ -122,6 +122,9 @@ pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
     if call.reason() == Some(Reason::TlsRequired) {
         return Some("pass --ca-file with the cluster's CA, or write --endpoint https://HOST:PORT");
     }
+    if call.reason() == Some(Reason::QuotaExceeded) {
+        return Some("`anchorhold account quota show ACCOUNT` shows the limits and the usage");
+    }
     if call.metadata().contains_key(METADATA_PAIR) {
         return Some("`anchorhold region failover REGION` shows what a failover would lose");
     }

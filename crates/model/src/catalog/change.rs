@@ -2,7 +2,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AccountAccess, AccountRecord, CatalogOperation, ClassRecord, ClusterRecord, Counters,
-    DeletedAccount, NodeRecord, OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
+    DeletedAccount, NodeRecord, OperatorRecord, QuotaRecord, RegionRecord, SchedulerRecord,
+    ZoneRecord,
 };
 use crate::row::{self, DecodeError, Row};
 use crate::{AccountNumber, NodeId, RequestId, ShardDescriptor, ShardId, Timestamp};
@@ -48,6 +49,8 @@ pub enum CatalogChange {
     AccountRemoved(AccountNumber),
     /// An account's tombstone, in a row of its own.
     AccountDeleted(DeletedAccount),
+    /// An account's quota.
+    Quota(QuotaRecord),
 }
 
 impl CatalogChange {
@@ -61,8 +64,10 @@ impl CatalogChange {
             // As it is without a row.
             Self::Scheduler(scheduler) if *scheduler == SchedulerRecord::default() => None,
             Self::Access(access) if access.is_empty() => None,
+            Self::Quota(record) if record.quota.is_empty() => None,
             Self::Cluster(_)
             | Self::Access(_)
+            | Self::Quota(_)
             | Self::Counters(_)
             | Self::Region(_)
             | Self::Zone(_)
@@ -118,6 +123,7 @@ impl CatalogChange {
             Self::Scheduler(_) => with(10, &[]),
             Self::NodeSuspect(node_id, _) => with(11, &node_id.0.to_be_bytes()),
             Self::Access(access) => with(12, &access.account.0.to_be_bytes()),
+            Self::Quota(record) => with(21, &record.account.0.to_be_bytes()),
         }
     }
 }

@@ -220,6 +220,15 @@ pub enum CatalogCommand {
         /// As in their state.
         backup: Timestamp,
     },
+    /// Change an account's quota. Needs format 3.
+    SetQuota {
+        /// Names the request; `None` for a change that may be applied any number of times.
+        request_id: Option<RequestId>,
+        /// Whose.
+        account: AccountNumber,
+        /// The limits to set; the others stay. `None` removes all.
+        limits: Option<super::Quota>,
+    },
 }
 
 /// What a command did.
@@ -289,6 +298,8 @@ pub enum CatalogOutcome {
     AccessChanged,
     /// The account is deleted, by this command or an earlier one.
     AccountDeleted,
+    /// The account's quota is as it was asked for.
+    QuotaSet,
 }
 
 /// Why a command changed nothing.
@@ -446,7 +457,9 @@ impl CatalogCommand {
             | Self::LayOut { request_id, .. }
             | Self::DeleteAccount { request_id, .. }
             | Self::ReserveShard { request_id } => Some(*request_id),
-            Self::ChangeAccess { request_id, .. } => *request_id,
+            Self::ChangeAccess { request_id, .. } | Self::SetQuota { request_id, .. } => {
+                *request_id
+            }
             Self::Bootstrap { .. }
             | Self::RegisterNode { .. }
             | Self::SetNodeState { .. }

@@ -52,6 +52,7 @@ impl Draft<'_> {
         }
         let next_shard = ShardId::new(cluster_epoch, self.counters.next_shard);
         self.changes.push(CatalogChange::Access(AccountAccess::empty(account)));
+        self.set_quota(account, None)?;
         self.changes.push(CatalogChange::AccountRemoved(account));
         let deleted = DeletedAccount { account, name, next_shard };
         self.changes.push(CatalogChange::AccountDeleted(deleted));

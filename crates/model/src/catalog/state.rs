@@ -4,7 +4,7 @@ use std::sync::Arc;
 use super::{
     AccountAccess, AccountRecord, CatalogChange, CatalogOperation, ClassRecord, ClusterRecord,
     Counters, DEFAULT_CLASS, DEFAULT_CLASS_NAME, DeletedAccount, Issuer, NamedKey, NodeRecord,
-    OperatorRecord, RegionRecord, SchedulerRecord, ZoneRecord,
+    OperatorRecord, QuotaRecord, RegionRecord, SchedulerRecord, ZoneRecord,
 };
 use crate::row::{DecodeError, Row};
 use crate::{
@@ -34,6 +34,8 @@ pub struct CatalogState {
     pub accounts: Arc<BTreeMap<AccountNumber, AccountRecord>>,
     /// Named keys, token keys and issuers of the accounts that have any.
     pub access: Arc<BTreeMap<AccountNumber, AccountAccess>>,
+    /// Quotas of the accounts that have one.
+    pub quotas: Arc<BTreeMap<AccountNumber, QuotaRecord>>,
     /// Tombstones of deleted accounts.
     pub deleted_accounts: Arc<BTreeMap<AccountNumber, DeletedAccount>>,
     /// Shards.
@@ -97,6 +99,7 @@ impl CatalogState {
         let tail = tail.chain(suspects.map(|(id, since)| Change::NodeSuspect(*id, *since)));
         let tail = tail.chain(self.access.values().cloned().map(Change::Access));
         let tail = tail.chain(self.deleted_accounts.values().cloned().map(Change::AccountDeleted));
+        let tail = tail.chain(self.quotas.values().copied().map(Change::Quota));
         head.map(|change| change.row()).chain(shards).chain(tail.map(|change| change.row()))
     }
 
@@ -120,6 +123,12 @@ impl CatalogState {
             }
             CatalogChange::Account(account) => self.absorb_account(account),
             CatalogChange::Access(access) => self.absorb_access(access),
+            CatalogChange::Quota(record) if record.quota.is_empty() => {
+                Arc::make_mut(&mut self.quotas).remove(&record.account);
+            }
+            CatalogChange::Quota(record) => {
+                Arc::make_mut(&mut self.quotas).insert(record.account, *record);
+            }
             CatalogChange::AccountRemoved(account) => self.forget_account(*account),
             CatalogChange::AccountDeleted(deleted) => {
                 Arc::make_mut(&mut self.deleted_accounts).insert(deleted.account, deleted.clone());

@@ -1,6 +1,7 @@
 mod access;
 mod deletion;
 mod layout;
+mod quota;
 mod regions;
 mod requests;
 mod restore;

@@ -22,11 +22,11 @@ use anchorhold_proto::{Failure, FieldError, PageToken, QueryHash, Reason};
 use tonic::{Request, Response, Status};
 
 use super::service::service;
-use super::{Call, Door, account_deletion, issuer, region};
+use super::{Call, Door, account_deletion, issuer, quota, region};
 use crate::auth::Audience::Operators;
 use crate::auth::{account_digest, account_key, digest, to_hex};
 use crate::core::quorum::QuorumLoss;
-use crate::scheduler::presplit;
+use crate::scheduler::{presplit, usage};
 
 /// The service.
 #[derive(Clone)]
@@ -65,6 +65,12 @@ service! {
         set_issuer(wire::SetIssuerRequest) -> wire::SetIssuerResponse = set_issuer;
         delete_issuer(wire::DeleteIssuerRequest) -> wire::DeleteIssuerResponse
             = "DeleteIssuer", Operators, issuer::delete;
+        get_quota(wire::GetQuotaRequest) -> wire::GetQuotaResponse
+            = "GetQuota", Operators, quota::get;
+        set_quota(wire::SetQuotaRequest) -> wire::SetQuotaResponse
+            = "SetQuota", Operators, quota::set;
+        clear_quota(wire::ClearQuotaRequest) -> wire::ClearQuotaResponse
+            = "ClearQuota", Operators, quota::clear;
         rotate_api_key(wire::RotateApiKeyRequest) -> wire::RotateApiKeyResponse
             = "RotateApiKey", Operators, rotate_key;
         revoke_api_key(wire::RevokeApiKeyRequest) -> wire::RevokeApiKeyResponse
@@ -174,7 +180,8 @@ async fn list(
 ) -> Result<wire::ListAccountsResponse, Failure> {
     // What a list lacks is taken for not there.
     call.core.catch_up_with_catalog(&call.deadline).await?;
-    let catalog = call.core.catalog();
+    let survey = call.core.survey().await;
+    let (usage, catalog) = (usage::by_account(&survey), survey.catalog);
     let query = QueryHash::of("ListAccounts", 0, &[]);
     let after = PageToken::decode(&request.page_token, query)?;
     let after = after.map_or(0, |token| u32::try_from(token.after).unwrap_or(u32::MAX));
@@ -183,8 +190,12 @@ async fn list(
     let mut records = catalog.accounts.range(first..).map(|(_, record)| record);
     let page: Vec<_> = records.by_ref().take(size).collect();
     let next = records.next().and(page.last()).map(|last| u128::from(last.account.0));
+    let listed = |record: &AccountRecord| wire::Account {
+        usage: Some(quota::usage_to_wire(usage.get(&record.account))),
+        ..to_wire(&catalog, record)
+    };
     Ok(wire::ListAccountsResponse {
-        accounts: page.into_iter().map(|record| to_wire(&catalog, record)).collect(),
+        accounts: page.into_iter().map(listed).collect(),
         next_page_token: next.map(|after| PageToken { after }.encode(query)).unwrap_or_default(),
     })
 }
@@ -492,6 +503,8 @@ fn to_wire(catalog: &CatalogState, account: &AccountRecord) -> wire::Account {
         create_time: Some(time_to_wire(account.create_time)),
         api_keys: account.keys.iter().map(key_to_wire).collect(),
         shards: u32::try_from(shards).unwrap_or(u32::MAX),
+        quota: quota::to_wire(catalog, account.account),
+        usage: None,
     }
 }
 

@@ -19,10 +19,9 @@ use super::confinement::{self, Change};
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
 use super::service::service;
-use super::{Call, Door, feature_map, refused, response_limit};
+use super::{Call, Door, feature_map, quota, refused, response_limit};
 use crate::auth::Audience::Accounts;
 use crate::auth::own;
-use crate::coordinator::alias::Aliases;
 use crate::coordinator::{Contributions, PageQuery, RoutedWrite, scoped_page};
 
 /// The service.
@@ -178,8 +177,7 @@ async fn create_all(
         });
         let writes: Vec<_> = writes.collect();
         let ids: Vec<Key> = writes.iter().map(|(write, _)| write.key).collect();
-        let (outcomes, contributions) =
-            Aliases::new(&call.core, &call.deadline).write_all(writes).await;
+        let (outcomes, contributions) = quota::write_all(call, account, writes).await;
         all.merge(&contributions);
         let mut taken = Vec::new();
         for (((item, new), id), outcome) in open.into_iter().zip(ids).zip(outcomes) {
@@ -395,7 +393,7 @@ async fn write_one(
 ) -> Result<(Outcome, Contributions), Failure> {
     let operation = OperationId { request_id: call.request_id(request_id), item: 0 };
     let routed = RoutedWrite { key: id.key(), operation, write };
-    let (mut outcomes, contributions) = call.core.write_all(vec![routed], &call.deadline).await;
+    let (mut outcomes, contributions) = quota::write_one(call, routed).await;
     Ok((outcomes.pop().ok_or_else(lost)??, contributions))
 }
 

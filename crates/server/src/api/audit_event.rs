@@ -143,6 +143,7 @@ fn target(request: &dyn Any) -> Fields {
         RotateApiKeyRequest { account }
         DeleteIssuerRequest { account, url, audience }
         LayOutAccountRequest { account }
+        ClearQuotaRequest { account }
         FinishRestoreRequest { accounts }
         ReleaseBallastRequest { node_id }
         SplitShardRequest { shard_id }
@@ -172,6 +173,15 @@ fn nested_target(request: &dyn Any) -> Option<Fields> {
     if let Some(request) = request.downcast_ref::<wire::CreateNamedApiKeyRequest>() {
         let (account, name) = (request.account, request.name.as_str());
         return Some(fields!(account: account, name: name, role: role(request.role)));
+    }
+    if let Some(request) = request.downcast_ref::<wire::SetQuotaRequest>() {
+        let wire::Quota { anchors, bytes, calls_per_second } = request.quota.unwrap_or_default();
+        return Some(fields! {
+            account: request.account,
+            anchors: anchors,
+            bytes: bytes,
+            calls_per_second: calls_per_second,
+        });
     }
     if let Some(request) = request.downcast_ref::<wire::RevokeApiKeyRequest>() {
         // A whole key that is given by mistake is not logged.

@@ -46,6 +46,7 @@ impl Door {
         if attempt.rule.carries_anchors {
             self.check_residency(&caller)?;
         }
+        super::quota::check_rate(&self.core, &caller)?;
         Ok(caller)
     }
 

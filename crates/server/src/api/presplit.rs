@@ -192,6 +192,7 @@ async fn retire(call: &Call, shard: &ShardDescriptor, only_asks: bool) -> Result
         | ShardReply::Got { .. }
         | ShardReply::GotFeatureMap { .. }
         | ShardReply::GotClaims { .. }
+        | ShardReply::Usage { .. }
         | ShardReply::Listed { .. }
         | ShardReply::Found { .. }
         | ShardReply::Localized { .. }

@@ -105,6 +105,9 @@ rules! {
         SetIssuer => AUDITED,
         DeleteIssuer => AUDITED,
         LayOutAccount => AUDITED,
+        GetQuota => ADMIN,
+        SetQuota => AUDITED,
+        ClearQuota => AUDITED,
     }
     "admin.v1.BackupService" {
         ListBackupAccounts => AUDITED,

@@ -34,13 +34,14 @@ async fn render(State(core): State<Arc<Core>>) -> Response {
     let Some(handle) = telemetry::metrics() else {
         return (StatusCode::NOT_FOUND, "no metrics in this process\n").into_response();
     };
-    crate::scheduler::last_sync::gauges::publish(&core).await;
+    let lags = crate::scheduler::last_sync::gauges::publish(&core);
+    let ((), usage) = tokio::join!(lags, crate::scheduler::usage::metrics(&core));
     crate::scheduler::quorum_watch::publish(&core);
     super::process_metrics::publish();
     core.measure();
     handle.run_upkeep();
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    (kind, telemetry::render(handle)).into_response()
+    (kind, telemetry::render(handle) + usage.as_str()).into_response()
 }
 
 /// The troubles as labels.

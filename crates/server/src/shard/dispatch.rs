@@ -363,6 +363,7 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         | ShardRequest::Get { .. }
         | ShardRequest::GetFeatureMap { .. }
         | ShardRequest::GetClaims { .. }
+        | ShardRequest::Usage { .. }
         | ShardRequest::List(_)
         | ShardRequest::Nearest(_) => share(left),
     }

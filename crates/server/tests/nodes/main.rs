@@ -20,6 +20,7 @@ mod multiplex;
 mod credentials;
 mod oidc;
 mod permissions;
+mod quotas;
 mod readiness;
 mod regions;
 mod renewing;

@@ -87,7 +87,7 @@ const ANCHOR_METHODS: &[Row] = &[
 /// They get an empty request, which may be invalid.
 const ADMIN_METHODS: &str = "
     CreateAccount GetAccount ListAccounts CreateApiKey CreateNamedApiKey RotateApiKey RevokeApiKey
-    SetIssuer DeleteIssuer LayOutAccount DeleteAccount
+    SetIssuer DeleteIssuer LayOutAccount DeleteAccount GetQuota SetQuota ClearQuota
     ListBackupAccounts ReadShard ReadShardFeatureMap BeginRestore GetStoredAnchors RestoreAnchors
     FinishRestore
     GetClusterStatus ListNodes ReleaseBallast ListZones ListShards SplitShard GetReplicaDigest

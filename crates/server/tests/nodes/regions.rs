@@ -299,7 +299,7 @@ async fn check_home_is_unavailable(cluster: &Cluster, key: &str, ids: &[String])
     }
 }
 
-async fn scrape(cluster: &Cluster, node: usize) -> String {
+pub(crate) async fn scrape(cluster: &Cluster, node: usize) -> String {
     let address = cluster.nodes[node].as_ref().unwrap().addresses().http.unwrap();
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();

@@ -112,6 +112,7 @@ async fn back_up_under_faults(location: &str) -> Source {
     let anchors = fill(&app, 2_000, MAPS).await;
     let first = fill(&other, 10, 0).await.pop_first().unwrap().1;
     let reader_key = add_credentials(&cluster, &main).await;
+    shell.json(&["account", "quota", "set", &format!("+{}", small.number), "--anchors=1000"]);
     let accounts = accounts_of(&cluster).await;
 
     // A file in the place of the maps' directory interrupts the first run.

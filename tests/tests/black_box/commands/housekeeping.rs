@@ -72,3 +72,29 @@ async fn an_account_is_deleted_after_confirmation_and_again_without_harm() {
     shell.fails(&["account", "delete", "never-there", "--yes"], NOT_FOUND, "ACCOUNT_NOT_FOUND");
     assert_ne!(shell.json(&["account", "create", "to-be-deleted"])["number"], created["number"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_stops_at_the_quota_and_goes_on_once_that_is_cleared() {
+    let cluster = shared().await;
+    let account = cluster.account(1).await.unwrap();
+    let (mut shell, name) = (Shell::new(&cluster, &account), format!("+{}", account.number));
+    shell.endpoints = cluster.endpoints().remove(0);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("rows.csv").to_str().unwrap().to_owned();
+    let rows: String = (0..30).map(|row| format!("10,{row}\n")).collect();
+    std::fs::write(&file, format!("lat,lon\n{rows}")).unwrap();
+
+    shell.fails(&["account", "quota", "set", &name], USAGE, "--anchors");
+    shell.fails(&["account", "quota", "set", &name, "--bytes=much"], USAGE, "MiB");
+    shell.json(&["account", "quota", "set", &name, "--bytes=20MiB"]);
+    let set = shell.json(&["account", "quota", "set", &name, "--anchors=20"]);
+    assert_eq!(set["quota"], json!({"anchors": 20, "bytes": 20 << 20, "calls_per_second": null}));
+    shell.fails(&["import", &file], UNAVAILABLE, "quota of 20 anchors, of which it uses 20");
+    let accounts = shell.json(&["account", "list"]);
+    let listed = list(&accounts).iter().find(|it| it["number"] == account.number).unwrap();
+    assert_eq!((&listed["anchors"], &listed["quota"]), (&json!(20), &set["quota"]));
+
+    assert!(shell.json(&["account", "quota", "clear", &name])["quota"]["anchors"].is_null());
+    shell.json(&["import", &file]);
+    assert_eq!(shell.json(&["account", "quota", "show", &name])["anchors"], 30);
+}

@@ -119,8 +119,12 @@ fn commands() -> Vec<CatalogCommand> {
         C::DeleteAccount { request_id: REQUEST, account },
         begin_restore(),
         C::FinishRestore { accounts: vec![account], backup: TIME },
+        C::SetQuota { request_id: Some(request_id), account, limits: Some(QUOTA) },
     ]
 }
+
+const QUOTA: crate::catalog::Quota =
+    crate::catalog::Quota { anchors: Some(1), bytes: Some(2), calls_per_second: Some(3) };
 
 fn begin_restore() -> CatalogCommand {
     CatalogCommand::BeginRestore {
@@ -160,6 +164,7 @@ fn outcomes() -> Vec<CatalogOutcome> {
         O::FailedOver,
         O::AccessChanged,
         O::AccountDeleted,
+        O::QuotaSet,
     ]
 }
 
@@ -269,6 +274,7 @@ fn changes() -> Vec<CatalogChange> {
             name: text("name"),
             next_shard: SHARD,
         }),
+        C::Quota(crate::catalog::QuotaRecord { account: ACCOUNT, quota: QUOTA, revision: 4 }),
     ]
 }
 

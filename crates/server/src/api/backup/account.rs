@@ -17,9 +17,10 @@ use bytes::Bytes;
 
 use super::restore::check_protocol;
 use crate::api::account::{catalog_with_class, class_of, led, placements, propose, shown};
+use crate::api::finalize::require_finalized;
 use crate::api::presplit::cuts_of;
 use crate::api::region::status::policy;
-use crate::api::{Call, issuer};
+use crate::api::{Call, issuer, quota};
 
 /// Accounts in one page, at most: so many of the largest fit into a message.
 const PAGE_ACCOUNTS_MAX: usize = 50;
@@ -50,6 +51,11 @@ pub(super) async fn begin(
     let backup = required_time("backup_time", request.backup_time)?;
     let account = request.account.ok_or_else(|| FieldError::missing("account"))?;
     let region = account.region.clone().unwrap_or_default().name;
+    let limits = account.quota.map(quota::from_wire).transpose();
+    let limits = limits.map_err(|error| error.within("account"))?;
+    if limits.is_some() {
+        require_finalized(&call.core, "Quotas")?;
+    }
     let state = AccountState::Restoring { backup };
     let (mut record, access) =
         account_from_wire(account, state).map_err(|error| error.within("account"))?;
@@ -65,6 +71,10 @@ pub(super) async fn begin(
     let number = record.account;
     let (account, access) = (Box::new(record), Box::new(access));
     propose(&call, CatalogCommand::BeginRestore { account, access, cuts, placements }).await?;
+    if limits.is_some() {
+        propose(&call, CatalogCommand::SetQuota { request_id: None, account: number, limits })
+            .await?;
+    }
     shown(&call, |catalog| catalog.accounts.contains_key(&number)).await;
     led(&call, number).await;
     Ok(wire::BeginRestoreResponse {})
@@ -107,6 +117,7 @@ fn listed(catalog: &CatalogState, record: &AccountRecord) -> wire::ListedAccount
         keys: record.keys.iter().map(key).collect(),
         named_keys: access.named_keys.iter().map(named).collect(),
         issuers: access.issuers.iter().map(issuer::to_wire).collect(),
+        quota: quota::to_wire(catalog, record.account),
         region: Some(region(class.and_then(ClassRecord::region).unwrap_or_default(), class)),
     };
     let starts = catalog.shards_of(record.account).skip(1).map(|shard| shard.range.start);

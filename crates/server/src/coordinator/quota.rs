@@ -1,0 +1,252 @@
+//! Does the writes of an account that has a quota of anchors or bytes.
+//!
+//! A call's writes go in waves: as many as the node's ledger admits, then a measurement of all of the
+//! account's shards, then the next wave. Far below the quota a call is one wave and waits for nothing.
+//! A write is refused only by a measurement that began after its call arrived, and only if it adds to
+//! the anchor as it is stored, so that the retry of a write that has succeeded is not refused.
+//!
+//! Not here: the ledger and the bound that it keeps (`core::quota`).
+
+mod growth;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_model::catalog::NodeState;
+use anchorhold_model::{
+    AccountNumber, Alias, AnchorId, KeyRange, OperationId, Outcome, RequestId, ShardDescriptor,
+    Write,
+};
+use anchorhold_proto::convert::read_from_wire;
+use anchorhold_proto::failure::{METADATA_LIMIT, METADATA_RESOURCE, METADATA_USED};
+use anchorhold_proto::{Failure, Reason};
+use metrics::counter;
+use tokio::time::timeout;
+
+use self::growth::growth;
+use super::alias::Aliases;
+use super::failure::OVERLOAD_PAUSE;
+use super::{Contributions, RoutedWrite, fan_out, unexpected};
+use crate::core::Core;
+use crate::core::quota::{Blocked, Cost, Excess, Ledger, Reservation, Usage};
+use crate::deadline::Deadline;
+use crate::protocol::{Level, Read, ShardError, ShardReply, ShardRequest};
+use crate::telemetry::name;
+
+/// A write refreshes a measurement that is older, to learn what other nodes have added.
+const REFRESH_AGE: Duration = Duration::from_secs(1);
+/// The same for each shard of an account that has many: a measurement wakes them all.
+const REFRESH_AGE_PER_SHARD: Duration = Duration::from_millis(100);
+/// How long a write waits for a refresh. The bound does not depend on it.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
+/// The pause before an account's shards are read again because one has changed.
+const REROUTE_PAUSE: Duration = Duration::from_millis(10);
+
+/// A write, and the alias that it gives its anchor.
+type Item = (RoutedWrite, Option<Alias>);
+
+/// The writes of one call under a quota.
+pub(crate) struct QuotaWriter<'a> {
+    core: &'a Core,
+    deadline: &'a Deadline,
+    ledger: Arc<Ledger>,
+    /// Nodes that may admit writes of the account.
+    nodes: u64,
+    /// The last measurement that had begun when the call arrived.
+    arrived_after: u64,
+}
+
+impl<'a> QuotaWriter<'a> {
+    /// `None` if the account has no quota.
+    pub(crate) fn of(
+        core: &'a Core,
+        account: AccountNumber,
+        deadline: &'a Deadline,
+    ) -> Option<Self> {
+        let catalog = core.catalog();
+        let ledger = core.quotas.of(&catalog, account)?;
+        let nodes = catalog.nodes.values().filter(|node| node.state != NodeState::Removed).count();
+        let (arrived_after, _) = ledger.last_begun();
+        Some(Self { core, deadline, ledger, nodes: nodes as u64, arrived_after })
+    }
+
+    /// As [`Aliases::write_all`]. A write that would pass the quota fails with QUOTA_EXCEEDED.
+    pub(crate) async fn write_all(
+        self,
+        mut rest: Vec<Item>,
+    ) -> (Vec<Result<Outcome, Failure>>, Contributions) {
+        let aliases = || Aliases::new(self.core, self.deadline);
+        if self.costs(&rest).iter().all(|cost| cost.charge == Usage::default()) {
+            return aliases().write_all(rest).await;
+        }
+        self.refresh().await;
+        let (mut results, mut contributions) = (Vec::new(), Contributions::default());
+        while !rest.is_empty() {
+            let mut reservation = match timeout(self.deadline.remaining(), self.admit(&rest)).await
+            {
+                Ok(Ok(reservation)) => reservation,
+                Ok(Err(failure)) => {
+                    results.extend(rest.iter().map(|_| Err(unchecked(failure.clone()))));
+                    break;
+                }
+                Err(_) => {
+                    results.extend(rest.iter().map(|_| Err(timed_out())));
+                    break;
+                }
+            };
+            let wave = rest.drain(..reservation.verdicts.len()).zip(&reservation.verdicts);
+            let admitted = wave.filter(|(_, verdict)| verdict.is_ok()).map(|(item, _)| item);
+            let admitted: Vec<Item> = admitted.collect();
+            let (outcomes, served) = aliases().write_all(admitted).await;
+            contributions.merge(&served);
+            reservation.is_settled = outcomes.iter().all(|outcome| {
+                !outcome.as_ref().is_err_and(|failure| failure.reason == Reason::CommitUnknown)
+            });
+            let mut outcomes = outcomes.into_iter();
+            results.extend(reservation.verdicts.iter().filter_map(|verdict| match verdict {
+                Ok(()) => outcomes.next(),
+                Err(excess) => Some(Err(exceeded(*excess))),
+            }));
+        }
+        (results, contributions)
+    }
+
+    fn costs(&self, items: &[Item]) -> Vec<Cost> {
+        let charges = items.iter().map(|(it, _)| self.ledger.limited(growth(&it.write, None)));
+        charges.map(|charge| Cost { charge, growth: charge }).collect()
+    }
+
+    /// Waits until the first of some writes are admitted or refused.
+    async fn admit(&self, items: &[Item]) -> Result<Reservation<'_>, Failure> {
+        let (ledger, mut costs) = (&*self.ledger, self.costs(items));
+        if let Ok(reservation) = ledger.reserve(&costs, self.nodes, None) {
+            return Ok(reservation);
+        }
+        let _turn = ledger.turn.lock().await;
+        let mut refuses_after = None;
+        loop {
+            let blocked = match ledger.reserve(&costs, self.nodes, refuses_after) {
+                Ok(reservation) => return Ok(reservation),
+                Err(blocked) => blocked,
+            };
+            match blocked {
+                Blocked::Exceeds if refuses_after.is_none() => {
+                    self.compare_with_stored(items, &mut costs).await?;
+                    refuses_after = Some(self.arrived_after);
+                }
+                Blocked::Exceeds | Blocked::Unmeasured => self.measure().await?,
+                Blocked::InFlight => ledger.write_ended.notified().await,
+            }
+        }
+    }
+
+    /// Lowers each write's growth by what it replaces.
+    async fn compare_with_stored(&self, items: &[Item], costs: &mut [Cost]) -> Result<(), Failure> {
+        let ids: Result<Vec<_>, _> =
+            items.iter().map(|(it, _)| AnchorId::from_key(it.key)).collect();
+        let ids =
+            ids.map_err(|_| Failure::new(Reason::Internal, "a write's key is no anchor id"))?;
+        let (stored, _) = self.core.get_all(&ids, &read_from_wire(None)?, self.deadline).await;
+        for ((cost, (routed, _)), stored) in costs.iter_mut().zip(items).zip(stored) {
+            cost.growth = growth(&routed.write, stored?.as_deref());
+        }
+        Ok(())
+    }
+
+    /// Measures if the last measurement is old, unless that takes long or another call is at it.
+    async fn refresh(&self) {
+        let (begun, begun_at) = self.ledger.last_begun();
+        let age = self.core.clock.monotonic().saturating_sub(begun_at);
+        let shards = || u32::try_from(self.shards().len()).unwrap_or(u32::MAX);
+        if begun == 0 || age < REFRESH_AGE || age < REFRESH_AGE_PER_SHARD * shards() {
+            return;
+        }
+        if let Ok(_turn) = self.ledger.turn.try_lock() {
+            let wait = REFRESH_TIMEOUT.min(self.deadline.remaining() / 4);
+            drop(timeout(wait, self.measure()).await);
+        }
+    }
+
+    /// Reads the usage of all shards linearizably. The caller holds the ledger's turn.
+    async fn measure(&self) -> Result<(), Failure> {
+        let measurement = self.ledger.begin_measurement(self.core.clock.monotonic());
+        if measurement.covers_unknown() {
+            self.flush_logs().await?;
+        }
+        loop {
+            if let Some(usage) = self.read_usage().await? {
+                self.ledger.finish_measurement(&measurement, usage);
+                return Ok(());
+            }
+            tokio::time::sleep(REROUTE_PAUSE).await;
+        }
+    }
+
+    /// Commits an entry behind whatever waits in the account's shards. Otherwise a client that
+    /// cancels its calls could queue writes that no measurement sees.
+    async fn flush_logs(&self) -> Result<(), Failure> {
+        let operation = OperationId { request_id: RequestId(self.core.random()), item: 0 };
+        let keys = self.shards().into_iter().map(|shard| shard.range.start);
+        let ticks: Vec<_> =
+            keys.map(|key| RoutedWrite { key, operation, write: Write::Tick }).collect();
+        let (outcomes, _) = self.core.write_all(ticks, self.deadline).await;
+        outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
+    }
+
+    /// `None` if the routes were not current.
+    async fn read_usage(&self) -> Result<Option<Usage>, Failure> {
+        let (core, keys) = (self.core, KeyRange::of_account(self.ledger.record.account));
+        let table = core.routes.table();
+        if !table.gaps(&keys).is_empty() {
+            return Ok(None);
+        }
+        let shards: Vec<_> = table.overlapping(&keys).cloned().collect();
+        let read = Read { level: Level::Linearizable, at_least: None };
+        let asked = shards.into_iter().map(|shard| async move {
+            (shard.range.start, core.ask(&shard, ShardRequest::Usage { read }, self.deadline).await)
+        });
+        let mut usage = Usage::default();
+        for (key, answer) in fan_out(asked, core.limits.fan_out_max).await {
+            match answer {
+                Ok(ShardReply::Usage { anchors, bytes }) => {
+                    usage = usage + Usage { anchors, bytes }
+                }
+                Err(ShardError::StaleEpoch { .. }) => return Ok(None),
+                Err(error) => return Err(core.failure_at(key, &error, Some(read))),
+                Ok(_) => return Err(core.failure(&unexpected(), Some(read))),
+            }
+        }
+        Ok(Some(usage))
+    }
+
+    fn shards(&self) -> Vec<Arc<ShardDescriptor>> {
+        let keys = KeyRange::of_account(self.ledger.record.account);
+        self.core.routes.table().overlapping(&keys).cloned().collect()
+    }
+}
+
+fn exceeded(Excess { resource, limit, used }: Excess) -> Failure {
+    counter!(name::REFUSED_TOTAL, "reason" => "quota").increment(1);
+    let message = format!(
+        "the write would pass the account's quota of {limit} {resource}, of which it uses {used}; \
+         delete something, or ask an administrator to raise the quota"
+    );
+    Failure::new(Reason::QuotaExceeded, message)
+        .with(METADATA_RESOURCE, resource)
+        .with(METADATA_LIMIT, limit)
+        .with(METADATA_USED, used)
+}
+
+/// The failure of a write that was not sent, because the usage could not be read.
+fn unchecked(cause: Failure) -> Failure {
+    let is_unknown = cause.reason == Reason::CommitUnknown;
+    let reason = if is_unknown { Reason::ShardUnavailable } else { cause.reason };
+    let message = format!("cannot check the account's quota: {}", cause.message);
+    Failure { reason, message, ..cause }
+}
+
+fn timed_out() -> Failure {
+    let message = "the account's quota could not be checked in time: one of its shards does not \
+                   answer, or too many of its writes wait; nothing was written";
+    Failure::new(Reason::ShardUnavailable, message).retry_after(OVERLOAD_PAUSE)
+}

@@ -1,0 +1,75 @@
+//! How much a write adds to an account.
+//!
+//! Not counted: the record of a request id, which goes after 15 minutes, and the few bytes of an
+//! accuracy, a quality or an expiry that an update sets. A measurement includes both.
+
+use anchorhold_model::{Anchor, AnchorPatch, FeatureMapSummary, FieldEdit, Write, row};
+
+use crate::core::quota::Usage;
+
+/// Bytes that `apply` adds to an anchor's row at most: times, version and creator, or a map's summary.
+const APPLIED_BYTES: u64 = 64;
+/// Bytes of an alias's claim, at most.
+const CLAIM_BYTES: u64 = 128;
+/// Bytes that encode the length of a text, at most.
+const LENGTH_BYTES: u64 = 2;
+
+/// What a write adds to the stored anchor. Without one, the most that it can add.
+pub(super) fn growth(write: &Write, stored: Option<&Anchor>) -> Usage {
+    let (new, old) = match write {
+        Write::Create(anchor) if stored.is_none() => {
+            let claim = anchor.alias.as_ref().map_or(0, |_| CLAIM_BYTES);
+            return Usage {
+                anchors: 1,
+                bytes: row::anchor_row_bytes(anchor) + APPLIED_BYTES + claim,
+            };
+        }
+        Write::SetFeatureMap { map: Some(map), .. } => {
+            let old = stored.and_then(|stored| stored.feature_map.as_ref());
+            (map_bytes(&map.summary()), old.map_or(0, map_bytes))
+        }
+        Write::Update { patch, .. } => replaced_text(patch, &[], stored),
+        Write::Edit { patch, edits, .. } => replaced_text(patch, edits, stored),
+        // An administrator's restore is not limited, and a claimed write was counted before its claim.
+        Write::Restore(_)
+        | Write::Claimed { .. }
+        | Write::Create(_)
+        | Write::SetFeatureMap { map: None, .. }
+        | Write::Delete { .. }
+        | Write::Alias(_)
+        | Write::Tick
+        | Write::Retire { .. }
+        | Write::Sweep { .. }
+        | Write::PrepareSplit { .. }
+        | Write::Split { .. }
+        | Write::Merge(_)
+        | Write::Incarnate { .. } => (0, 0),
+    };
+    Usage { anchors: 0, bytes: new.saturating_sub(old) }
+}
+
+fn map_bytes(summary: &FeatureMapSummary) -> u64 {
+    row::feature_map_row_bytes(summary) + summary.format.len() as u64 + APPLIED_BYTES
+}
+
+/// Bytes of an anchor's properties and tags after an update, and before it.
+fn replaced_text(patch: &AnchorPatch, edits: &[FieldEdit], stored: Option<&Anchor>) -> (u64, u64) {
+    let (properties, tags) = (stored.map(|it| &it.properties), stored.map(|it| &it.tags));
+    let old_properties = properties.into_iter().flatten().flat_map(|(key, value)| [key, value]);
+    let old = text_bytes(old_properties.chain(tags.into_iter().flatten()));
+    let mut properties = patch.properties.as_ref().or(properties).cloned().unwrap_or_default();
+    for edit in edits {
+        if let FieldEdit::Property { key, value } = edit {
+            match value {
+                Some(value) => properties.insert(key.clone(), value.clone()),
+                None => properties.remove(key),
+            };
+        }
+    }
+    let new_properties = properties.iter().flat_map(|(key, value)| [key, value]);
+    (text_bytes(new_properties.chain(patch.tags.as_ref().or(tags).into_iter().flatten())), old)
+}
+
+fn text_bytes<'a>(texts: impl Iterator<Item = &'a String>) -> u64 {
+    texts.map(|text| text.len() as u64 + LENGTH_BYTES).sum()
+}
