@@ -7,6 +7,7 @@
 mod account;
 mod account_deletion;
 mod anchor;
+mod audit_delete;
 mod audit_event;
 pub(crate) mod auth_layer;
 mod authorize;
@@ -100,6 +101,8 @@ pub struct Call {
     pub(crate) response_bytes_max: Option<usize>,
     /// The limiter, if the caller is a token's subject.
     subjects: Option<Arc<RateLimiter>>,
+    /// Where deletes are logged, if there is an audit log.
+    audit: Option<(Arc<AuditLog>, Attempt)>,
 }
 
 /// What a client has said about a call beside its message.
@@ -190,17 +193,18 @@ impl Door {
     {
         let core = &self.core;
         let begun = core.clock.monotonic();
-        let admitted = core.slots.take(caller.account().ok(), core.limits.requests_max);
+        let admitted = core.slots.take(caller.account().ok(), core.current_limits().requests_max);
         let allowed = caller.admit(audience).and_then(|()| salvage::check_method(core, method));
         let audited =
             options.attempt.filter(|_| self.audit.is_some()).map(|it| (it, caller.clone()));
         let result = match (admitted.map_err(full), allowed) {
             (Ok(_slot), Ok(())) => {
                 let CallOptions { timeout, elapsed, response_bytes_max, .. } = options;
-                let deadline = core.deadline(budget(timeout, elapsed, &core.limits));
+                let deadline = core.deadline(budget(timeout, elapsed, &core.current_limits()));
                 let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
                 let core = Arc::clone(core);
-                work(Call { core, caller, deadline, response_bytes_max, subjects }).await
+                let audit = self.audit.clone().zip(options.attempt);
+                work(Call { core, caller, deadline, response_bytes_max, subjects, audit }).await
             }
             (Err(failure), _) | (_, Err(failure)) => Err(failure),
         };
@@ -245,7 +249,7 @@ impl Core {
     /// # Errors
     /// OVERLOADED.
     pub fn check_unread(&self, account: Option<AccountNumber>) -> Result<(), Failure> {
-        if self.unsent.has_room(account, self.limits.unsent_bytes_max) {
+        if self.unsent.has_room(account, self.current_limits().unsent_bytes_max) {
             return Ok(());
         }
         counter!(name::REFUSED_TOTAL, "reason" => "unsent_bytes").increment(1);

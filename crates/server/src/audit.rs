@@ -1,9 +1,9 @@
-//! The audit log: administrators' actions and refused credentials, one JSON object a line.
+//! The audit log: administrators' actions, deletes and refused credentials, one JSON object a line.
 //!
 //! A thread of its own appends the lines, so a slow disk delays no call. It opens the file for each
 //! batch: rotate it by renaming. Invariants: a line holds no secret and no position, because it is built
-//! from named fields and never from an error's message; refusals are limited in rate, and never take
-//! the queue's room from an administrator's action.
+//! from named fields and never from an error's message; refusals are limited in rate, and neither they
+//! nor deletes take the queue's room from an administrator's action.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -26,7 +26,7 @@ use serde_json::{Map, Value};
 use crate::config::ConfigError;
 use crate::telemetry::name;
 
-/// Lines that wait for the disk, at most; refusals get half of it.
+/// Lines that wait for the disk, at most; refusals get half of it, and deletes three quarters.
 const QUEUED_MAX: usize = 8_192;
 /// Refusals that are logged in one second, at most.
 const REFUSALS_PER_SECOND_MAX: u32 = 100;
@@ -111,6 +111,14 @@ impl AuditLog {
     /// Logs an administrator's action.
     pub(crate) fn action(&self, event: &Event) {
         self.send("admin_action", event, None);
+    }
+
+    /// Logs a call that deletes anchors or a feature map.
+    pub(crate) fn delete(&self, event: &Event) {
+        if QUEUED_MAX / 4 * 3 <= self.queued.load(Ordering::Relaxed) {
+            return count("lost", 1);
+        }
+        self.send("delete", event, None);
     }
 
     /// Logs a refused credential, unless too many were logged in this second.

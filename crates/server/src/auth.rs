@@ -10,6 +10,7 @@
 //!
 //! Not here: verifying tokens (`token`), and the step that applies all this to a call (`api`).
 
+mod admin;
 pub(crate) mod policy;
 
 use std::sync::Arc;
@@ -19,11 +20,15 @@ use anchorhold_model::{AccountNumber, AnchorId, Timestamp};
 use anchorhold_proto::convert::Scope;
 use anchorhold_proto::credential::token_of_metadata;
 use anchorhold_proto::{Credential, Failure, Reason};
+use arc_swap::ArcSwap;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use tonic::metadata::MetadataMap;
 
 use self::policy::Permission;
+
+pub(crate) use self::admin::AcceptedKey;
+pub use self::admin::{AdminRole, NamedAdmin};
 
 /// Who calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +44,8 @@ pub enum Caller {
     },
     /// A tenant with a named key or a token.
     Granted(Arc<Grant>),
+    /// An administrator with a named key.
+    NamedAdmin(Arc<NamedAdmin>),
 }
 
 /// What a named key or a token allows.
@@ -82,13 +89,22 @@ pub enum Audience {
 /// What keys are checked against beside the catalog.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    admin: Option<[u8; 32]>,
+    admin: Arc<ArcSwap<Vec<AcceptedKey>>>,
 }
 
 impl Access {
     /// `admin`: SHA-256 of the operators' key; without one nobody is an operator.
     pub fn new(admin: Option<[u8; 32]>) -> Self {
-        Self { admin }
+        Self::of(admin.map(|digest| AcceptedKey { digest, holder: None }).into_iter().collect())
+    }
+
+    pub(crate) fn of(admin_keys: Vec<AcceptedKey>) -> Self {
+        Self { admin: Arc::new(ArcSwap::from_pointee(admin_keys)) }
+    }
+
+    /// Accepts these admin keys from now on, and no others.
+    pub(crate) fn replace_admin_keys(&self, admin_keys: Vec<AcceptedKey>) {
+        self.admin.store(Arc::new(admin_keys));
     }
 
     /// Decides who calls, by a key.
@@ -103,15 +119,13 @@ impl Access {
         let invalid = || Failure::new(Reason::CredentialInvalid, "the key is unknown or revoked");
         match Credential::of_metadata(metadata)? {
             Credential::Admin { secret } => {
-                let valid = self.admin.ok_or_else(|| {
+                let (keys, shown) = (self.admin.load(), admin_digest(secret));
+                if keys.is_empty() {
                     let message = "this node was started without an operators' key";
-                    Failure::new(Reason::CredentialInvalid, message)
-                })?;
-                if is_equal(&valid, &admin_digest(secret)) {
-                    Ok(Caller::Admin)
-                } else {
-                    Err(invalid())
+                    return Err(Failure::new(Reason::CredentialInvalid, message));
                 }
+                let key = keys.iter().find(|key| is_equal(&key.digest, &shown));
+                key.map(AcceptedKey::caller).ok_or_else(invalid)
             }
             Credential::Account { key_id, secret } => {
                 let account = catalog.account_by_key_id(key_id).ok_or_else(invalid)?;
@@ -162,8 +176,8 @@ impl Caller {
         match (self, audience) {
             (_, Audience::Anyone)
             | (Self::Account { .. } | Self::Granted(_), Audience::Accounts)
-            | (Self::Admin, Audience::Operators) => Ok(()),
-            (Self::Admin, Audience::Accounts) => Err(Failure::new(
+            | (Self::Admin | Self::NamedAdmin(_), Audience::Operators) => Ok(()),
+            (Self::Admin | Self::NamedAdmin(_), Audience::Accounts) => Err(Failure::new(
                 Reason::PermissionDenied,
                 "this needs the key of an account; the operators' key belongs to none",
             )),
@@ -178,7 +192,14 @@ impl Caller {
         let denied = |message: String| Err(Failure::new(Reason::PermissionDenied, message));
         match (permission, self.grant()) {
             (Permission::AnyCredential, _) => Ok(()),
-            (Permission::Admin, _) => self.admit(Audience::Operators),
+            (Permission::Admin(needed), _) => match self.admin_role() {
+                Some(role) if role < needed => denied(format!(
+                    "this needs an admin key with the role {}, and this key has the role {}",
+                    needed.as_str(),
+                    role.as_str()
+                )),
+                Some(_) | None => self.admit(Audience::Operators),
+            },
             (Permission::Role(needed), Some(grant)) if grant.role < needed => denied(format!(
                 "this needs the role {}, and the credential has the role {}",
                 needed.as_str(),
@@ -191,18 +212,27 @@ impl Caller {
         }
     }
 
+    /// The role of the caller's admin key.
+    pub fn admin_role(&self) -> Option<AdminRole> {
+        match self {
+            Self::Admin => Some(AdminRole::Admin),
+            Self::NamedAdmin(admin) => Some(admin.role),
+            Self::Account { .. } | Self::Granted(_) => None,
+        }
+    }
+
     /// What a named key or a token allows.
     pub fn grant(&self) -> Option<&Grant> {
         match self {
             Self::Granted(grant) => Some(grant),
-            Self::Admin | Self::Account { .. } => None,
+            Self::Admin | Self::NamedAdmin(_) | Self::Account { .. } => None,
         }
     }
 
     /// The caller's role in its account; `None` for the admin key.
     pub fn role(&self) -> Option<AccessRole> {
         match self {
-            Self::Admin => None,
+            Self::Admin | Self::NamedAdmin(_) => None,
             Self::Account { .. } => Some(AccessRole::Owner),
             Self::Granted(grant) => Some(grant.role),
         }
@@ -227,7 +257,7 @@ impl Caller {
         match self {
             Self::Account { number, .. } => Ok(*number),
             Self::Granted(grant) => Ok(grant.account),
-            Self::Admin => {
+            Self::Admin | Self::NamedAdmin(_) => {
                 Err(Failure::new(Reason::PermissionDenied, "this needs the key of an account"))
             }
         }

@@ -4,6 +4,7 @@
 //! [`NodeConfig`]; [`NodeConfig::validate`] runs once at start-up and says what to do about each
 //! mistake. Each default is written once, in `Default`.
 
+mod admin_keys;
 mod bounds;
 pub(crate) mod console;
 mod placement;
@@ -18,6 +19,7 @@ use anchorhold_proto::Credential;
 use anchorhold_proto::credential::{PART_BYTES_MAX, SECRET_BYTES_MIN};
 use serde::{Deserialize, Serialize};
 
+pub use self::admin_keys::NamedAdminKey;
 pub use self::placement::PlacementSettings;
 pub use self::tls::{TlsConfig, TlsMode};
 
@@ -65,7 +67,11 @@ pub struct NodeConfig {
     /// The key that opens the admin services, given at most one way. It is `aha_` and at least 16 letters and
     /// digits, the same on all nodes: one without it keeps these services closed.
     pub admin_key: AdminKey,
-    /// File to which administrators' actions and refused credentials are appended, as JSON lines. Unset,
+    /// Further admin keys, each a section `[admin_keys.NAME]` with a `role` (`viewer`, `backup` or `admin`) and
+    /// either `sha256` or `file`, as in `admin_key`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub admin_keys: BTreeMap<String, NamedAdminKey>,
+    /// File to which administrators' actions, deletes and refused credentials are appended, as JSON lines. Unset,
     /// there is no audit log.
     pub audit_log: Option<PathBuf>,
     /// TLS on all ports, and mutual TLS between nodes, from PEM files. Changed files are in use within about
@@ -126,7 +132,7 @@ pub struct AdminKey {
     pub plain: Option<String>,
     /// SHA-256 of the key, 64 hexadecimal digits.
     pub sha256: Option<String>,
-    /// A file whose first line is the key.
+    /// A file whose first line is the key. Further lines that begin with `aha_` are valid keys too, for a rotation.
     pub file: Option<PathBuf>,
 }
 
@@ -208,6 +214,7 @@ impl Default for NodeConfig {
             console_tiles_url: None,
             console_tiles_attribution: None,
             admin_key: AdminKey::default(),
+            admin_keys: BTreeMap::new(),
             audit_log: None,
             tls: TlsConfig::default(),
             log_format: LogFormat::default(),
@@ -294,6 +301,7 @@ impl NodeConfig {
         self.validate_addresses()?;
         self.validate_membership()?;
         self.admin_key.validate()?;
+        self.accepted_admin_keys()?;
         tracing_subscriber::EnvFilter::try_new(&self.log_filter).map_err(|error| {
             wrong("log_filter", format!("{error}; write it as info or a=debug,info"))
         })?;

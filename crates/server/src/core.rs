@@ -28,6 +28,7 @@ use anchorhold_model::{Key, NodeId, Timestamp};
 use anchorhold_proto::Failure;
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{LogStore, StateStore};
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -79,8 +80,10 @@ pub struct Core {
     pub state: Arc<dyn StateStore>,
     /// The snapshot files.
     pub snapshots: Arc<SnapshotStore>,
-    /// Bounds of what clients may ask.
+    /// Bounds of what clients may ask, as they were at the start.
     pub limits: Limits,
+    /// The same after the last reload.
+    current_limits: ArcSwap<Limits>,
     /// Where the node stands.
     pub place: Place,
     /// Wall-clock time when the process started.
@@ -196,6 +199,7 @@ impl Core {
             log: parts.log,
             state: parts.state,
             snapshots: parts.snapshots,
+            current_limits: ArcSwap::from_pointee(parts.limits.clone()),
             limits: parts.limits,
             place: parts.place,
             disk: parts.disk,
@@ -232,6 +236,15 @@ impl Core {
     /// The same core with the histories that its host feeds.
     pub(crate) fn with_histories(self, histories: Arc<Histories>) -> Self {
         Self { histories, ..self }
+    }
+
+    /// The limits in force; a reload of the configuration changes some of them.
+    pub(crate) fn current_limits(&self) -> arc_swap::Guard<Arc<Limits>> {
+        self.current_limits.load()
+    }
+
+    pub(crate) fn set_limits(&self, limits: Limits) {
+        self.current_limits.store(Arc::new(limits));
     }
 
     /// The catalog as applied here.

@@ -39,8 +39,8 @@ mod compat;
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{
-    AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NodeConfig, PlacementSettings, TlsConfig,
-    TlsMode,
+    AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NamedAdminKey, NodeConfig,
+    PlacementSettings, TlsConfig, TlsMode,
 };
 pub use error::NodeError;
 pub use node::listen::{Connection, Listen, Listening};

@@ -21,6 +21,7 @@ mod ports;
 pub mod preflight;
 mod health;
 mod process_metrics;
+mod reload;
 pub mod system;
 mod tls;
 
@@ -95,6 +96,8 @@ pub struct Addresses {
 pub struct Node {
     core: Arc<Core>,
     addresses: Addresses,
+    /// What it was started with.
+    config: Box<NodeConfig>,
     /// Set once to stop the ports.
     stop: watch::Sender<bool>,
     ports: Mutex<Vec<JoinHandle<()>>>,
@@ -164,7 +167,7 @@ impl Node {
         let core = Core::new(CoreParts {
             host,
             indexes: derived.indexes,
-            access: Access::new(config.admin_key.digest()?),
+            access: Access::of(config.accepted_admin_keys()?),
             clock: seams.clock,
             offload: seams.offload,
             log: stores.log,
@@ -226,6 +229,7 @@ impl Node {
         Ok(Self {
             core,
             addresses,
+            config: Box::new(config.clone()),
             stop,
             ports: Mutex::new(ports),
             upkeep: Mutex::new(upkeep),

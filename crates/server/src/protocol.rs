@@ -7,6 +7,7 @@
 
 pub mod changes;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,6 +75,8 @@ pub enum NodeRequest {
     Changes(changes::ChangesCall),
     /// Read a point-in-time view of a shard.
     View(ViewRequest),
+    /// The node's `[placement]` settings. Needs format 3.
+    PlacementSettings,
 }
 
 /// What a backup asks of the node that holds a view.
@@ -132,6 +135,8 @@ pub enum NodeReply {
     Changes(changes::ChangesReply),
     /// A serialized response of `BackupService`, or why the view has ended.
     View(Result<Vec<u8>, String>),
+    /// Each setting's value as text, by name.
+    PlacementSettings(BTreeMap<String, String>),
 }
 
 /// Where a replica's log ends.

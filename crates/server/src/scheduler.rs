@@ -24,6 +24,7 @@ pub(crate) mod explain;
 pub(crate) mod quorum_watch;
 pub(crate) mod last_sync;
 pub(crate) mod round_trip;
+pub(crate) mod settings;
 pub(crate) mod usage;
 pub mod presplit;
 pub mod split;

@@ -13,12 +13,17 @@ use std::time::Duration;
 
 use metrics::{Counter, Histogram, counter, histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, reload};
 
 use self::raft_stop::HideRaftStop;
 use crate::config::LogFormat;
+
+type SetFilter = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
+
+/// Replaces the filter of the log that [`start_logs`] has started.
+static SET_FILTER: OnceLock<SetFilter> = OnceLock::new();
 
 /// Starts logging to stderr. A second call has no effect.
 ///
@@ -34,14 +39,28 @@ pub fn start_logs(format: LogFormat, filter: &str) -> Result<(), String> {
         .with_ansi(is_colorful)
         // A line that finds no room or no reader is lost. Otherwise it is told by `eprintln!`, which panics.
         .log_internal_errors(false);
-    // Whoever set a subscriber first, such as a test, keeps it.
-    let _already_set = match format {
-        LogFormat::Pretty => builder.with_target(false).finish().with(HideRaftStop).try_init(),
-        LogFormat::Json => {
-            builder.json().flatten_event(true).finish().with(HideRaftStop).try_init()
-        }
-    };
+    // The two builders have different types.
+    macro_rules! start {
+        ($builder:expr) => {{
+            let builder = $builder.with_filter_reloading();
+            let handle = builder.reload_handle();
+            // Whoever set a subscriber first, such as a test, keeps it.
+            if builder.finish().with(HideRaftStop).try_init().is_ok() {
+                drop(SET_FILTER.set(Box::new(move |filter| handle.reload(filter))));
+            }
+        }};
+    }
+    match format {
+        LogFormat::Pretty => start!(builder.with_target(false)),
+        LogFormat::Json => start!(builder.json().flatten_event(true)),
+    }
     Ok(())
+}
+
+/// Changes which lines are logged, if [`start_logs`] has started the log.
+pub(crate) fn set_log_filter(filter: &str) -> Result<(), String> {
+    let filter = EnvFilter::try_new(filter).map_err(|error| error.to_string())?;
+    SET_FILTER.get().map_or(Ok(()), |set| set(filter).map_err(|error| error.to_string()))
 }
 
 /// The process's metrics in Prometheus' text format. The recorder is set at the first call; `None`

@@ -3,6 +3,7 @@
 mod bundle;
 mod config;
 mod contexts;
+mod reload;
 mod traces;
 
 use std::fs;

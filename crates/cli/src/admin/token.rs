@@ -96,6 +96,8 @@ struct Created {
 #[derive(Serialize)]
 struct Identity {
     admin: bool,
+    admin_role: Option<String>,
+    admin_key_name: Option<String>,
     account: Option<u32>,
     account_name: Option<String>,
     role: Option<Role>,
@@ -172,6 +174,8 @@ impl From<admin_v1::WhoAmIResponse> for Identity {
         };
         Self {
             admin: reply.admin,
+            admin_role: given(reply.admin_role),
+            admin_key_name: given(reply.admin_key_name),
             account: Some(reply.account).filter(|_| !reply.admin),
             account_name: given(reply.account_name),
             role: Role::from_wire(reply.role),
@@ -195,6 +199,8 @@ impl Identity {
         let facts = [
             ("account", account.map(|(name, number)| format!("{name} ({number})"))),
             ("role", role.map(str::to_owned)),
+            ("admin role", self.admin_role.clone()),
+            ("key name", self.admin_key_name.clone()),
             ("key id", self.key_id.clone()),
             ("issuer", self.issuer.clone()),
             ("subject", self.subject.clone()),

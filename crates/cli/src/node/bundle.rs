@@ -252,7 +252,8 @@ fn configuration(file: &Path) -> anyhow::Result<Vec<u8>> {
     })?;
     // A tile provider's key is a part of its URL.
     let tiles = &mut config.console_tiles_url;
-    for secret in [&mut config.admin_key.plain, &mut config.admin_key.sha256, tiles] {
+    let named = config.admin_keys.values_mut().map(|key| &mut key.sha256);
+    for secret in named.chain([&mut config.admin_key.plain, &mut config.admin_key.sha256, tiles]) {
         *secret = secret.take().map(|_| "(given)".to_owned());
     }
     Ok(toml::to_string(&config)?.into_bytes())
@@ -286,7 +287,7 @@ mod tests {
             std::fs::write(&file, text).unwrap();
             configuration(file.path()).map(|bytes| String::from_utf8(bytes).unwrap())
         };
-        let config = shown("zone = 'b'\n[admin_key]\nplain = 'hush'\nsha256 = 'hush'").unwrap();
+        let config = shown("zone = 'b'\n[admin_key]\nplain = 'hush'\nsha256 = 'hush'\n[admin_keys.a]\nsha256 = 'hush'").unwrap();
         assert!(config.contains("zone = \"b\"") && config.contains("heartbeat_ms"), "{config}");
         assert!(!config.contains("hush"), "{config}");
         let tiles = shown("console_tiles_url = 'https://t.example/{z}/{x}/{y}?key=hush'").unwrap();

@@ -88,7 +88,7 @@ fn warnings(config: &NodeConfig) -> Vec<&'static str> {
             "neither bootstrap nor join is set: the data directory must belong to a cluster already",
         ),
         (
-            matches!(config.admin_key.digest(), Ok(None)),
+            matches!(config.admin_key.digest(), Ok(None)) && config.admin_keys.is_empty(),
             "no admin_key is set: the node rejects administrative commands",
         ),
         (config.insecure, "insecure is set: the node may accept plaintext beyond loopback"),

@@ -132,17 +132,42 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
     let seams = seams()?;
     let traces = Traces::start(&config);
     let mut stop = std::pin::pin!(stop_signal(args.exit_with_stdin)?);
+    // From here on SIGHUP no longer ends the process. One that comes during the start is kept.
+    let mut hang_up = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
     let node = tokio::select! {
         node = Node::build(config, seams) => node.context("the node cannot start")?,
         () = &mut stop => return Ok(()),
     };
     drop(starting);
-    stop.await;
+    loop {
+        tokio::select! {
+            () = &mut stop => break,
+            Some(()) = hang_up.recv() => reload(&args, &node),
+        }
+    }
     node.shutdown().await;
     if let Some(traces) = traces {
         traces.stop().await;
     }
     Ok(())
+}
+
+/// Reads the configuration again, as at the start, and applies what can change while a node runs.
+fn reload(args: &StartArgs, node: &Node) {
+    let config = merged(args).and_then(Settings::validated);
+    match config.and_then(|config| Ok(node.reload(&config)?)) {
+        Ok(unapplied) if unapplied.is_empty() => {}
+        Ok(unapplied) => {
+            tracing::warn!(
+                settings = unapplied.join(", "),
+                "these changed settings need a restart"
+            );
+        }
+        Err(error) => {
+            let error = output::error_text(&error);
+            tracing::error!(error, "cannot reload the configuration; nothing has changed");
+        }
+    }
 }
 
 /// What the node is built from: this machine.

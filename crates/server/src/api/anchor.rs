@@ -14,6 +14,7 @@ use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::v1::anchor_service_server::AnchorService;
 use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
 
+use super::audit_delete::Deletes;
 use super::batch_delete::batch_delete;
 use super::confinement::{self, Change};
 use super::names::{self, Purpose};
@@ -393,7 +394,11 @@ async fn write_one(
 ) -> Result<(Outcome, Contributions), Failure> {
     let operation = OperationId { request_id: call.request_id(request_id), item: 0 };
     let routed = RoutedWrite { key: id.key(), operation, write };
+    let audited = Deletes::begin(call, std::slice::from_ref(&routed));
     let (mut outcomes, contributions) = quota::write_one(call, routed).await;
+    if let Some(deletes) = audited {
+        deletes.finish(&outcomes);
+    }
     Ok((outcomes.pop().ok_or_else(lost)??, contributions))
 }
 

@@ -73,7 +73,7 @@ impl Drop for Action<'_> {
     }
 }
 
-fn event(attempt: Attempt, result: &'static str, caller: Fields) -> Event {
+pub(super) fn event(attempt: Attempt, result: &'static str, caller: Fields) -> Event {
     let (method, remote) = (attempt.rule.method, attempt.remote);
     Event { method, result, remote, caller, target: Fields::new() }
 }
@@ -100,6 +100,9 @@ fn insert(fields: &mut Fields, name: &str, mut value: Value) {
 pub(super) fn caller(caller: &Caller) -> Fields {
     match caller {
         Caller::Admin => fields!(admin: true),
+        Caller::NamedAdmin(admin) => {
+            fields!(admin: true, key_name: admin.name.as_str(), role: admin.role.as_str())
+        }
         Caller::Account { number, key_id } => fields!(account: number.0, key_id: key_id.as_str()),
         Caller::Granted(grant) => fields! {
             account: grant.account.0,

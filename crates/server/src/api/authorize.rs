@@ -90,8 +90,11 @@ impl Door {
         };
         let caller = match self.identify(&known, metadata).await {
             Err(failure) if auth::is_matter_of_catalog(&failure, metadata) => {
-                let deadline =
-                    core.deadline(budget(timeout_of(metadata), Duration::ZERO, &core.limits));
+                let deadline = core.deadline(budget(
+                    timeout_of(metadata),
+                    Duration::ZERO,
+                    &core.current_limits(),
+                ));
                 let caught_up = Box::pin(core.catch_up_with_catalog(&deadline)).await;
                 // The caller is told to try again, and the log what the catalog here says.
                 caught_up.inspect_err(|_| audit(&failure))?;
@@ -124,12 +127,13 @@ impl Door {
     fn check_rate(&self, caller: &Caller, cost: u32) -> Result<(), Failure> {
         let Some(subject) = caller.subject() else { return Ok(()) };
         let now = self.core.clock.monotonic();
+        let rate = self.core.current_limits().subject_calls_per_second;
+        self.subjects.set_rate(rate);
         self.subjects.take(subject, cost, now).map_err(|wait| {
             counter!(name::REFUSED_TOTAL, "reason" => "subject_rate").increment(1);
             let message = format!(
-                "the token's subject has made more than {} calls a second \
-                 (limits.subject_calls_per_second)",
-                self.core.limits.subject_calls_per_second
+                "the token's subject has made more than {rate} calls a second \
+                 (limits.subject_calls_per_second)"
             );
             Failure::new(Reason::RateLimited, message).retry_after(wait)
         })

@@ -4,6 +4,7 @@ use anchorhold_model::{Outcome, Write};
 use anchorhold_proto::convert::{check_batch, request_id_from_wire};
 use anchorhold_proto::{Failure, Reason, etag, v1};
 
+use super::audit_delete::Deletes;
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token};
 use super::{Call, confinement, refused};
@@ -32,7 +33,11 @@ pub(super) async fn batch_delete(
             (names::operation(request_id, item), Write::Delete { id: *id, if_version });
         writes.push(RoutedWrite { key: id.key(), operation, write });
     }
+    let audited = Deletes::begin(&call, &writes);
     let (outcomes, contributions) = call.core.write_all(writes, &call.deadline).await;
+    if let Some(deletes) = audited {
+        deletes.finish(&outcomes);
+    }
     let mut outcomes = outcomes.into_iter();
     let results = items.into_iter().zip(ids).map(|(item, id)| {
         let error = id.and_then(|_| deleted(outcomes.next())).err().map(Into::into);

@@ -21,12 +21,13 @@ use futures::future::join;
 use super::service::service;
 use super::{Call, Door, debug};
 use crate::auth::Audience::{Anyone, Operators};
-use crate::auth::{Caller, Grant};
+use crate::auth::{AdminRole, Caller, Grant};
 use crate::core::regions::nodes_in;
 use crate::protocol::{NoDigest, NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport};
 use crate::scheduler::cluster_status::{Availability, Health, ShardSurvey, Survey};
 use crate::scheduler::last_sync::{self, Copies};
+use crate::scheduler::settings;
 
 /// The service.
 #[derive(Clone)]
@@ -72,7 +73,10 @@ async fn get_cluster_status(
     call: Call,
     _: wire::GetClusterStatusRequest,
 ) -> Result<wire::GetClusterStatusResponse, Failure> {
-    Ok(status(&call, &call.core.survey().await))
+    let (survey, differences) = join(call.core.survey(), settings::differences(&call.core)).await;
+    let mut status = status(&call, &survey);
+    status.notices.extend(differences);
+    Ok(status)
 }
 
 async fn list_nodes(
@@ -476,7 +480,8 @@ fn server_info(call: &Call) -> wire::GetServerInfoResponse {
 
 fn who(call: &Call) -> wire::WhoAmIResponse {
     let grant = match &call.caller {
-        Caller::Admin => return wire::WhoAmIResponse { admin: true, ..Default::default() },
+        Caller::Admin => return administrator(AdminRole::Admin, ""),
+        Caller::NamedAdmin(admin) => return administrator(admin.role, &admin.name),
         Caller::Account { number, key_id } => Grant::of_key(*number, key_id, AccessRole::Owner),
         Caller::Granted(grant) => Grant::clone(grant),
     };
@@ -492,7 +497,13 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
         expire_time: grant.expire_time.map(time_to_wire),
         scope: grant.scope.map(Scope::to_wire),
         issuer: grant.issuer.unwrap_or_default(),
+        ..Default::default()
     }
+}
+
+fn administrator(role: AdminRole, name: &str) -> wire::WhoAmIResponse {
+    let (admin_role, admin_key_name) = (role.as_str().to_owned(), name.to_owned());
+    wire::WhoAmIResponse { admin: true, admin_role, admin_key_name, ..Default::default() }
 }
 
 pub(super) fn count(number: usize) -> u32 {

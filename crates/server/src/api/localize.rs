@@ -43,7 +43,7 @@ async fn localize(
 ) -> Result<v1::LocalizeResponse, Failure> {
     let account = call.account()?;
     // Before megabytes are copied. A node also passes on calls for the shards of others.
-    let calls_max = call.core.limits.localize_queue_max.saturating_mul(4);
+    let calls_max = call.core.current_limits().localize_queue_max.saturating_mul(4);
     let _slot = call.core.localize_calls.take(Some(account), calls_max).map_err(|_| {
         counter!(name::REFUSED_TOTAL, "reason" => "localize_calls").increment(1);
         let message = "the node has too many calls of Localize in flight";

@@ -82,7 +82,7 @@ impl Answers {
         let (core, account) = (&self.line.door.core, self.line.caller.account().ok());
         self.open.is_empty()
             || self.open.len() < core.limits.connection_requests_max
-                && core.unsent.has_room(account, core.limits.unsent_bytes_max)
+                && core.unsent.has_room(account, core.current_limits().unsent_bytes_max)
     }
 }
 

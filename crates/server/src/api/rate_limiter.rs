@@ -1,6 +1,7 @@
 //! Limits the calls of each token subject on one node, by the generic cell rate algorithm.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_model::AccountNumber;
@@ -13,8 +14,8 @@ const BURST: Duration = Duration::from_secs(2);
 const SUBJECTS_MAX: usize = 65_536;
 
 pub(super) struct RateLimiter {
-    /// The time that one call costs; zero for no limit.
-    interval: Duration,
+    /// 0 for no limit.
+    calls_per_second: AtomicU64,
     /// When each subject's calls so far are paid for, by the monotonic clock.
     paid_at: Mutex<LruCache<(AccountNumber, Arc<str>), Duration>>,
 }
@@ -22,9 +23,21 @@ pub(super) struct RateLimiter {
 impl RateLimiter {
     /// 0 means no limit.
     pub(super) fn new(calls_per_second: u64) -> Self {
-        let calls_per_second = u32::try_from(calls_per_second).unwrap_or(u32::MAX);
-        let interval = Duration::from_secs(1).checked_div(calls_per_second).unwrap_or_default();
-        Self { interval, paid_at: Mutex::new(LruCache::unbounded()) }
+        Self {
+            calls_per_second: calls_per_second.into(),
+            paid_at: Mutex::new(LruCache::unbounded()),
+        }
+    }
+
+    /// Changes the rate. What subjects have run ahead by the old one stays.
+    pub(super) fn set_rate(&self, calls_per_second: u64) {
+        self.calls_per_second.store(calls_per_second, Ordering::Relaxed);
+    }
+
+    /// The time that one call costs; zero for no limit.
+    fn interval(&self) -> Duration {
+        let rate = u32::try_from(self.calls_per_second.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
+        Duration::from_secs(1).checked_div(rate).unwrap_or_default()
     }
 
     /// Counts `cost` calls. A call that costs more than the burst still passes when the subject is idle.
@@ -37,7 +50,8 @@ impl RateLimiter {
         cost: u32,
         now: Duration,
     ) -> Result<(), Duration> {
-        if self.interval.is_zero() || cost == 0 {
+        let interval = self.interval();
+        if interval.is_zero() || cost == 0 {
             return Ok(());
         }
         let mut subjects = self.paid_at.lock();
@@ -47,9 +61,9 @@ impl RateLimiter {
         let paid_at = subjects.get_or_insert_mut((account, Arc::clone(subject)), || now);
         let ahead = paid_at.saturating_sub(now);
         if BURST <= ahead {
-            return Err(ahead.saturating_sub(BURST) + self.interval);
+            return Err(ahead.saturating_sub(BURST) + interval);
         }
-        *paid_at = now + ahead + self.interval * cost;
+        *paid_at = now + ahead + interval * cost;
         Ok(())
     }
 
@@ -61,7 +75,7 @@ impl RateLimiter {
         now: Duration,
     ) {
         if let Some(paid_at) = self.paid_at.lock().get_mut(&(account, Arc::clone(subject))) {
-            *paid_at = now.max(*paid_at) + self.interval * cost;
+            *paid_at = now.max(*paid_at) + self.interval() * cost;
         }
     }
 }

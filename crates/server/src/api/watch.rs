@@ -104,7 +104,8 @@ impl Watches {
     /// Serves one stream to its end.
     async fn run(self, opening: Opening, responses: Responses) {
         let core = &self.door.core;
-        let slot = match self.slots.take(Some(opening.account), core.limits.watches_max) {
+        let watches_max = core.current_limits().watches_max;
+        let slot = match self.slots.take(Some(opening.account), watches_max) {
             Ok(slot) => slot,
             Err(full) => return drop(responses.send(Err(no_room(full))).await),
         };

@@ -3,6 +3,7 @@
 use anchorhold_model::catalog::AccessRole::{self, Contributor, Owner, Reader};
 
 use self::Permission::{Admin, AnyCredential, ApiKey, Role};
+use super::AdminRole;
 
 /// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,8 +14,8 @@ pub(crate) enum Permission {
     Role(AccessRole),
     /// A key of an account, not a token.
     ApiKey,
-    /// The admin key.
-    Admin,
+    /// An admin key with at least this role.
+    Admin(AdminRole),
 }
 
 /// The rule of one method.
@@ -42,7 +43,11 @@ const fn anchors(role: AccessRole, cost: u32) -> Rule {
     Rule { carries_anchors: true, cost, ..plain(Role(role)) }
 }
 
-const ADMIN: Rule = plain(Admin);
+const ADMIN: Rule = plain(Admin(AdminRole::Admin));
+/// A read that shows no anchor and no hash of a key, and does not load the disks.
+const VIEWER: Rule = plain(Admin(AdminRole::Viewer));
+/// A read of a backup.
+const BACKUP: Rule = Rule { is_audited: true, ..plain(Admin(AdminRole::Backup)) };
 /// An administrator's call that changes something or reads users' data.
 const AUDITED: Rule = Rule { is_audited: true, ..ADMIN };
 
@@ -95,8 +100,8 @@ rules! {
     }
     "admin.v1.AccountService" {
         CreateAccount => AUDITED,
-        GetAccount => ADMIN,
-        ListAccounts => ADMIN,
+        GetAccount => VIEWER,
+        ListAccounts => VIEWER,
         DeleteAccount => AUDITED,
         CreateApiKey => AUDITED,
         CreateNamedApiKey => AUDITED,
@@ -105,26 +110,26 @@ rules! {
         SetIssuer => AUDITED,
         DeleteIssuer => AUDITED,
         LayOutAccount => AUDITED,
-        GetQuota => ADMIN,
+        GetQuota => VIEWER,
         SetQuota => AUDITED,
         ClearQuota => AUDITED,
     }
     "admin.v1.BackupService" {
-        ListBackupAccounts => AUDITED,
-        ReadShard => AUDITED,
+        ListBackupAccounts => BACKUP,
+        ReadShard => BACKUP,
         // Only within a view, which `ReadShard` has opened.
-        ReadShardFeatureMap => ADMIN,
+        ReadShardFeatureMap => Rule { is_audited: false, ..BACKUP },
         BeginRestore => AUDITED,
         GetStoredAnchors => AUDITED,
         RestoreAnchors => AUDITED,
         FinishRestore => AUDITED,
     }
     "admin.v1.ClusterService" {
-        GetClusterStatus => ADMIN,
-        ListNodes => ADMIN,
+        GetClusterStatus => VIEWER,
+        ListNodes => VIEWER,
         ReleaseBallast => AUDITED,
-        ListZones => ADMIN,
-        ListShards => ADMIN,
+        ListZones => VIEWER,
+        ListShards => VIEWER,
         SplitShard => AUDITED,
         GetReplicaDigest => ADMIN,
         CompareReplicas => ADMIN,
@@ -144,20 +149,20 @@ rules! {
         ResumeNode => AUDITED,
         MaintainNode => AUDITED,
         DecommissionNode => AUDITED,
-        ExplainNode => ADMIN,
-        ExplainShard => ADMIN,
-        ExplainPlan => ADMIN,
-        ListOperators => ADMIN,
+        ExplainNode => VIEWER,
+        ExplainShard => VIEWER,
+        ExplainPlan => VIEWER,
+        ListOperators => VIEWER,
         CancelOperator => AUDITED,
-        GetScheduler => ADMIN,
+        GetScheduler => VIEWER,
         UpdateScheduler => AUDITED,
-        GetHeadroom => ADMIN,
+        GetHeadroom => VIEWER,
         TransferShard => AUDITED,
         MoveShard => AUDITED,
         MergeShard => AUDITED,
     }
     "admin.v1.RegionService" {
-        ListRegions => ADMIN,
+        ListRegions => VIEWER,
         PinRegion => AUDITED,
         PairRegions => AUDITED,
         SpanRegions => AUDITED,
@@ -187,6 +192,7 @@ mod tests {
                     let is_change = level != IdempotencyLevel::NoSideEffects;
                     if file.package() == "anchorhold.admin.v1" && is_change {
                         assert!(rule(&path).unwrap().is_audited, "{path}");
+                        assert_eq!(rule(&path).unwrap().permission, ADMIN.permission, "{path}");
                     }
                 }
             }

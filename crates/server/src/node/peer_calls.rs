@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::core::Core;
 use crate::protocol::{self, NodeReply, NodeRequest, ShardError};
-use crate::scheduler::{last_sync, round_trip};
+use crate::scheduler::{last_sync, round_trip, settings};
 
 /// Answers other nodes. Made before the core, because the host needs it at its start.
 #[derive(Clone, Default)]
@@ -46,6 +46,9 @@ impl Calls {
             }
             (Some(core), Ok(NodeRequest::LastIndexes { shards })) => {
                 NodeReply::LastIndexes(last_sync::poll::last_indexes(&core, &shards))
+            }
+            (Some(core), Ok(NodeRequest::PlacementSettings)) => {
+                NodeReply::PlacementSettings(settings::own(&core))
             }
             (Some(core), Ok(NodeRequest::SyncTimes)) => {
                 NodeReply::SyncTimes(last_sync::report(&core))

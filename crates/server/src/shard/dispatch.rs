@@ -405,6 +405,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::LastIndexes(_)
             | NodeReply::SyncTimes(_)
             | NodeReply::View(_)
+            | NodeReply::PlacementSettings(_)
             | NodeReply::Changes(_)
             | NodeReply::RoundTrip(_),
         ) => Err(misunderstood("something else for a shard's answer")),

@@ -21,7 +21,7 @@ pub(super) async fn localize(
 ) -> Result<ShardReply, ShardError> {
     let LocalizeQuery { ids, filter, observation, read } = query;
     let account = ids.first().map(|id| id.account());
-    let queue_max = core.limits.localize_queue_max;
+    let queue_max = core.current_limits().localize_queue_max;
     let _slot = core.localize_slots.take(account, queue_max).map_err(|_| ShardError::Busy)?;
     let ShardReply::Got { anchors: stored, served } =
         core.get(replica, &ids, &read, routed, deadline).await?

@@ -17,7 +17,7 @@ use anchorhold_proto::admin_v1::{CreateAccountRequest, GetClusterStatusRequest};
 use anchorhold_proto::v1::anchor_service_client::AnchorServiceClient;
 use anchorhold_proto::v1::locate_service_client::LocateServiceClient;
 use anchorhold_proto::{admin_v1, v1};
-use anchorhold_server::{Addresses, AdminKey, Node, NodeConfig, NodeError, NodeSeams};
+use anchorhold_server::{Addresses, AdminKey, ConfigError, Node, NodeConfig, NodeError, NodeSeams};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::service::interceptor::InterceptedService;
@@ -219,6 +219,19 @@ impl Cluster {
     pub(crate) fn pass_on(&self, node: usize, time: Duration) {
         let time_ms = u64::try_from(time.as_millis()).unwrap();
         self.ahead_ms[node].fetch_add(time_ms, Ordering::Relaxed);
+    }
+
+    /// Reloads a node with its own settings, changed so. Returns those that need a restart.
+    pub(crate) fn reload(
+        &self,
+        node: usize,
+        change: impl FnOnce(&mut NodeConfig),
+    ) -> Result<Vec<String>, ConfigError> {
+        let mut config = config(&self.dirs[node], self.zones[node]);
+        (self.change)(&mut config);
+        config.bootstrap = (node == 0).then(|| "test".to_owned());
+        change(&mut config);
+        self.nodes[node].as_ref().unwrap().reload(&config)
     }
 
     /// Where a node keeps everything.

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod access;
+mod administrators;
 mod aliases;
 mod belonging;
 mod deadlines;

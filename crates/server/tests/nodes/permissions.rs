@@ -7,6 +7,7 @@ use anchorhold_proto::v1::AccessRole::{self, Contributor, Owner, Reader};
 use anchorhold_proto::v1::MultiplexedMethod;
 use anchorhold_proto::v1::localize_request::Prior;
 use anchorhold_proto::{Reason, v1};
+use anchorhold_server::auth::AdminRole;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message;
@@ -16,6 +17,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use self::{Needs::*, Reach::*};
+use crate::administrators::{ROLES, add_named_keys, named_key};
 use crate::cluster::{ADMIN_KEY, Cluster, geo};
 use crate::credentials::{area, local_space, reason, terms};
 use crate::localize;
@@ -30,7 +32,7 @@ enum Needs {
     Anything,
     Role(AccessRole),
     Key,
-    Admin,
+    Admin(AdminRole),
 }
 
 /// How a request reaches the test's anchor.
@@ -99,6 +101,20 @@ const ADMIN_METHODS: &str = "
     ListRegions PinRegion PairRegions SpanRegions SwitchOverRegion FailOverRegion
 ";
 
+/// Those of them that a lower role than admin may call.
+const VIEWER_METHODS: &str = "
+    GetAccount ListAccounts GetQuota GetClusterStatus ListNodes ListZones ListShards ListRegions
+    ExplainNode ExplainShard ExplainPlan ListOperators GetScheduler GetHeadroom
+";
+const BACKUP_METHODS: &str = "ListBackupAccounts ReadShard ReadShardFeatureMap";
+
+fn admin_role(method: &str) -> AdminRole {
+    let lower = [(VIEWER_METHODS, AdminRole::Viewer), (BACKUP_METHODS, AdminRole::Backup)];
+    let found =
+        lower.into_iter().find(|(names, _)| names.split_whitespace().any(|it| it == method));
+    found.map_or(AdminRole::Admin, |(_, role)| role)
+}
+
 fn bytes<Request: Message>(request: impl Into<Request>) -> Vec<u8> {
     request.into().encode_to_vec()
 }
@@ -125,15 +141,16 @@ enum Kind {
     Token(AccessRole),
     OtherAccount,
     ConfinedElsewhere,
-    Administrator,
+    Administrator(AdminRole),
 }
 
 fn expected(kind: Kind, needs: Needs, reach: Reach) -> Result<(), Reason> {
     let denied = Err(Reason::PermissionDenied);
     match (kind, needs, reach) {
         (Kind::Refused(reason), ..) => Err(reason),
-        (_, Anything, _) | (Kind::Administrator, Admin, _) => Ok(()),
-        (Kind::Administrator, ..) | (_, Admin, _) => denied,
+        (_, Anything, _) => Ok(()),
+        (Kind::Administrator(role), Admin(needed), _) if needed <= role => Ok(()),
+        (Kind::Administrator(_), ..) | (_, Admin(_), _) => denied,
         (Kind::Token(_) | Kind::ConfinedElsewhere, Key, _) => denied,
         (Kind::Key(role) | Kind::Token(role), Role(needed), _) if role < needed => denied,
         (Kind::OtherAccount, _, ById) => Err(Reason::WrongAccount),
@@ -165,8 +182,9 @@ async fn credentials(cluster: &Cluster, primary: &str) -> Vec<(Kind, String)> {
         (Kind::ConfinedElsewhere, confined(area(HERE.0 + 0.1, HERE.1, 100.0)).await),
         (Kind::ConfinedElsewhere, confined(local_space(3)).await),
         (Kind::OtherAccount, cluster.account("other", 1).await),
-        (Kind::Administrator, ADMIN_KEY.to_owned()),
+        (Kind::Administrator(AdminRole::Admin), ADMIN_KEY.to_owned()),
     ];
+    all.extend(ROLES.map(|role| (Kind::Administrator(role), named_key(role))));
     for role in [Reader, Contributor, Owner] {
         all.push((Kind::Key(role), cluster.named_key(primary, role).await));
         all.push((Kind::Token(role), cluster.token(primary, terms("phone", role)).await.unwrap()));
@@ -224,7 +242,8 @@ fn methods() -> Vec<(String, String)> {
 
 fn table() -> Vec<Row> {
     let empty: fn(&str) -> Vec<u8> = |_| Vec::new();
-    let admin = ADMIN_METHODS.split_whitespace().map(|name| (name, Admin, Not, empty));
+    let admin =
+        ADMIN_METHODS.split_whitespace().map(|name| (name, Admin(admin_role(name)), Not, empty));
     ANCHOR_METHODS.iter().copied().chain(admin).collect()
 }
 
@@ -254,6 +273,7 @@ async fn every_method_takes_exactly_the_credentials_that_the_table_says() {
     let mut cluster = Cluster::start_with(1, |config| {
         config.limits.deadline_ms_default = 60_000;
         config.limits.subject_calls_per_second = 0;
+        add_named_keys(config);
     })
     .await;
     let primary = cluster.account("mine", 1).await;
@@ -273,7 +293,7 @@ async fn every_method_takes_exactly_the_credentials_that_the_table_says() {
                     None => call(channel.clone(), &path, key, request(&id)).await.map_err(reason),
                 };
                 let what = format!("{name} (multiplexed: {}) with {kind:?}", method.is_some());
-                if needs == Admin && expected.is_ok() {
+                if matches!(needs, Admin(_)) && expected.is_ok() {
                     let code = result.err().map(Reason::code);
                     assert!(
                         !matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied)),

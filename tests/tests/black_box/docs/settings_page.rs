@@ -15,7 +15,8 @@ const HEAD: &str = "\
 A node reads its settings from the TOML file of `anchorhold start --config FILE`.
 `--set SECTION.NAME=VALUE` gives any of them on the command line, and the usual ones have
 [flags and `ANCHORHOLD_*` variables](cli.md#anchorhold-start) of their own. Flags override variables, and
-variables override the file. `--print-config` checks and prints the result. A change takes effect at the next start.
+variables override the file. `--print-config` checks and prints the result. A change takes effect at the next start;
+SIGHUP [reloads some settings](operations.md#reload-the-configuration).
 Names hold their unit: `_ms` is milliseconds, `_s` seconds. Such a setting also takes a whole number with a unit of its
 own (`ms`, `s`, `m`, `h`, `d`), as in `down_ms = \"10m\"`. Times are at most 10^9 seconds, sizes 2^60 bytes, `bulk_rests`
 and `renew_factor` 10^6, and other numbers 10^9. A larger value stands for the largest, but for `scans_max` and `localize_threads`, which refuse it. [Concepts](concepts.md#terms) explains the terms.

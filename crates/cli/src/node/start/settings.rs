@@ -74,6 +74,12 @@ impl Settings {
                 let problem = "must be a section with `file`, `sha256` or `plain`";
                 return Err(wrong_setting(&origin, key, problem));
             }
+            if is_within(key, "admin_keys") {
+                // The same: a key may stand in the wrong place.
+                let problem = "each key is a section [admin_keys.NAME] with a `role` (viewer, backup \
+                               or admin) and `sha256` or `file`";
+                return Err(wrong_setting(&origin, key, problem));
+            }
             let problem = format!("{}{}", error.message(), hint(last));
             let problem = ["usize", "u64", "u32"].iter().fold(problem, |problem, rust_type| {
                 problem

@@ -1,0 +1,56 @@
+//! Finds `[placement]` settings that differ between nodes. Only those of the catalog's leader count,
+//! so a difference would show only when another node comes to lead it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anchorhold_model::NodeId;
+use anchorhold_model::catalog::NodeState;
+use futures::future::join_all;
+
+use crate::core::Core;
+use crate::protocol::{NodeReply, NodeRequest};
+
+/// How long a node may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// This node's settings as text, by name: releases may have different ones.
+pub(crate) fn own(core: &Core) -> BTreeMap<String, String> {
+    let settings = serde_json::to_value(&core.placement).unwrap_or_default();
+    let settings = settings.as_object().into_iter().flatten();
+    settings.map(|(name, value)| (name.clone(), value.to_string())).collect()
+}
+
+/// A notice for each setting on which the nodes that answer disagree. None before finalization.
+pub(crate) async fn differences(core: &Core) -> Vec<String> {
+    if !core.host.protocol().is_finalized() {
+        return Vec::new();
+    }
+    let catalog = core.catalog();
+    let nodes = catalog.nodes.values().filter(|node| node.state != NodeState::Removed);
+    let others: Vec<_> =
+        nodes.map(|node| node.node_id).filter(|id| *id != core.place.node).collect();
+    let asked = others.into_iter().map(|node| async move {
+        let reply = core.ask_node(node, &NodeRequest::PlacementSettings, TIMEOUT).await;
+        let Ok(NodeReply::PlacementSettings(settings)) = reply else { return None };
+        Some((node, settings))
+    });
+    let answers = join_all(asked).await.into_iter().flatten();
+    let mut holders = BTreeMap::<String, BTreeMap<String, BTreeSet<NodeId>>>::new();
+    for (node, settings) in answers.chain([(core.place.node, own(core))]) {
+        for (name, value) in settings {
+            holders.entry(name).or_default().entry(value).or_default().insert(node);
+        }
+    }
+    let differing = holders.iter().filter(|(_, values)| 1 < values.len());
+    differing.map(|(name, values)| notice(name, values)).collect()
+}
+
+fn notice(name: &str, values: &BTreeMap<String, BTreeSet<NodeId>>) -> String {
+    let values = values.iter().map(|(value, nodes)| {
+        let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+        format!("{value} on {}", nodes.join(", "))
+    });
+    let values = values.collect::<Vec<_>>().join("; ");
+    format!("placement.{name} differs between nodes ({values}); the catalog leader's value applies")
+}
