@@ -126,6 +126,7 @@ rules! {
     }
     "admin.v1.ClusterService" {
         GetClusterStatus => VIEWER,
+        FinalizeCluster => AUDITED,
         ListNodes => VIEWER,
         ReleaseBallast => AUDITED,
         ListZones => VIEWER,

@@ -9,6 +9,7 @@ mod aliases;
 mod belonging;
 mod deadlines;
 mod fencing;
+mod finalize;
 mod healing;
 mod horizontal;
 mod layouts;
