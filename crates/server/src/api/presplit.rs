@@ -129,6 +129,7 @@ async fn reopen(
                 deadline,
                 response_bytes_max: None,
                 subjects: None,
+                audit: None,
             };
             if let Err(failure) = reopen_one(&call, account, shard, voters).await
                 && !is_settled(failure.reason)
