@@ -76,13 +76,13 @@ async fn a_reload_rotates_keys_and_changes_limits_and_a_bad_one_changes_nothing(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_names_a_placement_setting_that_differs() {
-    let mut cluster = Cluster::start_with(2, |config| {
+    let mut cluster = Cluster::start_with(3, |config| {
         config.placement.down_ms = if config.zone == "zone-0" { 400_000 } else { 500_000 };
     })
     .await;
     let mut client = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
     let status = client.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await.unwrap();
-    let notice = "placement.down_ms differs between nodes (400000 on n1; 500000 on n2); the catalog \
+    let notice = "placement.down_ms differs between nodes (400000 on n1; 500000 on n2, n3); the catalog \
                   leader's value applies";
     assert_eq!(status.into_inner().notices, [notice]);
     cluster.stop_all().await;
