@@ -14,5 +14,6 @@ pub(crate) mod plan;
 pub(crate) mod region;
 pub(crate) mod shard;
 mod issuer;
+mod quota;
 pub(crate) mod token;
 pub(crate) mod top;

@@ -8,6 +8,7 @@ mod account;
 mod account_deletion;
 mod admit;
 mod anchor;
+mod audit_delete;
 mod audit_event;
 pub(crate) mod auth_layer;
 mod authorize;
@@ -27,6 +28,7 @@ mod multiplex;
 mod names;
 mod placement;
 mod presplit;
+mod quota;
 mod rate_limiter;
 mod region;
 mod reply;
@@ -112,6 +114,8 @@ pub struct Call {
     pub(crate) response_bytes_max: Option<usize>,
     /// The limiter, if the caller is a token's subject.
     subjects: Option<Arc<RateLimiter>>,
+    /// Where deletes are logged, if there is an audit log.
+    audit: Option<(Arc<AuditLog>, Attempt)>,
 }
 
 /// What a client has said about a call beside its message.
@@ -207,7 +211,7 @@ impl Door {
         let core = &self.core;
         let begun = core.clock.monotonic();
         let CallOptions { timeout, elapsed, response_bytes_max, cost, .. } = options;
-        let (account, time) = (caller.account().ok(), budget(timeout, elapsed, &core.limits));
+        let (account, time) = (caller.account().ok(), budget(timeout, elapsed, &core.current_limits()));
         let deadline = core.deadline(time);
         let allowed = caller.admit(audience).and_then(|()| salvage::check_method(core, method));
         let audited =
@@ -220,7 +224,8 @@ impl Door {
             Ok(_admitted) => {
                 let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
                 let core = Arc::clone(core);
-                let call = Call { core, caller, deadline, response_bytes_max, subjects };
+                let audit = self.audit.clone().zip(options.attempt);
+                let call = Call { core, caller, deadline, response_bytes_max, subjects, audit };
                 let mut work = pin!(with_slowest_shard(work(call)));
                 let result = work.as_mut().await;
                 (result, work.take_value().and_then(|slowest| slowest.get()))
@@ -277,7 +282,7 @@ impl Core {
     }
 
     fn check_unread_of(&self, holder: &Holder) -> Result<(), Failure> {
-        if self.unsent.has_room_for(holder, self.limits.unsent_bytes_max) {
+        if self.unsent.has_room_for(holder, self.current_limits().unsent_bytes_max) {
             return Ok(());
         }
         counter!(name::REFUSED_TOTAL, "reason" => "unsent_bytes").increment(1);

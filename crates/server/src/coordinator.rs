@@ -11,6 +11,7 @@ mod router;
 mod nearest;
 mod list;
 pub(crate) mod localize;
+pub(crate) mod quota;
 pub(crate) mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,6 +10,7 @@ pub(crate) mod fair_budget;
 pub mod load;
 pub mod operator_steps;
 pub(crate) mod quorum;
+pub(crate) mod quota;
 pub(crate) mod regions;
 pub mod request_limiter;
 pub mod response_budget;
@@ -31,6 +32,7 @@ use anchorhold_model::{Key, NodeId, Timestamp};
 use anchorhold_proto::Failure;
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{LogStore, StateStore};
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -85,8 +87,10 @@ pub struct Core {
     pub state: Arc<dyn StateStore>,
     /// The snapshot files.
     pub snapshots: Arc<SnapshotStore>,
-    /// Bounds of what clients may ask.
+    /// Bounds of what clients may ask, as they were at the start.
     pub limits: Limits,
+    /// The same after the last reload.
+    current_limits: ArcSwap<Limits>,
     /// Where the node stands.
     pub place: Place,
     /// Wall-clock time when the process started.
@@ -136,6 +140,8 @@ pub struct Core {
     /// Calls of Localize that clients have sent to this node.
     pub(crate) localize_calls: Slots,
     pub(crate) localizer: Localizer,
+    /// What this node has admitted of the accounts that have a quota.
+    pub(crate) quotas: quota::Ledgers,
     /// What backups read.
     pub(crate) views: shard_views::ShardViews,
     /// The recent changes of the replicas here.
@@ -207,6 +213,7 @@ impl Core {
             log: parts.log,
             state: parts.state,
             snapshots: parts.snapshots,
+            current_limits: ArcSwap::from_pointee(parts.limits.clone()),
             limits: parts.limits,
             place: parts.place,
             disk: parts.disk,
@@ -231,6 +238,7 @@ impl Core {
             localize_slots: Slots::default(),
             localize_calls: Slots::default(),
             localizer,
+            quotas: quota::Ledgers::default(),
             views: shard_views::ShardViews::default(),
             random: Mutex::new(parts.random),
         };
@@ -242,6 +250,15 @@ impl Core {
     /// The same core with the histories that its host feeds.
     pub(crate) fn with_histories(self, histories: Arc<Histories>) -> Self {
         Self { histories, ..self }
+    }
+
+    /// The limits in force; a reload of the configuration changes some of them.
+    pub(crate) fn current_limits(&self) -> arc_swap::Guard<Arc<Limits>> {
+        self.current_limits.load()
+    }
+
+    pub(crate) fn set_limits(&self, limits: Limits) {
+        self.current_limits.store(Arc::new(limits));
     }
 
     /// The catalog as applied here.

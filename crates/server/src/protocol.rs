@@ -7,6 +7,7 @@
 
 pub mod changes;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,6 +75,8 @@ pub enum NodeRequest {
     Changes(changes::ChangesCall),
     /// Read a point-in-time view of a shard.
     View(ViewRequest),
+    /// The node's `[placement]` settings. Needs format 3.
+    PlacementSettings,
 }
 
 /// What a backup asks of the node that holds a view.
@@ -132,6 +135,8 @@ pub enum NodeReply {
     Changes(changes::ChangesReply),
     /// A serialized response of `BackupService`, or why the view has ended.
     View(Result<Vec<u8>, String>),
+    /// Each setting's value as text, by name.
+    PlacementSettings(BTreeMap<String, String>),
 }
 
 /// Where a replica's log ends.
@@ -267,6 +272,11 @@ pub enum ShardRequest {
     GetClaims {
         /// The slots of the aliases; answered in this order.
         slots: Vec<AnchorId>,
+        /// How to read.
+        read: Read,
+    },
+    /// How much the shard holds. Needs format 3.
+    Usage {
         /// How to read.
         read: Read,
     },
@@ -442,6 +452,13 @@ pub enum ShardReply {
         /// Who served.
         served: Served,
     },
+    /// How much the shard holds.
+    Usage {
+        /// Anchors stored.
+        anchors: u64,
+        /// Bytes stored.
+        bytes: u64,
+    },
 }
 
 /// Which view of which replica an answer came from.
@@ -549,6 +566,7 @@ impl ShardRequest {
             Self::Get { .. }
             | Self::GetFeatureMap { .. }
             | Self::GetClaims { .. }
+            | Self::Usage { .. }
             | Self::List(_)
             | Self::Nearest(_)
             | Self::Localize(_) => false,
@@ -566,6 +584,7 @@ impl ShardRequest {
             Self::Write { .. } | Self::Tick { .. } | Self::Split { .. } | Self::Merge(_) => None,
             Self::Get { read, .. }
             | Self::GetFeatureMap { read, .. }
+            | Self::Usage { read }
             | Self::GetClaims { read, .. } => Some(read),
             Self::List(query) => Some(&query.read),
             Self::Nearest(query) => Some(&query.read),
@@ -581,6 +600,7 @@ impl ShardRequest {
             Self::Get { .. } => "get",
             Self::GetFeatureMap { .. } => "get_feature_map",
             Self::GetClaims { .. } => "get_aliases",
+            Self::Usage { .. } => "usage",
             Self::List(_) => "list",
             Self::Nearest(_) => "nearest",
             Self::Localize(_) => "localize",
@@ -594,7 +614,7 @@ impl ShardReply {
     /// Who served; `None` for ticks.
     pub fn served(&self) -> Option<&Served> {
         match self {
-            Self::Ticked | Self::Split { .. } | Self::Merged(_) => None,
+            Self::Ticked | Self::Split { .. } | Self::Merged(_) | Self::Usage { .. } => None,
             Self::Written { served, .. }
             | Self::Got { served, .. }
             | Self::GotFeatureMap { served, .. }
@@ -622,6 +642,7 @@ impl ShardReply {
             | Self::Split { .. }
             | Self::Merged(_)
             | Self::Localized { .. }
+            | Self::Usage { .. }
             | Self::GotClaims { .. } => None,
         };
         anchor.map(|anchor| anchor.id)

@@ -73,7 +73,7 @@ impl Drop for Action<'_> {
     }
 }
 
-fn event(attempt: Attempt, result: &'static str, caller: Fields) -> Event {
+pub(super) fn event(attempt: Attempt, result: &'static str, caller: Fields) -> Event {
     let (method, remote) = (attempt.rule.method, attempt.remote);
     Event { method, result, remote, caller, target: Fields::new() }
 }
@@ -100,6 +100,9 @@ fn insert(fields: &mut Fields, name: &str, mut value: Value) {
 pub(super) fn caller(caller: &Caller) -> Fields {
     match caller {
         Caller::Admin => fields!(admin: true),
+        Caller::NamedAdmin(admin) => {
+            fields!(admin: true, key_name: admin.name.as_str(), role: admin.role.as_str())
+        }
         Caller::Account { number, key_id } => fields!(account: number.0, key_id: key_id.as_str()),
         Caller::Granted(grant) => fields! {
             account: grant.account.0,
@@ -144,6 +147,7 @@ fn target(request: &dyn Any) -> Fields {
         RotateApiKeyRequest { account }
         DeleteIssuerRequest { account, url, audience }
         LayOutAccountRequest { account }
+        ClearQuotaRequest { account }
         FinishRestoreRequest { accounts }
         ReleaseBallastRequest { node_id }
         SplitShardRequest { shard_id }
@@ -173,6 +177,15 @@ fn nested_target(request: &dyn Any) -> Option<Fields> {
     if let Some(request) = request.downcast_ref::<wire::CreateNamedApiKeyRequest>() {
         let (account, name) = (request.account, request.name.as_str());
         return Some(fields!(account: account, name: name, role: role(request.role)));
+    }
+    if let Some(request) = request.downcast_ref::<wire::SetQuotaRequest>() {
+        let wire::Quota { anchors, bytes, calls_per_second } = request.quota.unwrap_or_default();
+        return Some(fields! {
+            account: request.account,
+            anchors: anchors,
+            bytes: bytes,
+            calls_per_second: calls_per_second,
+        });
     }
     if let Some(request) = request.downcast_ref::<wire::RevokeApiKeyRequest>() {
         // A whole key that is given by mistake is not logged.

@@ -129,6 +129,7 @@ async fn reopen(
                 deadline,
                 response_bytes_max: None,
                 subjects: None,
+                audit: None,
             };
             if let Err(failure) = reopen_one(&call, account, shard, voters).await
                 && !is_settled(failure.reason)
@@ -192,6 +193,7 @@ async fn retire(call: &Call, shard: &ShardDescriptor, only_asks: bool) -> Result
         | ShardReply::Got { .. }
         | ShardReply::GotFeatureMap { .. }
         | ShardReply::GotClaims { .. }
+        | ShardReply::Usage { .. }
         | ShardReply::Listed { .. }
         | ShardReply::Found { .. }
         | ShardReply::Localized { .. }

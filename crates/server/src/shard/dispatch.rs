@@ -396,6 +396,7 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         | ShardRequest::Get { .. }
         | ShardRequest::GetFeatureMap { .. }
         | ShardRequest::GetClaims { .. }
+        | ShardRequest::Usage { .. }
         | ShardRequest::List(_)
         | ShardRequest::Nearest(_) => share(left),
     }
@@ -437,6 +438,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::LastIndexes(_)
             | NodeReply::SyncTimes(_)
             | NodeReply::View(_)
+            | NodeReply::PlacementSettings(_)
             | NodeReply::Changes(_)
             | NodeReply::RoundTrip(_),
         ) => Err(misunderstood("something else for a shard's answer")),

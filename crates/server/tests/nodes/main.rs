@@ -4,6 +4,7 @@
 
 mod cluster;
 mod access;
+mod administrators;
 mod aliases;
 mod belonging;
 mod deadlines;
@@ -25,6 +26,7 @@ mod oidc;
 mod overload;
 mod own;
 mod permissions;
+mod quotas;
 mod readiness;
 mod regions;
 mod renewing;
