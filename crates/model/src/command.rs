@@ -162,7 +162,9 @@ impl Write {
     pub fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 160;
         match self {
-            Self::Claimed { write, .. } | Self::Guarded { write, .. } => FIXED + write.estimated_bytes(),
+            Self::Claimed { write, .. } | Self::Guarded { write, .. } => {
+                FIXED + write.estimated_bytes()
+            }
             Self::Create(anchor) => {
                 let properties =
                     anchor.properties.iter().map(|(key, value)| key.len() + value.len());

@@ -211,7 +211,8 @@ impl Door {
         let core = &self.core;
         let begun = core.clock.monotonic();
         let CallOptions { timeout, elapsed, response_bytes_max, cost, .. } = options;
-        let (account, time) = (caller.account().ok(), budget(timeout, elapsed, &core.current_limits()));
+        let (account, time) =
+            (caller.account().ok(), budget(timeout, elapsed, &core.current_limits()));
         let deadline = core.deadline(time);
         let allowed = caller.admit(audience).and_then(|()| salvage::check_method(core, method));
         let audited =

@@ -183,13 +183,15 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
     judge::write(&report, &directory).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{:#?} {:#?}", report.reasons, report.violations);
     for invariant in Invariant::ALL {
-        // These need a power cut, a flood, or several regions.
+        // These need a power cut, a flood, an upgrade, or several regions.
         let is_tested = !matches!(
             invariant,
             Invariant::PromisesKept
                 | Invariant::QuietAccountServed
                 | Invariant::RefusedWritesAbsent
                 | Invariant::NoElectionByLoad
+                | Invariant::RollbackUntilFinalized
+                | Invariant::UpgradeKeepsServing
                 | Invariant::FailoverCompletes
                 | Invariant::EtagsKept
                 | Invariant::FencedNodesSilent

@@ -43,13 +43,13 @@ pub(super) async fn admit(
     time: Duration,
 ) -> Result<Admitted<'_>, Failure> {
     let Some(account) = account else {
-        let slot = core.slots.take(None, core.limits.requests_max).map_err(|_| {
+        let slot = core.slots.take(None, core.current_limits().requests_max).map_err(|_| {
             let message = "the node works on as many calls of administrators as it may";
             overloaded("requests_max", message, OVERLOAD_PAUSE)
         })?;
         return Ok(Admitted::Administrator { _slot: slot });
     };
-    match core.admission.admit(account, cost, time, &core.limits).await {
+    match core.admission.admit(account, cost, time, &core.current_limits()).await {
         Ok(permit) => Ok(Admitted::Account { _permit: permit }),
         Err(Refused { retry_after }) => {
             let message = "the node is at its limit, and this account is using its share";

@@ -37,7 +37,7 @@ impl Ended {
             Some(_) => Outcome::Error,
         };
         core.call_stats.note_call(account, outcome, took, now);
-        let slow = Duration::from_millis(core.limits.slow_call_ms);
+        let slow = Duration::from_millis(core.current_limits().slow_call_ms);
         if !slow.is_zero() && slow <= took {
             let catalog = core.catalog();
             let account_name = name_of(&catalog, account);

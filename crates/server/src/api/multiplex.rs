@@ -84,7 +84,9 @@ impl Answers {
         let core = &self.line.door.core;
         self.open.is_empty()
             || self.open.len() < core.limits.connection_requests_max
-                && core.unsent.has_room_for(&self.line.holder, core.current_limits().unsent_bytes_max)
+                && core
+                    .unsent
+                    .has_room_for(&self.line.holder, core.current_limits().unsent_bytes_max)
     }
 }
 

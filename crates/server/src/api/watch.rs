@@ -105,7 +105,9 @@ impl Watches {
             Ok(slot) => slot,
             Err(full) => return drop(responses.send(Err(no_room(full))).await),
         };
-        let Some(share) = self.streams.try_take(&opening.holder, 1, core.limits.watches_max) else {
+        let Some(share) =
+            self.streams.try_take(&opening.holder, 1, core.current_limits().watches_max)
+        else {
             drop(slot);
             let message = "the node serves as many watches of this subject as it may";
             return drop(responses.send(Err(overloaded("subject_watches", message))).await);

@@ -39,6 +39,8 @@ impl Node {
 fn reloaded(started: &Limits, new: &Limits) -> Limits {
     Limits {
         requests_max: new.requests_max,
+        latency_target_ms: new.latency_target_ms,
+        slow_call_ms: new.slow_call_ms,
         unsent_bytes_max: new.unsent_bytes_max,
         subject_calls_per_second: new.subject_calls_per_second,
         localize_queue_max: new.localize_queue_max,

@@ -94,7 +94,7 @@ fn ask_boxed<'a>(
         core.call_stats.note_request(shard.shard_id, outcome, took, now);
         slow_calls::note_request(shard.shard_id, took);
         answer
-})
+    })
 }
 
 /// [`Core::serve`] for other modules. It stands beside [`ask_boxed`] to share one compiled copy with it.

@@ -105,7 +105,7 @@ const ADMIN_METHODS: &str = "
 /// Those of them that a lower role than admin may call.
 const VIEWER_METHODS: &str = "
     GetAccount ListAccounts GetQuota GetClusterStatus ListNodes ListZones ListShards ListRegions
-    ExplainNode ExplainShard ExplainPlan ListOperators GetScheduler GetHeadroom
+    ExplainNode ExplainShard ExplainPlan ListOperators GetScheduler GetHeadroom GetCallStats
 ";
 const BACKUP_METHODS: &str = "ListBackupAccounts ReadShard ReadShardFeatureMap";
 
