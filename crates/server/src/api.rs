@@ -68,7 +68,6 @@ use crate::auth::{Audience, Caller};
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
 use crate::core::fair_budget::Holder;
-use crate::core::request_limiter::Full;
 use crate::core::slow_calls::with_slowest_shard;
 use crate::deadline::Deadline;
 use crate::telemetry::{MethodMetrics, name};

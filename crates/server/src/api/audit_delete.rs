@@ -21,6 +21,7 @@ impl<'a> Deletes<'a> {
     pub(super) fn begin(call: &'a Call, writes: &[RoutedWrite]) -> Option<Self> {
         let (log, attempt) = call.audit.as_ref()?;
         let first = &writes.first()?.write;
+        let first = if let Write::Guarded { write, .. } = first { &**write } else { first };
         if !matches!(first, Write::Delete { .. } | Write::SetFeatureMap { map: None, .. }) {
             return None;
         }

@@ -30,6 +30,7 @@ pub(super) fn growth(write: &Write, stored: Option<&Anchor>) -> Usage {
         }
         Write::Update { patch, .. } => replaced_text(patch, &[], stored),
         Write::Edit { patch, edits, .. } => replaced_text(patch, edits, stored),
+        Write::Guarded { write, .. } => return growth(write, stored),
         // An administrator's restore is not limited, and a claimed write was counted before its claim.
         Write::Restore(_)
         | Write::Claimed { .. }
