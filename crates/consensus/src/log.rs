@@ -315,12 +315,18 @@ impl RaftLogReader<TypeConfig> for GroupLogStorage {
         }))
     }
 
+    /// What is to be replicated. Nothing if `start` is purged, which a stream that is being closed
+    /// can ask for: later entries would make an append with a gap.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read_some(start, end)
+        let mut entries = self.read_some(start, end)?;
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 }
 
@@ -472,6 +478,20 @@ mod tests {
         assert_eq!(read(&log, 8..11).await, [Some(8), Some(9), None], "10 was not taken");
         assert_eq!(read(&log, 10..11).await, [None]);
         assert_eq!(read(&log, 8..10).await, [Some(8), Some(9)]);
+    }
+
+    #[tokio::test]
+    async fn a_read_for_replication_never_skips_purged_entries() {
+        let submitter = open(&MemoryFs::new(), LogConfig::default());
+        let group = GroupId { shard: 1, incarnation: 1 };
+        let running = watch::Sender::new(false).subscribe();
+        let mut log = GroupLogStorage::new(submitter, group, Arc::new(NeverExits), running);
+        for index in 0..6 {
+            append(&mut log, index).await;
+        }
+        log.purge(log_id(1, 3)).await.unwrap();
+        assert_eq!(log.limited_get_log_entries(3, 6).await.unwrap().len(), 0);
+        assert_eq!(log.limited_get_log_entries(4, 6).await.unwrap().len(), 2);
     }
 
     #[tokio::test]

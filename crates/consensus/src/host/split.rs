@@ -18,6 +18,7 @@ use openraft::async_runtime::WatchReceiver;
 use crate::error::ProposeError;
 use crate::host::Host;
 use crate::replica::Replica;
+use crate::seams::BoxFuture;
 
 /// How often the count is looked at.
 const COUNT_POLL: Duration = Duration::from_millis(5);
@@ -78,8 +79,23 @@ impl Host {
         child: ShardId,
         timeout: Duration,
     ) -> Result<SplitDone, SplitError> {
+        split(self, shard, epoch, at, child, timeout).await
+    }
+}
+
+/// Not `async`, so that the future is compiled once, in this crate.
+#[inline(never)]
+fn split(
+    host: &Host,
+    shard: ShardId,
+    epoch: Epoch,
+    at: Option<Key>,
+    child: ShardId,
+    timeout: Duration,
+) -> BoxFuture<'_, Result<SplitDone, SplitError>> {
+    Box::pin(async move {
         let no_replica = ProposeError::NotLeader { shard, leader: None };
-        let replica = self.replica(shard).ok_or(no_replica)?;
+        let replica = host.replica(shard).ok_or(no_replica)?;
         if !replica.is_leader() {
             return Err(ProposeError::NotLeader { shard, leader: replica.leader() }.into());
         }
@@ -96,15 +112,15 @@ impl Host {
         if 1 < joint {
             return Err(SplitError::NotReady { reason: "its members are changing" });
         }
-        if self.births().of(shard).is_some() || self.births().is_parent(shard) {
+        if host.births().of(shard).is_some() || host.births().is_parent(shard) {
             return Err(SplitError::NotReady { reason: "its last split has not settled" });
         }
         let at = match at {
             Some(at) => at,
-            None => self.middle_of(&replica).await?.ok_or(SplitError::NoKey)?,
+            None => middle_of(host, &replica).await?.ok_or(SplitError::NoKey)?,
         };
         propose(&replica, epoch, Write::PrepareSplit { at }, timeout).await?;
-        self.wait_for_count(&replica).await;
+        wait_for_count(host, &replica).await;
         match propose(&replica, epoch, Write::Split { at, child }, timeout).await? {
             Outcome::Split { parent, child } => {
                 tracing::info!(shard = shard.0, child = child.shard_id.0, "the shard is split");
@@ -120,39 +136,39 @@ impl Host {
             | Outcome::Alias(_)
             | Outcome::Rejected(_) => Err(ProposeError::OutcomeUnknown { shard }.into()),
         }
-    }
+    })
+}
 
-    /// The key in the middle of a shard's anchors and aliases.
-    async fn middle_of(&self, replica: &Arc<Replica>) -> Result<Option<Key>, SplitError> {
-        let (done, found) = tokio::sync::oneshot::channel();
-        let scanned = Arc::clone(replica);
-        let work = move || {
-            let mut keys: Vec<Key> = Vec::new();
-            let result = scanned.scan_ids(KeyRange::FULL, &mut |id| {
-                keys.push(id.key());
-                ControlFlow::Continue(())
-            });
-            drop(done.send(result.map(|()| split_key(&keys))));
-        };
-        self.parts().seams.offload.spawn(Box::new(work)).await;
-        let unreadable = |reason: String| SplitError::Unreadable { reason };
-        let found = found.await.map_err(|error| unreadable(error.to_string()))?;
-        found.map_err(|error| unreadable(error.to_string()))
-    }
+/// The key in the middle of a shard's anchors and aliases.
+async fn middle_of(host: &Host, replica: &Arc<Replica>) -> Result<Option<Key>, SplitError> {
+    let (done, found) = tokio::sync::oneshot::channel();
+    let scanned = Arc::clone(replica);
+    let work = move || {
+        let mut keys: Vec<Key> = Vec::new();
+        let result = scanned.scan_ids(KeyRange::FULL, &mut |id| {
+            keys.push(id.key());
+            ControlFlow::Continue(())
+        });
+        drop(done.send(result.map(|()| split_key(&keys))));
+    };
+    host.parts().seams.offload.spawn(Box::new(work)).await;
+    let unreadable = |reason: String| SplitError::Unreadable { reason };
+    let found = found.await.map_err(|error| unreadable(error.to_string()))?;
+    found.map_err(|error| unreadable(error.to_string()))
+}
 
-    /// Waits until the replica here has counted, and the others had as much time.
-    async fn wait_for_count(&self, replica: &Replica) {
-        let clock = &self.parts().seams.clock;
-        let begun = clock.monotonic();
-        let counted = async {
-            while replica.is_counting() {
-                tokio::time::sleep(COUNT_POLL).await;
-            }
-        };
-        drop(tokio::time::timeout(COUNT_TIMEOUT, counted).await);
-        let taken = clock.monotonic().saturating_sub(begun);
-        tokio::time::sleep(taken + COUNT_MARGIN).await;
-    }
+/// Waits until the replica here has counted, and the others had as much time.
+async fn wait_for_count(host: &Host, replica: &Replica) {
+    let clock = &host.parts().seams.clock;
+    let begun = clock.monotonic();
+    let counted = async {
+        while replica.is_counting() {
+            tokio::time::sleep(COUNT_POLL).await;
+        }
+    };
+    drop(tokio::time::timeout(COUNT_TIMEOUT, counted).await);
+    let taken = clock.monotonic().saturating_sub(begun);
+    tokio::time::sleep(taken + COUNT_MARGIN).await;
 }
 
 async fn propose(
