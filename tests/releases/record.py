@@ -5,7 +5,8 @@ usage: record.py BINARY PROTO_DIR OUT_DIR
 
 BINARY and PROTO_DIR are the release's; `buf` must be on the PATH. Writes into OUT_DIR:
 
-  data.tar.gz       data directories of three nodes, the account's API key, and its export
+  data.tar.gz       data directories of two paired regions, the account's keys, its export, a
+                    backup, and a rendered photo that its landmark map localizes
   descriptor.binpb  the protos, for `buf breaking`
   commands.txt      every command with its flags
   config.toml       every setting with its default
@@ -26,8 +27,10 @@ from pathlib import Path
 from typing import Any
 
 # a0 is decommissioned, so that its replicas move to a1.
-NODES = ["a0", "b1", "c1", "a1"]
-KEPT = ["a1", "b1", "c1"]
+SOUTH = ["d1", "e1", "f1"]
+NODES = ["a0", "b1", "c1", "a1", *SOUTH]
+KEPT = ["a1", "b1", "c1", *SOUTH]
+OTHER_FILES = ["api.key", "reader.key", "anchors.ndjson", "maps", "backups", "query.png"]
 ADMIN_KEY = "aha_" + "0" * 64
 WAIT_SECONDS_MAX = 120
 
@@ -67,12 +70,14 @@ class Cluster:
         )
 
     def start(self, name: str) -> None:
-        first = "--bootstrap=release" if name == NODES[0] else f"--join={NODES[0]}.invalid:6481"
+        seed = next(iter(self.processes), None)
+        first = f"--join={seed}.invalid:6481" if seed else "--bootstrap=release"
         command = [
             *(self.binary, "start", first, "--exit-with-stdin", "--log-filter=error"),
             *("--config=node.toml", "--admin-key-file=admin.key"),
             *(f"--data-dir={name}", f"--zone={name[0]}", f"--http-address={free_address()}"),
             *(f"--client-address={self.clients[name]}", f"--peer-address={self.peers[name]}"),
+            f"--region={'south' if name in SOUTH else 'local'}",
             f"--peer-advertised={name}.invalid:6481",
             f"--client-advertised={self.clients[name]}",
         ]
@@ -108,6 +113,8 @@ def write_anchors(cluster: Cluster, rng: random.Random, count: int) -> None:
             pose = [f"--lat={rng.uniform(-80, 80)}", f"--lon={rng.uniform(-180, 180)}"]
             pose.append(f"--height={rng.uniform(0, 900)}")
         fields = [f"--property=name=Tür {number}", f"--tag=t{number % 3}", "--creator=phone"]
+        if number % 4 == 0:
+            fields.append(f"--alias=door/{rng.getrandbits(32):08x}")
         if number % 2:
             fields += ["--quality=0.75", "--horizontal-accuracy=1.5", "--vertical-accuracy=3"]
             fields += ["--orientation=[0,0.6,0,0.8]", "--expire-time=2120-01-01T00:00:00Z"]
@@ -123,8 +130,18 @@ def write_anchors(cluster: Cluster, rng: random.Random, count: int) -> None:
             cluster.run("anchor", "map", "put", anchor, "map.bin", "--format=test/1")
 
 
+def write_landmark_map(cluster: Cluster) -> None:
+    """Gives the anchor `alias:room` a map of the scene that the demo has rendered."""
+    anchor = cluster.json("anchor", "put", "--lat=47", "--lon=8", "--alias=room")["id"]
+    scene = ["--model=demo/scene/sparse", "--images=demo/scene/images"]
+    cluster.run("anchor", "map", "build", anchor, *scene, "--landmarks=300")
+    (cluster.root / "demo/scene/queries/query-1.png").rename(cluster.root / "query.png")
+
+
 def record_data(cluster: Cluster) -> None:
     rng = random.Random(1)
+    demo = [cluster.binary, "demo", "--once", "--data-dir=demo"]
+    subprocess.run(demo, cwd=cluster.root, check=True, capture_output=True)
     for name in NODES[:3]:
         cluster.start(name)
     cluster.api_key = cluster.json("account", "create", "app", "--shards=2")["api_key"]
@@ -135,12 +152,19 @@ def record_data(cluster: Cluster) -> None:
     cluster.start("a1")
     cluster.run("node", "decommission", "n1", "--wait")
     cluster.stop("a0", signal.SIGTERM)
+    for name in SOUTH:
+        cluster.start(name)
+    cluster.run("region", "pair", "local", "south", "--wait")
+    reader = cluster.json("account", "key", "create", "app", "--name=kiosk", "--role=reader")
+    (cluster.root / "reader.key").write_text(reader["api_key"])
+    write_landmark_map(cluster)
     write_anchors(cluster, rng, 150)
     cluster.stop("c1", signal.SIGKILL)
     write_anchors(cluster, rng, 15)
     cluster.run("export", "anchors.ndjson", "--feature-maps=maps")
-    cluster.stop("b1", signal.SIGTERM)
-    cluster.stop("a1", signal.SIGTERM)
+    cluster.run("backup", "create", "backups")
+    for name in list(cluster.processes):
+        cluster.stop(name, signal.SIGTERM)
 
 
 def commands(binary: str, path: list[str]) -> list[str]:
@@ -182,7 +206,7 @@ def main() -> None:
             for name in list(cluster.processes):
                 cluster.stop(name, signal.SIGKILL)
         with tarfile.open(out / "data.tar.gz", "w:gz") as archive:
-            for name in [*KEPT, "api.key", "anchors.ndjson", "maps"]:
+            for name in [*KEPT, *OTHER_FILES]:
                 archive.add(cluster.root / name, name, filter=packed)
 
 

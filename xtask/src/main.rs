@@ -21,11 +21,13 @@ use anyhow::Context as _;
 
 use crate::step::{Report, command, optional_command};
 
-const USAGE: &str = "usage: cargo xtask <verify|fix|dist|sim>
+const USAGE: &str = "usage: cargo xtask <verify|fix|dist|previous-release|sim>
 
   verify   check the workspace; reads only. `verify --no-doc` leaves rustdoc out
   fix      format the code and apply what clippy can repair by itself
   dist     make a tarball, a Debian package and their checksums: `dist --help`
+  previous-release
+           build the last release from git, for `chaos run rolling-upgrade --previous-binary`
   sim      the deterministic simulation: `sim test` runs its tests; anything else is for the
            simulator: `sim --seed 7 --events`, `sim --first 1 --count 1000`, `sim --help`";
 
@@ -48,6 +50,11 @@ fn main() -> ExitCode {
                 return ExitCode::from(2);
             }
         },
+        Some("previous-release") => root().map(|root| {
+            let mut report = Report::default();
+            report.run("previous release", || releases::build_previous(&root));
+            report
+        }),
         Some("sim") => root().map(|root| sim(&root, &std::env::args().skip(2).collect::<Vec<_>>())),
         Some(_) | None => {
             eprintln!("{USAGE}");

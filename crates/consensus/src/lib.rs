@@ -42,6 +42,8 @@ mod state_machine;
 mod worker;
 
 #[cfg(test)]
+mod release_tests;
+#[cfg(test)]
 mod suite_tests;
 
 pub use compat::{fence, fitness, link};

@@ -35,6 +35,8 @@ pub mod seams;
 pub mod telemetry;
 
 mod compat;
+#[cfg(test)]
+mod release_tests;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -183,10 +183,12 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
     judge::write(&report, &directory).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{:#?} {:#?}", report.reasons, report.violations);
     for invariant in Invariant::ALL {
-        // These need a power cut, or several regions.
+        // These need a power cut, an upgrade, or several regions.
         let is_tested = !matches!(
             invariant,
             Invariant::PromisesKept
+                | Invariant::RollbackUntilFinalized
+                | Invariant::UpgradeKeepsServing
                 | Invariant::FailoverCompletes
                 | Invariant::EtagsKept
                 | Invariant::FencedNodesSilent

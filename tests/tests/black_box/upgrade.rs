@@ -1,16 +1,16 @@
 //! This build against what earlier releases stored and offered, as recorded in `tests/releases`.
 
+mod sdk_0_1;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use anchorhold_cluster::{LaunchConfig, NodeExtras, ProcessCluster, Topology};
+use anchorhold_cluster::{LaunchConfig, NodeExtras, ProcessCluster, Region, Topology, Zone};
 use anchorhold_tests::binary;
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use serde_json::Value;
-
-const NODES: [&str; 3] = ["a1", "b1", "c1"];
 
 /// The directory of every recorded release.
 pub(crate) fn releases() -> Vec<PathBuf> {
@@ -84,19 +84,34 @@ pub(crate) fn prepare(directory: &Path, topology: Topology, settings: &str) -> P
     cluster
 }
 
-/// Starts the recorded nodes, compares each one's own copy with the release's export, and writes.
-async fn check_data(directory: &Path) {
-    let mut cluster = prepare(directory, Topology::three_zones(1), "");
-    cluster.start_all(|_| {}).await.unwrap();
-    let api_key = fs::read_to_string(directory.join("api.key")).unwrap();
-    let (admin_key, endpoints) =
-        (cluster.admin_key().unwrap(), cluster.state().unwrap().endpoints());
-    let run = |arguments: &[&str]| {
-        let mut command = anchorhold(arguments);
-        command.current_dir(directory).env("ANCHORHOLD_ENDPOINTS", endpoints.join(","));
-        command.env("ANCHORHOLD_API_KEY", &api_key).env("ANCHORHOLD_ADMIN_KEY", &admin_key);
-        stdout(command.output().unwrap())
-    };
+/// The recorded nodes: one region, and its pair if the release had regions.
+fn topology(directory: &Path) -> Topology {
+    let mut topology = Topology::three_zones(1);
+    if directory.join("d1").exists() {
+        let zones = ["d", "e", "f"].map(|name| Zone { name: name.to_owned(), nodes: 1 });
+        topology.regions.push(Region { name: "south".to_owned(), zones: zones.to_vec() });
+    }
+    topology
+}
+
+/// Runs a command in an unpacked recording, with one of its key files.
+fn run_with_key(
+    cluster: &ProcessCluster,
+    directory: &Path,
+    key_file: &str,
+    arguments: &[&str],
+) -> Result<String, String> {
+    let mut command = anchorhold(arguments);
+    command.current_dir(directory);
+    command.env("ANCHORHOLD_ENDPOINTS", cluster.state().unwrap().endpoints().join(","));
+    command.env("ANCHORHOLD_API_KEY", fs::read_to_string(directory.join(key_file)).unwrap());
+    command.env("ANCHORHOLD_ADMIN_KEY", cluster.admin_key().unwrap());
+    stdout(command.output().unwrap())
+}
+
+/// Compares the cluster's anchors and maps with the release's export, and tries what else it recorded.
+async fn check_account(cluster: &ProcessCluster, directory: &Path) {
+    let run = |arguments: &[&str]| run_with_key(cluster, directory, "api.key", arguments);
     let export = ["export", "--feature-maps=maps-now"];
     let now = until("an export", || async { run(&export) }).await;
     let then = fs::read_to_string(directory.join("anchors.ndjson")).unwrap();
@@ -107,15 +122,47 @@ async fn check_data(directory: &Path) {
         assert!(contains(&now, &then), "{then} became {now}");
     }
     assert!(files(&directory.join("maps-now")) == files(&directory.join("maps")), "feature maps");
+    if !directory.join("reader.key").exists() {
+        return;
+    }
+
+    // The named key keeps its role, the alias its anchor, and the landmark map localizes.
+    let read = |arguments: &[&str]| run_with_key(cluster, directory, "reader.key", arguments);
+    let room = read(&["anchor", "get", "alias:room", "-o", "json"]).unwrap();
+    let room: Value = serde_json::from_str(&room).unwrap();
+    let id = room["id"].as_str().unwrap();
+    let camera = "--camera=SIMPLE_PINHOLE 400 300 346 200 150";
+    let found = read(&["localize", "query.png", "--anchor", id, camera, "-o", "json"]).unwrap();
+    assert!(found.contains(id), "{found}");
+    let refused = read(&["anchor", "rm", id]).unwrap_err();
+    assert!(refused.contains("the role reader"), "{refused}");
+}
+
+/// Starts the recorded nodes, compares each one's own copy with the release's export, writes, and
+/// finalizes the upgrade.
+async fn check_data(directory: &Path) {
+    let nodes = topology(directory).nodes();
+    let mut cluster = prepare(directory, topology(directory), "");
+    cluster.start_all(|_| {}).await.unwrap();
+    check_account(&cluster, directory).await;
 
     // The export reads one replica of each shard; the digests cover the others.
+    let run = |arguments: &[&str]| run_with_key(&cluster, directory, "api.key", arguments);
     for shard in ["s1", "s2", "s3"] {
         until("equal replicas", || async { run(&["shard", "compare", shard]) }).await;
     }
     run(&["anchor", "put", "--lat=47", "--lon=8"]).unwrap();
-    for node in NODES {
-        assert!(directory.join(node).join("format").exists());
-        let log = cluster.log(node).unwrap();
+    let stamp = |node: &str| {
+        let stamp = fs::read(directory.join(node).join("format")).unwrap();
+        serde_json::from_slice::<Value>(&stamp).unwrap()["data_format"].clone()
+    };
+    for node in &nodes {
+        assert_eq!(stamp(&node.name), 2, "{}", node.name);
+    }
+    run(&["cluster", "finalize"]).unwrap();
+    for node in &nodes {
+        assert_eq!(stamp(&node.name), 3, "{}", node.name);
+        let log = cluster.log(&node.name).unwrap();
         assert!(!log.contains("damaged"), "{log}");
     }
 }
@@ -131,11 +178,30 @@ async fn data_of_every_release_opens_whole() {
 async fn data_of_every_release_opens_whole_from_snapshots_and_log_alone() {
     for release in releases() {
         let directory = unpack(&release);
-        for node in NODES {
-            fs::remove_dir_all(directory.path().join(node).join("state")).unwrap();
+        for node in topology(directory.path()).nodes() {
+            fs::remove_dir_all(directory.path().join(node.name).join("state")).unwrap();
         }
         check_data(directory.path()).await;
     }
+}
+
+#[tokio::test]
+async fn the_backup_of_release_0_1_restores_whole_into_a_new_cluster() {
+    let release = releases().into_iter().find(|path| path.ends_with("5c42b09")).unwrap();
+    let directory = unpack(&release);
+    let mut cluster = ProcessCluster::prepare(LaunchConfig {
+        binary: binary::anchorhold().unwrap(),
+        topology: Topology::three_zones(1),
+        data_dir: directory.path().join("new"),
+        node_arguments: Vec::new(),
+        node_environment: Vec::new(),
+        ready_timeout: LIVENESS_MAX,
+        is_temporary: false,
+    })
+    .unwrap();
+    cluster.start_all(|_| {}).await.unwrap();
+    run_with_key(&cluster, directory.path(), "api.key", &["backup", "restore", "backups"]).unwrap();
+    check_account(&cluster, directory.path()).await;
 }
 
 #[test]

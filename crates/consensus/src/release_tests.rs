@@ -1,0 +1,71 @@
+//! The peer messages of release 0.1.0 (`5c42b09`), which this build exchanges during an upgrade.
+
+#[path = "../../../tests/releases/peer_messages.rs"]
+mod peer_messages;
+
+use anchorhold_model::catalog::CatalogCommand;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::peer_messages::{Recording, from_hex};
+use crate::format::types::{Vote, log_id};
+use crate::format::wire::{self, AppendMessage, MessageKind};
+use crate::host::{failover, initial_snapshot, membership};
+use crate::replica::network;
+use crate::transport::call::PeerCall;
+use crate::worker::{fast_failover, health_check, quiescence};
+
+fn message<T: Serialize + DeserializeOwned>(recording: &mut Recording, name: &str) {
+    recording.check(name, |bytes| wire::decode::<T>("a sample", bytes), wire::encode);
+}
+
+/// Samples of calls are named by the number of their kind.
+fn call<C: PeerCall>(recording: &mut Recording) {
+    message::<C>(recording, &format!("call {}", C::KIND as i32));
+    message::<C::Response>(recording, &format!("response {}", C::KIND as i32));
+}
+
+#[test]
+fn recorded_peer_messages_keep_their_bytes() {
+    let mut all = Recording::new(include_str!("../../../tests/releases/5c42b09/consensus.tsv"));
+    call::<CatalogCommand>(&mut all);
+    call::<health_check::VitalsCall>(&mut all);
+    call::<fast_failover::RefusedCall>(&mut all);
+    call::<membership::MemberCall>(&mut all);
+    call::<quiescence::QuiesceCall>(&mut all);
+    call::<quiescence::RouseCall>(&mut all);
+    call::<quiescence::LeadsCall>(&mut all);
+    call::<network::SnapshotHeldCall>(&mut all);
+    call::<initial_snapshot::Seed>(&mut all);
+    call::<failover::FailoverCall>(&mut all);
+    message::<wire::VoteMessage>(&mut all, "VoteMessage");
+    message::<wire::VoteAnswer>(&mut all, "VoteAnswer");
+    message::<wire::AppendAnswer>(&mut all, "AppendAnswer");
+    message::<wire::TransferMessage>(&mut all, "TransferMessage");
+    message::<wire::ReadIndexMessage>(&mut all, "ReadIndexMessage");
+    message::<wire::SnapshotHead>(&mut all, "SnapshotHead");
+    message::<wire::WireVote>(&mut all, "WireVote");
+    all.assert_all_checked();
+}
+
+#[test]
+fn a_recorded_append_keeps_its_bytes() {
+    // A blank, a normal and a membership entry.
+    let bytes =
+        from_hex("1500000002090301010102030102020303040103050303060a0001070702010201020201040205");
+    let append = AppendMessage::decode(&bytes).unwrap();
+    assert_eq!((append.to, append.session), (2, 9));
+    let request = &append.request;
+    assert_eq!(request.vote, Vote::new_committed(3, 1));
+    assert_eq!(request.prev_log_id, Some(log_id(2, 3)));
+    assert_eq!(request.leader_commit, Some(log_id(2, 2)));
+    assert!(request.entries.iter().map(|entry| entry.log_id.index).eq(4..7));
+    assert_eq!(append.encode(), bytes);
+}
+
+#[test]
+fn link_messages_keep_their_numbers() {
+    use MessageKind::*;
+    let kinds = [Hello, Append, Vote, PreVote, TransferLeader, ReadIndex, Answer, Refused];
+    assert_eq!(kinds.map(MessageKind::number), [1, 2, 3, 4, 5, 6, 7, 8]);
+}

@@ -1,0 +1,16 @@
+//! The node messages of release 0.1.0 (`5c42b09`), which this build exchanges during an upgrade.
+
+#[path = "../../../tests/releases/peer_messages.rs"]
+mod peer_messages;
+
+use self::peer_messages::Recording;
+use crate::protocol::{NodeReply, NodeRequest, decode, encode};
+
+#[test]
+fn recorded_node_messages_keep_their_bytes() {
+    let mut all = Recording::new(include_str!("../../../tests/releases/5c42b09/server.tsv"));
+    all.check("NodeRequest", decode::<NodeRequest>, |message| encode(message).unwrap());
+    all.check("NodeReply", decode::<NodeReply>, |message| encode(message).unwrap());
+    all.check("Outcome", decode::<anchorhold_model::Outcome>, |message| encode(message).unwrap());
+    all.assert_all_checked();
+}
