@@ -217,6 +217,7 @@ mod tests {
         alone.extend(
             [
                 DELETE_ACCOUNT,
+                FINALIZE_CLUSTER,
                 READ_SHARD,
                 READ_SHARD_FEATURE_MAP,
                 BEGIN_RESTORE,
