@@ -65,8 +65,9 @@ pub(super) async fn refused_finalize(run: &Run) -> anyhow::Result<()> {
     match admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await {
         Err(error) if error.reason() == Some(Reason::FinalizeImpossible) => {
             for node_id in run.driver.ids_of(&nodes_of(run, Release::Previous)) {
-                let words = format!("n{node_id} runs an earlier release");
-                ensure!(error.message().contains(&words), "n{node_id} is not named: {error}");
+                let node = anchorhold_model::NodeId(node_id);
+                let words = format!("{node} runs an earlier release");
+                ensure!(error.message().contains(&words), "{node} is not named: {error}");
             }
             Ok(())
         }

@@ -36,7 +36,7 @@ enum ClusterCommand {
     Headroom,
     /// Finalize an upgrade: enable the new release's features, and end the option to roll back
     ///
-    /// Ends with exit code 5, and changes nothing, unless every node answers and runs the new release.
+    /// Exits with code 5, and changes nothing, unless every node answers and runs the new release.
     Finalize,
 }
 
