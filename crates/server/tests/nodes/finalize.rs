@@ -22,31 +22,31 @@ fn gate(cluster: &Cluster, node: usize) -> Option<Reason> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
-    let mut cluster = Cluster::start(2).await;
-    assert_eq!(stamps(&cluster), [3, 3]);
+    let mut cluster = Cluster::start(3).await;
+    assert_eq!(stamps(&cluster), [3; 3]);
     cluster.unfinalize().await;
-    cluster.add(2).await;
+    cluster.add(0).await;
     cluster.wait_healthy().await;
-    assert_eq!(stamps(&cluster), [2, 2, 2]);
-    assert_eq!(gate(&cluster, 2), Some(Reason::NotFinalized));
+    assert_eq!(stamps(&cluster), [2; 4]);
+    assert_eq!(gate(&cluster, 3), Some(Reason::NotFinalized));
     let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
     let status = admin.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
     assert!(!status.finalized && status.notices[0].contains("cluster finalize"), "{status:?}");
 
-    cluster.stop(2).await;
+    cluster.stop(3).await;
     let refused = admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap_err();
     assert_eq!(reason_of(&refused), Some(Reason::FinalizeImpossible));
-    assert!(refused.message().contains("n3 does not answer"), "{refused}");
-    assert_eq!(stamps(&cluster), [2, 2, 2]);
+    assert!(refused.message().contains("n4 does not answer"), "{refused}");
+    assert_eq!(stamps(&cluster), [2; 4]);
 
-    cluster.restart(2).await;
+    cluster.restart(3).await;
     cluster.wait_healthy().await;
     for _ in 0..2 {
         let done = admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap().into_inner();
-        assert_eq!((done.data_format, done.node_ids), (3, vec![1, 2, 3]));
-        assert_eq!(stamps(&cluster), [3, 3, 3]);
+        assert_eq!((done.data_format, done.node_ids), (3, vec![1, 2, 3, 4]));
+        assert_eq!(stamps(&cluster), [3; 4]);
     }
-    assert_eq!(gate(&cluster, 2), None);
+    assert_eq!(gate(&cluster, 3), None);
     let status = admin.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
     assert!(status.finalized && status.notices.is_empty(), "{status:?}");
 }
