@@ -43,7 +43,9 @@ async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
     cluster.wait_healthy().await;
     for _ in 0..2 {
         let done = admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap().into_inner();
-        assert_eq!((done.data_format, done.node_ids), (3, vec![1, 2, 3, 4]));
+        let names = done.node_ids.iter().map(|id| anchorhold_model::NodeId(*id).to_string());
+        assert_eq!(names.collect::<Vec<_>>(), ["n1", "n2", "n3", "n4"]);
+        assert_eq!(done.data_format, 3);
         assert_eq!(stamps(&cluster), [3; 4]);
     }
     assert_eq!(gate(&cluster, 3), None);
