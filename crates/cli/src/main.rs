@@ -15,7 +15,7 @@ use clap_complete::Shell;
 use crate::admin::{account, cert, cluster, contexts, placement, plan, region, shard, token};
 use crate::anchor::{localize, locate};
 use crate::context::{exit, output};
-use crate::node::{config, debug, start};
+use crate::node::{config, debug, init, start};
 use crate::transfer::{backup, export, import};
 
 mod admin;
@@ -53,6 +53,8 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Run one node
     Start(Box<start::StartArgs>),
+    /// Create a cluster: run once, for the data directory of one node, before or after it starts
+    Init(init::InitArgs),
     /// Check a node's configuration without starting it
     Config(Box<config::ConfigArgs>),
     /// Create a CA and the nodes' certificates for TLS
@@ -156,6 +158,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Demo(args) => demo::run(args).await,
         Command::Start(args) => start::run(*args).await,
+        Command::Init(args) => init::run(args),
         Command::Config(args) => config::run(&args),
         Command::Cert(args) => cert::run(args),
         Command::Context(args) => contexts::run(args),

@@ -1,8 +1,9 @@
-//! The commands that run or examine one node: `start`, `config` and `debug`.
+//! The commands that run or examine one node: `start`, `init`, `config` and `debug`.
 //!
 //! Not here: `anchorhold node`, which asks the cluster (`admin`).
 
 pub(crate) mod start;
+pub(crate) mod init;
 pub(crate) mod config;
 mod panics;
 pub(crate) mod debug;

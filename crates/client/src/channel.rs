@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
+use crate::cluster::{Channel, ClusterChoice};
 use crate::connection::Connection;
 use crate::download::Downloads;
 use crate::link::Link;
@@ -43,6 +44,7 @@ pub(crate) struct Pool {
     tls: Option<Connector>,
     start: Instant,
     pub(crate) downloads: Arc<Downloads>,
+    pub(crate) choice: Arc<ClusterChoice>,
     nodes: RwLock<BTreeMap<String, Arc<Node>>>,
     /// The given endpoints in the order given, or those of the region that the account is pinned to.
     /// Never empty.
@@ -79,6 +81,7 @@ impl Pool {
                 .map_err(|error| ClientError::local(Code::InvalidArgument, error.to_string()))?,
             start: Instant::now(),
             downloads: Arc::new(Downloads::new(&config.retry)),
+            choice: Arc::default(),
             nodes: RwLock::default(),
             seeds: RwLock::default(),
             next: AtomicUsize::new(turn),
@@ -86,6 +89,7 @@ impl Pool {
         for endpoint in &config.endpoints {
             let address = endpoint.strip_prefix("http://").or(endpoint.strip_prefix("https://"));
             let node = pool.node(address.unwrap_or(endpoint).trim_end_matches('/'))?;
+            pool.choice.add_endpoint(&node.address);
             pool.seeds.write().push(node);
         }
         Ok(pool)
@@ -98,6 +102,11 @@ impl Pool {
         }
         let node = Arc::new(self.open(address)?);
         Ok(self.nodes.write().entry(address.to_owned()).or_insert(node).clone())
+    }
+
+    /// The given endpoints, or those of the region that the account is pinned to.
+    pub(crate) fn endpoints(&self) -> Vec<Arc<Node>> {
+        self.seeds.read().clone()
     }
 
     /// Forgets all nodes but the given endpoints and these: they have left, or have other addresses.
@@ -149,6 +158,11 @@ impl Pool {
         let connections = (0..=self.connections_per_node).map(|_| match &self.tls {
             Some(tls) => tls.channel(endpoint.clone()),
             None => endpoint.connect_lazy(),
+        });
+        let connections = connections.map(|inner| Channel {
+            inner,
+            address: address.into(),
+            choice: Arc::clone(&self.choice),
         });
         let link = || Link::new(&self.config, Arc::clone(&self.downloads));
         Ok(Node {

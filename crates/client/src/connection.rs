@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anchorhold_proto::failure::HEADER_CLUSTER_ID;
 use anchorhold_proto::limits::MESSAGE_BYTES_MAX;
 use anchorhold_proto::{ReceivedFailure, SendGate, v1};
 use bytes::Bytes;
@@ -16,10 +17,10 @@ use tonic::client::Grpc;
 use tonic::codegen::http;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 use tower::{ServiceExt, service_fn};
 
+use crate::cluster::Channel;
 use crate::codec::{self, EncodedCodec};
 use crate::link::{self, Link};
 use crate::method::Method;
@@ -94,6 +95,15 @@ impl Connection {
             self.multiplexer.call(&self.channel, authorization, method, body, end, gate).await?;
         codec::decode(reply)
             .map_err(|status| (Origin::Answered, ReceivedFailure::of_status(&status)))
+    }
+
+    /// The cluster that the node names. Needs no credential, and does not choose the cluster.
+    pub(crate) async fn cluster_id(&self) -> Option<String> {
+        let mut grpc = Grpc::new(self.channel.inner.clone());
+        grpc.ready().await.ok()?;
+        let path = PathAndQuery::from_static(link::PROBE_PATH);
+        let reply = grpc.unary(Request::new(Bytes::new()), path, EncodedCodec::<()>::default());
+        Some(reply.await.ok()?.metadata().get(HEADER_CLUSTER_ID)?.to_str().ok()?.to_owned())
     }
 
     /// Opens a server stream, and waits for its first reply.

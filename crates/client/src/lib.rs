@@ -54,6 +54,7 @@
 mod admin;
 mod channel;
 mod client;
+mod cluster;
 mod codec;
 mod config;
 mod connection;

@@ -22,9 +22,9 @@ use tokio::time::Instant;
 use tonic::Request;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
 
 use crate::RetryConfig;
+use crate::cluster::Channel;
 use crate::codec::EncodedCodec;
 use crate::download::Downloads;
 use crate::retry::Origin;
@@ -39,7 +39,7 @@ const PIECE_BYTES_MAX: usize = 256 << 10;
 /// took all streams that a node allows, their health checks could not be sent.
 const PACED_MAX: usize = 64;
 /// Any node answers it without a key and without touching a shard.
-const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
+pub(crate) const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
 
 /// What is known about the speed of one connection.
 pub(crate) struct Link {
@@ -148,7 +148,7 @@ impl Pacer {
 /// Whether the other side answers, with whatever status. If the connection has broken, the request
 /// itself reports it.
 async fn probe(channel: Channel) -> bool {
-    let mut grpc = Grpc::new(channel);
+    let mut grpc = Grpc::new(channel.inner);
     if grpc.ready().await.is_err() {
         return false;
     }

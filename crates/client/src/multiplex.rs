@@ -23,9 +23,9 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::cluster::Channel;
 use crate::retry::{self, Origin};
 
 /// Calls that are not answered, at most: as many as a node reads unless it is told otherwise. More would lie

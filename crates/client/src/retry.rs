@@ -127,9 +127,12 @@ pub(crate) fn judge(
             let pause = if is_quick { Duration::ZERO } else { pause };
             Verdict::Again { pause, leader, is_node_at_fault: false, refresh: false }
         }
-        Some(Reason::NodeStarting | Reason::NodeStopping | Reason::IssuerUnavailable) => {
-            again(quick, true, false)
-        }
+        Some(
+            Reason::NodeStarting
+            | Reason::NodeStopping
+            | Reason::IssuerUnavailable
+            | Reason::WrongCluster,
+        ) => again(quick, true, false),
         // A try's time is shorter than the call's.
         Some(Reason::DeadlineExceeded) => again(quick, false, false),
         Some(reason) if reason.next_move() == NextMove::RefreshRoutes => again(quick, false, true),

@@ -2,6 +2,7 @@
 //!
 //! Which node is asked follows from the routes; what a failure means is decided by `retry`.
 
+mod endpoints;
 mod hedge;
 pub(crate) mod stream;
 
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_proto::failure::{METADATA_ENDPOINTS, METADATA_QUORUM};
+use anchorhold_proto::failure::{METADATA_ENDPOINTS, METADATA_FENCED, METADATA_QUORUM};
 use anchorhold_proto::limits::MULTIPLEXED_REQUEST_BYTES_MAX;
 use anchorhold_proto::{Reason, ReceivedFailure, SendGate, text, v1};
 use bytes::Bytes;
@@ -46,6 +47,8 @@ pub(crate) struct Transport {
     /// When the routes were last learnt; held while they are.
     refreshed: tokio::sync::Mutex<Option<Instant>>,
     is_refresh_due: AtomicBool,
+    /// Whether the given endpoints were found to belong to one cluster.
+    is_one_cluster: AtomicBool,
     random: Mutex<StdRng>,
     /// How long answers take, by the methods' paths.
     patience: Mutex<BTreeMap<&'static str, Patience>>,
@@ -76,6 +79,8 @@ struct Progress {
     silent: Vec<Arc<Node>>,
     /// When the last try was sent, unless one has failed since: the next is a retry then, not a hedge.
     unanswered_since: Option<Instant>,
+    /// Whether the endpoints were asked for their clusters.
+    has_compared_clusters: bool,
     /// Whether the routes must be learnt again before the next try.
     is_refresh_due: bool,
     /// The failure to report if time runs out.
@@ -109,6 +114,7 @@ impl Transport {
             routes: RwLock::default(),
             refreshed: tokio::sync::Mutex::default(),
             is_refresh_due: AtomicBool::new(false),
+            is_one_cluster: AtomicBool::new(false),
             random: Mutex::new(random),
             patience: Mutex::default(),
             hedges: Mutex::default(),
@@ -152,6 +158,11 @@ impl Transport {
         Reply: Message + Default + Send + 'static,
     {
         let transfer = call.deadline.start();
+        if call.method.is_admin() && call.method.writes() {
+            timeout_at(transfer.end(), Box::pin(self.check_one_cluster()))
+                .await
+                .unwrap_or(Ok(()))?;
+        }
         let turn = call.method.fetches_map().then(|| self.pool.downloads.turn(&transfer));
         let _turn = OptionFuture::from(turn).await;
         let upload = self.uploads.begin(call.body.len());
@@ -194,7 +205,10 @@ impl Transport {
                 }
                 Err(failed) => failed,
             };
-            let Some(pause) = self.judge(&mut progress, &call, node, origin, &failure) else {
+            let is_redirected = self.try_other_cluster(&mut progress, &node, &failure).await;
+            let pause = is_redirected.then_some(Duration::ZERO);
+            let pause = pause.or_else(|| self.judge(&mut progress, &call, node, origin, &failure));
+            let Some(pause) = pause else {
                 progress.is_maybe_written |= !open.is_empty();
                 return Err(progress.given_up(&call, failure));
             };
@@ -530,6 +544,7 @@ impl Progress {
             redirect: None,
             silent: Vec::new(),
             unanswered_since: None,
+            has_compared_clusters: false,
             is_refresh_due: false,
             last: None,
         }
@@ -568,6 +583,7 @@ impl Progress {
         let names_cause = self.last.as_ref().is_some_and(|last| {
             last.reason == Some(Reason::RegionUnavailable)
                 || last.metadata.contains_key(METADATA_QUORUM)
+                || last.metadata.contains_key(METADATA_FENCED)
                 || last.metadata.contains_key(METADATA_TLS) && origin != Origin::Answered
         });
         if !(says_little && names_cause) {

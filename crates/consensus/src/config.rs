@@ -68,6 +68,8 @@ pub struct ConsensusConfig {
     /// Milliseconds that the node's clock may be off the median of all before it counts as unfit to
     /// lead.
     pub clock_offset_ms_max: u64,
+    /// Seconds for which a node with an empty data directory tries to join before it exits; 0 means no limit.
+    pub join_timeout_s: u64,
 }
 
 /// The one place where consensus numbers are written down.
@@ -96,6 +98,7 @@ impl Default for ConsensusConfig {
             quiesce_after_ms: 10_000,
             log_stall_ms: 500,
             clock_offset_ms_max: 500,
+            join_timeout_s: 60,
         }
     }
 }

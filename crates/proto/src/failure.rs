@@ -68,6 +68,12 @@ pub const METADATA_PAIR: &str = "pair";
 /// The metadata key that is set, to `lost`, if a call failed because no majority of a shard's voters
 /// answers. The reason is the one that the call would have without it.
 pub const METADATA_QUORUM: &str = "quorum";
+/// Metadata: `true` if a node that runs for salvage has no leader for a shard, so that only LOCAL reads work.
+pub const METADATA_FENCED: &str = "fenced";
+/// Metadata of WRONG_CLUSTER: the cluster of the node that refuses.
+pub const METADATA_CLUSTER_ID: &str = "cluster_id";
+/// The header in which a response names the node's cluster, and a request the cluster that it is meant for.
+pub const HEADER_CLUSTER_ID: &str = "anchorhold-cluster-id";
 /// The metadata key of what is limited, `anchors` or `bytes`, in QUOTA_EXCEEDED.
 pub const METADATA_RESOURCE: &str = "resource";
 /// The metadata key of the quota, in QUOTA_EXCEEDED.

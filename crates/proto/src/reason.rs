@@ -244,6 +244,10 @@ reasons! {
          issuer. Nothing was written.";
     NodeStarting = "NODE_STARTING", Unavailable, Retry,
         "The node is not ready yet.";
+    WrongCluster = "WRONG_CLUSTER", Unavailable, Retry,
+        "The endpoints belong to different clusters. The node's cluster, `cluster_id`, is not the one that \
+         the request names; or the node has created a second cluster in the place of a member of the first. \
+         Use another node, and correct the endpoints. Nothing was written.";
     NodeStopping = "NODE_STOPPING", Unavailable, Retry,
         "The node is shutting down, or has left the cluster. Use another one.";
 

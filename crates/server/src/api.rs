@@ -16,6 +16,7 @@ mod backup;
 mod batch_delete;
 mod call_stats;
 mod cluster;
+mod cluster_check;
 mod confinement;
 mod debug;
 mod failed_auth;

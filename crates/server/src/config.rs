@@ -48,7 +48,8 @@ pub struct NodeConfig {
     /// Peer addresses of members to ask for admission, `host:port`; later for where the others are, if all
     /// have moved.
     pub join: Vec<String>,
-    /// Found a new cluster with this name, if the data directory belongs to none yet.
+    /// Create a cluster with this name whenever the data directory is empty, so also after a disk is lost.
+    /// Prefer `anchorhold init`.
     pub bootstrap: Option<String>,
     /// Answer reads on a node that a region failover has fenced, to export the writes that the failover
     /// lost. A node that is not fenced refuses to start with it.

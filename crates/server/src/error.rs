@@ -39,8 +39,8 @@ pub enum NodeError {
     },
     /// The node belongs to no cluster and was not told to found or join one.
     #[error(
-        "{data_dir} belongs to no cluster yet: pass `--bootstrap NAME` to create one, or `--join` \
-         with the peer address of a member"
+        "{data_dir} belongs to no cluster yet: pass `--join` with the peer address of a member, \
+         or run `anchorhold init NAME --data-dir {data_dir}` to create one"
     )]
     Homeless {
         /// The data directory.

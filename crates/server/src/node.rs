@@ -5,6 +5,7 @@
 //! whether it was failed over, serve. Order at the end:
 //! say NOT_SERVING, let open calls finish, hand leaderships over, checkpoint.
 
+mod bootstrap;
 mod console;
 mod cors;
 pub mod data_dir;
@@ -24,6 +25,7 @@ mod process_metrics;
 mod reload;
 pub mod system;
 mod tls;
+mod waiting;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -32,7 +34,7 @@ use std::time::Duration;
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_consensus::{
     Clock, Dial, Exit, Host, HostStart, Identity, Joined, NodeRegistration, Offload, Seams,
-    founder, join_with_failovers, runs_at,
+    founder, runs_at,
 };
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::CatalogState;
@@ -110,10 +112,6 @@ pub struct Node {
 
 /// How long open calls may take to finish when the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a joining node keeps asking: the members may be starting too.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between two rounds of asking.
-const JOIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// The ports of a node, bound and not yet served.
 struct Bound {
@@ -148,14 +146,15 @@ impl Node {
         let registration = registration(&config, &bound.addresses());
         let consensus_seams = seams.consensus(&stores, random.random());
         let (snapshots, exit) = (Arc::clone(&stores.snapshots), Arc::clone(&seams.exit));
-        let (identity, peers) =
-            identify(&config, &data_dir, &registration, &consensus_seams, &mut random).await?;
+        let identified = identify(&config, &data_dir, &registration, &consensus_seams, &mut random);
+        let (bound, identified) = waiting::refuse_during(bound, identified).await;
+        let (identity, peers) = identified?;
         let derived = Listeners::new(&config.limits, &seams.offload, &seams.clock);
         let calls = Calls::default();
         let start = HostStart {
             identity: identity.clone(),
             node: registration,
-            found: config.bootstrap.clone(),
+            found: bootstrap::cluster_to_create(&config, &data_dir, &identity)?,
             peers,
             config: config.consensus.clone(),
         };
@@ -339,6 +338,7 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         tokio::spawn(Arc::clone(core).follow_catalog()),
         tokio::spawn(Arc::clone(core).confirm_catalog_first()),
         tokio::spawn(Arc::clone(&core.histories).run()),
+        tokio::spawn(bootstrap::clear_request(catalog.clone(), Arc::downgrade(data_dir))),
         tokio::spawn(remember_peers(catalog, Arc::downgrade(data_dir), offload)),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).sweep_forever()),
         fencing::spawn_until_fenced(
@@ -392,18 +392,20 @@ async fn identify(
     random: &mut StdRng,
 ) -> Result<(Identity, Vec<(NodeId, String)>), NodeError> {
     if let Some(identity) = data_dir.identity()? {
+        if config.bootstrap.is_some() {
+            tracing::warn!(
+                "this node belongs to a cluster and still has `bootstrap` set: on an empty disk it \
+                 would create a second cluster. Replace it by `join`"
+            );
+        }
         let peers = data_dir.peers();
         refuse_copy(&identity, &peers, &registration.peer_address, seams).await?;
         return Ok((identity, peers));
     }
     let instance = data_dir.instance(random.random())?;
-    let (identity, peers, format) = if config.bootstrap.is_some() {
-        (founder(random.random(), instance), Vec::new(), DATA_FORMAT)
-    } else if config.join.is_empty() {
-        return Err(NodeError::Homeless { data_dir: config.data_dir.display().to_string() });
-    } else {
-        let Joined { identity, peers, failovers, format, .. } =
-            join_cluster(config, instance, registration, seams).await?;
+    let joined = bootstrap::join_or_create(config, data_dir, instance, registration, seams).await?;
+    let (identity, peers, format) = if let Some(joined) = joined {
+        let Joined { identity, peers, failovers, format, .. } = joined;
         if !failovers.is_empty() {
             data_dir.set_failovers(&failovers)?;
         }
@@ -418,6 +420,8 @@ async fn identify(
             );
         }
         (identity, peers, format)
+    } else {
+        (founder(random.random(), instance), Vec::new(), DATA_FORMAT)
     };
     // Also lowers it: a stamp left from another cluster would finalize this one.
     data_format::write(data_dir.path(), format)?;
@@ -473,27 +477,6 @@ async fn remember_peers(
         }
         if catalog.changed().await.is_err() {
             return;
-        }
-    }
-}
-
-async fn join_cluster(
-    config: &NodeConfig,
-    instance: u128,
-    registration: &NodeRegistration,
-    seams: &Seams,
-) -> Result<Joined, NodeError> {
-    let begun = seams.clock.monotonic();
-    loop {
-        match join_with_failovers(&config.join, instance, registration, seams).await {
-            Ok(member) => return Ok(member),
-            Err(error) if JOIN_TIMEOUT < seams.clock.monotonic().saturating_sub(begun) => {
-                return Err(error.into());
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot join the cluster yet; retrying");
-                tokio::time::sleep(JOIN_PAUSE).await;
-            }
         }
     }
 }

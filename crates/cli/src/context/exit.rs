@@ -4,7 +4,7 @@ use std::fmt;
 use std::process::ExitCode;
 
 use anchorhold_client::{ClientError, Reason};
-use anchorhold_proto::failure::{METADATA_PAIR, METADATA_QUORUM};
+use anchorhold_proto::failure::{METADATA_FENCED, METADATA_PAIR, METADATA_QUORUM};
 use tonic::Code;
 
 /// What an exit code says; documented in `--help`.
@@ -124,6 +124,17 @@ pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
     }
     if call.reason() == Some(Reason::QuotaExceeded) {
         return Some("`anchorhold account quota show ACCOUNT` shows the limits and the usage");
+    }
+    if call.reason() == Some(Reason::WrongCluster) {
+        return Some(
+            "`anchorhold cluster status --endpoint NODE` shows each node's cluster; give only the \
+             endpoints of one",
+        );
+    }
+    if call.metadata().contains_key(METADATA_FENCED) {
+        return Some(
+            "start all old nodes with --salvage; if they elect no leader, add `--consistency local`",
+        );
     }
     if call.metadata().contains_key(METADATA_PAIR) {
         return Some("`anchorhold region failover REGION` shows what a failover would lose");

@@ -85,7 +85,8 @@ fn warnings(config: &NodeConfig) -> Vec<&'static str> {
     let found = [
         (
             config.bootstrap.is_none() && config.join.is_empty(),
-            "neither bootstrap nor join is set: the data directory must belong to a cluster already",
+            "neither bootstrap nor join is set: the data directory must belong to a cluster already, \
+             or be prepared by `anchorhold init`",
         ),
         (
             matches!(config.admin_key.digest(), Ok(None)) && config.admin_keys.is_empty(),

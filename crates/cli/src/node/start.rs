@@ -69,7 +69,12 @@ pub(crate) struct SettingArgs {
     /// Join a cluster through the member with this peer address; may be given several times
     #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_JOIN", value_delimiter = ',')]
     join: Vec<String>,
-    /// Create a new cluster with this name, if the data directory belongs to none yet
+    /// How long a node with an empty data directory tries to join before it exits; 0 means no limit
+    /// [default: 60]
+    #[arg(long, value_name = "SECONDS", env = "ANCHORHOLD_JOIN_TIMEOUT")]
+    join_timeout: Option<String>,
+    /// Create a cluster with this name whenever the data directory is empty, so also after a disk is
+    /// lost; prefer `anchorhold init`
     #[arg(long, value_name = "NAME", env = "ANCHORHOLD_BOOTSTRAP", conflicts_with = "join")]
     bootstrap: Option<String>,
     /// Serve reads on a node that a region failover has fenced, to export the lost writes
@@ -231,7 +236,13 @@ fn merged(args: &StartArgs) -> anyhow::Result<Settings> {
     merge(Some((file, &origin)), &args.settings)
 }
 
-/// The same of a file, given with the flag or variable that names it.
+/// The data directory that a configuration file names, or the default one.
+pub(super) fn data_dir_of(file: Option<&Path>) -> anyhow::Result<PathBuf> {
+    let settings = merge(file.map(|file| (file, "--config")), &SettingArgs::default())?;
+    Ok(settings.checked_by(|_| Ok(()))?.data_dir)
+}
+
+/// As [`merged`] for a file, given with the flag or variable that names it.
 pub(super) fn merge(file: Option<(&Path, &str)>, args: &SettingArgs) -> anyhow::Result<Settings> {
     let mut settings = Settings::default();
     let path = |path: &PathBuf| path.display().to_string();
@@ -265,6 +276,11 @@ pub(super) fn merge(file: Option<(&Path, &str)>, args: &SettingArgs) -> anyhow::
             let origin = origin(&name.replace('_', "-"), &name.to_uppercase(), &text);
             settings.set(key, Value::String(text), origin)?;
         }
+    }
+    if let Some(text) = &args.join_timeout {
+        let value = text.parse().map_or_else(|_| Value::String(text.clone()), Value::Integer);
+        let origin = origin("join-timeout", "JOIN_TIMEOUT", text);
+        settings.set("consensus.join_timeout_s", value, origin)?;
     }
     let lists = [("join", "join", &args.join), ("cors_origins", "cors-origin", &args.cors_origin)];
     for (key, flag, list) in lists.into_iter().filter(|(.., list)| !list.is_empty()) {

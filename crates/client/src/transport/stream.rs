@@ -51,6 +51,9 @@ impl Transport {
             if origin != Origin::Answered {
                 failure.message = format!("{}: {}", node.address, failure.message);
             }
+            if self.try_other_cluster(&mut progress, &node, &failure).await {
+                continue;
+            }
             let Some(pause) = self.judge(&mut progress, &call, node, origin, &failure) else {
                 return Err(progress.given_up(&call, failure));
             };

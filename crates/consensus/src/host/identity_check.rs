@@ -91,20 +91,18 @@ impl Host {
     }
 
     /// Why this may be a second cluster in the place of a member of the first, and how to return to that one.
-    /// Nothing speaks for it any more once another node has joined here, or there is an account.
+    /// Only a cluster of one node is suspected, and only while the other cluster keeps calling.
     pub fn misplaced(&self) -> Option<String> {
-        let is_new = {
-            let catalog = self.catalog();
-            let catalog = catalog.borrow();
-            catalog.nodes.len() <= 1 && catalog.accounts.is_empty()
-        };
-        let sought = self.peers().belonging.sought.lock().clone().filter(|_| is_new);
-        let (at, address) = sought?;
+        if 1 < self.catalog().borrow().nodes.len() {
+            return None;
+        }
+        let (at, address) = self.peers().belonging.sought.lock().clone()?;
         let now = self.parts().seams.clock.monotonic();
         (now.saturating_sub(at) < SOUGHT_FOR).then(|| {
             format!(
                 "nodes of another cluster look for a member here: to return to it, stop this node, \
-                 empty its directory, and start it with `--join {address}`"
+                 empty its directory, and start it with `--join {address}`. To keep this node's own \
+                 cluster and its data instead, give it another peer address"
             )
         })
     }

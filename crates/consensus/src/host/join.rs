@@ -85,6 +85,18 @@ pub async fn join_with_failovers(
     Err(JoinError { reasons })
 }
 
+/// Whether a member of any cluster answers at an address (`host:port`), with or without a quorum.
+pub async fn is_member_at(address: &str, seams: &Seams) -> bool {
+    let Ok(channel) = seams.dial.channel(NodeId(0), address) else { return false };
+    let mut client = PeerClient::new(channel);
+    match tokio::time::timeout(ONE_ANSWER_MAX, client.get_protocol(protocol::SUPPORTED)).await {
+        Ok(Ok(_)) => true,
+        // A release without protocol versions.
+        Ok(Err(status)) => status.code() == Code::Unimplemented,
+        Err(_) => false,
+    }
+}
+
 /// Until the catalog has answered once, tells others where this node is, and learns where they are. It asks
 /// at `addresses`: if all came back under other ones, none would find another. And it asks all known peers:
 /// of two that came back so, one after the other, each has the other's old address, and a third has both.
@@ -222,6 +234,8 @@ impl Host {
             version: request.version,
         };
         self.check_fence(&node)?;
+        // A second node would make the mistake look like a cluster.
+        self.misplaced().map_or(Ok(()), |problem| Err(Status::unavailable(problem)))?;
         // The founder may be asked before it has finished founding, and is to get the first id.
         let mut catalog = self.catalog();
         let founded = catalog.wait_for(|catalog| catalog.nodes.contains_key(&identity.node_id));

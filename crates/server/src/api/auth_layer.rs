@@ -23,6 +23,7 @@ use tower::layer::layer_fn;
 use tower::{Layer, Service};
 
 use super::authorize::Attempt;
+use super::cluster_check::ClusterId;
 use super::request_budget::Meter;
 use super::response_guard::{MULTIPLEX, Recipient};
 use crate::api::{Door, count_failure};
@@ -46,6 +47,7 @@ pub struct RemoteAddress(pub Option<SocketAddr>);
 #[derive(Clone)]
 pub(crate) struct Gate<Inner> {
     door: Door,
+    cluster_id: ClusterId,
     /// Places for calls of reflection.
     reflections: Arc<Semaphore>,
     /// Bytes of the requests that are received or worked on.
@@ -62,6 +64,7 @@ pub(crate) fn layer<Inner>(
     let received = Arc::new(FairBudget::default());
     layer_fn(move |inner| Gate {
         door: door.clone(),
+        cluster_id: ClusterId::of(&door.core.host),
         reflections: Arc::clone(&reflections),
         received: Arc::clone(&received),
         stopping: stopping.clone(),
@@ -89,6 +92,28 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let (core, cluster_id) = (Arc::clone(&self.door.core), self.cluster_id.clone());
+        let answer = cluster_id.check(&core.host, request.headers()).map(|()| self.admit(request));
+        Box::pin(async move {
+            let mut answer = match answer {
+                Ok(answer) => answer.await?,
+                Err(failure) => count_failure("unknown", failure).into_http(),
+            };
+            cluster_id.announce(&core.host, answer.headers_mut());
+            Ok(answer)
+        })
+    }
+}
+
+impl<Inner> Gate<Inner>
+where
+    Inner: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
+    Inner::Future: Send,
+{
+    fn admit(
+        &mut self,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Inner::Error>> {
         // The one that was polled is ready, not its clone.
         let next = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, next);
@@ -98,7 +123,7 @@ where
         let stopping = is_reflection.then(|| self.stopping.clone());
         let is_served = |path: &str| policy::rule(path).is_some();
         let span = CallSpan::begin(request.uri().path(), request.headers(), is_served);
-        let answer: Self::Future = Box::pin(async move {
+        let answer: BoxFuture<'static, Result<_, Inner::Error>> = Box::pin(async move {
             if let Some(stopping) = stopping {
                 let request = request.map(|body| until_stopped(body, stopping));
                 let Ok(place) = reflections.try_acquire_owned() else {

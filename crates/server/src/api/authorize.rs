@@ -13,7 +13,7 @@ use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 use tonic::metadata::MetadataMap;
 
-use super::{Door, audit_event, budget, failed_auth, timeout_of};
+use super::{Door, audit_event, budget, cluster_check, failed_auth, timeout_of};
 use crate::auth::policy::Rule;
 use crate::auth::{self, Audience, Caller};
 use crate::core::fair_budget::Holder;
@@ -58,7 +58,7 @@ impl Door {
         attempt: Attempt,
         metadata: &MetadataMap,
     ) -> Result<(), Failure> {
-        self.check_member()?;
+        self.check_member(Some(attempt))?;
         let catalog = self.core.catalog();
         let caller = self.identify(&catalog, metadata).await.inspect_err(|failure| {
             self.audit_refusal(attempt, failure, || {
@@ -95,7 +95,7 @@ impl Door {
         metadata: &MetadataMap,
     ) -> Result<Caller, Failure> {
         let core = &self.core;
-        self.check_member()?;
+        self.check_member(attempt)?;
         let known = core.catalog();
         let audit = |failure: &Failure| {
             if let Some(attempt) = attempt {
@@ -133,13 +133,13 @@ impl Door {
         })
     }
 
-    fn check_member(&self) -> Result<(), Failure> {
+    fn check_member(&self, attempt: Option<Attempt>) -> Result<(), Failure> {
         if self.core.host.has_left() {
             // It hears of no key that is revoked.
             let message = "this node has left the cluster: ask another one";
             return Err(Failure::new(Reason::NodeStopping, message));
         }
-        Ok(())
+        cluster_check::check_place(&self.core.host, attempt.map(|attempt| attempt.rule.method))
     }
 
     async fn identify(

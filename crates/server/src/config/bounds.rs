@@ -38,6 +38,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("consensus.quiesce_after_ms", 0, MS_MAX),
     ("consensus.log_stall_ms", 1, MS_MAX),
     ("consensus.clock_offset_ms_max", 1, MS_MAX),
+    ("consensus.join_timeout_s", 0, SECONDS_MAX),
     ("disk.almost_full_bytes", 0, BYTES_MAX),
     ("disk.full_bytes", 0, BYTES_MAX),
     ("disk.ballast_bytes", 0, BYTES_MAX),

@@ -115,6 +115,37 @@ impl DataDir {
         self.write(FAILOVERS_FILE, &failovers)
     }
 
+    /// Asks the node on a directory to create a cluster; it may be running. Returns `false`, and changes
+    /// nothing, if the directory belongs to a cluster.
+    ///
+    /// # Errors
+    /// [`DataDirError`] if a newer release has used the directory, or the disk fails.
+    pub fn request_init(path: &Path, cluster: &str) -> Result<bool, DataDirError> {
+        let io = |source| DataDirError::Io { path: path.to_owned(), source };
+        if path.join(IDENTITY_FILE).try_exists().map_err(io)? {
+            return Ok(false);
+        }
+        fs::create_dir_all(path).map_err(io)?;
+        data_format::check(path)?;
+        write(path, INIT_FILE, &cluster).map(|()| true)
+    }
+
+    /// The name of the cluster that [`Self::request_init`] has asked for.
+    pub(super) fn init_request(&self) -> Result<Option<String>, DataDirError> {
+        self.read(INIT_FILE)
+    }
+
+    /// Removes that request, if there is one.
+    pub(super) fn clear_init_request(&self) -> Result<(), DataDirError> {
+        let path = self.path.join(INIT_FILE);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed
+                .and_then(|()| File::open(&self.path)?.sync_all())
+                .map_err(|source| DataDirError::Io { path, source }),
+        }
+    }
+
     /// The format stamp, and the store for a higher one.
     pub(super) fn format(self: &Arc<Self>) -> Result<StoredFormat, DataDirError> {
         let store = Arc::new(StampFile(Arc::downgrade(self)));
@@ -142,16 +173,20 @@ impl DataDir {
     }
 
     fn write<T: serde::Serialize>(&self, name: &str, value: &T) -> Result<(), DataDirError> {
-        let path = self.path.join(name);
-        let io = |source| DataDirError::Io { path: path.clone(), source };
-        let content = serde_json::to_string(value).map_err(|error| io(error.into()))?;
-        let beside = self.path.join(format!("{name}.new"));
-        let mut file = File::create(&beside).map_err(io)?;
-        file.write_all(format!("{content}\n{}\n", checksum(&content)).as_bytes()).map_err(io)?;
-        file.sync_all().map_err(io)?;
-        fs::rename(&beside, &path).map_err(io)?;
-        File::open(&self.path).and_then(|directory| directory.sync_all()).map_err(io)
+        write(&self.path, name, value)
     }
+}
+
+fn write<T: serde::Serialize>(directory: &Path, name: &str, value: &T) -> Result<(), DataDirError> {
+    let path = directory.join(name);
+    let io = |source| DataDirError::Io { path: path.clone(), source };
+    let content = serde_json::to_string(value).map_err(|error| io(error.into()))?;
+    let beside = directory.join(format!("{name}.new"));
+    let mut file = File::create(&beside).map_err(io)?;
+    file.write_all(format!("{content}\n{}\n", checksum(&content)).as_bytes()).map_err(io)?;
+    file.sync_all().map_err(io)?;
+    fs::rename(&beside, &path).map_err(io)?;
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(io)
 }
 
 /// Does not keep the directory locked: the host may outlive its node.
@@ -168,6 +203,7 @@ const IDENTITY_FILE: &str = "identity";
 const INSTANCE_FILE: &str = "instance";
 const FAILOVERS_FILE: &str = "failovers";
 const PEERS_FILE: &str = "peers";
+const INIT_FILE: &str = "bootstrap";
 
 fn checksum(content: &str) -> String {
     let digest: [u8; 32] = Sha256::digest(content.as_bytes()).into();

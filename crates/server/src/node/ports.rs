@@ -102,7 +102,7 @@ pub(super) fn serve(
 }
 
 /// The HTTP port as axum takes it.
-struct HttpPort(Listening);
+pub(super) struct HttpPort(pub(super) Listening);
 
 impl axum::serve::Listener for HttpPort {
     type Io = Connection;
@@ -222,7 +222,7 @@ pub(super) async fn serve_peers(core: Arc<Core>, listener: Listening) {
     report("peer", served);
 }
 
-async fn stopped(mut stopping: watch::Receiver<bool>) {
+pub(super) async fn stopped(mut stopping: watch::Receiver<bool>) {
     // A node that was dropped without a word stops too.
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }

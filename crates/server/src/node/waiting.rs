@@ -1,0 +1,70 @@
+//! Answers on the ports of a node that waits to join a cluster.
+//!
+//! The ports are bound before the node joins. Unanswered, nodes that wait for each other would each
+//! stall until their calls time out, and a liveness probe would kill them.
+
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use anchorhold_proto::{Failure, Reason};
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::Bound;
+use super::listen::Listening;
+use super::ports::{HttpPort, stopped};
+
+/// Until then connections wait in the backlog, so a quick join refuses nobody.
+const GRACE: Duration = Duration::from_secs(1);
+
+const PROBLEM: &str = "this node belongs to no cluster yet and waits to join one; for a new \
+                       cluster, run `anchorhold init` on one node";
+
+/// Awaits `joining` while the ports refuse all calls. Returns the ports too.
+pub(super) async fn refuse_during<T>(bound: Bound, joining: impl Future<Output = T>) -> (Bound, T) {
+    let mut joining = std::pin::pin!(joining);
+    if let Ok(joined) = tokio::time::timeout(GRACE, &mut joining).await {
+        return (bound, joined);
+    }
+    let calls = Router::new().fallback(|| async {
+        Status::from(Failure::new(Reason::NodeStarting, PROBLEM)).into_http::<axum::body::Body>()
+    });
+    let probes = Router::new()
+        .route("/livez", get(|| async { "ok\n" }))
+        .fallback(|| async { (StatusCode::SERVICE_UNAVAILABLE, format!("{PROBLEM}\n")) });
+    // Dropping the sender closes the connections that were accepted meanwhile.
+    let (_stop, stopping) = watch::channel(false);
+    let client = lend(bound.client, calls.clone(), &stopping);
+    let peer = lend(bound.peer, calls, &stopping);
+    let http = bound.http.map(|http| lend(http, probes, &stopping));
+    let joined = joining.await;
+    (Bound { client: client(), peer: peer(), http: http.map(|http| http()) }, joined)
+}
+
+/// Serves a port until the returned function takes it back.
+fn lend(
+    port: Listening,
+    router: Router,
+    stopping: &watch::Receiver<bool>,
+) -> impl FnOnce() -> Listening + use<> {
+    let address = port.address;
+    let owned = Arc::new(Mutex::new(port.connections));
+    let lent = Arc::downgrade(&owned);
+    let connections = stream::poll_fn(move |context| match lent.upgrade() {
+        Some(connections) => connections.lock().poll_next_unpin(context),
+        None => Poll::Ready(None),
+    });
+    let port = HttpPort(Listening { address, connections: connections.boxed() });
+    let served = axum::serve(port, router).with_graceful_shutdown(stopped(stopping.clone()));
+    tokio::spawn(served.into_future());
+    move || {
+        let connections = std::mem::replace(&mut *owned.lock(), stream::empty().boxed());
+        Listening { address, connections }
+    }
+}
