@@ -4,6 +4,7 @@
 pub(crate) mod account;
 pub(crate) mod cert;
 mod account_deletion;
+mod alias_repair;
 pub(crate) mod cluster;
 mod compare;
 pub(crate) mod contexts;

@@ -179,10 +179,14 @@ impl AdminClient {
 
     // Need no request id either.
     reads! {
+        /// Makes the aliases in one part of an account lead to their anchors again.
+        repair_aliases(RepairAliasesRequest) -> RepairAliasesResponse = REPAIR_ALIASES;
         /// Lists the regions, with the last sync time of their copies.
         list_regions(ListRegionsRequest) -> ListRegionsResponse = LIST_REGIONS;
         /// Keeps a region's anchors inside the region.
         pin_region(PinRegionRequest) -> PinRegionResponse = PIN_REGION;
+        /// Takes a region's policy away, and that of its pair.
+        unset_region(UnsetRegionRequest) -> UnsetRegionResponse = UNSET_REGION;
         /// Makes two regions keep a copy of each other's accounts.
         pair_regions(PairRegionsRequest) -> PairRegionsResponse = PAIR_REGIONS;
         /// Spreads the voters of a region's accounts over three regions.

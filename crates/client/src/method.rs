@@ -96,6 +96,7 @@ methods! {
     GET_ACCOUNT = Read "/anchorhold.admin.v1.AccountService/GetAccount";
     LIST_ACCOUNTS = Read "/anchorhold.admin.v1.AccountService/ListAccounts";
     DELETE_ACCOUNT = LongWrite "/anchorhold.admin.v1.AccountService/DeleteAccount";
+    REPAIR_ALIASES = LongWrite "/anchorhold.admin.v1.AccountService/RepairAliases";
     CREATE_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/CreateApiKey";
     CREATE_NAMED_API_KEY = MakeSecret "/anchorhold.admin.v1.AccountService/CreateNamedApiKey";
     SET_ISSUER = LongWrite "/anchorhold.admin.v1.AccountService/SetIssuer";
@@ -148,6 +149,7 @@ methods! {
     MERGE_SHARD = Write "/anchorhold.admin.v1.PlacementService/MergeShard";
     LIST_REGIONS = Read "/anchorhold.admin.v1.RegionService/ListRegions";
     PIN_REGION = Write "/anchorhold.admin.v1.RegionService/PinRegion";
+    UNSET_REGION = Write "/anchorhold.admin.v1.RegionService/UnsetRegion";
     PAIR_REGIONS = Write "/anchorhold.admin.v1.RegionService/PairRegions";
     SPAN_REGIONS = Write "/anchorhold.admin.v1.RegionService/SpanRegions";
     SWITCH_OVER_REGION = Write "/anchorhold.admin.v1.RegionService/SwitchOverRegion";
@@ -221,6 +223,7 @@ mod tests {
         alone.extend(
             [
                 DELETE_ACCOUNT,
+                REPAIR_ALIASES,
                 FINALIZE_CLUSTER,
                 READ_SHARD,
                 READ_SHARD_FEATURE_MAP,

@@ -41,6 +41,7 @@ pub use state::CatalogState;
 
 use self::shard::Layout;
 use crate::apply::OPERATION_KEEP_MS;
+use crate::restore::revision_floor;
 use crate::{ClassId, RequestId, Stamp, Timestamp};
 
 /// Requests whose outcome is kept, at most; beyond it only what cannot wait is taken. Enough for 110 per
@@ -207,6 +208,12 @@ impl Draft<'_> {
             } => {
                 let layout = Layout { cuts, placements, founded_at: 0 };
                 self.create_account(cluster_epoch, name, (*class, *number), keys, layout)
+            }
+            CatalogCommand::RecreateAccount {
+                name, class, number, keys, cuts, placements, ..
+            } => {
+                let layout = Layout { cuts, placements, founded_at: revision_floor(self.time) };
+                self.create_account(cluster_epoch, name, (*class, Some(*number)), keys, layout)
             }
             CatalogCommand::SetAccountState { account, state } => {
                 self.set_account_state(*account, *state)

@@ -32,6 +32,8 @@ pub struct PlacementConfig {
     pub merges_max: usize,
     /// Splits at the same time, at most: each side's new owner builds an index of its own.
     pub splits_max: usize,
+    /// Shards that switch over to the other region of their pair at the same time, at most.
+    pub switchovers_max: usize,
     /// A node fuller than this is no target.
     pub target_usage_permille: u64,
     /// The same where a shard lacks voters, and for a region as a whole. Above `target_usage_permille`:
@@ -100,6 +102,7 @@ impl Default for PlacementConfig {
             leader_transfers_max: 8,
             merges_max: 4,
             splits_max: 8,
+            switchovers_max: 8,
             target_usage_permille: 800,
             repair_usage_permille: 900,
             repair_load_permille: 800,

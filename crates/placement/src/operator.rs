@@ -21,6 +21,8 @@ pub enum Limit {
     Merges,
     /// Splits.
     Splits,
+    /// Shards that switch over.
+    Switchovers,
 }
 
 /// Why something that a shard could use was not planned.
@@ -171,6 +173,7 @@ impl fmt::Display for WhyNot {
                     Limit::Transfers => "transfers",
                     Limit::Merges => "merges",
                     Limit::Splits => "splits",
+                    Limit::Switchovers => "switchovers",
                 };
                 write!(f, "limit of {limit} reached")
             }

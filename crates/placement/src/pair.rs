@@ -13,6 +13,12 @@ use crate::survey::Site;
 use crate::view::SMALL_SHARD_BYTES;
 use crate::{Operator, Reason, ReplicaStatus, Step, WhyNot};
 
+/// Whether an operator is a switchover: no other ends by demoting voters and keeping their replicas.
+pub(crate) fn is_switchover(operator: &Operator) -> bool {
+    matches!(operator.reason, Reason::MisplacedVoter(_))
+        && matches!(operator.steps.last(), Some(Step::ChangeVoters { add, .. }) if add.is_empty())
+}
+
 impl Shard<'_> {
     /// The replicas with their nodes' places and sites.
     fn members(&self) -> impl Iterator<Item = (&ReplicaStatus, u32, &Site)> {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anchorhold_model::catalog::{ClassKind, NodeState};
 use anchorhold_model::{ClassId, NodeId, Timestamp};
 
+use crate::pair::is_switchover;
 use crate::view::{Goal, ShardEntry, Share, Tally, influence};
 use crate::{ClassView, ClusterView, DiskState, Limit, NodeStatus, Operator, PlacementConfig};
 use crate::{Reason, WhyNot};
@@ -92,6 +93,7 @@ pub(crate) struct Survey<'a> {
     operators: usize,
     merges: usize,
     splits: usize,
+    switchovers: usize,
 }
 
 /// What to take into account when a node is chosen.
@@ -147,6 +149,7 @@ impl<'a> Survey<'a> {
             operators: view.in_flight().count(),
             merges: view.in_flight().filter(|op| op.reason == Reason::Merge).count(),
             splits: view.in_flight().filter(|op| op.splits()).count(),
+            switchovers: view.in_flight().filter(|op| is_switchover(op)).count(),
         };
         survey.fill_zones();
         for class in view.classes() {
@@ -395,6 +398,9 @@ impl<'a> Survey<'a> {
         if op.splits() && self.config.splits_max <= self.splits {
             return Err(WhyNot::LimitReached(Limit::Splits));
         }
+        if is_switchover(op) && self.config.switchovers_max <= self.switchovers {
+            return Err(WhyNot::LimitReached(Limit::Switchovers));
+        }
         // Where nothing is missing, who reads and writes meanwhile matters more than an early end.
         let mut incoming_max = self.config.incoming_max;
         if matches!(op.reason, Reason::Diversity(_)) {
@@ -436,6 +442,7 @@ impl<'a> Survey<'a> {
         self.operators += 1;
         self.merges += usize::from(operator.reason == Reason::Merge);
         self.splits += usize::from(operator.splits());
+        self.switchovers += usize::from(is_switchover(operator));
     }
 
     fn hold(&mut self, goal: &Goal, share: Share, is_in: bool) {

@@ -198,6 +198,9 @@ reasons! {
     RegionChangeImpossible = "REGION_CHANGE_IMPOSSIBLE", FailedPrecondition, Change,
         "The regions cannot be pinned, paired, spanned, switched over or failed over as asked: the \
          message says why. Nothing was changed.";
+    DecommissionImpossible = "DECOMMISSION_IMPOSSIBLE", FailedPrecondition, Change,
+        "Too few nodes would be left to hold the node's replicas. Add a node first, or set `force` to let \
+         the decommission wait for one. Nothing was changed.";
     NotFinalized = "NOT_FINALIZED", FailedPrecondition, Change,
         "The feature needs a data format that the previous release cannot read. Upgrade all nodes, then \
          run `anchorhold cluster finalize`. Nothing was changed.";

@@ -7,6 +7,7 @@
 mod account;
 mod account_deletion;
 mod admit;
+mod alias_repair;
 mod anchor;
 mod audit_delete;
 mod audit_event;
@@ -19,6 +20,7 @@ mod cluster;
 mod cluster_check;
 mod confinement;
 mod debug;
+mod decommission;
 mod failed_auth;
 mod feature_map;
 pub(crate) mod finalize;

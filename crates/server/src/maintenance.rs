@@ -10,5 +10,6 @@ pub mod consistency_check;
 pub mod compaction;
 mod compaction_turn;
 pub mod expiry;
+pub(crate) mod alias_repair;
 pub(crate) mod alias_sweep;
 pub mod inspect;

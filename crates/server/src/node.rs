@@ -345,6 +345,7 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
             &core.host,
             crate::maintenance::alias_sweep::run(Arc::clone(core)),
         ),
+        fencing::spawn_until_fenced(&core.host, repair_aliases(Arc::clone(core), data_dir)),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).settle_merges_forever()),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).schedule_forever()),
         tokio::spawn(crate::scheduler::last_sync::poll::run(Arc::clone(core))),
@@ -352,6 +353,16 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         fencing::spawn_until_fenced(&core.host, scrub.run()),
         tokio::spawn(Arc::clone(&core.disk).watch(core.host.clone(), Arc::clone(&core.offload))),
     ]
+}
+
+/// Repairs aliases after failovers, and keeps in the data directory which accounts are done.
+fn repair_aliases(core: Arc<Core>, data_dir: &Arc<DataDir>) -> impl Future<Output = ()> + use<> {
+    let (done, data_dir) = (data_dir.repaired_aliases(), Arc::downgrade(data_dir));
+    crate::maintenance::alias_repair::run(core, done, move |done| {
+        if let Some(Err(error)) = data_dir.upgrade().map(|it| it.set_repaired_aliases(done)) {
+            tracing::warn!(%error, "cannot note that aliases are repaired");
+        }
+    })
 }
 
 /// Opens the stores, once there is room for that.

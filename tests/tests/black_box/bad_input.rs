@@ -478,7 +478,7 @@ fn placement_rows() -> Vec<Row> {
     let drain = admin_v1::DrainNodeRequest { node_id };
     let resume = admin_v1::ResumeNodeRequest { node_id };
     let maintain = admin_v1::MaintainNodeRequest { node_id: 1, duration };
-    let decommission = admin_v1::DecommissionNodeRequest { node_id };
+    let decommission = admin_v1::DecommissionNodeRequest { node_id, force: false };
     let explain = admin_v1::ExplainNodeRequest { node_id };
     let explain_shard = admin_v1::ExplainShardRequest { shard_id };
     let scheduler = admin_v1::UpdateSchedulerRequest { scheduler: None };

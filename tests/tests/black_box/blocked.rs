@@ -68,7 +68,7 @@ async fn pause(rpc: &Rpc, paused: bool) {
 }
 
 async fn decommission(rpc: &Rpc, node_id: u64) {
-    let request = rpc.request(admin_v1::DecommissionNodeRequest { node_id });
+    let request = rpc.request(admin_v1::DecommissionNodeRequest { node_id, force: true });
     rpc.placements().decommission_node(request).await.unwrap();
 }
 

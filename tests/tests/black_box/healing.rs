@@ -120,7 +120,10 @@ async fn a_node_is_drained_and_leaves_under_load_and_no_client_sees_an_error() {
             shards.iter().all(|shard| shard.leader_node_id != leaving)
         })
         .await;
-        admin.decommission_node(admin_v1::DecommissionNodeRequest { node_id }).await.unwrap();
+        admin
+            .decommission_node(admin_v1::DecommissionNodeRequest { node_id, force: false })
+            .await
+            .unwrap();
         until("the node is removed", || async {
             let request = admin_v1::ExplainNodeRequest { node_id };
             let departure = admin.explain_node(request).await.unwrap();

@@ -50,6 +50,14 @@ enum AccountCommand {
     /// after an interruption, run it again.
     #[command(visible_alias = "rm")]
     Delete(super::account_deletion::DeleteArgs),
+    /// Make every alias lead to its anchor again, and list the anchors that lost theirs
+    ///
+    /// The cluster repairs aliases by itself after a failover or a recovery. Of two anchors with one
+    /// alias, the later creation keeps it. The account stays in use.
+    RepairAliases {
+        /// Name or number of the account
+        account: String,
+    },
     /// Create, list, rotate and revoke API keys
     Key {
         #[command(subcommand)]
@@ -159,6 +167,9 @@ pub(crate) async fn run(args: AccountArgs) -> anyhow::Result<()> {
         }
         AccountCommand::List => list(&context, &admin).await,
         AccountCommand::Delete(args) => super::account_deletion::run(&context, &admin, args).await,
+        AccountCommand::RepairAliases { account } => {
+            super::alias_repair::run(&context, &admin, &account).await
+        }
         AccountCommand::Key { command } => key(&context, &admin, command).await,
         AccountCommand::Issuer { command } => issuer::run(&context, &admin, command).await,
         AccountCommand::Quota { command } => quota::run(&context, &admin, command).await,

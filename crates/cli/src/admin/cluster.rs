@@ -87,6 +87,9 @@ enum NodeCommand {
         /// Wait until the node holds no replica
         #[arg(long)]
         wait: bool,
+        /// Begin although too few nodes are left for its replicas; it then waits for a new node
+        #[arg(long)]
+        force: bool,
     },
     /// Explain what blocks a node's drain or decommission, or would block a decommission
     WhyBlocked {
@@ -249,8 +252,8 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<()> {
         NodeCommand::Maintenance { node, duration } => {
             verbs::maintain(&context, &node, duration).await
         }
-        NodeCommand::Decommission { node, wait } => {
-            verbs::decommission(&context, &node, wait).await
+        NodeCommand::Decommission { node, wait, force } => {
+            verbs::decommission(&context, &node, wait, force).await
         }
         NodeCommand::WhyBlocked { node } => verbs::why_blocked(&context, &node).await,
     }

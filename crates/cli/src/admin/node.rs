@@ -98,10 +98,15 @@ pub(crate) async fn maintain(
 ///
 /// # Errors
 /// As the cluster says.
-pub(crate) async fn decommission(context: &Context, node: &str, wait: bool) -> anyhow::Result<()> {
+pub(crate) async fn decommission(
+    context: &Context,
+    node: &str,
+    wait: bool,
+    force: bool,
+) -> anyhow::Result<()> {
     let admin = context.admin()?;
     let node_id = node_id(context, node).await?;
-    admin.decommission_node(admin_v1::DecommissionNodeRequest { node_id }).await?;
+    admin.decommission_node(admin_v1::DecommissionNodeRequest { node_id, force }).await?;
     if wait {
         let replicas = |departure: &admin_v1::ExplainNodeResponse| departure.replicas;
         wait_for(&admin, node_id, "replicas", replicas).await?;

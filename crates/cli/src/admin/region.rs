@@ -1,13 +1,17 @@
-//! `anchorhold region`: the flags of all its commands, and `pin`, `pair`, `span` and `switchover`.
+//! `anchorhold region`: the flags of all its commands, and `pin`, `pair`, `span`, `unset` and `switchover`.
 
 mod status;
 mod failover;
 mod demo;
 
-use anchorhold_client::admin_v1;
+use std::io::IsTerminal as _;
+
+use anchorhold_client::admin_v1::{self, RegionPolicy, RegionStatus};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::context::confirm::confirm_on_terminal;
+use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, tell};
 use crate::context::regions::Goal;
 use crate::context::{ClientArgs, Context};
@@ -33,14 +37,15 @@ enum RegionCommand {
         #[arg(long)]
         accounts: bool,
     },
-    /// Keep a region's anchors inside it: no other region stores, forwards or returns them. Cannot be
-    /// undone
+    /// Keep a region's anchors inside it: no other region stores, forwards or returns them
     Pin {
         /// The region
         region: String,
+        /// Do not ask for confirmation on a terminal
+        #[arg(long)]
+        yes: bool,
     },
-    /// Pair two regions: each keeps a copy of the other's present and future accounts. Cannot be
-    /// undone
+    /// Pair two regions: each keeps a copy of the other's present and future accounts
     Pair {
         /// The first region
         region: String,
@@ -51,7 +56,7 @@ enum RegionCommand {
         wait: bool,
     },
     /// Replicate a region's accounts across three regions, so that losing any one region loses no
-    /// data and needs no action. Cannot be undone
+    /// data and needs no action
     Span {
         /// The region whose accounts are replicated; their leaders stay there
         region: String,
@@ -61,6 +66,14 @@ enum RegionCommand {
         /// Wait until every shard spans the three regions
         #[arg(long)]
         wait: bool,
+    },
+    /// Undo `pin`, `pair` or `span`; replicas in other regions are deleted
+    Unset {
+        /// The region; of a pair, either one
+        region: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
     },
     /// Switch a region's accounts over to the other region of its pair: planned, without data loss
     Switchover {
@@ -108,7 +121,8 @@ pub(crate) async fn run(args: RegionArgs) -> anyhow::Result<()> {
         RegionCommand::Status { check, accounts } => {
             status::run(&context()?, check, accounts).await
         }
-        RegionCommand::Pin { region } => pin(&context()?, &region).await,
+        RegionCommand::Pin { region, yes } => pin(&context()?, &region, yes).await,
+        RegionCommand::Unset { region, yes } => unset(&context()?, &region, yes).await,
         RegionCommand::Pair { region, pair: other, wait } => {
             pair(&context()?, &region, other, wait).await
         }
@@ -124,7 +138,57 @@ pub(crate) async fn run(args: RegionArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn pin(context: &Context, region: &str) -> anyhow::Result<()> {
+/// The status of a region. If there is none, the change itself is refused with the reason.
+async fn status_of(context: &Context, region: &str) -> anyhow::Result<Option<RegionStatus>> {
+    let listed = context.admin()?.list_regions(Default::default()).await?.regions;
+    Ok(listed.into_iter().find(|status| status.name == region))
+}
+
+async fn unset(context: &Context, region: &str, yes: bool) -> anyhow::Result<()> {
+    let status = status_of(context, region).await?.unwrap_or_default();
+    let others = status.copy_in.join(" and ");
+    let warning = match status.policy() {
+        RegionPolicy::Unspecified | RegionPolicy::Single => None,
+        RegionPolicy::Pinned => {
+            Some(format!("Other regions will forward the anchors of {region}."))
+        }
+        RegionPolicy::Paired => Some(format!(
+            "{region} and {others} will delete their copies of each other: neither can be failed \
+             over afterwards."
+        )),
+        RegionPolicy::Spanned => Some(format!(
+            "The replicas in {others} will be deleted: the accounts will wait if {region} is lost."
+        )),
+    };
+    if let Some(warning) = warning.filter(|_| !yes) {
+        if !std::io::stdin().is_terminal() {
+            let problem = format!("nothing was changed. {warning}");
+            return Err(Failure::new(Exit::Usage, problem, "add --yes to confirm").into());
+        }
+        confirm_on_terminal(&warning, region).await?;
+    }
+    let request = admin_v1::UnsetRegionRequest { region: region.to_owned() };
+    context.admin()?.unset_region(request).await?;
+    let complete = status.copy_in.is_empty();
+    let view =
+        ChangeView { region, change: "unset", others: &status.copy_in, complete, shards: None };
+    output::print(context.output, &view, || {
+        let deleted = format!(" Its replicas in {others} are being deleted.");
+        format!("{region} has no policy.{}", if complete { "" } else { &deleted })
+    })
+}
+
+async fn pin(context: &Context, region: &str, yes: bool) -> anyhow::Result<()> {
+    let status = status_of(context, region).await?;
+    if let Some(status) = status.filter(|it| !yes && it.policy() == RegionPolicy::Single) {
+        let warning = format!(
+            "This pins the present accounts of {region} ({}) and all future ones. Nodes of other \
+             regions will refuse their calls, and no other region can keep a copy for the loss of \
+             {region}. `anchorhold region unset {region}` undoes it.",
+            status.accounts
+        );
+        confirm_on_terminal(&warning, region).await?;
+    }
     context.admin()?.pin_region(admin_v1::PinRegionRequest { region: region.to_owned() }).await?;
     let view = ChangeView { region, change: "pinned", others: &[], complete: true, shards: None };
     output::print(context.output, &view, || {

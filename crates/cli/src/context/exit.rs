@@ -125,6 +125,9 @@ pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
     if call.reason() == Some(Reason::QuotaExceeded) {
         return Some("`anchorhold account quota show ACCOUNT` shows the limits and the usage");
     }
+    if call.reason() == Some(Reason::DecommissionImpossible) {
+        return Some("add a node first, or pass --force to let the decommission wait for one");
+    }
     if call.reason() == Some(Reason::WrongCluster) {
         return Some(
             "`anchorhold cluster status --endpoint NODE` shows each node's cluster; give only the \

@@ -229,6 +229,24 @@ pub enum CatalogCommand {
         /// The limits to set; the others stay. `None` removes all.
         limits: Option<super::Quota>,
     },
+    /// As `CreateAccount`, with the number of a deleted account: its revisions begin above all that
+    /// were used, so old etags and resume tokens match nothing. Needs format 3.
+    RecreateAccount {
+        /// Names the request.
+        request_id: RequestId,
+        /// Its name.
+        name: String,
+        /// Its placement class.
+        class: ClassId,
+        /// Its number.
+        number: AccountNumber,
+        /// Its first keys.
+        keys: Vec<ApiKey>,
+        /// As for `CreateAccount`.
+        cuts: Vec<Key>,
+        /// As for `CreateAccount`.
+        placements: Vec<Vec<NodeId>>,
+    },
 }
 
 /// What a command did.
@@ -451,6 +469,7 @@ impl CatalogCommand {
     pub fn request_id(&self) -> Option<RequestId> {
         match self {
             Self::CreateAccount { request_id, .. }
+            | Self::RecreateAccount { request_id, .. }
             | Self::AddKey { request_id, .. }
             | Self::RotateKey { request_id, .. }
             | Self::RevokeKey { request_id, .. }

@@ -4,7 +4,7 @@
 //! its accounts: the region itself, or its pair after a switchover or failover. The default class
 //! belongs to the first node's region, and takes that name with the first [`RegionChange`].
 //!
-//! Invariants: a pair is mutual; a pinned region is in no pair or span; a policy, once set, stays.
+//! Invariants: a pair is mutual; a pinned region is in no pair or span; a policy stays until it is unset.
 //!
 //! Not here: whether a region has enough zones or answers (`server`), moving replicas (`placement`).
 
@@ -47,6 +47,8 @@ pub enum RegionChange {
         /// The region that serves them.
         to: String,
     },
+    /// Take the policy away; of a pair, that of both regions. Needs format 3.
+    Unset,
 }
 
 /// The takeover of a lost region by its pair. The nodes that it names are fenced for good.
@@ -226,6 +228,7 @@ impl Draft<'_> {
                 self.region(to)?;
                 classes.switch_over(region, to)?;
             }
+            RegionChange::Unset => self.unset(&mut classes, region)?,
         }
         let class = classes.entry(region).class_id;
         let is_changed = |new: &ClassRecord| self.state.classes.get(&new.class_id) != Some(new);
@@ -255,6 +258,25 @@ impl Draft<'_> {
             classes.set_kind(name, ClassKind::Paired { pair: other.to_owned(), witness: None })?;
             let record = RegionRecord { name: name.to_owned(), pair: Some(other.to_owned()) };
             self.changes.push(CatalogChange::Region(record));
+        }
+        Ok(())
+    }
+
+    fn unset(&mut self, classes: &mut Classes, region: &str) -> Result<(), CatalogRejection> {
+        let pair = self.region(region)?.pair.clone();
+        for name in std::iter::once(region).chain(pair.as_deref()) {
+            let class = classes.entry(name);
+            if let Some(home) = class.home.as_deref().filter(|home| *home != name) {
+                return Err(impossible(format!(
+                    "the accounts of {name} are served by {home}: first run `anchorhold region \
+                     switchover {name} --to {name}`"
+                )));
+            }
+            class.kind = ClassKind::Zonal;
+            if pair.is_some() {
+                let record = RegionRecord { name: name.to_owned(), pair: None };
+                self.changes.push(CatalogChange::Region(record));
+            }
         }
         Ok(())
     }

@@ -267,6 +267,7 @@ fn any_config() -> impl Strategy<Value = PlacementConfig> {
                 outgoing_max: outgoing,
                 leader_transfers_max: transfers,
                 splits_max: splits,
+                switchovers_max: splits,
                 merges_max,
                 operators_max: operators,
                 split_bytes: split << 20,
@@ -320,6 +321,7 @@ fn quorums(status: &ShardStatus, operator: &Operator) -> Vec<BTreeSet<NodeId>> {
 struct Running {
     operators: usize,
     splits: usize,
+    switchovers: usize,
     merges: usize,
     incoming: BTreeMap<NodeId, usize>,
     outgoing: BTreeMap<NodeId, usize>,
@@ -331,6 +333,7 @@ impl Running {
         let leader = view.shard(operator.shard_id).unwrap().leader;
         self.operators += 1;
         self.splits += usize::from(operator.steps.contains(&Step::Split));
+        self.switchovers += usize::from(crate::pair::is_switchover(operator));
         self.merges += usize::from(operator.merges_into().is_some());
         let is_small = view.shard(operator.shard_id).unwrap().bytes < SMALL_SHARD_BYTES;
         if is_small && operator.reason == Reason::MissingLearner {
@@ -356,6 +359,7 @@ impl Running {
         };
         assert!(self.operators <= config.operators_max, "{operator}: {}", self.operators);
         assert!(self.splits <= config.splits_max, "{operator}: {}", self.splits);
+        assert!(self.switchovers <= config.switchovers_max, "{operator}: {}", self.switchovers);
         assert!(self.merges <= config.merges_max, "{operator}: {}", self.merges);
         let spreads = matches!(operator.reason, Reason::Diversity(_));
         for node_id in operator.added() {

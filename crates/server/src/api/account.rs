@@ -59,6 +59,8 @@ service! {
             = "ListAccounts", Operators, list;
         delete_account(wire::DeleteAccountRequest) -> wire::DeleteAccountResponse
             = "DeleteAccount", Operators, account_deletion::delete;
+        repair_aliases(wire::RepairAliasesRequest) -> wire::RepairAliasesResponse
+            = "RepairAliases", Operators, super::alias_repair::repair;
         create_api_key(wire::CreateApiKeyRequest) -> wire::CreateApiKeyResponse
             = "CreateApiKey", Operators, create_key;
         create_named_api_key(wire::CreateNamedApiKeyRequest) -> wire::CreateNamedApiKeyResponse
@@ -109,14 +111,27 @@ async fn create(
     let cuts = presplit::even_cuts(AccountNumber(0), shards);
     let placements = placements(&call.core.host, &catalog, class, cuts.len() + 1)?;
     let (key, text) = make_key(&call, request_id);
-    let command = CatalogCommand::CreateAccount {
-        request_id,
-        name: request.name.clone(),
-        class: class.class_id,
-        number: Some(request.number).filter(|number| *number != 0).map(AccountNumber),
-        keys: vec![key],
-        cuts,
-        placements,
+    let (name, class, keys) = (request.name.clone(), class.class_id, vec![key]);
+    let number = Some(request.number).filter(|number| *number != 0).map(AccountNumber);
+    let command = match reused_number(&call, number).await? {
+        Some(number) => CatalogCommand::RecreateAccount {
+            request_id,
+            name,
+            class,
+            number,
+            keys,
+            cuts,
+            placements,
+        },
+        None => CatalogCommand::CreateAccount {
+            request_id,
+            name,
+            class,
+            number,
+            keys,
+            cuts,
+            placements,
+        },
     };
     match propose(&call, command).await {
         Ok(CatalogOutcome::AccountCreated { account, .. }) => {
@@ -137,6 +152,18 @@ async fn create(
         }
         Err(failure) => Err(failure),
     }
+}
+
+/// The wanted number, if a deleted account had it and the cluster knows `RecreateAccount`.
+async fn reused_number(
+    call: &Call,
+    wanted: Option<AccountNumber>,
+) -> Result<Option<AccountNumber>, Failure> {
+    let Some(number) = wanted.filter(|_| call.core.host.protocol().is_finalized()) else {
+        return Ok(None);
+    };
+    let was_used = |catalog: &CatalogState| catalog.deleted_accounts.contains_key(&number);
+    Ok(was_used(&*call.core.catalog_with(was_used, &call.deadline).await?).then_some(number))
 }
 
 /// The account that a request made before, if it had this name.

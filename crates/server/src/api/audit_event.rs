@@ -143,6 +143,7 @@ fn target(request: &dyn Any) -> Fields {
     copy! {
         CreateAccountRequest { name, placement_class }
         DeleteAccountRequest { account, validate_only }
+        RepairAliasesRequest { account }
         CreateApiKeyRequest { account }
         RotateApiKeyRequest { account }
         DeleteIssuerRequest { account, url, audience }
@@ -155,12 +156,13 @@ fn target(request: &dyn Any) -> Fields {
         DrainNodeRequest { node_id }
         ResumeNodeRequest { node_id }
         MaintainNodeRequest { node_id }
-        DecommissionNodeRequest { node_id }
+        DecommissionNodeRequest { node_id, force }
         CancelOperatorRequest { shard_id }
         TransferShardRequest { shard_id, node_id }
         MoveShardRequest { shard_id, from_node_id, to_node_id }
         MergeShardRequest { shard_id }
         PinRegionRequest { region }
+        UnsetRegionRequest { region }
         PairRegionsRequest { region, pair }
         SpanRegionsRequest { region, others }
         SwitchOverRegionRequest { region, to }

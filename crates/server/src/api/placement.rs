@@ -132,6 +132,16 @@ async fn decommission_node(
     call: Call,
     request: wire::DecommissionNodeRequest,
 ) -> Result<wire::DecommissionNodeResponse, Failure> {
+    let node_id = NodeId(request.node_id);
+    // Its replacement may just have joined, or another node may just have been told to leave.
+    call.core.catch_up_with_catalog(&call.deadline).await?;
+    let catalog = call.core.catalog();
+    let config = call.core.placement.planning(&catalog.scheduler);
+    let obstacle = super::decommission::obstacle(&catalog, &config, node_id);
+    if let Some(obstacle) = obstacle.filter(|_| !request.force) {
+        let message = format!("the decommission of {node_id} could not finish: {obstacle}");
+        return Err(Failure::new(Reason::DecommissionImpossible, message));
+    }
     wish(&call, request.node_id, Wish::Leave, None).await?;
     Ok(wire::DecommissionNodeResponse {})
 }

@@ -36,6 +36,8 @@ service! {
         list_regions(wire::ListRegionsRequest) -> wire::ListRegionsResponse
             = "ListRegions", Operators, status::list;
         pin_region(wire::PinRegionRequest) -> wire::PinRegionResponse = "PinRegion", Operators, pin;
+        unset_region(wire::UnsetRegionRequest) -> wire::UnsetRegionResponse
+            = "UnsetRegion", Operators, unset;
         pair_regions(wire::PairRegionsRequest) -> wire::PairRegionsResponse
             = "PairRegions", Operators, pair;
         span_regions(wire::SpanRegionsRequest) -> wire::SpanRegionsResponse
@@ -54,6 +56,16 @@ async fn pin(
     check_names(&call, &[("region", &request.region)]).await?;
     change(&call, &request.region, RegionChange::Pin).await?;
     Ok(wire::PinRegionResponse {})
+}
+
+async fn unset(
+    call: Call,
+    request: wire::UnsetRegionRequest,
+) -> Result<wire::UnsetRegionResponse, Failure> {
+    check_names(&call, &[("region", &request.region)]).await?;
+    super::finalize::require_finalized(&call.core, "`region unset`")?;
+    change(&call, &request.region, RegionChange::Unset).await?;
+    Ok(wire::UnsetRegionResponse {})
 }
 
 async fn pair(

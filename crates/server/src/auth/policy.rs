@@ -103,6 +103,7 @@ rules! {
         GetAccount => VIEWER,
         ListAccounts => VIEWER,
         DeleteAccount => AUDITED,
+        RepairAliases => AUDITED,
         CreateApiKey => AUDITED,
         CreateNamedApiKey => AUDITED,
         RotateApiKey => AUDITED,
@@ -166,6 +167,7 @@ rules! {
     "admin.v1.RegionService" {
         ListRegions => VIEWER,
         PinRegion => AUDITED,
+        UnsetRegion => AUDITED,
         PairRegions => AUDITED,
         SpanRegions => AUDITED,
         SwitchOverRegion => AUDITED,

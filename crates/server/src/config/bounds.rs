@@ -74,6 +74,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("placement.split_load_anchors_min", 0, COUNT_MAX),
     ("placement.split_settle_ms", 0, MS_MAX),
     ("placement.splits_max", 0, COUNT_MAX),
+    ("placement.switchovers_max", 1, COUNT_MAX),
     ("placement.merge_bytes_max", 0, BYTES_MAX),
     ("placement.merge_load_max", 0, COUNT_MAX),
     ("placement.merge_settle_ms", 0, MS_MAX),

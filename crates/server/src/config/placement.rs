@@ -62,6 +62,8 @@ pub struct PlacementSettings {
     pub split_settle_ms: u64,
     /// Splits at once, at most.
     pub splits_max: usize,
+    /// Shards that switch over to the paired region at once, at most. More finish sooner, and pause longer.
+    pub switchovers_max: usize,
     /// Whether small neighbours are merged. Nothing depends on it but the number of shards.
     pub merges: bool,
     /// Both are smaller than this to be merged, in bytes of records.
@@ -103,6 +105,7 @@ impl Default for PlacementSettings {
             split_load_anchors_min: plan.split_load_anchors_min,
             split_settle_ms: plan.split_settle_ms,
             splits_max: plan.splits_max,
+            switchovers_max: plan.switchovers_max,
             merges: plan.merges,
             merge_bytes_max: plan.merge_bytes_max,
             merge_load_max: plan.merge_load_max,
@@ -172,6 +175,7 @@ impl PlacementSettings {
             split_load_anchors_min: self.split_load_anchors_min,
             split_settle_ms: self.split_settle_ms,
             splits_max: self.splits_max,
+            switchovers_max: self.switchovers_max,
             merges: self.merges,
             merge_bytes_max: self.merge_bytes_max,
             merge_load_max: self.merge_load_max,

@@ -16,7 +16,9 @@
 //! by the time of its anchor's shard. `docs/internals/aliases.md` has the argument.
 //!
 //! Not here: what a step does (`model`), erasing stale claims (`maintenance::alias_sweep`), the `alias:`
-//! prefix in requests (`api::names`).
+//! prefix in requests (`api::names`), rebuilding claims after a failover (`repair`).
+
+pub(crate) mod repair;
 
 use std::time::Duration;
 
@@ -176,7 +178,7 @@ impl<'a> Aliases<'a> {
         results: &mut Results,
     ) -> Vec<Claimant> {
         let claims: Vec<_> = taken.iter().map(|(one, claim)| (one.slot, *claim)).collect();
-        let mut again = Vec::new();
+        let (mut again, mut refused) = (Vec::new(), Vec::new());
         for ((one, claim), checked) in taken.into_iter().zip(self.check(&claims).await) {
             let is_create = matches!(one.routed.write, Write::Create(_));
             match checked {
@@ -185,6 +187,7 @@ impl<'a> Aliases<'a> {
                     let message = format!("anchor {} has this alias", claim.anchor);
                     let failure = Failure::new(Reason::AliasExists, message);
                     results[one.item] = Err(failure.with(METADATA_ANCHOR_ID, claim.anchor));
+                    refused.extend(is_create.then_some(one));
                 }
                 // What the anchor's shard would answer, without two more writes.
                 Ok(Checked { is_held: true, .. }) if is_create => {
@@ -196,7 +199,24 @@ impl<'a> Aliases<'a> {
                 }
             }
         }
+        self.answer_retries(refused, results).await;
         again
+    }
+
+    /// Gives the creates that have run before their first outcome: the anchor may have been deleted,
+    /// and its alias taken by another. Under a claim that has run out, only a retry is answered.
+    async fn answer_retries(&mut self, refused: Vec<Claimant>, results: &mut Results) {
+        let probe = |Claimant { item, routed, id, .. }| {
+            let write = Box::new(routed.write);
+            let write = Write::Claimed { id, write_before: Timestamp(0), write };
+            (item, RoutedWrite { write, ..routed })
+        };
+        let (items, writes): (Vec<usize>, _) = refused.into_iter().map(probe).unzip();
+        for (item, outcome) in items.into_iter().zip(self.write(writes).await) {
+            if !matches!(outcome, Ok(Outcome::Rejected(Rejection::ClaimExpired { .. }))) {
+                results[item] = outcome;
+            }
+        }
     }
 
     /// Asks the shards of the anchors what became of claims, given with their slots.

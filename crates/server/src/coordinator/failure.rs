@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anchorhold_model::{Key, NodeId};
-use anchorhold_proto::failure::{METADATA_LEADER, METADATA_LEADER_NODE_ID};
+use anchorhold_proto::failure::{METADATA_FENCED, METADATA_LEADER, METADATA_LEADER_NODE_ID};
 use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 
@@ -95,12 +95,17 @@ impl Core {
             failure.reason,
             Reason::NoLeader | Reason::NotLeader | Reason::ShardUnavailable
         );
-        if is_unled && let Some(failure) = self.home_unavailable(key) {
-            return failure.retry_after(REGION_PAUSE);
-        }
         // A LOCAL read needs no quorum.
         let needs_quorum = read.is_none_or(|read| read.level != Level::Local);
         let is_late = matches!(failure.reason, Reason::CommitUnknown | Reason::DeadlineExceeded);
+        if self.host.is_fenced() && needs_quorum && (is_unled || is_late) {
+            let message = "this node is fenced, and the shard has no leader among the fenced nodes. \
+                           LOCAL reads need none: export with `--consistency local`";
+            return Failure { message: message.to_owned(), ..failure }.with(METADATA_FENCED, true);
+        }
+        if is_unled && let Some(failure) = self.home_unavailable(key) {
+            return failure.retry_after(REGION_PAUSE);
+        }
         match self.routes.table().of_key(key).filter(|_| needs_quorum && (is_unled || is_late)) {
             Some(shard) => QuorumLoss::of_shard(&self.host, shard).explain(failure),
             None => failure,

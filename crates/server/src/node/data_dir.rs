@@ -18,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::data_format;
 use crate::error::{DataDirError, with_causes};
+use crate::maintenance::alias_repair::RepairedUpTo;
 
 /// A locked data directory.
 #[derive(Debug)]
@@ -146,6 +147,15 @@ impl DataDir {
         }
     }
 
+    /// Whose aliases this node has repaired. If that cannot be read, it repairs them again.
+    pub(super) fn repaired_aliases(&self) -> RepairedUpTo {
+        self.read(ALIASES_FILE).ok().flatten().unwrap_or_default()
+    }
+
+    pub(super) fn set_repaired_aliases(&self, done: &RepairedUpTo) -> Result<(), DataDirError> {
+        self.write(ALIASES_FILE, done)
+    }
+
     /// The format stamp, and the store for a higher one.
     pub(super) fn format(self: &Arc<Self>) -> Result<StoredFormat, DataDirError> {
         let store = Arc::new(StampFile(Arc::downgrade(self)));
@@ -203,6 +213,7 @@ const IDENTITY_FILE: &str = "identity";
 const INSTANCE_FILE: &str = "instance";
 const FAILOVERS_FILE: &str = "failovers";
 const PEERS_FILE: &str = "peers";
+const ALIASES_FILE: &str = "repaired-aliases";
 const INIT_FILE: &str = "bootstrap";
 
 fn checksum(content: &str) -> String {

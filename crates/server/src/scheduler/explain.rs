@@ -93,6 +93,7 @@ impl Explainer<'_> {
             }
             Limit::Merges => ("merges", config.merges_max, "merges_max"),
             Limit::Splits => ("splits", config.splits_max, "splits_max"),
+            Limit::Switchovers => ("switchovers", config.switchovers_max, "switchovers_max"),
         };
         format!("the limit of concurrent {what} is reached (at most {most}, placement.{setting})")
     }

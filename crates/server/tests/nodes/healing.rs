@@ -502,7 +502,7 @@ async fn a_node_that_is_to_leave_gives_everything_away_and_is_removed() {
     let ids = write(&cluster, &key, 10, 1).await;
     let leaving = id_of(&cluster, 2);
     let core = Arc::clone(cluster.nodes[0].as_ref().unwrap().core());
-    let request = DecommissionNodeRequest { node_id: leaving.0 };
+    let request = DecommissionNodeRequest { node_id: leaving.0, force: false };
     cluster.placement(0).decommission_node(request).await.unwrap();
     eventually("the node is removed", || async {
         let state = core.catalog().nodes[&leaving].state;
@@ -535,7 +535,7 @@ async fn a_node_that_left_while_it_was_away_hears_of_it_and_takes_no_requests() 
     let leaving = id_of(&cluster, 2);
     let core = Arc::clone(cluster.nodes[0].as_ref().unwrap().core());
     cluster.stop(2).await;
-    let request = DecommissionNodeRequest { node_id: leaving.0 };
+    let request = DecommissionNodeRequest { node_id: leaving.0, force: false };
     cluster.placement(0).decommission_node(request).await.unwrap();
     eventually("the node is removed", || async {
         (core.catalog().nodes[&leaving].state == NodeState::Removed).then_some(())
@@ -561,8 +561,15 @@ async fn a_node_that_cannot_leave_says_why_and_leaves_once_there_is_room() {
     let mut cluster = Cluster::start_with(3, impatient).await;
     cluster.account("one", 3).await;
     let leaving = id_of(&cluster, 2);
-    let request = DecommissionNodeRequest { node_id: leaving.0 };
-    cluster.placement(0).decommission_node(request).await.unwrap();
+    let request = DecommissionNodeRequest { node_id: leaving.0, force: false };
+    let refused = cluster.placement(0).decommission_node(request).await.unwrap_err();
+    assert_eq!(
+        anchorhold_proto::reason_of(&refused),
+        Some(anchorhold_proto::Reason::DecommissionImpossible)
+    );
+    assert!(refused.message().ends_with("there would be 2"), "{refused}");
+    let forced = DecommissionNodeRequest { force: true, ..request };
+    cluster.placement(0).decommission_node(forced).await.unwrap();
     eventually("the node says that nothing else has room", || {
         let mut placement = cluster.placement(1);
         async move {
@@ -591,7 +598,7 @@ async fn a_catalog_leader_that_ends_at_any_moment_leaves_nothing_half_done() {
     let key = cluster.account("one", 4).await;
     let ids = write(&cluster, &key, 10, 1).await;
     let leaving = id_of(&cluster, 3);
-    let request = DecommissionNodeRequest { node_id: leaving.0 };
+    let request = DecommissionNodeRequest { node_id: leaving.0, force: false };
     cluster.placement(0).decommission_node(request).await.unwrap();
     for _ in 0..4 {
         let leader = eventually("somebody leads the catalog", || async {

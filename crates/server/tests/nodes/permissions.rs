@@ -91,6 +91,7 @@ const ANCHOR_METHODS: &[Row] = &[
 const ADMIN_METHODS: &str = "
     CreateAccount GetAccount ListAccounts CreateApiKey CreateNamedApiKey RotateApiKey RevokeApiKey
     SetIssuer DeleteIssuer LayOutAccount DeleteAccount GetQuota SetQuota ClearQuota
+    RepairAliases UnsetRegion
     ListBackupAccounts ReadShard ReadShardFeatureMap BeginRestore GetStoredAnchors RestoreAnchors
     FinishRestore
     GetClusterStatus ListNodes ReleaseBallast ListZones ListShards SplitShard GetReplicaDigest

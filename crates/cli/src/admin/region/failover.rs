@@ -273,6 +273,11 @@ impl OutcomeView {
         if 0 < self.ranges_missing {
             lines.push(format!("{} without a copy started empty.", self.missing_ranges()));
         }
+        lines.push(
+            "Aliases are being repaired; `anchorhold account repair-aliases ACCOUNT` lists the \
+             anchors that lose theirs."
+                .to_owned(),
+        );
         lines.join("\n")
     }
 }

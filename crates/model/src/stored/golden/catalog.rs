@@ -121,7 +121,20 @@ fn commands() -> Vec<CatalogCommand> {
         begin_restore(),
         C::FinishRestore { accounts: vec![account], backup: TIME },
         C::SetQuota { request_id: Some(request_id), account, limits: Some(QUOTA) },
+        recreate_account(),
     ]
+}
+
+fn recreate_account() -> CatalogCommand {
+    CatalogCommand::RecreateAccount {
+        request_id: REQUEST,
+        name: text("name"),
+        class: CLASS,
+        number: ACCOUNT,
+        keys: Vec::new(),
+        cuts: Vec::new(),
+        placements: vec![vec![NodeId(1)]],
+    }
 }
 
 const QUOTA: crate::catalog::Quota =
@@ -349,6 +362,7 @@ fn stored_bytes_of_the_catalog_do_not_change() {
         RegionChange::Pair { pair: text("pair") },
         RegionChange::Span { others: [text("other")].into() },
         RegionChange::SwitchOver { to: text("to") },
+        RegionChange::Unset,
     ]);
     golden.bytes("access key", &changes()[16].row().0);
     golden.variants(&access_changes());

@@ -43,7 +43,7 @@ fn interrupt(simulation: &mut Simulation, steps: usize) {
 }
 
 #[test]
-fn two_hundred_small_shards_are_paired_and_switched_over_in_a_few_plans() {
+fn two_hundred_small_shards_are_paired_in_a_few_plans_and_switch_over_in_groups_of_eight() {
     let layout = Layout { shards: 400, shard_bytes: 1 << 20, ..PAIR };
     let config = PlacementConfig { operators_max: 64, ..PlacementConfig::default() };
     let mut simulation = layout.build(config, LifecycleConfig::default());
@@ -59,8 +59,8 @@ fn two_hundred_small_shards_are_paired_and_switched_over_in_a_few_plans() {
     };
     // Each region's 200 shards get learners; the first region's are switched over and back.
     assert_eq!(plans_for(0, "missing_learner").0, 400_usize.div_ceil(64));
-    assert_eq!(plans_for(1, "misplaced_voter"), (200_usize.div_ceil(64), 0));
-    assert_eq!(plans_for(0, "misplaced_voter"), (200_usize.div_ceil(64), 0));
+    assert_eq!(plans_for(1, "misplaced_voter"), (200 / 8, 0));
+    assert_eq!(plans_for(0, "misplaced_voter"), (200 / 8, 0));
 }
 
 #[test]

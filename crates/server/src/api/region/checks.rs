@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anchorhold_model::catalog::{NodeRecord, RegionChange, Wish};
+use anchorhold_model::catalog::{ClassKind, NodeRecord, RegionChange, Wish};
 use anchorhold_proto::{Failure, Reason};
 use futures::future::try_join_all;
 
@@ -22,6 +22,7 @@ pub(super) async fn check(core: &Core, region: &str, change: &RegionChange) -> R
             check_zones(&core.survey().await, [region, pair], config.voters)
         }
         RegionChange::SwitchOver { to } => check_switchover(core, region, to, config.voters).await,
+        RegionChange::Unset => check_unset(&core.survey().await, region, config.voters),
         RegionChange::Span { others } => {
             let others = others.iter().map(String::as_str);
             let regions: Vec<&str> = std::iter::once(region).chain(others).collect();
@@ -53,6 +54,38 @@ async fn check_switchover(
     // Only the target needs all its zones: a region that has lost one can still be evacuated.
     check_zones(&survey, [to], voters)?;
     check_round_trips(core, &survey, &[from, to]).await
+}
+
+/// Each region must be able to hold its own shards, and no switchover may be under way.
+fn check_unset(survey: &Survey, region: &str, voters: usize) -> Result<(), String> {
+    // A silent node may hold the only copy, and would go on believing in the pair.
+    if let Some(silent) = survey.nodes().find(|node| !survey.is_up(node.node_id)) {
+        return Err(format!("{} does not answer: start or decommission it", silent.node_id));
+    }
+    let (catalog, shards) = (&survey.catalog, survey.shards());
+    let pair = catalog.regions.get(region).and_then(|record| record.pair.as_deref());
+    for name in std::iter::once(region).chain(pair) {
+        let Some(class) = catalog.class_of_region(name) else { continue };
+        let own = || shards.iter().map(|it| &it.descriptor).filter(|it| it.class == class.class_id);
+        if own().next().is_none()
+            || matches!(class.kind, ClassKind::Zonal | ClassKind::Pinned { .. })
+        {
+            continue;
+        }
+        let mut voting = own().flat_map(|shard| shard.voters());
+        if pair.is_some() && voting.any(|voter| survey.region_of(voter.node_id) != Some(name)) {
+            return Err(format!("the switchover to {name} is not complete: wait for it"));
+        }
+        let zones: BTreeSet<&str> = live_nodes(survey, name).map(|it| it.zone.as_str()).collect();
+        if zones.len() < voters {
+            let count = zones.len();
+            return Err(format!(
+                "{name} has too few zones: to hold its shards alone it needs a live node in \
+                 {voters} zones, and it has one in {count}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The nodes of a region that answer and are not being decommissioned.
