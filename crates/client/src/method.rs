@@ -227,6 +227,8 @@ mod tests {
                 BEGIN_RESTORE,
                 GET_STORED_ANCHORS,
                 RESTORE_ANCHORS,
+                SET_QUOTA,
+                CLEAR_QUOTA,
             ]
             .map(|one| one.path.to_owned()),
         );

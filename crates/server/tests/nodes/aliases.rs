@@ -225,7 +225,7 @@ async fn a_retried_delete_spares_the_next_holder() {
 /// What a node leaves behind that crashes between the claim and the anchor.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_claim_runs_out() {
-    let mut account = Account::start(1).await;
+    let mut account = Account::start(NODES).await;
     let (core, slot) = (account.core(0), "orphan".parse::<Alias>().unwrap().slot(ACCOUNT));
     let operation = OperationId { request_id: RequestId(30), item: 0 };
     let pose = pose_from_wire(aliased("", 1).pose).unwrap();
@@ -235,10 +235,10 @@ async fn an_abandoned_claim_runs_out() {
     let claim = RoutedWrite { key: slot.key(), operation, write };
     core.write_all(vec![claim], &core.deadline(Duration::from_secs(30))).await.0.remove(0).unwrap();
     assert_eq!(account.try_create(aliased("orphan", 2), 31).await, Err(Reason::AliasBusy));
-    assert_eq!(account.get(0, "orphan").await, Err(Reason::AnchorNotFound));
+    assert_eq!(account.get(1, "orphan").await, Err(Reason::AnchorNotFound));
     account.cluster.pass(Duration::from_millis(CLAIM_MS));
     let created = account.create(aliased("orphan", 2), 31).await;
-    assert_eq!(account.get(0, "orphan").await, Ok(created.unwrap()));
+    assert_eq!(account.get(1, "orphan").await, Ok(created.unwrap()));
     account.cluster.stop_all().await;
 }
 
