@@ -3,6 +3,7 @@ FROM rust:1.95-slim-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --profile dist --package anchorhold
+RUN cargo xtask notices > THIRD-PARTY-NOTICES
 
 FROM debian:bookworm-slim
 # anchorhold-node needs curl and jq; S3 and OpenID Connect need the public CAs.
@@ -14,6 +15,7 @@ RUN groupadd --gid 6480 anchorhold \
     && useradd --uid 6480 --gid 6480 --no-create-home --home-dir /var/lib/anchorhold anchorhold \
     && install -d -o 6480 -g 6480 /var/lib/anchorhold /etc/anchorhold
 COPY --from=build /source/target/dist/anchorhold /usr/local/bin/anchorhold
+COPY --from=build /source/LICENSE /source/THIRD-PARTY-NOTICES /usr/share/doc/anchorhold/
 COPY deploy/docker/anchorhold-node /usr/local/bin/anchorhold-node
 USER 6480:6480
 WORKDIR /var/lib/anchorhold

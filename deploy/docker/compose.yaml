@@ -2,7 +2,6 @@
 name: anchorhold
 
 x-environment: &environment
-  NEW_CLUSTER: compose
   SEED_PEERS: a:6481,b:6481,c:6481
   ANCHORHOLD_DATA_DIR: /var/lib/anchorhold/data
   ANCHORHOLD_CLIENT_ADDRESS: 0.0.0.0:6480
@@ -34,7 +33,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
 
 services:
-  # Creates the certificates and the admin key, once. The CA's key is not kept.
+  # Creates the certificates, the admin key and the cluster, once. The CA's key is not kept.
   setup:
     image: anchorhold
     pull_policy: build
@@ -48,10 +47,12 @@ services:
         anchorhold cert init --dir . --force
         anchorhold cert issue node --dir . --force --days 3650 --host a,b,c,localhost,127.0.0.1
         rm ca.key
+        # Exit code 5: only the secrets were lost.
+        anchorhold init compose --data-dir /var/lib/anchorhold/data || [ $$? = 5 ]
         umask 077
         echo "aha_$$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')" > admin.key.new
         mv admin.key.new admin.key
-    volumes: ["secrets:/etc/anchorhold"]
+    volumes: ["data-a:/var/lib/anchorhold", "secrets:/etc/anchorhold"]
 
   a:
     <<: *node

@@ -48,27 +48,24 @@ spec:
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/region']" } }
             - name: ANCHORHOLD_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            # Exists only during the first start, so that an empty disk never starts a second cluster.
-            - name: NEW_CLUSTER
-              valueFrom: { configMapKeyRef: { name: anchorhold-new-cluster, key: name, optional: true } }
             - name: DOMAIN
               value: anchorhold.$(NAMESPACE).svc.cluster.local
             - name: SEED_PEERS
               value: anchorhold-0.$(DOMAIN):6481,anchorhold-1.$(DOMAIN):6481,anchorhold-2.$(DOMAIN):6481
             - { name: ANCHORHOLD_CONFIG, value: /etc/anchorhold/config/anchorhold.toml }
             - { name: ANCHORHOLD_DATA_DIR, value: /var/lib/anchorhold/data }
-            - { name: ANCHORHOLD_CLIENT_ADDRESS, value: "0.0.0.0:6480" }
-            - { name: ANCHORHOLD_PEER_ADDRESS, value: "0.0.0.0:6481" }
-            - { name: ANCHORHOLD_HTTP_ADDRESS, value: "0.0.0.0:6482" }
+            - { name: ANCHORHOLD_CLIENT_ADDRESS, value: "[::]:6480" }
+            - { name: ANCHORHOLD_PEER_ADDRESS, value: "[::]:6481" }
+            - { name: ANCHORHOLD_HTTP_ADDRESS, value: "[::]:6482" }
             - { name: ANCHORHOLD_CLIENT_ADVERTISED, value: "$(POD).$(DOMAIN):6480" }
             - { name: ANCHORHOLD_PEER_ADVERTISED, value: "$(POD).$(DOMAIN):6481" }
             - { name: ANCHORHOLD_TLS_CERT_FILE, value: /etc/anchorhold/tls/tls.crt }
             - { name: ANCHORHOLD_TLS_KEY_FILE, value: /etc/anchorhold/tls/tls.key }
-            - { name: ANCHORHOLD_TLS_CA_FILE, value: /etc/anchorhold/tls/ca.crt }
+            - { name: ANCHORHOLD_TLS_CA_FILE, value: /etc/anchorhold/ca/ca.crt }
             - { name: ANCHORHOLD_ADMIN_KEY_FILE, value: /etc/anchorhold/admin/admin.key }
             # For the drain, and for commands that run in the pod.
             - { name: ANCHORHOLD_ENDPOINTS, value: "$(POD).$(DOMAIN):6480" }
-            - { name: ANCHORHOLD_CA_FILE, value: /etc/anchorhold/tls/ca.crt }
+            - { name: ANCHORHOLD_CA_FILE, value: /etc/anchorhold/ca/ca.crt }
           ports:
             - { name: client, containerPort: 6480 }
             - { name: peer, containerPort: 6481 }
@@ -103,9 +100,12 @@ spec:
             - { name: data, mountPath: /var/lib/anchorhold }
             - { name: config, mountPath: /etc/anchorhold/config, readOnly: true }
             - { name: tls, mountPath: /etc/anchorhold/tls, readOnly: true }
+            - { name: ca, mountPath: /etc/anchorhold/ca, readOnly: true }
             - { name: admin, mountPath: /etc/anchorhold/admin, readOnly: true }
       volumes:
         - { name: config, configMap: { name: anchorhold } }
+        # Not the ca.crt in the secret: that follows the issuer, and a rotation needs both CAs.
+        - { name: ca, configMap: { name: anchorhold-ca } }
         # 288 is 0440.
         - { name: tls, secret: { secretName: anchorhold-tls, defaultMode: 288 } }
         - { name: admin, secret: { secretName: anchorhold-admin, defaultMode: 288 } }

@@ -231,6 +231,40 @@ tests:
           - { value: 1, labels: '{alertname="AnchorholdCertificateExpiring", instance="a"}' }
           - { value: 1, labels: '{alertname="AnchorholdCertificateReloadFailing", instance="a"}' }
 
+  - name: a certificate of six hours fires only in its last hour
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x400
+      - series: 'anchorhold_tls_certificate_expiry_timestamp_seconds{job="anchorhold", instance="a", certificate="node"}'
+        values: 21600x400
+      - series: 'anchorhold_tls_certificate_renewal_timestamp_seconds{job="anchorhold", instance="a", certificate="node"}'
+        values: 14400x400
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 295m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 305m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdCertificateExpiring", instance="a"}' }
+
+  - name: a node that starts with a rebuilt state fires for an hour
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_scrub_damage_total{job="anchorhold", instance="a", part="state"}'
+        values: 1x90
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdDataDamaged", instance="a"}' }
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []
+
   - name: a quota fires from 90 % on, and goes on when the catalog's leader changes
     interval: 1m
     input_series:

@@ -160,11 +160,15 @@ groups:
             Raise the hard limit (systemd: `LimitNOFILE=`), or find the client that leaks connections.
           runbook: docs/operations.md#size-a-cluster
 
+      # A short-lived certificate counts only once half of the time for its renewal has passed.
       - alert: AnchorholdCertificateExpiring
-        expr: anchorhold_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: |-
+          anchorhold_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+            unless (anchorhold_tls_certificate_renewal_timestamp_seconds
+              + anchorhold_tls_certificate_expiry_timestamp_seconds) / 2 > time()
         labels: { severity: warning }
         annotations:
-          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within two weeks, or has expired."
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} is overdue for renewal, or has expired."
           remedy: >-
             Renew it with `anchorhold cert issue NAME --force`, or rotate the CA. The node needs no restart.
           runbook: docs/tls.md#renew-a-certificate
@@ -195,8 +199,11 @@ groups:
 
   - name: anchorhold-data
     rules:
+      # A node that rebuilds its state at the start may be a new series, which begins at 1.
       - alert: AnchorholdDataDamaged
-        expr: increase(anchorhold_scrub_damage_total[1h]) > 0
+        expr: |-
+          increase(anchorhold_scrub_damage_total[1h]) > 0
+            or (anchorhold_scrub_damage_total > 0 unless anchorhold_scrub_damage_total offset 1h)
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} returned damaged data in its {{ $labels.part }}."

@@ -57,6 +57,8 @@ class Image:
             match shlex.split(line, comments=True):
                 case ["COPY", "--from=build", "/source/target/dist/anchorhold", target]:
                     image.files[target] = Path(os.environ["ANCHORHOLD_BINARY"])
+                case ["COPY", "--from=build", *_, "/usr/share/doc/anchorhold/"]:
+                    pass
                 case ["COPY", source, target]:
                     image.files[target] = ROOT / source
                 case ["USER", user]:

@@ -69,6 +69,13 @@ class Compose(EngineTest):
         # One slow scrape makes the alert of another zone pending for a moment.
         wait_for("the alert for zone a alone", lambda: self.lost_zones() == {"a"})
 
+        # With the first node's disk lost, `up` asks for no second cluster.
+        data = self.engine.volume("data-a", self.image.user) / "data"
+        shutil.rmtree(data)
+        setup.run(*self.services["setup"]["entrypoint"])
+        self.assertFalse(data.exists())
+        self.assertNotIn("NEW_CLUSTER", self.services["a"]["environment"])
+
     def lost_zones(self):
         return {zone for name, zone in self.alerts() if name == "AnchorholdZoneLost"}
 

@@ -1,9 +1,11 @@
 """Runs the pods of deploy/kubernetes, as `kubectl kustomize` prints them."""
 
+import os
 import re
 import shutil
 import ssl
 import subprocess
+import unittest
 import urllib.request
 
 import yaml
@@ -21,7 +23,6 @@ class Kubernetes(EngineTest):
         self.pod = self.set["spec"]["template"]["spec"]
         [self.spec] = self.pod["containers"]
         self.maps = {it["metadata"]["name"]: it["data"] for it in objects if "data" in it}
-        self.maps["anchorhold-new-cluster"] = {"name": "maps"}
         self.image = Image.read()
         self.assertEqual(
             self.image.user, "{runAsUser}:{runAsGroup}".format(**self.pod["securityContext"])
@@ -33,7 +34,8 @@ class Kubernetes(EngineTest):
         binary, certs = self.image.files["/usr/local/bin/anchorhold"], self.engine.directory / "ca"
         run(binary, "cert", "init", "--dir", certs)
         run(binary, "cert", "issue", "tls", "--dir", certs, f"--host=*.{DOMAIN},{CLIENT_SERVICE}")
-        tls = {name: (certs / name).read_text() for name in ("tls.crt", "tls.key", "ca.crt")}
+        tls = {name: (certs / name).read_text() for name in ("tls.crt", "tls.key")}
+        self.maps["anchorhold-ca"] = {"ca.crt": (certs / "ca.crt").read_text()}
         return {"anchorhold-tls": tls, "anchorhold-admin": {"admin.key": "aha_" + "k" * 32}}
 
     def environment(self, name, zone):
@@ -50,8 +52,6 @@ class Kubernetes(EngineTest):
                     values[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda it: values[it[1]], text)
                 case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
                     values[entry["name"]] = fields[path]
-                case {"valueFrom": {"configMapKeyRef": {"name": source, "key": key}}}:
-                    values[entry["name"]] = self.maps[source][key]
                 case _:
                     self.fail(f"the test does not understand {entry}")
         return values
@@ -82,10 +82,16 @@ class Kubernetes(EngineTest):
         host += ".svc.cluster.local"
         return Container(self.engine, host, self.image, environment, mounts, read_only)
 
-    def start(self, *ordinals):
+    def start(self, *ordinals, init=False, variables=None):
         pods = [self.create(ordinal) for ordinal in ordinals]
         for pod in pods:
+            pod.environment.update(variables or {})
             pod.start(self.spec["command"])
+        if init:
+            for pod in pods:
+                wait_for(f"{pod.host} to live", lambda p=pod: self.probe(p, "startupProbe"))
+                self.assertFalse((pod.root / "var/lib/anchorhold/data/identity").exists())
+            pods[0].run("anchorhold", "init", "maps")
         for pod in pods:
             for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
                 wait_for(f"the {probe} of {pod.host}", lambda p=pod, k=probe: self.probe(p, k))
@@ -107,13 +113,18 @@ class Kubernetes(EngineTest):
         rows = [it for it in pod.ask("node", "list") if it["peer_address"].startswith(pod.host)]
         return sorted(rows, key=lambda it: it["node_id"])
 
+    @unittest.skipUnless("ANCHORHOLD_LONG" in os.environ, "needs ANCHORHOLD_LONG=1")
+    def test_new_cluster_still_creates_one(self):
+        first, *_ = self.start(0, 1, 2, variables={"NEW_CLUSTER": "maps"})
+        wait_for("three nodes", lambda: len(first.ask("node", "list")) == 3)
+
     def test_pods_form_a_cluster_and_are_replaced(self):
         nowhere = self.create(0, zone="")
         done = subprocess.run(nowhere.enter(self.spec["command"]), capture_output=True, text=True)
         self.assertEqual(done.returncode, 2)
         self.assertIn("ANCHORHOLD_ZONE is empty", done.stderr)
 
-        first, second, third = self.start(0, 1, 2)
+        first, second, third = self.start(0, 1, 2, init=True)
         wait_for("a healthy cluster", lambda: first.ask("cluster", "status", "--check"))
         zones = sorted(node["zone"] for node in first.ask("node", "list"))
         self.assertEqual(zones, ["eu-1a", "eu-1b", "eu-1c"])
@@ -132,7 +143,7 @@ class Kubernetes(EngineTest):
         second.ask("anchor", "put", "--lat=47", "--lon=8", key, f"--endpoint={CLIENT_SERVICE}:6480")
 
         # The hook leaves a decommission alone. With three nodes it cannot finish.
-        second.ask("node", "decommission", str(row["node_id"]))
+        second.ask("node", "decommission", "--force", str(row["node_id"]))
         wait_for("the decommission", lambda: self.listed(second)[0]["state"] == "decommissioning")
         self.pre_stop(second)
         self.assertEqual(self.listed(second)[0]["state"], "decommissioning")
@@ -143,7 +154,7 @@ class Kubernetes(EngineTest):
         first.process.kill()
         first.process.wait()
         shutil.rmtree(first.root / "var/lib/anchorhold/data")
-        [first] = self.start(0)
+        [first] = self.start(0, variables={"NEW_CLUSTER": "maps"})
         locate = ("locate", "--near=47,8", key)
         wait_for("the anchor", lambda: len(first.ask(*locate)["anchors"]) == 1)
 

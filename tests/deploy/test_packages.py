@@ -24,6 +24,11 @@ class Unpacked(unittest.TestCase):
     def check_program(self, prefix, *demo_flags):
         page = gzip.decompress((prefix / "share/man/man1/anchorhold-start.1.gz").read_bytes())
         self.assertIn(b"bootstrap", page)
+        notices = (prefix / "share/doc/anchorhold/THIRD-PARTY-NOTICES").read_text()
+        for words in ("\ntokio 1.", "Tokio Contributors", "Microsoft Corporation", "MapLibre"):
+            self.assertIn(words, notices)
+        self.assertNotIn("\nproptest ", notices)
+        self.assertTrue((prefix / "share/doc/anchorhold/changelog.gz").exists())
         run("bash", "-n", prefix / "share/bash-completion/completions/anchorhold")
         demo = (prefix / "bin/anchorhold", "demo", "--once", *demo_flags)
         self.assertIn("lost=0", run("env", "-C", self.directory, *demo))
@@ -65,6 +70,7 @@ class Installed(EngineTest):
         self.assertIn(settings, conffiles)
 
         machine.image = Image(f"{unit['User']}:{unit['Group']}", unit["WorkingDirectory"])
+        machine.run("anchorhold", "init", "maps", "--config", settings)
         machine.start(shlex.split(unit["ExecStart"]))
         flags = ["--ca-file=/etc/anchorhold/ca.crt", "--admin-key-file=/etc/anchorhold/admin.key"]
         status = ["cluster", "status", "--check", "--endpoint=c.example.com:6480", *flags]

@@ -66,6 +66,8 @@ struct Release<'a> {
     /// Seconds since 1970.
     time: &'a str,
     level: u8,
+    /// The licences of third-party software.
+    notices: &'a str,
 }
 
 /// Runs `cargo xtask dist`.
@@ -94,11 +96,13 @@ fn build_and_pack(root: &Path, options: &Options) -> anyhow::Result<Done> {
         Err(_) => output(root, "git", &["log", "-1", "--format=%ct"])
             .context("outside a git checkout, set SOURCE_DATE_EPOCH")?,
     };
+    let notices = &crate::notices::text(root)?;
     let out = options.out.clone().unwrap_or_else(|| target.join("packages"));
     let scratch = out.join(format!(".scratch-{}", std::process::id()));
     fs::create_dir_all(&scratch).with_context(|| format!("cannot write to {}", out.display()))?;
     let (time, level) = (time.trim(), options.level);
-    let release = Release { root, scratch: &scratch, binary: &binary, version, time, level };
+    let release =
+        Release { root, scratch: &scratch, binary: &binary, version, time, level, notices };
     let packed = pack(&release, &out);
     let removed = fs::remove_dir_all(&scratch);
     packed?;

@@ -10,6 +10,7 @@
 mod dist;
 mod folders;
 mod layers;
+mod notices;
 mod releases;
 mod step;
 mod text;
@@ -21,11 +22,12 @@ use anyhow::Context as _;
 
 use crate::step::{Report, command, optional_command};
 
-const USAGE: &str = "usage: cargo xtask <verify|fix|dist|previous-release|sim>
+const USAGE: &str = "usage: cargo xtask <verify|fix|dist|notices|previous-release|sim>
 
   verify   check the workspace; reads only. `verify --no-doc` leaves rustdoc out
   fix      format the code and apply what clippy can repair by itself
   dist     make a tarball, a Debian package and their checksums: `dist --help`
+  notices  print the licences of the third-party software in the binary
   previous-release
            build the last release from git, for `chaos run rolling-upgrade --previous-binary`
   sim      the deterministic simulation: `sim test` runs its tests; anything else is for the
@@ -50,6 +52,10 @@ fn main() -> ExitCode {
                 return ExitCode::from(2);
             }
         },
+        Some("notices") => root().and_then(|root| notices::text(&root)).map(|text| {
+            print!("{text}");
+            Report::default()
+        }),
         Some("previous-release") => root().map(|root| {
             let mut report = Report::default();
             report.run("previous release", || releases::build_previous(&root));

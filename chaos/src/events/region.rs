@@ -38,6 +38,19 @@ pub enum RegionEvent {
     },
     /// The other regions were asked for a canary, or their files were searched for it.
     Canary(CanarySearch),
+    /// Every anchor of an account was looked up by its alias.
+    AliasesChecked(AliasCheck),
+}
+
+/// What became of the aliases of an account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AliasCheck {
+    /// Aliases that anchors have.
+    pub aliases: u64,
+    /// Anchors that have lost theirs to a later one.
+    pub lost: u64,
+    /// Each alias that does not lead to exactly its anchor, for people.
+    pub faults: Vec<String>,
 }
 
 /// A complete switchover.

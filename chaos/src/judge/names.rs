@@ -56,6 +56,7 @@ invariants! {
     NoElectionByLoad "no_election_by_load" "During a flood a shard keeps its term, unless a fault hits its leader.";
     FailoverCompletes "failover_completes" "A failover that is applied while its pair is up comes to an end: every shard takes writes.";
     EtagsKept "etags_kept" "An anchor that survives a failover keeps its etag.";
+    AliasesRepaired "aliases_repaired" "After a failover every anchor that has an alias is found by it, and no two have the same.";
     FencedNodesSilent "fenced_nodes_silent" "A node that a failover removed answers no client after its first contact with the other side, also after a restart.";
     SalvageComplete "salvage_complete" "Every anchor that a lost region created is in its pair or in the salvage export.";
     SwitchoverCopiesNothing "switchover_copies_nothing" "A switchover without faults sends no snapshot.";

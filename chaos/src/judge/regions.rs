@@ -139,6 +139,13 @@ pub(super) fn judge(story: &Story, findings: &mut Findings) {
         }
     }
     for (_, event) in &story.regions {
+        let RegionEvent::AliasesChecked(check) = event else { continue };
+        findings.check(Invariant::AliasesRepaired, check.aliases);
+        for fault in &check.faults {
+            findings.violate(Invariant::AliasesRepaired, || fault.clone(), Vec::new);
+        }
+    }
+    for (_, event) in &story.regions {
         let RegionEvent::Canary(search) = event else { continue };
         findings.check(Invariant::PinnedStaysHome, search.searched);
         for leak in &search.leaks {

@@ -5,6 +5,7 @@
 //!
 //! Not here: what a command means (`scenario::command`), judging (`judge::regions`).
 
+mod aliases;
 mod canary;
 mod failover;
 mod flood;
@@ -21,6 +22,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use self::aliases::AliasAccount;
 use self::canary::Canary;
 use self::flood::FloodAccount;
 use super::{Run, waits};
@@ -36,6 +38,7 @@ pub(super) struct Commands {
     /// Whether a failover has begun and is not complete.
     pub(super) is_failing_over: bool,
     canaries: Vec<Canary>,
+    aliases: Option<AliasAccount>,
     flood_account: Option<FloodAccount>,
 }
 
@@ -50,6 +53,7 @@ impl Commands {
             last_failover: None,
             is_failing_over: false,
             canaries: Vec::new(),
+            aliases: None,
             flood_account: None,
         }
     }
@@ -93,16 +97,20 @@ impl Commands {
                 let kill_after = kill_after.map(Duration::from_millis);
                 let first = self.rng.random::<u8>().into();
                 self.is_failing_over = true;
+                self.aliases.iter_mut().for_each(AliasAccount::stop);
                 let done = failover::run(run, &region, first, kill_after, longest).await?;
                 (self.last_failover, self.is_failing_over) = (Some(done), false);
             }
             CommandKind::RefusedFailover { region } => failover::refused(run, &region).await?,
             CommandKind::CreateAccount { region } => {
-                let client = new_account(run, &region, &mut self.rng).await?.0;
-                let pose = Some(v1::Pose::on_earth(0.0, 0.0, 0.0));
-                let anchor = Some(v1::Anchor { pose, ..Default::default() });
-                client
-                    .create_anchor(v1::CreateAnchorRequest { anchor, ..Default::default() })
+                use_new_account(run, &region, &mut self.rng).await?
+            }
+            CommandKind::MoveAliases { region } => self.move_aliases(&region).await?,
+            CommandKind::CheckAliases {} => {
+                self.aliases
+                    .as_mut()
+                    .context("no aliases were moved before it")?
+                    .check(run)
                     .await?;
             }
             CommandKind::Flood { writers, batch, for_s } => {
@@ -136,6 +144,22 @@ impl Commands {
         }
         Ok(())
     }
+
+    async fn move_aliases(&mut self, region: &str) -> anyhow::Result<()> {
+        let account = match self.aliases.take() {
+            Some(account) => account,
+            None => AliasAccount::create(&self.run, region, &mut self.rng).await?,
+        };
+        self.aliases.insert(account).start(&self.run, self.rng.random()).await
+    }
+}
+
+/// Creates an account, and writes to it.
+async fn use_new_account(run: &Run, region: &str, rng: &mut StdRng) -> anyhow::Result<()> {
+    let client = new_account(run, region, rng).await?.0;
+    let pose = Some(v1::Pose::on_earth(0.0, 0.0, 0.0));
+    client.create_anchor(v1::Anchor { pose, ..Default::default() }).await?;
+    Ok(())
 }
 
 fn note(run: &Run, event: RegionEvent) -> anyhow::Result<()> {

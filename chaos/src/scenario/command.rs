@@ -90,6 +90,13 @@ pub enum CommandKind {
     },
     /// Searches the files and logs of all nodes for the markers planted so far.
     SearchCanaries {},
+    /// Keeps moving the aliases of an account of its own to new anchors, until the next failover.
+    MoveAliases {
+        /// The account's region.
+        region: String,
+    },
+    /// Looks every anchor of that account up by its alias.
+    CheckAliases {},
     /// Waits while the phase's faults are still on.
     Wait {
         /// What for.
@@ -145,6 +152,7 @@ impl CommandKind {
             | Self::Failover { region, .. }
             | Self::RefusedFailover { region }
             | Self::CreateAccount { region }
+            | Self::MoveAliases { region }
             | Self::PlantCanary { region } => vec![region],
             Self::Pair { region, pair: other } | Self::Switchover { region, to: other, .. } => {
                 vec![region, other]
@@ -156,6 +164,7 @@ impl CommandKind {
             | Self::Salvage {}
             | Self::Rejoin {}
             | Self::SearchCanaries {}
+            | Self::CheckAliases {}
             | Self::Upgrade { .. }
             | Self::RollBack {}
             | Self::Finalize {}
@@ -211,6 +220,8 @@ impl fmt::Display for CommandKind {
             Self::Rejoin {} => f.write_str("rejoin"),
             Self::PlantCanary { region } => write!(f, "plant_canary in {region}"),
             Self::SearchCanaries {} => f.write_str("search_canaries"),
+            Self::MoveAliases { region } => write!(f, "move_aliases in {region}"),
+            Self::CheckAliases {} => f.write_str("check_aliases"),
             Self::Wait { until } => write!(f, "wait until {until}"),
             Self::Upgrade { nodes } if nodes.is_empty() => f.write_str("upgrade"),
             Self::Upgrade { nodes } => write!(f, "upgrade {}", nodes.join(" ")),

@@ -266,6 +266,8 @@ pub mod name {
     pub const TLS_PLAINTEXT_CONNECTIONS_TOTAL: &str = "anchorhold_tls_plaintext_connections_total";
     /// Gauge by certificate.
     pub const TLS_EXPIRY: &str = "anchorhold_tls_certificate_expiry_timestamp_seconds";
+    /// Gauge by certificate.
+    pub const TLS_RENEWAL: &str = "anchorhold_tls_certificate_renewal_timestamp_seconds";
     /// Gauge.
     pub const TLS_RELOAD_FAILING: &str = "anchorhold_tls_reload_failing";
     /// Gauge by version.
@@ -329,7 +331,10 @@ fn describe() {
     counter!(name::STATE_RENEWALS_TOTAL, "Compactions of the state");
     counter!(name::SCRUB_ROUNDS_TOTAL, "Rounds of reading everything on the disk again");
     counter!(name::SCRUB_BYTES_TOTAL, "Bytes read again, by part");
-    counter!(name::SCRUB_DAMAGE_TOTAL, "Damage found by reading again, by part");
+    counter!(
+        name::SCRUB_DAMAGE_TOTAL,
+        "Damage found by reading again, by part; a state that was rebuilt at the start counts too"
+    );
     counter!(
         name::REPLICA_COMPARISONS_TOTAL,
         "Comparisons of a shard's replicas at one index, by result"
@@ -425,6 +430,10 @@ fn describe_tls() {
     gauge!(
         name::TLS_EXPIRY,
         "When a certificate in use expires, since the Unix epoch: node, ca (the node's issuer) or client_port"
+    );
+    gauge!(
+        name::TLS_RENEWAL,
+        "When that certificate should be renewed: 30 days before it expires, or after two thirds of a short lifetime"
     );
     gauge!(name::TLS_RELOAD_FAILING, "1 while the TLS files cannot be used and older ones serve");
 }

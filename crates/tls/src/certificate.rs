@@ -48,8 +48,13 @@ impl Certificate {
     /// Whether it is time to renew it: from 30 days before it expires, or in the last third of its
     /// lifetime if that is shorter.
     pub fn expires_soon(&self, now: SystemTime) -> bool {
+        self.renewal_time() <= now
+    }
+
+    /// From when on [`Self::expires_soon`] holds.
+    pub fn renewal_time(&self) -> SystemTime {
         let lifetime = self.not_after.duration_since(self.not_before).unwrap_or_default();
-        self.not_after.duration_since(now).unwrap_or_default() <= RENEWAL_TIME_MAX.min(lifetime / 3)
+        self.not_after - RENEWAL_TIME_MAX.min(lifetime / 3)
     }
 
     /// `None` if `der` is no X.509 certificate.

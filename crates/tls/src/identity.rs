@@ -52,10 +52,7 @@ impl Identity {
             )));
         }
         check_validity(&leaf).map_err(wrong)?;
-        let names = |host: &str| {
-            server_name(host).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
-        };
-        if let Some(host) = hosts.iter().find(|host| !names(host)) {
+        if let Some(host) = hosts.iter().find(|host| !names(&der[0], host)) {
             return Err(wrong(format!(
                 "this node advertises the host {host}, but the certificate's subject alternative \
                  names are {:?}: issue one for {host}, or set `client_advertised` and \
@@ -76,6 +73,12 @@ impl Identity {
     pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
     }
+}
+
+/// Whether a certificate is valid for a host.
+pub(crate) fn names(leaf: &CertificateDer<'_>, host: &str) -> bool {
+    let parsed = ParsedCertificate::try_from(leaf).ok().zip(server_name(host).ok());
+    parsed.is_some_and(|(parsed, name)| verify_server_name(&parsed, &name).is_ok())
 }
 
 fn check_validity(certificate: &Certificate) -> Result<(), String> {

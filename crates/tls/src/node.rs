@@ -13,18 +13,18 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, ServerConfig};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
-use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector, client, server};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::certificate::{Bundle, roots};
 use crate::connector::server_name;
 use crate::error::NODE_USAGE;
-use crate::identity::Identity;
+use crate::identity::{Identity, names};
 use crate::verifier::NodeVerifier;
 use crate::watched::{File, Watched};
 use crate::{Certificate, HandshakeError, Protocol, Revocable, TlsError, channel, provider};
@@ -38,7 +38,8 @@ pub struct NodeSettings {
     pub key_file: PathBuf,
     /// The CAs whose node certificates are trusted.
     pub ca_file: PathBuf,
-    /// The certificate file and the key file that clients are served with, if not the node's.
+    /// The certificate file and the key file that clients are served with, unless they ask for a host that
+    /// only the node's certificate names.
     pub client_port_files: Option<[PathBuf; 2]>,
     /// The host at which peers reach this node.
     pub peer_host: String,
@@ -86,7 +87,8 @@ struct Cluster {
 }
 
 struct ClientPort {
-    acceptor: TlsAcceptor,
+    config: Arc<ServerConfig>,
+    leaf: CertificateDer<'static>,
     certificate: Certificate,
 }
 
@@ -106,9 +108,10 @@ impl NodeTls {
     /// If a file cannot be read, or peers or clients would refuse the certificate.
     pub fn load(settings: NodeSettings) -> Result<Self, TlsError> {
         let paths = [&settings.cert_file, &settings.key_file, &settings.ca_file].map(Clone::clone);
+        let has_other = settings.client_port_files.is_some();
         let (cluster_files, cluster) =
-            Watched::load(paths, |files| Cluster::parse(files, &settings))?;
-        let load = |paths| Watched::load(paths, |files| ClientPort::parse(files, &settings));
+            Watched::load(paths, |files| Cluster::parse(files, &settings, has_other))?;
+        let load = |paths| Watched::load(paths, |it| ClientPort::parse(it, &settings, &cluster));
         let (client_port_files, client_port) =
             settings.client_port_files.clone().map(load).transpose()?.unzip();
         Ok(Self(Arc::new(Inner {
@@ -129,7 +132,9 @@ impl NodeTls {
     pub fn reload(&self) -> Result<bool, TlsError> {
         let Inner { settings, files, cluster, client_port, peers } = &*self.0;
         let mut files = files.lock();
-        let changed = files.cluster.poll(|files| Cluster::parse(files, settings)).map(|new| {
+        let is_named =
+            client_port.load().as_ref().is_some_and(|it| it.names(&settings.client_host));
+        let changed = files.cluster.poll(|it| Cluster::parse(it, settings, is_named)).map(|new| {
             let Some(new) = new else { return false };
             let mut peers = peers.lock();
             peers.retain(|peer| new.verifier.verify(&peer.chain, peer.opened).is_ok());
@@ -137,7 +142,7 @@ impl NodeTls {
             true
         });
         if let Some(files) = &mut files.client_port
-            && let Some(new) = files.poll(|files| ClientPort::parse(files, settings))?
+            && let Some(new) = files.poll(|it| ClientPort::parse(it, settings, &cluster.load()))?
         {
             client_port.store(Some(Arc::new(new)));
             return changed.map(|_| true);
@@ -163,11 +168,16 @@ impl NodeTls {
         &self,
         stream: S,
     ) -> Result<server::TlsStream<S>, HandshakeError> {
-        let acceptor = match self.0.client_port.load_full() {
-            Some(port) => port.acceptor.clone(),
-            None => self.0.cluster.load().client_port.acceptor.clone(),
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let config = {
+            let (hello, cluster) = (start.client_hello(), self.0.cluster.load());
+            // A client that dials an IP address names no host.
+            let host = hello.server_name().unwrap_or(&self.0.settings.client_host);
+            let (own, other) = (&cluster.client_port, self.0.client_port.load());
+            let other = other.as_deref().filter(|other| other.names(host) || !own.names(host));
+            Arc::clone(&other.unwrap_or(own).config)
         };
-        Ok(acceptor.accept(stream).await?)
+        Ok(start.into_stream(config).await?)
     }
 
     /// Runs the server's handshake with a peer, which needs a node certificate. Has no time limit.
@@ -238,9 +248,14 @@ impl NodeTls {
 }
 
 impl Cluster {
-    fn parse([cert, key, ca]: [File<'_>; 3], settings: &NodeSettings) -> Result<Self, TlsError> {
+    /// `is_named_elsewhere` says whether the client port's certificate names the host for clients.
+    fn parse(
+        [cert, key, ca]: [File<'_>; 3],
+        settings: &NodeSettings,
+        is_named_elsewhere: bool,
+    ) -> Result<Self, TlsError> {
         let mut hosts = vec![settings.peer_host.as_str()];
-        hosts.extend(settings.client_port_files.is_none().then_some(settings.client_host.as_str()));
+        hosts.extend((!is_named_elsewhere).then_some(settings.client_host.as_str()));
         let identity = Identity::parse(cert, key, &hosts)?;
         if !identity.leaf.is_node {
             let problem =
@@ -314,8 +329,18 @@ fn issuer(
 }
 
 impl ClientPort {
-    fn parse([cert, key]: [File<'_>; 2], settings: &NodeSettings) -> Result<Self, TlsError> {
-        Identity::parse(cert, key, &[&settings.client_host]).map(Self::new)
+    /// It or the node's certificate must name the host for clients.
+    fn parse(
+        [cert, key]: [File<'_>; 2],
+        settings: &NodeSettings,
+        cluster: &Cluster,
+    ) -> Result<Self, TlsError> {
+        let host = Some(&*settings.client_host).filter(|host| !cluster.client_port.names(host));
+        Identity::parse(cert, key, host.as_slice()).map(Self::new)
+    }
+
+    fn names(&self, host: &str) -> bool {
+        names(&self.leaf, host)
     }
 
     fn new(identity: Identity) -> Self {
@@ -325,6 +350,7 @@ impl ClientPort {
             .with_no_client_auth()
             .with_cert_resolver(identity.resolver());
         config.alpn_protocols = vec![Protocol::Http2.alpn(), Protocol::Http1.alpn()];
-        Self { acceptor: Arc::new(config).into(), certificate: identity.first_to_expire }
+        let leaf = identity.chain()[0].clone();
+        Self { config: Arc::new(config), leaf, certificate: identity.first_to_expire }
     }
 }

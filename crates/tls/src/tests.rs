@@ -322,10 +322,20 @@ async fn clients_get_the_client_ports_certificate_and_follow_their_ca_file() {
     let settings = NodeSettings { client_host: PUBLIC_HOST.to_owned(), ..files.settings() };
     assert!(NodeTls::load(settings.clone()).is_err(), "the node's does not name that host");
     let client_port_files = Some([cert_file, key_file]);
-    let node = NodeTls::load(NodeSettings { client_port_files, ..settings }).unwrap();
+    let settings = NodeSettings { client_port_files, ..settings };
+    let advertising = |host: &str| {
+        NodeTls::load(NodeSettings { client_host: host.to_owned(), ..settings.clone() })
+    };
+    assert!(advertising(HOST).is_ok() && advertising("neither.example").is_err());
+    let node = advertising(PUBLIC_HOST).unwrap();
     let client = Connector::new(Some(&ca_file)).unwrap();
     assert_eq!(visit(&client, &node, PUBLIC_HOST).await.unwrap(), b"http/1.1");
-    assert!(visit(&client, &node, HOST).await.unwrap_err().contains("not valid for name"));
+    let unknown = visit(&client, &node, "neither.example").await;
+    assert!(unknown.unwrap_err().contains("not valid for name"));
+    // Probes and commands ask for a host that only the node's own certificate names.
+    let probe = Connector::new(Some(&settings.ca_file)).unwrap();
+    assert!(visit(&probe, &advertising(HOST).unwrap(), HOST).await.is_ok());
+    assert!(visit(&probe, &node, HOST).await.is_ok());
 
     port.set_identity(&public(&second));
     files.write("node.key", "");

@@ -47,6 +47,7 @@ class FakeNode(grpc.GenericRpcHandler):
         self.script = list(script)
         self.requests: list[Any] = []
         self.credentials: list[str] = []
+        self.cluster = "one"
         self._server = grpc.server(ThreadPoolExecutor(4), handlers=[self])
         self.address = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
         self._server.start()
@@ -59,6 +60,13 @@ class FakeNode(grpc.GenericRpcHandler):
         module = watch_service_pb2 if method == "Watch" else anchor_service_pb2
 
         def answer(body: bytes, context: Any) -> Any:
+            meant = dict(context.invocation_metadata()).get("anchorhold-cluster-id", self.cluster)
+            if meant != self.cluster:
+                Fail("UNAVAILABLE", "WRONG_CLUSTER", {"cluster_id": self.cluster}).abort(context)
+            context.send_initial_metadata([("anchorhold-cluster-id", self.cluster)])
+            if method == "Check":
+                yield b""
+                return
             self.requests.append(getattr(module, method + "Request").FromString(body))
             self.credentials.append(dict(context.invocation_metadata())["authorization"])
             steps = self.script.pop(0) if len(self.script) > 1 else self.script[0]

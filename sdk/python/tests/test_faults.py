@@ -386,3 +386,26 @@ class Watches(Scripted):
         del watch
         reader.join(60)
         self.assertFalse(reader.is_alive())
+
+
+class Clusters(Scripted):
+    def test_a_key_finds_its_cluster_and_the_client_stays_there(self):
+        other = self.node(Fail("UNAUTHENTICATED", "CREDENTIAL_INVALID"), CREATED)
+        own = self.node(CREATED, NO_LEADER, CREATED)
+        other.cluster = "two"
+        client = self.client(other, own)
+        with self.assertLogs("anchorhold") as logs:
+            client.create_anchor(POSE)
+            client.create_anchor(POSE)
+        self.assertEqual((len(other.requests), len(own.requests)), (1, 3))
+        self.assertIn("belong to different clusters", logs.output[0])
+        self.assertIn(f"{other.address} belongs to another cluster", logs.output[1])
+
+    def test_a_cluster_that_replaces_all_endpoints_is_used(self):
+        nodes = [self.node(CREATED), self.node(CREATED)]
+        client = self.client(*nodes)
+        client.create_anchor(POSE)
+        for node in nodes:
+            node.cluster = "restored"
+        with self.assertLogs("anchorhold"):
+            self.assertEqual(client.create_anchor(POSE).id, "a")

@@ -3,6 +3,7 @@
 mod bundle;
 mod config;
 mod contexts;
+mod init;
 mod reload;
 mod top;
 mod traces;

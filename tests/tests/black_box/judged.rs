@@ -194,6 +194,7 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
                 | Invariant::UpgradeKeepsServing
                 | Invariant::FailoverCompletes
                 | Invariant::EtagsKept
+                | Invariant::AliasesRepaired
                 | Invariant::FencedNodesSilent
                 | Invariant::SalvageComplete
                 | Invariant::SwitchoverCopiesNothing

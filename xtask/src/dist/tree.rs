@@ -17,7 +17,7 @@ impl Tree {
         Self { top }
     }
 
-    /// Adds the binary, its man pages and its completions below `prefix`, which is empty or ends
+    /// Adds the binary, its notices, changelog, man pages and completions below `prefix`, which is empty or ends
     /// with a slash. `zsh_directory` is the one in `share/zsh` that zsh searches below that prefix.
     pub(super) fn add_program(
         &self,
@@ -27,6 +27,10 @@ impl Tree {
     ) -> anyhow::Result<()> {
         self.copy(release.binary, &format!("{prefix}bin/anchorhold"))?;
         let binary = text(release.binary)?;
+        let documents = format!("{prefix}share/doc/anchorhold");
+        self.write(&format!("{documents}/THIRD-PARTY-NOTICES"), release.notices.to_owned())?;
+        self.copy(&release.root.join("CHANGELOG.md"), &format!("{documents}/changelog"))?;
+        command(&self.top.join(documents), "gzip", &["-9n", "changelog"], &[])?;
         let pages = self.top.join(format!("{prefix}share/man/man1"));
         fs::create_dir_all(&pages)?;
         output(&pages, binary, &["man", "."])?;

@@ -151,6 +151,10 @@ pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
              `anchorhold cluster status` shows all that are missing",
         );
     }
+    next_move_by_code(call)
+}
+
+fn next_move_by_code(call: &ClientError) -> Option<&'static str> {
     Some(match call.code() {
         // Only a node gives a reason.
         Code::Unavailable | Code::DeadlineExceeded if call.reason().is_some() => {

@@ -168,6 +168,10 @@ pub(crate) fn open_stores(
         RenewableState::open(&at, sled).map_err(|error| failed("state", &error))?;
     if let Opened::Discarded { reason } = opened {
         tracing::warn!(reason, "the state was damaged: it is rebuilt from snapshots and log");
+        // The process that found the damage has ended before a scrape could see its count.
+        crate::telemetry::metrics();
+        metrics::counter!(crate::telemetry::name::SCRUB_DAMAGE_TOTAL, "part" => "state")
+            .increment(1);
     }
     let rules = BloatRules::of(disk);
     let (state, _) = discard_if_cramped(state, &at, sled, &snapshots, &log, &rules, free_bytes)

@@ -1,13 +1,15 @@
 //! Nodes that were started where they do not belong.
 
+use anchorhold_proto::{Reason, admin_v1, reason_of, v1};
 use anchorhold_server::NodeError;
 
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, eventually, geo};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founder_on_an_empty_disk_says_that_another_cluster_looks_for_it() {
+async fn a_founder_on_an_empty_disk_acknowledges_nothing_once_its_old_peers_call() {
     let mut cluster = Cluster::start(3).await;
-    cluster.stop(0).await;
+    let key = cluster.account("old", 1).await;
+    cluster.stop_all().await;
     eventually("its disk is empty", || async {
         // Threads of the node that stopped may write a last file meanwhile.
         let _ = std::fs::remove_dir_all(cluster.dir(0));
@@ -16,6 +18,10 @@ async fn a_founder_on_an_empty_disk_says_that_another_cluster_looks_for_it() {
     .await;
     // By the same command, which founds a cluster where there is none.
     cluster.restart(0).await;
+    cluster.wait_healthy().await;
+    let new_key = cluster.account("new", 1).await;
+    cluster.restart(1).await;
+    cluster.restart(2).await;
     let join = format!("--join {}", cluster.nodes[1].as_ref().unwrap().addresses().peer);
     let other = format!("--join {}", cluster.nodes[2].as_ref().unwrap().addresses().peer);
     let names_it = |reason: &String| reason.contains(&join) || reason.contains(&other);
@@ -27,6 +33,25 @@ async fn a_founder_on_an_empty_disk_says_that_another_cluster_looks_for_it() {
         cluster.problems().await?.into_iter().find(names_it)
     })
     .await;
+
+    // It acknowledges nothing, and the others go on.
+    let create = v1::CreateAnchorRequest::from(geo(1.0, 2.0, 3.0));
+    let account = admin_v1::CreateAccountRequest { name: "two".to_owned(), ..Default::default() };
+    for refused in [
+        cluster.anchors(0, &key).create_anchor(create.clone()).await.unwrap_err(),
+        cluster.anchors(0, &new_key).create_anchor(create.clone()).await.unwrap_err(),
+        cluster.accounts(0).create_account(account).await.unwrap_err(),
+    ] {
+        assert_eq!(reason_of(&refused), Some(Reason::WrongCluster), "{refused}");
+    }
+    eventually("the old cluster takes a write", || async {
+        cluster.anchors(1, &key).create_anchor(create.clone()).await.ok()
+    })
+    .await;
+    let mut elsewhere = tonic::Request::new(create);
+    elsewhere.metadata_mut().insert("anchorhold-cluster-id", "another".parse().unwrap());
+    let refused = cluster.anchors(1, &key).create_anchor(elsewhere).await.unwrap_err();
+    assert_eq!(reason_of(&refused), Some(Reason::WrongCluster), "{refused}");
     cluster.stop_all().await;
 }
 

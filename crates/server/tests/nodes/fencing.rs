@@ -107,6 +107,17 @@ async fn a_fenced_node_serves_nothing_but_reads_for_salvage() {
     cluster.try_restart(0, |config| config.salvage = true).await.unwrap();
     assert_salvages(&cluster, &key, &anchor).await;
 
+    // Without a leader among the fenced nodes, the error names the read that needs none.
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    eventually("the error names LOCAL reads", || async {
+        let mut list = tonic::Request::new(v1::ListAnchorsRequest::default());
+        list.set_timeout(std::time::Duration::from_millis(500));
+        let refused = cluster.anchors(0, &key).list_anchors(list).await.err()?;
+        refused.message().contains("--consistency local").then_some(())
+    })
+    .await;
+
     cluster.stop_all().await;
     std::fs::write(cluster.dir(0).join("failovers"), "[]").unwrap();
     let refused = cluster.try_restart(0, |_| {}).await.unwrap_err().to_string();

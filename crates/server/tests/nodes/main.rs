@@ -5,6 +5,7 @@
 mod cluster;
 mod access;
 mod administrators;
+mod alias_repair;
 mod aliases;
 mod belonging;
 mod deadlines;

@@ -19,7 +19,7 @@ use crate::multiplex::Line;
 const REGIONS: [&str; 3] = ["north", "south", "east"];
 const SHARDS: u32 = 2;
 
-fn in_regions(config: &mut NodeConfig) {
+pub(crate) fn in_regions(config: &mut NodeConfig) {
     let zone: usize = config.zone.trim_start_matches("zone-").parse().unwrap();
     REGIONS[zone / 10].clone_into(&mut config.region);
     config.placement.interval_ms = 200;
@@ -44,7 +44,7 @@ async fn list(cluster: &Cluster, node: usize) -> admin::ListRegionsResponse {
 }
 
 /// Waits until a node reports a status of north that passes a check.
-async fn north_when(
+pub(crate) async fn north_when(
     cluster: &Cluster,
     node: usize,
     what: &str,
@@ -56,7 +56,7 @@ async fn north_when(
     .await
 }
 
-async fn pair(cluster: &Cluster, region: &str, pair: &str) -> Result<(), Status> {
+pub(crate) async fn pair(cluster: &Cluster, region: &str, pair: &str) -> Result<(), Status> {
     let request = admin::PairRegionsRequest { region: region.to_owned(), pair: pair.to_owned() };
     cluster.regions(0).pair_regions(request).await.map(drop)
 }
@@ -327,5 +327,57 @@ async fn a_spanned_account_is_served_without_its_home_region() {
     let led = north_when(&cluster, 2, "the other regions lead", is_led).await;
     assert_eq!((led.shards_served, led.shards_without_copy), (0, SHARDS));
     read_all(&cluster, 2, &key, &ids).await;
+    cluster.stop_all().await;
+}
+
+async fn unset(cluster: &Cluster, region: &str) -> Result<(), Status> {
+    let request = admin::UnsetRegionRequest { region: region.to_owned() };
+    cluster.regions(0).unset_region(request).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unset_waits_for_the_upgrade_to_be_finalized() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.unfinalize().await;
+    assert_refused(unset(&cluster, "local").await, Reason::NotFinalized, "region unset");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pair_and_a_span_are_unset_under_load() {
+    if std::env::var_os("ANCHORHOLD_LONG").is_none() {
+        return;
+    }
+    let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 10, 11, 12, 20], in_regions).await;
+    let key = create_account(&cluster, "north").await.api_key;
+    let mut ids = write(&cluster, &key, 5, 1).await;
+    pair(&cluster, "north", "south").await.unwrap();
+    north_when(&cluster, 0, "every shard has a copy", |north| north.shards_without_copy == 0).await;
+    cluster.stop(6).await;
+    assert_refused(unset(&cluster, "north").await, Reason::RegionChangeImpossible, "not answer");
+    cluster.restart(6).await;
+    for (region, first_id) in [("south", 100), ("north", 200)] {
+        eventually("the policy is unset", || async { unset(&cluster, region).await.ok() }).await;
+        ids.extend(write(&cluster, &key, 20, first_id).await);
+        eventually("only north has replicas", || async {
+            let held = cluster.nodes.iter().flatten().map(|it| it.core().host.replicas().len());
+            held.eq([2, 2, 2, 0, 0, 0, 0]).then_some(())
+        })
+        .await;
+        cluster.wait_healthy().await;
+        let listed = list(&cluster, 0).await.regions;
+        assert!(listed.iter().all(|it| it.policy() == RegionPolicy::Single), "{listed:?}");
+        if region == "south" {
+            eventually("the span begins", || async {
+                span(&cluster, &["south", "east"]).await.ok()
+            })
+            .await;
+            let is_spread = |north: &RegionStatus| {
+                north.shards_served == SHARDS && north.shards_without_copy == 0
+            };
+            north_when(&cluster, 0, "every shard has five voters", is_spread).await;
+        }
+    }
+    read_all(&cluster, 0, &key, &ids).await;
     cluster.stop_all().await;
 }

@@ -94,6 +94,9 @@ class Nodes:
     def addresses(self) -> list[str]:
         return [node.address for node in self._ring]
 
+    def endpoints(self) -> list[Node]:
+        return self._ring
+
     def current(self) -> Node:
         return self._current
 

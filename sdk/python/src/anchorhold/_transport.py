@@ -15,6 +15,7 @@ import grpc
 from google.protobuf.message import Message
 
 from anchorhold import _retry
+from anchorhold._cluster import ClusterChoice
 from anchorhold._credential import Credential
 from anchorhold._errors import AnchorholdError, Unavailable, from_rpc, outcome_unknown
 from anchorhold._nodes import Node, Nodes
@@ -31,6 +32,8 @@ _SLOW_METHODS = ("Batch", "GetFeatureMap", "ListAnchors", "Localize", "Locate")
 _BYTES_PER_S_MIN = 128 << 10
 # Redirects that are followed without a pause: nodes may name each other.
 _REDIRECTS_MAX = 2
+# Time for the endpoints to name their clusters.
+_PROBE_S = 1.0
 _UNKNOWN_IDS_MAX = 100_000
 
 
@@ -62,6 +65,7 @@ class Transport:
     timeout_s: float
     is_direct: bool
     unknown_ids: UnknownIds = field(default_factory=UnknownIds)
+    cluster: ClusterChoice = field(default_factory=ClusterChoice)
 
 
 class Call:
@@ -78,6 +82,7 @@ class Call:
         # Addresses at which waiting does not help: TLS fails, or the node is fenced.
         self._unusable: set[str] = set()
         self._redirect: Node | None = None
+        self._has_compared_clusters = False
         # An earlier call with this id counts as one attempt.
         self.unknown_attempts = int(request_id in transport.unknown_ids)
 
@@ -92,11 +97,13 @@ class Call:
                 stub: grpc.UnaryUnaryMultiCallable[bytes, Reply] = node.channel.unary_unary(
                     f"/anchorhold.v1.{method}", response_deserializer=reply.FromString
                 )
-                return stub(body, timeout=timeout_s, metadata=metadata)
+                response, call = stub.with_call(body, timeout=timeout_s, metadata=metadata)
             except ValueError:
                 if not self._nodes.is_closed:
                     raise
                 raise Unavailable("the client was closed", code="CANCELLED") from None
+            self._transport.cluster.note_success(node, call)
+            return response
 
         return self.run(send, first_s)
 
@@ -111,13 +118,16 @@ class Call:
             except AnchorholdError as failure:
                 raise self._final(failure) from failure.__cause__
             node, self._redirect = self._redirect or self._nodes.current(), None
+            metadata = (("authorization", f"Bearer {secret}"), *self._transport.cluster.metadata())
             try:
-                return send(node, (("authorization", f"Bearer {secret}"),), self._time_s(first_s))
+                return send(node, metadata, self._time_s(first_s))
             except grpc.RpcError as failure:
                 error = from_rpc(failure, node.address)
             except AnchorholdError as failure:
                 error = failure
             self.unknown_attempts += _retry.may_have_written(error)
+            if error.reason == "CREDENTIAL_INVALID" and self._try_other_cluster(node):
+                continue
             if error.code == "UNAUTHENTICATED":
                 if has_refreshed or not self._transport.credential.discard(secret):
                     raise self._final(error)
@@ -137,6 +147,17 @@ class Call:
         self._nodes.move_on(self._nodes.current(), is_at_fault=False)
         return self._sleep(self._pause_s(error))
 
+    def _try_other_cluster(self, node: Node) -> bool:
+        """Sends the next attempt to an endpoint of another cluster, once, if there is one."""
+        if self._has_compared_clusters or self._nodes.is_closed:
+            return False
+        self._has_compared_clusters = True
+        nodes, time_s = self._nodes.endpoints(), self._time_s(_PROBE_S)
+        self._redirect = self._transport.cluster.in_other_cluster(node, nodes, time_s)
+        if self._redirect is not None:
+            self._nodes.move_on(node, is_at_fault=True)
+        return self._redirect is not None
+
     def _time_s(self, first_s: float) -> float:
         """Time for an attempt. Half of what is left stays for another node, if this one hangs."""
         left_s = max(self._deadline - time.monotonic(), 0.001)
@@ -154,6 +175,8 @@ class Call:
             named = error.metadata.get("endpoints", "") if is_direct else ""
             return self._pause_s(error) if self._nodes.leave_region(node, named) else None
         addresses = self._nodes.addresses()
+        if error.reason == "WRONG_CLUSTER" and "cluster_id" in error.metadata:
+            self._transport.cluster.note_foreign(node, addresses)
         if not _retry.may_retry(error) or self._unusable.issuperset(addresses):
             return None
         if error.reason == "NOT_LEADER" and is_direct:

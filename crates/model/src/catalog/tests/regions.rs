@@ -102,6 +102,31 @@ fn each_change_gives_its_region_a_class() {
 }
 
 #[test]
+fn unset_frees_both_regions_of_a_pair_unless_one_is_switched_over() {
+    let mut state = four_regions();
+    set(&mut state, "north", pair("south"));
+    set(&mut state, "west", RegionChange::Pin);
+    set(&mut state, "north", switch_to("south"));
+    let unset =
+        CatalogCommand::SetRegion { region: "south".to_owned(), change: RegionChange::Unset };
+    let (refused, _) =
+        crate::catalog::apply(&state, crate::Stamp { time: state.counters.time }, &unset);
+    assert!(format!("{refused:?}").contains("switchover north --to north"), "{refused:?}");
+    set(&mut state, "north", switch_to("north"));
+    for region in ["south", "south", "west"] {
+        set(&mut state, region, RegionChange::Unset);
+    }
+    assert!(state.regions.values().all(|region| region.pair.is_none()));
+    set(&mut state, "north", pair("west"));
+    expect![[r#"
+        c1 north home=north Paired { pair: "west", witness: None }
+        c2 south home=south Zonal
+        c3 west home=west Paired { pair: "north", witness: None }
+    "#]]
+    .assert_eq(&classes(&state));
+}
+
+#[test]
 fn a_change_that_contradicts_a_policy_is_refused_and_changes_nothing() {
     let mut state = four_regions();
     join(&mut state, 17, "far");

@@ -57,6 +57,8 @@ fn publish(certificates: &NodeCertificates, is_failing: bool) {
     for (label, _, certificate) in named(certificates) {
         let expiry = certificate.not_after.duration_since(SystemTime::UNIX_EPOCH);
         gauge!(name::TLS_EXPIRY, "certificate" => label).set(expiry.unwrap_or_default());
+        let renewal = certificate.renewal_time().duration_since(SystemTime::UNIX_EPOCH);
+        gauge!(name::TLS_RENEWAL, "certificate" => label).set(renewal.unwrap_or_default());
     }
     gauge!(name::TLS_RELOAD_FAILING).set(u8::from(is_failing));
 }

@@ -1,0 +1,149 @@
+//! Only `init` creates a cluster, and clients do not mix two.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::process::{Child, Stdio};
+
+use anchorhold_tests::wait::until;
+
+use super::{CONFLICT, USAGE, User};
+
+const UNAVAILABLE: i32 = 6;
+const ADMIN: &str = "ANCHORHOLD_ADMIN_KEY_FILE=admin.key";
+
+/// A node's addresses, and its process while it runs.
+struct Machine {
+    name: &'static str,
+    client: String,
+    peer: String,
+    process: Option<Child>,
+}
+
+fn machines<const N: usize>(user: &User, names: [&'static str; N]) -> [Machine; N] {
+    user.write("admin.key", "aha_0123456789abcdef0");
+    let ports =
+        names.map(|name| (name, [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap())));
+    ports.map(|(name, ports)| {
+        let [client, peer] = ports.map(|port| port.local_addr().unwrap().to_string());
+        Machine { name, client, peer, process: None }
+    })
+}
+
+impl Machine {
+    fn start(&mut self, user: &User, flags: &str) {
+        let Self { name, client, peer, .. } = self;
+        let mut command = user.command(&format!(
+            "{ADMIN} start --exit-with-stdin --data-dir {name} --zone {name} --client-address \
+             {client} --peer-address {peer} --http-address 127.0.0.1:0 {flags}"
+        ));
+        let log = File::create(user.path(&format!("{name}.log"))).unwrap();
+        self.process = Some(command.stdin(Stdio::piped()).stderr(log).spawn().unwrap());
+    }
+
+    fn kill(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            process.kill().unwrap();
+            process.wait().unwrap();
+        }
+    }
+
+    async fn logs(&self, user: &User, words: &str) {
+        until(words, || async {
+            let log = user.read(&format!("{}.log", self.name));
+            if log.contains(words) { Ok(()) } else { Err(log) }
+        })
+        .await;
+    }
+
+    /// The id of its cluster, once that is healthy with so many nodes up.
+    async fn cluster(&self, user: &User, nodes: u64) -> String {
+        let line = format!("{ADMIN} cluster status --endpoint {} -o json", self.client);
+        until("the cluster", || async {
+            let output = user.command(&line).output().unwrap();
+            let status: serde_json::Value =
+                serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let is_up = status["nodes_up"] == nodes && status["health"] == "healthy";
+            status["cluster_id"].as_str().filter(|_| is_up).map(str::to_owned).ok_or(output)
+        })
+        .await
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_new_init_an_empty_disk_never_creates_a_cluster() {
+    let user = User::new();
+    let [mut a, mut b, mut c] = machines(&user, ["a", "b", "c"]);
+    let join = format!("--join {},{},{} --join-timeout 0", a.peer, b.peer, c.peer);
+    [&mut c, &mut a, &mut b].into_iter().for_each(|machine| machine.start(&user, &join));
+    for machine in [&a, &b, &c] {
+        machine.logs(&user, &format!("{}: this node belongs to no cluster yet", c.peer)).await;
+    }
+    let status = format!("{ADMIN} cluster status --timeout 1 --endpoint {}", a.client);
+    user.says(&status, UNAVAILABLE, "anchorhold init");
+    user.says("init Maps --data-dir a", USAGE, "not a valid cluster name");
+    assert!(["a", "b", "c"].iter().all(|it| !user.path(it).join("identity").exists()));
+
+    assert_eq!(user.json("init maps --data-dir a")["name"], "maps");
+    let id = a.cluster(&user, 3).await;
+    for name in ["a", "b"] {
+        user.says(&format!("init maps --data-dir {name}"), CONFLICT, "belongs to a cluster");
+        assert!(!user.path(name).join("bootstrap").exists());
+    }
+
+    // The node that created the cluster loses its disk, and is the first to start.
+    [&mut a, &mut b, &mut c].into_iter().for_each(Machine::kill);
+    fs::remove_dir_all(user.path("a")).unwrap();
+    a.start(&user, &join);
+    a.logs(&user, "cannot join the cluster yet").await;
+    // Nor does a second `init` create one while a member answers, with a quorum or without.
+    b.start(&user, &join);
+    b.logs(&user, "this node serves").await;
+    user.run("init maps --data-dir a", 0);
+    a.logs(&user, "ignoring `anchorhold init`").await;
+    c.start(&user, &join);
+    a.logs(&user, "this node serves").await;
+    let status = format!("{ADMIN} cluster status --endpoint {} -o json", a.client);
+    until("it is in the old cluster", || async {
+        let printed = String::from_utf8(user.command(&status).output().unwrap().stdout).unwrap();
+        if printed.contains(&id) { Ok(()) } else { Err(printed) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn endpoints_of_two_clusters_are_noticed() {
+    let user = User::new();
+    let [mut a, mut b] = machines(&user, ["a", "b"]);
+    user.write("a.toml", "data_dir = 'a'");
+    user.run("init one --config a.toml", 0);
+    a.start(&user, "--join-timeout 1m");
+    b.start(&user, "--bootstrap two");
+    let ids = [a.cluster(&user, 1).await, b.cluster(&user, 1).await];
+    let both = format!("ANCHORHOLD_ENDPOINTS={},{}", a.client, b.client);
+
+    let (_, refusal) = user.run(&format!("{ADMIN} {both} account create app"), UNAVAILABLE);
+    assert!(ids.iter().all(|id| refusal.contains(id)), "{refusal}");
+    let created = user.json(&format!("{ADMIN} account create app --endpoint {}", a.client));
+    let key = created["api_key"].as_str().unwrap();
+    // Each run begins at a random endpoint.
+    for _ in 0..8 {
+        user.run(&format!("{both} anchor create --lat 1 --lon 2 --api-key {key}"), 0);
+    }
+    user.says(&format!("{both} anchor count --api-key {key}0"), 1, "CREDENTIAL_INVALID");
+
+    let repaired =
+        user.json(&format!("{ADMIN} account repair-aliases app --endpoint {}", a.client));
+    assert_eq!((&repaired["aliases"], &repaired["lost"]), (&0.into(), &serde_json::json!([])));
+    let at_a = |words: &str| format!("{ADMIN} {words} --endpoint {}", a.client);
+    user.says(&at_a("node decommission n1"), CONFLICT, "last node");
+    user.says(&at_a("region pin local"), 0, "will refuse their calls");
+    user.says(&at_a("region unset local"), USAGE, "--yes");
+    user.run(&at_a("region unset local --yes"), 0);
+    assert_eq!(user.json(&at_a("region status"))["regions"][0]["policy"], "single");
+}
