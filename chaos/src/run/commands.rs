@@ -106,13 +106,7 @@ impl Commands {
                 use_new_account(run, &region, &mut self.rng).await?
             }
             CommandKind::MoveAliases { region } => self.move_aliases(&region).await?,
-            CommandKind::CheckAliases {} => {
-                self.aliases
-                    .as_mut()
-                    .context("no aliases were moved before it")?
-                    .check(run)
-                    .await?;
-            }
+            CommandKind::CheckAliases {} => self.check_aliases().await?,
             CommandKind::Flood { writers, batch, for_s } => {
                 let account = match self.flood_account.take() {
                     Some(account) => account,
@@ -143,6 +137,10 @@ impl Commands {
             CommandKind::RefusedFinalize {} => upgrade::refused_finalize(run).await?,
         }
         Ok(())
+    }
+
+    async fn check_aliases(&mut self) -> anyhow::Result<()> {
+        self.aliases.as_mut().context("no aliases were moved before it")?.check(&self.run).await
     }
 
     async fn move_aliases(&mut self, region: &str) -> anyhow::Result<()> {

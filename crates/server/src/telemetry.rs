@@ -331,10 +331,7 @@ fn describe() {
     counter!(name::STATE_RENEWALS_TOTAL, "Compactions of the state");
     counter!(name::SCRUB_ROUNDS_TOTAL, "Rounds of reading everything on the disk again");
     counter!(name::SCRUB_BYTES_TOTAL, "Bytes read again, by part");
-    counter!(
-        name::SCRUB_DAMAGE_TOTAL,
-        "Damage found by reading again, by part; a state that was rebuilt at the start counts too"
-    );
+    counter!(name::SCRUB_DAMAGE_TOTAL, "Damage found by the scrub or at the start, by part");
     counter!(
         name::REPLICA_COMPARISONS_TOTAL,
         "Comparisons of a shard's replicas at one index, by result"

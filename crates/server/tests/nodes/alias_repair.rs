@@ -176,7 +176,7 @@ async fn a_forced_shard_has_its_account_repaired_and_ends_its_watches() {
     account.write(slot, Write::Incarnate { incarnation: 2 }).await;
     let shard = core.catalog().shard_of(slot.key()).unwrap().shard_id;
     let descriptor = core.host.replica(shard).unwrap().state().descriptor.clone();
-    start(&core, CatalogCommand::UpdateShard { descriptor }).await;
+    start(&core, CatalogCommand::UpdateShard { descriptor: Box::new(descriptor) }).await;
     assert_eq!(account.repaired().await, [anchor]);
     assert_eq!(account.watch(&token).await, Err(Some(Reason::ResumeTokenLost)));
     eventually("the repair is noted", || async {
