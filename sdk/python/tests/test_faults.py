@@ -393,6 +393,7 @@ class Clusters(Scripted):
         other = self.node(Fail("UNAUTHENTICATED", "CREDENTIAL_INVALID"), CREATED)
         own = self.node(CREATED, NO_LEADER, CREATED)
         other.cluster = "two"
+        self.enterContext(mock.patch("anchorhold._nodes._REST_S", 0))
         client = self.client(other, own)
         with self.assertLogs("anchorhold") as logs:
             client.create_anchor(POSE)

@@ -53,9 +53,8 @@ class ClusterChoice:
         """A node of another cluster than one that does not know the credential."""
         if self._chosen or len(nodes) < 2:
             return None
-        calls: list[Any] = [
-            node.channel.unary_unary(_PROBE).future(b"", timeout=timeout_s) for node in nodes
-        ]
+        stubs: list[Any] = [node.channel.unary_unary(_PROBE) for node in nodes]
+        calls = [stub.future(b"", timeout=timeout_s) for stub in stubs]
         named = {n: _named(c) for n, c in zip(nodes, calls, strict=True) if not c.exception()}
         own = named.get(refusing)
         other = next((node for node, it in named.items() if own and it and it != own), None)
