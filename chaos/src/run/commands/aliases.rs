@@ -22,8 +22,8 @@ const ALIASES: u32 = 60;
 const SHARDS: u32 = 6;
 /// Between two moves of an alias, and two looks at all of them.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long one call of a move may take.
-const MOVE_DEADLINE: Duration = Duration::from_secs(2);
+/// How long one call of a move may take. A create that is given up leaves one alias less to check.
+const MOVE_DEADLINE: Duration = Duration::from_secs(60);
 /// How long the repair may take: a claim can stay pending for 15 s.
 const REPAIR_MAX: Duration = Duration::from_secs(45);
 
