@@ -217,17 +217,21 @@ impl Door {
         let audited =
             options.attempt.filter(|_| self.audit.is_some()).map(|it| (it, caller.clone()));
         let admitted = match allowed {
-            Ok(()) => admit::admit(core, account, cost, time).await,
+            Ok(()) => {
+                let rule = options.attempt.map(|attempt| attempt.rule);
+                admit::admit(core, account, (cost, rule), time).await
+            }
             Err(failure) => Err(failure),
         };
         let (result, slowest) = match admitted {
-            Ok(_admitted) => {
+            Ok(admitted) => {
                 let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
                 let core = Arc::clone(core);
                 let audit = self.audit.clone().zip(options.attempt);
                 let call = Call { core, caller, deadline, response_bytes_max, subjects, audit };
                 let mut work = pin!(with_slowest_shard(work(call)));
                 let result = work.as_mut().await;
+                admitted.end(result.as_ref().err());
                 (result, work.take_value().and_then(|slowest| slowest.get()))
             }
             Err(failure) => (Err(failure), None),

@@ -9,9 +9,10 @@ use anchorhold_model::AccountNumber;
 use anchorhold_proto::{Failure, Reason, v1};
 use metrics::counter;
 
+use crate::auth::policy::Rule;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
-use crate::core::admission::{Permit, Refused};
+use crate::core::admission::{Cost, Kind, Permit, Refused};
 use crate::core::request_limiter::Slot;
 use crate::telemetry::name;
 
@@ -20,8 +21,21 @@ const ITEMS_PER_CALL: usize = 10;
 
 /// A call that the node works on, until this is dropped.
 pub(super) enum Admitted<'a> {
-    Account { _permit: Permit<'a> },
+    Account(Permit<'a>),
     Administrator { _slot: Slot<'a> },
+}
+
+impl Admitted<'_> {
+    /// Ends the call. One that is refused for what it asks does not count as a sign of a fast node.
+    pub(super) fn end(self, failure: Option<&Failure>) {
+        if let Self::Account(mut permit) = self {
+            permit.is_measured = failure.is_none_or(|failure| {
+                failure.reason.is_transient()
+                    || [Reason::CommitUnknown, Reason::AnchorNotFound].contains(&failure.reason)
+                    || failure.reason.code() == tonic::Code::DeadlineExceeded
+            });
+        }
+    }
 }
 
 /// The cost of a request, at least 1.
@@ -39,7 +53,7 @@ pub(super) fn cost(request: &dyn Any) -> usize {
 pub(super) async fn admit(
     core: &Core,
     account: Option<AccountNumber>,
-    cost: usize,
+    (units, rule): (usize, Option<Rule>),
     time: Duration,
 ) -> Result<Admitted<'_>, Failure> {
     let Some(account) = account else {
@@ -49,8 +63,10 @@ pub(super) async fn admit(
         })?;
         return Ok(Admitted::Administrator { _slot: slot });
     };
+    let kind = if rule.is_some_and(Rule::is_write) { Kind::Write } else { Kind::Read };
+    let cost = Cost { units, kind };
     match core.admission.admit(account, cost, time, &core.current_limits()).await {
-        Ok(permit) => Ok(Admitted::Account { _permit: permit }),
+        Ok(permit) => Ok(Admitted::Account(permit)),
         Err(Refused { retry_after }) => {
             let message = "the node is at its limit, and this account is using its share";
             Err(overloaded("account_requests", message, retry_after))

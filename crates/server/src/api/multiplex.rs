@@ -14,7 +14,7 @@ use anchorhold_proto::limits::MULTIPLEXED_REQUEST_BYTES_MAX;
 use anchorhold_proto::v1::multiplex_response::Result as CallResult;
 use anchorhold_proto::v1::multiplex_service_server::MultiplexService;
 use anchorhold_proto::v1::{MultiplexRequest, MultiplexResponse, MultiplexedMethod};
-use anchorhold_proto::{Failure, FieldError};
+use anchorhold_proto::{Failure, FieldError, Reason};
 use bytes::Bytes;
 use futures::stream::{BoxStream, Fuse};
 use futures::{Stream, StreamExt};
@@ -25,24 +25,30 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::authorize::Attempt;
+use super::response_guard::MULTIPLEX;
 use super::service::service;
 use super::{Call, CallOptions, Door, anchor, caller_of, count_failure, locate, response_limit};
 use crate::auth::{Audience, policy};
-use crate::core::fair_budget::Holder;
+use crate::coordinator::failure::OVERLOAD_PAUSE;
+use crate::core::fair_budget::{FairBudget, Holder};
 use crate::core::response_budget::Share;
 use crate::telemetry::spans::CallSpan;
+
+/// Open streams of a node, shared as a [`FairBudget`]: a token's subject may have an eighth.
+const STREAMS_MAX: usize = 8_192;
 
 /// The service.
 #[derive(Clone)]
 pub struct Multiplexing {
     door: Door,
+    streams: Arc<FairBudget>,
     stopping: watch::Receiver<bool>,
 }
 
 impl Multiplexing {
     /// The service behind a door. Its streams take no more calls once `stopping` says so.
     pub fn new(door: Door, stopping: watch::Receiver<bool>) -> Self {
-        Self { door, stopping }
+        Self { door, streams: Arc::default(), stopping }
     }
 
     async fn open(
@@ -52,6 +58,11 @@ impl Multiplexing {
         let caller = caller_of(&request)?;
         caller.admit(Audience::Accounts)?;
         let holder = Holder::of(&caller);
+        let place = self.streams.try_take(&holder, 1, STREAMS_MAX).ok_or_else(|| {
+            let message = "this caller has as many multiplexed streams open as it may";
+            let failure = Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE);
+            count_failure(MULTIPLEX, failure)
+        })?;
         let remote = request.extensions().get::<Attempt>().and_then(|attempt| attempt.remote);
         let (metadata, _, calls) = request.into_parts();
         let mut stopping = self.stopping.clone();
@@ -60,6 +71,7 @@ impl Multiplexing {
             line: Arc::new(Line { door: self.door.clone(), metadata, holder, remote }),
             calls: calls.take_until(stopped).boxed().fuse(),
             open: JoinSet::new(),
+            _place: place,
         }))
     }
 }
@@ -75,6 +87,7 @@ pub struct Answers {
     line: Arc<Line>,
     calls: Fuse<BoxStream<'static, Result<MultiplexRequest, Status>>>,
     open: JoinSet<(MultiplexResponse, Share)>,
+    _place: Share,
 }
 
 impl Answers {

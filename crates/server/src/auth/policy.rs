@@ -32,6 +32,13 @@ pub(crate) struct Rule {
     pub(crate) is_audited: bool,
 }
 
+impl Rule {
+    /// Whether the method changes anchors.
+    pub(crate) fn is_write(self) -> bool {
+        self.carries_anchors && !matches!(self.permission, Role(Reader))
+    }
+}
+
 /// The cost of a call that carries many anchors or a feature map.
 const LARGE: u32 = 10;
 

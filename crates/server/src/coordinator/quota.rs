@@ -119,11 +119,17 @@ impl<'a> QuotaWriter<'a> {
     /// Waits until the first of some writes are admitted or refused.
     async fn admit(&self, items: &[Item]) -> Result<Reservation<'_>, Failure> {
         let (ledger, mut costs) = (&*self.ledger, self.costs(items));
-        if let Ok(reservation) = ledger.reserve(&costs, self.nodes, None) {
-            return Ok(reservation);
+        let mut refuses_after = None;
+        match ledger.reserve(&costs, self.nodes, None) {
+            Ok(reservation) => return Ok(reservation),
+            // Before the turn, so that a full account's writes are not refused one at a time.
+            Err(Blocked::Exceeds) => {
+                self.compare_with_stored(items, &mut costs).await?;
+                refuses_after = Some(self.arrived_after);
+            }
+            Err(Blocked::Unmeasured | Blocked::InFlight) => {}
         }
         let _turn = ledger.turn.lock().await;
-        let mut refuses_after = None;
         loop {
             let blocked = match ledger.reserve(&costs, self.nodes, refuses_after) {
                 Ok(reservation) => return Ok(reservation),

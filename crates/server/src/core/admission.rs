@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::limit::AdaptiveLimit;
+pub(crate) use self::limit::Kind;
 use crate::config::Limits;
 
 /// A call with less time does not wait: it would begin too late to be answered.
@@ -35,6 +36,14 @@ const RETRY_SPACING: Duration = Duration::from_micros(500);
 pub(crate) struct Admission {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
+}
+
+/// What a call counts for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cost {
+    /// At least 1.
+    pub(crate) units: usize,
+    pub(crate) kind: Kind,
 }
 
 struct State {
@@ -57,7 +66,7 @@ struct Account {
 
 struct Waiting {
     ticket: u64,
-    cost: usize,
+    cost: Cost,
     begin: oneshot::Sender<()>,
 }
 
@@ -65,10 +74,12 @@ struct Waiting {
 pub(crate) struct Permit<'a> {
     admission: &'a Admission,
     account: AccountNumber,
-    cost: usize,
+    cost: Cost,
     begun: Duration,
     /// Set while the call may still be in the queue.
     ticket: Option<u64>,
+    /// Whether its latency says something about the node's load.
+    pub(crate) is_measured: bool,
 }
 
 /// The node is at its limit, and the account has its share.
@@ -84,14 +95,14 @@ impl Admission {
         Self { clock, state: Mutex::new(state) }
     }
 
-    /// Lets a call begin, now or after a wait. `cost` is at least 1; `time` is what the call may take.
+    /// Lets a call begin, now or after a wait. `time` is what the call may take.
     ///
     /// # Errors
     /// [`Refused`].
     pub(crate) async fn admit(
         &self,
         account: AccountNumber,
-        cost: usize,
+        cost: Cost,
         time: Duration,
         limits: &Limits,
     ) -> Result<Permit<'_>, Refused> {
@@ -103,12 +114,26 @@ impl Admission {
             state.begin_waiting(account, begun);
             if state.has_room(account) {
                 state.begin(account, cost, begun);
-                return Ok(Permit { admission: self, account, cost, begun, ticket: None });
+                return Ok(Permit {
+                    admission: self,
+                    account,
+                    cost,
+                    begun,
+                    ticket: None,
+                    is_measured: true,
+                });
             }
             let queued = (WAITING_TIME_MIN <= time).then(|| state.enqueue(account, cost));
             queued.flatten().ok_or_else(|| state.refuse(account, cost, begun))?
         };
-        let mut permit = Permit { admission: self, account, cost, begun, ticket: Some(ticket) };
+        let mut permit = Permit {
+            admission: self,
+            account,
+            cost,
+            begun,
+            ticket: Some(ticket),
+            is_measured: true,
+        };
         let has_begun = tokio::time::timeout(time / 2, turn).await.is_ok();
         let now = self.clock.monotonic();
         if !has_begun {
@@ -143,8 +168,8 @@ impl State {
             || self.accounts.get(&account).is_none_or(|own| own.open < self.share())
     }
 
-    fn begin(&mut self, account: AccountNumber, cost: usize, now: Duration) {
-        self.accounts.entry(account).or_default().open += cost;
+    fn begin(&mut self, account: AccountNumber, cost: Cost, now: Duration) {
+        self.accounts.entry(account).or_default().open += cost.units;
         self.open_calls += 1;
         self.limit.begin(cost, now);
     }
@@ -165,7 +190,7 @@ impl State {
     fn enqueue(
         &mut self,
         account: AccountNumber,
-        cost: usize,
+        cost: Cost,
     ) -> Option<(u64, oneshot::Receiver<()>)> {
         let (share, ticket) = (self.share(), self.next_ticket);
         let own = self.accounts.get_mut(&account).filter(|own| own.waiting.len() < share)?;
@@ -180,11 +205,11 @@ impl State {
     }
 
     /// Gives each refused call a later time than the last, so that they do not come back at once.
-    fn refuse(&mut self, account: AccountNumber, cost: usize, now: Duration) -> Refused {
+    fn refuse(&mut self, account: AccountNumber, cost: Cost, now: Duration) -> Refused {
         let Some(own) = self.accounts.get_mut(&account) else {
             return Refused { retry_after: RETRY_AFTER_MIN };
         };
-        let spacing = RETRY_SPACING.saturating_mul(u32::try_from(cost).unwrap_or(u32::MAX));
+        let spacing = RETRY_SPACING.saturating_mul(u32::try_from(cost.units).unwrap_or(u32::MAX));
         let retry_after = own.retry_at.saturating_sub(now).saturating_add(spacing);
         let retry_after = retry_after.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
         own.retry_at = now + retry_after;
@@ -202,12 +227,13 @@ impl Drop for Permit<'_> {
             own.waiting.remove(position);
             return;
         }
-        own.open -= self.cost;
+        own.open -= self.cost.units;
         if own.open == 0 && own.waiting.is_empty() {
             state.accounts.remove(&account);
         }
         state.open_calls -= 1;
-        state.limit.end(self.cost, now.saturating_sub(self.begun), now);
+        let took = self.is_measured.then(|| now.saturating_sub(self.begun));
+        state.limit.end(self.cost, took, now);
         state.limit.adapt(now);
         state.begin_waiting(account, now);
     }

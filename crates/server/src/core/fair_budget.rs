@@ -4,6 +4,8 @@
 //!
 //! - A subject that holds more than an eighth of it gets no more. What it holds beyond that, because
 //!   many of its calls were admitted at once, counts against nobody else.
+//! - The same holds for an admin key whose role is not admin.
+//! - An account counts against the others with half of `max` at most, so it alone gets none of them refused.
 //! - Once `max` is in use, a holder with more than a 64th of it gets no more.
 //! - Once twice as much is in use, neither do the subjects of an account with more than a 64th: an
 //!   account can have any number of subjects.
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use anchorhold_model::AccountNumber;
 use parking_lot::Mutex;
 
-use crate::auth::Caller;
+use crate::auth::{AdminRole, Caller};
 
 /// The part of the limit that one subject may hold.
 const SUBJECT_SHARE: usize = 8;
@@ -26,7 +28,7 @@ const LITTLE_SHARE: usize = 64;
 /// Whom an amount counts against: the subject of a token, or all keys of an account together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Holder {
-    /// `None` for administrators, who are counted but never refused.
+    /// `None` for administrators. Without a subject they are counted but never refused.
     account: Option<AccountNumber>,
     subject: Option<Arc<str>>,
 }
@@ -51,6 +53,11 @@ pub struct Share {
 
 impl Holder {
     pub(crate) fn of(caller: &Caller) -> Self {
+        if let Caller::NamedAdmin(admin) = caller
+            && admin.role < AdminRole::Admin
+        {
+            return Self { account: None, subject: Some(admin.name.as_str().into()) };
+        }
         let subject = caller.subject().map(|(_, subject)| Arc::clone(subject));
         Self { account: caller.account().ok(), subject }
     }
@@ -107,13 +114,14 @@ impl Used {
         if self.all < max || holder.account.is_none() || own <= little && !is_crowded {
             return true;
         }
-        let (mut all, mut account) = (0, 0);
+        let mut accounts = BTreeMap::<_, usize>::new();
         for (other, &amount) in &self.of {
             let counted = if other.subject.is_some() { amount.min(subject_max) } else { amount };
-            all += counted;
-            account += if other.account == holder.account { counted } else { 0 };
+            *accounts.entry(other.account).or_default() += counted;
         }
-        all < max || account <= little
+        let account = accounts.remove(&holder.account).unwrap_or(0);
+        let others: usize = accounts.into_values().map(|amount| amount.min(max / 2)).sum();
+        account + others < max || account <= little
     }
 }
 
@@ -155,6 +163,28 @@ mod tests {
         }
         drop((first, rest));
         assert!(budget.is_unused());
+    }
+
+    #[test]
+    fn one_accounts_keys_leave_half_of_the_limit_to_another() {
+        let budget = Arc::new(FairBudget::default());
+        let fill = |account| {
+            let take = || budget.try_take(&keys(account), MAX / 10, MAX);
+            Vec::from_iter(std::iter::from_fn(take))
+        };
+        let (loud, quiet) = (fill(1), fill(2));
+        assert_eq!((loud.len(), quiet.len()), (10, 5));
+    }
+
+    #[test]
+    fn only_an_admin_key_of_the_role_admin_has_no_bound() {
+        let taken = [AdminRole::Viewer, AdminRole::Backup, AdminRole::Admin].map(|role| {
+            let admin = crate::auth::NamedAdmin { name: "key".to_owned(), role };
+            let holder = Holder::of(&Caller::NamedAdmin(Arc::new(admin)));
+            let budget = Arc::new(FairBudget::default());
+            Vec::from_iter((0..100).map_while(|_| budget.try_take(&holder, MAX / 10, MAX))).len()
+        });
+        assert_eq!(taken, [2, 2, 100]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use prost::Message as _;
 use serde_json::{Value, json};
 
 use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo};
-use crate::credentials::terms;
+use crate::credentials::{own_terms, terms};
 use crate::multiplex::Line;
 
 pub(crate) const ROLES: [AdminRole; 3] = [AdminRole::Viewer, AdminRole::Backup, AdminRole::Admin];
@@ -80,11 +80,15 @@ async fn the_status_names_a_placement_setting_that_differs() {
         config.placement.down_ms = if config.zone == "zone-0" { 400_000 } else { 500_000 };
     })
     .await;
-    let mut client = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
-    let status = client.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await.unwrap();
     let notice = "placement.down_ms differs between nodes (400000 on n1; 500000 on n2, n3); the catalog \
                   leader's value applies";
-    assert_eq!(status.into_inner().notices, [notice]);
+    // A node that does not answer within a second is left out.
+    eventually("the notice names all nodes", || async {
+        let mut client = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+        let status = client.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await.unwrap();
+        (status.into_inner().notices == [notice]).then_some(())
+    })
+    .await;
     cluster.stop_all().await;
 }
 
@@ -112,6 +116,10 @@ async fn deletes_are_logged_with_key_subject_and_count_and_without_ids() {
     let mut stream = Line::open(cluster.channel(0), &token).await;
     stream.call(v1::MultiplexedMethod::DeleteAnchor, delete(1).encode_to_vec()).await.unwrap();
     anchors.batch_delete_anchors(v1::BatchDeleteAnchorsRequest::from(ids.clone())).await.unwrap();
+    let mut own = cluster.anchors(0, &cluster.token(&key, own_terms("ann")).await.unwrap());
+    let created = own.create_anchor(v1::CreateAnchorRequest::from(geo(1.0, 2.0, 3.0))).await;
+    let id = created.unwrap().into_inner().anchor.unwrap().id;
+    own.delete_anchor(v1::DeleteAnchorRequest::from(id.as_str())).await.unwrap();
     let named = cluster.authorized(0, &named_key(AdminRole::Admin));
     let mut accounts = admin_v1::account_service_client::AccountServiceClient::new(named);
     let clear = admin_v1::ClearQuotaRequest { account, ..Default::default() };
@@ -130,7 +138,8 @@ async fn deletes_are_logged_with_key_subject_and_count_and_without_ids() {
     let expected = json!([
         ["DeleteAnchor", null, 1],
         ["DeleteAnchor", "phone", 1],
-        ["BatchDeleteAnchors", null, 2]
+        ["BatchDeleteAnchors", null, 2],
+        ["DeleteAnchor", "ann", 1]
     ]);
     assert_eq!(Value::from_iter(deletes), expected);
     assert_eq!(lines.last().unwrap()["caller"]["key_name"], "the-admin");

@@ -86,7 +86,7 @@ async fn unread_responses_count_against_their_subject_and_end_with_their_credent
         cluster.token(&owner, terms).await.unwrap()
     };
     let neighbor = lasting("neighbor").await;
-    let address = cluster.nodes[0].as_ref().unwrap().addresses().client;
+    let address = client_address(&cluster);
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     let channel = endpoint.initial_stream_window_size(1_024).connect_lazy();
     let reads = large_reads(&cluster, &owner).await;
@@ -140,6 +140,29 @@ async fn one_subject_leaves_watches_for_the_others(cluster: &Cluster, key: &str)
     watch(&cluster.token(key, terms("modest", Reader)).await.unwrap()).await.unwrap();
 }
 
+async fn one_subject_leaves_multiplexed_streams_for_the_others(cluster: &Cluster, key: &str) {
+    let open = async |token: &str| {
+        let path = "/anchorhold.v1.MultiplexService/Multiplex";
+        let channel = Endpoint::from_shared(format!("http://{}", client_address(cluster))).unwrap();
+        let channel = channel.connect_lazy();
+        join_all((0..600).map(|_| send(channel.clone(), token, path, Vec::new(), false))).await
+    };
+    let refused = |responses: &[Response<Body>]| {
+        let statuses = responses.iter().filter_map(|it| Status::from_header_map(it.headers()));
+        statuses.map(reason).collect::<Vec<_>>()
+    };
+    let greedy = cluster.token(key, terms("greedy", Reader)).await.unwrap();
+    let (first, second) = (open(&greedy).await, open(&greedy).await);
+    assert_eq!(refused(&first), []);
+    assert_eq!(refused(&second), [Reason::Overloaded; 1_200 - 1_025]);
+    let modest = cluster.token(key, terms("modest", Reader)).await.unwrap();
+    assert_eq!(refused(&open(&modest).await), []);
+}
+
+fn client_address(cluster: &Cluster) -> std::net::SocketAddr {
+    cluster.nodes[0].as_ref().unwrap().addresses().client
+}
+
 async fn a_compressed_request_needs_room_for_its_inflated_size(cluster: &Cluster, key: &str) {
     let token = cluster.token(key, terms("phone", Reader)).await.unwrap();
     let tagged = v1::Anchor { tags: vec!["x".repeat(100_000)], ..geo(47.0, 8.5, 0.0) };
@@ -186,20 +209,21 @@ async fn a_request_is_validated_before_its_alias_is_looked_up(cluster: &Cluster,
     let set = v1::SetFeatureMapRequest { id: id.to_owned(), ..Default::default() };
     let delete = v1::DeleteAnchorRequest { etag: "?".to_owned(), ..id.into() };
     let delete_map = v1::DeleteFeatureMapRequest { etag: "?".to_owned(), ..id.into() };
-    for status in [
+    let statuses = [
         client.update_anchor(update).await.unwrap_err(),
         client.set_feature_map(set).await.unwrap_err(),
         client.delete_anchor(delete).await.unwrap_err(),
         client.delete_feature_map(delete_map).await.unwrap_err(),
-    ] {
-        assert_eq!(reason(status), Reason::FieldInvalid);
-    }
+    ];
+    let (field, etag) = (Reason::FieldInvalid, Reason::EtagInvalid);
+    assert_eq!(statuses.map(reason), [field, field, etag, etag]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_request_bytes_and_failed_authentications_are_limited() {
     let mut cluster = Cluster::start_with(1, |config| {
         config.limits.watches_max = 4;
+        config.limits.subject_calls_per_second = 0;
         config.limits.received_bytes_max = 512 << 10;
         config.limits.auth_failures_per_second = 1;
         config.limits.deadline_ms_default = 60_000;
@@ -210,5 +234,13 @@ async fn watches_request_bytes_and_failed_authentications_are_limited() {
     a_compressed_request_needs_room_for_its_inflated_size(&cluster, &key).await;
     failed_authentication_is_limited_and_a_valid_key_is_served(&cluster, &key).await;
     a_request_is_validated_before_its_alias_is_looked_up(&cluster, &key).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn multiplexed_streams_are_limited_for_each_subject() {
+    let mut cluster = Cluster::start_with(1, |it| it.limits.subject_calls_per_second = 0).await;
+    let key = cluster.account("mine", 1).await;
+    one_subject_leaves_multiplexed_streams_for_the_others(&cluster, &key).await;
     cluster.stop_all().await;
 }

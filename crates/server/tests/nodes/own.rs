@@ -69,7 +69,7 @@ async fn only_owners_create_them_and_their_anchors_are_their_own(cluster: &Clust
 #[tokio::test(flavor = "multi_thread")]
 async fn the_own_rule_waits_for_finalization_and_reaches_every_node_and_backup() {
     let mut cluster =
-        Cluster::start_with(2, |config| config.limits.deadline_ms_default = 60_000).await;
+        Cluster::start_with(3, |config| config.limits.deadline_ms_default = 60_000).await;
     let key = cluster.account("mine", 1).await;
     let account = cluster.who(0, &key).await.unwrap().account;
     // It takes connections and closes them.
@@ -98,7 +98,7 @@ async fn the_own_rule_waits_for_finalization_and_reaches_every_node_and_backup()
     admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await.unwrap();
     cluster.wait_healthy().await;
     only_owners_create_them_and_their_anchors_are_their_own(&cluster, &key).await;
-    // One of the two forwards the command to the catalog's leader.
+    // At least one of the two forwards the command to the catalog's leader.
     for node in 0..2 {
         trust(&cluster, node).await.unwrap();
     }

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tonic::Status;
 
 use crate::cluster::{Cluster, eventually, geo, request_id};
-use crate::credentials::reason;
+use crate::credentials::{own_terms, reason};
 use crate::regions::scrape;
 
 const MIB: u64 = 1 << 20;
@@ -100,11 +100,15 @@ async fn maps_sent_through_all_nodes_at_once_stop_near_the_quota_and_the_neighbo
     // A tenth of the quota, and one map for each other node.
     assert!((19..=24).contains(&stored), "{stored}");
 
-    let listed = cluster.accounts(1).list_accounts(admin_v1::ListAccountsRequest::default()).await;
-    let listed = listed.unwrap().into_inner().accounts;
-    let usage: Vec<_> = listed.iter().map(|it| it.usage.unwrap()).collect();
-    let usage: Vec<_> = usage.iter().map(|it| (it.anchors, it.bytes / MIB)).collect();
-    assert_eq!(usage, [(60, stored), (9, 0)]);
+    // The list takes usage from the nodes' reports, which may lag.
+    let listed = eventually("the list shows the usage", || async {
+        let request = admin_v1::ListAccountsRequest::default();
+        let listed =
+            cluster.accounts(1).list_accounts(request).await.unwrap().into_inner().accounts;
+        let usage = listed.iter().map(|it| it.usage.map(|it| (it.anchors, it.bytes / MIB)));
+        usage.eq([Some((60, stored)), Some((9, 0))]).then_some(listed)
+    })
+    .await;
     assert_eq!((listed[0].quota.unwrap().bytes, listed[1].quota), (Some(20 * MIB), None));
     let metrics = eventually("the catalog's leader shows the usage", || async {
         let metrics = join_all((0..3).map(|node| scrape(&cluster, node))).await.concat();
@@ -159,9 +163,13 @@ async fn a_full_account_can_read_retry_and_delete_and_then_create_again() {
     let id = tenant.create(0, 99).await.unwrap();
     tenant.set_map(0, &id, 5_000).await.unwrap();
     tenant.set_note(&id, 100).await.unwrap();
+    let key = cluster.token(&tenant.key, own_terms("ann")).await.unwrap();
+    let phone = Tenant { key, ..tenant };
+    let own = phone.create(0, 100).await.unwrap();
     tenant.limit(Quota { bytes: Some(1_000), ..Quota::default() }).await.unwrap();
     let exceeded = Err(Reason::QuotaExceeded);
     assert_eq!(tenant.set_map(0, &id, 5_001).await, exceeded);
+    assert_eq!(phone.set_map(0, &own, 100).await, exceeded);
     assert_eq!(tenant.set_note(&id, 101).await, exceeded);
     assert_eq!(tenant.set_map(0, &id, 5_000).await, Ok(()));
     assert_eq!(tenant.set_note(&id, 50).await, Ok(()));

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use super::Cost;
 use crate::config::Limits;
 
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -19,14 +20,36 @@ pub(super) struct AdaptiveLimit {
     latency_target: Duration,
     /// The cost of the open calls.
     open: usize,
-    /// When a call last ended, or the first of the open ones began.
-    progress_at: Duration,
+    /// By [`Kind`].
+    progress: [Progress; 2],
     interval: Interval,
 }
 
-#[derive(Default)]
+/// Reads and writes are judged apart: many fast reads must not hide that writes queue up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Read,
+    Write,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// The cost of the open calls of one kind.
+    open: usize,
+    /// When one last ended, or the first of the open ones began.
+    at: Duration,
+}
+
+#[derive(Clone, Copy, Default)]
 struct Interval {
     begun: Duration,
+    open_max: usize,
+    /// By [`Kind`].
+    kinds: [Seen; 2],
+}
+
+#[derive(Clone, Copy, Default)]
+struct Seen {
     open_max: usize,
     /// The cost of the calls that ended, and of those among them that missed the latency target.
     ended: usize,
@@ -40,7 +63,7 @@ impl AdaptiveLimit {
             limit_max: limits.requests_max,
             latency_target: Duration::from_millis(limits.latency_target_ms),
             open: 0,
-            progress_at: Duration::ZERO,
+            progress: Default::default(),
             interval: Interval::default(),
         }
     }
@@ -59,40 +82,60 @@ impl AdaptiveLimit {
         self.get() <= self.open
     }
 
-    pub(super) fn begin(&mut self, cost: usize, now: Duration) {
-        if self.open == 0 {
-            self.progress_at = now;
+    pub(super) fn begin(&mut self, Cost { units, kind }: Cost, now: Duration) {
+        let progress = &mut self.progress[kind as usize];
+        if progress.open == 0 {
+            progress.at = now;
         }
-        self.open += cost;
+        progress.open += units;
+        self.open += units;
         self.interval.open_max = self.interval.open_max.max(self.open);
+        let seen = &mut self.interval.kinds[kind as usize];
+        seen.open_max = seen.open_max.max(progress.open);
     }
 
-    pub(super) fn end(&mut self, cost: usize, took: Duration, now: Duration) {
-        self.open -= cost;
-        self.progress_at = now;
-        self.interval.ended += cost;
+    /// `took` is `None` for a call that says nothing about the load, such as an invalid one.
+    pub(super) fn end(
+        &mut self,
+        Cost { units, kind }: Cost,
+        took: Option<Duration>,
+        now: Duration,
+    ) {
+        let progress = &mut self.progress[kind as usize];
+        progress.open -= units;
+        self.open -= units;
+        let Some(took) = took else { return };
+        progress.at = now;
+        let seen = &mut self.interval.kinds[kind as usize];
+        seen.ended += units;
         if self.latency_target < took {
-            self.interval.slow += cost;
+            seen.slow += units;
         }
     }
 
     /// Sets the limit anew if an interval is over.
     pub(super) fn adapt(&mut self, now: Duration) {
-        let Interval { begun, open_max, ended, slow } = self.interval;
+        let Interval { begun, open_max, kinds } = self.interval;
         if now < begun + INTERVAL {
             return;
         }
-        let (limit, without_progress) = (self.get(), now.saturating_sub(self.progress_at));
-        let is_idle = self.open == 0 && self.latency_target < without_progress;
-        let is_stalled = self.open != 0 && self.latency_target < without_progress;
+        let is_quiet = |progress: &Progress| self.latency_target < now.saturating_sub(progress.at);
+        let is_idle = self.open == 0 && self.progress.iter().all(is_quiet);
+        // A kind that is a small part of the open calls is not slow because of its number.
+        let is_slow = self.progress.iter().zip(kinds).any(|(progress, seen)| {
+            let is_stalled = progress.open != 0 && is_quiet(progress);
+            open_max <= 4 * seen.open_max && (is_stalled || seen.ended < 2 * seen.slow)
+        });
+        let limit = self.get();
         if is_idle || open_max < LIMIT_MIN {
             self.limit = limit.max(LIMIT_START);
-        } else if is_stalled || ended < 2 * slow {
+        } else if is_slow {
             self.limit = (limit - limit / 4).max(LIMIT_MIN);
-        } else if 0 < ended && limit <= open_max {
+        } else if kinds.iter().any(|seen| 0 < seen.ended) && limit <= open_max {
             self.limit = limit + limit / 20;
         }
-        self.interval = Interval { begun: now, open_max: self.open, ended: 0, slow: 0 };
+        let kinds = self.progress.map(|it| Seen { open_max: it.open, ended: 0, slow: 0 });
+        self.interval = Interval { begun: now, open_max: self.open, kinds };
     }
 }
 
@@ -102,6 +145,10 @@ mod tests {
 
     const FAST: Duration = Duration::from_millis(250);
     const SLOW: Duration = Duration::from_millis(251);
+
+    fn write(units: usize) -> Cost {
+        Cost { units, kind: Kind::Write }
+    }
 
     struct Node {
         limit: AdaptiveLimit,
@@ -116,9 +163,11 @@ mod tests {
 
         /// The limit after an interval with these calls, each a cost and a latency.
         fn after(&mut self, calls: &[(usize, Duration)]) -> usize {
-            calls.iter().for_each(|(cost, _)| self.limit.begin(*cost, self.now));
+            calls.iter().for_each(|(cost, _)| self.limit.begin(write(*cost), self.now));
             self.now += INTERVAL;
-            calls.iter().for_each(|(cost, took)| self.limit.end(*cost, *took, self.now));
+            calls
+                .iter()
+                .for_each(|(cost, took)| self.limit.end(write(*cost), Some(*took), self.now));
             self.limit.adapt(self.now);
             self.limit.get()
         }
@@ -143,7 +192,7 @@ mod tests {
     #[test]
     fn the_limit_falls_once_no_call_has_ended_for_longer_than_the_target() {
         let mut node = Node::new(8_192);
-        node.limit.begin(512, node.now);
+        node.limit.begin(write(512), node.now);
         assert_eq!([(); 4].map(|()| node.after(&[])), [512, 512, 384, 288]);
     }
 
@@ -152,10 +201,39 @@ mod tests {
         let mut node = Node::new(8_192);
         assert_eq!(node.after(&[(127, SLOW)]), 512);
         assert_eq!(node.after(&[(512, SLOW)]), 384);
-        node.limit.begin(400, node.now);
-        node.limit.end(400, SLOW, node.now);
+        node.limit.begin(write(400), node.now);
+        node.limit.end(write(400), Some(SLOW), node.now);
         node.limit.adapt(node.now + Duration::from_secs(1));
         assert_eq!(node.limit.get(), 512);
+    }
+
+    #[test]
+    fn fast_reads_and_invalid_writes_do_not_hide_writes_that_are_slow_or_stalled() {
+        for (cost, took) in [(Cost { units: 1, kind: Kind::Read }, Some(FAST)), (write(1), None)] {
+            let mut node = Node::new(8_192);
+            let noise = |node: &mut Node| {
+                for _ in 0..2_000 {
+                    node.limit.begin(cost, node.now);
+                    node.limit.end(cost, took, node.now);
+                }
+            };
+            noise(&mut node);
+            assert_eq!(node.after(&[(512, SLOW)]), 384);
+            node.limit.begin(write(200), node.now);
+            let stalled = [(); 3].map(|()| {
+                noise(&mut node);
+                node.after(&[])
+            });
+            assert_eq!(stalled, [384, 384, 288]);
+        }
+    }
+
+    #[test]
+    fn a_few_slow_reads_do_not_limit_fast_writes() {
+        let (mut node, read) = (Node::new(8_192), Cost { units: 5, kind: Kind::Read });
+        node.limit.begin(read, node.now);
+        node.limit.end(read, Some(SLOW), node.now);
+        assert_eq!(node.after(&[(512, FAST)]), 537);
     }
 
     #[test]

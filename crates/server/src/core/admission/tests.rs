@@ -35,6 +35,7 @@ impl Node {
     }
 
     fn ask(&self, account: u32, cost: usize, time: Duration) -> Asked<'_> {
+        let cost = Cost { units: cost, kind: Kind::Write };
         self.admission.admit(AccountNumber(account), cost, time, &self.limits).boxed()
     }
 
