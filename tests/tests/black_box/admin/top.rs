@@ -10,14 +10,23 @@ async fn top_shows_an_accounts_calls_and_errors_from_all_nodes() {
     let (user, account) = (User::new(), cluster.account(0).await.unwrap());
     let endpoints = cluster.endpoints().join(",");
     let as_account = format!("--endpoint {endpoints} --api-key {}", account.key);
-    let anchor = user.json(&format!("anchor create --lat=1 --lon=2 {as_account}"));
-    let remove = format!("anchor rm {} {as_account}", anchor["id"].as_str().unwrap());
-    user.run(&remove, 0);
-    user.run(&remove, super::NOT_FOUND);
-
     let line =
         format!("top --endpoint {endpoints} --admin-key {} --timeout 60", cluster.admin_key());
-    let top = user.json(&line);
+    // `top` shows the last 5 to 10 s, so the calls go on while it runs.
+    let top = std::thread::scope(|scope| {
+        let calls = || {
+            let anchor = user.json(&format!("anchor create --lat=1 --lon=2 {as_account}"));
+            let remove = format!("anchor rm {} {as_account}", anchor["id"].as_str().unwrap());
+            user.run(&remove, 0);
+            user.run(&remove, super::NOT_FOUND);
+        };
+        calls();
+        let top = scope.spawn(|| user.json(&line));
+        while !top.is_finished() {
+            calls();
+        }
+        top.join().unwrap()
+    });
     let accounts = top["accounts"].as_array().unwrap();
     let own = accounts.iter().find(|row| row["name"] == account.name.as_str()).unwrap();
     let figure = |name: &str| own[name].as_f64().unwrap();
