@@ -16,6 +16,7 @@ mod error;
 mod listing;
 mod location;
 pub mod manifest;
+mod range;
 mod restore;
 mod verify;
 
@@ -23,6 +24,7 @@ pub use create::{CreateOptions, Created, create};
 pub use error::{BackupError, Problem};
 pub use listing::{Backup, Listed, Status, find, list};
 pub use location::{Access, Location};
+pub use range::ids_in_ranges;
 pub use restore::{AccountReport, Counts, Existing, Fate, RestoreOptions, Restored, restore};
 pub use verify::{Selection, verify};
 

@@ -10,6 +10,7 @@ pub(crate) mod confirm;
 pub(crate) mod demo_pointer;
 pub(crate) mod duration;
 pub(crate) mod exit;
+pub(crate) mod key_range;
 pub(crate) mod lookup;
 pub(crate) mod named;
 pub(crate) mod output;

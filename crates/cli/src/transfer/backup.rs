@@ -12,7 +12,7 @@ use anchorhold_backup::{
     Access, BackupError, CreateOptions, Event, Existing, Location, RestoreOptions, Selection,
 };
 use anchorhold_client::{AdminClient, admin_v1, v1};
-use anchorhold_model::AnchorId;
+use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
 use clap::{Args, Subcommand};
 
@@ -20,7 +20,7 @@ use crate::anchor::query::FilterArgs;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format};
 use crate::context::progress::Progress;
-use crate::context::{ClientArgs, Context};
+use crate::context::{ClientArgs, Context, key_range};
 
 /// How long an endpoint may take to name its region.
 const REGION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -96,6 +96,9 @@ struct RestoreArgs {
     /// Only the anchor with this id; may be given several times
     #[arg(long, value_name = "ID")]
     id: Vec<AnchorId>,
+    /// Only anchors in this key range, as `cluster recover` prints it; may be given several times
+    #[arg(long, value_name = "START..END", value_parser = key_range::parse, conflicts_with = "id")]
+    range: Vec<KeyRange>,
     #[command(flatten)]
     filter: FilterArgs,
     /// Create accounts in this region [default: the one that they were in]
@@ -169,9 +172,14 @@ impl RestoreArgs {
         }
         let v1::Filter { properties, tags_all, tags_any } = self.filter.to_wire();
         let filter = FilterSpec { properties, tags_all, tags_any, ..FilterSpec::default() };
+        let mut ids: BTreeSet<AnchorId> = self.id.into_iter().collect();
+        if !self.range.is_empty() {
+            let found = anchorhold_backup::ids_in_ranges(&location, &backup, &self.range).await;
+            ids = found.map_err(with_exit_code)?;
+        }
         let options = RestoreOptions {
             account: self.account,
-            selection: Selection { ids: self.id.into_iter().collect(), filter },
+            selection: Selection { ids, filter },
             existing: match (self.missing_only, self.overwrite) {
                 (_, true) => Existing::Overwrite,
                 (true, false) => Existing::MissingOnly,
