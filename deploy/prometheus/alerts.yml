@@ -12,7 +12,8 @@ groups:
           summary: "Shards without a quorum, which take no writes: {{ $value }}."
           remedy: >-
             `anchorhold cluster status` names the missing nodes. Restart them on their data directories, or
-            restore the network. Do not empty their directories.
+            restore the network. Do not empty their directories. If they are gone for good,
+            `anchorhold cluster recover` shows what can be saved.
           runbook: docs/troubleshooting.md#a-shard-has-no-leader
 
       - alert: AnchorholdShardWithoutLeader

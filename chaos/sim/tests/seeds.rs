@@ -130,6 +130,8 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
             // The simulation runs one release.
             Mutant::StampAtStart => (0, &[]),
+            // The simulation loses no quorum for good; the host tests of `consensus` find this.
+            Mutant::ForceBeforeFence => (0, &[]),
         }
     };
     for mutant in Mutant::ALL {

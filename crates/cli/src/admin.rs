@@ -11,6 +11,7 @@ mod finalize;
 mod node;
 pub(crate) mod placement;
 pub(crate) mod plan;
+mod recover;
 pub(crate) mod region;
 pub(crate) mod shard;
 mod issuer;

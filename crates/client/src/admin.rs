@@ -229,6 +229,18 @@ impl AdminClient {
         self.call(method::FINALIZE_CLUSTER, &request, None).await
     }
 
+    /// Plans or applies the recovery from a lost quorum. Needs no request id: a second call finishes
+    /// the first.
+    ///
+    /// # Errors
+    /// As [`AdminClient`] says.
+    pub async fn recover_cluster(
+        &self,
+        request: admin::RecoverClusterRequest,
+    ) -> Result<admin::RecoverClusterResponse, ClientError> {
+        self.call(method::RECOVER_CLUSTER, &request, None).await
+    }
+
     /// Gives the space of a node's ballast back. Needs no request id: twice is as good as once.
     ///
     /// # Errors

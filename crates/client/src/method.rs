@@ -115,6 +115,7 @@ methods! {
     FINISH_RESTORE = Write "/anchorhold.admin.v1.BackupService/FinishRestore";
     GET_CLUSTER_STATUS = Read "/anchorhold.admin.v1.ClusterService/GetClusterStatus";
     FINALIZE_CLUSTER = LongWrite "/anchorhold.admin.v1.ClusterService/FinalizeCluster";
+    RECOVER_CLUSTER = LongWrite "/anchorhold.admin.v1.ClusterService/RecoverCluster";
     LIST_NODES = Read "/anchorhold.admin.v1.ClusterService/ListNodes";
     RELEASE_BALLAST = Write "/anchorhold.admin.v1.ClusterService/ReleaseBallast";
     GET_CALL_STATS = Read "/anchorhold.admin.v1.ClusterService/GetCallStats";
@@ -222,6 +223,7 @@ mod tests {
             [
                 DELETE_ACCOUNT,
                 FINALIZE_CLUSTER,
+                RECOVER_CLUSTER,
                 READ_SHARD,
                 READ_SHARD_FEATURE_MAP,
                 BEGIN_RESTORE,

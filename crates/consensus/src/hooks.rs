@@ -74,6 +74,8 @@ mutants! {
     FailoverShortestLog "failover-shortest-log";
     /// A node raises its format stamp when it starts, without waiting for `cluster finalize`.
     StampAtStart "stamp-at-start";
+    /// A recovery forces memberships first, and stores the fence only when it is complete.
+    ForceBeforeFence "force-before-fence";
 }
 
 impl Mutant {

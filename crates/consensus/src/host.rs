@@ -16,6 +16,7 @@ pub(crate) mod membership;
 pub(crate) mod merge;
 mod open;
 mod rebuild_progress;
+pub(crate) mod recovery;
 pub(crate) mod registry;
 pub(crate) mod split;
 

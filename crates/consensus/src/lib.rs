@@ -58,6 +58,7 @@ pub use host::identity_check::runs_at;
 pub use host::join::{JoinError, Joined, join, join_with_failovers};
 pub use host::membership::{MemberChange, MemberError};
 pub use host::merge::MergeError;
+pub use host::recovery::{Recovery, RecoverySurvey};
 pub use host::split::{SplitDone, SplitError};
 pub use host::{BrokenReplica, CallHandler, Host, HostStart, NodeRegistration, founder};
 pub use log::fence::Fence;

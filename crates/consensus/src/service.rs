@@ -27,7 +27,7 @@ use crate::format::wire::{
     VoteMessage, WireError,
 };
 use crate::host::Host;
-use crate::host::{failover, initial_snapshot};
+use crate::host::{failover, initial_snapshot, recovery};
 use crate::replica::Replica;
 use crate::replica::heartbeat::{Heartbeat, RESPONSE_WAIT};
 use crate::transport::call::serve;
@@ -373,6 +373,7 @@ async fn dispatch(
             serve(&content, |seed| initial_snapshot::answer_send(host, seed)).await
         }
         CallKind::Failover => serve(&content, |call| failover::answer(host, call)).await,
+        CallKind::Recovery => serve(&content, |call| recovery::call::answer(host, call)).await,
         CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
         CallKind::Refused => {
             serve(&content, |RefusedCall(node)| ready(host.peers().refuses(node))).await

@@ -415,10 +415,12 @@ pub(crate) enum CallKind {
     SendSnapshot,
     /// A step of a region failover.
     Failover,
+    /// What a recovery from a lost quorum needs beyond a failover.
+    Recovery,
 }
 
 impl CallKind {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Server,
         Self::Catalog,
         Self::Vitals,
@@ -430,6 +432,7 @@ impl CallKind {
         Self::SnapshotHeld,
         Self::SendSnapshot,
         Self::Failover,
+        Self::Recovery,
     ];
 
     pub(crate) fn number(self) -> u32 {
@@ -445,6 +448,7 @@ impl CallKind {
             Self::SnapshotHeld => 9,
             Self::SendSnapshot => 10,
             Self::Failover => 11,
+            Self::Recovery => 12,
         }
     }
 

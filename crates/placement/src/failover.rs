@@ -9,6 +9,8 @@
 //!
 //! Not here: fencing the lost region, and forcing a membership (`consensus`).
 
+pub mod recovery;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,7 +118,15 @@ impl FailoverView<'_> {
     /// What the shards of the two paired regions need.
     pub fn plan_shards(&self) -> ShardsPlan {
         let classes = self.classes();
-        let mut candidates = self.candidates(&classes);
+        self.assign_keys(self.candidates(&classes), &classes)
+    }
+
+    /// Chooses the owners among the candidates, and finds the keys that have none.
+    fn assign_keys(
+        &self,
+        mut candidates: Vec<(ShardDescriptor, Action)>,
+        classes: &BTreeSet<ClassId>,
+    ) -> ShardsPlan {
         // Of two shards that begin at one key, the later one has replaced the other.
         candidates.sort_by_key(|(shard, _)| (shard.range.start, Reverse(shard.shard_id)));
         let mut plan = ShardsPlan::default();

@@ -158,7 +158,7 @@ reasons! {
         "The view that a backup reads has ended: its shard was split, merged or moved, its node is gone, or \
          it was read too slowly. Drop its pages and read the range again.";
     FailoverIncomplete = "FAILOVER_INCOMPLETE", Aborted, Reread,
-        "The failover has begun and is not complete; the message says what is left. Run it again.";
+        "The failover or recovery has begun and is not complete; the message says what is left. Run it again.";
 
     DriftTooFar = "DRIFT_TOO_FAR", FailedPrecondition, Change,
         "The new pose is too far from where the anchor was created. Create a new anchor there.";
@@ -204,6 +204,9 @@ reasons! {
     FinalizeImpossible = "FINALIZE_IMPOSSIBLE", FailedPrecondition, Change,
         "A node runs an earlier release, does not answer, or cannot save its format stamp: the message \
          names it. Nothing was changed.";
+    RecoveryImpossible = "RECOVERY_IMPOSSIBLE", FailedPrecondition, Change,
+        "The cluster cannot be recovered as asked, or needs no recovery: the message says why. Nothing \
+         was changed.";
 
     ResumeTokenExpired = "RESUME_TOKEN_EXPIRED", OutOfRange, Reread,
         "No replica keeps the changes since the resume token any more. Discard what was built from the \

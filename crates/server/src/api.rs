@@ -30,6 +30,7 @@ mod placement;
 mod presplit;
 mod quota;
 mod rate_limiter;
+mod recovery;
 mod region;
 mod reply;
 mod request_budget;

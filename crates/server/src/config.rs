@@ -50,8 +50,8 @@ pub struct NodeConfig {
     pub join: Vec<String>,
     /// Found a new cluster with this name, if the data directory belongs to none yet.
     pub bootstrap: Option<String>,
-    /// Answer reads on a node that a region failover has fenced, to export the writes that the failover
-    /// lost. A node that is not fenced refuses to start with it.
+    /// Answer reads on a node that a region failover or a recovery has fenced, to export the writes that
+    /// were lost. A node that is not fenced refuses to start with it.
     pub salvage: bool,
     /// Listen beyond loopback although plaintext is accepted: without TLS, or while `tls.mode` is not
     /// `required`. For test networks, and for moving a cluster to TLS.

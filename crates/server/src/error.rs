@@ -62,7 +62,7 @@ pub enum NodeError {
     },
     /// It was started for salvage, and no failover is known to name it.
     #[error(
-        "`salvage` is only for a node that a region failover has fenced, and neither this data \
+        "`salvage` is only for a node that a region failover has fenced, or a recovery, and neither this data \
          directory nor a node within reach knows of such a failover. If there was one, let this \
          node reach the surviving region once; otherwise start it without `salvage`"
     )]

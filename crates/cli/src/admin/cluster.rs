@@ -9,7 +9,7 @@ use anchorhold_model::NodeId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::admin::{finalize, node as verbs, placement};
+use crate::admin::{finalize, node as verbs, placement, recover};
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format, bytes, thousands};
 use crate::context::{ClientArgs, Context, lookup, seconds};
@@ -38,6 +38,10 @@ enum ClusterCommand {
     ///
     /// Exits with code 5, and changes nothing, unless every node answers and runs the new release.
     Finalize,
+    /// Recover from a lost quorum: remove nodes that are gone for good, and continue from the others
+    ///
+    /// Without --apply it prints the plan and changes nothing. Exits with code 5 if it is refused.
+    Recover(recover::RecoverArgs),
 }
 
 /// `anchorhold node`.
@@ -212,6 +216,9 @@ pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
         ClusterCommand::Status { check } => check,
         ClusterCommand::Headroom => return placement::headroom(&context).await,
         ClusterCommand::Finalize => return finalize::run(&context).await,
+        ClusterCommand::Recover(flags) => {
+            return recover::run(&context, &args.client, &flags).await;
+        }
     };
     let request = admin_v1::GetClusterStatusRequest {};
     let status = context.admin()?.get_cluster_status(request).await?;

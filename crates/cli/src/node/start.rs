@@ -72,7 +72,7 @@ pub(crate) struct SettingArgs {
     /// Create a new cluster with this name, if the data directory belongs to none yet
     #[arg(long, value_name = "NAME", env = "ANCHORHOLD_BOOTSTRAP", conflicts_with = "join")]
     bootstrap: Option<String>,
-    /// Serve reads on a node that a region failover has fenced, to export the lost writes
+    /// Serve reads on a node that a region failover or `cluster recover` has fenced, to export the lost writes
     #[arg(long)]
     salvage: bool,
     /// The node's certificate (PEM), followed by any intermediates; turns TLS on

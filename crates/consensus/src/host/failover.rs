@@ -10,10 +10,13 @@
 //! Invariant: nothing is forced unless every node of the pair that the failover does not name has
 //! stored the fence, and has reported in the same round.
 //!
+//! A recovery from a lost quorum is the same run over all nodes and shards (`recovery`).
+//!
 //! Not here: what is forced (`placement::failover`) and how (`force`); whether a failover is
 //! allowed, and what it loses (`server`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::catalog::{
@@ -28,6 +31,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Host;
 use super::force::Forcer;
+use super::recovery;
 use crate::format::wire::WireError;
 use crate::seams::BoxFuture;
 use crate::transport::CallKind;
@@ -46,6 +50,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 const MEMBERS_WAIT: Duration = Duration::from_secs(1);
 /// Replicas that one node forces at once.
 const FORCES_MAX: usize = 32;
+/// How often nodes are asked that joined during the failover and may still be starting.
+const NEWCOMER_TRIES_MAX: usize = 20;
 
 /// Why a failover is not complete. Running it again goes on from where it stands.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -119,7 +125,9 @@ pub(crate) async fn answer(host: &Host, call: FailoverCall) -> Result<FailoverRe
     let work = async move {
         let mut refusal = None;
         if let Some(failover) = call.failover {
-            host.record_failover(failover.clone()).await.map_err(|error| error.to_string())?;
+            if !recovery::skips_fence(&host, &failover) {
+                host.record_failover(failover.clone()).await.map_err(|error| error.to_string())?;
+            }
             let forced = stream::iter(call.forces).map(|force| {
                 let (host, failover) = (host.clone(), failover.clone());
                 async move {
@@ -153,15 +161,8 @@ impl Host {
         allow_missing: bool,
         timeout: Duration,
     ) -> Result<Vec<ShardDescriptor>, TakeoverError> {
-        let run = Run {
-            host: self,
-            failover,
-            allow_missing,
-            first_planned: BTreeMap::new(),
-            left: "the lost region is not fenced yet".to_owned(),
-            refusal: None,
-        };
-        run.within(timeout).await
+        let may_empty = allow_missing.then_some(KeyRange::FULL).into_iter().collect();
+        Run::new(self, failover, may_empty).within(timeout).await
     }
 }
 
@@ -203,23 +204,27 @@ async fn ask_failover(
 }
 
 /// The nodes that take over: those of the lost region's pair that the failover does not name.
+/// In a recovery, all that it does not name.
 fn pair_nodes<'a>(
     catalog: &'a CatalogState,
     failover: &'a Failover,
 ) -> impl Iterator<Item = &'a NodeRecord> {
     let pair = catalog.regions.get(&failover.region).and_then(|region| region.pair.as_ref());
     catalog.nodes.values().filter(move |node| {
-        Some(&node.region) == pair
+        (failover.is_recovery() || Some(&node.region) == pair)
             && node.state != NodeState::Removed
             && !failover.names(node.node_id, &node.region)
     })
 }
 
 /// One attempt at a failover.
-struct Run<'a> {
+pub(super) struct Run<'a> {
     host: &'a Host,
     failover: Failover,
-    allow_missing: bool,
+    /// Keys that may start empty if no copy of them survives.
+    may_empty: Vec<KeyRange>,
+    /// The keys that had no copy in the last round.
+    last_missing: Vec<KeyRange>,
     /// When each shard was first planned to be forced, on the monotonic clock.
     first_planned: BTreeMap<ShardId, Duration>,
     /// What is left to do, for the error if time runs out.
@@ -230,9 +235,21 @@ struct Run<'a> {
 type Reports = BTreeMap<NodeId, Vec<Survivor>>;
 
 impl<'a> Run<'a> {
+    pub(super) fn new(host: &'a Host, failover: Failover, may_empty: Vec<KeyRange>) -> Self {
+        Self {
+            host,
+            failover,
+            may_empty,
+            last_missing: Vec::new(),
+            first_planned: BTreeMap::new(),
+            left: "the lost nodes are not fenced yet".to_owned(),
+            refusal: None,
+        }
+    }
+
     /// Not `async`, so that the future is compiled once, in this crate.
     #[inline(never)]
-    fn within(
+    pub(super) fn within(
         mut self,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Vec<ShardDescriptor>, TakeoverError>> {
@@ -253,13 +270,14 @@ impl<'a> Run<'a> {
         tracing::info!(
             region = self.failover.region,
             epoch = self.failover.epoch,
-            "the lost region is fenced"
+            "the lost nodes are fenced"
         );
-        self.left = "the catalog has no leader outside the lost region".to_owned();
+        self.left = "the catalog has no leader among the surviving nodes".to_owned();
         while self.host.catalog().borrow().cluster_epoch() < self.failover.epoch {
             self.catalog_round().await?;
             tokio::time::sleep(ROUND_PAUSE).await;
         }
+        failpoint!(self.host.parts().seams.hooks, "failover.catalog");
         loop {
             if let Some(shards) = self.shards_round().await? {
                 tracing::info!(shards = shards.len(), "the failover is complete");
@@ -271,19 +289,35 @@ impl<'a> Run<'a> {
 
     /// Has every node of the pair store the fence and report.
     async fn reports(&self) -> Result<Reports, TakeoverError> {
-        let catalog = self.host.catalog().borrow().clone();
+        let catalog = self.catalog();
         let nodes: Vec<NodeId> =
             pair_nodes(&catalog, &self.failover).map(|node| node.node_id).collect();
-        let mut inspection = inspect_fenced(self.host, &nodes, Some(&self.failover)).await;
-        match inspection.silent.pop_first() {
-            Some((node, reason)) => Err(TakeoverError::Node { node, reason }),
-            None => Ok(inspection.reports),
+        let mut tries = 0;
+        loop {
+            let mut inspection = inspect_fenced(self.host, &nodes, Some(&self.failover)).await;
+            let Some((node, reason)) = inspection.silent.pop_first() else {
+                return Ok(inspection.reports);
+            };
+            tries += 1;
+            if node.cluster_epoch() < self.failover.epoch || NEWCOMER_TRIES_MAX <= tries {
+                return Err(TakeoverError::Node { node, reason });
+            }
+            tokio::time::sleep(ROUND_PAUSE).await;
         }
+    }
+
+    /// The catalog that says which nodes take part.
+    fn catalog(&self) -> Arc<CatalogState> {
+        let applied = self.host.catalog().borrow().clone();
+        if self.failover.is_recovery() && applied.cluster_epoch() < self.failover.epoch {
+            return self.host.recovery().logged_catalog();
+        }
+        applied
     }
 
     async fn catalog_round(&mut self) -> Result<(), TakeoverError> {
         let reports = self.reports().await?;
-        let catalog = self.host.catalog().borrow().clone();
+        let catalog = self.catalog();
         let view = FailoverView { catalog: &catalog, failover: &self.failover, reports: &reports };
         match view.plan_catalog() {
             Action::Force(force) => self.force(vec![force]).await,
@@ -299,7 +333,14 @@ impl<'a> Run<'a> {
         let reports = self.reports().await?;
         let catalog = self.host.catalog().borrow().clone();
         let view = FailoverView { catalog: &catalog, failover: &self.failover, reports: &reports };
-        let ShardsPlan { owners, missing } = view.plan_shards();
+        let plan = if self.failover.is_recovery() {
+            self.host.recovery().prepare_round(view).await?
+        } else {
+            view.plan_shards()
+        };
+        let ShardsPlan { owners, missing } = plan;
+        // Reports are not taken at one instant: a split in a shard that serves can look like a gap.
+        let is_confirmed = std::mem::replace(&mut self.last_missing, missing.clone()) == missing;
         let is_indexed = |shard: &ShardDescriptor| {
             let known = catalog.shard_of(shard.range.start);
             known.is_some_and(|known| {
@@ -320,11 +361,14 @@ impl<'a> Run<'a> {
         if missing.is_empty() {
             return Ok(Some(owners.into_iter().map(|(shard, _)| shard).collect()));
         }
-        if !self.allow_missing {
+        self.left = format!("{} key ranges without a copy have no shard yet", missing.len());
+        if !is_confirmed {
+            return Ok(None);
+        }
+        if !missing.iter().all(|gap| self.may_empty.iter().any(|it| it.contains_range(gap))) {
             return Err(TakeoverError::Missing { ranges: missing.len() });
         }
-        self.left = format!("{} key ranges without a copy have no shard yet", missing.len());
-        self.found_missing(&catalog, missing).await;
+        self.found_missing(&catalog, missing).await?;
         Ok(None)
     }
 
@@ -358,7 +402,12 @@ impl<'a> Run<'a> {
         }
     }
 
-    async fn found_missing(&mut self, catalog: &CatalogState, missing: Vec<KeyRange>) {
+    /// Creates empty shards, each in its class's home: a pinned range must not leave its region.
+    async fn found_missing(
+        &mut self,
+        catalog: &CatalogState,
+        missing: Vec<KeyRange>,
+    ) -> Result<(), TakeoverError> {
         let nodes = pair_nodes(catalog, &self.failover).map(|node| NodeView {
             node_id: node.node_id,
             region: node.region.clone(),
@@ -369,11 +418,28 @@ impl<'a> Run<'a> {
             leaders: 0,
         });
         let nodes: Vec<NodeView> = nodes.collect();
-        let placements = place_shards(&nodes, None, &PlacementConfig::default(), missing.len());
-        for (range, voters) in missing.into_iter().zip(placements) {
-            tracing::warn!(%range, "no copy of these keys survived: they start empty");
-            self.propose(CatalogCommand::FoundMissing { range, voters }).await;
+        let mut by_home: BTreeMap<Option<&str>, Vec<KeyRange>> = BTreeMap::new();
+        for range in missing {
+            let account = catalog.accounts.get(&range.start.account());
+            let class = account.and_then(|account| catalog.classes.get(&account.class));
+            by_home.entry(class.and_then(|class| class.home.as_deref())).or_default().push(range);
         }
+        let (mut empty_region, mut is_any_placed) = (None, false);
+        for (home, ranges) in by_home {
+            let placements = place_shards(&nodes, home, &PlacementConfig::default(), ranges.len());
+            for (range, voters) in ranges.into_iter().zip(placements) {
+                if voters.is_empty() {
+                    empty_region = home;
+                    continue;
+                }
+                is_any_placed = true;
+                tracing::warn!(%range, "no copy of these keys survived: they start empty");
+                self.propose(CatalogCommand::FoundMissing { range, voters }).await;
+            }
+        }
+        let Some(region) = empty_region.filter(|_| !is_any_placed) else { return Ok(()) };
+        let left = format!("region {region} has no node for its missing key ranges: add one there");
+        Err(TakeoverError::Timeout { left })
     }
 
     /// Proposes a command that may be repeated. The next round shows whether it took effect.

@@ -122,7 +122,7 @@ impl Protocol<'_> {
     }
 
     /// The newest protocol version that a node offers now.
-    async fn newest_version(self, node: NodeId) -> Option<u32> {
+    pub(super) async fn newest_version(self, node: NodeId) -> Option<u32> {
         if node == self.host.identity().node_id {
             return Some(SUPPORTED.max);
         }

@@ -23,6 +23,7 @@ use anchorhold_model::catalog::{CatalogCommand, CatalogEntry, Failover};
 use anchorhold_model::{
     Command, Epoch, NodeId, OperationId, ReplicaId, RequestId, ShardId, Stamp, Write, row,
 };
+use anchorhold_placement::failover::recovery::Cut;
 use anchorhold_placement::failover::{Force, LogId, Survivor, SurvivorState};
 use anchorhold_storage::{GroupId, HardState, LogWrite, StateError};
 use openraft::async_runtime::WatchReceiver;
@@ -41,8 +42,6 @@ use crate::replica::Replica;
 use crate::replica::stored_state::Standing;
 use crate::state_machine::pending_splits::group_of;
 
-/// The terms of a cluster epoch begin at the epoch shifted by this.
-const EPOCH_TERM_SHIFT: u32 = 32;
 /// How often a forced replica is looked for while it is opened again, and how many times.
 const OPEN_POLL: Duration = Duration::from_millis(10);
 const OPEN_POLLS_MAX: usize = 1_000;
@@ -161,6 +160,42 @@ impl Forcer<'_> {
         appended
     }
 
+    /// Removes the end of a shard's log, which was never committed.
+    ///
+    /// # Errors
+    /// Why nothing was removed. The replica is open again in any case.
+    pub(super) async fn cut(&self, cut: &Cut) -> Result<(), String> {
+        let replica = self.host.replica(cut.shard_id).ok_or("its replica is not open")?;
+        if !self.host.withdraw(&replica, STOP_REASON).await {
+            return Err("its replica is not open".to_owned());
+        }
+        let truncated = self.truncate(&replica, cut).await;
+        self.host.bring_back(&replica.state().descriptor);
+        truncated
+    }
+
+    async fn truncate(&self, replica: &Replica, cut: &Cut) -> Result<(), String> {
+        let (log, group) = (&self.host.parts().seams.log, replica.group());
+        let is_applied = replica.shared().header.load().applied.is_some_and(|at| cut.from <= at.1);
+        if self.last_log_id(group) != Some(cut.last) || is_applied {
+            return Err("its log has changed since it was chosen".to_owned());
+        }
+        // A former leader must not go on in its term, and write other entries under the same log ids.
+        let term =
+            log.group(group).and_then(|held| held.hard_state).map_or(0, |vote| vote.term) + 1;
+        let voted_for = Some(replica.replica_id().0);
+        let hard_state = HardState { term, voted_for, committed: false };
+        for change in [
+            LogWrite::SaveHardState { group, hard_state },
+            LogWrite::Truncate { group, from: cut.from },
+        ] {
+            let written = write::write(log, change).await;
+            written.map_err(|error| format!("its log cannot be written: {error}"))?;
+        }
+        tracing::warn!(shard = %cut.shard_id, from = cut.from, "removed an uncommitted merge");
+        Ok(())
+    }
+
     async fn force_catalog(&self, force: &Force, failover: &Failover) -> Result<(), String> {
         let _changing = self.host.inner.changing.lock().await;
         let old = self.host.catalog_replica();
@@ -244,7 +279,7 @@ impl Forcer<'_> {
         if self.host.parts().seams.hooks.has(Mutant::FailoverKeepsTerm) {
             return known_term;
         }
-        (u64::from(failover.epoch) << EPOCH_TERM_SHIFT).max(known_term + 1)
+        failover.first_forced_term().max(known_term + 1)
     }
 }
 

@@ -222,6 +222,9 @@ impl Host {
             version: request.version,
         };
         self.check_fence(&node)?;
+        if request.cluster_id.is_none() {
+            self.recovery().check_join().map_err(Status::unavailable)?;
+        }
         // The founder may be asked before it has finished founding, and is to get the first id.
         let mut catalog = self.catalog();
         let founded = catalog.wait_for(|catalog| catalog.nodes.contains_key(&identity.node_id));
@@ -257,7 +260,7 @@ impl Host {
     fn check_fence(&self, node: &NodeRegistration) -> Result<(), Status> {
         if self.is_fenced() {
             return Err(Status::failed_precondition(
-                "this node is fenced by a region failover: join at a node of the surviving region",
+                "this node is fenced by a region failover or a recovery: join at a surviving node",
             ));
         }
         let epoch = self.catalog().borrow().cluster_epoch();
@@ -276,7 +279,10 @@ impl Host {
                 Err(Status::failed_precondition(rejection.to_string()))
             }
             Ok(_) => Err(Status::internal("unexpected response to this node's registration")),
-            Err(error) => Err(Status::unavailable(error.to_string())),
+            Err(error) => {
+                let cause = self.recovery().check_join().err();
+                Err(Status::unavailable(cause.unwrap_or_else(|| error.to_string())))
+            }
         }
     }
 

@@ -138,6 +138,7 @@ impl Host {
                 if catalog.removed_shards.contains(&shard_id) {
                     let is_merged = catalog.merged_shards.contains_key(&shard_id);
                     let is_needed = is_merged
+                        && !is_replaced(catalog, &replica.state().descriptor)
                         && (self.is_to_be_taken_in(catalog, shard_id)
                             || self.is_needed(&replica.state().descriptor, None));
                     if !is_needed {
@@ -597,6 +598,16 @@ impl Host {
         tracing::info!(?shard, rows, "rows that no replica here owns any more are removed");
         Ok(())
     }
+}
+
+/// Whether a failover or a recovery has created an empty shard over some of a shard's keys. No merge
+/// takes its rows in then, and they are in the new shard's way.
+fn is_replaced(catalog: &CatalogState, shard: &ShardDescriptor) -> bool {
+    catalog.shards_overlapping(shard.range).any(|new| {
+        new.epoch.version == Epoch::FIRST.version
+            && shard.epoch.incarnation < new.epoch.incarnation
+            && u32::from(new.shard_id.cluster_epoch()) == new.epoch.incarnation
+    })
 }
 
 /// The keys that a replica which is not open owned last: as its rows say, else its file.

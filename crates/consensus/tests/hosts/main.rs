@@ -21,6 +21,7 @@ mod power;
 mod protocol;
 mod quiescence;
 mod reads;
+mod recovery;
 mod seeding;
 mod split;
 mod views;

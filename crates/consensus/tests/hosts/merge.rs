@@ -22,7 +22,7 @@ use crate::support::{PATIENCE, TestCluster, anchor, eventually};
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Takes a step in a shard's log, wherever it is led, until it is taken or refused.
-async fn take(
+pub(crate) async fn take(
     cluster: &TestCluster,
     shard: ShardId,
     step: &MergeStep,
@@ -54,7 +54,7 @@ async fn frozen(cluster: &TestCluster, source: ShardId, merge: RequestId) -> Box
 }
 
 /// The steps of a merge up to the one that decides it.
-async fn freeze(
+pub(crate) async fn freeze(
     cluster: &TestCluster,
     target: ShardId,
     source: ShardId,
@@ -88,7 +88,7 @@ fn group(shard: ShardId) -> GroupId {
 }
 
 /// Two neighbours that come from one split, with anchors on both sides.
-async fn neighbours(
+pub(crate) async fn neighbours(
     cluster: &TestCluster,
     name: &str,
 ) -> (ShardId, ShardId, KeyRange, Vec<AnchorId>) {

@@ -49,7 +49,7 @@ pub enum RegionChange {
     },
 }
 
-/// The takeover of a lost region by its pair. The nodes that it names are fenced for good.
+/// The takeover of a lost region by its pair, or a [recovery](Self::recovery). The nodes that it names are fenced for good.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failover {
     /// The cluster epoch that it begins, from 2.
@@ -63,10 +63,39 @@ pub struct Failover {
 }
 
 impl Failover {
+    /// The `region` of a recovery from a lost quorum. It is no valid region name.
+    pub const RECOVERY: &str = "*";
+
+    /// The record of a recovery. Beside the lost nodes it holds the first node id that `catalog` has
+    /// not given out, and so names all nodes that joined unseen by the survivors.
+    pub fn recovery(
+        epoch: u16,
+        lost: impl IntoIterator<Item = NodeId>,
+        catalog: &CatalogState,
+    ) -> Self {
+        let unseen = NodeId::new(catalog.cluster_epoch(), catalog.counters.next_node);
+        let without = lost.into_iter().filter(|node| *node < unseen).chain([unseen]).collect();
+        Self { epoch, region: Self::RECOVERY.to_owned(), without, last_sync_time: Timestamp(0) }
+    }
+
+    /// Whether it records a recovery from a lost quorum, and not the loss of a region.
+    pub fn is_recovery(&self) -> bool {
+        self.region == Self::RECOVERY
+    }
+
+    /// The lowest Raft term of a group that it forces, far above every term of the lost history.
+    pub fn first_forced_term(&self) -> u64 {
+        u64::from(self.epoch) << 32
+    }
+
     /// Whether it names a node of this region. Nodes that the surviving catalog never heard of count.
     pub fn names(&self, node_id: NodeId, region: &str) -> bool {
-        self.without.contains(&node_id)
-            || (region == self.region && node_id.cluster_epoch() < self.epoch)
+        let is_lost = if self.is_recovery() {
+            self.without.last().is_some_and(|unseen| *unseen < node_id)
+        } else {
+            region == self.region
+        };
+        self.without.contains(&node_id) || (is_lost && node_id.cluster_epoch() < self.epoch)
     }
 }
 

@@ -10,7 +10,7 @@ const CLASS: ClassId = ClassId(1);
 const ACCOUNT: AccountNumber = AccountNumber(1);
 const SOUTH: [u64; 3] = [4, 5, 6];
 
-fn node(number: u64) -> NodeId {
+pub(super) fn node(number: u64) -> NodeId {
     NodeId::new(1, number)
 }
 
@@ -19,7 +19,7 @@ fn ids(numbers: &[u64]) -> BTreeSet<ReplicaId> {
 }
 
 /// Nodes 1 to 3 in north, 4 to 6 in south, 7 to 9 in east; one account of north, paired with south.
-fn catalog() -> CatalogState {
+pub(super) fn catalog() -> CatalogState {
     let mut catalog = CatalogState::default();
     let regions = ["north", "south", "east"].into_iter().flat_map(|name| [name; 3]);
     for (number, region) in (1..).zip(regions) {
@@ -60,12 +60,12 @@ fn failover() -> Failover {
     Failover { epoch: 2, region, without, last_sync_time: Timestamp(0) }
 }
 
-fn whole() -> ShardDescriptor {
+pub(super) fn whole() -> ShardDescriptor {
     let range = KeyRange::of_account(ACCOUNT);
     ShardDescriptor::found(ShardId::new(1, 1), range, CLASS, &[1, 2, 3].map(node))
 }
 
-fn key(offset: u128) -> Key {
+pub(super) fn key(offset: u128) -> Key {
     Key(Key::account_start(ACCOUNT).0 + offset)
 }
 

@@ -149,6 +149,7 @@ fn target(request: &dyn Any) -> Fields {
         LayOutAccountRequest { account }
         ClearQuotaRequest { account }
         FinishRestoreRequest { accounts }
+        RecoverClusterRequest { lost_node_ids, apply, allow_missing }
         ReleaseBallastRequest { node_id }
         SplitShardRequest { shard_id }
         ListLogEntriesRequest { shard_id }

@@ -53,6 +53,8 @@ service! {
             = "GetClusterStatus", Operators, get_cluster_status;
         finalize_cluster(wire::FinalizeClusterRequest) -> wire::FinalizeClusterResponse
             = "FinalizeCluster", Operators, finalize::finalize;
+        recover_cluster(wire::RecoverClusterRequest) -> wire::RecoverClusterResponse
+            = "RecoverCluster", Operators, super::recovery::recover;
         list_nodes(wire::ListNodesRequest) -> wire::ListNodesResponse
             = "ListNodes", Operators, list_nodes;
         release_ballast(wire::ReleaseBallastRequest) -> wire::ReleaseBallastResponse

@@ -13,8 +13,8 @@ pub(super) fn check_method(core: &Core, method: &str) -> Result<(), Failure> {
     if !core.host.is_fenced() || READS.iter().any(|read| method.starts_with(read)) {
         return Ok(());
     }
-    let message = "this node is fenced by a region failover and answers only reads, for salvage: \
-                   send writes to the surviving region";
+    let message = "this node is fenced by a region failover or a recovery and answers only reads, for \
+                   salvage: send writes to the surviving nodes";
     Err(Failure::new(Reason::NodeFenced, message))
 }
 

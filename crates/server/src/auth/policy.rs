@@ -127,6 +127,7 @@ rules! {
     "admin.v1.ClusterService" {
         GetClusterStatus => VIEWER,
         FinalizeCluster => AUDITED,
+        RecoverCluster => AUDITED,
         ListNodes => VIEWER,
         ReleaseBallast => AUDITED,
         GetCallStats => VIEWER,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anchorhold_model::catalog::Failover;
 use anchorhold_model::{AccountNumber, Anchor, Key, KeyRange, Space, cover};
 use anchorhold_proto::Failure;
 use anchorhold_proto::convert::{FilterSpec, ReadSpec, RegionSpec};
@@ -106,6 +107,23 @@ pub(super) fn ranges_of_region(account: AccountNumber, region: &RegionSpec) -> V
     }
 }
 
+/// On a node that a recovery has fenced, leaves out the shards that have no quorum among the fenced
+/// nodes. They cannot be read there, and the survivors have all their writes.
+fn salvageable(core: &Core, ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    let Some(recovery) = core.host.fenced_by().filter(Failover::is_recovery) else { return ranges };
+    let table = core.routes.table();
+    let fenced = table.iter().filter(|shard| {
+        let named = shard.voters().filter(|voter| recovery.names(voter.node_id, ""));
+        shard.voters().count() < 2 * named.count()
+    });
+    let fenced = fenced.flat_map(|shard| ranges.iter().map(|range| range.intersect(&shard.range)));
+    // Keys without a route stay in, so that the listing fails there.
+    let unknown = ranges.iter().flat_map(|range| table.gaps(range));
+    let mut kept: Vec<KeyRange> = fenced.chain(unknown).filter(|it| !it.is_empty()).collect();
+    kept.sort_by_key(|range| range.start);
+    kept
+}
+
 /// A page of a listing. With a token's scope it ends at an anchor in the scope: where a scan stopped
 /// would reveal the id, and so the place, of one outside.
 pub(crate) async fn scoped_page(core: &Core, query: &mut PageQuery, deadline: &Deadline) -> Page {
@@ -128,7 +146,7 @@ impl Core {
     /// is kept.
     pub async fn page(&self, query: &PageQuery, deadline: &Deadline) -> Page {
         let mut page = Page::default();
-        let mut ranges = query.ranges();
+        let mut ranges = salvageable(self, query.ranges());
         let begun = ranges.first().map(|range| range.start);
         // Where few anchors pass, a page ends in time with what it has, if only with how far it came.
         let reserve = deadline.remaining() / 2;

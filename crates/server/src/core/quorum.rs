@@ -15,7 +15,8 @@ use super::routes::RouteTable;
 
 /// What an administrator does about a lost quorum.
 pub(crate) const REMEDY: &str = "Restart the missing nodes on their data directories, or restore \
-    the network. Do not empty those directories";
+    the network. Do not empty those directories. If they are gone for good, `anchorhold cluster \
+    recover --lost NODES` shows what can be saved";
 
 /// Shards of which no majority of voters is available.
 #[derive(Debug, Default, PartialEq, Eq)]

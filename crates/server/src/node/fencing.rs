@@ -45,11 +45,7 @@ pub(super) fn load(data_dir: &Arc<DataDir>) -> Result<StoredFailovers, DataDirEr
 /// # Errors
 /// [`NodeError::NotFenced`] if it is started for salvage and was not.
 pub(super) async fn check_at_start(host: &Host, is_salvage: bool) -> Result<(), NodeError> {
-    // The catalog here may be old or lost, so that it shows no pair proves nothing.
-    let is_one_region = host.catalog().borrow().regions.len() == 1;
-    if is_salvage || !is_one_region {
-        host.ask_for_failovers().await;
-    }
+    host.ask_for_failovers().await;
     if is_salvage && !host.is_fenced() { Err(NodeError::NotFenced) } else { Ok(()) }
 }
 
@@ -58,8 +54,13 @@ pub(super) fn explain(failover: &Failover) -> String {
     let Failover { epoch, region, last_sync_time, .. } = failover;
     let synced = time_to_wire(*last_sync_time);
     let since = time_to_wire(Timestamp(last_sync_time.0.saturating_sub(EXPORT_MARGIN_MS)));
+    let cause = if failover.is_recovery() {
+        format!("`cluster recover` (epoch {epoch})")
+    } else {
+        format!("failover {epoch} of region {region}")
+    };
     format!(
-        "this node is fenced: failover {epoch} of region {region} removed it from the cluster for \
+        "this node is fenced: {cause} removed it from the cluster for \
          good. Writes acknowledged after {synced} may exist only on the fenced nodes. To recover \
          them, start those nodes with `--salvage`, which answers reads only, and run `anchorhold \
          export --changed-since {since}`. Then empty the data directory and join as a new node"

@@ -94,7 +94,7 @@ const ADMIN_METHODS: &str = "
     ListBackupAccounts ReadShard ReadShardFeatureMap BeginRestore GetStoredAnchors RestoreAnchors
     FinishRestore
     GetClusterStatus ListNodes ReleaseBallast ListZones ListShards SplitShard GetReplicaDigest
-    CompareReplicas FinalizeCluster GetCallStats
+    CompareReplicas FinalizeCluster RecoverCluster GetCallStats
     ListLogGroups ListLogEntries VerifyLogGroup VerifyReplica ListSnapshotFiles VerifySnapshotFile
     DrainNode ResumeNode MaintainNode DecommissionNode ExplainNode ExplainShard ExplainPlan
     ListOperators CancelOperator GetScheduler UpdateScheduler GetHeadroom TransferShard MoveShard

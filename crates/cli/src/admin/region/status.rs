@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anchorhold_client::admin_v1::{self, RegionPolicy};
+use anchorhold_model::catalog::Failover;
 use prost_types::Timestamp;
 use serde::Serialize;
 
@@ -112,6 +113,11 @@ impl StatusView {
         notes.extend(self.failovers.iter().map(|failover| {
             let FailoverView { epoch, region, last_sync_time, .. } = failover;
             let time = last_sync_time.as_deref().unwrap_or("-");
+            if region == Failover::RECOVERY {
+                return format!(
+                    "recovery {epoch}: a quorum was lost; writes before {time} were kept."
+                );
+            }
             format!("failover {epoch}: {region} was lost; writes before {time} were kept.")
         }));
         parts.extend((!notes.is_empty()).then(|| notes.join("\n")));

@@ -98,6 +98,11 @@ impl Copies {
         self.times(range).all(|time| time.is_some())
     }
 
+    /// The time of the worst key of a range that is not empty; `None` if some key has no replica.
+    pub(crate) fn range_time(&self, range: KeyRange) -> Option<Timestamp> {
+        self.times(range).min().flatten()
+    }
+
     /// A time before which no write to an account was acknowledged.
     pub(crate) fn before_first_write(&self, account: &AccountRecord) -> Timestamp {
         Timestamp(account.create_time.0.saturating_sub(self.clock_offset_ms_max))
