@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::flood::{Election, FloodEvent};
 pub use self::region::{
-    AccountPromise, CanarySearch, FailoverEvent, FenceCheck, RegionEvent, SwitchoverEvent,
+    AccountPromise, CanarySearch, FailoverEvent, FenceCheck, RangePromise, RegionEvent,
+    SwitchoverEvent,
 };
 use crate::clock::RunClock;
 use crate::control::Promise;

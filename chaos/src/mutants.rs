@@ -107,6 +107,13 @@ pub const MUTANTS: &[Mutant] = &[
         breaks: &[Invariant::FailoverCompletes, Invariant::NothingLost, Invariant::Linearizable],
     },
     Mutant {
+        name: "force-before-fence",
+        text: "a recovery forces memberships first, and stores the fence only when it is complete",
+        scenario: "quorum-loss",
+        node: None,
+        breaks: &[Invariant::FencedNodesSilent],
+    },
+    Mutant {
         name: "stamp-at-start",
         text: "a node raises its format stamp when it starts, without waiting for `cluster finalize`",
         scenario: "rolling-upgrade",

@@ -113,7 +113,10 @@ impl Phase {
     /// Whether it needs nodes that can be broken on command.
     pub fn needs_hooks(&self) -> bool {
         let needs = |fault: &Fault| fault.kind.row().needs_hooks || fault.tears_log();
-        self.faults.iter().any(needs) || self.swarm.as_ref().is_some_and(SwarmConfig::needs_hooks)
+        let interrupts = |one: &Command| one.kind == CommandKind::Recover { interrupt: true };
+        self.faults.iter().any(needs)
+            || self.commands.iter().any(interrupts)
+            || self.swarm.as_ref().is_some_and(SwarmConfig::needs_hooks)
     }
 
     /// All that it waits for after the heal, in order.
@@ -174,6 +177,8 @@ const SHIPPED: &[(&str, &str)] = &[
     ("lagging-copy", include_str!("../scenarios/lagging-copy.toml")),
     ("pinned-region-loss", include_str!("../scenarios/pinned-region-loss.toml")),
     ("region-heal", include_str!("../scenarios/region-heal.toml")),
+    ("quorum-loss", include_str!("../scenarios/quorum-loss.toml")),
+    ("quorum-loss-six", include_str!("../scenarios/quorum-loss-six.toml")),
     ("idle-shards", include_str!("../scenarios/idle-shards.toml")),
     ("zone-heal", include_str!("../scenarios/zone-heal.toml")),
     ("zone-heal-heavy", include_str!("../scenarios/zone-heal-heavy.toml")),

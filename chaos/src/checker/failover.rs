@@ -5,6 +5,9 @@
 //! is held to the usual promises. An answer that names no node, such as a refusal or a list, is in
 //! doubt as long as a removed node may have given it.
 //!
+//! A recovery from a lost quorum has a time for each shard that it forces. An answer about any other
+//! key is never in doubt.
+//!
 //! Checked here: surviving anchors keep their etags, fenced nodes answer nothing, and every lost
 //! create is in the salvage export.
 //!
@@ -13,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_client::Reason;
-use anchorhold_model::Version;
+use anchorhold_model::{Key, KeyRange, Version};
 
 use super::version_order::{id_text, version_text};
 use super::{Evidence, Findings};
@@ -66,6 +69,8 @@ pub struct Loss {
 #[derive(Debug, Default)]
 pub struct Failovers {
     windows: Vec<(LossWindow, Loss)>,
+    /// Of each recovery, by epoch: the keys that may lose writes, and from when on.
+    ranges: BTreeMap<u32, Vec<(KeyRange, u64)>>,
     fenced: Vec<FencedNode>,
     anchors: BTreeMap<u128, Anchor>,
     findings: Findings,
@@ -110,6 +115,19 @@ impl Failovers {
         Self { windows, fenced, ..Self::default() }
     }
 
+    /// Narrows the window of an epoch to some keys, each range with its own last sync time.
+    pub fn limit_to(&mut self, epoch: u32, ranges: Vec<(KeyRange, u64)>) {
+        self.ranges.insert(epoch, ranges);
+    }
+
+    fn is_in_doubt(&self, window: &LossWindow, operation: &Operation) -> bool {
+        let is_after_its_time = |(ranges, key): (&Vec<(KeyRange, u64)>, Key)| {
+            ranges.iter().any(|(range, ns)| range.contains(key) && *ns < operation.end_ns)
+        };
+        let limits = self.ranges.get(&window.epoch).zip(key_of(operation));
+        window.puts_in_doubt(operation) && limits.is_none_or(is_after_its_time)
+    }
+
     /// Takes the next operation, in the order of the record. Returns whether it is in doubt.
     pub fn add(&mut self, operation: &Operation) -> bool {
         self.check_fence(operation);
@@ -117,7 +135,8 @@ impl Failovers {
         if self.windows.is_empty() {
             return false;
         }
-        let window = self.windows.iter().position(|(window, _)| window.puts_in_doubt(operation));
+        let window =
+            self.windows.iter().position(|(window, _)| self.is_in_doubt(window, operation));
         let Operation { client, start_ns, end_ns, .. } = *operation;
         if let Some(window) = window.filter(|_| operation.outcome.is_acknowledged()) {
             let loss = &mut self.windows[window].1;
@@ -250,6 +269,15 @@ impl Failovers {
         let loss = &mut self.windows[window].1;
         loss.lost += 1;
         loss.first_lost_ns = loss.first_lost_ns.into_iter().chain([write.end_ns]).min();
+    }
+}
+
+/// The one key that an operation is about, if it is known.
+fn key_of(operation: &Operation) -> Option<Key> {
+    match (&operation.action, &operation.outcome) {
+        (Action::Update { id, .. } | Action::Delete { id, .. } | Action::Get { id, .. }, _)
+        | (Action::Create { .. }, Outcome::Written { id, .. }) => Some(Key(*id)),
+        _ => None,
     }
 }
 

@@ -24,6 +24,13 @@ pub enum RegionEvent {
     Switchover(SwitchoverEvent),
     /// A failover is complete, or was given up.
     Failover(FailoverEvent),
+    /// The failover of this epoch is a recovery from a lost quorum.
+    RecoveryPlanned {
+        /// Its epoch.
+        epoch: u32,
+        /// The shards that it forces. All other keys must lose nothing.
+        ranges: Vec<RangePromise>,
+    },
     /// A node that a failover removed was checked.
     FenceChecked(FenceCheck),
     /// The nodes that a failover removed were stopped for good, for salvage or to be emptied.
@@ -91,6 +98,17 @@ pub struct AccountPromise {
     pub last_sync_unix_ms: u64,
     /// The same time by the run's clock.
     pub last_sync_ns: u64,
+}
+
+/// The time that the plan of a recovery printed for a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangePromise {
+    /// The shard's first key.
+    pub start: [u8; 16],
+    /// The first key after it; `None` if there is none.
+    pub end: Option<[u8; 16]>,
+    /// Its account and its time.
+    pub promise: AccountPromise,
 }
 
 /// What a node did after a failover had removed it.

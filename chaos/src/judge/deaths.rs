@@ -10,7 +10,7 @@
 use super::timeline::Story;
 use super::{FinalState, Invariant};
 use crate::checker::{Evidence, Findings};
-use crate::events::FaultEvent;
+use crate::events::{FailoverEvent, FaultEvent};
 use crate::scenario::Row;
 
 /// A node whose process ended by itself.
@@ -37,6 +37,11 @@ pub(super) fn judge(story: &Story, state: &FinalState, findings: &mut Findings) 
         let mut faults = story.faults.values().rev();
         if let Some((fault, why)) = faults.find_map(|one| Some((one, reason(one, death)?))) {
             explained.push(format!("{text}; fault {} ({}): {why}", fault.id, fault.fault));
+            continue;
+        }
+        let is_killed = |failover: &FailoverEvent| failover.killed.as_ref() == Some(&death.node);
+        if death.how.contains("at the failpoint failover.") && story.failovers().any(is_killed) {
+            explained.push(format!("{text}; it was to end halfway through a recovery"));
             continue;
         }
         let (start_ns, end_ns) = (death.at_ns, death.at_ns);

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anchorhold_cluster::Topology;
+use anchorhold_model::{Key, KeyRange};
 use anchorhold_proto::text::uuid_number;
 use anyhow::Context as _;
 
@@ -26,7 +27,7 @@ const BEFORE_NS: u64 = 200_000_000;
 const AFTER_SWITCHOVER_NS: u64 = 500_000_000;
 
 impl Story {
-    fn failovers(&self) -> impl Iterator<Item = &FailoverEvent> {
+    pub(super) fn failovers(&self) -> impl Iterator<Item = &FailoverEvent> {
         self.regions.iter().filter_map(|(_, event)| {
             if let RegionEvent::Failover(failover) = event { Some(failover) } else { None }
         })
@@ -107,7 +108,16 @@ pub(super) fn checker(
             salvaged: salvaged.transpose()?,
         });
     }
-    Ok(Failovers::new(windows, fenced))
+    let mut checker = Failovers::new(windows, fenced);
+    for (_, event) in &story.regions {
+        let RegionEvent::RecoveryPlanned { epoch, ranges } = event else { continue };
+        let key = |bytes| Key(u128::from_be_bytes(bytes));
+        let ranges = ranges.iter().map(|one| {
+            (KeyRange { start: key(one.start), end: one.end.map(key) }, one.promise.last_sync_ns)
+        });
+        checker.limit_to(*epoch, ranges.collect());
+    }
+    Ok(checker)
 }
 
 fn exported_ids(path: &Path) -> anyhow::Result<BTreeSet<u128>> {
@@ -170,14 +180,15 @@ fn is_undisturbed(story: &Story, switchover: &SwitchoverEvent) -> bool {
     story.faults_in(switchover.asked_ns, switchover.done_ns).next().is_none()
 }
 
-/// The report's part on regions, without the leaders; `None` for a topology of one region.
+/// The report's part on regions, without the leaders; `None` for one region without a recovery.
 pub(super) fn report(
     topology_text: &str,
     story: &Story,
     traffic: &Traffic,
     losses: &[(u32, Loss)],
 ) -> Option<RegionReport> {
-    let topology = Topology::parse("", topology_text).ok().filter(|it| 1 < it.regions.len())?;
+    let topology = Topology::parse("", topology_text).ok();
+    let topology = topology.filter(|it| 1 < it.regions.len() || 0 < story.failovers().count())?;
     let streams = Streams::new(&traffic.writes);
     let pause_ms = |from_ns, until_ns| {
         let gaps = streams.gaps(Window { from_ns, until_ns }, from_ns, &BTreeSet::new());

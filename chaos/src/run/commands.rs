@@ -10,6 +10,7 @@ mod failover;
 mod flood;
 mod old_nodes;
 mod probe;
+mod recover;
 mod upgrade;
 
 use std::sync::Arc;
@@ -94,6 +95,11 @@ impl Commands {
                 let first = self.rng.random::<u8>().into();
                 self.is_failing_over = true;
                 let done = failover::run(run, &region, first, kill_after, longest).await?;
+                (self.last_failover, self.is_failing_over) = (Some(done), false);
+            }
+            CommandKind::Recover { interrupt } => {
+                self.is_failing_over = true;
+                let done = recover::run(run, interrupt, longest).await?;
                 (self.last_failover, self.is_failing_over) = (Some(done), false);
             }
             CommandKind::RefusedFailover { region } => failover::refused(run, &region).await?,

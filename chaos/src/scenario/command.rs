@@ -58,6 +58,13 @@ pub enum CommandKind {
         /// Kills and restarts the node that runs it, at a random time up to this many milliseconds.
         kill_within_ms: Option<u64>,
     },
+    /// `cluster recover` without the nodes that are down: the plan, then `--apply` until it is complete.
+    Recover {
+        /// Whether the node that runs it ends halfway. The lost nodes then return, and must be fenced
+        /// before it is run again.
+        #[serde(default)]
+        interrupt: bool,
+    },
     /// A failover that the cluster must refuse.
     RefusedFailover {
         /// The region that is named.
@@ -150,7 +157,7 @@ impl CommandKind {
                 vec![region, other]
             }
             Self::Span { region, others } => [region].into_iter().chain(others).collect(),
-            Self::Flood { .. } => Vec::new(),
+            Self::Flood { .. } | Self::Recover { .. } => Vec::new(),
             Self::Wait { until } => until.regions(),
             Self::CheckFenced {}
             | Self::Salvage {}
@@ -203,6 +210,7 @@ impl fmt::Display for CommandKind {
             Self::Span { region, others } => write!(f, "span {region} {}", others.join(" ")),
             Self::Switchover { region, to, .. } => write!(f, "switchover {region} to {to}"),
             Self::Failover { region, .. } => write!(f, "failover {region}"),
+            Self::Recover { .. } => f.write_str("recover"),
             Self::RefusedFailover { region } => write!(f, "refused_failover {region}"),
             Self::CreateAccount { region } => write!(f, "create_account in {region}"),
             Self::Flood { writers, .. } => write!(f, "flood with {writers} writers"),

@@ -8,6 +8,7 @@ pub const FAILPOINTS: &[(&str, &str)] = &[
     ("apply.committed", "an entry is in the state, and nobody has been shown it yet"),
     ("checkpoint.begin", "the state is about to be made durable"),
     ("checkpoint.end", "the state is durable, and nobody has been told"),
+    ("failover.catalog", "a failover or recovery has the catalog back, and has forced no shard"),
     ("install.finish", "the last rows of a snapshot are about to be loaded"),
     ("install.load", "some rows of a snapshot are loaded, and some are not"),
     ("log.append", "entries are about to be handed to the log"),

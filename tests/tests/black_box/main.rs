@@ -32,6 +32,7 @@ mod oracle;
 mod overlap;
 mod pages;
 mod reads;
+mod recovery;
 mod regions;
 mod release;
 mod returning;

@@ -1,6 +1,6 @@
 //! Regions as an administrator and two kinds of clients see them.
 
-mod terminal;
+pub(crate) mod terminal;
 
 use std::collections::BTreeMap;
 use std::process::Command;

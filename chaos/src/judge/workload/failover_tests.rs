@@ -1,6 +1,6 @@
 //! Synthetic histories around one failover: north is node 1, south is node 4.
 
-use anchorhold_model::Version;
+use anchorhold_model::{Key, KeyRange, Version};
 
 use super::*;
 use crate::checker::failover::{FencedNode, LossWindow};
@@ -202,4 +202,17 @@ fn every_create_of_the_old_region_is_in_the_pair_or_in_the_salvage_export() {
     let loss =
         Loss { at_risk: 3, last_ack_ns: Some(160), lost: 2, first_lost_ns: Some(150), salvaged: 2 };
     assert_eq!(judged("set", salvaged(&[150, 160]), &history, &rows).losses, [(2, loss)].into());
+}
+
+#[test]
+fn a_recovery_may_lose_a_write_only_in_a_forced_shard_and_after_its_time() {
+    let lost = |end_ns| {
+        let mut failovers = failed_over();
+        let range = |start, end| KeyRange { start: Key(start), end: Some(Key(end)) };
+        failovers.limit_to(2, vec![(range(0, 130), LAST_SYNC_NS), (range(130, 170), 150)]);
+        judged("set", failovers, &[create(end_ns, NORTH)], &[])
+            .findings
+            .count(Invariant::NothingLost)
+    };
+    assert_eq!([120, 140, 160, 180].map(lost), [0, 1, 0, 1]);
 }

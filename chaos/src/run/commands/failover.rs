@@ -163,7 +163,7 @@ impl<'a> Pair<'a> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "last sync times are wall-clock times")]
-fn run_start_unix_ns(run: &Run) -> u64 {
+pub(super) fn run_start_unix_ns(run: &Run) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     nanoseconds(now).saturating_sub(run.clock.now_ns())
 }
@@ -185,7 +185,7 @@ fn promises(answers: &[&FailOverRegionResponse], start_unix_ns: u64) -> Vec<Acco
 }
 
 /// Commits one write in every shard of the workloads' accounts that were taken over.
-async fn write_to_every_shard(
+pub(super) async fn write_to_every_shard(
     run: &Run,
     pair: &[&NodeHandle],
     failover: &FailoverEvent,

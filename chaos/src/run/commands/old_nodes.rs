@@ -18,7 +18,12 @@ const FENCED_MAX: Duration = Duration::from_secs(20);
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 
 fn nodes<'a>(run: &'a Run, failover: &FailoverEvent) -> Vec<&'a NodeHandle> {
-    run.driver.nodes().iter().filter(|node| node.region == failover.region).collect()
+    let is_removed = |node: &&NodeHandle| {
+        let ids = run.driver.ids_of(std::slice::from_ref(&node.name));
+        node.region == failover.region
+            || ids.last().is_some_and(|id| failover.removed_node_ids.contains(id))
+    };
+    run.driver.nodes().iter().filter(is_removed).collect()
 }
 
 /// Records when each node reports that it is fenced, and whether it answers calls afterwards.

@@ -1,6 +1,6 @@
 //! The second terminal beside a cluster that is run as `anchorhold demo` runs its own.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -13,11 +13,11 @@ use serde_json::Value;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cluster, and commands that are run in its directory with its keys.
-pub(super) struct Terminal {
+pub(crate) struct Terminal {
     // Dropped in this order: the processes, their files.
     cluster: RefCell<ProcessCluster>,
     directory: tempfile::TempDir,
-    pub(super) api_key: String,
+    pub(crate) api_key: String,
 }
 
 /// How a command has ended.
@@ -30,24 +30,28 @@ struct Ended {
 
 impl Terminal {
     /// `directory` is the cluster's, and holds the account's key in `api.key`.
-    pub(super) fn new(cluster: ProcessCluster, directory: tempfile::TempDir) -> Self {
+    pub(crate) fn new(cluster: ProcessCluster, directory: tempfile::TempDir) -> Self {
         let api_key = fs::read_to_string(directory.path().join("api.key")).unwrap();
         Self { cluster: RefCell::new(cluster), directory, api_key }
     }
 
-    pub(super) fn state(&self) -> ClusterState {
+    pub(crate) fn cluster(&self) -> RefMut<'_, ProcessCluster> {
+        self.cluster.borrow_mut()
+    }
+
+    pub(crate) fn state(&self) -> ClusterState {
         self.cluster.borrow().state().unwrap()
     }
 
-    pub(super) fn read(&self, file: &str) -> String {
+    pub(crate) fn read(&self, file: &str) -> String {
         fs::read_to_string(self.directory.path().join(file)).unwrap()
     }
 
-    pub(super) fn write(&self, file: &str, text: &str) {
+    pub(crate) fn write(&self, file: &str, text: &str) {
         fs::write(self.directory.path().join(file), text).unwrap();
     }
 
-    pub(super) fn start_without_waiting(&self, region: &str) {
+    pub(crate) fn start_without_waiting(&self, region: &str) {
         let mut cluster = self.cluster.borrow_mut();
         for name in cluster.region_nodes(region).unwrap() {
             cluster.start_node(&name).unwrap();
@@ -87,23 +91,23 @@ impl Terminal {
 
     /// The result of a command that must succeed.
     #[track_caller]
-    pub(super) fn stdout(&self, line: &str) -> String {
+    pub(crate) fn stdout(&self, line: &str) -> String {
         self.succeeds(line).stdout
     }
 
     /// The hints of a command that must succeed.
     #[track_caller]
-    pub(super) fn stderr(&self, line: &str) -> String {
+    pub(crate) fn stderr(&self, line: &str) -> String {
         self.succeeds(line).stderr
     }
 
     #[track_caller]
-    pub(super) fn json(&self, line: &str) -> Value {
+    pub(crate) fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.stdout(&format!("{line} -o json"))).unwrap()
     }
 
     /// Repeats a command until it succeeds, and returns its result.
-    pub(super) async fn eventually(&self, line: &str) -> String {
+    pub(crate) async fn eventually(&self, line: &str) -> String {
         until(line, || async {
             let ended = self.run(line);
             if ended.code == Some(0) { Ok(ended.stdout) } else { Err(ended) }
@@ -113,7 +117,7 @@ impl Terminal {
 
     /// Checks that a command ends with this code, and says these words on standard error.
     #[track_caller]
-    pub(super) fn fails(&self, line: &str, code: i32, words: &str) {
+    pub(crate) fn fails(&self, line: &str, code: i32, words: &str) {
         let ended = self.run(line);
         assert!(ended.code == Some(code) && ended.stderr.contains(words), "`{line}`: {ended:?}");
     }
