@@ -147,6 +147,7 @@ async fn a_lagging_parent_does_not_take_the_keys_of_a_child_that_serves() {
         let add = MemberChange::AddLearner { node: node(&cluster, number), replica_id };
         change(&cluster, child, &add).await;
     }
+    change(&cluster, child, &MemberChange::TransferLeader { node: node(&cluster, 1) }).await;
     let [add, remove] = [[3, 4], [0, 2]].map(|some| some.map(|it| node(&cluster, it)).to_vec());
     change(&cluster, child, &MemberChange::ChangeVoters { add, remove: remove.clone() }).await;
     eventually("both survivors know that they vote", || {
