@@ -151,7 +151,8 @@ impl Disaster {
     async fn start_for_salvage(&self) -> String {
         self.restart_lost(&["--salvage"]);
         until("the advice of a fenced node", || async {
-            let log = self.terminal.cluster().log(&self.node(true).0).unwrap();
+            let name = self.node(true).0;
+            let log = self.terminal.cluster().log(&name).unwrap();
             word_after(&log, "--changed-since").map(str::to_owned).ok_or(log.clone())
         })
         .await
