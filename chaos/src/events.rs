@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::flood::{Election, FloodEvent};
 pub use self::region::{
-    AccountPromise, AliasCheck, CanarySearch, FailoverEvent, FenceCheck, RegionEvent,
+    AccountPromise, AliasCheck, CanarySearch, FailoverEvent, FenceCheck, RangePromise, RegionEvent,
     SwitchoverEvent,
 };
 use crate::clock::RunClock;

@@ -11,6 +11,7 @@ mod failover;
 mod flood;
 mod old_nodes;
 mod probe;
+mod recover;
 mod upgrade;
 
 use std::sync::Arc;
@@ -99,6 +100,11 @@ impl Commands {
                 self.is_failing_over = true;
                 self.aliases.iter_mut().for_each(AliasAccount::stop);
                 let done = failover::run(run, &region, first, kill_after, longest).await?;
+                (self.last_failover, self.is_failing_over) = (Some(done), false);
+            }
+            CommandKind::Recover { interrupt } => {
+                self.is_failing_over = true;
+                let done = recover::run(run, interrupt, longest).await?;
                 (self.last_failover, self.is_failing_over) = (Some(done), false);
             }
             CommandKind::RefusedFailover { region } => failover::refused(run, &region).await?,

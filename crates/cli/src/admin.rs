@@ -12,6 +12,7 @@ mod finalize;
 mod node;
 pub(crate) mod placement;
 pub(crate) mod plan;
+mod recover;
 pub(crate) mod region;
 pub(crate) mod shard;
 mod issuer;
