@@ -201,6 +201,9 @@ impl AdminClient {
             = LIST_BACKUP_ACCOUNTS;
         /// Reads one page of a shard as of one moment.
         read_shard(ReadShardRequest) -> ReadShardResponse = READ_SHARD;
+        /// Tells which shards may have changed since they were read.
+        list_changed_shards(ListChangedShardsRequest) -> ListChangedShardsResponse
+            = LIST_CHANGED_SHARDS;
         /// Reads a feature map as of that moment.
         read_shard_feature_map(ReadShardFeatureMapRequest) -> ReadShardFeatureMapResponse
             = READ_SHARD_FEATURE_MAP;

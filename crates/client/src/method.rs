@@ -108,6 +108,7 @@ methods! {
     LAY_OUT_ACCOUNT = LongWrite "/anchorhold.admin.v1.AccountService/LayOutAccount";
     LIST_BACKUP_ACCOUNTS = Read "/anchorhold.admin.v1.BackupService/ListBackupAccounts";
     READ_SHARD = LongRead "/anchorhold.admin.v1.BackupService/ReadShard";
+    LIST_CHANGED_SHARDS = Read "/anchorhold.admin.v1.BackupService/ListChangedShards";
     READ_SHARD_FEATURE_MAP = LongRead "/anchorhold.admin.v1.BackupService/ReadShardFeatureMap";
     BEGIN_RESTORE = LongWrite "/anchorhold.admin.v1.BackupService/BeginRestore";
     GET_STORED_ANCHORS = LongRead "/anchorhold.admin.v1.BackupService/GetStoredAnchors";

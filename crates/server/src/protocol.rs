@@ -5,6 +5,7 @@
 //! routed by, the time left. Encoded by postcard behind one byte of format version;
 //! an unknown version is refused, never guessed at.
 
+pub mod backup;
 pub mod changes;
 
 use std::collections::BTreeMap;
@@ -77,6 +78,10 @@ pub enum NodeRequest {
     View(ViewRequest),
     /// The node's `[placement]` settings. Needs format 3.
     PlacementSettings,
+    /// Open a view of the changes after a position, and read its first page. Needs format 3.
+    ViewChanges(backup::ViewChanges),
+    /// How far the node's replicas of these shards have come. Needs format 3.
+    ReplicaPositions(Vec<ShardId>),
 }
 
 /// What a backup asks of the node that holds a view.
@@ -137,6 +142,8 @@ pub enum NodeReply {
     View(Result<Vec<u8>, String>),
     /// Each setting's value as text, by name.
     PlacementSettings(BTreeMap<String, String>),
+    /// One for each replica that is running and has an undamaged log.
+    ReplicaPositions(Vec<backup::ReplicaPosition>),
 }
 
 /// Where a replica's log ends.

@@ -23,6 +23,7 @@ pub mod cluster_status;
 pub(crate) mod explain;
 pub(crate) mod quorum_watch;
 pub(crate) mod last_sync;
+pub(crate) mod changed_shards;
 pub(crate) mod round_trip;
 pub(crate) mod settings;
 pub(crate) mod usage;

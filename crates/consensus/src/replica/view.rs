@@ -126,12 +126,27 @@ impl PointInTimeView {
         if !self.range.contains_id(id) {
             return Ok(None);
         }
-        let key = keys::record(&row::feature_map_key(id));
-        let current = self.replica.shared().state.get(&key);
-        self.check()?;
-        let old = self.old.lock().complete_from(&key).ok_or(ViewError::TooOld)?.get(&key).cloned();
-        let value = old.map_or(current, Ok)?;
+        let value = self.row(&keys::record(&row::feature_map_key(id)))?;
         Ok(value.map(|value| row::decode_feature_map(&value)).transpose().map_err(damaged)?)
+    }
+
+    /// A stored anchor at the view's moment, visible or not.
+    ///
+    /// # Errors
+    /// [`ViewError`].
+    pub fn anchor(&self, id: AnchorId) -> Result<Option<Anchor>, ViewError> {
+        if !self.range.contains_id(id) {
+            return Ok(None);
+        }
+        let value = self.row(&keys::anchor(id))?;
+        Ok(value.map(|value| row::decode_anchor(&value)).transpose().map_err(damaged)?)
+    }
+
+    fn row(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ViewError> {
+        let current = self.replica.shared().state.get(key);
+        self.check()?;
+        let old = self.old.lock().complete_from(key).ok_or(ViewError::TooOld)?.get(key).cloned();
+        Ok(old.map_or(current, Ok)?)
     }
 
     /// The anchors' rows as they are now.

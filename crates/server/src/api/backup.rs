@@ -3,6 +3,7 @@
 //! Not here: files, manifests and what to restore (the crate `backup`).
 
 mod account;
+mod changes;
 mod restore;
 
 use std::any::Any;
@@ -43,6 +44,8 @@ service! {
             = "ListBackupAccounts", Operators, account::list;
         read_shard(wire::ReadShardRequest) -> wire::ReadShardResponse
             = "ReadShard", Operators, read_shard;
+        list_changed_shards(wire::ListChangedShardsRequest) -> wire::ListChangedShardsResponse
+            = "ListChangedShards", Operators, changes::list;
         read_shard_feature_map(wire::ReadShardFeatureMapRequest)
             -> wire::ReadShardFeatureMapResponse
             = "ReadShardFeatureMap", Operators, read_map;
@@ -67,9 +70,13 @@ async fn read_shard(
         if range.is_empty() {
             return Err(FieldError::invalid("end", "must lie after `start`").into());
         }
+        let after = request.after.map(changes::position_from_wire);
+        if after.is_some() {
+            changes::check_format(&call)?;
+        }
         catalog_serving(&call, account).await?;
         let range = range.intersect(&KeyRange::of_account(account));
-        return backup::open(&call.core, range, &call.deadline).await;
+        return backup::open(&call.core, range, after, &call.deadline).await;
     }
     let Cursor { node, view, from, is_at_end } = cursor_from_wire(&request.cursor)?;
     catalog_serving(&call, from.account()).await?;

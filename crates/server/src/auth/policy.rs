@@ -117,6 +117,8 @@ rules! {
     "admin.v1.BackupService" {
         ListBackupAccounts => BACKUP,
         ReadShard => BACKUP,
+        // Shows no anchor.
+        ListChangedShards => Rule { is_audited: false, ..BACKUP },
         // Only within a view, which `ReadShard` has opened.
         ReadShardFeatureMap => Rule { is_audited: false, ..BACKUP },
         BeginRestore => AUDITED,

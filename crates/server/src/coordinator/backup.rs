@@ -10,19 +10,30 @@ use super::reads::Get;
 use super::router::{Router, linearizable};
 use crate::core::Core;
 use crate::deadline::Deadline;
+use crate::protocol::backup::{ShardPosition, ViewChanges};
 use crate::protocol::{self, NodeReply, NodeRequest, ViewRequest};
 use crate::shard::view;
 
-/// Opens a view of the shard that owns the first key of a range, and reads its first page.
+/// Opens a view of the shard that owns the first key of a range, and reads its first page. With
+/// `after`, it shows only the changes since then if its node knows them.
 pub(crate) async fn open<Response: Message + Default>(
     core: &Core,
     range: KeyRange,
+    after: Option<ShardPosition>,
     deadline: &Deadline,
 ) -> Result<Response, Failure> {
     // A linearizable read of nothing finds a replica that has applied every acknowledged write.
     let router = Router { core, read: &linearizable(), deadline };
     let (_, seen) = router.at_key(range.start, |read| Get(Vec::new(), read)).await?;
-    ask(core, seen.node, ViewRequest::Open { range, seen }, deadline).await
+    let Some(after) = after else {
+        return ask(core, seen.node, ViewRequest::Open { range, seen }, deadline).await;
+    };
+    let request = ViewChanges { range, seen, after };
+    decode(if seen.node == core.place.node {
+        view::serve_changes(core, request).await
+    } else {
+        forward(core, seen.node, &NodeRequest::ViewChanges(request), deadline).await
+    })
 }
 
 /// Sends a request to the node that holds its view.
@@ -32,11 +43,16 @@ pub(crate) async fn ask<Response: Message + Default>(
     request: ViewRequest,
     deadline: &Deadline,
 ) -> Result<Response, Failure> {
-    let answer = if node == core.place.node {
+    decode(if node == core.place.node {
         view::serve(core, &request)
     } else {
-        forward(core, node, request, deadline).await
-    };
+        forward(core, node, &NodeRequest::View(request), deadline).await
+    })
+}
+
+fn decode<Response: Message + Default>(
+    answer: Result<Vec<u8>, String>,
+) -> Result<Response, Failure> {
     let decode = |bytes: Vec<u8>| {
         Response::decode(bytes::Bytes::from(bytes)).map_err(|error| error.to_string())
     };
@@ -46,10 +62,10 @@ pub(crate) async fn ask<Response: Message + Default>(
 async fn forward(
     core: &Core,
     node: NodeId,
-    request: ViewRequest,
+    request: &NodeRequest,
     deadline: &Deadline,
 ) -> Result<Vec<u8>, String> {
-    let request = protocol::encode(&NodeRequest::View(request)).map_err(|it| it.to_string())?;
+    let request = protocol::encode(request).map_err(|it| it.to_string())?;
     let answer = core.host.forward(node, request, deadline.remaining()).await;
     let answer =
         answer.map_err(|_| format!("node {node}, which holds the view, does not answer"))?;

@@ -2,11 +2,12 @@
 //!
 //! Not here: what a view shows (`consensus`), requests to one (`shard::view`).
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anchorhold_consensus::PointInTimeView;
-use anchorhold_model::Timestamp;
+use anchorhold_model::{Key, Timestamp};
 use parking_lot::Mutex;
 
 /// Open views, at most. One more closes the one that was read longest ago.
@@ -22,6 +23,8 @@ pub(crate) struct ShardViews(Arc<Mutex<Vec<Slot>>>);
 pub(crate) struct OpenView {
     pub(crate) view: PointInTimeView,
     pub(crate) time: Timestamp,
+    /// Set if it shows only the anchors with these keys, and which of them are gone.
+    pub(crate) changed: Option<BTreeSet<Key>>,
 }
 
 struct Slot {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::core::Core;
 use crate::protocol::{self, NodeReply, NodeRequest, ShardError};
-use crate::scheduler::{last_sync, round_trip, settings};
+use crate::scheduler::{changed_shards, last_sync, round_trip, settings};
 
 /// Answers other nodes. Made before the core, because the host needs it at its start.
 #[derive(Clone, Default)]
@@ -58,6 +58,12 @@ impl Calls {
             }
             (Some(core), Ok(NodeRequest::View(request))) => {
                 NodeReply::View(crate::shard::view::serve(&core, &request))
+            }
+            (Some(core), Ok(NodeRequest::ViewChanges(request))) => {
+                NodeReply::View(crate::shard::view::serve_changes(&core, request).await)
+            }
+            (Some(core), Ok(NodeRequest::ReplicaPositions(shards))) => {
+                NodeReply::ReplicaPositions(changed_shards::report(&core, &shards))
             }
             (Some(core), Ok(NodeRequest::Operate { shard, number })) => {
                 NodeReply::Operated(core.operate(shard, number))

@@ -438,6 +438,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::LastIndexes(_)
             | NodeReply::SyncTimes(_)
             | NodeReply::View(_)
+            | NodeReply::ReplicaPositions(_)
             | NodeReply::PlacementSettings(_)
             | NodeReply::Changes(_)
             | NodeReply::RoundTrip(_),

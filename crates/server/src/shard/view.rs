@@ -5,7 +5,9 @@
 //!
 //! Not here: choosing the node (`coordinator::backup`).
 
-use anchorhold_consensus::PointInTimeView;
+mod changes;
+
+use anchorhold_consensus::{PointInTimeView, ViewError};
 use anchorhold_model::{AnchorId, Key, KeyRange, NodeId};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::convert::{anchor_into_wire, range_to_wire, time_to_wire};
@@ -14,6 +16,7 @@ use prost::Message as _;
 
 use crate::core::Core;
 use crate::core::shard_views::OpenView;
+use crate::protocol::backup::ViewChanges;
 use crate::protocol::{Served, ViewRequest};
 
 /// Anchors in one page, at most.
@@ -56,7 +59,7 @@ pub(crate) fn serve(core: &Core, request: &ViewRequest) -> Result<Vec<u8>, Strin
     core.offload.in_place(&mut || {
         answer = match *request {
             ViewRequest::Open { range, seen } => {
-                open(core, range, &seen).and_then(|view| page(core, view, range.start))
+                open(core, range, &seen).and_then(|view| first_page(core, view))
             }
             ViewRequest::Page { view, from } => page(core, view, from),
             ViewRequest::FeatureMap { view, id } => feature_map(core, view, id),
@@ -69,12 +72,29 @@ pub(crate) fn serve(core: &Core, request: &ViewRequest) -> Result<Vec<u8>, Strin
     answer
 }
 
+/// Opens a view of the changes after a position, or of all anchors if the changes are not known, and reads
+/// its first page.
+pub(crate) async fn serve_changes(core: &Core, request: ViewChanges) -> Result<Vec<u8>, String> {
+    let mut opened = Err(CLOSED.to_owned());
+    core.offload.in_place(&mut || opened = open(core, request.range, &request.seen));
+    let mut opened = opened?;
+    opened.changed = changes::keys(&core.histories, &opened.view, request.after).await;
+    let (mut opened, mut answer) = (Some(opened), Err(CLOSED.to_owned()));
+    core.offload.in_place(&mut || {
+        if let Some(opened) = opened.take() {
+            answer = first_page(core, opened);
+        }
+    });
+    answer
+}
+
 /// Opens a view that is at least as new as what a linearizable read has seen here.
-fn open(core: &Core, range: KeyRange, seen: &Served) -> Result<u64, String> {
+fn open(core: &Core, range: KeyRange, seen: &Served) -> Result<OpenView, String> {
     let moved = || "the shard was split, merged or moved".to_owned();
     let replica = core.host.replica(seen.shard).ok_or_else(moved)?;
-    let time = core.clock.wall();
     let view = PointInTimeView::open(replica, range).map_err(|error| error.to_string())?;
+    // Afterwards, so that the view holds no write of a later time.
+    let time = core.clock.wall();
     let shard = view.shard();
     let is_current = shard.descriptor.range == seen.range
         && shard.descriptor.epoch.incarnation == seen.incarnation
@@ -82,9 +102,24 @@ fn open(core: &Core, range: KeyRange, seen: &Served) -> Result<u64, String> {
     if !is_current || !view.range().contains(range.start) {
         return Err(moved());
     }
-    let id = core.random();
-    core.views.insert(id, OpenView { view, time });
-    Ok(id)
+    Ok(OpenView { view, time, changed: None })
+}
+
+fn first_page(core: &Core, open: OpenView) -> Result<Vec<u8>, String> {
+    let (id, from) = (core.random(), open.view.range().start);
+    core.views.insert(id, open);
+    page(core, id, from)
+}
+
+/// The visible anchors from a key on, and where the next page begins.
+fn all_anchors(
+    view: &PointInTimeView,
+    from: Key,
+) -> Result<(wire::BackupAnchors, Option<Key>), ViewError> {
+    let (anchors, next) = view.page(from, PAGE_ANCHORS_MAX)?;
+    let visible = anchors.into_iter().filter(|anchor| anchor.is_visible(view.shard().shard_time));
+    let anchors = visible.map(anchor_into_wire).collect();
+    Ok((wire::BackupAnchors { anchors, deleted_keys: Bytes::new() }, next))
 }
 
 fn page(core: &Core, id: u64, from: Key) -> Result<Vec<u8>, String> {
@@ -93,27 +128,30 @@ fn page(core: &Core, id: u64, from: Key) -> Result<Vec<u8>, String> {
     if !range.contains(from) {
         return Err(CLOSED.to_owned());
     }
-    let (anchors, next) = open.view.page(from, PAGE_ANCHORS_MAX).map_err(|error| {
+    let read = match &open.changed {
+        Some(keys) => changes::page(&open.view, keys, from),
+        None => all_anchors(&open.view, from),
+    };
+    let (page, next) = read.map_err(|error| {
         core.views.close(id);
         error.to_string()
     })?;
-    let visible = anchors.into_iter().filter(|anchor| anchor.is_visible(shard.shard_time));
-    let anchors: Vec<_> = visible.map(anchor_into_wire).collect();
     // The maps of the last page are still to be read.
-    let stays_open = next.is_some() || anchors.iter().any(|anchor| anchor.feature_map.is_some());
+    let stays_open = next.is_some() || page.anchors.iter().any(|it| it.feature_map.is_some());
     if !stays_open {
         core.views.close(id);
     }
     let (node, from) = (core.place.node, next.unwrap_or(range.start));
     let cursor = Cursor { node, view: id, from, is_at_end: next.is_none() };
     let response = wire::ReadShardResponse {
-        anchors: wire::BackupAnchors { anchors }.encode_to_vec().into(),
+        anchors: page.encode_to_vec().into(),
         next_cursor: if stays_open { cursor.encode() } else { Bytes::new() },
         shard_id: shard.descriptor.shard_id.0,
         incarnation: shard.descriptor.epoch.incarnation,
         revision: shard.revision,
         time: Some(time_to_wire(open.time)),
         end: range_to_wire(&range).end,
+        only_changes: open.changed.is_some(),
     };
     Ok(response.encode_to_vec())
 }

@@ -1,5 +1,7 @@
 //! Finalizing an upgrade.
 
+use anchorhold_proto::admin_v1::ListChangedShardsRequest;
+use anchorhold_proto::admin_v1::backup_service_client::BackupServiceClient;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::admin_v1::{FinalizeClusterRequest, GetClusterStatusRequest};
 use anchorhold_proto::{Reason, reason_of};
@@ -29,6 +31,9 @@ async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
     cluster.wait_healthy().await;
     assert_eq!(stamps(&cluster), [2; 4]);
     assert_eq!(gate(&cluster, 3), Some(Reason::NotFinalized));
+    let mut backups = BackupServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    let refused = backups.list_changed_shards(ListChangedShardsRequest::default()).await;
+    assert_eq!(reason_of(&refused.unwrap_err()), Some(Reason::NotFinalized));
     let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
     let status = admin.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
     assert!(!status.finalized && status.notices[0].contains("cluster finalize"), "{status:?}");

@@ -6,6 +6,7 @@ mod cluster;
 mod access;
 mod administrators;
 mod aliases;
+mod backup;
 mod belonging;
 mod deadlines;
 mod fencing;

@@ -92,7 +92,7 @@ const ADMIN_METHODS: &str = "
     CreateAccount GetAccount ListAccounts CreateApiKey CreateNamedApiKey RotateApiKey RevokeApiKey
     SetIssuer DeleteIssuer LayOutAccount DeleteAccount GetQuota SetQuota ClearQuota
     ListBackupAccounts ReadShard ReadShardFeatureMap BeginRestore GetStoredAnchors RestoreAnchors
-    FinishRestore
+    FinishRestore ListChangedShards
     GetClusterStatus ListNodes ReleaseBallast ListZones ListShards SplitShard GetReplicaDigest
     CompareReplicas FinalizeCluster GetCallStats
     ListLogGroups ListLogEntries VerifyLogGroup VerifyReplica ListSnapshotFiles VerifySnapshotFile
@@ -107,7 +107,7 @@ const VIEWER_METHODS: &str = "
     GetAccount ListAccounts GetQuota GetClusterStatus ListNodes ListZones ListShards ListRegions
     ExplainNode ExplainShard ExplainPlan ListOperators GetScheduler GetHeadroom GetCallStats
 ";
-const BACKUP_METHODS: &str = "ListBackupAccounts ReadShard ReadShardFeatureMap";
+const BACKUP_METHODS: &str = "ListBackupAccounts ReadShard ReadShardFeatureMap ListChangedShards";
 
 fn admin_role(method: &str) -> AdminRole {
     let lower = [(VIEWER_METHODS, AdminRole::Viewer), (BACKUP_METHODS, AdminRole::Backup)];

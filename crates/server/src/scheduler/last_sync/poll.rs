@@ -24,15 +24,15 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the voters reported.
 #[derive(Default)]
-pub(super) struct Poll {
+pub(crate) struct Poll {
     /// Taken before the first request was sent.
-    pub(super) began: Timestamp,
-    pub(super) last_indexes: BTreeMap<(ShardId, ReplicaId), u64>,
+    pub(crate) began: Timestamp,
+    pub(crate) last_indexes: BTreeMap<(ShardId, ReplicaId), u64>,
 }
 
 impl Poll {
     /// Whether a replica of a shard holds all that was committed when the poll began.
-    pub(super) fn confirms(&self, shard: ShardId, applied: &AppliedMembership) -> bool {
+    pub(crate) fn confirms(&self, shard: ShardId, applied: &AppliedMembership) -> bool {
         let has_no_more = |(voter, _): &&(ReplicaId, NodeId)| {
             self.last_indexes.get(&(shard, *voter)).is_some_and(|last| *last <= applied.index)
         };
