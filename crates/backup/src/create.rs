@@ -4,9 +4,12 @@
 //! unfinished.json ─▶ for each shard: maps, anchors, progress/… ─▶ accounts.pb ─▶ manifest.json ─▶ clean up
 //! ```
 //!
+//! Invariant: the accounts and the manifest are written once. Of several runs of one backup only that
+//! whose manifest stands succeeds and cleans up.
+//!
 //! Not here: reading one shard (`shard`).
 
-mod shard;
+pub(crate) mod shard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +19,7 @@ use anchorhold_model::{AccountNumber, Key, KeyRange};
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
 
-use self::shard::Copier;
+use self::shard::{Copier, Purpose};
 use crate::cluster::{Cluster, ClusterAccount, pinned_elsewhere, random};
 use crate::listing::{self, Status};
 use crate::manifest::{
@@ -27,6 +30,15 @@ use crate::{Backup, BackupError, Event, Location, Observer};
 
 /// Shards that are read at once.
 const SHARDS_MAX: usize = 4;
+/// An empty file in an unfinished backup that `follow` began.
+const BY_FOLLOW: &str = "follow";
+
+/// Who takes a backup. `follow` resumes only its own, since another may still be running.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Creator {
+    User,
+    Follow,
+}
 
 /// What to back up.
 #[derive(Clone, Debug, Default)]
@@ -60,9 +72,19 @@ pub async fn create(
     options: &CreateOptions,
     observer: Observer<'_>,
 ) -> Result<Created, BackupError> {
+    create_as(Creator::User, admin, location, options, observer).await
+}
+
+pub(crate) async fn create_as(
+    creator: Creator,
+    admin: &AdminClient,
+    location: &Location,
+    options: &CreateOptions,
+    observer: Observer<'_>,
+) -> Result<Created, BackupError> {
     let cluster = Cluster::read(admin).await?;
     let (mut accounts, mut left_out) = choose_accounts(&cluster, options)?;
-    let (name, header, mut shards) = begin(location, &cluster, options, observer).await?;
+    let (name, header, mut shards) = begin(creator, location, &cluster, options, observer).await?;
     let numbers: BTreeSet<u32> = accounts.iter().map(|one| one.account.number).collect();
     shards.retain(|start, _| numbers.contains(&start.account().0));
     let shards_resumed = shards.len() as u64;
@@ -73,13 +95,15 @@ pub async fn create(
 
     let ranges: Vec<_> = accounts.iter().flat_map(|one| missing_ranges(one, &shards)).collect();
     let maps_written = AtomicU64::new(0);
-    let copier = Copier { admin, location, backup: &name, observer, maps_written: &maps_written };
+    let (directory, purpose) = (&manifest::directory(&name), Purpose::Full);
+    let copier =
+        Copier { admin, location, directory, purpose, observer, maps_written: &maps_written };
     let mut copies = stream::iter(ranges)
-        .map(|range| async move { (range, copier.copy_range(range).await) })
+        .map(|range| async move { (range, copier.copy_range(range, None).await) })
         .buffer_unordered(SHARDS_MAX);
     while let Some((range, copied)) = copies.next().await {
         if let Some(copied) = copied? {
-            shards.extend(copied.into_iter().map(|shard| (shard.start.0, shard)));
+            shards.extend(copied.into_iter().map(|it| (it.shard.start.0, it.shard)));
             continue;
         }
         let number = range.start.account().0;
@@ -94,6 +118,11 @@ pub async fn create(
     }
     drop(copies);
 
+    // Otherwise a prune may have removed what this run wrote or relies on.
+    if location.size(&manifest::path(&name, UNFINISHED)).await?.is_none() {
+        let problem = format!("another run has finished the backup {name}, or it was removed");
+        return Err(BackupError::Conflict(problem));
+    }
     let accounts = accounts.into_iter().map(|one| one.account.clone()).collect();
     let manifest = finish(location, &name, header, accounts, &shards, left_out).await?;
     let backup = Backup { name, manifest };
@@ -142,6 +171,7 @@ pub(crate) fn choose_accounts<'a>(
 
 /// Begins a backup or finds the one to resume: its name, its header and its finished shards.
 async fn begin(
+    creator: Creator,
     location: &Location,
     cluster: &Cluster,
     options: &CreateOptions,
@@ -160,6 +190,11 @@ async fn begin(
         match listing::status(location, &name).await? {
             Some(Status::Finished(manifest)) if is_alike(&manifest.header) => break,
             Some(Status::Unfinished(header)) if is_alike(&header) => {
+                let is_by_follow =
+                    location.size(&manifest::path(&name, BY_FOLLOW)).await?.is_some();
+                if creator == Creator::Follow && !is_by_follow {
+                    continue;
+                }
                 observer(Event::Note(format!("resuming {name}")));
                 let shards = finished_shards(location, &name).await?;
                 return Ok((name, header, shards));
@@ -169,6 +204,9 @@ async fn begin(
     }
     let name = manifest::backup_name(header.begin_time_ms, random());
     manifest::write_json(location, &manifest::path(&name, UNFINISHED), &header).await?;
+    if creator == Creator::Follow {
+        location.write(&manifest::path(&name, BY_FOLLOW), bytes::Bytes::new()).await?;
+    }
     Ok((name, header, BTreeMap::new()))
 }
 
@@ -247,10 +285,7 @@ pub(crate) async fn finish(
     shards: &BTreeMap<Key, Shard>,
     left_out: Vec<LeftOut>,
 ) -> Result<Manifest, BackupError> {
-    let path = manifest::path(name, MANIFEST);
-    if location.size(&path).await?.is_some() {
-        return Err(BackupError::Conflict(format!("another run has finished the backup {name}")));
-    }
+    let (accounts, file) = write_accounts(location, name, accounts).await?;
     let entries = accounts.iter().map(|account| {
         let whole = KeyRange::of_account(AccountNumber(account.number));
         let shards = shards.range(whole.start..).take_while(|(start, _)| whole.contains(**start));
@@ -258,13 +293,36 @@ pub(crate) async fn finish(
         Account { number: account.number, name: account.name.clone(), shards }
     });
     let entries = entries.collect();
-    let file = admin_v1::BackupAccounts { accounts }.encode_to_vec();
     let (accounts_bytes, accounts_sha256) = (file.len() as u64, Sha256::of(&file));
-    location.write(&manifest::path(name, ACCOUNTS), file.into()).await?;
     let manifest =
         Manifest { header, accounts_bytes, accounts_sha256, accounts: entries, left_out };
-    manifest::write_json(location, &path, &manifest).await?;
+    if !manifest::write_new_json(location, &manifest::path(name, MANIFEST), &manifest).await? {
+        return Err(BackupError::Conflict(format!("another run has finished the backup {name}")));
+    }
     Ok(manifest)
+}
+
+/// Writes the file of accounts, or takes the one of another run, whose manifest may name it. Returns the
+/// accounts that the file holds, and its content.
+async fn write_accounts(
+    location: &Location,
+    name: &str,
+    accounts: Vec<admin_v1::BackupAccount>,
+) -> Result<(Vec<admin_v1::BackupAccount>, bytes::Bytes), BackupError> {
+    let (path, ours) = (manifest::path(name, ACCOUNTS), admin_v1::BackupAccounts { accounts });
+    let file = bytes::Bytes::from(ours.encode_to_vec());
+    if location.write_new(&path, file.clone()).await? {
+        return Ok((ours.accounts, file));
+    }
+    let file = location.read(&path).await?.unwrap_or_default();
+    let theirs = admin_v1::BackupAccounts::decode(file.clone()).unwrap_or_default().accounts;
+    let copied: BTreeSet<_> = ours.accounts.iter().map(|it| (it.number, &it.name)).collect();
+    if theirs.is_empty() || !theirs.iter().all(|it| copied.contains(&(it.number, &it.name))) {
+        return Err(BackupError::Conflict(format!(
+            "another run has written other accounts into the backup {name}: begin a new one"
+        )));
+    }
+    Ok((theirs, file))
 }
 
 /// Removes the marks of progress, and the files of shards that were read again.

@@ -1,28 +1,41 @@
 //! Backups of a cluster in a directory or an object store.
 //!
 //! [`create()`] copies accounts, anchors and feature maps to a [`Location`] while the cluster serves,
-//! [`verify()`] reads a backup back, and [`restore()`] writes it into a cluster. `docs/backup.md` describes
-//! the files.
+//! [`verify()`] reads a backup back, and [`restore()`] writes it into a cluster. [`follow()`] adds an
+//! increment every few seconds, [`Point`] turns those into a backup of any moment, and [`prune()`] removes
+//! old ones. `docs/backup.md` describes the files.
 //!
 //! Invariants: a manifest is written after every file that it names, and only a backup with a manifest
 //! is read; every byte is checked against a SHA-256 before it is used; a restore writes nothing until all
-//! files that it needs have been checked; no more than a few files are in memory at once.
+//! files that it needs have been checked; no more than a few files, or one shard, are in memory at once.
 //!
 //! Not here: views of shards and the rules of a restored write (`server`, `model`), printing (`cli`).
 
+mod alias;
+mod chain;
 mod cluster;
 mod create;
 mod error;
+mod follow;
+mod inventory;
 mod listing;
 mod location;
 pub mod manifest;
+mod point;
+mod prune;
 mod restore;
 mod verify;
 
+pub use alias::resolve_aliases;
+pub use chain::Period;
 pub use create::{CreateOptions, Created, create};
 pub use error::{BackupError, Problem};
-pub use listing::{Backup, Listed, Status, find, list};
+pub use follow::{FollowEvent, FollowOptions, FollowTask, follow};
+pub use inventory::{AccountStatus, status, verify_points};
+pub use listing::{Backup, Listed, Status, check_root, find, list};
 pub use location::{Access, Location};
+pub use point::Point;
+pub use prune::{PruneOptions, Pruned, prune};
 pub use restore::{AccountReport, Counts, Existing, Fate, RestoreOptions, Restored, restore};
 pub use verify::{Selection, verify};
 

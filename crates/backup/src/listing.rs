@@ -5,7 +5,7 @@
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use crate::manifest::{self, BACKUPS, Header, MANIFEST, Manifest, UNFINISHED};
+use crate::manifest::{self, BACKUPS, Header, MANIFEST, Manifest, PRUNING, UNFINISHED};
 use crate::{BackupError, Event, Location, Observer};
 
 /// Manifests that are read at once.
@@ -40,6 +40,17 @@ pub enum Status {
     Unreadable(BackupError),
 }
 
+impl Listed {
+    fn begin_time_ms(&self) -> Option<u64> {
+        match &self.status {
+            Status::Finished(Manifest { header, .. }) | Status::Unfinished(header) => {
+                Some(header.begin_time_ms)
+            }
+            Status::Unreadable(_) => manifest::time_of(&self.name),
+        }
+    }
+}
+
 /// The backups of a location, oldest first.
 ///
 /// # Errors
@@ -48,7 +59,11 @@ pub async fn list(location: &Location) -> Result<Vec<Listed>, BackupError> {
     let read = stream::iter(names(location).await?).map(|name| async move {
         Ok(status(location, &name).await?.map(|status| Listed { name, status }))
     });
-    read.buffered(READS_MAX).try_filter_map(|listed| async { Ok(listed) }).try_collect().await
+    let read = read.buffered(READS_MAX).try_filter_map(|listed| async { Ok(listed) });
+    let mut listed: Vec<Listed> = read.try_collect().await?;
+    // Of a backup and its copy under another name, the original counts as the newer.
+    listed.sort_by_key(|listed| (listed.begin_time_ms(), manifest::is_dated(&listed.name)));
+    Ok(listed)
 }
 
 /// The backup with this name, or the newest finished one; of those that hold `account`, if it is given.
@@ -61,22 +76,28 @@ pub async fn find(
     account: Option<&str>,
     observer: Observer<'_>,
 ) -> Result<Backup, BackupError> {
-    let is_meant = |other: &String| name.map_or(manifest::is_dated(other), |name| name == other);
     let lacks_account = |manifest: &Manifest| {
         account.is_some_and(|name| manifest.accounts.iter().all(|account| account.name != name))
     };
-    for found in names(location).await?.into_iter().rev().filter(is_meant) {
-        match status(location, &found).await? {
-            Some(Status::Finished(manifest)) if name.is_none() && lacks_account(&manifest) => {}
-            Some(Status::Finished(manifest)) => return Ok(Backup { name: found, manifest }),
-            Some(Status::Unreadable(error)) => return Err(error),
-            Some(Status::Unfinished(_)) if name.is_some() => {
+    let candidates = match name {
+        None => list(location).await?,
+        Some(name) if names(location).await?.iter().any(|other| other == name) => {
+            let status = status(location, name).await?;
+            status.map(|status| Listed { name: name.to_owned(), status }).into_iter().collect()
+        }
+        Some(_) => Vec::new(),
+    };
+    for Listed { name: found, status } in candidates.into_iter().rev() {
+        match status {
+            Status::Finished(manifest) if name.is_none() && lacks_account(&manifest) => {}
+            Status::Finished(manifest) => return Ok(Backup { name: found, manifest }),
+            Status::Unreadable(error) => return Err(error),
+            Status::Unfinished(_) if name.is_some() => {
                 return Err(BackupError::Conflict(format!("the backup {found} is unfinished")));
             }
-            Some(Status::Unfinished(_)) => {
+            Status::Unfinished(_) => {
                 observer(Event::Note(format!("passing over {found}, which is unfinished")));
             }
-            None => {}
         }
     }
     let of_account = account.map(|name| format!(" of the account {name}")).unwrap_or_default();
@@ -84,9 +105,46 @@ pub async fn find(
     Err(BackupError::NotFound(format!("there is no {what} in {}", location.name())))
 }
 
-/// Oldest first.
+/// Refuses a backup's own directory, or `backups/`, where their location was meant.
+///
+/// # Errors
+/// [`BackupError::InvalidLocation`] names the location and the backup. Others if it cannot be read.
+pub async fn check_root(location: &Location) -> Result<(), BackupError> {
+    let given = location.name();
+    let resolved = (!given.contains("://")).then(|| std::fs::canonicalize(given).ok()).flatten();
+    let path = resolved.map_or_else(|| given.to_owned(), |path| path.display().to_string());
+    let Some((parent, last)) = path.trim_end_matches('/').rsplit_once('/') else { return Ok(()) };
+    let refusal = |root: &str, name: &str| {
+        Err(BackupError::InvalidLocation(format!(
+            "{given} lies inside a location: the location is {root}, and the backup {name}"
+        )))
+    };
+    let is_backup = async |directory: &str| {
+        let path = format!("{directory}{MANIFEST}");
+        matches!(manifest::read_json::<Manifest>(location, &path).await, Ok(Some(_)))
+    };
+    if let Some((root, BACKUPS)) = parent.rsplit_once('/')
+        && is_backup("").await
+    {
+        return refusal(root, last);
+    }
+    if last == BACKUPS && names(location).await?.is_empty() {
+        let mut directories = location.directories("").await?;
+        directories.sort();
+        for name in directories.iter().rev() {
+            if is_backup(&format!("{name}/")).await {
+                return refusal(parent, name);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// By name, without those that a prune has begun to remove.
 pub(crate) async fn names(location: &Location) -> Result<Vec<String>, BackupError> {
     let mut names = location.directories(BACKUPS).await?;
+    let marked = location.json_names(PRUNING).await?;
+    names.retain(|name| !marked.contains(name));
     names.sort();
     Ok(names)
 }

@@ -1,38 +1,33 @@
-//! A directory or a prefix in an S3 bucket. A file appears whole or not at all, and is durable by then.
+//! A directory or a prefix in a bucket. A file appears whole or not at all, and is durable by then.
 //!
-//! Not here: which files there are (`manifest`).
+//! Not here: which files there are (`manifest`, `chain`).
+
+mod bucket;
+mod retry;
+mod scratch;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 
+use self::retry::Retries;
+pub(crate) use self::scratch::Scratch;
 use crate::BackupError;
 use crate::manifest::Sha256;
-
-/// How long one request to S3 may take, unless `AWS_TIMEOUT` says otherwise.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-/// Retries of one request to S3.
-const RETRIES_MAX: usize = 7;
-/// Variables that together name a source of credentials.
-const CREDENTIALS: [&[&str]; 4] = [
-    &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
-    &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
-    &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
-    &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
-];
 
 /// Where backups are kept.
 pub struct Location {
     name: String,
-    store: Box<dyn ObjectStore>,
+    store: Arc<dyn ObjectStore>,
+    retries: Retries,
+    /// Files that [`Self::read_checked`] finds before those of the store.
+    scratch: Option<Scratch>,
 }
 
 /// How a location is opened.
@@ -40,26 +35,31 @@ pub struct Location {
 pub struct Access {
     /// Create the directory if there is none.
     pub creates: bool,
-    /// The environment; its `AWS_*` variables configure S3.
+    /// The environment; its `AWS_*`, `GOOGLE_*` or `AZURE_*` variables configure a bucket.
     pub variables: BTreeMap<String, String>,
-    /// Ask the EC2 instance metadata service for credentials if the variables name none.
+    /// Ask the instance metadata service for credentials if the variables name none.
     pub instance_credentials: bool,
 }
 
 impl Location {
-    /// Opens a directory, or `s3://BUCKET/PREFIX`. Sends no request yet.
+    /// Opens a directory, or `SCHEME://BUCKET/PREFIX` with `s3`, `gs` or `az`. Sends no request yet.
     ///
     /// # Errors
     /// If the text or the variables cannot be used, or the directory is not there.
     pub fn open(name: &str, access: &Access) -> Result<Self, BackupError> {
         let store = match name.split_once("://") {
-            Some(("s3", rest)) => open_bucket(rest, access)?,
+            Some(("s3", rest)) => bucket::open(rest, access, bucket::s3)?,
+            Some(("gs", rest)) => bucket::open(rest, access, bucket::google)?,
+            Some(("az", rest)) => bucket::open(rest, access, bucket::azure)?,
             None if !name.is_empty() => open_directory(name, access.creates)?,
             Some(_) | None => {
-                return Err(invalid(format!("{name:?} is neither a path nor s3://BUCKET/PREFIX")));
+                return Err(invalid(format!(
+                    "{name:?} is neither a path nor s3://, gs:// or az://BUCKET/PREFIX"
+                )));
             }
         };
-        Ok(Self { name: name.to_owned(), store })
+        let (name, retries) = (name.to_owned(), Retries::default());
+        Ok(Self { name, store: store.into(), retries, scratch: None })
     }
 
     /// The location as it was given.
@@ -67,15 +67,42 @@ impl Location {
         &self.name
     }
 
+    /// The same location, with some temporary files on top.
+    pub(crate) fn with_scratch(&self, scratch: Option<Scratch>) -> Self {
+        let (name, store) = (self.name.clone(), Arc::clone(&self.store));
+        Self { name, store, retries: self.retries.clone(), scratch }
+    }
+
     pub(crate) async fn write(&self, path: &str, content: Bytes) -> Result<(), BackupError> {
-        let written = self.store.put(&Path::from(path), content.into()).await;
+        let at = Path::from(path);
+        let written = self.retries.run(|| self.store.put(&at, content.clone().into())).await;
         written.map(drop).map_err(|error| self.failed("write", path, error))
+    }
+
+    /// Writes a file unless it exists. Returns whether it has this content now.
+    pub(crate) async fn write_new(&self, path: &str, content: Bytes) -> Result<bool, BackupError> {
+        let at = Path::from(path);
+        let put = || self.store.put_opts(&at, content.clone().into(), PutMode::Create.into());
+        let is_there = match self.retries.run(put).await {
+            Ok(_) => return Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => true,
+            Err(error) if retry::is_transient(&error) => {
+                return Err(self.failed("write", path, error));
+            }
+            // The store may lack conditional writes, or the file system hard links.
+            Err(_) => self.size(path).await?.is_some(),
+        };
+        if !is_there {
+            return self.write(path, content).await.map(|()| true);
+        }
+        // It may be from a try whose response was lost.
+        Ok(self.read(path).await? == Some(content))
     }
 
     /// A file's content, if it exists.
     pub(crate) async fn read(&self, path: &str) -> Result<Option<Bytes>, BackupError> {
-        let read = async { self.store.get(&Path::from(path)).await?.bytes().await };
-        self.found(path, read.await)
+        let read = || async { self.store.get(&Path::from(path)).await?.bytes().await };
+        self.found(path, self.retries.run(read).await)
     }
 
     /// A file's content, which must have this size and this checksum.
@@ -85,15 +112,34 @@ impl Location {
         bytes: u64,
         sha256: Sha256,
     ) -> Result<Bytes, BackupError> {
-        let file = self.found(path, self.store.get(&Path::from(path)).await)?;
-        let file = file.ok_or_else(|| BackupError::damaged(path, "missing"))?;
-        let found = file.meta.size;
-        if found != bytes {
+        let content = self.read_if_there(path, bytes, sha256).await?;
+        content.ok_or_else(|| BackupError::damaged(path, "missing"))
+    }
+
+    /// As [`Self::read_checked`], but a missing file is no error.
+    pub(crate) async fn read_if_there(
+        &self,
+        path: &str,
+        bytes: u64,
+        sha256: Sha256,
+    ) -> Result<Option<Bytes>, BackupError> {
+        let read = || async {
+            let file = self.store.get(&Path::from(path)).await?;
+            if file.meta.size == bytes {
+                file.bytes().await.map(Ok)
+            } else {
+                Ok(Err(file.meta.size))
+            }
+        };
+        let content = match self.scratch.as_ref().and_then(|scratch| scratch.read(path)) {
+            Some(content) => Some(Ok(content?)),
+            None => self.found(path, self.retries.run(read).await)?,
+        };
+        let content = content.transpose().map_err(|found| {
             let how = if found < bytes { "truncated" } else { "altered" };
-            return Err(BackupError::damaged(path, format!("{how}: {found} bytes, not {bytes}")));
-        }
-        let content = file.bytes().await.map_err(|error| self.failed("read", path, error))?;
-        if Sha256::of(&content) != sha256 {
+            BackupError::damaged(path, format!("{how}: {found} bytes, not {bytes}"))
+        })?;
+        if content.as_ref().is_some_and(|content| Sha256::of(content) != sha256) {
             return Err(BackupError::damaged(path, "altered: its checksum does not match"));
         }
         Ok(content)
@@ -101,26 +147,54 @@ impl Location {
 
     /// A file's size in bytes, if it exists.
     pub(crate) async fn size(&self, path: &str) -> Result<Option<u64>, BackupError> {
-        self.found(path, self.store.head(&Path::from(path)).await.map(|meta| meta.size))
+        let at = Path::from(path);
+        self.found(path, self.retries.run(|| self.store.head(&at)).await.map(|meta| meta.size))
     }
 
     /// The paths and sizes of all files below a directory.
     pub(crate) async fn files(&self, path: &str) -> Result<BTreeMap<String, u64>, BackupError> {
-        let files = self.store.list(Some(&Path::from(path)));
-        let files = files.map_ok(|meta| (meta.location.to_string(), meta.size)).try_collect().await;
-        files.map_err(|error| self.failed("list", path, error))
+        let list = || {
+            let files = self.store.list(Some(&Path::from(path)));
+            files.map_ok(|meta| (meta.location.to_string(), meta.size)).try_collect()
+        };
+        self.retries.run(list).await.map_err(|error| self.failed("list", path, error))
     }
 
     /// The names of the directories in a directory.
     pub(crate) async fn directories(&self, path: &str) -> Result<Vec<String>, BackupError> {
-        let listed = self.store.list_with_delimiter(Some(&Path::from(path))).await;
-        let paths = listed.map_err(|error| self.failed("list", path, error))?.common_prefixes;
+        let paths = self.entries(path).await?.common_prefixes;
         Ok(paths.iter().filter_map(Path::filename).map(str::to_owned).collect())
     }
 
+    /// The names of the JSON files in a directory, without their ending.
+    pub(crate) async fn json_names(&self, path: &str) -> Result<Vec<String>, BackupError> {
+        let files = self.entries(path).await?.objects;
+        let names = files.iter().filter_map(|file| file.location.filename()?.strip_suffix(".json"));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// Removes a file, if it exists.
     pub(crate) async fn remove(&self, path: &str) -> Result<(), BackupError> {
-        let removed = self.store.delete(&Path::from(path)).await;
-        removed.map_err(|error| self.failed("remove", path, error))
+        let at = Path::from(path);
+        match self.retries.run(|| self.store.delete(&at)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed("remove", path, error)),
+        }
+    }
+
+    /// Moves a file, if it exists. It is in one of the two places at any time.
+    pub(crate) async fn rename(&self, from: &str, to: &str) -> Result<(), BackupError> {
+        let (source, target) = (Path::from(from), Path::from(to));
+        match self.retries.run(|| self.store.rename(&source, &target)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed("move", from, error)),
+        }
+    }
+
+    async fn entries(&self, path: &str) -> Result<object_store::ListResult, BackupError> {
+        let at = Path::from(path);
+        let listed = self.retries.run(|| self.store.list_with_delimiter(Some(&at))).await;
+        listed.map_err(|error| self.failed("list", path, error))
     }
 
     fn found<T>(
@@ -137,13 +211,11 @@ impl Location {
 
     fn failed(&self, action: &'static str, path: &str, error: object_store::Error) -> BackupError {
         let path = format!("{}/{path}", self.name.trim_end_matches('/'));
-        // Each of its errors repeats the text of its cause, but for the innermost ones.
-        let causes =
-            std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-        let text = causes.map(ToString::to_string).fold(String::new(), |text, cause| {
-            if text.contains(&cause) { text } else { format!("{text}: {cause}") }
-        });
-        BackupError::Storage { action, path, source: text.trim_start_matches(": ").into() }
+        let mut text = retry::text_of(&error);
+        if text.contains("UnknownIssuer") && self.name.starts_with("s3:") {
+            text.push_str("; for a private CA, name its PEM file in AWS_CA_BUNDLE");
+        }
+        BackupError::Storage { action, path, source: text.into() }
     }
 }
 
@@ -168,72 +240,4 @@ fn open_directory(path: &str, creates: bool) -> Result<Box<dyn ObjectStore>, Bac
     }
     let store = LocalFileSystem::new_with_prefix(path).map_err(|it| failed("open", it.into()))?;
     Ok(Box::new(store.with_fsync(true).with_automatic_cleanup(true)))
-}
-
-fn open_bucket(address: &str, access: &Access) -> Result<Box<dyn ObjectStore>, BackupError> {
-    let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
-    if bucket.is_empty() || !bucket.chars().all(is_plain) {
-        return Err(invalid(format!("{bucket:?} is not the name of a bucket")));
-    }
-    let prefix = Path::parse(prefix).map_err(|error| invalid(error.to_string()))?;
-    let variables = access.variables.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let variables: BTreeMap<&str, &str> =
-        variables.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty()).collect();
-    check_variables(&variables, access.instance_credentials)?;
-    #[expect(
-        deprecated,
-        reason = "ring lacks post-quantum key exchange, but builds with a C compiler alone"
-    )]
-    let provider = rustls::crypto::ring::default_provider();
-    // Fails only if one is installed already.
-    drop(provider.install_default());
-    let mut builder = AmazonS3Builder::new()
-        .with_client_options(ClientOptions::new().with_timeout(REQUEST_TIMEOUT))
-        .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() });
-    for (name, value) in variables {
-        if let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() {
-            builder = builder.with_config(key, value);
-        }
-    }
-    let store = builder.with_bucket_name(bucket).build();
-    let store = store.map_err(|error| invalid(format!("cannot set up S3: {error}")))?;
-    Ok(Box::new(PrefixStore::new(store, prefix)))
-}
-
-/// Refuses what would otherwise end in a request to an unexpected host, or in an obscure error.
-fn check_variables(
-    variables: &BTreeMap<&str, &str>,
-    instance_credentials: bool,
-) -> Result<(), BackupError> {
-    let are_set = |names: &&[&str]| names.iter().all(|name| variables.contains_key(name));
-    if !instance_credentials && !CREDENTIALS.iter().any(are_set) {
-        return Err(invalid(
-            "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass \
-             --instance-credentials to use the role of this EC2 instance",
-        ));
-    }
-    // These become parts of a header or a host name.
-    for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"] {
-        if variables.get(name).is_some_and(|it| !it.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err(invalid(format!("{name} holds a blank or a character that is not ASCII")));
-        }
-    }
-    for name in ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"] {
-        let Some(endpoint) = variables.get(name) else { continue };
-        let url = reqwest::Url::parse(endpoint).ok().filter(|_| !endpoint.contains(' '));
-        match url.as_ref().map(reqwest::Url::scheme) {
-            Some("https") => {}
-            Some("http") if variables.contains_key("AWS_ALLOW_HTTP") => {}
-            Some("http") => {
-                return Err(invalid(format!(
-                    "{name} is not encrypted: set AWS_ALLOW_HTTP=true to use it all the same"
-                )));
-            }
-            Some(_) | None => {
-                return Err(invalid(format!("{name} must be like https://HOST:PORT")));
-            }
-        }
-    }
-    Ok(())
 }

@@ -8,11 +8,15 @@
 //! | `backups/NAME/unfinished.json` | [`Header`], until the manifest is written |
 //! | `backups/NAME/progress/KEY.json` | a finished [`Shard`], until then |
 //! | `maps/XX/SHA256` | the content of a feature map, shared by all backups |
+//! | `retired/TIME/SHA256` | a feature map that no backup needed at that time |
+//!
+//! The module `chain` has the files that `follow` adds.
 //!
 //! A JSON file is `{"format": 1, "sha256": …, "content": …}`, with the checksum of the content's text.
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use anchorhold_client::v1;
 use anchorhold_model::{Key, KeyRange};
 use anchorhold_proto::text::{array_from_hex, to_hex};
 use bytes::Bytes;
@@ -28,6 +32,10 @@ use crate::{BackupError, Location};
 pub const FORMAT: u64 = 1;
 
 pub(crate) const BACKUPS: &str = "backups";
+pub(crate) const MAPS: &str = "maps";
+pub(crate) const RETIRED: &str = "retired";
+/// Holds a JSON file for each backup that is being removed.
+pub(crate) const PRUNING: &str = "pruning";
 pub(crate) const MANIFEST: &str = "manifest.json";
 pub(crate) const ACCOUNTS: &str = "accounts.pb";
 pub(crate) const UNFINISHED: &str = "unfinished.json";
@@ -154,7 +162,23 @@ impl Shard {
 
 impl AnchorFile {
     pub(crate) fn path(&self, backup: &str) -> String {
-        path(backup, &format!("anchors/{}.pb", String::from(self.sha256)))
+        self.path_in(&directory(backup))
+    }
+
+    pub(crate) fn path_in(&self, directory: &str) -> String {
+        format!("{directory}/anchors/{}.pb", String::from(self.sha256))
+    }
+
+    /// Describes a page, given as bytes and decoded.
+    pub(crate) fn of(content: &[u8], anchors: &[v1::Anchor]) -> Self {
+        let maps = || anchors.iter().filter_map(|anchor| anchor.feature_map.as_ref());
+        Self {
+            sha256: Sha256::of(content),
+            bytes: content.len() as u64,
+            anchors: anchors.len() as u64,
+            feature_maps: maps().count() as u64,
+            feature_map_bytes: maps().map(|map| u64::from(map.size_bytes)).sum(),
+        }
     }
 }
 
@@ -164,6 +188,11 @@ impl Sha256 {
     }
 }
 
+/// The directory of a backup.
+pub(crate) fn directory(backup: &str) -> String {
+    format!("{BACKUPS}/{backup}")
+}
+
 /// The path of a file of a backup.
 pub(crate) fn path(backup: &str, file: &str) -> String {
     format!("{BACKUPS}/{backup}/{file}")
@@ -171,7 +200,12 @@ pub(crate) fn path(backup: &str, file: &str) -> String {
 
 /// The path of the feature map with this checksum.
 pub(crate) fn map_path(sha256: Sha256) -> String {
-    format!("maps/{:02x}/{}", sha256.0[0], String::from(sha256))
+    format!("{MAPS}/{:02x}/{}", sha256.0[0], String::from(sha256))
+}
+
+/// The path of a feature map that a prune has retired.
+pub(crate) fn retired_path(batch: &str, sha256: Sha256) -> String {
+    format!("{RETIRED}/{batch}/{}", String::from(sha256))
 }
 
 /// The name of a backup, such as `20260301T020000.123Z-5f3a`. Names sort by time.
@@ -180,9 +214,25 @@ pub(crate) fn backup_name(begin_time_ms: u64, random: u16) -> String {
     format!("{}-{random:04x}", time.to_string().replace(['-', ':'], ""))
 }
 
-/// Whether a name begins with a time. A backup that was renamed is never taken for the newest.
+/// The time that a name of [`backup_name`] begins with; `None` for a backup that was renamed.
+pub(crate) fn time_of(name: &str) -> Option<u64> {
+    let part = |start: usize, end: usize| name.get(start..end);
+    let (day, rest) = (format!("{}-{}-{}", part(0, 4)?, part(4, 6)?, part(6, 8)?), part(13, 20)?);
+    let time = humantime::parse_rfc3339(&format!("{day}{}:{}:{rest}", part(8, 11)?, part(11, 13)?));
+    let time_ms = time.ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()?;
+    // A name with more behind it was given by a user.
+    (name.len() == backup_name(time_ms, 0).len()).then_some(time_ms)
+}
+
+/// Whether a backup has the name that it was given at its beginning.
 pub(crate) fn is_dated(name: &str) -> bool {
-    name.split_once('T').is_some_and(|(day, _)| day.len() == 8 && day.parse::<u32>().is_ok())
+    time_of(name).is_some()
+}
+
+/// The checksum that the JSON file of this content has.
+pub(crate) fn checksum(content: &impl Serialize) -> Sha256 {
+    // No type of this format fails to be encoded.
+    Sha256::of(&serde_json::to_vec_pretty(content).unwrap_or_default())
 }
 
 /// Writes a JSON file with its format and its checksum.
@@ -191,6 +241,19 @@ pub(crate) async fn write_json(
     path: &str,
     content: &impl Serialize,
 ) -> Result<(), BackupError> {
+    location.write(path, encode(path, content)?).await
+}
+
+/// As [`write_json`], unless the file exists. Returns whether it has this content now.
+pub(crate) async fn write_new_json(
+    location: &Location,
+    path: &str,
+    content: &impl Serialize,
+) -> Result<bool, BackupError> {
+    location.write_new(path, encode(path, content)?).await
+}
+
+fn encode(path: &str, content: &impl Serialize) -> Result<Bytes, BackupError> {
     let content = serde_json::to_string_pretty(content).map_err(|error| BackupError::Storage {
         action: "encode",
         path: path.to_owned(),
@@ -199,7 +262,7 @@ pub(crate) async fn write_json(
     let sha256 = String::from(Sha256::of(content.as_bytes()));
     let text =
         format!("{{\"format\": {FORMAT}, \"sha256\": \"{sha256}\", \"content\": {content}}}\n");
-    location.write(path, Bytes::from(text)).await
+    Ok(Bytes::from(text))
 }
 
 /// Reads what [`write_json`] wrote; `None` if there is no such file.

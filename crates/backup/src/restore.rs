@@ -12,6 +12,8 @@
 pub(crate) mod plan;
 pub(crate) mod send;
 
+use std::collections::BTreeSet;
+
 use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_model::Timestamp;
 use anchorhold_proto::convert::time_to_wire;
@@ -22,6 +24,7 @@ use serde::Serialize;
 
 use self::plan::{Layout, Planned, Target};
 use self::send::Sender;
+use crate::alias::Holders;
 use crate::cluster::{Cluster, failed, patiently};
 use crate::verify::{Check, read_accounts};
 use crate::{Backup, BackupError, Event, Location, Observer, Selection};
@@ -145,7 +148,8 @@ pub async fn restore(
         observer(Event::Note(note));
     }
     let planned = plan::accounts(accounts, backup_time, &cluster, options)?;
-    let layouts = check(location, backup, &planned, &options.selection, observer).await?;
+    let (layouts, superseded) =
+        check(location, backup, &planned, &options.selection, observer).await?;
     for (one, layout) in planned.iter().zip(&layouts) {
         one.note.iter().for_each(|note| observer(Event::Note(note.clone())));
         // The quota is set in a second step, which an interrupted restore may have missed.
@@ -158,7 +162,8 @@ pub async fn restore(
     let total = layouts.iter().flat_map(|layout| &layout.files).map(|file| file.anchors).sum();
     let what = if options.dry_run { "anchors compared" } else { "anchors restored" };
     observer(Event::Begin { what, total });
-    let sender = Sender { admin, location, backup, options, observer, begun: cluster.time };
+    let (begun, superseded) = (cluster.time, &superseded);
+    let sender = Sender { admin, location, backup, options, observer, begun, superseded };
     let files = layouts.iter().enumerate().flat_map(|(at, layout)| {
         let (sender, account) = (&sender, &planned[at]);
         let send = move |file| async move { sender.file(account, file).await.map(|it| (at, it)) };
@@ -181,18 +186,22 @@ pub async fn restore(
     Ok(Restored { accounts })
 }
 
-/// Verifies all that will be read, and lays each account out by what was found.
+/// Verifies all that will be read, and lays each account out by what was found. Also returns the ids of
+/// anchors whose alias a later anchor has.
 async fn check(
     location: &Location,
     backup: &Backup,
     planned: &[Planned],
     selection: &Selection,
     observer: Observer<'_>,
-) -> Result<Vec<Layout>, BackupError> {
+) -> Result<(Vec<Layout>, BTreeSet<String>), BackupError> {
     let accounts: Vec<_> = planned.iter().map(|one| &backup.manifest.accounts[one.index]).collect();
     let (mut check, mut layouts) = (Check::new(location, backup, &accounts, observer), Vec::new());
+    let mut superseded = BTreeSet::new();
     for account in accounts {
-        layouts.push(plan::layout(check.account(account, selection).await?));
+        check.holders = Some(Holders::default());
+        layouts.push(plan::layout(account, check.account(account, selection).await?));
+        superseded.extend(check.holders.take().into_iter().flat_map(Holders::superseded));
     }
     check.finish()?;
     if let Some(id) = selection.ids.difference(&check.found).next() {
@@ -203,7 +212,7 @@ async fn check(
     if !selection.is_everything() && layouts.iter().all(|layout| layout.files.is_empty()) {
         return Err(BackupError::NotFound("no anchor of the backup passes the filter".to_owned()));
     }
-    Ok(layouts)
+    Ok((layouts, superseded))
 }
 
 async fn begin(

@@ -1,6 +1,8 @@
 //! Backups that are written by hand into a temporary directory.
 
+mod chains;
 mod plan;
+mod prune;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -52,7 +54,8 @@ fn open(directory: &tempfile::TempDir) -> Location {
 /// Writes a backup of one anchor with a map. Its name, and the paths of all four files.
 async fn write_backup(location: &Location, time_ms: u64) -> (String, [String; 4]) {
     let name = manifest::backup_name(time_ms, 0xab);
-    let content = admin_v1::BackupAnchors { anchors: vec![anchor()] }.encode_to_vec();
+    let content =
+        admin_v1::BackupAnchors { anchors: vec![anchor()], ..Default::default() }.encode_to_vec();
     let (sha256, bytes) = (Sha256::of(&content), content.len() as u64);
     let file = AnchorFile { sha256, bytes, anchors: 1, feature_maps: 1, feature_map_bytes: 13 };
     let paths = [
@@ -108,7 +111,7 @@ async fn every_truncated_altered_or_missing_file_is_named() {
 }
 
 #[tokio::test]
-async fn an_unfinished_or_renamed_backup_is_never_the_newest_and_a_later_format_is_refused() {
+async fn the_newest_backup_is_finished_whatever_its_name_and_a_later_format_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let location = open(&directory);
     assert!(matches!(verify_newest(&location).await, Err(BackupError::NotFound(_))));
@@ -128,6 +131,10 @@ async fn an_unfinished_or_renamed_backup_is_never_the_newest_and_a_later_format_
         .await
         .unwrap();
     assert!(matches!(list(&location).await.unwrap()[1].status, Status::Unfinished(_)));
+
+    std::fs::rename(backups.join(&finished), backups.join("a-name")).unwrap();
+    assert_eq!(verify_newest(&location).await.unwrap(), "a-name");
+    std::fs::rename(backups.join("a-name"), backups.join(&finished)).unwrap();
 
     let file = directory.path().join(path);
     let text = std::fs::read_to_string(&file).unwrap();
@@ -161,9 +168,59 @@ async fn a_resumed_backup_reads_what_is_not_finished_and_intact() {
     assert_eq!(create::missing_ranges(&one, &done), [range(0, 10), range(30, 50), rest]);
 }
 
+#[tokio::test]
+async fn of_two_runs_that_finish_one_backup_only_one_succeeds_and_its_files_stand() {
+    let directory = tempfile::tempdir().unwrap();
+    let (location, whole) = (open(&directory), KeyRange::of_account(ACCOUNT));
+    for round in 0..10 {
+        let name = manifest::backup_name(round, 0);
+        let run = async |revision: u64| {
+            let shards = [(whole.start, Shard { revision, ..shard(whole, vec![]) })].into();
+            // The runs saw different keys.
+            let keys =
+                vec![admin_v1::BackupKey { key_id: revision.to_string(), ..Default::default() }];
+            let accounts = vec![admin_v1::BackupAccount { keys, ..account(1, "app") }];
+            create::finish(&location, &name, header(round), accounts, &shards, Vec::new()).await
+        };
+        let ((Ok(manifest), Err(BackupError::Conflict(_)))
+        | (Err(BackupError::Conflict(_)), Ok(manifest))) = tokio::join!(run(1), run(2))
+        else {
+            panic!("both runs have ended alike");
+        };
+        assert_eq!(find(&location, None, None, &drop).await.unwrap().manifest, manifest);
+        verify_newest(&location).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_page_of_too_many_anchors_is_refused_before_it_is_decoded() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    // Empty anchors, and last one that cannot be decoded: its id is not UTF-8.
+    let content = [&[0x0a, 0].repeat(8_192)[..], &[0x0a, 3, 0x0a, 1, 0xff]].concat();
+    let file = AnchorFile { anchors: 8_193, ..AnchorFile::of(&content, &[]) };
+    location.write("page", content.into()).await.unwrap();
+    let error = verify::read_page(&location, "page", &file).await.unwrap_err().to_string();
+    assert!(error.contains("8193 anchors, more than"), "{error}");
+}
+
+#[tokio::test]
+async fn a_path_inside_a_location_is_refused_with_the_location_and_the_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    // A location may itself have this name.
+    let root = directory.path().canonicalize().unwrap().join("backups").display().to_string();
+    let open = |path: &str| Location::open(path, &Access { creates: true, ..Access::default() });
+    let (name, _) = write_backup(&open(&root).unwrap(), 1_000).await;
+    crate::check_root(&open(&root).unwrap()).await.unwrap();
+    for inside in [format!("{root}/backups/"), format!("{root}/backups/{name}")] {
+        let error = crate::check_root(&open(&inside).unwrap()).await.unwrap_err().to_string();
+        assert!(error.ends_with(&format!("location is {root}, and the backup {name}")), "{error}");
+    }
+}
+
 /// Opening sends no request.
 #[test]
-fn s3_needs_credentials_and_a_usable_endpoint() {
+fn a_bucket_needs_credentials_and_a_usable_endpoint() {
     let refusal = |name: &str, variables: &[(&str, &str)]| {
         let variables = variables.iter().map(|(name, value)| (name.to_string(), value.to_string()));
         let access = Access { variables: BTreeMap::from_iter(variables), ..Access::default() };
@@ -178,7 +235,15 @@ fn s3_needs_credentials_and_a_usable_endpoint() {
         ("s3://bucket/a", &[id, secret, ("AWS_ENDPOINT_URL", "127.0.0.1:9")], "https://HOST"),
         ("s3://bucket/a", &[endpoint, secret, ("AWS_ACCESS_KEY_ID", "id\n")], "holds a blank"),
         ("s3:///a", &[endpoint, id, secret], "name of a bucket"),
-        ("gs://bucket", &[], "neither a path nor"),
+        (
+            "s3://bucket",
+            &[id, secret, ("AWS_CA_BUNDLE", "absent.pem")],
+            "AWS_CA_BUNDLE, absent.pem",
+        ),
+        ("gs://bucket", &[id, secret], "no Google credentials"),
+        ("az://bucket", &[("AZURE_CLIENT_ID", "id")], "no Azure credentials"),
+        ("az://bucket", &[("AZURE_STORAGE_ACCOUNT_KEY", "a2V5")], "AZURE_STORAGE_ACCOUNT_NAME"),
+        ("ftp://bucket", &[], "neither a path nor"),
     ] {
         let refusal = refusal(name, variables);
         assert!(refusal.contains(words), "{words}: {refusal}");

@@ -8,7 +8,8 @@ use anchorhold_proto::convert::{FilterSpec, anchor_from_wire};
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
 
-use crate::manifest::{self, ACCOUNTS, Account, AnchorFile, MANIFEST, Sha256};
+use crate::alias::Holders;
+use crate::manifest::{self, ACCOUNTS, Account, AnchorFile, MANIFEST, RETIRED, Sha256, Shard};
 use crate::{Backup, BackupError, Event, Location, Observer, Problem};
 
 /// Files of anchors that are read ahead.
@@ -19,6 +20,15 @@ const MAPS_MAX: usize = 16;
 const MAPS_REMEMBERED_MAX: usize = 200_000;
 /// The check ends after so many damaged files.
 const PROBLEMS_MAX: usize = 1_000;
+/// Anchors in one file, at most.
+pub(crate) const PAGE_ANCHORS_MAX: usize = 8_192;
+
+/// A `BackupAnchors` whose anchors are only counted, which takes no memory.
+#[derive(prost::Message)]
+struct Counted {
+    #[prost(message, repeated, tag = "1")]
+    anchors: Vec<()>,
+}
 
 /// Which anchors of a backup are meant. The default is all.
 #[derive(Clone, Debug, Default)]
@@ -36,9 +46,6 @@ pub(crate) struct CheckedFile {
     /// The first of them.
     pub(crate) first: Key,
     pub(crate) anchors: u64,
-    pub(crate) aliases: u64,
-    /// With their feature maps.
-    pub(crate) bytes: u64,
 }
 
 /// Collects the damage, and goes on.
@@ -50,6 +57,8 @@ pub(crate) struct Check<'a> {
     maps_checked: BTreeSet<(Sha256, u64)>,
     /// Those of the selection's ids that were found.
     pub(crate) found: BTreeSet<AnchorId>,
+    /// If set, it is told of every selected anchor.
+    pub(crate) holders: Option<Holders>,
 }
 
 /// Reads every file of a backup.
@@ -91,7 +100,7 @@ impl<'a> Check<'a> {
         let total = accounts.iter().flat_map(|it| it.files()).map(|file| file.anchors).sum();
         observer(Event::Begin { what: "anchors verified", total });
         let (problems, maps_checked, found) = Default::default();
-        Self { location, backup, observer, problems, maps_checked, found }
+        Self { location, backup, observer, problems, maps_checked, found, holders: None }
     }
 
     /// Checks an account's files, and the maps of its selected anchors. Returns the files that hold any.
@@ -100,15 +109,27 @@ impl<'a> Check<'a> {
         account: &Account,
         selection: &Selection,
     ) -> Result<Vec<CheckedFile>, BackupError> {
-        let (location, name) = (self.location, &self.backup.name);
+        let name = &self.backup.name;
         if !is_covered(account) {
             let problem = format!("the shards of {} do not cover its keys", account.name);
             self.problems.insert(manifest::path(name, MANIFEST), problem);
         }
-        let files = account.shards.iter().flat_map(|shard| {
+        self.shards(&manifest::directory(name), account.shards.iter(), selection).await
+    }
+
+    /// As [`Self::account`], for shards whose files are in a directory.
+    pub(crate) async fn shards(
+        &mut self,
+        directory: &str,
+        shards: impl Iterator<Item = &Shard>,
+        selection: &Selection,
+    ) -> Result<Vec<CheckedFile>, BackupError> {
+        let location = self.location;
+        let files = shards.flat_map(|shard| {
             shard.files.iter().map(move |file| async move {
-                let anchors = read_anchors(location, name, file).await;
-                (file, anchors.and_then(|it| decode(&file.path(name), it, shard.range())))
+                let path = file.path_in(directory);
+                let page = read_page(location, &path, file).await;
+                (file, page.and_then(|page| decode(&path, page.anchors, shard.range())))
             })
         });
         let (mut files, mut checked) = (stream::iter(files).buffered(FILES_MAX), Vec::new());
@@ -120,16 +141,9 @@ impl<'a> Check<'a> {
             let Some(first) = anchors.first() else { continue };
             let ids = anchors.iter().map(|anchor| anchor.id);
             self.found.extend(ids.filter(|id| selection.ids.contains(id)));
-            let count = anchors.len() as u64;
-            let maps = anchors.iter().filter_map(|anchor| anchor.feature_map.as_ref());
-            checked.push(CheckedFile {
-                file: file.clone(),
-                first: first.id.key(),
-                anchors: count,
-                aliases: anchors.iter().filter(|anchor| anchor.alias.is_some()).count() as u64,
-                bytes: file.bytes * count / file.anchors
-                    + maps.map(|map| u64::from(map.bytes)).sum::<u64>(),
-            });
+            self.holders.iter_mut().for_each(|holders| holders.extend(&anchors));
+            let (file, first) = (file.clone(), first.id.key());
+            checked.push(CheckedFile { file, first, anchors: anchors.len() as u64 });
         }
         Ok(checked)
     }
@@ -160,7 +174,10 @@ impl<'a> Check<'a> {
     }
 
     /// Keeps damage for the end. Any other error ends the check.
-    fn note<T>(&mut self, read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    pub(crate) fn note<T>(
+        &mut self,
+        read: Result<T, BackupError>,
+    ) -> Result<Option<T>, BackupError> {
         let Err(BackupError::Damaged(problems)) = read else { return read.map(Some) };
         self.problems.extend(problems.into_iter().map(|it| (it.file, it.problem)));
         if PROBLEMS_MAX <= self.problems.len() {
@@ -216,22 +233,45 @@ pub(crate) async fn read_anchors(
     backup: &str,
     file: &AnchorFile,
 ) -> Result<Vec<v1::Anchor>, BackupError> {
-    let path = file.path(backup);
-    let content = location.read_checked(&path, file.bytes, file.sha256).await?;
-    let anchors = admin_v1::BackupAnchors::decode(content);
-    let anchors = anchors.map_err(|error| BackupError::damaged(&path, error))?.anchors;
-    if anchors.len() as u64 != file.anchors {
-        let problem = format!("{} anchors, not {}", anchors.len(), file.anchors);
-        return Err(BackupError::damaged(&path, problem));
-    }
-    Ok(anchors)
+    Ok(read_page(location, &file.path(backup), file).await?.anchors)
 }
 
+pub(crate) async fn read_page(
+    location: &Location,
+    path: &str,
+    file: &AnchorFile,
+) -> Result<admin_v1::BackupAnchors, BackupError> {
+    let content = location.read_checked(path, file.bytes, file.sha256).await?;
+    let damaged = |error| BackupError::damaged(path, error);
+    // An anchor of two bytes takes hundreds once it is decoded.
+    let count = Counted::decode(content.clone()).map_err(damaged)?.anchors.len();
+    if PAGE_ANCHORS_MAX < count {
+        let problem = format!("{count} anchors, more than the {PAGE_ANCHORS_MAX} of a page");
+        return Err(BackupError::damaged(path, problem));
+    }
+    if count as u64 != file.anchors {
+        return Err(BackupError::damaged(path, format!("{count} anchors, not {}", file.anchors)));
+    }
+    admin_v1::BackupAnchors::decode(content).map_err(damaged)
+}
+
+/// Reads a feature map, also one that a prune has retired while its backup was being written.
 pub(crate) async fn read_map(
     location: &Location,
     (sha256, bytes): (Sha256, u64),
 ) -> Result<bytes::Bytes, BackupError> {
-    location.read_checked(&manifest::map_path(sha256), bytes, sha256).await
+    let path = manifest::map_path(sha256);
+    if let Some(content) = location.read_if_there(&path, bytes, sha256).await? {
+        return Ok(content);
+    }
+    for batch in location.directories(RETIRED).await? {
+        let retired = manifest::retired_path(&batch, sha256);
+        if let Some(content) = location.read_if_there(&retired, bytes, sha256).await? {
+            return Ok(content);
+        }
+    }
+    // A prune may have brought it back meanwhile.
+    location.read_checked(&path, bytes, sha256).await
 }
 
 /// The checksum and the size of an anchor's feature map.

@@ -89,7 +89,7 @@ enum Command {
     Import(import::ImportArgs),
     /// Export all anchors to a CSV, GeoJSON or NDJSON file
     Export(export::ExportArgs),
-    /// Back accounts up to a directory or to S3, verify backups, and restore them
+    /// Back up to a directory or a bucket, once or continuously; verify, restore and prune
     Backup(backup::BackupArgs),
     /// Measure writes, reads and searches
     Bench(bench::BenchArgs),

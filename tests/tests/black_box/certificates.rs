@@ -81,6 +81,13 @@ async fn commands_reach_a_node_over_tls() {
     let (report, words) = shell.run(&format!("bench write --clients 1 {named} {load}"), 0);
     assert!(report.contains("fsync") && !words.contains("no node counters"), "{report}{words}");
 
+    // The HTTP port stands in for an S3 server with a private CA.
+    let s3 = format!(
+        "AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b AWS_ENDPOINT_URL=https://{http} backup list s3://b"
+    );
+    shell.says(&s3, FAILED, "name its PEM file in AWS_CA_BUNDLE");
+    shell.says(&format!("AWS_CA_BUNDLE=demo/tls/ca.crt {s3}"), FAILED, "404 Not Found");
+
     shell.json("cert init");
     let list = "node list --admin-key-file demo/admin.key --timeout 10";
     shell.says(

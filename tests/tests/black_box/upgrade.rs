@@ -202,6 +202,57 @@ async fn the_backup_of_release_0_1_restores_whole_into_a_new_cluster() {
     cluster.start_all(|_| {}).await.unwrap();
     run_with_key(&cluster, directory.path(), "api.key", &["backup", "restore", "backups"]).unwrap();
     check_account(&cluster, directory.path()).await;
+
+    // The location is followed and pruned. The old backup is of another cluster, so it stays.
+    let run = |arguments: &[&str]| run_with_key(&cluster, directory.path(), "api.key", arguments);
+    let old = run(&["backup", "list", "backups", "-ojson"]).unwrap();
+    let old = serde_json::from_str::<Value>(&old).unwrap()[0]["name"].as_str().unwrap().to_owned();
+    follow_once(&cluster, directory.path()).await;
+    let pruned = run(&["backup", "prune", "backups", "--keep=1ms", "-ojson"]).unwrap();
+    assert!(!pruned.contains(&old), "{pruned}");
+    run(&["backup", "verify", "backups", &old]).unwrap();
+}
+
+/// Runs `backup follow` on the recorded location until its newest backup has an increment.
+async fn follow_once(cluster: &ProcessCluster, directory: &Path) {
+    let mut command =
+        anchorhold(&["backup", "follow", "backups", "--interval=200ms", "--full-every=100y"]);
+    command.current_dir(directory).stderr(std::process::Stdio::null());
+    command.env("ANCHORHOLD_ENDPOINTS", cluster.state().unwrap().endpoints().join(","));
+    command.env("ANCHORHOLD_ADMIN_KEY", cluster.admin_key().unwrap());
+    let mut follow = tokio::process::Command::from(command).kill_on_drop(true).spawn().unwrap();
+    until("an increment", || async {
+        let verified =
+            run_with_key(cluster, directory, "api.key", &["backup", "verify", "backups", "-ojson"]);
+        let verified: Value = serde_json::from_str(&verified.unwrap()).unwrap();
+        if verified["increments"] == 0 { Err(verified) } else { Ok(()) }
+    })
+    .await;
+    follow.kill().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_backup_of_release_0_1_is_followed_and_pruned_after_the_upgrade() {
+    let release = releases().into_iter().find(|path| path.ends_with("5c42b09")).unwrap();
+    let directory = unpack(&release);
+    let mut cluster = prepare(directory.path(), topology(directory.path()), "");
+    cluster.start_all(|_| {}).await.unwrap();
+    let run = |line: &str| {
+        let words: Vec<&str> = line.split(' ').chain(["-ojson"]).collect();
+        let printed = run_with_key(&cluster, directory.path(), "api.key", &words)?;
+        Ok::<Value, String>(serde_json::from_str(&printed).unwrap_or_default())
+    };
+    let old = run("backup list backups").unwrap()[0]["name"].clone();
+    until("an anchor", || async { run("anchor put --lat=47 --lon=8 --alias=new") }).await;
+    assert!(run("backup follow backups").unwrap_err().contains("cluster finalize"));
+    until("the finalization", || async { run("cluster finalize") }).await;
+    follow_once(&cluster, directory.path()).await;
+    run("anchor rm alias:new").unwrap();
+    let restored = run("backup restore backups --missing-only").unwrap();
+    assert_eq!((&restored["backup"], &restored["accounts"][0]["restored"]), (&old, &1.into()));
+    run("backup create backups").unwrap();
+    assert_eq!(run("backup prune backups --keep=1ms").unwrap()["backups_removed"][0], old);
+    run("backup verify backups").unwrap();
 }
 
 #[test]

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, Reason, admin_v1};
+use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
 use anchorhold_model::KeyRange;
 use anchorhold_proto::convert::{key_from_wire, range_to_wire};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
 
+use crate::chain::Layer;
 use crate::cluster::{self, failed, patiently};
 use crate::manifest::{self, AnchorFile, HexKey, PROGRESS, Sha256, Shard};
 use crate::verify::map_of;
@@ -20,19 +21,32 @@ use crate::{BackupError, Event, Location, Observer};
 
 /// Views of one shard that may be lost in a row. Each leaves fewer feature maps to be copied.
 const VIEWS_LOST_MAX: u32 = 20;
+/// The same for an increment, whose other accounts wait meanwhile.
+const INCREMENT_VIEWS_LOST_MAX: u32 = 4;
 /// The pause after the first lost view; it grows by as much with each.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Feature maps of one shard that are copied at once.
 const MAPS_MAX: usize = 4;
 
-/// What all shards of one backup share.
+/// What all shards of one backup or increment share.
 #[derive(Clone, Copy)]
-pub(super) struct Copier<'a> {
-    pub(super) admin: &'a AdminClient,
-    pub(super) location: &'a Location,
-    pub(super) backup: &'a str,
-    pub(super) observer: Observer<'a>,
-    pub(super) maps_written: &'a AtomicU64,
+pub(crate) struct Copier<'a> {
+    pub(crate) admin: &'a AdminClient,
+    pub(crate) location: &'a Location,
+    /// Where the pages go.
+    pub(crate) directory: &'a str,
+    pub(crate) purpose: Purpose,
+    pub(crate) observer: Observer<'a>,
+    pub(crate) maps_written: &'a AtomicU64,
+}
+
+/// What the shards are copied for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It records its progress, and outlasts failures.
+    Full,
+    /// It gives up soon: the next round tries again.
+    Increment,
 }
 
 /// Counts each anchor of a range once, however often it is read.
@@ -43,50 +57,60 @@ struct Tally {
 }
 
 impl Copier<'_> {
-    /// The shards of the range as they are found; `None` if its account was deleted.
-    pub(super) async fn copy_range(
+    /// The shards of the range as they are found; `None` if its account was deleted. With `after`, a shard
+    /// may come as its changes since then.
+    pub(crate) async fn copy_range(
         &self,
         mut range: KeyRange,
-    ) -> Result<Option<Vec<Shard>>, BackupError> {
-        let (mut shards, mut lost, mut tally) = (Vec::new(), 0, Tally::default());
+        after: Option<admin_v1::ShardPosition>,
+    ) -> Result<Option<Vec<Layer>>, BackupError> {
+        let (mut layers, mut lost, mut tally) = (Vec::new(), 0, Tally::default());
+        let is_full = self.purpose == Purpose::Full;
+        let lost_max = if is_full { VIEWS_LOST_MAX } else { INCREMENT_VIEWS_LOST_MAX };
         loop {
             let read_before = tally.read;
-            let shard = match self.copy_shard(range, &mut tally).await {
-                Ok(shard) => shard,
+            let layer = match self.copy_shard(range, after, &mut tally).await {
+                Ok(layer) => layer,
                 Err(error) if is(&error, Reason::AccountNotFound) => return Ok(None),
-                Err(error) if is(&error, Reason::ViewLost) && lost < VIEWS_LOST_MAX => {
+                Err(error) if is(&error, Reason::ViewLost) && lost < lost_max => {
                     (lost, tally.read) = (lost + 1, read_before);
                     tokio::time::sleep(PAUSE * lost).await;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-            if !shard.files.is_empty() {
-                let file = format!("{PROGRESS}/{}.json", String::from(shard.start));
-                let path = manifest::path(self.backup, &file);
-                manifest::write_json(self.location, &path, &shard).await?;
+            let shard = &layer.shard;
+            if is_full && !shard.files.is_empty() {
+                let path =
+                    format!("{}/{PROGRESS}/{}.json", self.directory, String::from(shard.start));
+                manifest::write_json(self.location, &path, shard).await?;
             }
             let next = shard.range().end.filter(|end| range.contains(*end));
-            shards.push(shard);
-            let Some(next) = next else { return Ok(Some(shards)) };
+            layers.push(layer);
+            let Some(next) = next else { return Ok(Some(layers)) };
             (range.start, lost) = (next, 0);
         }
     }
 
     /// Copies what the shard that owns the range's first key holds of the range.
-    async fn copy_shard(&self, range: KeyRange, tally: &mut Tally) -> Result<Shard, BackupError> {
-        let wire = range_to_wire(&range);
+    async fn copy_shard(
+        &self,
+        range: KeyRange,
+        after: Option<admin_v1::ShardPosition>,
+        tally: &mut Tally,
+    ) -> Result<Layer, BackupError> {
+        let (wire, cursor) = (range_to_wire(&range), Bytes::new());
         let mut request =
-            admin_v1::ReadShardRequest { start: wire.start, end: wire.end, cursor: Bytes::new() };
+            admin_v1::ReadShardRequest { start: wire.start, end: wire.end, cursor, after };
         let mut page = self.read(&request, range).await?;
-        let mut shard = shard_of(range, &page)?;
+        let (mut shard, only_changes) = (shard_of(range, &page)?, page.only_changes);
         loop {
             request.cursor = page.next_cursor;
             if !page.anchors.is_empty() {
                 shard.files.push(self.copy_page(page.anchors, &request.cursor, tally).await?);
             }
             if request.cursor.is_empty() {
-                return Ok(shard);
+                return Ok(Layer { shard, only_changes });
             }
             page = self.read(&request, range).await?;
         }
@@ -97,8 +121,18 @@ impl Copier<'_> {
         request: &admin_v1::ReadShardRequest,
         range: KeyRange,
     ) -> Result<admin_v1::ReadShardResponse, BackupError> {
-        let page = patiently(self.observer, || self.admin.read_shard(request.clone())).await;
+        let page = self.call(|| self.admin.read_shard(request.clone())).await;
         page.map_err(failed(format!("read the keys {range}")))
+    }
+
+    async fn call<T, Call: Future<Output = Result<T, ClientError>>>(
+        &self,
+        call: impl Fn() -> Call,
+    ) -> Result<T, ClientError> {
+        match self.purpose {
+            Purpose::Full => patiently(self.observer, call).await,
+            Purpose::Increment => call().await,
+        }
     }
 
     /// Writes the feature maps of a page that the location lacks, and then the page as it came.
@@ -110,15 +144,9 @@ impl Copier<'_> {
     ) -> Result<AnchorFile, BackupError> {
         let page = admin_v1::BackupAnchors::decode(content.clone());
         let anchors = page.map_err(|_| BackupError::InvalidAnswer("an unreadable page"))?.anchors;
-        let mapped = || anchors.iter().filter_map(|anchor| Some((map_of(anchor)?, &anchor.id)));
-        let file = AnchorFile {
-            sha256: Sha256::of(&content),
-            bytes: content.len() as u64,
-            anchors: anchors.len() as u64,
-            feature_maps: mapped().count() as u64,
-            feature_map_bytes: mapped().map(|((_, bytes), _)| bytes).sum(),
-        };
-        let maps: BTreeMap<_, _> = mapped().map(|(map, id)| (map, id.clone())).collect();
+        let mapped = anchors.iter().filter_map(|anchor| Some((map_of(anchor)?, &anchor.id)));
+        let file = AnchorFile::of(&content, &anchors);
+        let maps: BTreeMap<_, _> = mapped.map(|(map, id)| (map, id.clone())).collect();
         let rest = (anchors.len() - maps.len()) as u64;
         drop(anchors);
         let copies = stream::iter(maps).map(|(map, id)| self.copy_map(map, id, cursor));
@@ -126,7 +154,7 @@ impl Copier<'_> {
         while copies.try_next().await?.is_some() {
             self.count(tally, 1);
         }
-        self.location.write(&file.path(self.backup), content).await?;
+        self.location.write(&file.path_in(self.directory), content).await?;
         self.count(tally, rest);
         Ok(file)
     }
@@ -142,7 +170,7 @@ impl Copier<'_> {
             return Ok(());
         }
         let request = admin_v1::ReadShardFeatureMapRequest { cursor: cursor.clone(), id };
-        let read = patiently(self.observer, || self.admin.read_shard_feature_map(request.clone()));
+        let read = self.call(|| self.admin.read_shard_feature_map(request.clone()));
         let map = read.await.map_err(failed(format!("read the feature map of {}", request.id)))?;
         if Sha256::of(&map.content) != sha256 {
             return Err(BackupError::InvalidAnswer("a feature map with a wrong checksum"));

@@ -3,19 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_client::admin_v1::{BackupAccount, BackupRegion, RegionPolicy};
-use anchorhold_model::{Key, KeyRange, Timestamp};
+use anchorhold_model::{Key, Timestamp};
 use anchorhold_proto::limits::ACCOUNT_SHARDS_MAX;
 
 use super::{Existing, RestoreOptions};
 use crate::cluster::{Cluster, ClusterAccount, pinned_elsewhere};
 use crate::verify::CheckedFile;
 use crate::{BackupError, manifest};
-
-/// Anchors and bytes after which a new shard begins: a quarter of what splits a shard by default.
-const SHARD_ANCHORS: u64 = 50_000;
-const SHARD_BYTES: u64 = 16 << 20;
-/// Aliases for one shard: their rows are small.
-const SHARD_ALIASES: u64 = 100_000;
 
 /// What the cluster has of an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,30 +193,17 @@ fn describe(region: &BackupRegion) -> String {
     format!("{} ({policy})", region.name)
 }
 
-/// Cuts an account between its files, which are in key order. The shards take turns in the result, so
-/// that files which are sent together go to different leaders.
-pub(crate) fn layout(files: Vec<CheckedFile>) -> Layout {
-    let sum = |of: fn(&CheckedFile) -> u64| files.iter().map(of).sum::<u64>();
-    // Anchors, bytes and aliases may each take a quarter of the shards that an account can begin with.
-    let share = u64::from(ACCOUNT_SHARDS_MAX) / 4;
-    let anchors_max = SHARD_ANCHORS.max(sum(|file| file.anchors) / share);
-    let bytes_max = SHARD_BYTES.max(sum(|file| file.bytes) / share);
-    let alias_shards = (sum(|file| file.aliases) / SHARD_ALIASES).min(share);
-    let aliases = files.first().map(|file| KeyRange::of_aliases(file.first.account()));
-    let (mut cuts, mut turns) = (Vec::new(), Vec::new());
-    let (mut anchors, mut bytes, mut turn) = (0, 0, 0);
+/// Gives an account the shards that it had. They take turns in the order of the files, so that files which
+/// are sent together go to different leaders.
+pub(crate) fn layout(account: &manifest::Account, files: Vec<CheckedFile>) -> Layout {
+    // Splits may have made more shards than an account can begin with.
+    let step = account.shards.len().div_ceil(ACCOUNT_SHARDS_MAX as usize).max(1);
+    let cuts: Vec<Key> = account.shards.iter().step_by(step).skip(1).map(|it| it.start.0).collect();
+    let (mut sent, mut turns) = (vec![0_usize; cuts.len() + 1], Vec::new());
     for file in files {
-        if anchors_max <= anchors || bytes_max <= bytes {
-            cuts.push(file.first);
-            (anchors, bytes, turn) = (0, 0, 0);
-        }
-        (anchors, bytes, turn) = (anchors + file.anchors, bytes + file.bytes, turn + 1);
-        turns.push((turn, file));
-    }
-    if let Some(KeyRange { start, end }) = aliases {
-        let width = end.map_or(u128::MAX, |end| end.0) - start.0;
-        let cut = |at: u64| Key(start.0 + width / u128::from(alias_shards) * u128::from(at));
-        cuts.extend((0..alias_shards).map(cut));
+        let turn = &mut sent[cuts.partition_point(|cut| *cut <= file.first)];
+        *turn += 1;
+        turns.push((*turn, file));
     }
     turns.sort_by_key(|(turn, _)| *turn);
     Layout { cuts, files: turns.into_iter().map(|(_, file)| file).collect() }

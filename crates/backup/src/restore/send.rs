@@ -2,7 +2,7 @@
 //!
 //! Invariant: a stored anchor is replaced only under the etag at which it was compared.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_client::admin_v1::{self, AnchorToRestore, RestoreResult};
 use anchorhold_client::{AdminClient, v1};
@@ -34,6 +34,8 @@ pub(super) struct Sender<'a> {
     pub(super) observer: Observer<'a>,
     /// When the restore began, by the cluster's clock.
     pub(super) begun: Timestamp,
+    /// The ids of anchors whose alias a later anchor of the backup has.
+    pub(super) superseded: &'a BTreeSet<String>,
 }
 
 /// An anchor to write, and the etag that it replaces, or an empty one.
@@ -55,9 +57,19 @@ impl Sender<'_> {
             let batch: Vec<_> = anchors.by_ref().take(BATCH_ITEMS_MAX).collect();
             let stored = self.stored(account, &batch).await?;
             let (mut items, mut bytes, mut settled) = (Vec::new(), 0, 0);
+            let mut without_alias = Vec::new();
             for anchor in batch {
                 let stored = stored.get(&anchor.id);
                 let fate = decide(&anchor, stored, self.options.existing, self.begun);
+                if fate == Fate::Restored && self.superseded.contains(&anchor.id) {
+                    counts.note(&anchor.id, Fate::AliasTaken);
+                    if self.options.dry_run || account.target == Target::InUse {
+                        settled += 1;
+                    } else {
+                        without_alias.push(v1::Anchor { alias: String::new(), ..anchor });
+                    }
+                    continue;
+                }
                 if self.options.dry_run || !matches!(fate, Fate::Restored | Fate::Overwritten) {
                     counts.note(&anchor.id, fate);
                     settled += 1;
@@ -72,6 +84,9 @@ impl Sender<'_> {
             }
             (self.observer)(Event::Advance(settled));
             self.write(account, items, &mut counts).await?;
+            for anchor in without_alias {
+                self.write(account, vec![(anchor, String::new())], &mut Counts::default()).await?;
+            }
         }
         Ok(counts)
     }
@@ -136,7 +151,7 @@ impl Sender<'_> {
                 }
             };
             counts.note(item.anchor.as_ref().map_or("", |anchor| &anchor.id), fate);
-            // Shards are read at different moments, so a backup can hold one alias twice.
+            // An interrupted restore by an earlier release may have given the alias to the older anchor.
             if fate == Fate::AliasTaken && account.target != Target::InUse {
                 let anchor = item.anchor.iter().filter(|anchor| !anchor.alias.is_empty());
                 let anchor = anchor.map(|it| v1::Anchor { alias: String::new(), ..it.clone() });

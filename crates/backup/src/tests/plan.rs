@@ -98,26 +98,21 @@ fn an_overwrite_spares_what_was_written_after_it_began() {
 }
 
 #[test]
-fn a_large_account_is_pre_split_and_its_shards_take_turns() {
-    let start = Key::account_start(ACCOUNT).0;
-    let layout = |files: u128, anchors, aliases, bytes| {
-        let sha256 = Sha256([0; 32]);
-        let file = AnchorFile { sha256, bytes, anchors, feature_maps: 0, feature_map_bytes: 0 };
-        let checked = |at| CheckedFile {
-            file: file.clone(),
-            first: Key(start + at),
-            anchors,
-            aliases,
-            bytes,
-        };
-        plan::layout((1..=files).map(checked).collect())
+fn a_new_account_gets_the_shards_that_it_had_and_they_take_turns() {
+    let key = |at: u128| Key(Key::account_start(ACCOUNT).0 + at);
+    let layout = |shards: u128, files: &[u128]| {
+        let range = |at: u128| KeyRange { start: key(10 * at), end: Some(key(10 * at + 10)) };
+        let shards = (0..shards).map(|at| shard(range(at), vec![])).collect();
+        let checked =
+            |at: &u128| CheckedFile { file: AnchorFile::of(&[], &[]), first: key(*at), anchors: 1 };
+        let account = manifest::Account { number: 1, name: "app".to_owned(), shards };
+        plan::layout(&account, files.iter().map(checked).collect())
     };
-    let small = layout(5, 30_000, 0, 1);
-    assert_eq!(small.cuts, [Key(start + 3), Key(start + 5)]);
-    assert!(small.files.iter().map(|file| file.first.0 - start).eq([1, 3, 5, 2, 4]));
-    let cuts = layout(100_000, 8_000, 8_000, 30 << 20).cuts;
-    assert!(cuts.len() < 4_096 && cuts.is_sorted_by(|a, b| a < b), "{}", cuts.len());
-    assert!(cuts.contains(&KeyRange::of_aliases(ACCOUNT).start));
+    let small = layout(4, &[1, 2, 10, 11, 31]);
+    assert_eq!(small.cuts, [10, 20, 30].map(key));
+    assert!(small.files.iter().map(|file| file.first).eq([1, 10, 31, 2, 11].map(key)));
+    assert_eq!(layout(4_096, &[]).cuts.len(), 4_095);
+    assert_eq!(layout(5_000, &[]).cuts.len(), 2_499);
 }
 
 #[test]

@@ -1,7 +1,9 @@
-//! `anchorhold backup`: create, list, verify and restore.
+//! `anchorhold backup`: create, follow, list, status, verify, restore and prune.
 //!
 //! Not here: the work itself and the stored format (the crate `backup`).
 
+mod follow;
+mod points;
 mod report;
 
 use std::collections::BTreeSet;
@@ -9,14 +11,16 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anchorhold_backup::{
-    Access, BackupError, CreateOptions, Event, Existing, Location, RestoreOptions, Selection,
+    Access, BackupError, CreateOptions, Event, Existing, Location, Observer, Point, RestoreOptions,
+    Selection,
 };
 use anchorhold_client::{AdminClient, admin_v1, v1};
 use anchorhold_model::AnchorId;
-use anchorhold_proto::convert::FilterSpec;
+use anchorhold_proto::convert::{AnchorRef, FilterSpec, time_from_wire};
 use clap::{Args, Subcommand};
 
 use crate::anchor::query::FilterArgs;
+use crate::context::duration::Moment;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format};
 use crate::context::progress::Progress;
@@ -26,8 +30,10 @@ use crate::context::{ClientArgs, Context};
 const REGION_TIMEOUT: Duration = Duration::from_secs(3);
 
 const LOCATION_HELP: &str = "\
-LOCATION is a directory or s3://BUCKET/PREFIX. S3 is set up by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
-AWS_SESSION_TOKEN and AWS_REGION, and for other providers by AWS_ENDPOINT_URL.";
+LOCATION is a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. S3 is set up by \
+AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and AWS_REGION, and for other providers by \
+AWS_ENDPOINT_URL and AWS_CA_BUNDLE. Google needs GOOGLE_APPLICATION_CREDENTIALS, and Azure \
+AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY.";
 
 /// Flags of `backup`.
 #[derive(Args, Debug)]
@@ -52,13 +58,17 @@ enum Command {
         #[arg(long)]
         resume: bool,
     },
+    /// Back up continuously: the changes every few seconds, and everything once a day
+    Follow(follow::FollowArgs),
+    /// Show each account's oldest and newest restorable point; needs no cluster
+    Status(points::StatusArgs),
     /// List the backups of a location, oldest first
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         location: LocationArgs,
     },
-    /// Read every file of a backup and list the damaged ones; needs no cluster
+    /// Read every file of a backup and its increments, and list the damaged ones; needs no cluster
     Verify {
         #[command(flatten)]
         location: LocationArgs,
@@ -67,13 +77,15 @@ enum Command {
     },
     /// Verify a backup and restore it into the cluster; run it again to resume
     Restore(Box<RestoreArgs>),
+    /// Remove old backups with their increments, and unused feature maps; needs no cluster
+    Prune(points::PruneArgs),
 }
 
 #[derive(Args, Debug)]
 struct LocationArgs {
-    /// A directory, or s3://BUCKET/PREFIX with credentials in the AWS_* variables
+    /// A directory, or s3://, gs:// or az://BUCKET/PREFIX with credentials in the environment
     location: String,
-    /// Ask the EC2 instance metadata service for S3 credentials if no variable has any
+    /// Ask the instance metadata service for the bucket's credentials if no variable has any
     #[arg(long)]
     instance_credentials: bool,
 }
@@ -82,8 +94,12 @@ struct LocationArgs {
 struct RestoreArgs {
     #[command(flatten)]
     location: LocationArgs,
-    /// The backup's name [default: the newest finished one]
+    /// The name of a full backup, to restore it without its increments [default: the newest point]
     backup: Option<String>,
+    /// Restore the newest point that had ended by this time, such as 2027-01-31T12:00:00Z, or 10m for ten
+    /// minutes ago
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "backup")]
+    at: Option<Moment>,
     /// Only this account
     #[arg(long, value_name = "NAME")]
     account: Option<String>,
@@ -93,9 +109,9 @@ struct RestoreArgs {
     /// In accounts that exist, also replace anchors that were changed since the backup
     #[arg(long)]
     overwrite: bool,
-    /// Only the anchor with this id; may be given several times
-    #[arg(long, value_name = "ID")]
-    id: Vec<AnchorId>,
+    /// Only the anchor with this id, or with alias:TEXT in the backup; may be given several times
+    #[arg(long, value_name = "ID", value_parser = AnchorRef::from_wire)]
+    id: Vec<AnchorRef>,
     #[command(flatten)]
     filter: FilterArgs,
     /// Create accounts in this region [default: the one that they were in]
@@ -116,11 +132,13 @@ struct Display(Mutex<Option<Progress>>);
 /// If the location, the backup or the cluster fails.
 pub(crate) async fn run(args: BackupArgs) -> anyhow::Result<()> {
     let format = args.client.output;
+    // A backup holds every anchor and the hashes of all keys, whoever may read its directory.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     match args.command {
         Command::Create { location, account, resume } => {
             let context = Context::resolve(&args.client)?;
             let admin = context.admin()?;
-            let location = location.open(true)?;
+            let location = location.open(true).await?;
             let endpoints_region = endpoints_region(&context, &admin).await?;
             let (options, display) =
                 (CreateOptions { account, endpoints_region, resume }, Display::default());
@@ -129,12 +147,15 @@ pub(crate) async fn run(args: BackupArgs) -> anyhow::Result<()> {
             let next = "`backup create --resume` keeps the shards that were finished";
             report::created(format, &display.finish(created, next)?)
         }
+        Command::Follow(follow) => follow.run(&Context::resolve(&args.client)?).await,
+        Command::Status(status) => status.run(format).await,
+        Command::Prune(prune) => prune.run(format).await,
         Command::List { location } => {
-            let listed = anchorhold_backup::list(&location.open(false)?).await;
+            let listed = anchorhold_backup::list(&location.open(false).await?).await;
             report::listed(format, &listed.map_err(with_exit_code)?)
         }
         Command::Verify { location, backup } => {
-            verify(format, &location.open(false)?, backup.as_deref()).await
+            verify(format, &location.open(false).await?, backup.as_deref()).await
         }
         Command::Restore(restore) => restore.run(&Context::resolve(&args.client)?).await,
     }
@@ -143,27 +164,25 @@ pub(crate) async fn run(args: BackupArgs) -> anyhow::Result<()> {
 async fn verify(format: Format, location: &Location, name: Option<&str>) -> anyhow::Result<()> {
     let display = Display::default();
     let show = |event| display.show(event);
-    let checked = async {
-        let backup = anchorhold_backup::find(location, name, None, &show).await?;
-        anchorhold_backup::verify(location, &backup, &show).await.map(|()| backup)
-    };
-    let checked = checked.await;
+    let checked = anchorhold_backup::verify_points(location, name, &show).await;
     if let Err(BackupError::Damaged(problems)) = &checked {
         report::damaged(format, problems)?;
     }
-    report::verified(format, &display.finish(checked, "")?)
+    let (backup, increments) = display.finish(checked, "")?;
+    report::verified(format, &backup, increments)
 }
 
 impl RestoreArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let (admin, location) = (context.admin()?, self.location.open(false)?);
+        let (admin, location) = (context.admin()?, self.location.open(false).await?);
         let display = Display::default();
         let show = |event| display.show(event);
-        let (name, account) = (self.backup.as_deref(), self.account.as_deref());
-        let found = anchorhold_backup::find(&location, name, account, &show).await;
-        let backup = found.map_err(with_exit_code)?;
-        output::tell(&format!("reading the backup {}", backup.name));
+        let account = self.account.as_deref();
+        let point = display.finish(self.point(&admin, &location, &show).await, "")?;
+        let Point { location, backup, .. } = &point;
+        report::tell_point(&point);
         report::warn_of_left_out(&backup.manifest);
+        let ids = self.ids(&point).await.map_err(with_exit_code)?;
         if let (Some(only), None) = (&backup.manifest.header.only_account, account) {
             output::tell(&format!("warning: this backup holds only the account {only}"));
         }
@@ -171,7 +190,7 @@ impl RestoreArgs {
         let filter = FilterSpec { properties, tags_all, tags_any, ..FilterSpec::default() };
         let options = RestoreOptions {
             account: self.account,
-            selection: Selection { ids: self.id.into_iter().collect(), filter },
+            selection: Selection { ids, filter },
             existing: match (self.missing_only, self.overwrite) {
                 (_, true) => Existing::Overwrite,
                 (true, false) => Existing::MissingOnly,
@@ -181,21 +200,52 @@ impl RestoreArgs {
             endpoints_region: endpoints_region(context, &admin).await?,
             dry_run: self.dry_run,
         };
-        let restored =
-            anchorhold_backup::restore(&admin, &location, &backup, &options, &show).await;
+        let restored = anchorhold_backup::restore(&admin, location, backup, &options, &show).await;
         let next =
             "run the command again to resume; accounts that it has created are closed until then";
-        report::restored(context.output, &backup, &display.finish(restored, next)?, self.dry_run)
+        report::restored(context.output, &point, &display.finish(restored, next)?, self.dry_run)
+    }
+
+    async fn point(
+        &self,
+        admin: &AdminClient,
+        location: &Location,
+        show: Observer<'_>,
+    ) -> Result<Point, BackupError> {
+        let account = self.account.as_deref();
+        if let Some(name) = &self.backup {
+            let backup = anchorhold_backup::find(location, Some(name), account, show).await?;
+            return Ok(Point::of_backup(location, backup));
+        }
+        // Only a time before 1970 cannot be converted, and no point had ended by then.
+        let at_ms = self.at.map(|at| time_from_wire(at.in_past()).unwrap_or_default().0);
+        Point::find(admin, location, account, at_ms, show).await
+    }
+
+    /// The ids of `--id`, with aliases as they were at the point.
+    async fn ids(&self, point: &Point) -> Result<BTreeSet<AnchorId>, BackupError> {
+        let (mut ids, mut aliases) = (BTreeSet::new(), Vec::new());
+        for named in &self.id {
+            match named {
+                AnchorRef::Id(id) => ids.extend([*id]),
+                AnchorRef::Alias(alias) => aliases.push(alias.clone()),
+            }
+        }
+        let (Point { location, backup, .. }, account) = (point, self.account.as_deref());
+        ids.extend(anchorhold_backup::resolve_aliases(location, backup, account, &aliases).await?);
+        Ok(ids)
     }
 }
 
 impl LocationArgs {
-    fn open(&self, creates: bool) -> anyhow::Result<Location> {
+    async fn open(&self, creates: bool) -> anyhow::Result<Location> {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let instance_credentials = self.instance_credentials;
         let access = Access { creates, variables: variables.collect(), instance_credentials };
-        Location::open(&self.location, &access).map_err(with_exit_code)
+        let location = Location::open(&self.location, &access).map_err(with_exit_code)?;
+        anchorhold_backup::check_root(&location).await.map_err(with_exit_code)?;
+        Ok(location)
     }
 }
 

@@ -1,5 +1,8 @@
 //! `anchorhold backup`: from a cluster under faults into another one, and through S3.
 
+mod follow;
+mod outage;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,12 +12,18 @@ use anchorhold_tests::rpc::local_anchor;
 use anchorhold_tests::s3::{BUCKET, S3Server};
 use anchorhold_tests::skip::skip;
 use serde_json::json;
+use sha2::Digest as _;
 
 use super::*;
 use crate::faults::client;
 use crate::split::{nearest, operator, place, shards, writes};
 
 const DAMAGED: i32 = 7;
+
+fn is_long() -> bool {
+    std::env::var_os("ANCHORHOLD_LONG").is_some()
+}
+
 /// The first so many anchors have feature maps.
 const MAPS: u32 = 60;
 
@@ -308,4 +317,45 @@ async fn a_deleted_account_comes_back_from_s3_and_maps_are_sent_once() {
     operator(&cluster).delete_account(request).await.unwrap();
     assert_eq!(json("restore", &[])["accounts"][0]["restored"], 100);
     assert_eq!(stored(&client(&cluster, &account).await).await, anchors);
+    assert_eq!(shards(&operator(&cluster), &account).await.len(), 2);
+    outage::check_a_backup_outlasts_it(&s3, &shell, &account).await;
+}
+
+/// Rewrites a backup of two shards: the first gets the anchors that it has in an older backup.
+/// So it is as if the shards had been read at those two times.
+fn take_first_shard_from(older: &Path, newer: &Path) {
+    let read = |backup: &Path| -> Value {
+        serde_json::from_slice(&std::fs::read(backup.join("manifest.json")).unwrap()).unwrap()
+    };
+    let mut content = read(newer)["content"].take();
+    content["accounts"][0]["shards"][0] = read(older)["content"]["accounts"][0]["shards"][0].take();
+    let sha256 = anchorhold_proto::text::to_hex(&sha2::Sha256::digest(content.to_string()));
+    let manifest = json!({"format": 1, "sha256": sha256, "content": content});
+    std::fs::write(newer.join("manifest.json"), manifest.to_string()).unwrap();
+    for page in std::fs::read_dir(older.join("anchors")).unwrap().map(Result::unwrap) {
+        std::fs::copy(page.path(), newer.join("anchors").join(page.file_name())).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_alias_that_a_backup_holds_twice_goes_to_the_later_anchor() {
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let (account, location) =
+        (cluster.account(2).await.unwrap(), directory.path().to_str().unwrap());
+    let (app, shell) = (client(&cluster, &account).await, Shell::new(&cluster, &account));
+    let back_up = || {
+        let created = shell.json(&["backup", "create", location, "--account", &account.name]);
+        directory.path().join("backups").join(text(&created["name"]))
+    };
+    // On the first face of the S2 cube, and on the last.
+    let deleted = shell.json(&["anchor", "put", "--lat=0", "--lon=0", "--alias=door"]);
+    let older = back_up();
+    app.delete_anchor("alias:door").await.unwrap();
+    let successor = shell.json(&["anchor", "put", "--lat=-89", "--lon=0", "--alias=door"]);
+    take_first_shard_from(&older, &back_up());
+    let request = admin_v1::DeleteAccountRequest { account: account.number, ..Default::default() };
+    operator(&cluster).delete_account(request).await.unwrap();
+    let conflict = format!("{}: another anchor has its alias", text(&deleted["id"]));
+    shell.fails(&["backup", "restore", location], CONFLICT, &conflict);
+    assert_eq!(shell.json(&["anchor", "get", "alias:door"])["id"], successor["id"]);
 }

@@ -20,6 +20,8 @@ explains the terms.
 |---|---|---|---|
 ";
 
+const FOLLOW: &str = "crates/cli/src/transfer/backup/follow.rs";
+
 /// The macros that give a metric its help text, and the type that each stands for.
 const DESCRIBERS: [(&str, &str); 3] =
     [("counter!(", "counter"), ("gauge!(", "gauge"), ("histogram!(", "histogram")];
@@ -55,6 +57,8 @@ fn every_metric_that_a_page_names_is_measured() {
             count += usize::from(known.contains_key(name));
             // That one is a GeoJSON property.
             let is_other = is_crate(word) || word == "anchorhold_alias";
+            // `backup follow` serves metrics of its own.
+            let is_other = is_other || read(FOLLOW).contains(&format!("\"{word}\""));
             assert!(known.contains_key(name) || is_other, "{path}: {word} is not measured");
         }
     }

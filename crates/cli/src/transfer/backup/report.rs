@@ -3,7 +3,9 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use anchorhold_backup::manifest::{AnchorFile, Header, LeftOut, Manifest};
-use anchorhold_backup::{AccountReport, Backup, Created, Fate, Listed, Problem, Restored, Status};
+use anchorhold_backup::{
+    AccountReport, Backup, Created, Fate, Listed, Point, Problem, Restored, Status,
+};
 use anchorhold_proto::limits::TIME_MS_MAX;
 use serde::Serialize;
 use serde_json::json;
@@ -35,11 +37,10 @@ struct Summary {
 
 impl Summary {
     fn begun(name: &str, header: &Header) -> Self {
-        let time = UNIX_EPOCH + Duration::from_millis(header.begin_time_ms.min(TIME_MS_MAX));
         Self {
             name: name.to_owned(),
             state: "unfinished",
-            begin_time: Some(humantime::format_rfc3339_millis(time).to_string()),
+            begin_time: Some(time_text(header.begin_time_ms)),
             cluster_id: Some(header.cluster_id.clone()),
             only_account: header.only_account.clone(),
             ..Self::default()
@@ -94,6 +95,22 @@ impl Summary {
     }
 }
 
+/// Milliseconds since the Unix epoch in RFC 3339.
+pub(super) fn time_text(time_ms: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(TIME_MS_MAX));
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+/// Says which state a restore has chosen.
+pub(super) fn tell_point(Point { backup, period, accounts, .. }: &Point) {
+    let time = time_text(period.end_time_ms);
+    output::tell(&format!("reading the backup {} as of {time}", backup.name));
+    for (name, own) in accounts.iter().filter(|(_, own)| *own < period) {
+        let time = time_text(own.end_time_ms);
+        output::tell(&format!("warning: the account {name} has no point after {time}"));
+    }
+}
+
 pub(super) fn created(format: Format, created: &Created) -> anyhow::Result<()> {
     #[derive(Serialize)]
     struct Shown<'a> {
@@ -137,11 +154,17 @@ pub(super) fn listed(format: Format, listed: &[Listed]) -> anyhow::Result<()> {
     })
 }
 
-pub(super) fn verified(format: Format, Backup { name, manifest }: &Backup) -> anyhow::Result<()> {
+pub(super) fn verified(
+    format: Format,
+    Backup { name, manifest }: &Backup,
+    increments: usize,
+) -> anyhow::Result<()> {
     let summary = Summary::finished(name, manifest);
     warn_of_left_out(manifest);
-    output::print(format, &json!({"intact": true, "backup": summary, "damaged": []}), || {
-        output::facts(&[("intact", name.clone()), ("holds", summary.contents())])
+    let value = json!({"intact": true, "backup": summary, "increments": increments, "damaged": []});
+    output::print(format, &value, || {
+        let increments = ("increments", thousands(increments as u64));
+        output::facts(&[("intact", name.clone()), ("holds", summary.contents()), increments])
     })
 }
 
@@ -157,15 +180,15 @@ pub(super) fn damage(problems: &[Problem]) -> Failure {
     };
     let problem =
         format!("the backup is damaged:{}", problems.iter().map(line).collect::<String>());
-    let next = "use another backup (`anchorhold backup list`); remove a damaged file under maps/, so \
-                that the next backup writes it again";
+    let next = "use another backup (`anchorhold backup list`) or an earlier --at; remove a damaged file \
+                under maps/, so that the next backup writes it again";
     Failure::new(Exit::Damaged, problem, next)
 }
 
 /// Prints the counts. Fails if an anchor that should have been written was not.
 pub(super) fn restored(
     format: Format,
-    backup: &Backup,
+    point: &Point,
     Restored { accounts }: &Restored,
     dry_run: bool,
 ) -> anyhow::Result<()> {
@@ -181,7 +204,18 @@ pub(super) fn restored(
             thousands(counts.changed + counts.alias_taken),
         ]
     };
-    let value = json!({"backup": backup.name, "dry_run": dry_run, "accounts": accounts});
+    let with_time = |account: &AccountReport| {
+        let (mut value, period) = (json!(account), point.accounts.get(&account.name));
+        value["point_time"] = json!(period.map(|period| time_text(period.end_time_ms)));
+        value
+    };
+    let value = json!({
+        "backup": point.backup.name,
+        "point_time": time_text(point.period.end_time_ms),
+        "point_begin_time": time_text(point.period.begin_time_ms),
+        "dry_run": dry_run,
+        "accounts": accounts.iter().map(with_time).collect::<Vec<_>>(),
+    });
     output::print(format, &value, || {
         let header = [
             "ACCOUNT",

@@ -1,0 +1,233 @@
+//! Appends one increment to a chain.
+//!
+//! ```text
+//! ListChangedShards ─▶ for each changed shard: maps, pages ─▶ accounts ─▶ NUMBER.json ─▶ head
+//! ```
+//!
+//! Invariants: an increment holds all changed shards of an account or none; positions advance only once it
+//! is stored; a number is written once, so two followers cannot fork a chain.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_model::KeyRange;
+use anchorhold_proto::convert::range_to_wire;
+use anchorhold_proto::limits::BATCH_ITEMS_MAX;
+use futures::{StreamExt as _, stream};
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::{FollowEvent, FollowTask};
+use crate::chain::{self, AccountsFile, Chain, Increment, Layer, Period, Positions};
+use crate::cluster::{self, Cluster, ClusterAccount, failed};
+use crate::create::shard::{Copier, Purpose};
+use crate::create::{choose_accounts, missing_ranges};
+use crate::manifest::{self, MANIFEST, Sha256, Shard};
+use crate::{BackupError, CreateOptions, Location, prune};
+
+/// Shards that are read at once. With the four of a full backup they stay below a node's 16 views.
+const SHARDS_MAX: usize = 8;
+/// A longer round is dropped: a prune may since have deleted a feature map that it skipped.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(3_600);
+
+/// The end of a chain.
+pub(crate) struct Writer {
+    /// With the head after its last increment.
+    pub(crate) chain: Chain,
+    positions: Positions,
+}
+
+/// A range to read.
+struct Task {
+    /// An index into the accounts of the round.
+    account: usize,
+    range: KeyRange,
+    after: Option<admin_v1::ShardPosition>,
+}
+
+impl Writer {
+    pub(crate) async fn open(location: &Location, mut chain: Chain) -> Result<Self, BackupError> {
+        let increments = chain.read(location, |_| true).await?;
+        chain.head = chain.head_after(&increments);
+        manifest::write_json(location, &chain::head_path(&chain.name), &chain.head).await?;
+        Ok(Self { positions: chain.positions_after(&increments, KeyRange::FULL), chain })
+    }
+
+    /// The beginning of the newest point of the account that is furthest behind.
+    pub(super) fn covered_until_ms(&self) -> u64 {
+        let head = &self.chain.head;
+        let present = head.accounts.values().filter(|points| points.deleted_in.is_none());
+        present.map(|points| points.newest).fold(head.period, Period::min).begin_time_ms
+    }
+
+    /// Reads what has changed. An account that cannot be read is reported, and keeps its earlier point.
+    pub(super) async fn round(
+        &mut self,
+        admin: &AdminClient,
+        location: &Location,
+        cluster: &Cluster,
+        scope: &CreateOptions,
+        observer: &(dyn Fn(FollowEvent) + Sync),
+    ) -> Result<(), BackupError> {
+        let began = Instant::now();
+        // Without accounts the round still records that they were deleted.
+        let accounts = choose_accounts(cluster, scope).map(|it| it.0).unwrap_or_default();
+        let (tasks, mut failures, asked_ms) = self.changed(admin, &accounts).await?;
+        let (directory, maps_written) = (&self.chain.directory(), &AtomicU64::new(0));
+        let purpose = Purpose::Increment;
+        let copier = Copier { admin, location, directory, purpose, observer: &drop, maps_written };
+        let layers = copy(copier, &accounts, tasks, &mut failures).await?;
+
+        let is_in_scope = |name: &&String| scope.account.as_ref().is_none_or(|it| it == *name);
+        let names = cluster.accounts.iter().map(|one| &one.account.name).filter(is_in_scope);
+        let mut behind: BTreeSet<String> = names.cloned().collect();
+        for (_, one) in accounts.iter().enumerate().filter(|(at, _)| !failures.contains_key(at)) {
+            behind.remove(&one.account.name);
+        }
+        let moments = layers.iter().map(|layer| layer.shard.time_ms).chain([asked_ms]);
+        let period = Period::new(cluster.time.0, moments);
+        let records = accounts.iter().map(|one| one.account.clone()).collect();
+        if ROUND_TIME_MAX < began.elapsed() {
+            return Err(BackupError::Conflict("the round took over an hour".to_owned()));
+        }
+        self.append(location, period, records, behind, layers).await?;
+
+        let mut covered_ms = self.covered_until_ms();
+        for (at, error) in failures {
+            let account = &accounts[at].account;
+            if !self.chain.head.accounts.contains_key(&account.name) {
+                covered_ms =
+                    covered_ms.min(cluster::time(account.create_time).unwrap_or_default().0);
+            }
+            observer(FollowEvent::Note(format!("the account {} gets no new point", account.name)));
+            observer(FollowEvent::Failed(FollowTask::Increment, error));
+        }
+        observer(FollowEvent::CoveredUntil(covered_ms));
+        Ok(())
+    }
+
+    /// Stores an increment whose pages and maps are written.
+    pub(crate) async fn append(
+        &mut self,
+        location: &Location,
+        period: Period,
+        accounts: Vec<admin_v1::BackupAccount>,
+        behind: BTreeSet<String>,
+        layers: Vec<Layer>,
+    ) -> Result<(), BackupError> {
+        let Chain { name, base, head } = &self.chain;
+        if location.size(&prune::mark_path(name)).await?.is_some()
+            || location.size(&manifest::path(&base.name, MANIFEST)).await?.is_none()
+        {
+            return Err(BackupError::Conflict(format!("the backup {name} was removed or renamed")));
+        }
+        let numbers = accounts.iter().map(|it| (it.name.clone(), it.number)).collect();
+        let content = admin_v1::BackupAccounts { accounts }.encode_to_vec();
+        let file =
+            AccountsFile { bytes: content.len() as u64, sha256: Sha256::of(&content), numbers };
+        let accounts_file = (file != head.accounts_file).then_some(file);
+        if let Some(file) =
+            accounts_file.as_ref().filter(|it| it.sha256 != base.manifest.accounts_sha256)
+        {
+            location.write(&self.chain.accounts_path(file), content.into()).await?;
+        }
+        // The clocks of two nodes may differ.
+        let period =
+            Period { end_time_ms: period.end_time_ms.max(head.period.end_time_ms), ..period };
+        let increment = Increment { parent: head.last, period, accounts_file, behind, layers };
+        let path = chain::increment_path(name, head.increments + 1);
+        if !manifest::write_new_json(location, &path, &increment).await? {
+            let problem = format!("{path} exists: another `backup follow` writes to this location");
+            return Err(BackupError::Conflict(problem));
+        }
+        let path = chain::head_path(name);
+        self.chain.head.append(&increment);
+        increment.layers.iter().for_each(|layer| self.positions.set(&layer.shard));
+        manifest::write_json(location, &path, &self.chain.head).await
+    }
+
+    /// The ranges to read, the accounts that cannot be read, and the cluster's time afterwards.
+    async fn changed(
+        &self,
+        admin: &AdminClient,
+        accounts: &[&ClusterAccount],
+    ) -> Result<(Vec<Task>, BTreeMap<usize, BackupError>, u64), BackupError> {
+        let (mut tasks, mut known) = (Vec::new(), Vec::new());
+        for (account, one) in accounts.iter().enumerate() {
+            for range in missing_ranges(one, &BTreeMap::new()) {
+                let last = self.positions.containing(range.start);
+                let last = last.filter(|last| last.range().contains_range(&range));
+                // After a split the range is read again, so that the chain has the shard's new bounds.
+                let is_known = last.is_some_and(|last| last.range() == range);
+                let task = Task { account, range, after: last.map(position_of) };
+                if is_known { known.push(task) } else { tasks.push(task) }
+            }
+        }
+        let mut failures = BTreeMap::new();
+        loop {
+            let batch: Vec<Task> = known.drain(..known.len().min(BATCH_ITEMS_MAX)).collect();
+            let shards = batch.iter().map(|task| {
+                let (range, position) = (range_to_wire(&task.range), task.after);
+                admin_v1::KnownShard { start: range.start, end: range.end, position }
+            });
+            let request = admin_v1::ListChangedShardsRequest { shards: shards.collect() };
+            let listed = admin.list_changed_shards(request).await;
+            let listed = listed.map_err(failed("list the changed shards"))?;
+            for (index, task) in (0..).zip(batch) {
+                if listed.unavailable.contains(&index) {
+                    let shard = task.after.unwrap_or_default().shard_id;
+                    let problem = format!("the shard s{shard} has no quorum");
+                    failures.insert(task.account, BackupError::Conflict(problem));
+                } else if listed.changed.contains(&index) {
+                    tasks.push(task);
+                }
+            }
+            if known.is_empty() {
+                let time =
+                    cluster::time(listed.time).ok_or(BackupError::InvalidAnswer("no time"))?;
+                return Ok((tasks, failures, time.0));
+            }
+        }
+    }
+}
+
+/// Copies the ranges, and returns those of the accounts that have not failed.
+async fn copy(
+    copier: Copier<'_>,
+    accounts: &[&ClusterAccount],
+    tasks: Vec<Task>,
+    failures: &mut BTreeMap<usize, BackupError>,
+) -> Result<Vec<Layer>, BackupError> {
+    let has_failed = (0..accounts.len()).map(|at| AtomicBool::new(failures.contains_key(&at)));
+    let has_failed: Vec<AtomicBool> = has_failed.collect();
+    let tasks = tasks.into_iter().filter(|it| !has_failed[it.account].load(Ordering::Relaxed));
+    let copies = stream::iter(tasks).map(|Task { account, range, after }| async move {
+        (account, copier.copy_range(range, after).await)
+    });
+    let (mut copies, mut copied) = (copies.buffer_unordered(SHARDS_MAX), Vec::new());
+    while let Some((account, result)) = copies.next().await {
+        let error = match result {
+            Ok(Some(layers)) => {
+                copied.push((account, layers));
+                continue;
+            }
+            Ok(None) => {
+                let name = &accounts[account].account.name;
+                BackupError::NotFound(format!("the account {name} was deleted meanwhile"))
+            }
+            Err(error @ BackupError::Storage { .. }) => return Err(error),
+            Err(error) => error,
+        };
+        has_failed[account].store(true, Ordering::Relaxed);
+        failures.insert(account, error);
+    }
+    copied.retain(|(account, _)| !failures.contains_key(account));
+    Ok(copied.into_iter().flat_map(|(_, layers)| layers).collect())
+}
+
+fn position_of(shard: &Shard) -> admin_v1::ShardPosition {
+    let Shard { shard_id, incarnation, revision, .. } = *shard;
+    admin_v1::ShardPosition { shard_id, incarnation, revision }
+}

@@ -1,0 +1,176 @@
+//! The chains of a location, found from manifests and heads alone, and what `status` and `verify` make of
+//! them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::chain::{self, Chain, HEADS, Head, INCREMENTS, Increment, Period};
+use crate::manifest::{self, Header, MANIFEST, PRUNING};
+use crate::{Backup, BackupError, Listed, Location, Observer, Status};
+
+/// What a location holds, without the chains that a prune has begun to remove.
+#[derive(Default)]
+pub(crate) struct Inventory {
+    /// One for each finished backup, oldest base first.
+    pub(crate) chains: Vec<Chain>,
+    pub(crate) broken: Vec<Broken>,
+    pub(crate) unfinished: Vec<(String, Header)>,
+}
+
+/// A chain whose manifest or head is missing or unreadable.
+pub(crate) struct Broken {
+    pub(crate) name: String,
+    pub(crate) head: Option<Head>,
+    /// None of its points began after this; `None` if nothing tells.
+    pub(crate) newest_ms: Option<u64>,
+    pub(crate) error: BackupError,
+}
+
+/// The restorable points of one account.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AccountStatus {
+    /// Its name.
+    pub name: String,
+    /// Its oldest point.
+    pub oldest: Period,
+    /// Its newest point.
+    pub newest: Period,
+    /// Whether a later backup or increment found that the cluster no longer has it.
+    pub is_deleted: bool,
+}
+
+impl Inventory {
+    pub(crate) async fn read(location: &Location) -> Result<Self, BackupError> {
+        let inventory = Self::read_once(location).await?;
+        // A prune may have removed a chain between two of the reads.
+        if inventory.broken.is_empty() { Ok(inventory) } else { Self::read_once(location).await }
+    }
+
+    async fn read_once(location: &Location) -> Result<Self, BackupError> {
+        // Against the order of writing, so that the parts of a new chain are all found.
+        let mut followed = BTreeSet::from_iter(location.directories(INCREMENTS).await?);
+        followed.extend(location.json_names(HEADS).await?);
+        let mut inventory = Self::default();
+        for Listed { name, status } in crate::list(location).await? {
+            match status {
+                Status::Finished(manifest) => {
+                    inventory.chains.push(Chain::of(Backup { name, manifest }))
+                }
+                Status::Unfinished(header) => inventory.unfinished.push((name, header)),
+                Status::Unreadable(error) => {
+                    let newest_ms = manifest::time_of(&name);
+                    inventory.broken.push(Broken { name, head: None, newest_ms, error });
+                }
+            }
+        }
+        let marked = location.json_names(PRUNING).await?;
+        for name in followed.into_iter().filter(|name| !marked.contains(name)) {
+            inventory.add_head(location, name).await?;
+        }
+        Ok(inventory)
+    }
+
+    async fn add_head(&mut self, location: &Location, name: String) -> Result<(), BackupError> {
+        let path = chain::head_path(&name);
+        let (head, error) = match manifest::read_json::<Head>(location, &path).await {
+            Ok(Some(head)) => {
+                // The base may have been renamed. An original comes after its copies.
+                if let Some(chain) = self.chains.iter_mut().rfind(|it| it.head.base == head.base) {
+                    (chain.name, chain.head) = (name, head);
+                    return Ok(());
+                }
+                let problem =
+                    format!("missing or replaced, and {} builds on it", chain::directory(&name));
+                (Some(head), BackupError::damaged(&manifest::path(&name, MANIFEST), problem))
+            }
+            Ok(None) if location.files(&chain::directory(&name)).await?.is_empty() => return Ok(()),
+            Ok(None) => (None, BackupError::damaged(&path, "missing")),
+            Err(error @ (BackupError::Damaged(_) | BackupError::UnknownFormat { .. })) => {
+                (None, error)
+            }
+            Err(error) => return Err(error),
+        };
+        let newest_ms = match &head {
+            Some(head) => head.period.begin_time_ms,
+            None => {
+                let last = chain::increment_path(&name, chain::last_number(location, &name).await?);
+                let last = manifest::read_json::<Increment>(location, &last).await.ok().flatten();
+                last.map_or(u64::MAX, |increment| increment.period.begin_time_ms)
+            }
+        };
+        self.chains.retain(|chain| chain.base.name != name);
+        // An unreadable manifest has the better explanation.
+        let earlier = self.broken.iter().position(|broken| broken.name == name);
+        let error = earlier.map_or(error, |at| self.broken.remove(at).error);
+        self.broken.push(Broken { name, head, newest_ms: Some(newest_ms), error });
+        Ok(())
+    }
+
+    /// Fails with the error of the first broken chain that `matters`.
+    pub(crate) fn check(&mut self, matters: impl Fn(&Broken) -> bool) -> Result<(), BackupError> {
+        self.broken.iter().position(matters).map_or(Ok(()), |at| Err(self.broken.remove(at).error))
+    }
+}
+
+/// The accounts that a location can restore, by name. Reads manifests and heads, and checks that no
+/// increment is missing; [`verify_points`] reads every file.
+///
+/// # Errors
+/// [`BackupError::Damaged`] if one of these is missing or unreadable.
+pub async fn status(location: &Location) -> Result<Vec<AccountStatus>, BackupError> {
+    let mut inventory = Inventory::read(location).await?;
+    inventory.check(|_| true)?;
+    let mut periods: BTreeMap<&String, (Period, Period)> = BTreeMap::new();
+    for Chain { name, head, .. } in &inventory.chains {
+        if 0 < head.increments {
+            let stored = chain::numbers(location, name).await?;
+            if let Some(number) = (1..=head.increments).find(|number| !stored.contains(number)) {
+                return Err(BackupError::damaged(&chain::increment_path(name, number), "missing"));
+            }
+        }
+        for (name, points) in &head.accounts {
+            let (oldest, newest) = periods.entry(name).or_insert((points.oldest, points.newest));
+            *oldest = std::cmp::min_by_key(*oldest, points.oldest, |period| period.end_time_ms);
+            *newest = points.newest.max(*newest);
+        }
+    }
+    let describe = |(name, (oldest, newest)): (&String, (Period, Period))| {
+        let heads = inventory.chains.iter().map(|chain| &chain.head);
+        let heads = heads.filter(|it| it.header.only_account.as_ref().is_none_or(|it| it == name));
+        let is_deleted = heads.max_by_key(|head| head.period).is_some_and(|head| {
+            !head.accounts_file.numbers.contains_key(name) && !head.behind.contains(name)
+        });
+        AccountStatus { name: name.clone(), oldest, newest, is_deleted }
+    };
+    Ok(periods.into_iter().map(describe).collect())
+}
+
+/// Reads every file of a backup and of its increments. Without a name that is the newest backup, and also
+/// the one with the newest increment. Returns the former, and how many increments were read.
+///
+/// # Errors
+/// As [`crate::find`] and [`crate::verify()`].
+pub async fn verify_points(
+    location: &Location,
+    name: Option<&str>,
+    observer: Observer<'_>,
+) -> Result<(Backup, usize), BackupError> {
+    let mut inventory = Inventory::read(location).await?;
+    let newest = inventory.chains.iter().max_by_key(|chain| chain.head.period);
+    let newest = newest.map(|chain| (chain.base.name.clone(), chain.head.period.begin_time_ms));
+    inventory.check(|broken| match name {
+        Some(name) => broken.name == name,
+        None => broken.newest_ms.is_some() && newest.as_ref().map(|it| it.1) <= broken.newest_ms,
+    })?;
+    let backup = crate::find(location, name, None, observer).await?;
+    inventory.check(|broken| broken.name == backup.name)?;
+    let other = newest.map(|it| it.0).filter(|other| name.is_none() && *other != backup.name);
+    let chain_of = |name: &String| inventory.chains.iter().find(|it| it.base.name == *name);
+    let alone = Chain::of(backup);
+    let chain = chain_of(&alone.base.name).unwrap_or(&alone);
+    let mut increments = chain.verify(location, observer).await?;
+    if let Some(chain) = other.as_ref().and_then(chain_of) {
+        increments += chain.verify(location, observer).await?;
+    }
+    Ok((alone.base, increments))
+}

@@ -1,0 +1,190 @@
+//! Chooses the point that each account is restored from.
+//!
+//! The newest point of all leads: its accounts are restored. One of them that was behind then gets its own
+//! newest point, from any chain of the same cluster.
+//!
+//! Invariant: damage in a chain that may hold a newer point is an error, never a reason to take an older.
+//!
+//! Not here: building the state of a point (`merge`).
+
+mod merge;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anchorhold_client::AdminClient;
+use anchorhold_proto::limits::TIME_MS_MAX;
+
+use crate::chain::{Chain, Head, Increment, Period, Points};
+use crate::cluster::Cluster;
+use crate::inventory::Inventory;
+use crate::{Backup, BackupError, Event, Location, Observer, manifest};
+
+/// A restorable state, as a backup that [`crate::restore()`] takes.
+#[non_exhaustive]
+pub struct Point {
+    /// The location, with the temporary files of `backup`.
+    pub location: Location,
+    /// It has the name of the full backup that the state builds on.
+    pub backup: Backup,
+    /// When the state was read.
+    pub period: Period,
+    /// The same for each account, by name. One that could not be read then has an earlier period.
+    pub accounts: BTreeMap<String, Period>,
+}
+
+/// Which points may be chosen, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Limit {
+    EndedBy(u64),
+    BegunBy(u64),
+}
+
+/// A chain up to the limit.
+struct Loaded<'a> {
+    chain: &'a Chain,
+    increments: Vec<Increment>,
+    head: Head,
+}
+
+/// Indexes are those of loaded chains.
+struct Choice {
+    lead: usize,
+    period: Period,
+    accounts: BTreeMap<String, (usize, Points)>,
+}
+
+impl Point {
+    /// The newest point, or the newest that had ended by a time in milliseconds since the Unix epoch; of
+    /// one account, if it is given. Without a time, the point of a restore that was interrupted in the
+    /// cluster comes first.
+    ///
+    /// # Errors
+    /// [`BackupError::NotFound`] if there is none, [`BackupError::Damaged`] if a file is missing or altered.
+    pub async fn find(
+        admin: &AdminClient,
+        location: &Location,
+        account: Option<&str>,
+        at_ms: Option<u64>,
+        observer: Observer<'_>,
+    ) -> Result<Self, BackupError> {
+        let cluster = Cluster::read(admin).await?;
+        let accounts = cluster.accounts.iter();
+        let mut accounts = accounts.filter(|it| account.is_none_or(|name| name == it.account.name));
+        if let (None, Some(begun)) = (at_ms, accounts.find_map(|it| it.restoring)) {
+            match Self::within(location, account, Limit::BegunBy(begun.0), observer).await {
+                Ok(point) if point.period.begin_time_ms == begun.0 => return Ok(point),
+                // It is from another location.
+                Ok(_) | Err(BackupError::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Self::within(location, account, Limit::EndedBy(at_ms.unwrap_or(u64::MAX)), observer).await
+    }
+
+    /// A full backup, without its increments.
+    pub fn of_backup(location: &Location, backup: Backup) -> Self {
+        let Head { period, accounts, .. } = Head::of(&backup.manifest);
+        let accounts = accounts.into_keys().map(|name| (name, period)).collect();
+        Self { location: location.with_scratch(None), backup, period, accounts }
+    }
+
+    pub(crate) async fn within(
+        location: &Location,
+        account: Option<&str>,
+        limit: Limit,
+        observer: Observer<'_>,
+    ) -> Result<Self, BackupError> {
+        let Inventory { mut chains, broken, unfinished } = Inventory::read(location).await?;
+        chains.retain(|chain| limit.allows(Head::of(&chain.base.manifest).period));
+        chains.sort_by_key(|chain| newest(&chain.head, account).map(|points| points.newest));
+        let (mut loaded, mut choice) = (Vec::new(), None::<Choice>);
+        for chain in chains.iter().rev() {
+            let mut accounts = wanted(&chain.head, account);
+            let is_newer = |(name, points): (&String, &Points)| {
+                let Some(Choice { period, accounts, .. }) = &choice else { return true };
+                accounts.get(name).map_or(*period, |(_, chosen)| chosen.newest) < points.newest
+            };
+            if accounts.any(is_newer) {
+                let increments = chain.read(location, |period| limit.allows(period)).await?;
+                loaded.push(Loaded { chain, head: chain.head_after(&increments), increments });
+                choice = choose(&loaded, account);
+            }
+        }
+        let chosen = choice.iter().flat_map(|choice| choice.accounts.values());
+        let oldest_ms = chosen.map(|(_, points)| points.newest.begin_time_ms).min();
+        for broken in broken {
+            let is_in_time = manifest::time_of(&broken.name).is_none_or(|it| it <= limit.time_ms());
+            if broken.newest_ms.is_none() && choice.is_some() {
+                observer(Event::Note(format!("passing over {}: {}", broken.name, broken.error)));
+            } else if is_in_time && oldest_ms <= broken.newest_ms {
+                return Err(broken.error);
+            }
+        }
+        for (name, header) in unfinished {
+            if oldest_ms < Some(header.begin_time_ms) && header.begin_time_ms <= limit.time_ms() {
+                observer(Event::Note(format!("passing over {name}, which is unfinished")));
+            }
+        }
+        let choice = choice.ok_or_else(|| not_found(location, account, limit))?;
+        let lead = &loaded[choice.lead];
+        if choice.accounts.values().all(|(at, it)| *at == choice.lead && it.increment == 0) {
+            return Ok(Self::of_backup(location, lead.chain.base.clone()));
+        }
+        merge::merge(location, &loaded, &choice, account, observer).await
+    }
+}
+
+impl Limit {
+    fn allows(self, period: Period) -> bool {
+        match self {
+            Self::EndedBy(time_ms) => period.end_time_ms <= time_ms,
+            Self::BegunBy(time_ms) => period.begin_time_ms <= time_ms,
+        }
+    }
+
+    fn time_ms(self) -> u64 {
+        let (Self::EndedBy(time_ms) | Self::BegunBy(time_ms)) = self;
+        time_ms
+    }
+}
+
+fn wanted<'a>(
+    head: &'a Head,
+    account: Option<&'a str>,
+) -> impl Iterator<Item = (&'a String, &'a Points)> {
+    head.accounts.iter().filter(move |(name, _)| account.is_none_or(|wanted| wanted == *name))
+}
+
+fn newest(head: &Head, account: Option<&str>) -> Option<Points> {
+    wanted(head, account).map(|(_, points)| *points).max_by_key(|points| points.newest)
+}
+
+fn choose(loaded: &[Loaded<'_>], account: Option<&str>) -> Option<Choice> {
+    let leads = (0..loaded.len()).filter_map(|at| Some((at, newest(&loaded[at].head, account)?)));
+    let (lead, leading) = leads.max_by_key(|(_, points)| points.newest)?;
+    let head = &loaded[lead].head;
+    let existed = |points: &Points| points.deleted_in.is_none_or(|it| leading.increment < it);
+    let best = |name: &String, own: Points| {
+        let others = loaded.iter().enumerate();
+        let others = others.filter(|(_, it)| it.head.header.cluster_id == head.header.cluster_id);
+        let others = others.filter_map(|(at, it)| Some((at, *it.head.accounts.get(name)?)));
+        let newer = others.filter(|(_, it)| it.number == own.number && own.newest < it.newest);
+        newer.max_by_key(|(_, points)| points.newest).unwrap_or((lead, own))
+    };
+    let accounts = wanted(head, account).filter(|(_, points)| existed(points));
+    let accounts = accounts.map(|(name, points)| (name.clone(), best(name, *points))).collect();
+    Some(Choice { lead, period: leading.newest, accounts })
+}
+
+fn not_found(location: &Location, account: Option<&str>, limit: Limit) -> BackupError {
+    let of_account = account.map(|name| format!(" of the account {name}")).unwrap_or_default();
+    let mut problem = format!("there is no finished backup{of_account} in {}", location.name());
+    if limit.time_ms() <= TIME_MS_MAX {
+        let time = UNIX_EPOCH + Duration::from_millis(limit.time_ms());
+        let time = humantime::format_rfc3339_millis(time);
+        problem +=
+            &format!(" that had ended by {time}; `anchorhold backup status` shows the oldest");
+    }
+    BackupError::NotFound(problem)
+}

@@ -1,0 +1,293 @@
+//! `backup follow` under writes and faults. Restored points are judged against what the writers recorded.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anchorhold_client::AdminClient;
+
+use super::*;
+use crate::split::until_shards;
+
+const WRITERS: u32 = 3;
+/// Anchors that one writer changes in turn.
+const ANCHORS: usize = 12;
+const FOLLOW_KEY: &str = "aha_0123456789abcdef0123456789";
+
+/// One write, and the anchor after it.
+struct Write {
+    sent: SystemTime,
+    acknowledged: SystemTime,
+    anchor: Option<v1::Anchor>,
+}
+
+/// The writes to each anchor, in order.
+type History = BTreeMap<String, Vec<Write>>;
+
+/// A cluster with one account, and a location.
+struct Scene {
+    cluster: TestCluster,
+    account: TestAccount,
+    admin: AdminClient,
+    shell: Shell,
+    directory: tempfile::TempDir,
+    location: String,
+}
+
+/// The nodes' clock.
+fn now() -> SystemTime {
+    UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap()
+}
+
+fn time_of(value: &Value) -> SystemTime {
+    text(value).parse::<prost_types::Timestamp>().unwrap().try_into().unwrap()
+}
+
+fn time_text(time: SystemTime) -> String {
+    prost_types::Timestamp::from(time).to_string()
+}
+
+/// Creates, updates and deletes anchors of its own, and sets their maps.
+async fn write(client: &Client, writer: u32, stop: &AtomicBool) -> History {
+    let (mut history, mut ids) = (History::new(), vec![None::<String>; ANCHORS]);
+    for (step, slot) in
+        (1_u32..).zip((0..ANCHORS).cycle()).take_while(|_| !stop.load(Ordering::Relaxed))
+    {
+        let (sent, seed) = (now(), step * WRITERS + writer);
+        let anchor = match (ids[slot].clone(), step % 5) {
+            (None, _) => {
+                let request =
+                    v1::CreateAnchorRequest { anchor: Some(place(seed)), ..Default::default() };
+                client.create_anchor(request).await.unwrap().anchor
+            }
+            (Some(id), 0) => client.delete_anchor(id.as_str()).await.map(|_| None).unwrap(),
+            (Some(id), 1) => Some(set_map(client, &id, seed).await),
+            (Some(id), _) => {
+                let properties = [("step".to_owned(), format!("{seed:0>500}"))].into();
+                let anchor = Some(v1::Anchor { id, properties, ..Default::default() });
+                let request = v1::UpdateAnchorRequest { anchor, ..Default::default() };
+                client.update_anchor(request).await.unwrap().anchor
+            }
+        };
+        let id = anchor.as_ref().map(|anchor| anchor.id.clone());
+        let written = std::mem::replace(&mut ids[slot], id.clone()).or(id).unwrap();
+        history.entry(written).or_default().push(Write { sent, acknowledged: now(), anchor });
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    history
+}
+
+/// Checks that a point has every write acknowledged before it began, and none sent after it ended.
+fn judge(history: &History, restored: &Anchors, begin: SystemTime, end: SystemTime) {
+    assert!(restored.keys().all(|id| history.contains_key(id)));
+    for (id, writes) in history {
+        let certain = writes.partition_point(|write| write.acknowledged < begin);
+        let possible = writes.partition_point(|write| write.sent <= end);
+        let after = |count: usize| writes[..count].last().and_then(|write| write.anchor.as_ref());
+        let found = restored.get(id);
+        assert!(
+            (certain..=possible).any(|count| after(count) == found),
+            "{id}: {found:?} after {certain} writes"
+        );
+    }
+}
+
+impl Scene {
+    async fn start(settings: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let (key, location) = (directory.path().join("key"), directory.path().join("vault"));
+        std::fs::write(&key, FOLLOW_KEY).unwrap();
+        std::fs::create_dir(&location).unwrap();
+        let settings =
+            format!("{settings}\n[admin_keys.follow]\nrole = 'backup'\nfile = {key:?}\n");
+        let cluster = TestCluster::start(&settings).await.unwrap();
+        let account = cluster.account(2).await.unwrap();
+        let (admin, shell) = (operator(&cluster), Shell::new(&cluster, &account));
+        Self { cluster, account, admin, shell, directory, location: location.display().to_string() }
+    }
+
+    /// Its log goes to the file `log`.
+    fn follow(&self, flags: &[&str]) -> Resumed {
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.directory.path().join("log"));
+        let mut command =
+            self.shell.command(&["backup", "follow", &self.location, "--interval=200ms"]);
+        command.args(flags).env("ANCHORHOLD_ADMIN_KEY", FOLLOW_KEY).stderr(log.unwrap());
+        Resumed(Some(command.spawn().unwrap()))
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.directory.path().join("log")).unwrap()
+    }
+
+    fn backup(&self, verb: &str, flags: &[&str]) -> Value {
+        tokio::task::block_in_place(|| {
+            self.shell.json(&[&["backup", verb, &self.location], flags].concat())
+        })
+    }
+
+    /// Waits for a point that begins after this call, and returns its end.
+    async fn next_point(&self) -> SystemTime {
+        let since = now();
+        until("a new point", || async {
+            let status = self.shell.command(&["backup", "status", &self.location]);
+            let output = tokio::process::Command::from(status).output().await.unwrap();
+            assert!(output.status.success(), "{output:?}");
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+            let account = list(&status["accounts"]).first();
+            let account = account.filter(|account| since < time_of(&account["newest_begin_time"]));
+            account.map(|account| time_of(&account["newest_time"])).ok_or_else(|| self.log())
+        })
+        .await
+    }
+
+    async fn client(&self) -> Client {
+        client(&self.cluster, &self.account).await.with_deadline(Duration::from_secs(60))
+    }
+
+    async fn split(&self) {
+        let shard = shards(&self.admin, &self.account).await.remove(0);
+        let (shard_id, version) = (shard.shard_id, shard.epoch.unwrap().version);
+        let request = admin_v1::SplitShardRequest { shard_id, version, ..Default::default() };
+        until("the split", || self.admin.split_shard(request.clone())).await;
+        until_shards(&self.admin, &self.account, 3).await;
+    }
+
+    async fn merge(&self) {
+        let shard_id = shards(&self.admin, &self.account).await[2].shard_id;
+        until("the merge", || self.admin.merge_shard(admin_v1::MergeShardRequest { shard_id }))
+            .await;
+        until_shards(&self.admin, &self.account, 2).await;
+    }
+
+    /// Deletes the account and restores it. Returns what it then holds, and the report.
+    async fn restore_at(&self, time: SystemTime) -> (Anchors, Value) {
+        let account = self.account.number;
+        let request = admin_v1::DeleteAccountRequest { account, ..Default::default() };
+        self.admin.delete_account(request).await.unwrap();
+        let report = self.backup("restore", &["--at", &time_text(time)]);
+        assert!(time_of(&report["point_time"]) <= time, "{report}");
+        (stored(&self.client().await).await, report)
+    }
+
+    /// Follows through faults, and returns times to restore with the number of shards at each.
+    async fn cause_faults(&mut self, kills_nodes: bool) -> Vec<(SystemTime, usize)> {
+        let rounds = if is_long() { 6 } else { 1 };
+        let flags: &[&str] = if is_long() { &["--full-every=5s"] } else { &[] };
+        let (mut follow, mut times) = (self.follow(flags), Vec::new());
+        self.next_point().await;
+        for round in 0..rounds {
+            self.next_point().await;
+            self.split().await;
+            times.push((self.next_point().await, 3));
+            // The writes of this time are in the next increment, which a new process takes.
+            drop(follow);
+            self.merge().await;
+            follow = self.follow(flags);
+            self.next_point().await;
+            if kills_nodes {
+                self.cluster.kill(round % 3).unwrap();
+                times.push((self.next_point().await, 2));
+                self.cluster.restart(round % 3).unwrap();
+                self.cluster.wait_ready(&[round % 3]).await.unwrap();
+            }
+            self.next_point().await;
+            times.push((self.next_point().await, 2));
+        }
+        times
+    }
+
+    async fn check_points_under_faults(&mut self, kills_nodes: bool) {
+        let (client, stop) = (self.client().await, AtomicBool::new(false));
+        let writers = futures::future::join_all((0..WRITERS).map(|it| write(&client, it, &stop)));
+        let faults = async {
+            let times = self.cause_faults(kills_nodes).await;
+            stop.store(true, Ordering::Relaxed);
+            times
+        };
+        let (histories, times) = tokio::join!(writers, faults);
+        let history: History = histories.into_iter().flatten().collect();
+        for backup in list(&self.backup("list", &[])).iter().filter(|it| it["state"] == "finished")
+        {
+            self.backup("verify", &[text(&backup["name"])]);
+        }
+        for (time, count) in times {
+            let (restored, report) = self.restore_at(time).await;
+            judge(
+                &history,
+                &restored,
+                time_of(&report["point_begin_time"]),
+                time_of(&report["point_time"]),
+            );
+            assert_eq!(shards(&self.admin, &self.account).await.len(), count);
+        }
+    }
+
+    /// The text of all increments.
+    fn increments(&self) -> String {
+        let files = files_below(&Path::new(&self.location).join("increments")).into_iter();
+        let files = files.filter(|path| path.extension().is_some_and(|it| it == "json"));
+        files.map(|path| std::fs::read_to_string(path).unwrap()).collect()
+    }
+
+    /// Undoes a delete by its alias, in an account that was deleted and restored between two rounds.
+    async fn check_undelete(&self) {
+        let follow = self.follow(&["--metrics-address=127.0.0.1:0"]);
+        let earlier = self.next_point().await;
+        self.shell.json(&["anchor", "put", "--lat=1", "--lon=1", "--alias=lost"]);
+        self.next_point().await;
+        follow.signal(Signal::STOP);
+        self.restore_at(earlier).await;
+        follow.signal(Signal::CONT);
+        let door = self.shell.json(&["anchor", "put", "--lat=2", "--lon=2", "--alias=door"]);
+        let before = time_text(self.next_point().await);
+        self.client().await.delete_anchor("alias:door").await.unwrap();
+        self.next_point().await;
+        let restore =
+            |flags: &[&str]| self.backup("restore", flags)["accounts"][0]["restored"].clone();
+        assert_eq!(restore(&["--missing-only"]), 0, "the newest point has neither anchor");
+        assert_eq!(restore(&["--missing-only", "--at", &before, "--id=alias:door"]), 1);
+        assert_eq!(self.shell.json(&["anchor", "get", "alias:door"])["id"], door["id"]);
+        let early =
+            ["backup", "restore", &self.location, "--missing-only", "--at=2001-01-01T00:00:00Z"];
+        self.shell.fails(&early, NOT_FOUND, "had ended by 2001");
+
+        let log = self.log();
+        let address =
+            log.split_once("metrics are at http://").unwrap().1.split_once('/').unwrap().0;
+        let (mut port, mut page) = (std::net::TcpStream::connect(address).unwrap(), String::new());
+        std::io::Write::write_all(&mut port, b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+        std::io::Read::read_to_string(&mut port, &mut page).unwrap();
+        assert!(page.contains("\nanchorhold_backup_point_age_seconds "), "{page}");
+        follow.signal(Signal::TERM);
+        assert!(follow.finish().status.success());
+        self.backup("status", &["--check", "--max-age=1h"]);
+        let stale = ["backup", "status", &self.location, "--check", "--max-age=1ms"];
+        self.shell.fails(&stale, UNHEALTHY, &self.account.name);
+    }
+}
+
+fn files_below(directory: &Path) -> Vec<std::path::PathBuf> {
+    let paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_point_is_right_under_splits_merges_and_kills() {
+    let mut scene = Scene::start(IMPATIENT).await;
+    scene.check_points_under_faults(true).await;
+    assert!(scene.increments().contains("\"only_changes\": true"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_point_is_right_with_a_tiny_history_and_a_delete_can_be_undone() {
+    let settings = format!("{IMPATIENT}[limits]\nwatch_history_bytes_max = 4096\n");
+    let mut scene = Scene::start(&settings).await;
+    scene.check_points_under_faults(is_long()).await;
+    scene.check_undelete().await;
+    for file in files_below(Path::new(&scene.location)) {
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0, "{file:?}");
+    }
+    scene.shell.fails(&["backup", "prune", &scene.location, "--keep=7"], USAGE, "needs a unit");
+}
