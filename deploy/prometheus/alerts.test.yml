@@ -256,6 +256,34 @@ tests:
         eval_time: 9m
         exp_samples: []
 
+  - name: a backup is stale, recovers, fails to prune, and its follower disappears
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_backup_point_age_seconds{job="backup", instance="f"}'
+        values: 9x4 400x9 9x9 stale
+      - series: 'anchorhold_backup_failures_total{job="backup", instance="f", task="increment"}'
+        values: 0+1x24 stale
+      - series: 'anchorhold_backup_failures_total{job="backup", instance="f", task="prune"}'
+        values: 0x19 1x4 stale
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdBackupStale"}' }
+      - expr: *firing
+        eval_time: 22m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdBackupFailing", instance="f"}' }
+      - expr: *firing
+        eval_time: 100m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdBackupStale"}' }
+
   - name: damage and the first difference fire for an hour
     interval: 1m
     input_series:

@@ -193,6 +193,33 @@ groups:
             `anchorhold account quota set`.
           runbook: docs/quotas.md#when-a-quota-is-used-up
 
+  - name: anchorhold-backup
+    rules:
+      # The second half fires for a day after a follower was last scraped.
+      - alert: AnchorholdBackupStale
+        expr: |-
+          min by (job) (anchorhold_backup_point_age_seconds) > 300
+            or (
+              max by (job) (last_over_time(anchorhold_backup_point_age_seconds[1d]))
+                unless max by (job) (anchorhold_backup_point_age_seconds)
+            )
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "An account of {{ $labels.job }} has no recent backup, or `backup follow` does not run."
+          remedy: >-
+            `anchorhold backup status LOCATION` names the accounts, and the log of `backup follow` the cause.
+          runbook: docs/backup.md#monitor
+
+      - alert: AnchorholdBackupFailing
+        expr: increase(anchorhold_backup_failures_total{task!="increment"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The task {{ $labels.task }} of {{ $labels.job }} has failed in the last hour."
+          remedy: >-
+            Read the log of `backup follow`. If it names a damaged file, run `anchorhold backup verify`.
+          runbook: docs/backup.md#monitor
+
   - name: anchorhold-data
     rules:
       - alert: AnchorholdDataDamaged

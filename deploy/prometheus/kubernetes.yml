@@ -21,3 +21,13 @@ scrape_configs:
       - { source_labels: [__meta_kubernetes_pod_name], target_label: instance }
       - { source_labels: [__meta_kubernetes_pod_label_topology_kubernetes_io_region], target_label: node_region }
       - { source_labels: [__meta_kubernetes_pod_label_topology_kubernetes_io_zone], target_label: node_zone }
+  # Its name does not begin with `anchorhold`: the alerts would take it for a node.
+  - job_name: backup-anchorhold
+    kubernetes_sd_configs:
+      - role: pod
+        namespaces: { names: [anchorhold] }
+    relabel_configs:
+      - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name, __meta_kubernetes_pod_container_port_name]
+        regex: anchorhold-backup;metrics
+        action: keep
+      - { source_labels: [__meta_kubernetes_pod_name], target_label: instance }

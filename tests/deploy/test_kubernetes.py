@@ -107,6 +107,18 @@ class Kubernetes(EngineTest):
         rows = [it for it in pod.ask("node", "list") if it["peer_address"].startswith(pod.host)]
         return sorted(rows, key=lambda it: it["node_id"])
 
+    def test_the_backup_pod_is_no_node_and_its_arguments_are_understood(self) -> None:
+        printed = run("kubectl", "kustomize", ROOT / "deploy/kubernetes/backup")
+        template = yaml.safe_load(printed)["spec"]["template"]
+        self.assertNotEqual(
+            template["metadata"]["labels"], self.set["spec"]["selector"]["matchLabels"]
+        )
+        [container] = template["spec"]["containers"]
+        words = [it.replace("$(BACKUP_LOCATION)", "s3://bucket") for it in container["args"]]
+        command = [self.image.files["/usr/local/bin/anchorhold"], *words, "--endpoint=127.0.0.1:9"]
+        done = subprocess.run(command, capture_output=True, text=True, env={})
+        self.assertIn("no admin key is given", done.stderr)
+
     def test_pods_form_a_cluster_and_are_replaced(self):
         nowhere = self.create(0, zone="")
         done = subprocess.run(nowhere.enter(self.spec["command"]), capture_output=True, text=True)

@@ -48,9 +48,11 @@ class Monitoring(unittest.TestCase):
         self.assertIn("anchorhold_region_sync_lag_seconds", wanted)
         demo = self.start_paired_regions()
         context = ssl.create_default_context(cafile=demo["ca_file"])
+        urls = [f"https://{node['http_address']}/metrics" for node in demo["nodes"]]
+        urls.append(self.start_follower())
 
         def all_are_served():
-            served = labels_by_metric("".join(scrape(node, context) for node in demo["nodes"]))
+            served = labels_by_metric("".join(scrape(url, context) for url in urls))
             missing = [
                 name
                 for name, labels in wanted.items()
@@ -66,6 +68,7 @@ class Monitoring(unittest.TestCase):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         anchors, data, printed = directory / "one.csv", directory / "demo", directory / "demo.json"
         anchors.write_text("lat,lon\n47,8\n")
+        self.data = data
         flags = ["--regions=2", "--tls", f"--anchors={anchors}", f"--data-dir={data}", "-ojson"]
         output = self.enterContext(printed.open("w"))
         process = subprocess.Popen([binary, "demo", *flags], stdout=output)
@@ -80,9 +83,19 @@ class Monitoring(unittest.TestCase):
         run(binary, "account", "quota", "set", "demo", "--anchors=10", f"--demo={data}")
         return json.loads(printed.read_text())
 
+    def start_follower(self) -> str:
+        """Follows the demo, and returns the URL of its metrics."""
+        log = self.data.with_name("follow.log")
+        command = [os.environ["ANCHORHOLD_BINARY"], "backup", "follow", str(log.with_name("vault"))]
+        flags = [f"--demo={self.data}", "--metrics-address=127.0.0.1:0"]
+        process = subprocess.Popen([*command, *flags], stderr=self.enterContext(log.open("w")))
+        self.addCleanup(process.wait)
+        self.addCleanup(process.terminate)
+        wait_for("the follower", lambda: "/metrics" in log.read_text())
+        return str(re.findall(r"http://\S+/metrics", log.read_text())[0])
 
-def scrape(node, context):
-    url = f"https://{node['http_address']}/metrics"
+
+def scrape(url, context):
     with urllib.request.urlopen(url, timeout=30, context=context) as response:
         return re.sub(r"(?m)^#.*", "", response.read().decode())
 

@@ -55,9 +55,10 @@ class Installed(EngineTest):
         machine = Container(self.engine, "c.example.com", Image(), {}, mounts, read_only=False)
         machine.run("dpkg", "--no-triggers", "--install", f"/packages/{DEB.name}")
         path = "/lib/systemd/system/anchorhold.service"
+        units = f"{path} /lib/systemd/system/anchorhold-backup.service"
         # It exits with 0 even for a setting that it does not know.
         self.assertEqual(
-            machine.run("sh", "-c", f"systemd-analyze verify --man=no {path} 2>&1"), ""
+            machine.run("sh", "-c", f"systemd-analyze verify --man=no {units} 2>&1"), ""
         )
         unit = dict(re.findall(r"(?m)^(\w+)=(.*)", machine.run("cat", path)))
         settings = self.configure(machine)

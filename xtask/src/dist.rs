@@ -129,9 +129,11 @@ fn tarball(release: &Release<'_>) -> anyhow::Result<String> {
     let name = format!("anchorhold-{}-{}-linux", release.version, env::consts::ARCH);
     let tree = Tree::new(release.scratch.join(&name));
     tree.add_program(release, "", "site-functions")?;
-    let unit = fs::read_to_string(release.root.join("deploy/package/anchorhold.service"))?;
-    let unit = unit.replace("=/usr/bin/", "=/usr/local/bin/");
-    tree.write("lib/systemd/system/anchorhold.service", unit)?;
+    for name in ["anchorhold.service", "anchorhold-backup.service"] {
+        let unit = fs::read_to_string(release.root.join("deploy/package").join(name))?;
+        let unit = unit.replace("=/usr/bin/", "=/usr/local/bin/");
+        tree.write(&format!("lib/systemd/system/{name}"), unit)?;
+    }
     let sample = release.root.join("deploy/package/anchorhold.toml");
     tree.copy(&sample, "share/doc/anchorhold/anchorhold.toml")?;
     tree.copy(&release.root.join("LICENSE"), "share/doc/anchorhold/LICENSE")?;

@@ -20,6 +20,7 @@ pub(super) fn pack(release: &Release<'_>) -> anyhow::Result<Option<String>> {
     tree.add_program(release, "usr/", "vendor-completions")?;
     for (source, path) in [
         ("anchorhold.service", "lib/systemd/system/anchorhold.service"),
+        ("anchorhold-backup.service", "lib/systemd/system/anchorhold-backup.service"),
         ("anchorhold.toml", "etc/anchorhold/anchorhold.toml"),
         ("debian/copyright", "usr/share/doc/anchorhold/copyright"),
     ] {

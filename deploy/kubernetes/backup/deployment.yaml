@@ -1,0 +1,48 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: anchorhold-backup
+spec:
+  # A location needs one follower.
+  replicas: 1
+  strategy: { type: Recreate }
+  template:
+    spec:
+      automountServiceAccountToken: false
+      # They would add ANCHORHOLD_* variables.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 6480
+        runAsGroup: 6480
+        fsGroup: 6480
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: follow
+          image: anchorhold
+          args: [backup, follow, $(BACKUP_LOCATION), --keep=7d, "--metrics-address=0.0.0.0:6483"]
+          # BACKUP_LOCATION, ANCHORHOLD_ADMIN_KEY with the role backup, and the bucket's credentials.
+          envFrom:
+            - secretRef: { name: anchorhold-backup }
+          env:
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - { name: ANCHORHOLD_ENDPOINTS, value: "anchorhold-client.$(NAMESPACE).svc.cluster.local:6480" }
+            - { name: ANCHORHOLD_CA_FILE, value: /etc/anchorhold/tls/ca.crt }
+          ports:
+            - { name: metrics, containerPort: 6483 }
+          resources:
+            requests: { cpu: 100m, memory: 256Mi }
+            limits: { memory: 1Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: ca, mountPath: /etc/anchorhold/tls, readOnly: true }
+            # For a `backup restore` that is run in this pod.
+            - { name: tmp, mountPath: /tmp }
+      volumes:
+        # Without the nodes' private key.
+        - { name: ca, secret: { secretName: anchorhold-tls, items: [{ key: ca.crt, path: ca.crt }] } }
+        - { name: tmp, emptyDir: {} }
