@@ -7,6 +7,7 @@ mod access;
 mod administrators;
 mod alias_repair;
 mod aliases;
+mod backup;
 mod belonging;
 mod deadlines;
 mod fencing;
