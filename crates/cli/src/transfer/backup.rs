@@ -185,15 +185,14 @@ impl RestoreArgs {
         let Point { location, backup, .. } = &point;
         report::tell_point(&point);
         report::warn_of_left_out(&backup.manifest);
-        let ids = self.ids(&point).await.map_err(with_exit_code)?;
+        let mut ids = self.ids(&point).await.map_err(with_exit_code)?;
         if let (Some(only), None) = (&backup.manifest.header.only_account, account) {
             output::tell(&format!("warning: this backup holds only the account {only}"));
         }
         let v1::Filter { properties, tags_all, tags_any } = self.filter.to_wire();
         let filter = FilterSpec { properties, tags_all, tags_any, ..FilterSpec::default() };
-        let mut ids: BTreeSet<AnchorId> = self.id.into_iter().collect();
         if !self.range.is_empty() {
-            let found = anchorhold_backup::ids_in_ranges(&location, &backup, &self.range).await;
+            let found = anchorhold_backup::ids_in_ranges(location, backup, &self.range).await;
             ids = found.map_err(with_exit_code)?;
         }
         let options = RestoreOptions {
