@@ -37,7 +37,9 @@ async fn send(
     ends: bool,
 ) -> Response<Body> {
     let rest = stream::pending().take(usize::from(!ends));
-    let body = stream::iter([Ok::<_, Infallible>(Bytes::from(bytes))]).chain(rest);
+    // HTTP/2 closes a connection that sends many empty frames.
+    let first = Some(Bytes::from(bytes)).filter(|bytes| !bytes.is_empty());
+    let body = stream::iter(first.map(Ok::<_, Infallible>)).chain(rest);
     let request = Request::post(path)
         .header("content-type", "application/grpc")
         .header("authorization", format!("Bearer {key}"))
@@ -145,7 +147,8 @@ async fn one_subject_leaves_multiplexed_streams_for_the_others(cluster: &Cluster
         let path = "/anchorhold.v1.MultiplexService/Multiplex";
         let channel = Endpoint::from_shared(format!("http://{}", client_address(cluster))).unwrap();
         let channel = channel.connect_lazy();
-        join_all((0..600).map(|_| send(channel.clone(), token, path, Vec::new(), false))).await
+        let send = |_| send(channel.clone(), token, path, Vec::new(), false);
+        stream::iter(0..600).then(send).collect::<Vec<_>>().await
     };
     let refused = |responses: &[Response<Body>]| {
         let statuses = responses.iter().filter_map(|it| Status::from_header_map(it.headers()));
