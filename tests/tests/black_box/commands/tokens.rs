@@ -91,8 +91,13 @@ async fn an_issuer_is_trusted_with_a_warning_while_it_is_down() {
     let plain =
         format!("account issuer set {number} http://id.example --audience a --role-claim r");
     shell.fails(&words(&plain), USAGE, "https://");
-    let listed = shell.json(&["account", "issuer", "list", &number]);
-    assert_eq!((&listed[0]["url"], &listed[0]["own"]), (&url.as_str().into(), &true.into()));
+    let listed = || {
+        let listed = shell.json(&["account", "issuer", "list", &number]);
+        json!([listed[0]["url"], listed[0]["own"], listed[1]])
+    };
+    assert_eq!(listed(), json!([url, true, null]));
+    shell.json(&words(&format!("account issuer set {issuer} --default-role reader")));
+    assert_eq!(listed(), json!([url, false, null]));
     shell.json(&words(&format!("account issuer remove {issuer}")));
     shell.fails(&words(&format!("account issuer remove {issuer}")), NOT_FOUND, "no issuer");
     closing.abort();
