@@ -15,6 +15,7 @@ use anchorhold_proto::{Failure, Reason};
 use axum::http::{Request, Response, header};
 use futures::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::body::Body;
@@ -24,11 +25,11 @@ use tower::{Layer, Service};
 
 use super::authorize::Attempt;
 use super::cluster_check::ClusterId;
-use super::request_budget::Meter;
+use super::request_budget::{Meter, RequestBudget};
 use super::response_guard::{MULTIPLEX, Recipient};
 use crate::api::{Door, count_failure};
 use crate::auth::policy;
-use crate::core::fair_budget::{FairBudget, Holder};
+use crate::core::fair_budget::Holder;
 use crate::core::response_budget::until_sent;
 use crate::telemetry::spans::CallSpan;
 
@@ -50,8 +51,7 @@ pub(crate) struct Gate<Inner> {
     cluster_id: ClusterId,
     /// Places for calls of reflection.
     reflections: Arc<Semaphore>,
-    /// Bytes of the requests that are received or worked on.
-    received: Arc<FairBudget>,
+    received: RequestBudget,
     stopping: watch::Receiver<bool>,
     inner: Inner,
 }
@@ -61,12 +61,12 @@ pub(crate) fn layer<Inner>(
     stopping: watch::Receiver<bool>,
 ) -> impl Layer<Inner, Service = Gate<Inner>> + Clone + use<Inner> {
     let reflections = Arc::new(Semaphore::new(REFLECTIONS_MAX));
-    let received = Arc::new(FairBudget::default());
+    let received = RequestBudget::new(Handle::current().metrics().num_workers());
     layer_fn(move |inner| Gate {
         door: door.clone(),
         cluster_id: ClusterId::of(&door.core.host),
         reflections: Arc::clone(&reflections),
-        received: Arc::clone(&received),
+        received: received.clone(),
         stopping: stopping.clone(),
         inner,
     })
@@ -118,7 +118,7 @@ where
         let next = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, next);
         let (door, reflections) = (self.door.clone(), Arc::clone(&self.reflections));
-        let received = Arc::clone(&self.received);
+        let received = self.received.clone();
         let is_reflection = request.uri().path().starts_with(REFLECTION);
         let stopping = is_reflection.then(|| self.stopping.clone());
         let is_served = |path: &str| policy::rule(path).is_some();

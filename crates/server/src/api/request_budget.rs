@@ -5,6 +5,9 @@
 //! which takes no memory, and the decoder gets its last bytes only if there is room for the result. The
 //! size that gzip states at its end is of no use for this: the client chooses it.
 //!
+//! Large messages are decoded a few at a time. Admission sees a request only after that, and hundreds of
+//! them in the runtime's queue would hold up Raft's heartbeats for longer than an election timeout.
+//!
 //! Small messages are not counted, nor those of a multiplexed stream: the limits on calls bound them.
 
 use std::io::{self, Read as _};
@@ -16,6 +19,7 @@ use futures::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
 use metrics::counter;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -34,9 +38,24 @@ const HEADER_BYTES: usize = 5;
 #[derive(Clone, Default)]
 pub(super) struct Reservation(Arc<Mutex<Option<Share>>>);
 
+/// What the requests of one node share.
+#[derive(Clone)]
+pub(super) struct RequestBudget {
+    /// Bytes of the requests that are received or worked on.
+    bytes: Arc<FairBudget>,
+    decoders: Arc<Semaphore>,
+}
+
+impl RequestBudget {
+    /// `decoders` is the number of large messages that may be ready to be decoded at once.
+    pub(super) fn new(decoders: usize) -> Self {
+        Self { bytes: Arc::default(), decoders: Arc::new(Semaphore::new(decoders)) }
+    }
+}
+
 /// Follows the one message of a request.
 pub(super) struct Meter {
-    budget: Arc<FairBudget>,
+    budget: RequestBudget,
     holder: Holder,
     method: &'static str,
     bytes_max: usize,
@@ -51,7 +70,7 @@ pub(super) struct Meter {
 
 impl Meter {
     pub(super) fn new(
-        budget: Arc<FairBudget>,
+        budget: RequestBudget,
         holder: Holder,
         method: &'static str,
         limits: &Limits,
@@ -72,12 +91,31 @@ impl Meter {
     /// The same body, which fails with OVERLOADED if there is no room for its message.
     pub(super) fn wrap(mut self, body: Body) -> (Body, Reservation) {
         let reservation = self.reservation.clone();
-        let frames = BodyStream::new(body).map(move |frame| {
-            let frame = frame?;
-            frame.data_ref().map_or(Ok(()), |data| self.receive(data))?;
-            Ok::<_, Status>(frame)
+        let frames = BodyStream::new(body).then(move |frame| {
+            let checked = frame.and_then(|frame| {
+                let is_last_of_large = frame.data_ref().map_or(Ok(false), |data| {
+                    self.receive(data).map(|()| !data.is_empty() && self.has_large_message())
+                })?;
+                Ok((frame, is_last_of_large.then(|| Arc::clone(&self.budget.decoders))))
+            });
+            async move {
+                let (frame, decoders) = checked?;
+                if let Some(decoders) = decoders {
+                    // Every task that is ready runs once before each of these messages is decoded.
+                    let _permit = decoders.acquire().await;
+                    tokio::task::yield_now().await;
+                }
+                Ok::<_, Status>(frame)
+            }
         });
         (Body::new(StreamBody::new(frames)), reservation)
+    }
+
+    /// Whether the message is counted, and all of it has arrived.
+    fn has_large_message(&self) -> bool {
+        let [_, length @ ..] = self.header;
+        self.received == HEADER_BYTES + u32::from_be_bytes(length) as usize
+            && self.reservation.0.lock().is_some()
     }
 
     fn receive(&mut self, data: &[u8]) -> Result<(), Status> {
@@ -114,7 +152,7 @@ impl Meter {
         if bytes <= SMALL_BYTES {
             return Ok(());
         }
-        let Some(share) = self.budget.try_take(&self.holder, bytes, self.bytes_max) else {
+        let Some(share) = self.budget.bytes.try_take(&self.holder, bytes, self.bytes_max) else {
             counter!(name::REFUSED_TOTAL, "reason" => "received_bytes").increment(1);
             let message = "the node holds as many bytes of this caller's requests as it may \
                            (limits.received_bytes_max)";
@@ -136,18 +174,21 @@ fn inflated_bytes(compressed: &[u8], bytes_max: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use anchorhold_model::AccountNumber;
     use anchorhold_proto::reason_of;
     use flate2::Compression;
     use flate2::read::GzEncoder;
+    use http_body_util::{BodyExt as _, Full};
 
     use super::*;
 
     const BYTES_MAX: usize = 64 << 10;
 
-    fn meter(budget: &Arc<FairBudget>) -> Meter {
+    fn meter(budget: &RequestBudget) -> Meter {
         let limits = Limits { received_bytes_max: BYTES_MAX, ..Limits::default() };
-        Meter::new(Arc::clone(budget), Holder::keys_of(Some(AccountNumber(1))), "Locate", &limits)
+        Meter::new(budget.clone(), Holder::keys_of(Some(AccountNumber(1))), "Locate", &limits)
     }
 
     fn message(flag: u8, content: &[u8]) -> Vec<u8> {
@@ -163,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_message_counts_with_its_inflated_size_however_it_is_split_and_whatever_it_states() {
-        let budget = Arc::new(FairBudget::default());
+        let budget = RequestBudget::new(1);
         let understated = [gzip(BYTES_MAX), 1_u32.to_le_bytes().to_vec()].concat();
         let large = [
             message(0, &vec![7; BYTES_MAX]),
@@ -181,13 +222,40 @@ mod tests {
             assert_eq!(reason_of(&refused), Some(Reason::Overloaded));
             meter(&budget).receive(&message(1, &gzip(100))).expect("a small one passes");
             drop(first);
-            assert!(budget.is_unused());
+            assert!(budget.bytes.is_unused());
         }
     }
 
     #[test]
     fn a_second_message_does_not_reach_the_decoder() {
         let two = [message(0, b"x"), message(1, &gzip(BYTES_MAX))].concat();
-        assert_eq!(meter(&Arc::default()).receive(&two).unwrap_err().code(), tonic::Code::Internal);
+        let refused = meter(&RequestBudget::new(1)).receive(&two).unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::Internal);
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_between_large_messages_that_arrive_together() {
+        const REQUESTS: usize = 100;
+        let (budget, decoded) = (RequestBudget::new(1), Arc::new(AtomicUsize::new(0)));
+        for _ in 0..REQUESTS {
+            let meter = Meter::new(budget.clone(), Holder::keys_of(None), "", &Limits::default());
+            let content = Full::from(message(0, &[7; SMALL_BYTES + 1]));
+            let ((body, reservation), decoded) = (meter.wrap(Body::new(content)), decoded.clone());
+            tokio::spawn(async move {
+                body.collect().await.unwrap();
+                decoded.fetch_add(1, Ordering::Relaxed);
+                drop(reservation);
+            });
+        }
+        let heartbeats = tokio::spawn(async move {
+            let mut before = 0;
+            while before < REQUESTS {
+                let now = decoded.load(Ordering::Relaxed);
+                assert!(now - before <= 2, "it waited for {} messages", now - before);
+                before = now;
+                tokio::task::yield_now().await;
+            }
+        });
+        heartbeats.await.unwrap();
     }
 }
