@@ -2,11 +2,12 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anchorhold_consensus::Clock;
+use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_model::Timestamp;
 
 use anchorhold_proto::admin_v1::account_service_client::AccountServiceClient;
@@ -17,7 +18,11 @@ use anchorhold_proto::admin_v1::{CreateAccountRequest, GetClusterStatusRequest};
 use anchorhold_proto::v1::anchor_service_client::AnchorServiceClient;
 use anchorhold_proto::v1::locate_service_client::LocateServiceClient;
 use anchorhold_proto::{admin_v1, v1};
-use anchorhold_server::{Addresses, AdminKey, ConfigError, Node, NodeConfig, NodeError, NodeSeams};
+use anchorhold_server::{
+    Addresses, AdminKey, ConfigError, Listen, Listening, Node, NodeConfig, NodeError, NodeSeams,
+};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::service::interceptor::InterceptedService;
@@ -48,6 +53,29 @@ impl Clock for AheadClock {
     }
 }
 
+/// Takes free ports from below the range of outgoing connections, each once. Another test's connection
+/// could take the port of a stopped node, and keep it for a minute after it is closed.
+struct LowPorts(Arc<dyn Listen>);
+
+impl Listen for LowPorts {
+    fn listen(&self, mut address: SocketAddr) -> BoxFuture<'_, std::io::Result<Listening>> {
+        static NEXT: LazyLock<AtomicU16> =
+            LazyLock::new(|| AtomicU16::new(StdRng::from_os_rng().random_range(10_000..30_000)));
+        if address.port() != 0 {
+            return self.0.listen(address);
+        }
+        Box::pin(async move {
+            loop {
+                address.set_port(NEXT.fetch_add(1, Ordering::Relaxed));
+                match self.0.listen(address).await {
+                    Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {}
+                    bound => return bound,
+                }
+            }
+        })
+    }
+}
+
 /// A node on threads of its own: what it leaves behind when it stops, such as the connections that
 /// its peers keep open, ends with them.
 pub(crate) struct Running {
@@ -67,6 +95,7 @@ impl Running {
         let mut seams = NodeSeams::real();
         seams.clock = Arc::new(AheadClock { real: seams.clock, ahead_ms: Arc::clone(ahead_ms) });
         seams.open = Arc::new(TimedStores { stores: seams.open, slow: Arc::clone(slow) });
+        seams.listen = Arc::new(LowPorts(seams.listen));
         let build = Node::build(config, seams);
         let built = running.runtime.as_ref().unwrap().spawn(build).await.unwrap();
         running.node = Some(built?);
@@ -139,6 +168,11 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
         Ok(found) => found,
         Err(_) => panic!("never happened: {what}"),
     }
+}
+
+fn is_still_held(error: &NodeError) -> bool {
+    matches!(error, NodeError::Listen { .. })
+        || matches!(error, NodeError::Store { reason, .. } if reason.contains("in use"))
 }
 
 fn config(dir: &TempDir, zone: usize) -> NodeConfig {
@@ -375,8 +409,10 @@ impl Cluster {
             async move {
                 match Running::build(config, &ahead_ms, &slow).await {
                     Ok(node) => Some(Ok(node)),
-                    Err(NodeError::Listen { .. }) => None,
-                    Err(NodeError::Store { reason, .. }) if reason.contains("in use") => None,
+                    Err(error) if is_still_held(&error) => {
+                        eprintln!("node {node} does not start yet: {error}");
+                        None
+                    }
                     Err(error) => Some(Err(error)),
                 }
             }
