@@ -1,3 +1,5 @@
+use std::sync::Arc;
+
 use anchorhold_model::catalog::Failover;
 use anchorhold_model::{Replica, ReplicaId, ReplicaRole};
 use proptest::prelude::*;
@@ -25,7 +27,7 @@ type Held = BTreeMap<NodeId, Vec<ShardDescriptor>>;
 fn plan_with(held: &Held, change: impl FnOnce(&mut BTreeMap<NodeId, NodeDetails>)) -> RecoveryPlan {
     let mut catalog = catalog();
     catalog.counters.next_node = 10;
-    catalog.shards.insert(whole().shard_id, whole());
+    Arc::make_mut(&mut catalog.shards).insert(whole().shard_id, whole());
     let lost = (1..=9).map(node).filter(|node| !held.contains_key(node));
     let failover = Failover::recovery(2, lost, &catalog);
     let (mut reports, mut details) = (BTreeMap::new(), BTreeMap::new());
