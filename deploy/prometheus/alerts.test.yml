@@ -295,7 +295,9 @@ tests:
     input_series:
       - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
         values: 1x200
-      - series: 'anchorhold_backup_point_age_seconds{job="backup", instance="f"}'
+      - series: 'anchorhold_backup_point_age_seconds{job="backup", instance="g", location="healthy"}'
+        values: 5x200
+      - series: 'anchorhold_backup_point_age_seconds{job="backup", instance="f", location="vault"}'
         values: 9x4 400x9 9x9 stale
       - series: 'anchorhold_backup_failures_total{job="backup", instance="f", task="increment"}'
         values: 0+1x24 stale

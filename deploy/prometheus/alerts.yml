@@ -203,15 +203,15 @@ groups:
       # The second half fires for a day after a follower was last scraped.
       - alert: AnchorholdBackupStale
         expr: |-
-          min by (job) (anchorhold_backup_point_age_seconds) > 300
+          min by (job, location) (anchorhold_backup_point_age_seconds) > 300
             or (
-              max by (job) (last_over_time(anchorhold_backup_point_age_seconds[1d]))
-                unless max by (job) (anchorhold_backup_point_age_seconds)
+              max by (job, location) (last_over_time(anchorhold_backup_point_age_seconds[1d]))
+                unless max by (job, location) (anchorhold_backup_point_age_seconds)
             )
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "An account of {{ $labels.job }} has no recent backup, or `backup follow` does not run."
+          summary: "An account has no recent backup in {{ $labels.location }}, or `backup follow` does not run."
           remedy: >-
             `anchorhold backup status LOCATION` names the accounts, and the log of `backup follow` the cause.
           runbook: docs/backup.md#monitor

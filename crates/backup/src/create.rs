@@ -283,9 +283,13 @@ pub(crate) async fn finish(
     header: Header,
     accounts: Vec<admin_v1::BackupAccount>,
     shards: &BTreeMap<Key, Shard>,
-    left_out: Vec<LeftOut>,
+    mut left_out: Vec<LeftOut>,
 ) -> Result<Manifest, BackupError> {
+    let mut copied: BTreeSet<String> = accounts.iter().map(|it| it.name.clone()).collect();
     let (accounts, file) = write_accounts(location, name, accounts).await?;
+    copied.retain(|name| accounts.iter().all(|it| it.name != *name));
+    let reason = "was left out by the run that this one resumed";
+    left_out.extend(copied.into_iter().map(|account| LeftOut { account, reason: reason.into() }));
     let entries = accounts.iter().map(|account| {
         let whole = KeyRange::of_account(AccountNumber(account.number));
         let shards = shards.range(whole.start..).take_while(|(start, _)| whole.contains(**start));

@@ -83,7 +83,8 @@ impl Inventory {
                     format!("missing or replaced, and {} builds on it", chain::directory(&name));
                 (Some(head), BackupError::damaged(&manifest::path(&name, MANIFEST), problem))
             }
-            Ok(None) if location.files(&chain::directory(&name)).await?.is_empty() => return Ok(()),
+            // A follower may have written a round's pages before it found its chain removed.
+            Ok(None) if chain::last_number(location, &name).await? == 0 => return Ok(()),
             Ok(None) => (None, BackupError::damaged(&path, "missing")),
             Err(error @ (BackupError::Damaged(_) | BackupError::UnknownFormat { .. })) => {
                 (None, error)

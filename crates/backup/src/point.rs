@@ -18,6 +18,7 @@ use anchorhold_proto::limits::TIME_MS_MAX;
 use crate::chain::{Chain, Head, Increment, Period, Points};
 use crate::cluster::Cluster;
 use crate::inventory::Inventory;
+use crate::manifest::Header;
 use crate::{Backup, BackupError, Event, Location, Observer, manifest};
 
 /// A restorable state, as a backup that [`crate::restore()`] takes.
@@ -98,12 +99,15 @@ impl Point {
         let Inventory { mut chains, broken, unfinished } = Inventory::read(location).await?;
         chains.retain(|chain| limit.allows(Head::of(&chain.base.manifest).period));
         chains.sort_by_key(|chain| newest(&chain.head, account).map(|points| points.newest));
-        let (mut loaded, mut choice) = (Vec::new(), None::<Choice>);
+        let (mut loaded, mut choice) = (Vec::<Loaded<'_>>::new(), None::<Choice>);
         for chain in chains.iter().rev() {
             let mut accounts = wanted(&chain.head, account);
             let is_newer = |(name, points): (&String, &Points)| {
-                let Some(Choice { period, accounts, .. }) = &choice else { return true };
-                accounts.get(name).map_or(*period, |(_, chosen)| chosen.newest) < points.newest
+                let Some(Choice { lead, period, accounts }) = &choice else { return true };
+                match accounts.get(name) {
+                    Some((_, chosen)) => chosen.newest < points.newest,
+                    None => *period < points.newest || loaded[*lead].head.behind.contains(name),
+                }
             };
             if accounts.any(is_newer) {
                 let increments = chain.read(location, |period| limit.allows(period)).await?;
@@ -173,7 +177,20 @@ fn choose(loaded: &[Loaded<'_>], account: Option<&str>) -> Option<Choice> {
         newer.max_by_key(|(_, points)| points.newest).unwrap_or((lead, own))
     };
     let accounts = wanted(head, account).filter(|(_, points)| existed(points));
-    let accounts = accounts.map(|(name, points)| (name.clone(), best(name, *points))).collect();
+    let accounts = accounts.map(|(name, points)| (name.clone(), best(name, *points)));
+    // One that this chain has never been able to read.
+    let unread =
+        head.behind.iter().filter(|it| account.is_none() && !head.accounts.contains_key(*it));
+    let unread = unread.filter_map(|name| {
+        let Header { cluster_id, only_account, .. } = &head.header;
+        let others = loaded.iter().enumerate();
+        let others =
+            others.filter(|(_, it)| it.head.has_scope(cluster_id, only_account.as_deref()));
+        let others = others.filter_map(|(at, it)| Some((at, *it.head.accounts.get(name)?)));
+        let present = others.filter(|(_, points)| points.deleted_in.is_none());
+        Some((name.clone(), present.max_by_key(|(_, points)| points.newest)?))
+    });
+    let accounts = accounts.chain(unread).collect();
     Some(Choice { lead, period: leading.newest, accounts })
 }
 

@@ -130,7 +130,9 @@ async fn the_newest_backup_is_finished_whatever_its_name_and_a_later_format_is_r
     verify(&location, &find(&location, Some("keep"), None, &drop).await.unwrap(), &drop)
         .await
         .unwrap();
-    assert!(matches!(list(&location).await.unwrap()[1].status, Status::Unfinished(_)));
+    let listed = list(&location).await.unwrap();
+    assert!(listed.iter().map(|it| &it.name).eq(["keep", &finished, &begun]), "by time");
+    assert!(matches!(listed[2].status, Status::Unfinished(_)));
 
     std::fs::rename(backups.join(&finished), backups.join("a-name")).unwrap();
     assert_eq!(verify_newest(&location).await.unwrap(), "a-name");

@@ -43,6 +43,5 @@ spec:
             # For a `backup restore` that is run in this pod.
             - { name: tmp, mountPath: /tmp }
       volumes:
-        # Without the nodes' private key.
-        - { name: ca, secret: { secretName: anchorhold-tls, items: [{ key: ca.crt, path: ca.crt }] } }
+        - { name: ca, configMap: { name: anchorhold-ca } }
         - { name: tmp, emptyDir: {} }

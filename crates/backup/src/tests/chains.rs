@@ -221,6 +221,38 @@ async fn an_account_that_is_behind_or_deleted_keeps_its_newest_point_of_any_chai
 }
 
 #[tokio::test]
+async fn an_account_that_the_newest_chain_never_read_comes_from_the_one_before() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    Followed::new(&location, 1_000, 2, &[app(1, "a1"), version(2, 1, "o1")]).await;
+    let mut new = Followed::new(&location, 2_000, 1, &[app(1, "a2")]).await;
+    (new.accounts, new.behind) = (2, ["other".to_owned()].into());
+    new.append(3_000, vec![]).await.unwrap();
+    assert_eq!(state(&location, None, u64::MAX).await.unwrap(), "a2 o1");
+}
+
+#[tokio::test]
+async fn pages_of_a_round_whose_chain_was_removed_are_no_damage() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    Followed::new(&location, 2_000, 1, &[app(1, "a2")]).await;
+    let removed = crate::chain::directory(&manifest::backup_name(1_000, 0));
+    write_shard(&location, &removed, KeyRange::of_account(ACCOUNT), vec![app(1, "a1")], &[]).await;
+    assert_eq!(state(&location, None, u64::MAX).await.unwrap(), "a2");
+    assert_eq!(status(&location).await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_resumed_backup_records_the_accounts_that_the_first_run_left_out() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    let first = Begun::new(&location, 1_000, 1, &[]).await.finish(&location).await;
+    location.remove(&manifest::path(&first.name, manifest::MANIFEST)).await.unwrap();
+    let resumed = Begun::new(&location, 1_000, 2, &[]).await.finish(&location).await.manifest;
+    assert_eq!((resumed.accounts.len(), &*resumed.left_out[0].account), (1, "other"));
+}
+
+#[tokio::test]
 async fn any_missing_or_altered_file_of_a_chain_is_damage_and_never_an_older_state() {
     let directory = tempfile::tempdir().unwrap();
     let location = open(&directory);

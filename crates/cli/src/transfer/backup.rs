@@ -98,7 +98,7 @@ struct RestoreArgs {
     backup: Option<String>,
     /// Restore the newest point that had ended by this time, such as 2027-01-31T12:00:00Z, or 10m for ten
     /// minutes ago
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "backup")]
+    #[arg(long, value_name = "TIME", value_parser = points::past_moment, conflicts_with = "backup")]
     at: Option<Moment>,
     /// Only this account
     #[arg(long, value_name = "NAME")]
@@ -226,7 +226,9 @@ impl RestoreArgs {
         }
         // Only a time before 1970 cannot be converted, and no point had ended by then.
         let at_ms = self.at.map(|at| time_from_wire(at.in_past()).unwrap_or_default().0);
-        Point::find(admin, location, account, at_ms, show).await
+        // The point of one account's interrupted restore must not be applied to all the others.
+        let repairs_all = account.is_none() && (self.missing_only || self.overwrite);
+        Point::find(admin, location, account, at_ms.or(repairs_all.then_some(u64::MAX)), show).await
     }
 
     /// The ids of `--id`, with aliases as they were at the point.
@@ -295,6 +297,10 @@ async fn endpoints_region(
     if regions.iter().all(|region| region.policy() != admin_v1::RegionPolicy::Pinned) {
         return Ok(None);
     }
+    ask_for_region(context).await
+}
+
+async fn ask_for_region(context: &Context) -> anyhow::Result<Option<String>> {
     let mut asked = tokio::task::JoinSet::new();
     for endpoint in context.endpoints() {
         let node = context.admin_of(endpoint.clone())?.with_deadline(REGION_TIMEOUT);

@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use clap::Args;
 
 use super::points::{keep, now_ms};
-use super::{LocationArgs, endpoints_region, report, with_exit_code};
+use super::{LocationArgs, ask_for_region, report, with_exit_code};
 use crate::context::output::{self, counted};
 use crate::context::signal::stop_signal;
 use crate::context::{Context, duration};
@@ -44,6 +44,8 @@ pub(super) struct FollowArgs {
 }
 
 struct Metrics {
+    /// The label that tells followers apart.
+    location: String,
     /// Until there is a point, the start of the process.
     covered_until_ms: AtomicU64,
     /// In the order of [`TASKS`].
@@ -62,13 +64,18 @@ impl FollowArgs {
 
     async fn follow(self, context: &Context) -> anyhow::Result<()> {
         let (admin, location) = (context.admin()?, self.location.open(true).await?);
-        let metrics = Metrics { covered_until_ms: now_ms().into(), failures: Default::default() };
+        let metrics = Metrics {
+            location: location.name().replace(['\\', '"', '\n'], "_"),
+            covered_until_ms: now_ms().into(),
+            failures: Default::default(),
+        };
         let metrics = Arc::new(metrics);
         if let Some(address) = self.metrics_address {
             serve(address, Arc::clone(&metrics)).await?;
         }
         let Self { account, interval, full_every, keep, .. } = self;
-        let endpoints_region = endpoints_region(context, &admin).await?;
+        // Also while no region is pinned: one may be later.
+        let endpoints_region = ask_for_region(context).await?;
         let options = FollowOptions { account, endpoints_region, interval, full_every, keep };
         let observer = |event| observe(&metrics, event);
         let Err(error) = anchorhold_backup::follow(&admin, &location, &options, &observer).await;
@@ -123,9 +130,10 @@ impl Metrics {
         });
         format!(
             "# HELP {gauge} Age of the newest point of the account that is furthest behind\n\
-             # TYPE {gauge} gauge\n{gauge} {age}\n\
+             # TYPE {gauge} gauge\n{gauge}{{location=\"{}\"}} {age}\n\
              # HELP {counter} Increments, full backups and prunes that failed\n\
              # TYPE {counter} counter\n{}",
+            self.location,
             failures.collect::<String>()
         )
     }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::report::time_text;
 use super::{Display, LocationArgs, with_exit_code};
-use crate::context::duration;
+use crate::context::duration::{self, Moment};
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format, thousands};
 
@@ -114,7 +114,37 @@ pub(super) fn keep(text: &str) -> Result<Duration, String> {
     duration::seconds(text)
 }
 
+/// Reads `--at`. A time in the wrong zone would restore a point from before or after the mistake.
+pub(super) fn past_moment(text: &str) -> Result<Moment, String> {
+    let moment = Moment::parse(text)?;
+    let Moment::At(time) = moment else { return Ok(moment) };
+    let after_hour = text.split_once(':').map_or("", |(_, rest)| rest);
+    if !after_hour.contains(['Z', 'z', '+', '-']) {
+        return Err("needs a time of day and a zone, such as 2027-01-31T12:00:00Z".to_owned());
+    }
+    // The cluster's clocks may be a little ahead.
+    if u64::try_from(time.seconds).is_ok_and(|seconds| now_ms() / 1_000 + 60 < seconds) {
+        return Err(format!("{time} is in the future; leave --at out for the newest point"));
+    }
+    Ok(moment)
+}
+
 /// By this machine's clock.
 pub(super) fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_in_time_has_a_zone_and_is_not_in_the_future() {
+        for good in ["15m", "2020-01-09T10:00:00Z", "2020-01-09 10:00:00-08:00"] {
+            past_moment(good).unwrap();
+        }
+        for bad in ["2020-01-09", "2020-01-09 10:00:00", "9999-01-09T10:00:00Z"] {
+            past_moment(bad).unwrap_err();
+        }
+    }
 }

@@ -259,7 +259,8 @@ impl Scene {
         let (mut port, mut page) = (std::net::TcpStream::connect(address).unwrap(), String::new());
         std::io::Write::write_all(&mut port, b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
         std::io::Read::read_to_string(&mut port, &mut page).unwrap();
-        assert!(page.contains("\nanchorhold_backup_point_age_seconds "), "{page}");
+        let age = format!("\nanchorhold_backup_point_age_seconds{{location={:?}}} ", self.location);
+        assert!(page.contains(&age), "{page}");
         follow.signal(Signal::TERM);
         assert!(follow.finish().status.success());
         self.backup("status", &["--check", "--max-age=1h"]);
