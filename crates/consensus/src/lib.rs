@@ -55,7 +55,7 @@ pub use host::catalog_recovery::node_of_catalog_replica;
 pub use host::failover::{Inspection, TakeoverError};
 pub use host::finalize::{FinalizeError, Finalized, Protocol};
 pub use host::identity_check::runs_at;
-pub use host::join::{JoinError, Joined, is_member_at, join, join_with_failovers};
+pub use host::join::{JoinError, Joined, join, join_with_failovers, probe_member};
 pub use host::membership::{MemberChange, MemberError};
 pub use host::merge::MergeError;
 pub use host::recovery::{Recovery, RecoverySurvey};

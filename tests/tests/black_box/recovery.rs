@@ -54,12 +54,14 @@ fn map_of(id: &str) -> v1::FeatureMap {
     v1::FeatureMap { format: "test/1".to_owned(), content: id.repeat(100).into() }
 }
 
-/// Creates anchors all over the world, each with a map.
-async fn create(client: &Client) -> Vec<String> {
+/// Creates anchors all over the world, each with an alias and a map.
+async fn create(client: &Client, name: &str) -> Vec<String> {
     let mut ids = Vec::new();
     for latitude in [-70.0, 0.0, 70.0] {
         for longitude in [-170.0, -80.0, 10.0, 100.0] {
-            let made = client.create_anchor(geo_anchor(latitude, longitude, 0.0)).await;
+            let alias = format!("{name}{latitude}{longitude}");
+            let anchor = v1::Anchor { alias, ..geo_anchor(latitude, longitude, 0.0) };
+            let made = client.create_anchor(anchor).await;
             let id = made.unwrap().anchor.unwrap().id;
             let feature_map = Some(map_of(&id));
             let request =
@@ -176,7 +178,7 @@ async fn check_runbook(nodes_per_zone: u32) {
     let disaster = Disaster::new(start(nodes_per_zone).await);
     let (terminal, has_missing) = (&disaster.terminal, 1 < nodes_per_zone);
     let client = sdk(terminal).await;
-    let (early, deleted) = (create(&client).await, create(&client).await);
+    let (early, deleted) = (create(&client, "early").await, create(&client, "deleted").await);
     terminal.stdout("backup create vault");
     for id in &deleted {
         client.delete_anchor(id.as_str()).await.unwrap();
@@ -185,7 +187,7 @@ async fn check_runbook(nodes_per_zone: u32) {
     // These never reach the last survivor of three.
     let survivor = disaster.node(false).0;
     terminal.cluster().kill_node(&survivor).unwrap();
-    let late = create(&client).await;
+    let late = create(&client, "late").await;
     terminal.cluster().kill_nodes(&disaster.names()).unwrap();
     terminal.cluster().start_node(&survivor).unwrap();
 
@@ -205,8 +207,8 @@ async fn check_runbook(nodes_per_zone: u32) {
     assert_eq!(terminal.json(&apply)["epoch"], 2, "a second run changes nothing");
     if let Some(ranges) = printed.lines().find_map(|line| line.split_once(" --range ")) {
         let ranges = ranges.1.split(" --endpoint").next().unwrap();
-        // This backup has one point in time.
-        terminal.stdout(&restore.replace(" --at TIME", "").replace("START..END", ranges));
+        let time = word_after(&printed, "--at").unwrap();
+        terminal.stdout(&restore.replace("TIME", time).replace("START..END", ranges));
     }
     terminal.stdout(repair);
     let now = stored(terminal);
@@ -222,6 +224,9 @@ async fn check_runbook(nodes_per_zone: u32) {
     for id in early.iter().chain(&late) {
         let request = v1::GetFeatureMapRequest { id: id.clone(), read: None };
         assert_eq!(client.get_feature_map(request).await.unwrap().feature_map, Some(map_of(id)));
+        let alias = client.get_anchor(id.as_str()).await.unwrap().anchor.unwrap().alias;
+        let found = client.get_anchor(format!("alias:{alias}").as_str()).await.unwrap();
+        assert_eq!(found.anchor.unwrap().id, *id);
     }
 }
 

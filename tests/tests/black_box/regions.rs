@@ -228,12 +228,14 @@ async fn salvage(terminal: &Terminal, lost: &str) {
     let advice = terminal.stderr("region start local --salvage");
     let (since, endpoints) =
         (word_after(&advice, "--changed-since"), word_after(&advice, "--endpoint"));
-    let export = format!("export lost.ndjson --changed-since {since} --endpoint {endpoints}");
+    let maps = format!("--feature-maps {}", word_after(&advice, "--feature-maps"));
+    let export =
+        format!("export lost.ndjson --changed-since {since} {maps} --endpoint {endpoints}");
     terminal.eventually(&export).await;
     let salvaged = etags(&terminal.read("lost.ndjson"));
     let released = etags(&terminal.read("anchors.ndjson"));
     assert!(salvaged.contains_key(lost) && !salvaged.keys().any(|id| released.contains_key(id)));
-    let imported = terminal.json("import lost.ndjson --keep-ids");
+    let imported = terminal.json(&format!("import lost.ndjson --keep-ids {maps}"));
     assert_eq!(imported["anchors"], salvaged.len());
     assert_eq!(imported["stored_before"], salvaged.len() - 1);
 }

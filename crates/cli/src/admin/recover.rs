@@ -41,7 +41,7 @@ pub(super) struct RecoverArgs {
 const PLAN_DEADLINE: Duration = Duration::from_secs(60);
 const APPLY_DEADLINE: Duration = Duration::from_secs(600);
 /// How long a node that is said to be lost has to answer.
-const PROBE_DEADLINE: Duration = Duration::from_secs(1);
+const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Runs `cluster recover`.
 ///
@@ -74,16 +74,11 @@ pub(super) async fn run(
         allow_missing: args.allow_missing,
         ..request
     };
+    // A later run cannot tell the shards' own times, or which ranges have started empty.
+    let details = RecoveryView::new(plan.clone(), None, &flags).details();
+    output::tell_lines(&format!("keep this plan, in case the command is interrupted:\n{details}"));
     let applied = admin.with_deadline(APPLY_DEADLINE).recover_cluster(request).await;
-    let mut done = applied.map_err(|error| {
-        let error = interrupted(error, &command);
-        if error.is::<Failure>() {
-            // A later run cannot tell the shards' own times, or which ranges have started empty.
-            let view = RecoveryView::new(plan.clone(), None, &flags);
-            output::tell_lines(&format!("keep this plan:\n{}", view.details()));
-        }
-        error
-    })?;
+    let mut done = applied.map_err(|error| interrupted(error, &command))?;
     // The same holds if the SDK had to repeat the call.
     let lacks = |shard| is_missing(shard) && !done.shards.contains(shard);
     if plan.shards.iter().any(lacks) {
@@ -141,11 +136,18 @@ async fn check_silent(context: &Context, plan: &RecoverClusterResponse) -> anyho
         probes.spawn(async move { (admin.get_server_info(Default::default()).await, address) });
     }
     while let Some(probed) = probes.join_next().await {
-        if let (Ok(info), address) = probed?
-            && info.cluster_id == plan.cluster_id
-            && lost.contains_key(&info.node_id)
-        {
-            let node = NodeId(info.node_id);
+        let (answer, address) = probed?;
+        let node = match answer {
+            Ok(info) => Some(info.node_id).filter(|_| info.cluster_id == plan.cluster_id),
+            // Admin keys are set on each node.
+            Err(error)
+                if matches!(error.code(), Code::Unauthenticated | Code::PermissionDenied) =>
+            {
+                lost.iter().find(|(_, at)| **at == address).map(|(node, _)| *node)
+            }
+            Err(_) => None,
+        };
+        if let Some(node) = node.filter(|node| lost.contains_key(node)).map(NodeId) {
             let problem = format!(
                 "{node} answers at {address}, so it is partitioned from the survivors and not lost; \
                  nothing was changed"

@@ -29,6 +29,8 @@ use crate::transport::{CallKind, Peers};
 const SAME_NODE: &[u8] = b"same node";
 /// How long it counts that a node of another cluster has looked for a member here. They ask twice a second.
 const SOUGHT_FOR: Duration = Duration::from_secs(10);
+/// A cluster of this age may have been created by mistake, whatever its size.
+const NEW_CLUSTER_MS: u64 = 10 * 60 * 1_000;
 /// How long a node may take to say that it is there.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
@@ -83,6 +85,11 @@ impl Host {
         if !hello.address.is_empty() {
             let sought = (self.parts().seams.clock.monotonic(), hello.address.clone());
             let before = self.peers().belonging.sought.lock().replace(sought);
+            let created = self.catalog().borrow().cluster.as_ref().map(|it| it.create_time);
+            let now = self.parts().seams.clock.wall();
+            if created.is_some_and(|created| now.0 < created.0 + NEW_CLUSTER_MS) {
+                self.peers().belonging.was_sought_when_new.store(true, Ordering::Release);
+            }
             if let (None, Some(problem)) = (before, self.misplaced()) {
                 tracing::error!("{problem}");
             }
@@ -91,18 +98,22 @@ impl Host {
     }
 
     /// Why this may be a second cluster in the place of a member of the first, and how to return to that one.
-    /// Only a cluster of one node is suspected, and only while the other cluster keeps calling.
+    /// A cluster that was new when the other one called is suspected until this node restarts: the calls end
+    /// when the other one removes the member. An older one only if it has one node, and while the calls go on.
     pub fn misplaced(&self) -> Option<String> {
-        if 1 < self.catalog().borrow().nodes.len() {
+        let belonging = &self.peers().belonging;
+        let was_new = belonging.was_sought_when_new.load(Ordering::Acquire);
+        if !was_new && 1 < self.catalog().borrow().nodes.len() {
             return None;
         }
-        let (at, address) = self.peers().belonging.sought.lock().clone()?;
+        let (at, address) = belonging.sought.lock().clone()?;
         let now = self.parts().seams.clock.monotonic();
-        (now.saturating_sub(at) < SOUGHT_FOR).then(|| {
+        (was_new || now.saturating_sub(at) < SOUGHT_FOR).then(|| {
             format!(
                 "nodes of another cluster look for a member here: to return to it, stop this node, \
                  empty its directory, and start it with `--join {address}`. To keep this node's own \
-                 cluster and its data instead, give it another peer address"
+                 cluster and its data instead, restart it with another peer address, or \
+                 once the other cluster is stopped"
             )
         })
     }

@@ -85,15 +85,19 @@ pub async fn join_with_failovers(
     Err(JoinError { reasons })
 }
 
-/// Whether a member of any cluster answers at an address (`host:port`), with or without a quorum.
-pub async fn is_member_at(address: &str, seams: &Seams) -> bool {
-    let Ok(channel) = seams.dial.channel(NodeId(0), address) else { return false };
+/// Checks that a member of any cluster answers at an address (`host:port`), with or without a quorum.
+///
+/// # Errors
+/// What happened instead.
+pub async fn probe_member(address: &str, seams: &Seams) -> Result<(), Status> {
+    let channel = seams.dial.channel(NodeId(0), address).map_err(Status::invalid_argument)?;
     let mut client = PeerClient::new(channel);
     match tokio::time::timeout(ONE_ANSWER_MAX, client.get_protocol(protocol::SUPPORTED)).await {
-        Ok(Ok(_)) => true,
+        Ok(Ok(_)) => Ok(()),
         // A release without protocol versions.
-        Ok(Err(status)) => status.code() == Code::Unimplemented,
-        Err(_) => false,
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded("no answer in time")),
     }
 }
 

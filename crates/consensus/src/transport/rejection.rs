@@ -19,6 +19,8 @@ pub(crate) struct Belonging {
     pub(crate) has_left: AtomicBool,
     /// When a node of another cluster last looked for a member here, and where that node is reached.
     pub(crate) sought: Mutex<Option<(Duration, String)>>,
+    /// Whether that has happened in the first minutes of this node's cluster.
+    pub(crate) was_sought_when_new: AtomicBool,
 }
 
 impl Belonging {

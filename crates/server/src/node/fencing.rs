@@ -63,7 +63,8 @@ pub(super) fn explain(failover: &Failover) -> String {
         "this node is fenced: {cause} removed it from the cluster for \
          good. Writes acknowledged after {synced} may exist only on the fenced nodes. To recover \
          them, start those nodes with `--salvage`, which answers reads only, and run `anchorhold \
-         export --changed-since {since}`. Then empty the data directory and join as a new node"
+         export FILE --changed-since {since} --feature-maps DIR`. Then empty the data directory \
+         and join as a new node"
     )
 }
 

@@ -5,17 +5,21 @@ use anchorhold_server::NodeError;
 
 use crate::cluster::{Cluster, eventually, geo};
 
+async fn wipe(cluster: &Cluster, node: usize) {
+    eventually("its disk is empty", || async {
+        // Threads of the node that stopped may write a last file meanwhile.
+        let _ = std::fs::remove_dir_all(cluster.dir(node));
+        (!cluster.dir(node).exists()).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_founder_on_an_empty_disk_acknowledges_nothing_once_its_old_peers_call() {
     let mut cluster = Cluster::start(3).await;
     let key = cluster.account("old", 1).await;
     cluster.stop_all().await;
-    eventually("its disk is empty", || async {
-        // Threads of the node that stopped may write a last file meanwhile.
-        let _ = std::fs::remove_dir_all(cluster.dir(0));
-        (!cluster.dir(0).exists()).then_some(())
-    })
-    .await;
+    wipe(&cluster, 0).await;
     // By the same command, which founds a cluster where there is none.
     cluster.restart(0).await;
     cluster.wait_healthy().await;
@@ -52,6 +56,30 @@ async fn a_founder_on_an_empty_disk_acknowledges_nothing_once_its_old_peers_call
     elsewhere.metadata_mut().insert("anchorhold-cluster-id", "another".parse().unwrap());
     let refused = cluster.anchors(1, &key).create_anchor(elsewhere).await.unwrap_err();
     assert_eq!(reason_of(&refused), Some(Reason::WrongCluster), "{refused}");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_empty_nodes_that_formed_a_cluster_acknowledge_nothing_once_the_third_has_called() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.stop_all().await;
+    wipe(&cluster, 0).await;
+    wipe(&cluster, 1).await;
+    cluster.restart(0).await;
+    let join = vec![cluster.nodes[0].as_ref().unwrap().addresses().peer.to_string()];
+    cluster.try_restart(1, |config| config.join.clone_from(&join)).await.unwrap();
+    cluster.restart(2).await;
+    for node in 0..2 {
+        let core = cluster.nodes[node].as_ref().unwrap().core();
+        let is_sought = |reason: &String| reason.contains("look for a member here");
+        eventually("it is not ready", || async { core.unready().filter(is_sought) }).await;
+    }
+    cluster.stop(2).await;
+    for node in 0..2 {
+        let account = admin_v1::CreateAccountRequest { name: "two".into(), ..Default::default() };
+        let refused = cluster.accounts(node).create_account(account).await.unwrap_err();
+        assert_eq!(reason_of(&refused), Some(Reason::WrongCluster), "{refused}");
+    }
     cluster.stop_all().await;
 }
 

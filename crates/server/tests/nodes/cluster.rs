@@ -175,7 +175,7 @@ fn is_still_held(error: &NodeError) -> bool {
         || matches!(error, NodeError::Store { reason, .. } if reason.contains("in use"))
 }
 
-fn config(dir: &TempDir, zone: usize) -> NodeConfig {
+pub(crate) fn config(dir: &TempDir, zone: usize) -> NodeConfig {
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
     NodeConfig {
         data_dir: dir.path().to_owned(),

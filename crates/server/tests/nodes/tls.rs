@@ -9,7 +9,8 @@ use anchorhold_consensus::CallError;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_proto::peer_v1::{CallRequest, JoinRequest};
 use anchorhold_proto::{Reason, reason_of, v1};
-use anchorhold_server::{NodeError, TlsConfig, TlsMode};
+use anchorhold_server::node::data_dir::DataDir;
+use anchorhold_server::{Node, NodeConfig, NodeError, NodeSeams, TlsConfig, TlsMode};
 use anchorhold_tls::generate::{Authority, Kind, Request};
 use anchorhold_tls::{Connector, HandshakeError, NodeSettings, NodeTls, Protocol};
 use bytes::Bytes;
@@ -287,4 +288,24 @@ async fn a_cluster_moves_to_tls_keeps_strangers_out_and_changes_its_ca() {
     let Err(NodeError::Config(error)) = refused.await else { panic!("it has started") };
     assert!(error.problem.contains("no unencrypted PEM private key"), "{error}");
     cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_creates_no_cluster_beside_a_node_whose_certificate_is_not_trusted() {
+    let [theirs, ours] = ["theirs", "ours"].map(|name| Authority::new(name, 365).unwrap());
+    let [theirs, ours] = [&theirs, &ours].map(|ca| Files::new(ca, &[ca]));
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut config = NodeConfig {
+        bootstrap: Some("test".to_owned()),
+        tls: theirs.config(TlsMode::Required),
+        ..crate::cluster::config(&dirs[0], 0)
+    };
+    let member = Node::build(config.clone(), NodeSeams::real()).await.unwrap();
+    assert!(DataDir::request_init(dirs[1].path(), "test").unwrap());
+    (config.data_dir, config.bootstrap) = (dirs[1].path().to_owned(), None);
+    (config.tls, config.consensus.join_timeout_s) = (ours.config(TlsMode::Required), 1);
+    config.join = vec![member.addresses().peer.to_string()];
+    let refused = Node::build(config, NodeSeams::real()).await.map(drop).unwrap_err();
+    assert!(matches!(refused, NodeError::Join(_)), "{refused}");
+    member.shutdown().await;
 }

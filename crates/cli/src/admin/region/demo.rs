@@ -162,8 +162,9 @@ async fn salvage_advice(
         key_file.map(|path| format!(" --api-key \"$(cat {})\"", quoted(&path.to_string_lossy())));
     Ok(format!(
         "export what may be missing, restore it, and then let {region} join again:\n  \
-         anchorhold export lost.ndjson --changed-since {since} --endpoint {}{}{}\n  \
-         anchorhold import lost.ndjson --keep-ids\n  \
+         anchorhold export lost.ndjson --changed-since {since} --feature-maps lost-maps \
+         --endpoint {}{}{}\n  \
+         anchorhold import lost.ndjson --keep-ids --feature-maps lost-maps\n  \
          anchorhold region start {region} --empty",
         endpoints.join(","),
         ca_file.unwrap_or_default(),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use anchorhold_model::{MergeStep, Merging, NodeId, ShardDescriptor, Write, row};
+use anchorhold_model::{MergeStep, Merging, NodeId, ShardDescriptor, ShardId, Write, row};
 use anchorhold_placement::failover::recovery::{Cut, MergeProgress, NodeDetails, PendingAbsorb};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -100,8 +100,13 @@ fn details(host: &Host) -> NodeDetails {
     for replica in host.replicas() {
         if replica.fence().is_some_and(Fence::is_final) {
             details.unusable.push(replica.state().descriptor.clone());
-        } else if let Ok(progress) = merge_progress(host, &replica) {
-            details.replicas.insert(replica.shard_id(), progress);
+            continue;
+        }
+        let shard = replica.shard_id();
+        match merge_progress(host, &replica) {
+            Ok(progress) => drop(details.replicas.insert(shard, progress)),
+            Err(_) if shard == ShardId::CATALOG => {}
+            Err(error) => tracing::warn!(%shard, %error, "a recovery cannot use this replica"),
         }
     }
     details.unusable.extend(host.inner.broken.lock().values().map(|one| one.descriptor.clone()));

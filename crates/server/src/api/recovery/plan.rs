@@ -53,18 +53,25 @@ impl Found<'_> {
         let view = FailoverView { catalog: self.catalog, failover: &record, reports: &reports };
         let view = RecoveryView { view, details: &self.survey.details };
         let plan = view.plan();
-        let catalog_time = self.catalog_time(view.view);
+        let mut catalog_time = self.catalog_time(view.view);
         let mut losses = self.forced(&plan, &record);
         losses.extend(plan.shards.missing.iter().flat_map(|gap| self.missing(view, *gap)));
+        let is_needless = catalog_time.is_none() && losses.is_empty();
+        if begun.is_none() && is_needless && self.unfinished().is_none() {
+            return Err(impossible(
+                "every shard and the catalog have a quorum, so nothing needs recovery. Replace a \
+                 lost node with an empty one, and `anchorhold node decommission` the old one"
+                    .to_owned(),
+            ));
+        }
+        if let Some(earlier) = self.continued(&record, lost) {
+            add_earlier_losses(&mut losses, &plan, earlier);
+            let earlier_time = FailoverView { failover: earlier, ..view.view };
+            let earlier_time = is_catalog_forced(earlier_time).then_some(earlier.last_sync_time);
+            catalog_time = catalog_time.into_iter().chain(earlier_time).min();
+        }
         losses.sort_by_key(|loss| loss.range.start);
         if begun.is_none() {
-            if catalog_time.is_none() && losses.is_empty() && self.unfinished().is_none() {
-                return Err(impossible(
-                    "every shard and the catalog have a quorum, so nothing needs recovery. Replace \
-                     a lost node with an empty one, and `anchorhold node decommission` the old one"
-                        .to_owned(),
-                ));
-            }
             // Missing keys lose all their writes, and a salvage export begins at this time.
             let times = losses.iter().map(|it| it.kept_until.unwrap_or(self.created(it.range)));
             record.last_sync_time = times.chain(catalog_time).min().unwrap_or(now);
@@ -99,6 +106,13 @@ impl Found<'_> {
         let last = self.survey.inspection.failovers.values().next_back()?;
         let is_named = |node: &NodeId| self.is_known(*node) && last.names(*node, "");
         (last.is_recovery() && lost.iter().all(is_named)).then_some(last)
+    }
+
+    /// The recovery before this one, if it gave up some of the same nodes: it was interrupted, and the
+    /// command is run again with a further node.
+    fn continued(&self, record: &Failover, lost: &BTreeSet<NodeId>) -> Option<&Failover> {
+        let (_, last) = self.survey.inspection.failovers.range(..record.epoch).next_back()?;
+        (last.is_recovery() && lost.iter().any(|node| last.names(*node, ""))).then_some(last)
     }
 
     fn is_known(&self, node: NodeId) -> bool {
@@ -164,9 +178,7 @@ impl Found<'_> {
     /// Until when the catalog keeps its changes; `None` if it loses none. Once it is forced, only the
     /// record's time is left of that, and its term shows that it was.
     fn catalog_time(&self, view: FailoverView<'_>) -> Option<Timestamp> {
-        let replicas = view.reports.values().flatten();
-        let mut replicas = replicas.filter(|one| one.descriptor.shard_id == ShardId::CATALOG);
-        if replicas.any(|one| view.failover.first_forced_term() <= one.last.0) {
+        if is_catalog_forced(view) {
             return Some(view.failover.last_sync_time);
         }
         let is_forced = matches!(view.plan_catalog(), Action::Force(_));
@@ -246,6 +258,24 @@ impl Found<'_> {
             action: action.into(),
             last_sync_time: loss.kept_until.map(time_to_wire),
             unusable_replica_node_ids: loss.unusable_on.iter().map(|node| node.0).collect(),
+        }
+    }
+}
+
+fn is_catalog_forced(view: FailoverView<'_>) -> bool {
+    let replicas = view.reports.values().flatten();
+    let mut replicas = replicas.filter(|one| one.descriptor.shard_id == ShardId::CATALOG);
+    replicas.any(|one| view.failover.first_forced_term() <= one.last.0)
+}
+
+/// Gives the shards that an earlier recovery has forced its time. Their own is that of the new history.
+fn add_earlier_losses(losses: &mut Vec<Loss>, plan: &RecoveryPlan, earlier: &Failover) {
+    for (ShardDescriptor { shard_id, range, epoch, .. }, _) in &plan.shards.owners {
+        if u32::from(earlier.epoch) <= epoch.incarnation && shard_id.cluster_epoch() < earlier.epoch
+        {
+            losses.retain(|loss| loss.shard_id != *shard_id || loss.kept_until.is_none());
+            let (kept_until, unusable_on) = (Some(earlier.last_sync_time), BTreeSet::new());
+            losses.push(Loss { shard_id: *shard_id, range: *range, kept_until, unusable_on });
         }
     }
 }

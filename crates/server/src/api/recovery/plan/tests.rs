@@ -129,3 +129,18 @@ fn a_rerun_reuses_the_record_and_a_further_node_begins_a_new_epoch() {
     assert_eq!(further.record.epoch, 3);
     assert_eq!(further.response.removed_node_ids, [2, 3, 6].map(|number| node(number).0));
 }
+
+#[test]
+fn a_shard_that_an_interrupted_recovery_has_forced_keeps_its_time_when_a_node_is_added() {
+    let mut catalog = cluster();
+    let mut first = plan(found(&catalog, &[1, 4, 5, 6]), &[2, 3]).unwrap().record;
+    first.last_sync_time = Timestamp(3_000);
+    let forced = ShardId::new(1, 2);
+    std::sync::Arc::make_mut(&mut catalog.shards).get_mut(&forced).unwrap().epoch.incarnation = 2;
+    let mut found = found(&catalog, &[1, 4, 5]);
+    found.survey.inspection.failovers.insert(2, first);
+    let Plan { record, response, .. } = plan(found, &[2, 3, 6]).unwrap();
+    let row = response.shards.iter().find(|row| row.shard_id == forced.0).unwrap();
+    assert_eq!(row.last_sync_time, Some(time_to_wire(Timestamp(3_000))));
+    assert_eq!((record.epoch, record.last_sync_time), (3, Timestamp(3_000)));
+}
