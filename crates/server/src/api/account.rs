@@ -373,6 +373,9 @@ pub(super) fn class_of<'a>(
     catalog: &'a CatalogState,
     name: &str,
 ) -> Result<&'a ClassRecord, Failure> {
+    if catalog.nodes.is_empty() {
+        return Err(Failure::new(Reason::NodeStarting, "the cluster is still being created"));
+    }
     let class = if name.is_empty() {
         catalog.classes.get(&DEFAULT_CLASS)
     } else {
@@ -556,4 +559,17 @@ pub(super) fn no_class() -> Failure {
 
 pub(super) fn unexpected() -> Failure {
     Failure::new(Reason::Internal, "the catalog answered another question")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_class_that_is_asked_for_before_the_first_node_has_registered_is_worth_a_retry() {
+        for name in ["", "north"] {
+            let refused = class_of(&CatalogState::default(), name).unwrap_err();
+            assert_eq!(refused.reason, Reason::NodeStarting);
+        }
+    }
 }

@@ -55,8 +55,9 @@ fn every_metric_that_a_page_names_is_measured() {
         for word in words.filter(|word| word.starts_with("anchorhold_") && !word.ends_with('_')) {
             let name = word.trim_end_matches("_bucket");
             count += usize::from(known.contains_key(name));
-            // That one is a GeoJSON property.
-            let is_other = is_crate(word) || word == "anchorhold_alias";
+            // Those are properties.
+            let is_other =
+                is_crate(word) || ["anchorhold_alias", "anchorhold_lost_alias"].contains(&word);
             // `backup follow` serves metrics of its own.
             let is_other = is_other || read(FOLLOW).contains(&format!("\"{word}\""));
             assert!(known.contains_key(name) || is_other, "{path}: {word} is not measured");
