@@ -275,8 +275,8 @@ impl Scheduler {
         let under_way = numbers(catalog);
         let has_failed_over = self.cluster_epoch != catalog.cluster_epoch();
         self.cluster_epoch = catalog.cluster_epoch();
-        let canceled =
-            canceled(&self.known, &under_way, &mut self.ends.ended.lock(), has_failed_over);
+        let look = Look { has_failed_over, is_new_leader: !self.observer.has_listened(now) };
+        let canceled = canceled(&self.known, &under_way, &mut self.ends.ended.lock(), look);
         for shard_id in canceled {
             let until = Timestamp(now.0.saturating_add(CANCELED_REST_MS));
             self.observer.rest(shard_id, until);
@@ -380,6 +380,14 @@ fn numbers(catalog: &CatalogState) -> BTreeSet<(ShardId, u64)> {
     operators.map(|record| (record.operator.shard_id, record.number)).collect()
 }
 
+/// What else can end an operator between two looks.
+#[derive(Clone, Copy, Default)]
+struct Look {
+    has_failed_over: bool,
+    /// The previous leader's commands that finish operators may still be applied.
+    is_new_leader: bool,
+}
+
 /// Shards whose operator is gone since the last look, ended by nobody who saw to it. Of those that
 /// were ended, the ones that are in the catalog still are kept.
 ///
@@ -388,9 +396,10 @@ fn canceled(
     known: &BTreeSet<(ShardId, u64)>,
     under_way: &BTreeSet<(ShardId, u64)>,
     ended: &mut BTreeSet<(ShardId, u64)>,
-    has_failed_over: bool,
+    look: Look,
 ) -> BTreeSet<ShardId> {
-    let gone = known.difference(under_way).filter(|key| !has_failed_over && !ended.contains(*key));
+    let is_explained = look.has_failed_over || look.is_new_leader;
+    let gone = known.difference(under_way).filter(|key| !is_explained && !ended.contains(*key));
     let canceled = gone.map(|(shard_id, _)| *shard_id).collect();
     ended.retain(|key| under_way.contains(key));
     canceled
@@ -419,15 +428,23 @@ mod tests {
         let mut ended = of(&[(2, 2), (3, 3)]);
         // 1 was canceled, 2 was ended, 3 is being ended; 1 has another one by now.
         let under_way = of(&[(1, 4), (3, 3)]);
-        let rested = canceled(&known, &under_way, &mut ended, false);
+        let rested = canceled(&known, &under_way, &mut ended, Look::default());
         assert_eq!(rested, BTreeSet::from([ShardId(1)]));
         assert_eq!(ended, of(&[(3, 3)]));
-        assert!(canceled(&under_way, &of(&[(1, 4)]), &mut ended, false).is_empty());
+        assert!(canceled(&under_way, &of(&[(1, 4)]), &mut ended, Look::default()).is_empty());
     }
 
     #[test]
     fn an_operator_that_a_failover_dropped_was_not_canceled() {
         let (known, none) = (BTreeSet::from([(ShardId(1), 1)]), BTreeSet::new());
-        assert!(canceled(&known, &none, &mut BTreeSet::new(), true).is_empty());
+        let look = Look { has_failed_over: true, ..Look::default() };
+        assert!(canceled(&known, &none, &mut BTreeSet::new(), look).is_empty());
+    }
+
+    #[test]
+    fn an_operator_that_the_previous_leader_finished_was_not_canceled() {
+        let (known, none) = (BTreeSet::from([(ShardId(1), 1)]), BTreeSet::new());
+        let look = Look { is_new_leader: true, ..Look::default() };
+        assert!(canceled(&known, &none, &mut BTreeSet::new(), look).is_empty());
     }
 }
