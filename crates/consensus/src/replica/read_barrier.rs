@@ -70,26 +70,15 @@ impl Replica {
     /// Asks for a confirmation until there is one or time is up.
     async fn confirm_until(&self, deadline: Duration) -> Result<Confirmed, ReadError> {
         let shard = self.shard_id();
-        loop {
-            let asked = self.freshness.now();
-            let left = deadline.saturating_sub(asked);
-            if left.is_zero() {
-                return Err(ReadError::NoLeader { shard });
+        let now = || self.freshness.now();
+        match retry_until(deadline, now, |timeout| self.confirm(timeout)).await {
+            Ok(confirmed) => {
+                self.freshness.note(confirmed);
+                Ok(confirmed)
             }
-            // One try never takes all of the time: the leader that was asked may be dead.
-            let one_try = left.min(Duration::from_secs(1));
-            match self.confirm(one_try).await {
-                Ok(index) => {
-                    let confirmed = Confirmed { asked, index };
-                    self.freshness.note(confirmed);
-                    return Ok(confirmed);
-                }
-                Err(RoundFailure::Stopped(reason)) => {
-                    return Err(ReadError::Stopped { shard, reason });
-                }
-                Err(RoundFailure::NotLeader | RoundFailure::NoQuorum) => {
-                    tokio::time::sleep(RETRY_PAUSE.min(left)).await;
-                }
+            Err(RoundFailure::Stopped(reason)) => Err(ReadError::Stopped { shard, reason }),
+            Err(RoundFailure::NotLeader | RoundFailure::NoQuorum) => {
+                Err(ReadError::NoLeader { shard })
             }
         }
     }
@@ -250,6 +239,55 @@ impl Replica {
                 applied: self.applied.borrow().end.checked_sub(1),
                 needed: revision,
             }),
+        }
+    }
+}
+
+/// Repeats `confirm` until it gives an index. Ends at the deadline, not after it: the caller has only a
+/// few milliseconds left to tell its client why the read failed.
+async fn retry_until<Attempt: Future<Output = Result<u64, RoundFailure>>>(
+    deadline: Duration,
+    now: impl Fn() -> Duration,
+    confirm: impl Fn(Duration) -> Attempt,
+) -> Result<Confirmed, RoundFailure> {
+    loop {
+        let asked = now();
+        let left = deadline.saturating_sub(asked);
+        if left.is_zero() {
+            return Err(RoundFailure::NoQuorum);
+        }
+        // One try never takes all of the time: the leader that was asked may be dead. Waking the
+        // shard comes before the try, and may take a lease.
+        match tokio::time::timeout(left, confirm(left.min(Duration::from_secs(1)))).await {
+            Ok(Ok(index)) => return Ok(Confirmed { asked, index }),
+            Ok(Err(stopped @ RoundFailure::Stopped(_))) => return Err(stopped),
+            Ok(Err(RoundFailure::NotLeader | RoundFailure::NoQuorum)) => {
+                tokio::time::sleep(RETRY_PAUSE.min(deadline.saturating_sub(now()))).await;
+            }
+            Err(_) => return Err(RoundFailure::NoQuorum),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_without_a_quorum_ends_at_its_deadline() {
+        let deadline = Duration::from_millis(480);
+        // A try that fails at once, one that fails just before or at the deadline, a slow wake-up.
+        for attempt_ms in [0, 475, 480, 2000] {
+            let begun = Instant::now();
+            let confirm = |_| async move {
+                sleep(Duration::from_millis(attempt_ms)).await;
+                Err(RoundFailure::NoQuorum)
+            };
+            let result = retry_until(deadline, || begun.elapsed(), confirm).await;
+            assert!(matches!(result, Err(RoundFailure::NoQuorum)), "{result:?}");
+            assert_eq!(begun.elapsed(), deadline, "tries of {attempt_ms} ms");
         }
     }
 }

@@ -114,6 +114,7 @@ async fn a_fenced_node_serves_nothing_but_reads_for_salvage() {
         let mut list = tonic::Request::new(v1::ListAnchorsRequest::default());
         list.set_timeout(std::time::Duration::from_millis(500));
         let refused = cluster.anchors(0, &key).list_anchors(list).await.err()?;
+        eprintln!("{refused}");
         refused.message().contains("--consistency local").then_some(())
     })
     .await;
