@@ -113,6 +113,7 @@ const SERVER: Table = Table {
                 "audit",
                 "token",
                 "index",
+                "localizer",
                 "core",
                 "shard",
                 "coordinator",

@@ -15,7 +15,8 @@ use crate::step::{Done, output};
 const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-geometry", &[]),
     ("anchorhold-localization", &["geometry"]),
-    ("anchorhold-photos", &["geometry", "localization"]),
+    ("anchorhold-mapping", &["localization"]),
+    ("anchorhold-photos", &["geometry", "localization", "mapping"]),
     ("anchorhold-model", &["geometry"]),
     ("anchorhold-placement", &["geometry", "model"]),
     ("anchorhold-proto", &["geometry", "localization", "model"]),
@@ -25,7 +26,17 @@ const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-consensus", &["geometry", "model", "placement", "proto", "storage"]),
     (
         "anchorhold-server",
-        &["geometry", "localization", "model", "placement", "proto", "storage", "consensus", "tls"],
+        &[
+            "geometry",
+            "localization",
+            "mapping",
+            "model",
+            "placement",
+            "proto",
+            "storage",
+            "consensus",
+            "tls",
+        ],
     ),
     ("anchorhold-client", &["geometry", "model", "proto", "tls"]),
     ("anchorhold-backup", &["client", "model", "proto"]),
@@ -73,7 +84,7 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without IO.
-const PURE: &[&str] = &["geometry", "localization", "model", "placement"];
+const PURE: &[&str] = &["geometry", "localization", "mapping", "model", "placement"];
 
 /// What must not be below a pure crate.
 const IMPURE: &[&str] = &[

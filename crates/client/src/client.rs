@@ -363,7 +363,7 @@ impl Client {
     ) -> Result<v1::LocalizeResponse, ClientError> {
         self.demand(&mut request.read)?;
         let key = match &request.prior {
-            None => None,
+            None | Some(v1::localize_request::Prior::Radio(_)) => None,
             Some(v1::localize_request::Prior::Anchors(ids)) => {
                 ids.ids.first().and_then(|id| key_of_id(id))
             }
@@ -374,6 +374,30 @@ impl Client {
         };
         // Any replica: confirming a read with the leader costs far less than the matching does.
         self.read(method::LOCALIZE, key.map_or(Target::Near, Target::Replica), &request).await
+    }
+
+    /// Triangulates a landmark map from tracked frames, and stores nothing: [`Client::host`] does both.
+    /// It may take a minute, unless the handle's deadline is longer or strict.
+    ///
+    /// # Errors
+    /// As [`Client`] says; TOO_LITTLE_MOTION, TOO_FEW_FEATURES or POSES_INCONSISTENT, with a message that
+    /// an app can show, if the frames give no map.
+    pub async fn build_map(
+        &self,
+        mut request: v1::BuildMapRequest,
+    ) -> Result<v1::BuildMapResponse, ClientError> {
+        self.demand(&mut request.read)?;
+        let call = Call {
+            method: method::BUILD_MAP,
+            target: Target::Near,
+            body: request.encode_to_vec().into(),
+            request_id: None,
+            deadline: self.deadline.at_least(Duration::from_secs(60)),
+        };
+        self.transport.call(call).await.inspect_err(|error| {
+            let is_lost = error.reason() == Some(Reason::SessionLost);
+            self.session.iter().filter(|_| is_lost).for_each(|session| session.reset());
+        })
     }
 
     #[cfg(test)]
@@ -429,7 +453,7 @@ impl Client {
                 Some(routes::key_of_pose(self.transport.routes()?.account, &pose))
             }
             Criterion::NearAnchor(near) => key_of_id(&near.id),
-            Criterion::Region(_) => None,
+            Criterion::Region(_) | Criterion::Radio(_) => None,
         }
     }
 

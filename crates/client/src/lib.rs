@@ -14,6 +14,7 @@
 //!   timed out (see [`ClientConfig::transfer_time_max`]).
 //! * A client follows its account through a switchover or failover between regions, and keeps to
 //!   the region of a pinned account once a node has named it.
+//! * [`Client::host`] makes an anchor from a device's tracked frames, and a [`Resolver`] finds it again.
 //! * A [`Watch`] follows the changes of anchors, and resumes by itself when its node fails.
 //! * A [`ClientError`] says by a stable [`Reason`] what happened, and of a write whether it may have
 //!   been done.
@@ -61,6 +62,7 @@ mod connection;
 mod download;
 mod error;
 mod escape;
+mod hosting;
 mod link;
 mod method;
 mod multiplex;
@@ -68,6 +70,7 @@ mod pages;
 mod patience;
 mod preference;
 mod request_ids;
+mod resolver;
 mod retry;
 mod routes;
 mod session;
@@ -81,7 +84,9 @@ pub use client::Client;
 pub use config::{ClientConfig, RetryConfig};
 pub use error::ClientError;
 pub use escape::{escape_controls, is_display_control};
+pub use hosting::{Axes, Hosted, tilt_warning};
 pub use pages::AnchorPages;
+pub use resolver::Resolver;
 pub use watch::Watch;
 
 pub use anchorhold_proto::convert::alias_ref;

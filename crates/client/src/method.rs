@@ -55,6 +55,11 @@ impl Method {
         self.path == GET_FEATURE_MAP.path
     }
 
+    /// Whether one try gets the whole deadline: it computes for seconds, and another would begin anew.
+    pub(crate) fn takes_whole_deadline(self) -> bool {
+        self.path == BUILD_MAP.path
+    }
+
     /// Whether a try may need more than the usual time: it looks at many records, or its answer is large.
     pub(crate) fn may_take_long(self) -> bool {
         matches!(self.effect, Effect::LongRead | Effect::LongWrite)
@@ -89,6 +94,7 @@ methods! {
     LIST_ANCHORS = Read "/anchorhold.v1.AnchorService/ListAnchors";
     LOCATE = Read "/anchorhold.v1.LocateService/Locate" or Locate;
     LOCALIZE = LongRead "/anchorhold.v1.LocalizationService/Localize";
+    BUILD_MAP = LongRead "/anchorhold.v1.LocalizationService/BuildMap";
     WATCH = Read "/anchorhold.v1.WatchService/Watch";
     GET_ROUTES = Read "/anchorhold.v1.RoutingService/GetRoutes";
     CREATE_TOKEN = Read "/anchorhold.v1.TokenService/CreateToken";
@@ -224,6 +230,7 @@ mod tests {
         );
         alone.extend(
             [
+                BUILD_MAP,
                 DELETE_ACCOUNT,
                 REPAIR_ALIASES,
                 FINALIZE_CLUSTER,

@@ -2,6 +2,7 @@
 
 mod fake;
 mod hedging;
+mod hosting;
 mod multiplex;
 mod regions;
 mod request_ids;

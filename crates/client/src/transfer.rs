@@ -36,6 +36,15 @@ impl Deadline {
         Self { time, transfer_time_max: Duration::ZERO }
     }
 
+    /// At least this long, unless it is strict.
+    pub(crate) fn at_least(self, time: Duration) -> Self {
+        if self.transfer_time_max.is_zero() {
+            self
+        } else {
+            Self { time: self.time.max(time), ..self }
+        }
+    }
+
     /// The time of a call that begins now.
     pub(crate) fn start(self) -> Transfer {
         let (now, longest) = (Instant::now(), self.time.saturating_add(self.transfer_time_max));

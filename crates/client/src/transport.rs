@@ -344,6 +344,9 @@ impl Transport {
         transfer: &Transfer,
     ) -> Instant {
         let (now, end) = (Instant::now(), transfer.end());
+        if method.takes_whole_deadline() {
+            return end;
+        }
         let patience = 1 << timeouts.min(8);
         // What an answer that comes too late shows is lost: nodes wait for each other before they give it.
         let patience = if method.may_be_hedged() { patience } else { patience.max(4) };

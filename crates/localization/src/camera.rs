@@ -26,6 +26,9 @@ pub const IMAGE_SIDE_PX_MAX: u32 = 65_535;
 const FOCAL_RATIO_MIN: f64 = 0.05;
 const FOCAL_RATIO_MAX: f64 = 200.0;
 
+/// Fisheye models with one focal length, and how many of `f, cx, cy, k1, k2` each takes.
+const RADIAL_FISHEYES: [(&str, usize); 2] = [("SIMPLE_RADIAL_FISHEYE", 4), ("RADIAL_FISHEYE", 5)];
+
 /// Why numbers do not describe a camera.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum CameraError {
@@ -128,6 +131,27 @@ impl Camera {
             return Err(CameraError::Distortion);
         }
         Ok(Self { model, width, height, params: params.to_vec(), focal_px, principal_px, lens })
+    }
+
+    /// As [`Camera::new`], with the model by COLMAP's name. `SIMPLE_RADIAL_FISHEYE` and
+    /// `RADIAL_FISHEYE` become the equal `OPENCV_FISHEYE`.
+    ///
+    /// # Errors
+    /// If the name is unknown, and as [`Camera::new`].
+    pub fn named(name: &str, width: u32, height: u32, params: &[f64]) -> Result<Self, CameraError> {
+        let is_name = |(known, _): &(&str, usize)| known.eq_ignore_ascii_case(name);
+        let Some((name, count)) = RADIAL_FISHEYES.into_iter().find(is_name) else {
+            return Self::new(name.parse()?, width, height, params);
+        };
+        if params.len() != count {
+            let given = params.len();
+            return Err(CameraError::Syntax(format!(
+                "{name} takes {count} parameters, not {given}"
+            )));
+        }
+        let mut padded = [params[0], 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0];
+        padded[1..=count].copy_from_slice(params);
+        Self::new(CameraModel::OpenCvFisheye, width, height, &padded)
     }
 
     /// The pixel at which a point in the camera's frame appears. It may lie outside the image.
@@ -247,12 +271,15 @@ impl FromStr for Camera {
         let mut next = |what: &str| {
             words.next().ok_or_else(|| CameraError::Syntax(format!("the {what} is missing")))
         };
-        let model = next("model")?.parse()?;
+        let model = next("model")?;
+        if !RADIAL_FISHEYES.iter().any(|(name, _)| name.eq_ignore_ascii_case(model)) {
+            model.parse::<CameraModel>()?;
+        }
         let not = |word: &str, what: &str| CameraError::Syntax(format!("{word:?} is not {what}"));
         let side = |word: &str| word.parse().map_err(|_| not(word, "a whole number of pixels"));
         let (width, height) = (side(next("width")?)?, side(next("height")?)?);
         let params = words.map(|word| word.parse().map_err(|_| not(word, "a number")));
-        Self::new(model, width, height, &params.collect::<Result<Vec<f64>, _>>()?)
+        Self::named(model, width, height, &params.collect::<Result<Vec<f64>, _>>()?)
     }
 }
 

@@ -20,6 +20,7 @@ mod prepared_map;
 mod matching;
 mod pose;
 mod localize;
+mod trust;
 mod random;
 pub mod synthetic;
 
@@ -39,3 +40,4 @@ pub use position_index::{
 };
 pub use prepared_map::PreparedMap;
 pub use query::{Gravity, Query, QueryError};
+pub use trust::Trust;

@@ -104,7 +104,9 @@ impl Attempt<'_> {
             index.matches_until(self.query.descriptors(), map.ratio_max(), self.should_stop);
         let matches = matches.ok_or(Rejection::Stopped)?;
         let found = self.solve(&matches)?;
-        rivals::check_mirror_image(self, &matches, found.inliers.len())?;
+        if self.query.tracking_from_camera().is_none() {
+            rivals::check_mirror_image(self, &matches, found.inliers.len())?;
+        }
         Ok(found)
     }
 

@@ -1,15 +1,20 @@
 //! A map in the form in which it is searched: what a server caches.
 
+use std::sync::OnceLock;
+
 use nalgebra::Vector3;
 
 use crate::features::{DescriptorKind, LandmarkMap};
 use crate::matching::{DescriptorIndex, Descriptors};
+use crate::trust::repeats;
 
 /// A [`LandmarkMap`] with the index of its descriptors.
 pub struct PreparedMap {
     positions: Vec<[f32; 3]>,
     view_directions: Vec<[i8; 3]>,
     index: DescriptorIndex,
+    /// Searched when a pose is first found in the map.
+    repeats: OnceLock<Vec<Vector3<f64>>>,
 }
 
 #[expect(clippy::len_without_is_empty, reason = "a map is never empty")]
@@ -19,7 +24,7 @@ impl PreparedMap {
     pub fn new(map: LandmarkMap) -> Self {
         let index = DescriptorIndex::of(Descriptors::new(map.kind(), map.descriptors()));
         let (positions, view_directions) = map.into_geometry();
-        Self { positions, view_directions, index }
+        Self { positions, view_directions, index, repeats: OnceLock::new() }
     }
 
     /// The kind of its descriptors.
@@ -48,6 +53,10 @@ impl PreparedMap {
             + self.positions.capacity() * size_of::<[f32; 3]>()
             + self.view_directions.capacity() * size_of::<[i8; 3]>()
             + self.index.size_bytes()
+    }
+
+    pub(crate) fn repeats(&self) -> &[Vector3<f64>] {
+        self.repeats.get_or_init(|| repeats::find(self))
     }
 
     pub(crate) fn position(&self, landmark: usize) -> Vector3<f64> {

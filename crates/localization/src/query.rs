@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use nalgebra::Vector3;
+use nalgebra::{Isometry3, Vector3};
 
 use crate::camera::Camera;
 use crate::features::Features;
@@ -64,6 +64,7 @@ pub struct Query {
     camera: Camera,
     focal_sigma: f64,
     gravity: Option<Gravity>,
+    tracking_from_camera: Option<Isometry3<f64>>,
     descriptors: Descriptors,
     /// Built when maps are first ranked.
     cells: OnceLock<Cells>,
@@ -102,7 +103,28 @@ impl Query {
             return Err(QueryError::KeypointOutsideImage { index, pixel, width, height });
         }
         let descriptors = Descriptors::new(features.kind(), features.descriptors());
-        Ok(Self { features, camera, focal_sigma, gravity, descriptors, cells: OnceLock::new() })
+        let (tracking_from_camera, cells) = (None, OnceLock::new());
+        Ok(Self {
+            features,
+            camera,
+            focal_sigma,
+            gravity,
+            tracking_from_camera,
+            descriptors,
+            cells,
+        })
+    }
+
+    /// The same query with the camera's pose in a device's tracking frame, if it has one. A tracked
+    /// frame is never mirrored, so it is not compared with its mirror image.
+    #[must_use]
+    pub fn tracked(self, tracking_from_camera: Option<Isometry3<f64>>) -> Self {
+        Self { tracking_from_camera, ..self }
+    }
+
+    /// As given to [`Query::tracked`].
+    pub fn tracking_from_camera(&self) -> Option<Isometry3<f64>> {
+        self.tracking_from_camera
     }
 
     /// As given.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anchorhold_localization::{CameraError, FeatureError};
+use anchorhold_mapping::{MapError, first_few};
 
 use crate::photo::{PIXELS_MAX, SIDE_PX_MAX};
 
@@ -163,6 +164,20 @@ pub enum PhotoError {
     Camera(#[from] CameraError),
 }
 
+impl From<MapError> for Error {
+    fn from(error: MapError) -> Self {
+        match error {
+            MapError::NoBaseline => Self::NoBaseline,
+            MapError::WrongConvention(convention) => Self::WrongConvention(convention),
+            MapError::InconsistentPoses { consistent, matches } => {
+                Self::InconsistentPoses { consistent, matches }
+            }
+            MapError::TooFewLandmarks(landmarks) => Self::TooFewLandmarks(landmarks),
+            MapError::Features(error) => Self::Features(error),
+        }
+    }
+}
+
 impl Error {
     pub(crate) fn model(path: &Path, problem: impl Into<String>) -> Self {
         Self::Model { path: path.to_owned(), problem: problem.into() }
@@ -175,14 +190,6 @@ impl Error {
     pub(crate) fn write(path: &Path, source: io::Error) -> Self {
         Self::Write { path: path.to_owned(), source }
     }
-}
-
-/// `a, b, c, d, e and 7 more`.
-pub(crate) fn first_few(names: impl ExactSizeIterator<Item = String>) -> String {
-    const SHOWN_MAX: usize = 5;
-    let more = names.len().saturating_sub(SHOWN_MAX);
-    let shown = names.take(SHOWN_MAX).collect::<Vec<_>>().join(", ");
-    if more == 0 { shown } else { format!("{shown} and {more} more") }
 }
 
 /// Reads a file or a pipe of at most `bytes_max`.

@@ -5,27 +5,18 @@
 //! first. Equal photos give equal features on any number of threads.
 
 use anchorhold_localization::{DescriptorKind, FeatureError, Features, KEYPOINTS_MAX};
+use anchorhold_mapping::{GrayImage, ORB_SIDE_PX, SIDE_PX_MIN, SIFT_SIDE_PX};
 use kornia_image::{Image, ImageSize};
-use kornia_imgproc::features::{
-    FirstOctave, OrbDetector, SiftConfig, SiftWorkspace, sift_detect_and_compute,
-};
+use kornia_imgproc::features::OrbDetector;
 use kornia_imgproc::interpolation::InterpolationMode;
 use kornia_imgproc::resize::resize_fast_u8;
 
 use crate::error::Error;
-use crate::numbers::{to_f32, to_u8, to_usize};
+use crate::numbers::{to_f32, to_usize};
 use crate::photo::Photo;
 
-/// The longer side of SIFT's finest octave, at most. Photos of up to half of this are doubled.
-const SIFT_SIDE_PX: usize = 1600;
-/// Half of OpenCV's default, which finds too little on plaster and in shade.
-const SIFT_CONTRAST_THRESHOLD: f64 = 0.02;
-/// The longer side of ORB's finest level, at most.
-const ORB_SIDE_PX: usize = 1024;
 /// Grey levels by which a corner differs from its surroundings.
 const ORB_FAST_THRESHOLD: f32 = 10.0;
-/// A smaller image or pyramid level has no room for a descriptor's patch.
-const SIDE_PX_MIN: usize = 48;
 
 /// Which features to extract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +51,7 @@ pub fn extract(photo: &Photo, config: &ExtractConfig) -> Result<Features, Error>
     let size = ImageSize { width: photo.width() as usize, height: photo.height() as usize };
     let grey = Image::new(size, photo.grey()).map_err(failed)?;
     let mut detections = match config.kind {
-        DescriptorKind::RootSift => root_sift(grey, config.keypoints_max)?,
+        DescriptorKind::RootSift => return root_sift(grey, config.keypoints_max),
         DescriptorKind::Orb => orb(grey, config.keypoints_max)?,
     };
     detections.sort_by(|a, b| b.strength.total_cmp(&a.strength));
@@ -71,58 +62,20 @@ pub fn extract(photo: &Photo, config: &ExtractConfig) -> Result<Features, Error>
     Ok(Features::new(config.kind, keypoints, descriptors)?)
 }
 
-/// Stored pixels for each pixel of the detector. Keypoints are accurate to a fraction of that.
-pub(crate) fn stored_px_per_detector_px(kind: DescriptorKind, longer_side_px: u32) -> f64 {
-    let detector_side_px = match kind {
-        DescriptorKind::RootSift => SIFT_SIDE_PX / 2,
-        DescriptorKind::Orb => ORB_SIDE_PX,
+fn root_sift(grey: Image<u8, 1>, keypoints_max: usize) -> Result<Features, Error> {
+    let stored = [grey.width(), grey.height()];
+    // The detector doubles a small image itself.
+    let is_small = 2 * grey.width().max(grey.height()) <= SIFT_SIDE_PX;
+    let grey = if is_small { grey } else { resample(&grey, SIFT_SIDE_PX)? };
+    let size = [grey.width(), grey.height()];
+    let image = GrayImage::new(size[0], size[1], grey.as_slice());
+    let image = image.ok_or_else(|| failed("the pixels do not fit the image's size"))?;
+    let found = anchorhold_mapping::root_sift(image, keypoints_max)?;
+    let to_stored = |pixel: &[f32; 2]| {
+        [0, 1].map(|axis| to_f32(f64::from(pixel[axis]) * stored[axis] as f64 / size[axis] as f64))
     };
-    (f64::from(longer_side_px) / detector_side_px as f64).max(1.0)
-}
-
-fn root_sift(grey: Image<u8, 1>, keypoints_max: usize) -> Result<Vec<Detection>, Error> {
-    // The detector's first pixel is at 0, and its doubling shifts keypoints by a quarter pixel.
-    let (grey, first_octave, offset_px) = if 2 * grey.width().max(grey.height()) <= SIFT_SIDE_PX {
-        (grey, FirstOctave::Double, 0.25)
-    } else {
-        (resample(&grey, SIFT_SIDE_PX)?, FirstOctave::Native, 0.5)
-    };
-    let (width, height) = (grey.width(), grey.height());
-    if width.min(height) < SIDE_PX_MIN {
-        return Ok(Vec::new());
-    }
-    let levels: Vec<f32> = grey.as_slice().iter().map(|&level| f32::from(level)).collect();
-    let config = SiftConfig {
-        n_features: keypoints_max,
-        contrast_threshold: SIFT_CONTRAST_THRESHOLD,
-        ..SiftConfig::default()
-    };
-    let scratch = &mut SiftWorkspace::new();
-    let found = sift_detect_and_compute(
-        scratch,
-        &levels,
-        width,
-        height,
-        &config,
-        first_octave,
-        usize::MAX,
-        false,
-    )
-    .map_err(failed)?;
-    let rows = found.descriptors.chunks_exact(DescriptorKind::RootSift.size_bytes());
-    let detections = found.keypoints.iter().zip(rows).map(|(keypoint, sift)| Detection {
-        position: [(keypoint.x, width), (keypoint.y, height)]
-            .map(|(at, side)| (f64::from(at) + offset_px) / side as f64),
-        strength: f64::from(keypoint.response),
-        descriptor: root(sift),
-    });
-    Ok(detections.collect())
-}
-
-/// SIFT to RootSIFT. This is the only place where the root is taken.
-fn root(sift: &[f32]) -> Vec<u8> {
-    let sum = f64::from(sift.iter().sum::<f32>()).max(f64::MIN_POSITIVE);
-    sift.iter().map(|&bin| to_u8(512.0 * (f64::from(bin) / sum).sqrt())).collect()
+    let keypoints = found.keypoints().iter().map(to_stored).collect();
+    Ok(Features::new(found.kind(), keypoints, found.descriptors().to_vec())?)
 }
 
 fn orb(grey: Image<u8, 1>, keypoints_max: usize) -> Result<Vec<Detection>, Error> {

@@ -8,11 +8,10 @@
 //! pixel's centre at (0.5, 0.5). Camera axes are x right, y down, z forward. Equal files give equal
 //! results, on any number of threads.
 //!
-//! Not here: estimating a pose (`localization`), the stored form of a map (`proto`). The server
-//! does not depend on this crate: no image reaches a node.
+//! Not here: SIFT and triangulation (`mapping`), estimating a pose (`localization`), the stored form
+//! of a map (`proto`). The server does not depend on this crate: a node decodes no image file.
 
 mod error;
-mod numbers;
 mod photo;
 mod extract;
 mod model;
@@ -22,10 +21,12 @@ mod scene;
 #[cfg(test)]
 mod testing;
 
+use anchorhold_mapping::numbers;
+
 pub use draw::draw;
 pub use error::{Error, PhotoError};
 pub use extract::{ExtractConfig, extract};
-pub use mapping::{BuiltMap, MapConfig, MapSummary, Progress, Stage, build_map};
+pub use mapping::{BuiltMap, MapConfig, MapSummary, Progress, Stage, build_map, build_map_at};
 pub use model::{Model, PosedPhoto};
 pub use photo::{FocalGuess, FocalSource, Gps, PIXELS_MAX, Photo, Rotation, SIDE_PX_MAX};
 pub use scene::{Scene, SceneFiles};

@@ -15,7 +15,9 @@ use crate::error::{Error, read_file};
 
 const FILE_BYTES_MAX: u64 = 4 << 30;
 /// Where a model is looked for below the given folder, in order.
-const FOLDERS: &[&str] = &["", "0", "sparse", "sparse/0", "colmap/sparse/0"];
+/// instant-ngp's `record3d2nerf.py` rescales its `transforms.json`, and keeps the metric one in
+/// `arkit_transforms`.
+const FOLDERS: &[&str] = &["arkit_transforms", "", "0", "sparse", "sparse/0", "colmap/sparse/0"];
 
 /// A photo with its camera and pose.
 #[derive(Clone, Debug, PartialEq)]
@@ -49,23 +51,29 @@ impl Model {
     /// # Errors
     /// If there is no model, or it is truncated, damaged or uses an unsupported camera.
     pub fn read(path: &Path, images: Option<&Path>) -> Result<Self, Error> {
-        let metadata = |path: &Path| {
-            path.metadata().map_err(|source| Error::Read { path: path.to_owned(), source })
-        };
+        Self::read_with(path, images, false)
+    }
+
+    fn read_with(path: &Path, images: Option<&Path>, skips_missing: bool) -> Result<Self, Error> {
         if let Some(images) = images
             && !metadata(images)?.is_dir()
         {
             return Err(Error::model(images, "the folder of the photos is not a folder"));
         }
-        let file = if metadata(path)?.is_dir() { find(path)? } else { path.to_owned() };
+        let file = Self::file(path)?;
         let ending = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
         let folder = file.parent().unwrap_or(Path::new(""));
-        let model = match ending.as_str() {
-            "json" => transforms::read(&file, images)?,
+        let mut model = match ending.as_str() {
+            "json" => transforms::read(&file, images, skips_missing)?,
             "bin" => place_photos(colmap::read_binary(folder)?, folder, images),
             "txt" => place_photos(colmap::read_text(folder)?, folder, images),
             _ => return Err(no_model(path)),
         };
+        if skips_missing {
+            let named = model.photos.len();
+            model.photos.retain(|photo| photo.path.is_file());
+            model.warnings.extend(skipped(named, model.photos.len()));
+        }
         let mut paths: Vec<&Path> = model.photos.iter().map(|photo| &*photo.path).collect();
         paths.sort_unstable();
         if let Some(pair) = paths.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -73,6 +81,31 @@ impl Model {
         }
         Ok(model)
     }
+
+    /// The file that [`Model::read`] reads for `path`.
+    ///
+    /// # Errors
+    /// If there is no model.
+    pub fn file(path: &Path) -> Result<PathBuf, Error> {
+        if metadata(path)?.is_dir() { find(path) } else { Ok(path.to_owned()) }
+    }
+
+    /// As [`Model::read`], but leaves out photos that are not there, with a warning.
+    ///
+    /// # Errors
+    /// As [`Model::read`].
+    pub fn read_present(path: &Path, images: Option<&Path>) -> Result<Self, Error> {
+        Self::read_with(path, images, true)
+    }
+}
+
+fn metadata(path: &Path) -> Result<std::fs::Metadata, Error> {
+    path.metadata().map_err(|source| Error::Read { path: path.to_owned(), source })
+}
+
+/// A warning if photos were left out.
+fn skipped(named: usize, kept: usize) -> Option<String> {
+    (kept < named).then(|| format!("skipped {} of {named} photos that are missing", named - kept))
 }
 
 /// Binary before text, as in COLMAP.

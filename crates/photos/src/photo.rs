@@ -125,7 +125,7 @@ impl Photo {
     }
 
     /// `[height x width]` luma by ITU-R BT.601, as OpenCV computes it.
-    pub(crate) fn grey(&self) -> Vec<u8> {
+    pub fn grey(&self) -> Vec<u8> {
         let luma = |&[r, g, b]: &[u8; 3]| {
             (77 * u16::from(r) + 150 * u16::from(g) + 29 * u16::from(b) + 128).to_be_bytes()[0]
         };

@@ -4,12 +4,11 @@
 //! seed. The anchor lies on the floor, with x to the right, y away from the cameras and z up. There
 //! is no light, blur or noise, so results here say nothing about real photos.
 
-mod texture;
-
 use std::fmt::Write as _;
 use std::path::Path;
 
 use anchorhold_localization::{Camera, CameraModel};
+use anchorhold_mapping::synthetic::Texture;
 use nalgebra::{Isometry3, Point3, Vector3};
 use rayon::prelude::*;
 
@@ -17,7 +16,6 @@ use crate::error::{Error, PhotoError};
 use crate::model::{Model, PosedPhoto};
 use crate::numbers::{scramble, to_u8};
 use crate::photo::Photo;
-use texture::Texture;
 
 const SKY: [f64; 3] = [200.0, 220.0, 240.0];
 

@@ -8,6 +8,8 @@
 mod access;
 mod alias;
 mod anchor;
+#[cfg(feature = "localization")]
+mod build_map;
 mod feature_map;
 mod horizontal;
 #[cfg(feature = "localization")]
@@ -15,6 +17,7 @@ mod landmarks;
 mod localize;
 mod mask;
 mod query;
+mod radio;
 mod region;
 mod shard;
 mod watch;
@@ -26,12 +29,15 @@ pub use anchor::{
     anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,
     pose_from_wire, pose_to_wire, request_id_from_wire, time_from_wire, time_to_wire,
 };
+#[cfg(feature = "localization")]
+pub use build_map::{BuildMapSpec, TrackedFrame, build_map_from_wire};
 pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
 pub use horizontal::HorizontalSpec;
 #[cfg(feature = "localization")]
 pub use landmarks::{
     landmark_map_from_wire, landmark_map_to_wire, landmarks_max, localization_to_wire,
     observation_from_wire, observation_to_wire, rejection_to_wire, transform_from_wire,
+    transform_to_wire, vector_to_wire,
 };
 pub use localize::{LocalizeSpec, Prior, localize_from_wire};
 pub use query::{

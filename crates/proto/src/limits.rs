@@ -68,6 +68,20 @@ pub const LOCALIZE_MAP_BYTES_MAX: usize = LOCALIZE_IDS_MAX * FEATURE_MAP_BYTES_M
 pub const LOCALIZE_RANGE_M_DEFAULT: f64 = 100.0;
 /// How much of an anchor's accuracy widens that range, at most, in meters.
 pub const LOCALIZE_ANCHOR_ACCURACY_M_MAX: f64 = 50.0;
+/// Frames of one request to build a map, at most.
+pub const BUILD_FRAMES_MAX: usize = 64;
+/// Keypoints of all those frames, at most.
+pub const BUILD_KEYPOINTS_MAX: usize = 64_000;
+/// Pixels of an observation's image, at most.
+pub const IMAGE_PIXELS_MAX: usize = 1 << 20;
+/// Pixels along each side of that image, at least.
+pub const IMAGE_SIDE_PX_MIN: u32 = 48;
+/// Each coordinate of a position in a tracking frame, at most, in meters.
+pub const TRACKING_COORDINATE_M_MAX: f64 = 100_000.0;
+/// How a tag begins that names a WiFi access point or a BLE beacon.
+pub const RADIO_TAG_PREFIX: &str = "radio:";
+/// Radio ids of one search, at most.
+pub const RADIO_IDS_MAX: usize = 128;
 
 /// Staleness that can be asked for, at most.
 pub const STALENESS_MAX: Duration = Duration::from_secs(3_600);

@@ -96,6 +96,13 @@ reasons! {
         "The resume token is damaged, or belongs to a watch of another area, filter, scope, account or cluster.";
     EtagInvalid = "ETAG_INVALID", InvalidArgument, Change,
         "The etag was not made by this service.";
+    TooLittleMotion = "TOO_LITTLE_MOTION", InvalidArgument, Change,
+        "The frames of `BuildMap` were taken from nearly one place. Move sideways and capture again.";
+    TooFewFeatures = "TOO_FEW_FEATURES", InvalidArgument, Change,
+        "The frames of `BuildMap` share too little texture. Capture a well-lit, textured place again, slowly.";
+    PosesInconsistent = "POSES_INCONSISTENT", InvalidArgument, Change,
+        "The frames of `BuildMap` do not fit their poses: tracking was lost, or the app sends other axes, \
+         inverted poses or wrong intrinsics. The message names the mistake if it is a common one.";
 
     CredentialMissing = "CREDENTIAL_MISSING", Unauthenticated, Change,
         "The request has no `authorization: Bearer <key>` metadata.";
@@ -201,6 +208,8 @@ reasons! {
     DecommissionImpossible = "DECOMMISSION_IMPOSSIBLE", FailedPrecondition, Change,
         "Too few nodes would be left to hold the node's replicas. Add a node first, or set `force` to let \
          the decommission wait for one. Nothing was changed.";
+    PixelsDisabled = "PIXELS_DISABLED", FailedPrecondition, Change,
+        "The node does not accept images: `limits.accept_pixels` is false. Send keypoints and descriptors.";
     NotFinalized = "NOT_FINALIZED", FailedPrecondition, Change,
         "The feature needs a data format that the previous release cannot read. Upgrade all nodes, then \
          run `anchorhold cluster finalize`. Nothing was changed.";

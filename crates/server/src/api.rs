@@ -15,6 +15,7 @@ pub(crate) mod auth_layer;
 mod authorize;
 mod backup;
 mod batch_delete;
+mod build_map;
 mod call_stats;
 mod cluster;
 mod cluster_check;

@@ -173,18 +173,21 @@ pub struct Limits {
     /// are delayed or RATE_LIMITED. Valid credentials are served regardless. 0 means no limit.
     pub auth_failures_per_second: u64,
     /// Calls a second that the subject of a token may make on this node, and twice as many at once; beyond it
-    /// RATE_LIMITED. A batch, list, feature map or Localize counts for 10. 0 means no limit.
+    /// RATE_LIMITED. A batch, list, feature map, Localize or BuildMap counts for 10. 0 means no limit.
     pub subject_calls_per_second: u64,
     /// Shards that one request talks to at once, at most.
     pub fan_out_max: usize,
-    /// Lists and filtered searches that read shards of this node at once, at most, and half of it
+    /// Lists, filtered searches and radio searches that read shards of this node at once, at most, and half of it
     /// for one account; others wait.
     pub scans_max: usize,
-    /// Threads that localize photos at once; 0 means half of the cores. Leave cores for Raft.
+    /// Threads that localize photos, extract features and build maps; 0 means half of the cores. Leave cores for Raft.
     pub localize_threads: usize,
     /// Photos that are localized or wait for a thread, at most, and three quarters of it for one account;
-    /// beyond it RESOURCE_EXHAUSTED.
+    /// beyond it RESOURCE_EXHAUSTED. As many calls of BuildMap.
     pub localize_queue_max: usize,
+    /// Whether Localize and BuildMap take gray images in place of keypoints. If false, such a request
+    /// still reaches the node, and fails with PIXELS_DISABLED.
+    pub accept_pixels: bool,
     /// Bytes of decoded landmark maps that are kept in memory.
     pub map_cache_bytes_max: usize,
     /// Watch streams that this node serves at once, at most, three quarters of it for one account and an
@@ -277,6 +280,7 @@ impl Default for Limits {
             scans_max: 16,
             localize_threads: 0,
             localize_queue_max: 32,
+            accept_pixels: true,
             map_cache_bytes_max: 256 << 20,
             watches_max: 8_192,
             watch_history_bytes_max: 64 << 20,

@@ -12,6 +12,7 @@ mod nearest;
 mod list;
 pub(crate) mod localize;
 pub(crate) mod quota;
+pub(crate) mod radio;
 pub(crate) mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};

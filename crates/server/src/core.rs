@@ -139,6 +139,8 @@ pub struct Core {
     pub(crate) localize_slots: Slots,
     /// Calls of Localize that clients have sent to this node.
     pub(crate) localize_calls: Slots,
+    /// Calls of BuildMap that run or wait here.
+    pub(crate) build_calls: Slots,
     pub(crate) localizer: Localizer,
     /// What this node has admitted of the accounts that have a quota.
     pub(crate) quotas: quota::Ledgers,
@@ -237,6 +239,7 @@ impl Core {
             scan_room,
             localize_slots: Slots::default(),
             localize_calls: Slots::default(),
+            build_calls: Slots::default(),
             localizer,
             quotas: quota::Ledgers::default(),
             views: shard_views::ShardViews::default(),

@@ -1,4 +1,4 @@
-//! Keeps the derived indexes of every replica on this node: positions and expiries.
+//! Keeps the derived indexes of every replica on this node: positions, radio tags and expiries.
 //!
 //! Input is what consensus applies ([`Listener`]); output are answers about one shard: its nearest
 //! anchors, what is due for a sweep. Everything here is derived state: built from the records in
@@ -13,6 +13,7 @@
 mod build_queue;
 pub mod contents;
 mod forest;
+mod radio;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -385,6 +386,21 @@ impl ShardIndex {
     /// What can be found in a frame now. Searching it holds no lock.
     pub fn view(&self, frame: Frame) -> contents::View {
         self.contents.lock().view(frame)
+    }
+
+    /// Appends the keys of a range whose anchors may have a radio tag, ascending. The index must be
+    /// built. It is locked for a batch at a time, so that a common tag does not hold up writes.
+    pub(crate) fn radio_keys(&self, tag: &str, mut range: KeyRange, keys: &mut Vec<Key>) {
+        const BATCH: usize = 4_096;
+        let tag = radio::hash(tag);
+        loop {
+            let before = keys.len();
+            keys.extend(self.contents.lock().radio.keys(tag, range).take(BATCH));
+            match keys.get(before + BATCH - 1).and_then(|last| last.next()) {
+                Some(next) => range.start = next,
+                None => return,
+            }
+        }
     }
 
     /// Whether what is searched may show anchors that have expired since the shard was split.

@@ -1,44 +1,50 @@
-//! Localizes photos in the maps of one replica, on a bounded number of threads.
+//! Localizes photos in the maps of one replica, extracts features and builds maps, on a bounded number
+//! of threads.
 //!
-//! Input is an observation and candidate anchors; output is a pose or a miss for each that was tried.
-//! Invariants: at most `limits.localize_threads` jobs run at once, never on an async thread, so Raft is
-//! not delayed;
-//! a job stops within milliseconds when its deadline passes or its caller leaves.
+//! Invariants: at most `limits.localize_threads` steps run at once, never on an async thread, so Raft is
+//! not delayed; work ends with its current step when its deadline passes or its caller leaves, and a
+//! localization within milliseconds; pixels are never stored, logged or sent to another node.
 //!
-//! Not here: matching and pose estimation (`localization`), choosing candidates (`coordinator`), the
-//! bound on waiting calls (`shard`).
+//! Not here: matching and pose estimation (`localization`), SIFT and triangulation (`mapping`), choosing
+//! candidates (`coordinator`), the bound on waiting calls (`shard`, `api`).
 
+mod build;
 mod map_cache;
+mod pool;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anchorhold_consensus::{Offload, Replica};
-use anchorhold_localization::{Candidate, LocalizeConfig, localize_among};
-use anchorhold_model::{Anchor, AnchorId};
-use anchorhold_proto::convert::{localization_to_wire, observation_from_wire, rejection_to_wire};
+use anchorhold_localization::{
+    Camera, Candidate, FeatureError, Features, Localization, LocalizeConfig, Trust, localize_among,
+};
+use anchorhold_mapping::{GrayImage, root_sift};
+use anchorhold_model::{AccountNumber, Anchor, AnchorId};
+use anchorhold_proto::convert::{
+    BuildMapSpec, localization_to_wire, observation_from_wire, rejection_to_wire,
+};
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::v1;
+use bytes::Bytes;
 use prost::Message as _;
-use tokio::sync::{Semaphore, oneshot};
 
+use self::build::Build;
+pub(crate) use self::build::{BuildError, StoredMap};
 use self::map_cache::{CachedMap, MapCache};
+use self::pool::{Pool, Work};
 use crate::config::Limits;
 use crate::deadline::Deadline;
 use crate::protocol::ShardError;
 
 /// Equal requests get equal answers, on every replica.
 const SEED: u64 = 0;
-/// How long a job waits for a thread before another replica is asked, at most.
-const WAIT_MAX: Duration = Duration::from_secs(2);
-/// A job stops this long before its deadline, at most, so that what it has found still arrives.
-const STOP_MARGIN_MAX: Duration = Duration::from_millis(50);
+/// Keypoints of one frame that are extracted or triangulated, at most. It bounds the time of a step.
+const FRAME_KEYPOINTS_MAX: usize = 4_000;
 
 /// The node's capacity for localization.
 pub(crate) struct Localizer {
-    threads: Arc<Semaphore>,
+    pool: Pool,
     cache: Arc<MapCache>,
-    offload: Arc<dyn Offload>,
 }
 
 /// One photo, and anchors of one replica.
@@ -59,7 +65,7 @@ impl Localizer {
             threads => threads,
         };
         let cache = Arc::new(MapCache::new(limits.map_cache_bytes_max));
-        Self { threads: Arc::new(Semaphore::new(threads)), cache, offload }
+        Self { pool: Pool::new(threads, offload), cache }
     }
 
     /// Runs a job when a thread is free. Returns its anchors and misses.
@@ -67,22 +73,59 @@ impl Localizer {
     /// # Errors
     /// [`ShardError::Busy`] if no thread is free in time; [`ShardError::TimeUp`].
     pub(crate) async fn run(&self, job: Job) -> Result<v1::LocalizeResponse, ShardError> {
-        let deadline = job.deadline.clone();
-        let thread = Arc::clone(&self.threads).acquire_owned();
-        let thread = tokio::time::timeout((deadline.remaining() / 2).min(WAIT_MAX), thread).await;
-        let thread = thread.ok().and_then(Result::ok).ok_or(ShardError::Busy)?;
-        let (cache, (sender, result)) = (Arc::clone(&self.cache), oneshot::channel());
-        let margin = (deadline.remaining() / 10).min(STOP_MARGIN_MAX);
-        // The work runs whether or not its end is awaited.
-        drop(self.offload.spawn(Box::new(move || {
-            let result =
-                job.run(&cache, &|| sender.is_closed() || job.deadline.remaining() <= margin);
-            drop((thread, sender.send(result)));
-        })));
-        // An answer that comes late would make this node look unreachable.
-        let result = tokio::time::timeout(deadline.remaining(), result).await;
-        result.ok().and_then(Result::ok).unwrap_or(Err(ShardError::TimeUp))
+        let (deadline, cache) = (job.deadline.clone(), Arc::clone(&self.cache));
+        let account = job.anchors.first().map(|anchor| anchor.id.account());
+        let turn = self.pool.enter((account, Work::Localize), &deadline).await?;
+        turn.run(move |should_stop| job.run(&cache, should_stop)).await?
     }
+
+    /// Replaces the pixels of a checked observation by their features.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub(crate) async fn extract(
+        &self,
+        account: AccountNumber,
+        camera: Camera,
+        observation: &mut v1::Observation,
+        deadline: &Deadline,
+    ) -> Result<(), ShardError> {
+        let pixels = std::mem::take(&mut observation.pixels);
+        let turn = self.pool.enter((Some(account), Work::Localize), deadline).await?;
+        let found = turn.run(move |_| extract(&camera, &pixels, FRAME_KEYPOINTS_MAX)).await?;
+        let found = found.map_err(|error| ShardError::Misunderstood { reason: error.to_string() });
+        if let Some(features) = found? {
+            observation.descriptor_kind = v1::DescriptorKind::RootSift.into();
+            observation.keypoints = features.keypoints().as_flattened().to_vec();
+            observation.descriptors = Bytes::copy_from_slice(features.descriptors());
+        }
+        Ok(())
+    }
+
+    /// Builds a map, or extends `stored`. The response has no etag.
+    ///
+    /// # Errors
+    /// If the frames give no map, or as [`Self::run`].
+    pub(crate) async fn build_map(
+        &self,
+        account: AccountNumber,
+        spec: BuildMapSpec,
+        stored: Option<StoredMap>,
+        deadline: &Deadline,
+    ) -> Result<v1::BuildMapResponse, BuildError> {
+        let build = Build::new(spec, stored)?;
+        build.run(&self.pool.enter((Some(account), Work::BuildMap), deadline).await?).await
+    }
+}
+
+/// The features of a camera's image; `None` if there are no pixels.
+fn extract(
+    camera: &Camera,
+    pixels: &[u8],
+    keypoints_max: usize,
+) -> Result<Option<Features>, FeatureError> {
+    let image = GrayImage::new(camera.width() as usize, camera.height() as usize, pixels);
+    image.map(|image| root_sift(image, keypoints_max)).transpose()
 }
 
 impl Job {
@@ -118,8 +161,13 @@ impl Job {
         }
         response.complete = !outcomes.stopped;
         let found = outcomes.found.iter();
-        response.anchors =
-            found.map(|(at, found)| localization_to_wire(&maps[*at].0, found)).collect();
+        let to_wire = |(at, found): &(usize, Localization)| {
+            let Trust { map_share_in_view, trusted, .. } =
+                Trust::of(&query, &maps[*at].1.map, found);
+            let found = localization_to_wire(&maps[*at].0, found);
+            v1::LocalizedAnchor { map_share_in_view, trusted, ..found }
+        };
+        response.anchors = found.map(to_wire).collect();
         let rejected = outcomes.rejected.iter();
         response
             .misses

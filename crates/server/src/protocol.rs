@@ -7,6 +7,7 @@
 
 pub mod backup;
 pub mod changes;
+pub mod radio;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -287,6 +288,8 @@ pub enum ShardRequest {
         /// How to read.
         read: Read,
     },
+    /// The anchors that share the most radio ids. Needs format 3.
+    Radio(radio::RadioQuery),
 }
 
 /// A photo, and the anchors of one shard and account in whose maps to look for it.
@@ -466,6 +469,13 @@ pub enum ShardReply {
         /// Bytes stored.
         bytes: u64,
     },
+    /// The anchors that share the most radio ids.
+    FoundByRadio {
+        /// Best first, ties by id.
+        anchors: Vec<radio::RadioMatch>,
+        /// Who served.
+        served: Served,
+    },
 }
 
 /// Which view of which replica an answer came from.
@@ -576,6 +586,7 @@ impl ShardRequest {
             | Self::Usage { .. }
             | Self::List(_)
             | Self::Nearest(_)
+            | Self::Radio(_)
             | Self::Localize(_) => false,
         }
     }
@@ -595,6 +606,7 @@ impl ShardRequest {
             | Self::GetClaims { read, .. } => Some(read),
             Self::List(query) => Some(&query.read),
             Self::Nearest(query) => Some(&query.read),
+            Self::Radio(query) => Some(&query.read),
             Self::Localize(query) => Some(&query.read),
         }
     }
@@ -610,6 +622,7 @@ impl ShardRequest {
             Self::Usage { .. } => "usage",
             Self::List(_) => "list",
             Self::Nearest(_) => "nearest",
+            Self::Radio(_) => "radio",
             Self::Localize(_) => "localize",
             Self::Split { .. } => "split",
             Self::Merge(_) => "merge",
@@ -628,6 +641,7 @@ impl ShardReply {
             | Self::GotClaims { served, .. }
             | Self::Listed { served, .. }
             | Self::Localized { served, .. }
+            | Self::FoundByRadio { served, .. }
             | Self::Found { served, .. } => Some(served),
         }
     }
@@ -649,6 +663,7 @@ impl ShardReply {
             | Self::Split { .. }
             | Self::Merged(_)
             | Self::Localized { .. }
+            | Self::FoundByRadio { .. }
             | Self::Usage { .. }
             | Self::GotClaims { .. } => None,
         };

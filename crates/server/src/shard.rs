@@ -12,6 +12,7 @@ pub(crate) mod changes;
 pub mod dispatch;
 pub(crate) mod follow;
 mod localize;
+mod radio;
 mod read;
 mod region;
 pub(crate) mod view;
@@ -95,6 +96,9 @@ impl Core {
             ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
             ShardRequest::Localize(query) => {
                 Box::pin(localize::localize(self, replica, query, routed, deadline)).await
+            }
+            ShardRequest::Radio(query) => {
+                Box::pin(radio::search(self, replica, &query, routed, deadline)).await
             }
             ShardRequest::Merge(step) => {
                 return self.take_merge_step(replica, routed.epoch, step, deadline).await;

@@ -101,8 +101,9 @@ class Photos(unittest.TestCase):
         printed = self.run_examples(
             "docs/localization.md", "queries/query-1.png", "47.377", "8.5417"
         )
-        position = json.loads(f"[{re.match(f'{anchor.id}: (.*) m,', printed)[1]}]")
+        position = json.loads(f"[{re.search(f'{anchor.id}: (.*) m,', printed)[1]}]")
         np.testing.assert_allclose(position, [0.6, -2.9, 1.6], atol=0.03)
+        self.assertIn("draw it at 2.0, 1.0, -1.6", printed)
         printed = self.run_examples("docs/python.md")
         self.assertIn("door-7", printed)
         self.assertIn("[[", printed, "no pose was printed")

@@ -21,6 +21,7 @@ mod full_disk;
 mod fuzz;
 mod growing;
 mod healing;
+mod hosting;
 mod inspect;
 mod judged;
 mod life;

@@ -6,7 +6,7 @@ mod report;
 
 use std::path::{Path, PathBuf};
 
-use anchorhold_client::{Client, v1};
+use anchorhold_client::{Axes, Client, v1};
 use anchorhold_localization::{Camera, DescriptorKind, Gravity, Query};
 use anchorhold_photos::{ExtractConfig, FocalSource, Photo, draw, extract};
 use anchorhold_proto::convert::{observation_to_wire, transform_from_wire};
@@ -14,7 +14,7 @@ use clap::Args;
 
 use self::report::Localized;
 use crate::anchor::map_build::{Descriptor, bad_input};
-use crate::anchor::query::{FilterArgs, Point, ReadLevel, direction};
+use crate::anchor::query::{FilterArgs, Point, ReadLevel, direction, transform};
 use crate::context::exit::{Exit, Failure};
 use crate::context::{ClientArgs, Context, output};
 
@@ -31,6 +31,9 @@ pub(crate) struct LocalizeArgs {
     /// Search this anchor's map, ignoring the position; may be given up to 64 times
     #[arg(long = "anchor", value_name = "ID")]
     anchors: Vec<String>,
+    /// Search the maps of the anchors that have this WiFi or BLE id as a tag; may be given up to 128 times
+    #[arg(long, value_name = "radio:ID", conflicts_with_all = ["anchors", "near"])]
+    radio: Vec<String>,
     /// Search the maps around this position [default: the photo's GPS position]
     #[arg(long, value_name = "LAT,LON", value_parser = Point::parse, allow_hyphen_values = true)]
     near: Option<Point>,
@@ -54,6 +57,12 @@ pub(crate) struct LocalizeArgs {
     /// Direction of gravity in the camera's frame: x right, y down, z forward
     #[arg(long, value_name = "X,Y,Z", value_parser = direction, allow_hyphen_values = true)]
     gravity: Option<Gravity>,
+    /// The camera's pose in an AR session; the result then has the anchor's pose in that session
+    #[arg(long, value_name = "X,Y,Z,QX,QY,QZ,QW", value_parser = transform, allow_hyphen_values = true)]
+    tracked_pose: Option<v1::RigidTransform>,
+    /// --tracked-pose and --gravity have the camera axes of ARKit, ARCore and WebXR: y up, z backward
+    #[arg(long)]
+    opengl_axes: bool,
     /// The kind of features [default: sift, then orb if there are such maps]
     #[arg(long, value_enum)]
     descriptor: Option<Descriptor>,
@@ -121,6 +130,11 @@ impl LocalizeArgs {
                 ids: self.anchors.clone(),
             }));
         }
+        if !self.radio.is_empty() {
+            return Ok(v1::localize_request::Prior::Radio(v1::RadioIds {
+                ids: self.radio.clone(),
+            }));
+        }
         let (first, second, stated_m) = match (self.near, photo.gps()) {
             (Some(near), _) => (near.latitude_deg, near.longitude_deg, None),
             (None, Some(gps)) => {
@@ -177,8 +191,11 @@ impl LocalizeArgs {
         let features = tokio::task::block_in_place(|| extract(photo, &config))?;
         let query =
             Query::new(features, camera.clone(), *focal_sigma, self.gravity).map_err(bad_input)?;
+        let axes = if self.opengl_axes { Axes::OpenGl } else { Axes::OpenCv };
+        let tracking_from_camera = self.tracked_pose;
+        let observation = v1::Observation { tracking_from_camera, ..observation_to_wire(&query) };
         let request = v1::LocalizeRequest {
-            observation: Some(observation_to_wire(&query)),
+            observation: Some(axes.convert(observation)),
             prior: Some(prior.clone()),
             filter: Some(self.filter.to_wire()),
             read: Some(self.consistency.to_wire()),

@@ -1,4 +1,4 @@
-//! `anchorhold locate`: finds anchors by place.
+//! `anchorhold locate`: finds anchors by place, or by the radio ids around them.
 
 use anchorhold_client::v1;
 use clap::{ArgGroup, Args};
@@ -37,6 +37,9 @@ pub(crate) struct LocateArgs {
         group = "criterion"
     )]
     within: Option<Rectangle>,
+    /// Find the anchors that have the most of these WiFi or BLE ids as tags; may be given up to 128 times
+    #[arg(long, value_name = "radio:ID", group = "criterion", conflicts_with_all = ["space", "radius_m"])]
+    radio: Vec<String>,
     /// Number of anchors to find
     #[arg(short, long = "count", value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     k: u32,
@@ -74,6 +77,9 @@ pub(crate) struct FoundAnchor {
     /// In meters; unset for a rectangle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) distance_m: Option<f64>,
+    /// With `--radio`: how many of the ids it has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    radio_ids_shared: Option<u32>,
     #[serde(flatten)]
     pub(crate) anchor: AnchorRecord,
 }
@@ -94,7 +100,7 @@ pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
         ));
     }
     if found.truncated {
-        let list = if args.near_anchor.is_some() {
+        let list = if args.near_anchor.is_some() || !args.radio.is_empty() {
             ""
         } else {
             ", or get all with `anchorhold anchor list`"
@@ -136,8 +142,9 @@ impl LocateArgs {
         });
         let within = self.within.map(|rectangle| self.distance.rectangle(rectangle));
         let within = within.map(v1::locate_request::Criterion::Region);
+        let radio = v1::locate_request::Criterion::Radio(v1::RadioIds { ids: self.radio.clone() });
         v1::LocateRequest {
-            criterion: near.or(near_anchor).or(within),
+            criterion: near.or(near_anchor).or(within).or(Some(radio)),
             filter: Some(self.filter.to_wire()),
             limit: self.k,
             read: Some(self.consistency.to_wire()),
@@ -151,6 +158,7 @@ impl From<v1::LocateResponse> for Found {
         let completeness = response.completeness.unwrap_or_default();
         let anchors = response.anchors.into_iter().map(|located| FoundAnchor {
             distance_m: located.distance_m,
+            radio_ids_shared: Some(located.radio_ids_shared).filter(|shared| 0 < *shared),
             anchor: AnchorRecord::from(located.anchor.unwrap_or_default()),
         });
         Self {
@@ -166,11 +174,16 @@ impl Found {
     /// For people.
     pub(crate) fn table(&self) -> String {
         let rows = self.anchors.iter().map(|found| {
-            let distance = found.distance_m.map_or(String::new(), distance);
+            let shared = found.radio_ids_shared.map(|shared| shared.to_string());
+            let distance = found.distance_m.map(distance).or(shared).unwrap_or_default();
             let anchor = &found.anchor;
             [distance, anchor.title(), anchor.position(), anchor.tags.join(";"), anchor.id.clone()]
         });
-        output::table(["DISTANCE", "ANCHOR", "POSITION", "TAGS", "ID"], rows)
+        let is_radio = self.anchors.iter().any(|found| found.radio_ids_shared.is_some());
+        output::table(
+            [if is_radio { "SHARED" } else { "DISTANCE" }, "ANCHOR", "POSITION", "TAGS", "ID"],
+            rows,
+        )
     }
 }
 

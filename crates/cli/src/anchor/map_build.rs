@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use anchorhold_client::v1;
+use anchorhold_client::{tilt_warning, v1};
 use anchorhold_localization::{DescriptorKind, Gravity};
-use anchorhold_photos::{BuiltMap, MapConfig, MapSummary, Model, Stage, build_map};
-use anchorhold_proto::convert::{landmark_map_to_wire, landmarks_max};
+use anchorhold_photos::{BuiltMap, Error, MapConfig, MapSummary, Model, Stage, build_map_at};
+use anchorhold_proto::convert::{landmark_map_to_wire, landmarks_max, transform_from_wire};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::anchor::query::direction;
+use crate::anchor::query::{direction, transform};
 use crate::context::Context;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, counted, thousands};
@@ -19,7 +19,7 @@ use crate::context::progress::Progress;
 /// `anchorhold anchor map build`.
 #[derive(Args, Debug)]
 pub(crate) struct BuildArgs {
-    /// The anchor's id. The model's frame is taken as the anchor's, in meters
+    /// The anchor's id. The model's frame, in meters, is taken as the anchor's unless --origin is given
     id: String,
     /// A COLMAP model, text or binary, or a transforms.json; or the folder that holds it
     #[arg(long, value_name = "DIR")]
@@ -27,6 +27,12 @@ pub(crate) struct BuildArgs {
     /// The folder of the photos [default: where the model's tools put them]
     #[arg(long, value_name = "DIR")]
     images: Option<PathBuf>,
+    /// Leave out photos that the model names but that are not there
+    #[arg(long)]
+    skip_missing: bool,
+    /// Where the anchor is in the model's frame, and optionally its orientation there [default: 0,0,0]
+    #[arg(long, value_name = "X,Y,Z[,QX,QY,QZ,QW]", value_parser = transform, allow_hyphen_values = true)]
+    origin: Option<v1::RigidTransform>,
     /// The kind of features: sift is more accurate, orb is faster to extract on a device
     #[arg(long, value_enum, default_value_t = Descriptor::Sift)]
     descriptor: Descriptor,
@@ -85,16 +91,20 @@ struct Built {
 /// # Errors
 /// If the files give no map, or as the cluster says.
 pub(crate) async fn run(context: &Context, args: BuildArgs) -> anyhow::Result<()> {
-    let model = Model::read(&args.model, args.images.as_deref()).map_err(bad_input)?;
+    let model = read_model(&args)?;
     let client = context.client().await?;
     // Before the long work, so that a wrong id or key wastes no time.
-    client.get_anchor(args.id.as_str()).await?;
+    let pose = client.get_anchor(args.id.as_str()).await?.anchor.and_then(|anchor| anchor.pose);
+    let origin = args.origin.unwrap_or_default();
+    let down = args.gravity.map(|gravity| transform_from_wire(origin).inverse() * gravity.down());
+    let gravity = down.map(|down| Gravity::new(down.into())).transpose()?;
+    let tilt = pose.zip(down).and_then(|(pose, down)| tilt_warning(&pose, down.into()));
     let kind = args.descriptor.into();
     let wanted = args.landmarks.map_or(usize::MAX, |count| count as usize);
     let config =
         MapConfig { landmarks_max: wanted.min(landmarks_max(kind)), ..MapConfig::new(kind) };
-    let BuiltMap { map, summary } = tokio::task::block_in_place(|| build(&model, &config))?;
-    let feature_map = landmark_map_to_wire(&map, args.gravity);
+    let BuiltMap { map, summary } = tokio::task::block_in_place(|| build(&model, origin, &config))?;
+    let feature_map = landmark_map_to_wire(&map, gravity);
     let (format, size_bytes) = (feature_map.format.clone(), feature_map.content.len() as u64);
     let request = v1::SetFeatureMapRequest {
         id: args.id.clone(),
@@ -103,7 +113,8 @@ pub(crate) async fn run(context: &Context, args: BuildArgs) -> anyhow::Result<()
         request_id: String::new(),
     };
     let anchor = client.set_feature_map(request).await?.anchor.unwrap_or_default();
-    let MapSummary { weak_photos, warnings, .. } = summary;
+    let MapSummary { weak_photos, mut warnings, .. } = summary;
+    warnings.extend(tilt.map(|tilt| tilt.replace("the orientation [", "--orientation [")));
     let built = Built {
         id: args.id,
         etag: anchor.etag,
@@ -126,8 +137,28 @@ pub(crate) async fn run(context: &Context, args: BuildArgs) -> anyhow::Result<()
     output::print(context.output, &built, || built.table())
 }
 
+fn read_model(args: &BuildArgs) -> anyhow::Result<Model> {
+    let (file, images) = (Model::file(&args.model).map_err(bad_input)?, args.images.as_deref());
+    output::tell(&format!("reading {}", file.display()));
+    let read = if args.skip_missing { Model::read_present } else { Model::read };
+    read(&file, images).map_err(|error| {
+        // A model without image sizes needs its photos to be read.
+        let is_missing = Model::read_present(&file, images).is_ok();
+        if is_missing { missing_photos(error) } else { bad_input(error) }
+    })
+}
+
+fn missing_photos(error: Error) -> anyhow::Error {
+    let next = "name their folder with --images, or leave them out with --skip-missing";
+    Failure::new(Exit::Usage, format!("{:#}", anyhow::Error::new(error)), next).into()
+}
+
 /// Builds the map with one progress bar for each stage.
-fn build(model: &Model, config: &MapConfig) -> anyhow::Result<BuiltMap> {
+fn build(
+    model: &Model,
+    origin: v1::RigidTransform,
+    config: &MapConfig,
+) -> anyhow::Result<BuiltMap> {
     output::tell(&format!("building a map from {}", counted(model.photos.len() as u64, "photo")));
     let shown: Mutex<Option<(Stage, usize, Progress)>> = Mutex::new(None);
     let show = |now: anchorhold_photos::Progress| {
@@ -138,7 +169,10 @@ fn build(model: &Model, config: &MapConfig) -> anyhow::Result<BuiltMap> {
         bar.add((now.done - *done) as u64);
         *done = now.done;
     };
-    build_map(model, config, &show).map_err(bad_input)
+    build_map_at(model, &transform_from_wire(origin), config, &show).map_err(|error| {
+        let is_missing = matches!(error, Error::MissingPhotos { .. });
+        if is_missing { missing_photos(error) } else { bad_input(error) }
+    })
 }
 
 /// An error of the user's files, with its causes.

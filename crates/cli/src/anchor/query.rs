@@ -243,6 +243,24 @@ pub(crate) fn direction(text: &str) -> Result<Gravity, String> {
     Gravity::new(down).map_err(|error| error.to_string())
 }
 
+/// Reads `X,Y,Z` or `X,Y,Z,QX,QY,QZ,QW`.
+///
+/// # Errors
+/// What would be right.
+pub(crate) fn transform(text: &str) -> Result<v1::RigidTransform, String> {
+    let ([x, y, z], turn) = match *numbers(text)?.as_slice() {
+        [x, y, z] => ([x, y, z], [0.0, 0.0, 0.0, 1.0]),
+        [x, y, z, i, j, k, w] => ([x, y, z], [i, j, k, w]),
+        _ => return Err("use X,Y,Z in meters, or X,Y,Z,QX,QY,QZ,QW with a quaternion".to_owned()),
+    };
+    if !(0.98..=1.02).contains(&turn.iter().map(|part| part * part).sum::<f64>()) {
+        return Err("QX,QY,QZ,QW must have the length 1".to_owned());
+    }
+    let position = Some(v1::Vector3 { x, y, z });
+    let [x, y, z, w] = turn;
+    Ok(v1::RigidTransform { position, orientation: Some(v1::Quaternion { x, y, z, w }) })
+}
+
 /// `MIN,MAX`; either may be empty.
 fn height_band(text: &str) -> Result<v1::HeightBand, String> {
     let (min, max) = text.split_once(',').ok_or("use MIN,MAX in meters, such as 412,415")?;

@@ -1,22 +1,23 @@
-//! The demo's localization: a rendered scene is mapped, and another view of it is found.
+//! The demo's localization: an anchor is hosted from frames of a rendered scene, and resolved from
+//! another session's.
 //!
-//! The anchor is deleted afterwards, so the demo's account holds only what was loaded. The photos stay in
-//! the data directory, for the commands of `docs/localization.md`.
+//! The anchor is deleted afterwards, so the demo's account holds only what was loaded. The photos and
+//! frames stay in the data directory, for the examples of `docs/localization.md`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anchorhold_client::{Client, v1};
-use anchorhold_localization::{LandmarkMap, Query};
-use anchorhold_photos::{ExtractConfig, MapConfig, Photo, PosedPhoto, Scene, build_map, extract};
-use anchorhold_proto::convert::{landmark_map_to_wire, observation_to_wire, transform_from_wire};
+use anchorhold_client::{Axes, Client, Resolver, v1};
+use anchorhold_photos::{Photo, PosedPhoto, Scene};
+use anchorhold_proto::convert::{transform_from_wire, transform_to_wire};
 use anyhow::Context as _;
 use serde::Serialize;
+use serde_json::{Value, json};
 
 /// How the pose that was found compares with the one that the view was rendered from.
 #[derive(Serialize)]
 pub(super) struct Outcome {
-    /// The folder of the rendered photos and their COLMAP model.
+    /// The folder of the rendered photos, their COLMAP model and `frames.json`.
     rendered_scene: PathBuf,
     photos: usize,
     landmarks: usize,
@@ -25,77 +26,120 @@ pub(super) struct Outcome {
     rotation_error_deg: f64,
 }
 
-struct Prepared {
-    photos: usize,
-    map: LandmarkMap,
-    query: Query,
-    truth: PosedPhoto,
+/// The frames of one device, in a tracking frame of its own.
+struct Session {
+    tracking_from_anchor: v1::RigidTransform,
+    frames: Vec<v1::Observation>,
+    /// As `frames.json` has it.
+    description: Value,
 }
 
-/// Maps the scene, and localizes one view through the cluster.
+/// Hosts an anchor in the scene, and resolves it through the cluster.
 ///
 /// # Errors
-/// If the files cannot be written, the cluster fails, or the view is not found.
+/// If the files cannot be written, the cluster fails, or the anchor is not found.
 pub(super) async fn run(client: &Client, data_dir: &Path) -> anyhow::Result<Outcome> {
     let folder = data_dir.join("scene");
-    let Prepared { photos, map, query, truth } = tokio::task::block_in_place(|| prepare(&folder))?;
+    let [host, resolve] = tokio::task::block_in_place(|| prepare(&folder))?;
     let anchor = v1::Anchor {
         pose: Some(v1::Pose::on_earth(0.0, 0.0, 0.0)),
         properties: BTreeMap::from([("name".to_owned(), "rendered scene".to_owned())]),
         ..v1::Anchor::default()
     };
-    let id = client.create_anchor(anchor).await?.anchor.unwrap_or_default().id;
-    let localized = async {
-        let feature_map = Some(landmark_map_to_wire(&map, None));
-        client
-            .set_feature_map(v1::SetFeatureMapRequest {
-                id: id.clone(),
-                feature_map,
-                ..Default::default()
-            })
-            .await?;
-        let prior =
-            v1::localize_request::Prior::Position(v1::PositionPrior::on_earth(0.0, 0.0, 20.0));
-        let observation = Some(observation_to_wire(&query));
-        client
-            .localize(v1::LocalizeRequest { observation, prior: Some(prior), ..Default::default() })
-            .await
+    let hosted = client.host(host.frames, Axes::OpenCv, host.tracking_from_anchor, anchor).await?;
+    let prior = v1::localize_request::Prior::Position(v1::PositionPrior::on_earth(0.0, 0.0, 20.0));
+    let request = v1::LocalizeRequest { prior: Some(prior), ..Default::default() };
+    let mut resolver = Resolver::new(client, request, Axes::OpenCv);
+    let resolved = async {
+        for frame in resolve.frames {
+            if let Some(found) = resolver.add(frame).await? {
+                return Ok(found.clone());
+            }
+        }
+        let miss = resolver.last_response().misses.first();
+        let why = miss.map_or("its pose is not trusted", |miss| &miss.message);
+        anyhow::bail!("the rendered anchor was not found: {why}")
     };
-    let localized = localized.await;
-    client.delete_anchor(id.as_str()).await?;
-    let response = localized?;
-    let why = || response.misses.first().map_or("", |miss| &miss.message);
-    let found = response
-        .anchors
-        .first()
-        .with_context(|| format!("the rendered view was not found: {}", why()))?;
-    let pose = transform_from_wire(found.anchor_from_camera.unwrap_or_default());
-    let error = truth.anchor_from_camera.inv_mul(&pose);
+    let resolved = resolved.await;
+    client.delete_anchor(hosted.anchor.id.as_str()).await?;
+    let found = resolved?;
+    let pose = found.tracking_from_anchor.context("the result has no tracked pose")?;
+    let error =
+        transform_from_wire(resolve.tracking_from_anchor).inv_mul(&transform_from_wire(pose));
     Ok(Outcome {
         rendered_scene: folder,
-        photos,
-        landmarks: map.len(),
+        photos: hosted.summary.frames as usize,
+        landmarks: hosted.summary.landmarks as usize,
         inliers: found.inlier_keypoints.len(),
         position_error_m: error.translation.vector.norm(),
         rotation_error_deg: error.rotation.angle().to_degrees(),
     })
 }
 
-fn prepare(folder: &Path) -> anyhow::Result<Prepared> {
+/// Renders the sessions that host and resolve, and writes them to `frames.json` and `frames/`.
+fn prepare(folder: &Path) -> anyhow::Result<[Session; 2]> {
     let files = Scene::new(1).write(folder)?;
-    let map = build_map(&files.model, &MapConfig::default(), &|_| ())?.map;
-    let truth = files.queries.into_iter().next().context("the scene has no view to find")?;
-    let features = extract(&Photo::open(&truth.path)?, &ExtractConfig::default())?;
-    let query = Query::new(features, truth.camera.clone(), 0.0, None)?;
-    Ok(Prepared { photos: files.model.photos.len(), map, query, truth })
+    std::fs::create_dir_all(folder.join("frames"))?;
+    let host = Session::write(folder, &files.model.photos, [0.0, 3.0, -1.5], 0.0)?;
+    let resolve = Session::write(folder, &files.queries, [2.0, 1.0, -1.6], 0.6)?;
+    let both = json!({ "host": host.description, "resolve": resolve.description });
+    std::fs::write(folder.join("frames.json"), serde_json::to_vec_pretty(&both)?)?;
+    Ok([host, resolve])
+}
+
+impl Session {
+    /// In this session the anchor is at a position, and turned about z by an angle in radians.
+    fn write(
+        folder: &Path,
+        photos: &[PosedPhoto],
+        [x, y, z]: [f64; 3],
+        turn: f64,
+    ) -> anyhow::Result<Self> {
+        let (sin, cos) = (turn / 2.0).sin_cos();
+        let tracking_from_anchor = v1::RigidTransform {
+            position: Some(v1::Vector3 { x, y, z }),
+            orientation: Some(v1::Quaternion { x: 0.0, y: 0.0, z: sin, w: cos }),
+        };
+        let (mut frames, mut described) = (Vec::new(), Vec::new());
+        for PosedPhoto { name, path, camera, anchor_from_camera } in photos {
+            let (pixels, file) =
+                (Photo::open(path)?.grey(), format!("frames/{}", name.replace(".png", ".gray")));
+            std::fs::write(folder.join(&file), &pixels)?;
+            let pose = transform_to_wire(
+                &(transform_from_wire(tracking_from_anchor) * anchor_from_camera),
+            );
+            let (model, params) = (camera.model().to_string(), camera.params().to_vec());
+            let (width, height) = (camera.width(), camera.height());
+            described.push(json!({
+                "file": file,
+                "camera": { "model": model, "width": width, "height": height, "params": params },
+                "tracking_from_camera": describe(pose),
+            }));
+            frames.push(v1::Observation {
+                camera: Some(v1::Camera { model, width, height, params, focal_length_sigma: 0.0 }),
+                tracking_from_camera: Some(pose),
+                pixels: pixels.into(),
+                ..Default::default()
+            });
+        }
+        let description =
+            json!({ "tracking_from_anchor": describe(tracking_from_anchor), "frames": described });
+        Ok(Self { tracking_from_anchor, frames, description })
+    }
+}
+
+fn describe(transform: v1::RigidTransform) -> Value {
+    let (at, q) =
+        (transform.position.unwrap_or_default(), transform.orientation.unwrap_or_default());
+    json!({ "position": [at.x, at.y, at.z], "orientation": [q.x, q.y, q.z, q.w] })
 }
 
 impl Outcome {
     pub(super) fn text(&self) -> String {
         format!(
-            "Localized a camera in a rendered scene (no real photos): {} views gave a map of {} landmarks, and\n\
-             another view was found with {} inliers, {:.1} mm and {:.2}° from where it was rendered.\n\
-             The views and their COLMAP model are in {}",
+            "Hosted an anchor in a rendered scene (no real photos): {} frames gave a map of {} landmarks.\n\
+             Another session resolved it with {} inliers, {:.1} mm and {:.2}° from where it was put.\n\
+             The frames, and the same views with a COLMAP model, are in {}",
             self.photos,
             self.landmarks,
             self.inliers,

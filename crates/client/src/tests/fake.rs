@@ -33,6 +33,7 @@ pub(super) const MAP_BYTES: usize = 1 << 20;
 /// How a node answers one request; without a script it succeeds.
 #[derive(Clone)]
 pub(super) enum Answer {
+    Succeed,
     Fail(Failure),
     /// Never.
     Hang,
@@ -118,6 +119,7 @@ fn serve(node: Node, listener: TcpListener) {
         .add_service(LocateServiceServer::new(node.clone()))
         .add_service(MultiplexServiceServer::new(node.clone()))
         .add_service(v1::watch_service_server::WatchServiceServer::new(node.clone()))
+        .add_service(v1::localization_service_server::LocalizationServiceServer::new(node.clone()))
         .add_service(RoutingServiceServer::new(node))
         .serve_with_incoming(incoming);
     tokio::spawn(server);
@@ -163,7 +165,7 @@ impl Node {
         self.received.lock().len()
     }
 
-    async fn take<T>(&self, request: &Request<T>, name: &str) -> Result<(), Status> {
+    pub(super) async fn take<T>(&self, request: &Request<T>, name: &str) -> Result<(), Status> {
         self.received.lock().push(name.to_owned());
         *self.metadata.lock() = Some(request.metadata().clone());
         let answer = self.0.script.lock().pop_front();
@@ -173,7 +175,7 @@ impl Node {
     async fn give(&self, scripted: Option<Answer>) -> Result<(), Status> {
         let answer = scripted.or_else(|| self.always.lock().clone());
         match answer {
-            None => Ok(()),
+            None | Some(Answer::Succeed) => Ok(()),
             Some(Answer::Fail(failure) | Answer::Break(failure)) => Err(failure.into()),
             Some(Answer::Hang) => std::future::pending().await,
         }
@@ -233,9 +235,12 @@ impl Node {
                 self.get_anchor(unary(metadata, &call)).await.map(encoded)
             }
             v1::MultiplexedMethod::Locate => self.locate(unary(metadata, &call)).await.map(encoded),
-            v1::MultiplexedMethod::Unspecified
-            | v1::MultiplexedMethod::UpdateAnchor
-            | v1::MultiplexedMethod::DeleteAnchor => Err(Status::unimplemented("no test needs it")),
+            v1::MultiplexedMethod::DeleteAnchor => {
+                self.delete_anchor(unary(metadata, &call)).await.map(encoded)
+            }
+            v1::MultiplexedMethod::Unspecified | v1::MultiplexedMethod::UpdateAnchor => {
+                Err(Status::unimplemented("no test needs it"))
+            }
         };
         let result = match result {
             Ok(response) => response,
@@ -368,9 +373,10 @@ impl AnchorService for Node {
 
     async fn delete_anchor(
         &self,
-        _: Request<v1::DeleteAnchorRequest>,
+        request: Request<v1::DeleteAnchorRequest>,
     ) -> Result<Response<v1::DeleteAnchorResponse>, Status> {
-        Err(Status::unimplemented("no test needs it"))
+        self.take(&request, "delete").await?;
+        Ok(Response::new(v1::DeleteAnchorResponse::default()))
     }
     async fn set_feature_map(
         &self,

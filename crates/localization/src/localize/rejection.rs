@@ -64,8 +64,8 @@ pub enum Rejection {
     },
     /// The photo's mirror image fits the map better. Only RootSIFT can tell.
     #[error(
-        "the photo is mirrored ({mirrored_inliers} inliers when flipped, {inliers} as it is): \
-         send it as the camera saw it"
+        "the photo is mirrored, or the place is symmetric ({mirrored_inliers} inliers when flipped, \
+         {inliers} as it is): send it as the camera saw it, with its tracked pose if it has one"
     )]
     Mirrored {
         /// As the photo is.

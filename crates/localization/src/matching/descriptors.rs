@@ -10,6 +10,9 @@ pub(super) const SIFT_BINS: usize = DescriptorKind::RootSift.size_bytes();
 
 /// Rounding adds at most `sqrt(128) / 2` to it.
 const SIFT_LENGTH: f32 = 249.0;
+/// Distances up to which two descriptors may show one point.
+const SIFT_DISTANCE_MAX: f32 = 0.5 * SIFT_LENGTH;
+const ORB_DISTANCE_MAX: f32 = 64.0;
 
 #[derive(Clone)]
 pub(crate) struct Descriptors {
@@ -40,6 +43,19 @@ impl Descriptors {
 
     pub(crate) fn row(&self, index: usize) -> &[u8] {
         &self.bytes[index * self.kind.size_bytes()..][..self.kind.size_bytes()]
+    }
+
+    /// How unlike a row is to one of `other`, which is of the same kind: 0 for equal ones, and about
+    /// 1 for the least similar views of one point.
+    pub(crate) fn unlikeness(&self, index: usize, other: &Self, other_index: usize) -> f32 {
+        let (a, b) = (self.row(index), other.row(other_index));
+        match self.kind {
+            DescriptorKind::RootSift => (squared_distance(a, b) as f32).sqrt() / SIFT_DISTANCE_MAX,
+            DescriptorKind::Orb => {
+                let bits = a.iter().zip(b).map(|(a, b)| (a ^ b).count_ones());
+                bits.fold(0, u32::wrapping_add) as f32 / ORB_DISTANCE_MAX
+            }
+        }
     }
 
     pub(crate) fn select(&self, indexes: impl Iterator<Item = usize>) -> Self {

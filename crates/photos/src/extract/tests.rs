@@ -1,4 +1,5 @@
 use super::*;
+use crate::numbers::to_u8;
 use crate::scene::Scene;
 
 const KINDS: [DescriptorKind; 2] = [DescriptorKind::RootSift, DescriptorKind::Orb];
@@ -63,13 +64,6 @@ fn orb_keypoints_of_every_level_have_no_shift() {
     }
     assert!(shifts.len() > 100 && a.len() <= 500, "{} of {}", shifts.len(), a.len());
     assert!(crate::numbers::quantile(shifts, 0.8).unwrap() < 0.05);
-}
-
-#[test]
-fn the_root_is_taken_once() {
-    let mut sift = [0.0; 128];
-    sift[..6].copy_from_slice(&[4.0, 16.0, 20.0, 20.0, 20.0, 20.0]);
-    assert_eq!(root(&sift)[..7], [102, 205, 229, 229, 229, 229, 0]);
 }
 
 #[test]

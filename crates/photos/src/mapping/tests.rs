@@ -45,7 +45,13 @@ impl World {
     }
 
     /// Seen from `truth` with noise, a tenth of the points in a wrong place.
-    fn view(&self, truth: &Isometry3<f64>, stated: Isometry3<f64>, random: &mut Random) -> View {
+    fn view(
+        &self,
+        name: String,
+        truth: &Isometry3<f64>,
+        stated: Isometry3<f64>,
+        random: &mut Random,
+    ) -> View {
         let (camera, mut keypoints, mut descriptors) = (camera(), Vec::new(), Vec::new());
         for (point, descriptor) in &self.points {
             let wrong = random.between(0.0, 1.0) < 0.1;
@@ -57,7 +63,8 @@ impl World {
                 descriptors.extend(descriptor);
             }
         }
-        View::new(camera, stated, &Features::new(KIND, keypoints, descriptors).unwrap()).unwrap()
+        let features = Features::new(KIND, keypoints, descriptors).unwrap();
+        View::new(name, camera, stated, &features, usize::MAX).unwrap()
     }
 
     fn build(
@@ -66,15 +73,12 @@ impl World {
         mut stated: impl FnMut(usize, &Isometry3<f64>) -> Isometry3<f64>,
         landmarks_max: usize,
     ) -> Result<BuiltMap, Error> {
-        let (mut random, mut model, mut views) = (Random(3), Model::default(), Vec::new());
+        let (mut random, mut views) = (Random(3), Vec::new());
         for (index, pose) in truth.iter().enumerate() {
-            let (name, anchor_from_camera) = (index.to_string(), stated(index, pose));
-            views.push(self.view(pose, anchor_from_camera, &mut random));
-            let path = name.clone().into();
-            model.photos.push(PosedPhoto { name, path, camera: camera(), anchor_from_camera });
+            views.push(self.view(index.to_string(), pose, stated(index, pose), &mut random));
         }
         let config = MapConfig { landmarks_max, ..MapConfig::new(KIND) };
-        build_from_views(&model, views, &config, &|_| {})
+        build_from_views(views, &Isometry3::identity(), &config, &|_| {})
     }
 
     /// How far each landmark is from the point with its descriptor.
@@ -154,35 +158,12 @@ fn a_slow_video_is_matched_in_linear_time_and_across_baselines() {
     // Neighbouring frames are 4 mm apart, far too close to triangulate.
     let step = |index| start * Isometry3::translation(0.004 * f64::from(index), 0.0, 0.0);
     let truth: Vec<_> = (0..100).map(step).collect();
-    let views: Vec<_> = truth.iter().map(|pose| world.view(pose, *pose, &mut Random(6))).collect();
-    assert!(pairs::candidates(&views).len() <= 22 * views.len());
+    let views: Vec<_> =
+        truth.iter().map(|pose| world.view(String::new(), pose, *pose, &mut Random(6))).collect();
+    assert!(candidate_pairs(&views).len() <= 22 * views.len());
     let BuiltMap { map, summary } = world.build(&truth, |_, pose| *pose, 1000).unwrap();
     assert_eq!(summary.photos_used, 100);
     assert!(median(world.errors_m(&map)).unwrap() < 0.02);
-}
-
-#[test]
-fn the_cut_covers_a_photo_with_few_and_short_tracks() {
-    let seen_by = |photos: &[usize]| Landmark {
-        position: Vector3::zeros(),
-        observations: photos
-            .iter()
-            .map(|&photo| view::Observation { photo, keypoint: 0 })
-            .collect(),
-    };
-    let tracks: [(&[usize], _); 3] = [(&[0, 1], 500), (&[0, 1, 2], 500), (&[3, 4], 30)];
-    let all = tracks.iter().flat_map(|&(photos, count)| (0..count).map(|_| seen_by(photos)));
-    let all: Vec<_> = all.collect();
-    let kept_of = |count| {
-        let kept = cut::cut(&all, 6, count);
-        tracks.map(|(photos, _)| {
-            let same = |l: &&&Landmark| l.observations.iter().map(|o| &o.photo).eq(photos);
-            kept.iter().filter(same).count()
-        })
-    };
-    assert_eq!(kept_of(40), [0, 20, 20]);
-    assert_eq!(kept_of(100), [0, 70, 30]);
-    assert_eq!(kept_of(5000), [500, 500, 30]);
 }
 
 #[test]

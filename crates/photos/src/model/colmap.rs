@@ -185,14 +185,20 @@ impl Bytes<'_> {
 
     fn camera(&mut self) -> Result<Camera, String> {
         let id = i32::from_le_bytes(self.take()?);
-        let model = CameraModel::from_id(id).ok_or_else(|| {
-            format!("camera model {id} is not supported: run `colmap image_undistorter` first")
-        })?;
+        let (name, count) = match (id, CameraModel::from_id(id)) {
+            (_, Some(model)) => (model.name(), model.param_count()),
+            (8, None) => ("SIMPLE_RADIAL_FISHEYE", 4),
+            (9, None) => ("RADIAL_FISHEYE", 5),
+            (_, None) => {
+                let next = "run `colmap image_undistorter` first";
+                return Err(format!("camera model {id} is not supported: {next}"));
+            }
+        };
         let mut side = || self.integer().map(|side| u32::try_from(side).unwrap_or(u32::MAX));
         let (width, height) = (side()?, side()?);
-        let mut params = vec![0.0; model.param_count()];
+        let mut params = vec![0.0; count];
         self.fill(&mut params)?;
-        Camera::new(model, width, height, &params).map_err(|error| error.to_string())
+        Camera::named(name, width, height, &params).map_err(|error| error.to_string())
     }
 
     fn image(&mut self) -> Result<Image, String> {

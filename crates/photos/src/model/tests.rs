@@ -171,6 +171,16 @@ fn intrinsics_are_read_as_each_tool_writes_them() {
         json!({"camera_model": "OPENCV", "k1": 0.1, "p2": 0.01}),
         "OPENCV 80 60 70 71 41 29 0.1 0 0 0.01",
     );
+    with(
+        json!({"k4": 0.1, "k5": 0, "k6": 0.01}),
+        "FULL_OPENCV 80 60 70 71 41 29 0 0 0 0 0 0.1 0 0.01",
+    );
+    for fisheye in [
+        json!({"model": "OPENCV_FISHEYE", "k1": 0.1}),
+        json!({"camera_model": "RADIAL_FISHEYE", "k1": 0.1}),
+    ] {
+        with(fisheye, "OPENCV_FISHEYE 80 60 70 71 41 29 0.1 0 0 0");
+    }
     with(json!({"k3": 0.1}), "FULL_OPENCV 80 60 70 71 41 29 0 0 0 0 0.1 0 0 0");
     with(json!({"is_fisheye": true, "k4": 0.1}), "OPENCV_FISHEYE 80 60 70 71 41 29 0 0 0 0.1");
     with(
@@ -244,4 +254,31 @@ fn damaged_models_give_finite_poses_or_an_error() {
         std::fs::write(&path, bytes).unwrap();
     }
     assert!(read > 100, "{read}");
+}
+
+#[test]
+fn radial_fisheyes_are_read_as_opencv_fisheyes() {
+    let expected = "OPENCV_FISHEYE 40 30 35 35 20 15 0.01 0 0 0";
+    assert_says(&text(&CAMERAS.replace("RADIAL", "RADIAL_FISHEYE"), IMAGES), expected);
+    let [mut cameras, images] = binary();
+    cameras[12] = 8;
+    assert_says(&describe(&[("cameras.bin", &cameras), ("images.bin", &images)], None), expected);
+}
+
+#[test]
+fn the_metric_file_is_preferred_and_missing_photos_can_be_skipped() {
+    let frames = [frame("rgb/0.jpg"), frame("rgb/gone.jpg")];
+    let file = json!({"fl_x": 35, "applied_transform": [], "frames": frames}).to_string();
+    let (metric, photo) = ("arkit_transforms/transforms.json", jpeg([40, 30], vec![]));
+    let folder = folder_with(&[
+        ("transforms.json", b"{}"),
+        (metric, file.as_bytes()),
+        ("rgb/0.jpg", &photo),
+    ]);
+    assert_eq!(Model::file(folder.path()).unwrap(), folder.path().join(metric));
+    assert_says(&message(&Model::read(folder.path(), None).unwrap_err()), "gone.jpg");
+    let model = Model::read_present(folder.path(), None).unwrap();
+    assert_eq!(model.photos[0].path, folder.path().join("rgb/0.jpg"));
+    assert_says(&model.warnings[0], "skipped 1 of 2");
+    assert_says(&model.warnings[1], "applied_transform");
 }

@@ -9,7 +9,7 @@ use anchorhold_localization::{Camera, CameraModel};
 use nalgebra::{Isometry3, Matrix3, Rotation3, UnitQuaternion, Vector3};
 use serde_json::Value;
 
-use super::{Model, PosedPhoto, check_position, read_text};
+use super::{Model, PosedPhoto, check_position, read_text, skipped};
 use crate::error::Error;
 use crate::numbers::to_usize;
 use crate::photo::read_size;
@@ -19,7 +19,11 @@ const ENDINGS: &[&str] = &["", ".png", ".jpg", ".jpeg", ".PNG", ".JPG", ".JPEG"]
 /// The order of nerfstudio's `distortion_params`.
 const DISTORTION_NAMES: [&str; 6] = ["k1", "k2", "k3", "k4", "p1", "p2"];
 
-pub(super) fn read(path: &Path, images: Option<&Path>) -> Result<Model, Error> {
+pub(super) fn read(
+    path: &Path,
+    images: Option<&Path>,
+    skips_missing: bool,
+) -> Result<Model, Error> {
     let file: Value = serde_json::from_str(&read_text(path)?)
         .map_err(|error| Error::model(path, format!("not valid JSON, or truncated: {error}")))?;
     let frames = file["frames"].as_array();
@@ -30,7 +34,14 @@ pub(super) fn read(path: &Path, images: Option<&Path>) -> Result<Model, Error> {
         let at = |problem: String| Error::model(path, format!("frames[{index}]: {problem}"));
         let name = frame["file_path"].as_str();
         let name = name.ok_or_else(|| at("\"file_path\" is missing".to_owned()))?;
-        let photo_path = locate(name, images, folder);
+        let mut photo_path = locate(name, images, folder);
+        if !photo_path.is_file() && folder.ends_with("arkit_transforms") {
+            // Its paths start from the folder of the capture.
+            photo_path = locate(name, images, folder.parent().unwrap_or(folder));
+        }
+        if skips_missing && !photo_path.is_file() {
+            continue;
+        }
         let intrinsics = Intrinsics { frame, file: &file };
         let size_px = match intrinsics.size_px().map_err(at)? {
             Some(size_px) => size_px,
@@ -43,7 +54,15 @@ pub(super) fn read(path: &Path, images: Option<&Path>) -> Result<Model, Error> {
             anchor_from_camera: pose(&frame["transform_matrix"]).map_err(at)?,
         });
     }
-    Ok(Model { photos, warnings: Vec::new() })
+    let mut warnings = Vec::from_iter(skipped(frames.len(), photos.len()));
+    if !file["applied_transform"].is_null() {
+        warnings.push(format!(
+            "{} has an \"applied_transform\", so its frame is not that of the COLMAP model that it \
+             was made from: name that model's folder to use its frame",
+            path.display()
+        ));
+    }
+    Ok(Model { photos, warnings })
 }
 
 /// Finds a photo below `images`, or else below the file's folder. Leading folders of `name` are
@@ -132,11 +151,23 @@ impl Intrinsics<'_> {
         Ok(None)
     }
 
+    /// Spectacular AI calls the key `model`, which other tools use for names of their own.
+    fn model_name(&self) -> Option<&str> {
+        let known = self.get("model").as_str().filter(|name| name.parse::<CameraModel>().is_ok());
+        self.get("camera_model").as_str().or(known)
+    }
+
     fn is_fisheye(&self) -> Result<bool, String> {
         let flag = |key| self.get(key).as_bool() == Some(true);
-        let name = self.get("camera_model").as_str().unwrap_or("OPENCV");
+        let name = self.model_name().unwrap_or("OPENCV");
         if flag("latlong") || flag("equirectangular") || !self.get("ftheta_p0").is_null() {
             return Err("panoramic and f-theta cameras are not supported".to_owned());
+        }
+        if ["SIMPLE_RADIAL_FISHEYE", "RADIAL_FISHEYE"]
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(name))
+        {
+            return Ok(true);
         }
         let model = name.parse::<CameraModel>().map_err(|error| error.to_string())?;
         Ok(flag("is_fisheye") || model == CameraModel::OpenCvFisheye)
@@ -154,8 +185,15 @@ impl Intrinsics<'_> {
             distortion[index] = listed.or(self.number(name)?).unwrap_or(0.0);
         }
         let [k1, k2, k3, k4, p1, p2] = distortion;
+        let (k5, k6) = (self.number("k5")?, self.number("k6")?);
+        // Only OpenCV's rational model has these.
+        let is_rational = k5.or(k6).is_some()
+            || self.model_name().is_some_and(|name| name.parse() == Ok(CameraModel::FullOpenCv));
         let (model, coefficients) = if fisheye {
             (CameraModel::OpenCvFisheye, vec![k1, k2, k3, k4])
+        } else if is_rational {
+            let [k5, k6] = [k5, k6].map(Option::unwrap_or_default);
+            (CameraModel::FullOpenCv, vec![k1, k2, p1, p2, k3, k4, k5, k6])
         } else if k4 != 0.0 {
             // nerfstudio's multiplies r^8, OpenCV's divides by r^2, and the file does not say which.
             return Err("\"k4\" is supported for fisheye cameras only: undistort first".to_owned());

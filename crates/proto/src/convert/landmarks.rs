@@ -2,8 +2,8 @@
 
 use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
 use anchorhold_localization::{
-    Camera, DescriptorKind, FeatureError, Features, Gravity, LandmarkMap, Localization, Query,
-    QueryError, Rejection,
+    Camera, CameraError, DescriptorKind, FeatureError, Features, Gravity, LandmarkMap,
+    Localization, Query, QueryError, Rejection,
 };
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose};
 use bytes::Bytes;
@@ -12,7 +12,10 @@ use prost::Message as _;
 
 use super::anchor::{anchor_to_wire, pose_to_wire};
 use crate::field::{Within, check_length};
-use crate::limits::{FEATURE_MAP_BYTES_MAX, LANDMARK_MAP_FORMAT};
+use crate::limits::{
+    FEATURE_MAP_BYTES_MAX, IMAGE_PIXELS_MAX, IMAGE_SIDE_PX_MIN, LANDMARK_MAP_FORMAT,
+    TRACKING_COORDINATE_M_MAX,
+};
 use crate::{FieldError, v1};
 
 /// Bytes of a serialized map beside its landmarks, at most: tags, lengths, the kind and gravity.
@@ -75,10 +78,12 @@ pub fn observation_to_wire(query: &Query) -> v1::Observation {
         keypoints: features.keypoints().as_flattened().to_vec(),
         descriptors: Bytes::copy_from_slice(features.descriptors()),
         gravity: query.gravity().map(|gravity| vector_to_wire(&gravity.down())),
+        tracking_from_camera: query.tracking_from_camera().as_ref().map(transform_to_wire),
+        pixels: Bytes::new(),
     }
 }
 
-/// Checks what a camera saw.
+/// Checks what a camera saw. With `pixels` the query has no features yet.
 ///
 /// # Errors
 /// [`FieldError`] with a path within the observation.
@@ -86,15 +91,25 @@ pub fn observation_from_wire(observation: &v1::Observation) -> Result<Query, Fie
     let wire = observation.camera.as_ref().ok_or_else(|| FieldError::missing("camera"))?;
     // The error quotes it.
     check_length("camera.model", wire.model.len(), 64, "bytes")?;
-    let model = wire.model.parse().map_err(|error| FieldError::invalid("camera.model", error))?;
-    let camera = Camera::new(model, wire.width, wire.height, &wire.params);
-    let camera = camera.map_err(|error| FieldError::invalid("camera", error))?;
-    let kind = kind_from_wire(observation.descriptor_kind)?;
+    let kind = if observation.pixels.is_empty() {
+        kind_from_wire(observation.descriptor_kind)
+    } else {
+        check_pixels(observation, wire)?;
+        Ok(DescriptorKind::RootSift)
+    };
+    let camera = Camera::named(&wire.model, wire.width, wire.height, &wire.params);
+    let camera = camera.map_err(|error| {
+        let is_model = matches!(error, CameraError::UnknownModel(_));
+        FieldError::invalid(if is_model { "camera.model" } else { "camera" }, error)
+    })?;
     let keypoints = groups("keypoints", &observation.keypoints)?.to_vec();
-    let features = Features::new(kind, keypoints, observation.descriptors.to_vec());
+    let features = Features::new(kind?, keypoints, observation.descriptors.to_vec());
     let features = features.map_err(|error| feature_error("keypoints", &error))?;
     let gravity = gravity_from_wire(observation.gravity)?;
-    Query::new(features, camera, wire.focal_length_sigma, gravity).map_err(|error| {
+    let pose = tracked_pose_from_wire(observation.tracking_from_camera);
+    let pose = pose.within("tracking_from_camera")?;
+    let query = Query::new(features, camera, wire.focal_length_sigma, gravity);
+    query.map(|query| query.tracked(pose)).map_err(|error| {
         let is_sigma = matches!(error, QueryError::FocalSigma(_));
         FieldError::invalid(if is_sigma { "camera.focal_length_sigma" } else { "keypoints" }, error)
     })
@@ -104,13 +119,9 @@ pub fn observation_from_wire(observation: &v1::Observation) -> Result<Query, Fie
 pub fn localization_to_wire(anchor: &Anchor, found: &Localization) -> v1::LocalizedAnchor {
     let index = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
     let pose = &found.anchor_from_camera;
-    let [x, y, z, w] = pose.rotation.coords.into();
     v1::LocalizedAnchor {
         anchor: Some(anchor_to_wire(anchor)),
-        anchor_from_camera: Some(v1::RigidTransform {
-            position: Some(vector_to_wire(&pose.translation.vector)),
-            orientation: Some(v1::Quaternion { x, y, z, w }),
-        }),
+        anchor_from_camera: Some(transform_to_wire(pose)),
         // Symmetric, so its columns are its rows.
         covariance: found.covariance.as_slice().to_vec(),
         inlier_keypoints: found.inliers.iter().map(|(keypoint, _)| index(*keypoint)).collect(),
@@ -119,7 +130,55 @@ pub fn localization_to_wire(anchor: &Anchor, found: &Localization) -> v1::Locali
         focal_length_px: found.focal_length_px,
         principal_point_px: found.principal_point_px.to_vec(),
         camera_pose: camera_pose(&anchor.pose, pose).as_ref().map(pose_to_wire),
+        ..v1::LocalizedAnchor::default()
     }
+}
+
+/// A transform as the wire carries it.
+pub fn transform_to_wire(transform: &Isometry3<f64>) -> v1::RigidTransform {
+    let [x, y, z, w] = transform.rotation.coords.into();
+    v1::RigidTransform {
+        position: Some(vector_to_wire(&transform.translation.vector)),
+        orientation: Some(v1::Quaternion { x, y, z, w }),
+    }
+}
+
+/// Checks a pose in a tracking frame. The error has a path within it.
+pub(super) fn tracked_pose_from_wire(
+    pose: Option<v1::RigidTransform>,
+) -> Result<Option<Isometry3<f64>>, FieldError> {
+    let Some(pose) = pose else { return Ok(None) };
+    let v1::Vector3 { x, y, z } = pose.position.unwrap_or_default();
+    if ![x, y, z].iter().all(|meters| meters.abs() <= TRACKING_COORDINATE_M_MAX) {
+        return Err(FieldError::invalid("position", "must be finite, and within 100,000 m"));
+    }
+    let length = pose.orientation.map_or(1.0, |q| Quaternion::new(q.w, q.x, q.y, q.z).norm());
+    if !(0.99..=1.01).contains(&length) {
+        let problem = format_args!("must be a unit quaternion, but its length is {length:.3e}");
+        return Err(FieldError::invalid("orientation", problem));
+    }
+    Ok(Some(transform_from_wire(pose)))
+}
+
+/// Checks the image of an observation, and what must not come with one.
+fn check_pixels(observation: &v1::Observation, camera: &v1::Camera) -> Result<(), FieldError> {
+    let (width, height, bytes) = (camera.width, camera.height, observation.pixels.len());
+    let problem = if IMAGE_PIXELS_MAX < bytes {
+        format!("{bytes} pixels, at most {IMAGE_PIXELS_MAX} allowed: shrink the image")
+    } else if u64::from(width) * u64::from(height) != bytes as u64 {
+        format!(
+            "{bytes} bytes are not a gray image of the camera's {width} x {height} pixels, without padding"
+        )
+    } else if width.min(height) < IMAGE_SIDE_PX_MIN {
+        format!("an image needs at least {IMAGE_SIDE_PX_MIN} pixels a side, not {width} x {height}")
+    } else if !observation.keypoints.is_empty() || !observation.descriptors.is_empty() {
+        "must not be set together with `keypoints` or `descriptors`".to_owned()
+    } else if ![0, kind_to_wire(DescriptorKind::RootSift)].contains(&observation.descriptor_kind) {
+        "give RootSIFT features only: leave `descriptor_kind` unset".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(FieldError::invalid("pixels", problem))
 }
 
 /// A transform that a service sent; the identity for parts that are unset.
@@ -226,7 +285,8 @@ fn gravity_from_wire(gravity: Option<v1::Vector3>) -> Result<Option<Gravity>, Fi
     checked.map_err(|error| FieldError::invalid("", error)).within("gravity")
 }
 
-fn vector_to_wire(vector: &Vector3<f64>) -> v1::Vector3 {
+/// A vector as the wire carries it.
+pub fn vector_to_wire(vector: &Vector3<f64>) -> v1::Vector3 {
     v1::Vector3 { x: vector.x, y: vector.y, z: vector.z }
 }
 

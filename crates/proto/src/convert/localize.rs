@@ -1,10 +1,13 @@
 //! Where a request to localize looks. What the camera saw is checked in `landmarks`.
 
+use std::collections::BTreeSet;
+
 use anchorhold_model::AnchorId;
 
 use super::anchor::anchor_ids_from_wire;
 use super::horizontal::horizontal_from_wire;
 use super::query::{FilterSpec, NearSpec, ReadSpec, read_from_wire};
+use super::radio::radio_from_wire;
 use crate::field::{Within, check_length};
 use crate::limits::{
     ACCURACY_M_MAX, LOCALIZE_ANCHOR_ACCURACY_M_MAX, LOCALIZE_CANDIDATES_MAX, LOCALIZE_IDS_MAX,
@@ -32,6 +35,8 @@ pub enum Prior {
     Anchors(Vec<AnchorId>),
     /// Those that a search finds.
     Position(NearSpec),
+    /// Those that share the most of these radio ids.
+    Radio(BTreeSet<String>),
 }
 
 /// Checks a request to localize.
@@ -42,7 +47,7 @@ pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, 
     let observation = request.observation.ok_or_else(|| FieldError::missing("observation"))?;
     let prior = match request.prior {
         None => {
-            let problem = "must be set, either `anchors` or `position`";
+            let problem = "must be set, one of `anchors`, `position`, `radio`";
             return Err(FieldError::invalid("prior", problem));
         }
         Some(v1::localize_request::Prior::Anchors(anchors)) => {
@@ -54,6 +59,9 @@ pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, 
         }
         Some(v1::localize_request::Prior::Position(prior)) => {
             Prior::Position(position_from_wire(prior).within("position")?)
+        }
+        Some(v1::localize_request::Prior::Radio(radio)) => {
+            Prior::Radio(radio_from_wire(radio).within("radio")?)
         }
     };
     let filter = FilterSpec::from_wire(request.filter).within("filter")?;

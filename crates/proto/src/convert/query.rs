@@ -1,6 +1,6 @@
 //! Queries: read levels, filters, places, listings and locate criteria.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anchorhold_geometry::{Ecef, GeoPoint, Meters};
@@ -12,6 +12,7 @@ use super::anchor::{
     anchor_id_from_wire, anchor_ids_from_wire, check_tags, geo_point, local_position, space_number,
 };
 use super::horizontal::{HorizontalSpec, horizontal_from_wire};
+use super::radio::radio_from_wire;
 use super::region::{RegionSpec, region_from_wire, space_from_wire};
 use crate::field::{Within, check_length};
 use crate::limits::{
@@ -80,6 +81,8 @@ pub enum Criterion {
     Region(RegionSpec),
     /// The nearest ones to an anchor.
     NearAnchor(NearAnchorSpec),
+    /// Those that share the most of these radio ids.
+    Radio(BTreeSet<String>),
 }
 
 /// The nearest anchors to a place.
@@ -294,7 +297,8 @@ pub fn list_from_wire(
 pub fn locate_from_wire(request: v1::LocateRequest) -> Result<LocateSpec, FieldError> {
     let criterion = match request.criterion {
         None => {
-            let problem = "must be set, one of `ids`, `near_point`, `near_anchor`, `region`";
+            let problem =
+                "must be set, one of `ids`, `near_point`, `near_anchor`, `region`, `radio`";
             return Err(FieldError::invalid("criterion", problem));
         }
         Some(v1::locate_request::Criterion::Ids(ids)) => {
@@ -308,6 +312,9 @@ pub fn locate_from_wire(request: v1::LocateRequest) -> Result<LocateSpec, FieldE
         }
         Some(v1::locate_request::Criterion::Region(region)) => {
             Criterion::Region(region_from_wire(region).within("region")?)
+        }
+        Some(v1::locate_request::Criterion::Radio(radio)) => {
+            Criterion::Radio(radio_from_wire(radio).within("radio")?)
         }
     };
     Ok(LocateSpec {

@@ -29,7 +29,7 @@ impl Admitted<'_> {
     /// Ends the call. One that is refused for what it asks does not count as a sign of a fast node.
     pub(super) fn end(self, failure: Option<&Failure>) {
         if let Self::Account(mut permit) = self {
-            permit.is_measured = failure.is_none_or(|failure| {
+            permit.is_measured &= failure.is_none_or(|failure| {
                 failure.reason.is_transient()
                     || [Reason::CommitUnknown, Reason::AnchorNotFound].contains(&failure.reason)
                     || failure.reason.code() == tonic::Code::DeadlineExceeded
@@ -66,7 +66,11 @@ pub(super) async fn admit(
     let kind = if rule.is_some_and(Rule::is_write) { Kind::Write } else { Kind::Read };
     let cost = Cost { units, kind };
     match core.admission.admit(account, cost, time, &core.current_limits()).await {
-        Ok(permit) => Ok(Admitted::Account(permit)),
+        Ok(mut permit) => {
+            // It takes seconds on an idle node too, which must not lower the limit.
+            permit.is_measured &= rule.is_none_or(|rule| rule.method != "BuildMap");
+            Ok(Admitted::Account(permit))
+        }
         Err(Refused { retry_after }) => {
             let message = "the node is at its limit, and this account is using its share";
             Err(overloaded("account_requests", message, retry_after))

@@ -53,8 +53,17 @@ pub(super) async fn get(
     call: Call,
     request: v1::GetFeatureMapRequest,
 ) -> Result<v1::GetFeatureMapResponse, Failure> {
+    read(&call, "id", request).await
+}
+
+/// Reads a map for a request that names its anchor in `field`.
+pub(super) async fn read(
+    call: &Call,
+    field: &'static str,
+    request: v1::GetFeatureMapRequest,
+) -> Result<v1::GetFeatureMapResponse, Failure> {
     let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
-    let (id, asked) = names::resolve_one(&call, ("id", &request.id), Purpose::Read(&read)).await?;
+    let (id, asked) = names::resolve_one(call, (field, &request.id), Purpose::Read(&read)).await?;
     let room = Arc::clone(&call.core.map_room).try_acquire_owned().map_err(|_| {
         let message = "the node reads as many feature maps as it may at once";
         Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE)
@@ -64,7 +73,7 @@ pub(super) async fn get(
     call.check_unread()?;
     let seen = session_token(&contributions);
     let (anchor, map) = found.ok_or_else(|| not_found().having_seen(&seen))?;
-    confinement::check_pose(&call, &anchor.pose)?;
+    confinement::check_pose(call, &anchor.pose)?;
     let missing = || {
         Failure::new(Reason::FeatureMapNotFound, "the anchor has no feature map").having_seen(&seen)
     };

@@ -1,17 +1,20 @@
-//! `LocalizationService`: a camera's pose from what it sees.
+//! `LocalizationService`, and its method Localize: a camera's pose from what it sees.
 
 use std::sync::Arc;
 
-use anchorhold_proto::convert::{Prior, localize_from_wire, observation_from_wire};
+use anchorhold_proto::convert::{
+    Prior, localize_from_wire, observation_from_wire, transform_from_wire, transform_to_wire,
+};
 use anchorhold_proto::v1::localization_service_server::LocalizationService;
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 use metrics::counter;
 use prost::Message as _;
 
+use super::build_map::build_map;
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
 use super::service::service;
-use super::{Call, Door, confinement};
+use super::{Call, Door, confinement, locate};
 use crate::auth::Audience::Accounts;
 use crate::auth::own;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
@@ -34,6 +37,7 @@ impl Localizations {
 service! {
     impl LocalizationService for Localizations {
         localize(v1::LocalizeRequest) -> v1::LocalizeResponse = "Localize", Accounts, localize;
+        build_map(v1::BuildMapRequest) -> v1::BuildMapResponse = "BuildMap", Accounts, build_map;
     }
 }
 
@@ -59,15 +63,10 @@ async fn localize(
     match &spec.prior {
         Prior::Anchors(ids) => ids.iter().try_for_each(|id| own(account, *id).map(drop))?,
         Prior::Position(near) => confinement::check_near(&call, near)?,
+        Prior::Radio(_) => locate::check_radio(&call)?,
     }
-    let mut observation = Err(FieldError::missing(""));
-    // Megabytes are checked and copied: not on a thread that others wait for.
-    call.core.offload.in_place(&mut || {
-        let checked = observation_from_wire(&spec.observation);
-        observation = checked.map(|_| Arc::from(spec.observation.encode_to_vec()));
-    });
-    drop(spec.observation);
-    let observation = observation.map_err(|error| error.within("observation"))?;
+    let tracking_from_camera = spec.observation.tracking_from_camera.map(transform_from_wire);
+    let observation = for_shards(&call, spec.observation).await?;
     if let Prior::Anchors(ids) = &mut spec.prior {
         replaced.resolve(&call, ids, &spec.read).await?;
         // An anchor may be named by both its id and its alias.
@@ -85,6 +84,13 @@ async fn localize(
     let (mut response, mut contributions) = localization.run(spec.prior).await?;
     contributions.merge(&replaced.seen);
     response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
+    if let Some(tracking_from_camera) = tracking_from_camera {
+        for found in &mut response.anchors {
+            let pose = transform_from_wire(found.anchor_from_camera.unwrap_or_default());
+            found.tracking_from_anchor =
+                Some(transform_to_wire(&(tracking_from_camera * pose.inverse())));
+        }
+    }
     let result = if response.anchors.is_empty() { "not_found" } else { "found" };
     counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(1);
     Ok(v1::LocalizeResponse {
@@ -92,4 +98,32 @@ async fn localize(
         session_token: session_token_of_read(&spec.read.session, &contributions),
         ..response
     })
+}
+
+/// Checks an observation and serializes it, with features in place of pixels.
+async fn for_shards(call: &Call, mut observation: v1::Observation) -> Result<Arc<[u8]>, Failure> {
+    check_pixels(call, &observation)?;
+    let (core, mut camera) = (&call.core, Err(FieldError::missing("")));
+    // Megabytes are checked and copied: not on a thread that others wait for.
+    core.offload.in_place(&mut || {
+        camera = observation_from_wire(&observation).map(|query| query.camera().clone());
+    });
+    let camera = camera.map_err(|error| error.within("observation"))?;
+    if !observation.pixels.is_empty() {
+        let done =
+            core.localizer.extract(call.account()?, camera, &mut observation, &call.deadline);
+        done.await.map_err(|error| core.failure(&error, None))?;
+    }
+    let mut bytes = Arc::default();
+    core.offload.in_place(&mut || bytes = Arc::from(observation.encode_to_vec()));
+    Ok(bytes)
+}
+
+/// Refuses an image on a node that accepts none.
+pub(super) fn check_pixels(call: &Call, observation: &v1::Observation) -> Result<(), Failure> {
+    if observation.pixels.is_empty() || call.core.current_limits().accept_pixels {
+        return Ok(());
+    }
+    let message = "this node does not accept images: send keypoints and descriptors";
+    Err(Failure::new(Reason::PixelsDisabled, message))
 }

@@ -16,9 +16,10 @@ use super::anchor::read_one;
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
 use super::service::service;
-use super::{Call, Door, confinement, response_limit};
+use super::{Call, Door, confinement, require_finalized, response_limit};
 use crate::auth::Audience::Accounts;
 use crate::auth::own;
+use crate::coordinator::radio::RadioSearch;
 use crate::coordinator::{Contributions, Near, PageQuery, Unanswered};
 
 /// The service.
@@ -53,6 +54,8 @@ struct Located {
     ids_not_found: Vec<AnchorId>,
     /// The keys that were asked for; empty for ids.
     ranges: Vec<KeyRange>,
+    /// For a search by radio ids: how many each anchor shares.
+    radio_ids_shared: Vec<u32>,
 }
 
 pub(super) async fn locate(
@@ -65,7 +68,7 @@ pub(super) async fn locate(
     let named: &mut [AnchorId] = match &mut spec.criterion {
         Criterion::Ids(ids) => ids,
         Criterion::NearAnchor(near) => std::slice::from_mut(&mut near.id),
-        Criterion::Near(_) | Criterion::Region(_) => &mut [],
+        Criterion::Near(_) | Criterion::Region(_) | Criterion::Radio(_) => &mut [],
     };
     replaced.resolve(&call, named, &spec.read).await?;
     spec.filter.scope = call.caller.scope();
@@ -81,6 +84,7 @@ pub(super) async fn locate(
             confinement::check_region(&call, None, Some(&region))?;
             by_region(&call, account, region, spec).await
         }
+        Criterion::Radio(ids) => by_radio(&call, account, &ids, &spec).await?,
     };
     // No retry with this token would be complete: the client must hear that it is to drop it.
     let is_lost = |one: &&Unanswered| one.failure.reason == Reason::SessionLost;
@@ -107,7 +111,7 @@ fn replace_aliases(
     account: AccountNumber,
     request: &mut v1::LocateRequest,
 ) -> Result<Replaced, Failure> {
-    use v1::locate_request::Criterion::{Ids, NearAnchor, NearPoint, Region};
+    use v1::locate_request::Criterion::{Ids, NearAnchor, NearPoint, Radio, Region};
     match &mut request.criterion {
         Some(Ids(ids)) => {
             Replaced::within(account, &mut ids.ids, |item| format!("ids.ids[{item}]"))
@@ -116,7 +120,7 @@ fn replace_aliases(
             let names = std::slice::from_mut(&mut near.id);
             Replaced::within(account, names, |_| "near_anchor.id".to_owned())
         }
-        Some(NearPoint(_) | Region(_)) | None => Ok(Replaced::default()),
+        Some(NearPoint(_) | Region(_) | Radio(_)) | None => Ok(Replaced::default()),
     }
 }
 
@@ -146,7 +150,7 @@ async fn by_distance(
     let truncated = radius.is_some() && k < anchors.len();
     anchors.truncate(k);
     let (contributions, unanswered) = (found.contributions, found.unanswered);
-    Located { anchors, contributions, unanswered, truncated, ids_not_found: Vec::new(), ranges }
+    Located { anchors, contributions, unanswered, truncated, ranges, ..Located::default() }
 }
 
 async fn by_anchor(
@@ -235,9 +239,39 @@ async fn by_region(
         contributions: page.contributions,
         unanswered: unanswered.collect(),
         truncated,
-        ids_not_found: Vec::new(),
         ranges,
+        ..Located::default()
     }
+}
+
+/// Refuses a search by radio ids while a node may not understand it.
+pub(super) fn check_radio(call: &Call) -> Result<(), Failure> {
+    require_finalized(&call.core, "a search by radio ids")
+}
+
+async fn by_radio(
+    call: &Call,
+    account: AccountNumber,
+    ids: &BTreeSet<String>,
+    spec: &LocateSpec,
+) -> Result<Located, Failure> {
+    check_radio(call)?;
+    // One more than asked for tells whether there are more.
+    let (filter, read, limit) = (&spec.filter, &spec.read, spec.limit + 1);
+    let search = RadioSearch { account, ids, filter, limit, read };
+    let found = Box::pin(search.run(&call.core, &call.deadline)).await;
+    let truncated = spec.limit < found.anchors.len();
+    let best = found.anchors.into_iter().take(spec.limit);
+    let (radio_ids_shared, anchors) = best.map(|it| (it.shared, (None, it.anchor))).unzip();
+    Ok(Located {
+        anchors,
+        contributions: found.contributions,
+        unanswered: found.unanswered,
+        truncated,
+        ids_not_found: Vec::new(),
+        ranges: search.ranges(),
+        radio_ids_shared,
+    })
 }
 
 fn incomplete(first: &Unanswered, require_complete: bool) -> Failure {
@@ -276,10 +310,12 @@ fn reply(
         cells_asked: cells(&located.ranges),
         unanswered: unanswered.collect(),
     };
+    let mut shared = located.radio_ids_shared.into_iter();
     let anchors = located.anchors.into_iter().map(|(distance_m, anchor)| v1::LocatedAnchor {
         // Read for this answer, and so rarely shared.
         anchor: Some(anchor_into_wire(Arc::unwrap_or_clone(anchor))),
         distance_m,
+        radio_ids_shared: shared.next().unwrap_or(0),
     });
     v1::LocateResponse {
         anchors: anchors.collect(),

@@ -196,6 +196,7 @@ async fn retire(call: &Call, shard: &ShardDescriptor, only_asks: bool) -> Result
         | ShardReply::Usage { .. }
         | ShardReply::Listed { .. }
         | ShardReply::Found { .. }
+        | ShardReply::FoundByRadio { .. }
         | ShardReply::Localized { .. }
         | ShardReply::Split { .. }
         | ShardReply::Merged(_) => Err(unexpected()),

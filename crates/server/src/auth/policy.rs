@@ -91,6 +91,7 @@ rules! {
     }
     "v1.LocalizationService" {
         Localize => anchors(Reader, LARGE),
+        BuildMap => anchors(Contributor, LARGE),
     }
     "v1.MultiplexService" {
         // Each call on the stream is authorized by its own rule.

@@ -7,6 +7,7 @@ use anchorhold_model::{Anchor, AnchorId, Key};
 use anchorhold_proto::v1;
 use prost::Message as _;
 
+use crate::protocol::radio::{RadioMatch, RadioQuery};
 use crate::protocol::{ListQuery, LocalizeQuery, NearestQuery, Read, ShardReply, ShardRequest};
 
 /// A read of one shard.
@@ -61,6 +62,9 @@ shard_reads! {
     NearestQuery => Vec<(f64, Arc<Anchor>)>:
         query => ShardRequest::Nearest(query),
         ShardReply::Found { anchors, .. } => anchors;
+    RadioQuery => Vec<RadioMatch>:
+        query => ShardRequest::Radio(query),
+        ShardReply::FoundByRadio { anchors, .. } => anchors;
     LocalizeQuery => v1::LocalizeResponse:
         query => ShardRequest::Localize(query),
         ShardReply::Localized { response, .. } => v1::LocalizeResponse::decode(&*response).ok()?;

@@ -18,13 +18,16 @@ use anchorhold_proto::convert::HorizontalSpec;
 use anchorhold_storage::StateError;
 
 use super::forest::{Forest, Point, Snapshot};
+use super::radio::{self, RadioIndex, RadioTags};
 use super::{Frame, Source};
 
-/// Positions, expiries and dedup entries of one shard.
+/// Positions, radio tags, expiries and dedup entries of one shard.
 pub struct Contents {
     config: ForestConfig,
     forests: BTreeMap<Frame, Forest>,
     expiries: Expiries,
+    /// Of all stored rows, expired ones included. Empty until the index is built.
+    pub(super) radio: RadioIndex,
     operations: VecDeque<KeptOperation>,
     /// Dedup entries erased while the records are scanned: the scan may have met them before.
     erased: BTreeSet<(AnchorId, OperationId)>,
@@ -158,12 +161,14 @@ pub struct SweepRules {
 pub struct Loaded {
     forests: BTreeMap<Frame, Forest>,
     expiries: Expiries,
+    radio: RadioIndex,
     operations: Vec<KeptOperation>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Place {
     point: Point,
+    radio: RadioTags,
     expire_time: Option<Timestamp>,
 }
 
@@ -192,6 +197,7 @@ impl Contents {
             config,
             forests: BTreeMap::new(),
             expiries: Expiries::default(),
+            radio: RadioIndex::default(),
             operations: VecDeque::new(),
             erased: BTreeSet::new(),
             pending: Some(BTreeMap::new()),
@@ -269,6 +275,7 @@ impl Contents {
         let Some(pending) = self.pending.take() else { return };
         self.forests = loaded.forests;
         self.expiries = loaded.expiries;
+        self.radio = loaded.radio;
         // Entries that were applied during the scan are newer than what it saw, or the same.
         let met: BTreeSet<KeptOperation> = self.operations.iter().copied().collect();
         let erased = std::mem::take(&mut self.erased);
@@ -298,7 +305,7 @@ impl Contents {
             return View { space: frame.space, snapshots, changed: BTreeMap::new() };
         };
         let changed = pending.iter().filter(|(id, _)| Frame::of(**id) == Some(frame));
-        let changed = changed.map(|(id, place)| (*id, place.map(|place| place.point)));
+        let changed = changed.map(|(id, place)| (*id, place.as_ref().map(|place| place.point)));
         let snapshots = self.inherited.get(&frame).cloned().unwrap_or_default();
         View { space: frame.space, snapshots, changed: changed.collect() }
     }
@@ -388,9 +395,11 @@ impl Contents {
         }
     }
 
-    fn set(&mut self, id: AnchorId, place: Option<Place>, shard_time: Timestamp) {
+    fn set(&mut self, id: AnchorId, mut place: Option<Place>, shard_time: Timestamp) {
         let Some(frame) = Frame::of(id) else { return };
-        let expire_time = place.and_then(|place| place.expire_time);
+        let tags = place.as_mut().map(|place| std::mem::take(&mut place.radio));
+        self.radio.set(id.key(), tags.unwrap_or_default());
+        let expire_time = place.as_ref().and_then(|place| place.expire_time);
         self.expiries.set(id, expire_time);
         let visible = expire_time.is_none_or(|expire_time| shard_time < expire_time);
         match place {
@@ -441,12 +450,13 @@ impl Loaded {
     pub fn scan(source: &dyn Source, config: ForestConfig) -> Result<Self, StateError> {
         let mut points: BTreeMap<Frame, Vec<(AnchorId, Point)>> = BTreeMap::new();
         let mut expiries = Expiries::default();
-        let mut operations = Vec::new();
+        let (mut radio, mut operations) = (RadioIndex::default(), Vec::new());
         source.scan(
             &mut |anchor| {
                 if let Some(frame) = Frame::of(anchor.id) {
                     points.entry(frame).or_default().push((anchor.id, Point::of(&anchor.pose)));
                     expiries.set(anchor.id, anchor.expire_time);
+                    radio.set(anchor.id.key(), radio::tags_of(&anchor));
                 }
             },
             &mut |id, operation, time| operations.push(KeptOperation::new(id, operation, time)),
@@ -457,13 +467,14 @@ impl Loaded {
                 .map_err(|error| StateError::Damaged { reason: error.to_string() })?;
             forests.insert(frame, forest);
         }
-        Ok(Self { forests, expiries, operations })
+        Ok(Self { forests, expiries, radio, operations })
     }
 }
 
 impl Place {
     fn of(anchor: &Anchor) -> Self {
-        Self { point: Point::of(&anchor.pose), expire_time: anchor.expire_time }
+        let (point, radio) = (Point::of(&anchor.pose), radio::tags_of(anchor));
+        Self { point, radio, expire_time: anchor.expire_time }
     }
 }
 

@@ -506,3 +506,31 @@ async fn what_a_split_left_of_the_other_sides_places_is_not_found_after_a_merge(
     let expected: Vec<AnchorId> = expected.into_iter().map(|(_, id)| id).collect();
     assert_eq!(bench.found(), expected, "each once, where it is now");
 }
+
+#[test]
+fn radio_tags_follow_the_records_through_a_build_and_beyond_one_batch() {
+    let tagged = |item, tag: &str| {
+        let tags = [tag.to_owned()].into();
+        Arc::new(Anchor { tags, ..Arc::unwrap_or_clone(anchor(item, 48.0, None)) })
+    };
+    let mut bench = Bench::new();
+    bench.open((0..5_000).map(|item| tagged(item, "radio:a")).collect());
+    bench.put(1, &tagged(0, "radio:b"));
+    bench.run_work();
+    bench.put(2, &tagged(1, "plain"));
+    bench.apply(3, &[(tagged(2, "").id, None)]);
+    let keys = |tag, account| {
+        let mut keys = Vec::new();
+        bench.indexes.shard(SHARD).unwrap().radio_keys(
+            tag,
+            KeyRange::of_account(account),
+            &mut keys,
+        );
+        keys
+    };
+    let mut unchanged: Vec<_> = (3..5_000).map(|item| tagged(item, "").id.key()).collect();
+    unchanged.sort();
+    assert_eq!(keys("radio:a", ACCOUNT), unchanged);
+    assert_eq!(keys("radio:b", ACCOUNT), [tagged(0, "").id.key()]);
+    assert_eq!([keys("plain", ACCOUNT), keys("radio:a", AccountNumber(0))], [[], []]);
+}

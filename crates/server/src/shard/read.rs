@@ -22,7 +22,7 @@ use crate::shard::dispatch;
 /// How far a leader's clock may be ahead of the common one: an expiry that is that near is shown to the leader.
 const CLOCK_SKEW_MS_MAX: u64 = 500;
 /// Ticks that one read asks for, at most. One is enough unless expiries fall due meanwhile.
-const TICKS_MAX: usize = 2;
+pub(super) const TICKS_MAX: usize = 2;
 /// How long a search waits for an index that is being built before it tries another replica.
 const INDEX_BUILD_WAIT: Duration = Duration::from_millis(50);
 /// Searches of one query, at most: the index is searched again when a record it named has changed.
@@ -41,7 +41,7 @@ pub(super) struct Sight {
     due_until: Option<Timestamp>,
     /// The earliest of them. A later one may be due in a moment only, and a tick for that is none for
     /// those that are due.
-    due: Option<Timestamp>,
+    pub(super) due: Option<Timestamp>,
 }
 
 impl Sight {
@@ -254,7 +254,7 @@ impl Core {
     ///
     /// # Errors
     /// [`ShardError::Busy`] if there is none in time.
-    async fn wait_for_room(
+    pub(super) async fn wait_for_room(
         &self,
         account: AccountNumber,
         deadline: &Deadline,
@@ -301,7 +301,7 @@ impl Core {
     }
 
     /// Waits until the replica may serve a read.
-    async fn view(
+    pub(super) async fn view(
         &self,
         replica: &Arc<Replica>,
         read: &Read,
@@ -337,7 +337,7 @@ impl Core {
         Ok(view)
     }
 
-    fn sight(&self, shard: &ShardState, level: Level) -> Sight {
+    pub(super) fn sight(&self, shard: &ShardState, level: Level) -> Sight {
         let due_until = match level {
             // Not this node's own clock: a leader ticks no further than the common one bears it out.
             Level::Linearizable => {
@@ -370,7 +370,7 @@ impl Core {
 }
 
 /// Whether a state that may be so stale will do.
-fn is_fresh(level: Level, staleness: Option<Duration>) -> bool {
+pub(super) fn is_fresh(level: Level, staleness: Option<Duration>) -> bool {
     match level {
         Level::BoundedStaleness { staleness_max } => {
             staleness.is_some_and(|staleness| staleness <= staleness_max)

@@ -16,6 +16,7 @@ use anchorhold_proto::admin_v1::placement_service_client::PlacementServiceClient
 use anchorhold_proto::admin_v1::region_service_client::RegionServiceClient;
 use anchorhold_proto::admin_v1::{CreateAccountRequest, GetClusterStatusRequest};
 use anchorhold_proto::v1::anchor_service_client::AnchorServiceClient;
+use anchorhold_proto::v1::localization_service_client::LocalizationServiceClient;
 use anchorhold_proto::v1::locate_service_client::LocateServiceClient;
 use anchorhold_proto::{admin_v1, v1};
 use anchorhold_server::{
@@ -330,6 +331,14 @@ impl Cluster {
 
     pub(crate) fn anchors(&self, node: usize, key: &str) -> AnchorServiceClient<Authorized> {
         AnchorServiceClient::with_interceptor(self.channel(node), Key(key.to_owned()))
+    }
+
+    pub(crate) fn localizations(
+        &self,
+        node: usize,
+        key: &str,
+    ) -> LocalizationServiceClient<Authorized> {
+        LocalizationServiceClient::new(self.authorized(node, key))
     }
 
     pub(crate) fn locates(&self, node: usize, key: &str) -> LocateServiceClient<Authorized> {

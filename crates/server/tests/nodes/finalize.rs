@@ -34,6 +34,9 @@ async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
     let mut backups = BackupServiceClient::new(cluster.authorized(0, ADMIN_KEY));
     let refused = backups.list_changed_shards(ListChangedShardsRequest::default()).await;
     assert_eq!(reason_of(&refused.unwrap_err()), Some(Reason::NotFinalized));
+    let key = cluster.account("one", 1).await;
+    let refused = cluster.locates(0, &key).locate(crate::radio::request(1)).await;
+    assert_eq!(reason_of(&refused.unwrap_err()), Some(Reason::NotFinalized));
     let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
     let status = admin.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
     assert!(!status.finalized && status.notices[0].contains("cluster finalize"), "{status:?}");
@@ -54,6 +57,9 @@ async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
         assert_eq!(stamps(&cluster), [3; 4]);
     }
     assert_eq!(gate(&cluster, 3), None);
+    for node in 0..4 {
+        cluster.locates(node, &key).locate(crate::radio::request(1)).await.unwrap();
+    }
     let status = admin.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
     assert!(status.finalized && status.notices.is_empty(), "{status:?}");
 }

@@ -14,6 +14,7 @@ use anchorhold_server::NodeConfig;
 use tonic::{Code, Status};
 
 use crate::cluster::{Cluster, eventually, geo};
+use crate::hosting::{Device, pixel_request};
 
 pub(crate) fn recipe() -> Recipe {
     let camera = "PINHOLE 1280 960 1000 1000 640 480".parse().unwrap();
@@ -40,6 +41,8 @@ impl Account {
         let cluster = Cluster::start_with(nodes, move |config: &mut NodeConfig| {
             config.limits.deadline_ms_default = 60_000;
             config.limits.localize_threads = 1;
+            // A transfer for balance would raise a term, as an election does.
+            config.placement.leader_transfers_max = 0;
             config.limits.localize_queue_max = queue_max;
         })
         .await;
@@ -164,6 +167,7 @@ async fn a_saturating_load_is_refused_in_part_and_disturbs_neither_writes_nor_le
     let scene = Recipe { landmarks: 2_000, ..recipe() }.scene(1).unwrap();
     let id = account.create(47.0, Some(landmark_map_to_wire(&scene.map, None))).await;
     let request = request(&scene, named(&[&id]));
+    others_are_served_while_maps_are_built(&account).await;
     let before = terms(&account.cluster);
     let is_over = Arc::new(AtomicBool::new(false));
     let [served, refused] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
@@ -201,4 +205,37 @@ async fn a_saturating_load_is_refused_in_part_and_disturbs_neither_writes_nor_le
     futures::future::try_join_all(clients).await.unwrap();
     assert_eq!(terms(&account.cluster), before);
     Arc::into_inner(account).unwrap().cluster.stop_all().await;
+}
+
+/// Saturates every node with BuildMap from pixels. The other account's calls are not retried.
+async fn others_are_served_while_maps_are_built(account: &Account) {
+    let other_key = account.cluster.account("two", 1).await;
+    let (other, request) = (Device(&account.cluster, &other_key), pixel_request());
+    let (id, _) = other.host().await;
+    let before = terms(&account.cluster);
+    let (is_over, [built, refused]) = (AtomicBool::new(false), [0, 0].map(AtomicUsize::new));
+    let build = async |node: usize| {
+        while !is_over.load(Ordering::Relaxed) {
+            let mut client = account.cluster.localizations(node % 3, &account.key);
+            let Err(status) = client.build_map(request.clone()).await else {
+                built.fetch_add(1, Ordering::Relaxed);
+                continue;
+            };
+            assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
+            refused.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(ReceivedFailure::of_status(&status).retry_after.unwrap()).await;
+        }
+    };
+    let check = async {
+        eventually("maps are built and refused", || async {
+            account.create(10.0, None).await;
+            assert_eq!(found(&other.resolve(request.frames[1].clone(), &id).await.unwrap()), [&id]);
+            (12 <= built.load(Ordering::Relaxed) && 3 <= refused.load(Ordering::Relaxed))
+                .then_some(())
+        })
+        .await;
+        is_over.store(true, Ordering::Relaxed);
+    };
+    tokio::join!(futures::future::join_all((0..12).map(build)), check);
+    assert_eq!(terms(&account.cluster), before, "an election while maps were built");
 }

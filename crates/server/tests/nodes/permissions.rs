@@ -80,6 +80,7 @@ const ANCHOR_METHODS: &[Row] = &[
         let prior = Prior::Position(v1::PositionPrior::on_earth(HERE.0, HERE.1, 20.0));
         localize::request(&localize::recipe().scene(1).unwrap(), prior).encode_to_vec()
     }),
+    ("BuildMap", Role(Contributor), Not, |_| crate::hosting::keypoint_request().encode_to_vec()),
     ("Multiplex", Role(Reader), Not, |_| Vec::new()),
     ("GetRoutes", Role(Reader), Not, |_| Vec::new()),
     ("CreateToken", Key, Not, |_| terms("phone", Reader).encode_to_vec()),

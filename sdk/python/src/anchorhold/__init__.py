@@ -21,6 +21,7 @@ from anchorhold._errors import (
     Unauthenticated,
     Unavailable,
 )
+from anchorhold._hosting import Frame, Hosted, MapSummary
 from anchorhold._localization import (
     Camera,
     Localization,
@@ -29,6 +30,7 @@ from anchorhold._localization import (
     Transform,
     landmark_map,
 )
+from anchorhold._resolver import Resolver
 from anchorhold._types import (
     Accuracy,
     Anchor,
@@ -46,6 +48,7 @@ from anchorhold._types import (
     NewAnchor,
     Pose,
     Quaternion,
+    RadioMatch,
     Rectangle,
     Region,
     Sphere,
@@ -76,13 +79,16 @@ __all__ = [
     "FeatureMapNotFound",
     "FeatureMapSummary",
     "Filter",
+    "Frame",
     "GeoPose",
+    "Hosted",
     "InvalidArgument",
     "LatLon",
     "LocalPose",
     "LocalXY",
     "Localization",
     "LocalizedAnchor",
+    "MapSummary",
     "Miss",
     "Neighbor",
     "NewAnchor",
@@ -91,8 +97,10 @@ __all__ = [
     "PermissionDenied",
     "Pose",
     "Quaternion",
+    "RadioMatch",
     "Rectangle",
     "Region",
+    "Resolver",
     "ResourceExhausted",
     "Session",
     "SessionLost",

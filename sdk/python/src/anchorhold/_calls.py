@@ -66,7 +66,8 @@ class Calls:
             request.page_token = page.next_page_token
 
     def _note(self, reply: Any, sent: set[bytes] | None) -> None:
-        if self.session is not None:
+        # BuildMap's reply names no shard.
+        if self.session is not None and hasattr(reply, "serving"):
             self.session.note(reply.session_token, reply.serving, sent)
 
     def _merge_tokens(self) -> None:

@@ -2,16 +2,18 @@
 
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Literal, TypeAlias, TypeVar
 from uuid import UUID
 
-from anchorhold import _batch, _check, _localization, _wire
+from anchorhold import _batch, _check, _hosting, _localization, _wire
 from anchorhold._calls import Calls
 from anchorhold._credential import Credential, TokenSource
 from anchorhold._errors import AnchorholdError, AnchorNotFound, make_error
-from anchorhold._localization import Array, Camera, DescriptorKind, Localization
+from anchorhold._hosting import Axes, Frame, Hosted
+from anchorhold._localization import Array, Camera, DescriptorKind, Localization, Transform
 from anchorhold._nodes import Nodes
 from anchorhold._session import SessionState
 from anchorhold._transport import Call, Transport
@@ -28,6 +30,7 @@ from anchorhold._types import (
     Neighbor,
     NewAnchor,
     Pose,
+    RadioMatch,
     Region,
     Space,
     Token,
@@ -48,6 +51,8 @@ AnyClient = TypeVar("AnyClient", bound="Client")
 
 # Nodes remember a request id for 15 minutes; the rest allows for clock skew.
 _TIMEOUT_S_MAX = 600
+# An anchor expires after this unless `host` finishes. It allows for a device whose clock is slow.
+_UNFINISHED_LIFETIME = timedelta(hours=1)
 _ROLES = {
     "reader": token_service_pb2.ACCESS_ROLE_READER,
     "contributor": token_service_pb2.ACCESS_ROLE_CONTRIBUTOR,
@@ -316,6 +321,24 @@ class Client:
         reply = self._calls.read("LocateService/Locate", request, locate_service_pb2.LocateResponse)
         return [Neighbor(_wire.read_anchor(item.anchor), item.distance_m) for item in reply.anchors]
 
+    def find_by_radio(
+        self, radio: Iterable[str], *, limit: int = 100, filter: Filter | None = None
+    ) -> list[RadioMatch]:
+        """The anchors with the most of these WiFi and BLE ids among their tags, best first.
+
+        Ids are whole tags, such as `radio:wifi:a4:2b:b0:c1:7e:10`. The answer is never partial.
+        """
+        request = locate_service_pb2.LocateRequest(
+            radio={"ids": _check.texts("radio", radio)},
+            limit=_check.integer("limit", limit, least=1),
+            filter=_wire.anchor_filter(filter),
+            require_complete=True,
+        )
+        reply = self._calls.read("LocateService/Locate", request, locate_service_pb2.LocateResponse)
+        return [
+            RadioMatch(_wire.read_anchor(it.anchor), it.radio_ids_shared) for it in reply.anchors
+        ]
+
     def set_feature_map(
         self,
         anchor: AnchorRef,
@@ -386,6 +409,7 @@ class Client:
         *,
         near: LatLon | LocalXY | None = None,
         anchors: Iterable[AnchorRef] | None = None,
+        radio: Iterable[str] | None = None,
         accuracy_m: float = 20.0,
         range_m: float | None = None,
         heights: Heights | None = None,
@@ -402,15 +426,44 @@ class Client:
             near: Roughly where the camera is, within `accuracy_m`. Anchors up to `range_m` (100 by
                 default) farther away and within `heights` are searched.
             anchors: In place of `near`: up to 64 anchors to search.
+            radio: In place of `near`: the ids that the device receives, as in `find_by_radio`.
             gravity: The direction in which things fall, in the camera's frame.
             kind: Needed only for SIFT that is not OpenCV's floats, such as COLMAP's `root_sift`.
             pixel_offset: Added to keypoints, so that the first pixel's center is (0.5, 0.5). The
                 default suits OpenCV; pass 0 for COLMAP's keypoints.
         """
-        request = _localization.request(near, anchors, accuracy_m, range_m, heights)
+        request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
         seen = _localization.observation(
             keypoints, descriptors, camera, kind, pixel_offset, gravity
         )
+        return self._localize(request, seen, filter)
+
+    def localize_frame(
+        self,
+        frame: Frame,
+        *,
+        axes: Axes = "opencv",
+        near: LatLon | LocalXY | None = None,
+        anchors: Iterable[AnchorRef] | None = None,
+        radio: Iterable[str] | None = None,
+        accuracy_m: float = 20.0,
+        range_m: float | None = None,
+        heights: Heights | None = None,
+        filter: Filter | None = None,
+    ) -> Localization:
+        """As `localize`, for one tracked frame. `Resolver` does this for a whole session.
+
+        `axes` is as in `host`. The results' `anchor_from_camera` has OpenCV's axes in any case.
+        """
+        request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
+        return self._localize(request, _hosting.observation(frame, axes), filter)
+
+    def _localize(
+        self,
+        request: localization_service_pb2.LocalizeRequest,
+        seen: localization_service_pb2.Observation,
+        filter: Filter | None,
+    ) -> Localization:
         request.MergeFrom(
             localization_service_pb2.LocalizeRequest(
                 observation=seen, filter=_wire.anchor_filter(filter)
@@ -418,6 +471,86 @@ class Client:
         )
         method, reply = "LocalizationService/Localize", localization_service_pb2.LocalizeResponse
         return _localization.read_response(self._calls.read(method, request, reply))
+
+    def host(
+        self,
+        frames: Iterable[Frame],
+        tracking_from_anchor: Transform | Array,
+        pose: Pose,
+        *,
+        axes: Axes = "opencv",
+        alias: str | None = None,
+        tags: Sequence[str] = (),
+        properties: Mapping[str, str] | None = None,
+        accuracy: Accuracy | None = None,
+        quality: float | None = None,
+        expire_time: datetime | None = None,
+        creator: str | None = None,
+    ) -> Hosted:
+        """Builds a map from 2 to 64 tracked frames, and creates an anchor with it.
+
+        Frames that give no map raise `InvalidArgument`, with a message that an app can show. A call
+        that fails or is interrupted leaves nothing behind: its anchor is deleted if the credential
+        may delete, and expires within an hour otherwise.
+
+        Args:
+            tracking_from_anchor: Where the user put the anchor: a `Transform` or a 4 x 4 matrix.
+            pose: Roughly where it is in the world. It and the rest are as in `create_anchor`.
+            axes: Of the frames' cameras: `opengl` (y up, z backward) for ARKit, ARCore and WebXR.
+        """
+        origin = _hosting.transform("tracking_from_anchor", tracking_from_anchor)
+        soon = datetime.now().astimezone() + _UNFINISHED_LIFETIME
+        is_sooner = expire_time is not None and _check.moment("expire_time", expire_time) <= soon
+        built = self._build_map(_hosting.request(frames, origin, axes))
+        summary = _hosting.read_summary(built.summary)
+        anchor = self.create_anchor(
+            pose,
+            alias=alias,
+            tags=tags,
+            properties=properties,
+            accuracy=accuracy,
+            quality=quality,
+            expire_time=expire_time if is_sooner else soon,
+            creator=creator,
+        )
+        try:
+            summary.warnings.extend(_hosting.tilt_warnings(summary, origin, axes, anchor.pose))
+            feature_map = FeatureMap(built.feature_map.format, built.feature_map.content)
+            anchor = self.set_feature_map(anchor, feature_map)
+            if not is_sooner:
+                anchor = self.update_anchor(anchor, expire_time=expire_time)
+        except BaseException:
+            with suppress(AnchorholdError, RuntimeError):
+                self.delete_anchor(anchor)
+            raise
+        return Hosted(anchor, summary)
+
+    def extend_map(
+        self,
+        frames: Iterable[Frame],
+        tracking_from_anchor: Transform | Array,
+        anchor: AnchorRef,
+        *,
+        axes: Axes = "opencv",
+    ) -> Hosted:
+        """Adds the landmarks of a later visit to an anchor's map.
+
+        `tracking_from_anchor` must come from a trusted result of this session: an error in it
+        enters the map. Raises `EtagMismatch` if the anchor changes meanwhile.
+        """
+        origin = _hosting.transform("tracking_from_anchor", tracking_from_anchor)
+        request = _hosting.request(frames, origin, axes)
+        request.extend_anchor_id = _wire.anchor_id(anchor)
+        built = self._build_map(request)
+        feature_map = FeatureMap(built.feature_map.format, built.feature_map.content)
+        stored = self.set_feature_map(anchor, feature_map, etag=built.etag)
+        return Hosted(stored, _hosting.read_summary(built.summary))
+
+    def _build_map(
+        self, request: localization_service_pb2.BuildMapRequest
+    ) -> localization_service_pb2.BuildMapResponse:
+        method, reply = "LocalizationService/BuildMap", localization_service_pb2.BuildMapResponse
+        return self._calls.read(method, request, reply)
 
     def create_token(
         self,

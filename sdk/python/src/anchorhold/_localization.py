@@ -114,6 +114,9 @@ class LocalizedAnchor:
         inlier_keypoints: Indexes of the keypoints that agree with the pose.
         inlier_landmarks: For each of those, the index of its landmark in the map.
         principal_point_px: As in `Camera`. Subtract 0.5 for OpenCV's camera matrix.
+        tracking_from_anchor: Where an app draws the anchor, if the frame was tracked.
+        map_share_in_view: The share of the map's landmarks that the pose projects into the image.
+        trusted: False if the pose could be one repeat off on a repeating pattern.
     """
 
     anchor: Anchor
@@ -125,6 +128,9 @@ class LocalizedAnchor:
     rms_error_px: float
     focal_length_px: float
     principal_point_px: tuple[float, ...]
+    tracking_from_anchor: Transform | None = None
+    map_share_in_view: float = 0.0
+    trusted: bool = False
 
 
 @dataclass(frozen=True)
@@ -214,7 +220,7 @@ def observation(
 ) -> pb.Observation:
     from anchorhold import _arrays
 
-    _check.instance("camera", camera, Camera)
+    seen = bare_observation(camera, gravity)
     pixels = _arrays.pixels(keypoints)
     if len(pixels) > _KEYPOINTS_MAX:
         raise ValueError(f"{len(pixels)} keypoints are too many; keep the best {_KEYPOINTS_MAX}")
@@ -222,7 +228,14 @@ def observation(
     if pixel_offset is None:
         # OpenCV's first pixel has its center at (0, 0), and its SIFT reports 0.25 too much.
         pixel_offset = 0.5 if wire_kind == pb.DESCRIPTOR_KIND_ORB else 0.25
-    params = _check.items("params", camera.params)
+    seen.descriptor_kind, seen.descriptors = wire_kind, content
+    seen.keypoints.extend((pixels + _check.number("pixel_offset", pixel_offset)).ravel().tolist())
+    return seen
+
+
+def bare_observation(camera: Camera, gravity: Array | None) -> pb.Observation:
+    """An observation without features or pixels."""
+    params = _check.items("params", _check.instance("camera", camera, Camera).params)
     return pb.Observation(
         camera=pb.Camera(
             model=_check.text("model", camera.model),
@@ -231,9 +244,6 @@ def observation(
             params=_check.vector("params", params, len(params)),
             focal_length_sigma=_check.number("focal_length_sigma", camera.focal_length_sigma),
         ),
-        descriptor_kind=wire_kind,
-        keypoints=(pixels + _check.number("pixel_offset", pixel_offset)).ravel().tolist(),
-        descriptors=content,
         gravity=_gravity(gravity),
     )
 
@@ -241,12 +251,15 @@ def observation(
 def request(
     near: LatLon | LocalXY | None,
     anchors: Iterable[AnchorRef] | None,
+    radio: Iterable[str] | None,
     accuracy_m: float,
     range_m: float | None,
     heights: Heights | None,
 ) -> pb.LocalizeRequest:
     """A request that says where to look."""
-    if near is not None and anchors is None:
+    if sum(prior is not None for prior in (near, anchors, radio)) != 1:
+        raise ValueError("say where to look with either near or anchors, or radio")
+    if near is not None:
         position = pb.PositionPrior(
             **_wire.flat_point("near", near),
             accuracy_m=_check.number("accuracy_m", accuracy_m),
@@ -254,20 +267,24 @@ def request(
             heights=_wire.heights(heights),
         )
         return pb.LocalizeRequest(position=position)
-    if anchors is None or near is not None:
-        raise ValueError("say where to look with either near or anchors")
     if range_m is not None or heights is not None:
         raise ValueError("range_m and heights need near")
+    if anchors is None:
+        return pb.LocalizeRequest(radio={"ids": _check.texts("radio", radio or ())})
     ids = [_wire.anchor_id(anchor) for anchor in _check.items("anchors", anchors)]
     return pb.LocalizeRequest(anchors={"ids": ids})
 
 
+def _read_transform(transform: pb.RigidTransform) -> Transform:
+    at = transform.position
+    return Transform((at.x, at.y, at.z), _wire.read_quaternion(transform.orientation))
+
+
 def _read_found(found: pb.LocalizedAnchor) -> LocalizedAnchor:
-    at = found.anchor_from_camera.position
-    turn = _wire.read_quaternion(found.anchor_from_camera.orientation)
+    is_tracked = found.HasField("tracking_from_anchor")
     return LocalizedAnchor(
         anchor=_wire.read_anchor(found.anchor),
-        anchor_from_camera=Transform((at.x, at.y, at.z), turn),
+        anchor_from_camera=_read_transform(found.anchor_from_camera),
         camera_pose=_wire.read_pose(found.camera_pose) if found.HasField("camera_pose") else None,
         covariance=tuple(tuple(found.covariance[row : row + 6]) for row in range(0, 36, 6)),
         inlier_keypoints=list(found.inlier_keypoints),
@@ -275,6 +292,9 @@ def _read_found(found: pb.LocalizedAnchor) -> LocalizedAnchor:
         rms_error_px=found.rms_error_px,
         focal_length_px=found.focal_length_px,
         principal_point_px=tuple(found.principal_point_px),
+        tracking_from_anchor=_read_transform(found.tracking_from_anchor) if is_tracked else None,
+        map_share_in_view=found.map_share_in_view,
+        trusted=found.trusted,
     )
 
 

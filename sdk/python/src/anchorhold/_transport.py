@@ -4,6 +4,7 @@ All attempts of a write carry the same request id, so together they have one eff
 an error means (`_retry`), and which node is next (`_nodes`).
 """
 
+import math
 import threading
 import time
 from collections import OrderedDict
@@ -91,6 +92,9 @@ class Call:
         body = request.SerializeToString(deterministic=True)
         is_slow = method.partition("/")[2].startswith(_SLOW_METHODS)
         first_s = (_SLOW_ATTEMPT_S if is_slow else _ATTEMPT_S) + len(body) / _BYTES_PER_S_MIN
+        if method.endswith("/BuildMap"):
+            # It computes for seconds, and another attempt would begin anew.
+            first_s = math.inf
 
         def send(node: Node, metadata: Metadata, timeout_s: float) -> Reply:
             try:
@@ -161,6 +165,8 @@ class Call:
     def _time_s(self, first_s: float) -> float:
         """Time for an attempt. Half of what is left stays for another node, if this one hangs."""
         left_s = max(self._deadline - time.monotonic(), 0.001)
+        if math.isinf(first_s):
+            return left_s
         wanted_s = first_s * (1 << min(self._timeouts, 8))
         return min(wanted_s, max(left_s / 2, _ATTEMPT_S), left_s)
 

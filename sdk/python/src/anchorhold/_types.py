@@ -183,6 +183,13 @@ def by_alias(alias: str) -> str:
     return "alias:" + _check.text("alias", alias)
 
 
+class RadioMatch(NamedTuple):
+    """An anchor, and how many of a search's radio ids are among its tags."""
+
+    anchor: Anchor
+    ids_shared: int
+
+
 class Neighbor(NamedTuple):
     """A result of `Client.nearest`."""
 

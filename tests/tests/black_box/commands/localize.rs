@@ -7,7 +7,7 @@ use std::time::Duration;
 use anchorhold_client::{Client, ClientConfig, v1};
 use anchorhold_localization::Query;
 use anchorhold_localization::synthetic::Recipe;
-use anchorhold_photos::Scene;
+use anchorhold_photos::{PosedPhoto, Scene};
 use anchorhold_proto::convert::{landmark_map_to_wire, observation_to_wire};
 use anchorhold_tests::cluster::{TestCluster, shared};
 use anchorhold_tests::skip::skip;
@@ -89,6 +89,8 @@ async fn a_rendered_view_is_localized_and_bad_input_is_named() {
     assert_eq!((missed.status.code(), list(&result["anchors"]).len()), (Some(NOT_FOUND), 0));
     assert_eq!(result["misses"][0]["id"], id);
 
+    a_moved_anchor_is_found_by_radio_and_placed_in_a_session(&shell, dir.path(), view);
+
     // The kind of the map is found out.
     let orb = shell.mapped_anchor(["48", "8"], dir.path(), &["--descriptor=orb"]);
     let found = shell.json(&["localize", photo, "--anchor", &orb, "--camera", &camera]);
@@ -107,6 +109,56 @@ async fn a_rendered_view_is_localized_and_bad_input_is_named() {
         &["anchor", "map", "put", &id, photo, "--format=anchorhold.landmarks/1"],
         USAGE,
         "feature_map.content",
+    );
+}
+
+fn a_moved_anchor_is_found_by_radio_and_placed_in_a_session(
+    shell: &Shell,
+    scene: &Path,
+    view: &PosedPhoto,
+) {
+    let anchor = shell.json(&["anchor", "create", "--lat=49", "--lon=8", "--tag=radio:ble:7"]);
+    let some = scene.join("some");
+    std::fs::create_dir(&some).unwrap();
+    for file in ["view-3.png", "view-4.png", "view-5.png"] {
+        std::fs::copy(scene.join("images").join(file), some.join(file)).unwrap();
+    }
+    let build = [
+        "anchor",
+        "map",
+        "build",
+        text(&anchor["id"]),
+        "--model",
+        name(scene),
+        "--images",
+        name(&some),
+    ];
+    shell.fails(&build, USAGE, "--skip-missing");
+    let built = shell
+        .run(&[&build[..], &["--skip-missing", "--origin=1,2,0", "--gravity=0,-1,0"]].concat());
+    let told = String::from_utf8_lossy(&built.stderr);
+    for words in ["sparse/images.txt", "skipped 3 of 6", "--orientation [0.7071,0,0,0.7071]"] {
+        assert!(built.status.success() && told.contains(words), "{told}");
+    }
+    let located = shell.json(&["locate", "--radio=radio:ble:7", "--radio=radio:ble:8"]);
+    assert_eq!(located["anchors"][0]["radio_ids_shared"], 1);
+    let pose = &view.anchor_from_camera;
+    let parts = pose.translation.vector.iter().chain(&pose.rotation.coords).map(f64::to_string);
+    let (pose, camera) = (Vec::from_iter(parts).join(","), view.camera.to_string());
+    let found = shell.json(&[
+        "localize",
+        name(&view.path),
+        "--radio=radio:ble:7",
+        "--camera",
+        &camera,
+        "--tracked-pose",
+        &pose,
+    ]);
+    let found = &found["anchors"][0];
+    let at = Vector3::from_vec(numbers(&found["tracking_from_anchor"]["position"]));
+    assert!(
+        (at - Vector3::new(1.0, 2.0, 0.0)).norm() < 0.05 && found["trusted"] == true,
+        "{found}"
     );
 }
 

@@ -29,6 +29,11 @@ struct Recognized {
     id: String,
     inliers: usize,
     anchor_from_camera: Transform,
+    /// With `--tracked-pose`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tracking_from_anchor: Option<Transform>,
+    map_share_in_view: f64,
+    trusted: bool,
     /// The root of the sum of the three variances.
     position_sigma_m: f64,
     rotation_sigma_deg: f64,
@@ -93,9 +98,18 @@ impl Localized {
             format!("only the nearest {nearest} were searched; narrow it with --range-m or --tag");
         let incomplete =
             "INCOMPLETE: a shard did not finish; the photo may show more anchors".to_owned();
+        let untrusted = self.anchors.iter().filter(|found| !found.trusted).map(|found| {
+            format!(
+                "warning: the pose relative to {} is not trusted: on a repeating pattern it could be \
+                 one repeat off ({:.0} % of the map is in view); point the camera at the mapped place",
+                found.id,
+                100.0 * found.map_share_in_view
+            )
+        });
         [self.truncated.then_some(truncated), (!self.complete).then_some(incomplete)]
             .into_iter()
             .flatten()
+            .chain(untrusted)
             .collect()
     }
 
@@ -117,12 +131,19 @@ impl Localized {
     }
 }
 
+fn xyzw(orientation: Option<v1::Quaternion>) -> [f64; 4] {
+    orientation.map_or([0.0, 0.0, 0.0, 1.0], |q| [q.x, q.y, q.z, q.w])
+}
+
+impl From<v1::RigidTransform> for Transform {
+    fn from(transform: v1::RigidTransform) -> Self {
+        let v1::Vector3 { x, y, z } = transform.position.unwrap_or_default();
+        Self { position: [x, y, z], orientation: xyzw(transform.orientation) }
+    }
+}
+
 impl From<v1::LocalizedAnchor> for Recognized {
     fn from(found: v1::LocalizedAnchor) -> Self {
-        let xyzw =
-            |q: Option<v1::Quaternion>| q.map_or([0.0, 0.0, 0.0, 1.0], |q| [q.x, q.y, q.z, q.w]);
-        let transform = found.anchor_from_camera.unwrap_or_default();
-        let v1::Vector3 { x, y, z } = transform.position.unwrap_or_default();
         let variances = || found.covariance.iter().step_by(7);
         let camera_pose = found.camera_pose.and_then(|pose| pose.frame).map(|frame| match frame {
             v1::pose::Frame::Geo(v1::GeoPose {
@@ -144,10 +165,10 @@ impl From<v1::LocalizedAnchor> for Recognized {
         Self {
             id: anchor.id.clone(),
             inliers: found.inlier_keypoints.len(),
-            anchor_from_camera: Transform {
-                position: [x, y, z],
-                orientation: xyzw(transform.orientation),
-            },
+            anchor_from_camera: found.anchor_from_camera.unwrap_or_default().into(),
+            tracking_from_anchor: found.tracking_from_anchor.map(Transform::from),
+            map_share_in_view: found.map_share_in_view,
+            trusted: found.trusted,
             position_sigma_m: variances().take(3).sum::<f64>().sqrt(),
             rotation_sigma_deg: variances().skip(3).sum::<f64>().sqrt().to_degrees(),
             covariance: found.covariance.chunks(6).map(<[f64]>::to_vec).collect(),
@@ -188,6 +209,9 @@ impl Recognized {
                 ("in its space", format!("{x_m:.3}, {y_m:.3}, {z_m:.3} m in space {space}"))
             }
         }));
+        if let Some(Transform { position: [x, y, z], .. }) = self.tracking_from_anchor {
+            facts.push(("in the session", format!("the anchor is at {x:.3}, {y:.3}, {z:.3} m")));
+        }
         facts.push((
             "inliers",
             format!("{} of {keypoints} keypoints, {:.2} px RMS", self.inliers, self.rms_error_px),

@@ -94,6 +94,10 @@ fn a_mirrored_photo_is_refused_though_a_part_of_it_fits() {
     mirrored.seen = flipped.bytes().iter().map(|bin| 2 * bin).collect();
     let case = Case::new(&room(40, 0), 1).with(mirrored);
     assert_rejected!(case, Rejection::Mirrored { mirrored_inliers: 95.., .. });
+    // The same features from a tracked camera show a symmetric place.
+    let tracked = case.query().tracked(Some(Isometry3::identity()));
+    let found = localize(&tracked, &case.map(), None, &LocalizeConfig::default(), 7).unwrap();
+    assert!(case.error(&found).xyz().norm() < 0.02);
 }
 
 #[test]

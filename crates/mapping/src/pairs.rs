@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use anchorhold_localization::{DescriptorIndex, Features};
 use nalgebra::{Isometry3, Quaternion, UnitQuaternion, Vector3};
 
-use super::landmark::PARALLAX_DEG_MIN;
-use super::view::View;
+use crate::landmark::PARALLAX_DEG_MIN;
 use crate::numbers::median;
+use crate::triangulate::MapError;
+use crate::view::View;
 
 /// Cameras that look further apart than this share no surface that both would recognise.
 const AXES_ANGLE_DEG_MAX: f64 = 100.0;
@@ -33,26 +34,28 @@ const TOLERANCE_PX_MAX: f64 = 32.0;
 const EVIDENCE_MIN: usize = 50;
 
 /// The matches by appearance between two photos.
-pub(super) struct Pair {
+pub struct Pair {
     /// Ascending.
-    pub(super) photos: [usize; 2],
+    pub(crate) photos: [usize; 2],
     /// A keypoint of each photo, the most distinct match first.
-    pub(super) matches: Vec<[usize; 2]>,
+    pub(crate) matches: Vec<[usize; 2]>,
 }
 
 /// How one match lies to the poses.
-pub(super) struct Fit {
+pub(crate) struct Fit {
     /// How far a ray must turn for the two to meet in front of both cameras.
-    pub(super) error_px: f64,
+    pub(crate) error_px: f64,
     parallax_rad: f64,
 }
 
 impl Pair {
-    pub(super) fn new(views: &[View], photos: [usize; 2]) -> Self {
+    /// Matches all keypoints of two of the views: tens of milliseconds for 4,000 each.
+    pub fn new(views: &[View], photos: [usize; 2]) -> Self {
         Self::of(photos, photos.map(|photo| &views[photo].features))
     }
 
-    pub(super) fn probe(views: &[View], photos: [usize; 2]) -> Self {
+    /// Matches only their strongest keypoints.
+    pub fn probe(views: &[View], photos: [usize; 2]) -> Self {
         Self::of(photos, photos.map(|photo| &views[photo].strongest))
     }
 
@@ -62,7 +65,7 @@ impl Pair {
     }
 
     /// One for each match.
-    pub(super) fn fits(&self, views: &[View]) -> impl Iterator<Item = Fit> {
+    pub(crate) fn fits(&self, views: &[View]) -> impl Iterator<Item = Fit> {
         self.fits_under(views, |pose| *pose)
     }
 
@@ -116,7 +119,7 @@ fn ascending(a: usize, b: usize) -> [usize; 2] {
 }
 
 /// The pairs to probe, sorted.
-pub(super) fn candidates(views: &[View]) -> Vec<[usize; 2]> {
+pub fn candidate_pairs(views: &[View]) -> Vec<[usize; 2]> {
     let of_photo =
         |(a, others): (usize, Vec<usize>)| others.into_iter().map(move |b| ascending(a, b));
     let pairs: BTreeSet<_> = neighbours(views).enumerate().flat_map(of_photo).collect();
@@ -124,7 +127,14 @@ pub(super) fn candidates(views: &[View]) -> Vec<[usize; 2]> {
 }
 
 /// The pairs to match in full, sorted.
-pub(super) fn choose(views: &[View], probes: &[Pair]) -> Vec<[usize; 2]> {
+///
+/// # Errors
+/// [`MapError::WrongConvention`]. It is found only if the poses are as their source gave them: an
+/// inverted pose that was moved to another origin is not restored by inverting it again.
+pub fn choose_pairs(views: &[View], probes: &[Pair]) -> Result<Vec<[usize; 2]>, MapError> {
+    if let Some(convention) = better_convention(views, probes) {
+        return Err(MapError::WrongConvention(convention));
+    }
     let tolerance_px = tolerance_px(Agreement::of(views, probes).noise_px);
     let mut ranked = vec![Vec::new(); views.len()];
     for probe in probes {
@@ -139,7 +149,7 @@ pub(super) fn choose(views: &[View], probes: &[Pair]) -> Vec<[usize; 2]> {
         chosen.extend(best.map(|&(_, photos)| photos));
         chosen.extend(others.iter().take(NEAREST_PARTNERS).map(|&b| ascending(a, b)));
     }
-    chosen.into_iter().collect()
+    Ok(chosen.into_iter().collect())
 }
 
 impl Fit {
@@ -149,23 +159,23 @@ impl Fit {
 }
 
 /// The error up to which a match is believed, if the median one is `noise_px`.
-pub(super) fn tolerance_px(noise_px: f64) -> f64 {
+pub(crate) fn tolerance_px(noise_px: f64) -> f64 {
     (5.0 * noise_px).clamp(TOLERANCE_PX_MIN, TOLERANCE_PX_MAX)
 }
 
 /// How well matches agree with the poses.
-pub(super) struct Agreement {
-    pub(super) matches: usize,
+pub(crate) struct Agreement {
+    pub(crate) matches: usize,
     /// Those within the tolerance for this noise.
-    pub(super) consistent: usize,
+    pub(crate) consistent: usize,
     /// Those of the consistent ones whose rays are far enough apart to give a depth.
     with_depth: usize,
     /// The median error of the matches that are not plainly wrong.
-    pub(super) noise_px: f64,
+    pub(crate) noise_px: f64,
 }
 
 impl Agreement {
-    pub(super) fn of(views: &[View], pairs: &[Pair]) -> Self {
+    pub(crate) fn of(views: &[View], pairs: &[Pair]) -> Self {
         let fits: Vec<Fit> = pairs.iter().flat_map(|pair| pair.fits(views)).collect();
         let below = |limit_px| fits.iter().filter(move |fit| fit.error_px < limit_px);
         // Wrong matches spread evenly, so most of them drop out when the limit narrows.
@@ -183,11 +193,11 @@ impl Agreement {
     }
 
     /// Whether the errors spread over the whole tolerance, as those of unrelated poses do.
-    pub(super) fn contradicts_poses(&self) -> bool {
+    pub(crate) fn contradicts_poses(&self) -> bool {
         self.matches >= EVIDENCE_MIN && self.noise_px > TOLERANCE_PX_MAX / 2.0
     }
 
-    pub(super) fn lacks_parallax(&self) -> bool {
+    pub(crate) fn lacks_parallax(&self) -> bool {
         self.consistent >= EVIDENCE_MIN && self.with_depth < self.consistent / 4
     }
 }
@@ -195,7 +205,7 @@ impl Agreement {
 type Convention = fn(&Isometry3<f64>) -> Isometry3<f64>;
 
 /// The usual mistake in a model's poses, if undoing it makes the matches fit far better.
-pub(super) fn better_convention(views: &[View], probes: &[Pair]) -> Option<&'static str> {
+fn better_convention(views: &[View], probes: &[Pair]) -> Option<&'static str> {
     fn flip(pose: &Isometry3<f64>) -> Isometry3<f64> {
         pose * UnitQuaternion::new_unchecked(Quaternion::new(0.0, 1.0, 0.0, 0.0))
     }

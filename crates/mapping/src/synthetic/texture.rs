@@ -10,13 +10,15 @@ const LEAVES_PER_M2: f64 = 30.0;
 const LEAF_RADIUS_MIN: f64 = 4.5;
 const LEAF_RADIUS_MAX: f64 = 30.0;
 
-pub(super) struct Texture {
+/// A painted rectangle.
+pub struct Texture {
     size: [usize; 2],
     texels: Vec<[u8; 3]>,
 }
 
 impl Texture {
-    pub(super) fn paint(size_m: [f64; 2], tint: [f64; 3], seed: u64) -> Self {
+    /// Paints a rectangle of at least 5 cm a side. `tint` scales red, green and blue, from 0 to 1.
+    pub fn paint(size_m: [f64; 2], tint: [f64; 3], seed: u64) -> Self {
         let size = size_m.map(|side| to_usize(side * TEXELS_PER_M));
         let ground = tint.map(|share| to_u8(150.0 * share));
         let mut texture = Self { size, texels: vec![ground; size[0] * size[1]] };
@@ -53,7 +55,7 @@ impl Texture {
     }
 
     /// Bilinear, at shares from 0 to 1 of the width and the height.
-    pub(super) fn sample(&self, shares: [f64; 2]) -> [f64; 3] {
+    pub fn sample(&self, shares: [f64; 2]) -> [f64; 3] {
         let [(x, right), (y, down)] = [0, 1].map(|axis| {
             let at = shares[axis] * (self.size[axis] - 1) as f64;
             let index = to_usize(at - 0.5).min(self.size[axis] - 2);

@@ -2,12 +2,10 @@
 
 use nalgebra::Vector3;
 
-use super::landmark::Landmark;
-use super::pairs::Agreement;
-use super::view::View;
-use crate::error::first_few;
-use crate::model::Model;
+use crate::landmark::Landmark;
 use crate::numbers::{median, quantile};
+use crate::pairs::Agreement;
+use crate::view::View;
 
 /// A photo taken where a mapping photo sees fewer landmarks than this is unlikely to be found.
 const PHOTO_LANDMARKS_MIN: usize = 30;
@@ -44,8 +42,7 @@ pub struct MapSummary {
 }
 
 impl MapSummary {
-    pub(super) fn new(
-        model: &Model,
+    pub(crate) fn new(
         views: &[View],
         found: &[Landmark],
         kept: &[&Landmark],
@@ -66,7 +63,7 @@ impl MapSummary {
         let along = |axis: usize, share| {
             quantile(kept.iter().map(|kept| kept.position[axis]).collect(), share).unwrap_or(0.0)
         };
-        let weak = model.photos.iter().zip(&coverage).filter(|(_, n)| **n < PHOTO_LANDMARKS_MIN);
+        let weak = views.iter().zip(&coverage).filter(|(_, n)| **n < PHOTO_LANDMARKS_MIN);
         let mut summary = Self {
             photos: views.len(),
             photos_used: coverage.iter().filter(|&&landmarks| landmarks > 0).count(),
@@ -78,7 +75,7 @@ impl MapSummary {
             weak_photos: weak.map(|(photo, _)| photo.name.clone()).collect(),
             extent_m: [0, 1, 2].map(|i| along(i, 1.0 - EXTENT_TAIL) - along(i, EXTENT_TAIL)),
             viewing_distance_m: median(distances).unwrap_or(0.0),
-            warnings: model.warnings.clone(),
+            warnings: Vec::new(),
         };
         summary.warn(given, Vector3::from_fn(|axis, _| along(axis, 0.5)).norm());
         summary
@@ -110,9 +107,44 @@ impl MapSummary {
         }
         if origin_distance_m > ORIGIN_DISTANCE_M_MAX {
             self.warnings.push(format!(
-                "the landmarks are {origin_distance_m:.0} m from the model's origin, which is the \
-                 anchor: move the origin into the scene, and check that the unit is meters"
+                "the landmarks are {origin_distance_m:.0} m from the anchor: move the anchor, or the \
+                 model's origin, into the scene, and check that the unit is meters"
             ));
         }
     }
+}
+
+/// From where a map's landmarks were seen.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ViewArc {
+    /// The widest angle between two views, seen from the middle of the landmarks.
+    pub angle_deg: f64,
+    /// The unit vector from there towards the middle of the views, in the anchor's frame.
+    pub direction: Vector3<f64>,
+}
+
+impl ViewArc {
+    pub(crate) fn new(views: &[View], kept: &[&Landmark]) -> Self {
+        let along = |axis: usize| median(kept.iter().map(|kept| kept.position[axis]).collect());
+        let middle = Vector3::from_fn(|axis, _| along(axis).unwrap_or(0.0));
+        let mut is_used = vec![false; views.len()];
+        kept.iter().flat_map(|kept| &kept.observations).for_each(|seen| is_used[seen.photo] = true);
+        let used = views.iter().zip(is_used).filter(|(_, is_used)| *is_used);
+        let towards: Vec<_> =
+            used.filter_map(|(view, _)| (view.centre() - middle).try_normalize(0.0)).collect();
+        let cosines = towards.iter().flat_map(|a| towards.iter().map(|b| a.dot(b)));
+        let mean = towards.iter().sum::<Vector3<f64>>().try_normalize(1e-9);
+        Self {
+            angle_deg: cosines.fold(1.0, f64::min).max(-1.0).acos().to_degrees(),
+            direction: mean.or(towards.first().copied()).unwrap_or_default(),
+        }
+    }
+}
+
+/// `a, b, c, d, e and 7 more`.
+pub fn first_few(names: impl ExactSizeIterator<Item = String>) -> String {
+    const SHOWN_MAX: usize = 5;
+    let more = names.len().saturating_sub(SHOWN_MAX);
+    let shown = names.take(SHOWN_MAX).collect::<Vec<_>>().join(", ");
+    if more == 0 { shown } else { format!("{shown} and {more} more") }
 }

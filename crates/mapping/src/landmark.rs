@@ -1,21 +1,20 @@
 //! Triangulates a track into landmarks, and describes each by its observations.
 
-use anchorhold_localization::{DescriptorKind, LandmarkMap};
+use anchorhold_localization::{DescriptorKind, FeatureError, LandmarkMap};
 use nalgebra::{Matrix3, Vector3};
 
-use super::view::{Observation, View};
-use crate::error::Error;
 use crate::numbers::{to_f32, to_i8, to_u8};
+use crate::view::{Observation, View};
 
 /// Rays that are closer to parallel give no useful depth. COLMAP's default.
-pub(super) const PARALLAX_DEG_MIN: f64 = 1.5;
+pub(crate) const PARALLAX_DEG_MIN: f64 = 1.5;
 /// A track with outliers is sampled at the pairs of this many of its observations, at most.
 const SAMPLE_OBSERVATIONS_MAX: usize = 8;
 
-pub(super) struct Landmark {
-    pub(super) position: Vector3<f64>,
+pub(crate) struct Landmark {
+    pub(crate) position: Vector3<f64>,
     /// At least two, of different photos.
-    pub(super) observations: Vec<Observation>,
+    pub(crate) observations: Vec<Observation>,
 }
 
 #[derive(Clone, Copy)]
@@ -34,7 +33,7 @@ impl Ray {
 }
 
 /// The landmarks of a track: usually one, more if a wrong match has joined several points.
-pub(super) fn triangulate(
+pub(crate) fn triangulate(
     views: &[View],
     track: Vec<Observation>,
     tolerance_px: f64,
@@ -111,11 +110,11 @@ fn parallax_rad(rays: &[Ray], point: &Vector3<f64>) -> f64 {
     furthest_from(furthest_from(rays[0].origin - point).1).0
 }
 
-pub(super) fn to_map(
+pub(crate) fn to_map(
     kind: DescriptorKind,
     views: &[View],
     landmarks: &[&Landmark],
-) -> Result<LandmarkMap, Error> {
+) -> Result<LandmarkMap, FeatureError> {
     let (mut positions, mut descriptors, mut view_directions) = (vec![], vec![], vec![]);
     for Landmark { position, observations } in landmarks {
         let rows: Vec<&[u8]> =
@@ -129,7 +128,7 @@ pub(super) fn to_map(
         view_directions.push(<[f64; 3]>::from(direction * 127.0).map(to_i8));
         positions.push(<[f64; 3]>::from(*position).map(to_f32));
     }
-    Ok(LandmarkMap::new(kind, positions, descriptors, view_directions)?)
+    LandmarkMap::new(kind, positions, descriptors, view_directions)
 }
 
 /// The mean of RootSIFT descriptors, stretched back to the length of 512.

@@ -3,11 +3,11 @@
 //! Invariant: a track has at most one keypoint of each photo. Repeated texture would otherwise
 //! chain many points into one track.
 
-use super::pairs::Pair;
-use super::view::{Observation, View};
+use crate::pairs::Pair;
+use crate::view::{Observation, View};
 
 /// The tracks of the matches within `tolerance_px`, each sorted by photo.
-pub(super) fn join(views: &[View], pairs: &[Pair], tolerance_px: f64) -> Vec<Vec<Observation>> {
+pub(crate) fn join(views: &[View], pairs: &[Pair], tolerance_px: f64) -> Vec<Vec<Observation>> {
     let mut links = Vec::new();
     for pair in pairs {
         for (keypoints, fit) in pair.matches.iter().zip(pair.fits(views)) {

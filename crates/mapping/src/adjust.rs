@@ -9,9 +9,9 @@ use nalgebra::{
     Isometry3, Matrix3, Matrix3x6, Matrix6, Matrix6x3, UnitQuaternion, Vector3, Vector6,
 };
 
-use super::landmark::Landmark;
-use super::view::View;
+use crate::landmark::Landmark;
 use crate::numbers::median;
+use crate::view::View;
 
 const STEPS: i32 = 6;
 const SOLVER_ITERATIONS_MAX: usize = 100;
@@ -38,7 +38,7 @@ struct PointBlock {
 }
 
 /// `given` are the model's poses, and `noise_px` is the median epipolar error under them.
-pub(super) fn refine_poses(
+pub(crate) fn refine_poses(
     views: &mut [View],
     landmarks: &[&Landmark],
     given: &[Isometry3<f64>],

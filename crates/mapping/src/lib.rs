@@ -1,0 +1,35 @@
+//! Finds features in gray images, and triangulates posed views into a landmark map.
+//!
+//! [`root_sift`] gives an image's features. A map is built from [`View`]s in steps, so that the
+//! caller decides on threads, progress and deadlines:
+//!
+//! 1. [`Pair::probe`] for each of the [`candidate_pairs`];
+//! 2. [`Pair::new`] for each pair that [`choose_pairs`] returns;
+//! 3. [`triangulate`].
+//!
+//! Invariants: no clock, no IO, no threads. Equal input gives an equal result. Every tolerance is in
+//! the detector's pixels or an angle, so neither the resolution nor the poses' scale matters.
+//!
+//! Not here: image files (`photos`), estimating a pose (`localization`), the stored form (`proto`).
+
+mod sift;
+mod view;
+mod pairs;
+mod tracks;
+mod landmark;
+mod adjust;
+mod cut;
+mod summary;
+mod triangulate;
+mod extend;
+pub mod numbers;
+pub mod synthetic;
+#[cfg(test)]
+mod tests;
+
+pub use extend::extend_map;
+pub use pairs::{Pair, candidate_pairs, choose_pairs};
+pub use sift::{GrayImage, SIDE_PX_MIN, SIFT_SIDE_PX, root_sift};
+pub use summary::{MapSummary, ViewArc, first_few};
+pub use triangulate::{MapError, Triangulated, triangulate};
+pub use view::{ORB_SIDE_PX, View};

@@ -1,0 +1,89 @@
+//! From rendered frames to a map, and from further frames to trusted poses.
+
+use anchorhold_localization::{
+    Features, LandmarkMap, LocalizeConfig, PreparedMap, Query, Trust, localize,
+};
+use nalgebra::{Isometry3, Translation3, Vector3};
+
+use super::*;
+use crate::numbers::Random;
+use crate::synthetic::{Wall, camera, orbit};
+
+fn features(wall: &Wall, pose: &Isometry3<f64>) -> Features {
+    let pixels = wall.render(&camera(320, 240), pose);
+    root_sift(GrayImage::new(320, 240, &pixels).unwrap(), 1_200).unwrap()
+}
+
+fn view(pose: Isometry3<f64>, features: &Features) -> View {
+    View::new(String::new(), camera(320, 240), pose, features, usize::MAX).unwrap()
+}
+
+fn build(views: Vec<View>) -> Result<LandmarkMap, MapError> {
+    let probes = Vec::from_iter(candidate_pairs(&views).iter().map(|&it| Pair::probe(&views, it)));
+    let pairs =
+        Vec::from_iter(choose_pairs(&views, &probes)?.iter().map(|&it| Pair::new(&views, it)));
+    Ok(triangulate(views, &pairs, &Isometry3::identity(), 7_000, &|_, _| ())?.map)
+}
+
+/// The map of a short arc around a point of the wall.
+fn visit(wall: &Wall, x_m: f64, angles_deg: &[f64]) -> LandmarkMap {
+    let poses =
+        angles_deg.iter().map(|&angle| Translation3::new(x_m, 0.0, 0.0) * orbit(angle, 2.0));
+    build(poses.map(|pose| view(pose, &features(wall, &pose))).collect()).unwrap()
+}
+
+/// Whether the pose that is found is right, and its trust.
+fn resolve(wall: &Wall, map: &PreparedMap, pose: Isometry3<f64>) -> Option<(bool, Trust)> {
+    let query = Query::new(features(wall, &pose), camera(320, 240), 0.0, None).unwrap();
+    let query = query.tracked(Some(pose));
+    let found = localize(&query, map, None, &LocalizeConfig::default(), 0).ok()?;
+    let error = pose.inv_mul(&found.anchor_from_camera);
+    let is_right =
+        error.translation.vector.norm() < 0.1 && error.rotation.angle().to_degrees() < 5.0;
+    Some((is_right, Trust::of(&query, map, &found)))
+}
+
+#[test]
+fn on_wallpaper_no_wrong_pose_is_trusted_and_most_right_ones_are() {
+    let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
+    let tiles = [[1.0, 1.0], [1.4, 0.9], [0.7, 3.0], [1.8, 1.8], [0.8, 0.8], [1.2, 1.2]];
+    // Indexed by whether a pose is right, then by whether it is trusted.
+    let mut counts = [[0; 2]; 2];
+    for (seed, tile) in (1_000..).zip(tiles.iter().cycle().take(if is_long { 24 } else { 2 })) {
+        let (wall, mut random) = (Wall::wallpaper(seed, *tile), Random(seed));
+        let map = PreparedMap::new(visit(&wall, 0.0, &[-10.0, -6.0, -2.0, 2.0, 6.0, 10.0]));
+        for angle_deg in (-55..=55).step_by(10) {
+            let aim = Isometry3::rotation(Vector3::from_fn(|_, _| random.between(-0.08, 0.08)));
+            let pose = orbit(angle_deg.into(), random.between(1.6, 2.4)) * aim;
+            if let Some((is_right, trust)) = resolve(&wall, &map, pose) {
+                counts[usize::from(is_right)][usize::from(trust.trusted)] += 1;
+            }
+        }
+    }
+    println!("[[wrong, wrong and trusted], [right, right and trusted]]: {counts:?}");
+    let [[wrong, wrong_and_trusted], [right, right_and_trusted]] = counts;
+    assert!(0 < wrong && wrong_and_trusted == 0 && 2 * right < right_and_trusted, "{counts:?}");
+}
+
+#[test]
+fn a_map_that_has_grown_beyond_one_view_is_trusted() {
+    let wall = Wall::new(1);
+    let visits = [-2.5, 0.0, 2.5].map(|x_m| visit(&wall, x_m, &[-6.0, 0.0, 6.0]));
+    let grown = visits.into_iter().reduce(|map, added| extend_map(&map, &added, 7_000).unwrap().0);
+    let (is_right, trust) =
+        resolve(&wall, &PreparedMap::new(grown.unwrap()), orbit(10.0, 1.7)).unwrap();
+    assert!(is_right && trust.trusted && trust.map_share_in_view < 0.4, "{trust:?}");
+}
+
+#[test]
+fn inverted_poses_are_named_far_from_the_origin_too() {
+    let (wall, poses) = (Wall::new(2), [-8.0, 0.0, 8.0].map(|angle| orbit(angle, 2.0)));
+    let seen = poses.map(|pose| features(&wall, &pose));
+    let far = Isometry3::new(Vector3::new(40.0, 1.0, -25.0), Vector3::y());
+    let views = poses.iter().zip(&seen).map(|(pose, seen)| view((far * pose).inverse(), seen));
+    let error = build(views.collect()).unwrap_err();
+    assert!(error.to_string().contains("each pose inverted ("), "{error}");
+
+    let first = View::new(String::new(), camera(320, 240), far, &seen[0], 100).unwrap();
+    assert_eq!(first.features.keypoints(), &seen[0].keypoints()[..100]);
+}

@@ -1,0 +1,140 @@
+//! Turns matched views into a landmark map.
+//!
+//! Matches that agree with the poses are joined into tracks, and tracks are triangulated. Poses that
+//! are measurably noisy, as a phone's tracking is, are first refined within their own frame.
+
+use anchorhold_localization::{
+    FeatureError, LANDMARK_COORDINATE_M_MAX, LANDMARKS_MAX, LandmarkMap,
+};
+use nalgebra::Isometry3;
+
+use crate::landmark::{self, Landmark};
+use crate::pairs::{self, Agreement, Pair};
+use crate::summary::{MapSummary, ViewArc};
+use crate::view::View;
+use crate::{adjust, cut, tracks};
+
+/// With fewer landmarks no pose would be accepted.
+const LANDMARKS_MIN: usize = 20;
+
+/// With a median epipolar error below this, refining the poses is not tried.
+const NOISE_PX_EXACT: f64 = 0.75;
+/// Refined poses must leave at most this share of that error. If more is left it comes from the
+/// keypoints or the intrinsics, and the given poses are kept.
+const NOISE_SHARE_LEFT_MAX: f64 = 0.7;
+/// A second round takes in the matches that the first poses were too far off for.
+const ADJUST_ROUNDS: usize = 2;
+/// Landmarks for each photo that poses are refined with.
+const ADJUST_LANDMARKS_PER_PHOTO: usize = 150;
+
+/// Why views give no map. The texts are for the user of an app.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum MapError {
+    /// The views were taken from one place.
+    #[error(
+        "the frames were taken from nearly one place, so they show no depth: move sideways instead \
+         of turning on the spot"
+    )]
+    NoBaseline,
+    /// The views fit the poses far better under another convention. Says which.
+    #[error("the poses do not fit the frames, but they do with {0}")]
+    WrongConvention(&'static str),
+    /// The views match each other, but not where the poses say.
+    #[error(
+        "the poses do not fit the frames: only {consistent} of {matches} feature matches agree with \
+         them; tracking was lost, or the intrinsics are wrong"
+    )]
+    InconsistentPoses {
+        /// Matches that agree with the poses.
+        consistent: usize,
+        /// Matches by appearance.
+        matches: usize,
+    },
+    /// The views hardly overlap, or show nothing distinct.
+    #[error(
+        "only {0} landmarks were found, too few for a map: move slowly, and keep a well-lit, \
+         textured surface in view"
+    )]
+    TooFewLandmarks(usize),
+    /// The descriptors do not make a valid map.
+    #[error(transparent)]
+    Features(#[from] FeatureError),
+}
+
+/// A map and how good it is.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Triangulated {
+    /// In the anchor's frame. Every prefix of its landmarks covers the views evenly.
+    pub map: LandmarkMap,
+    /// Its quality, and warnings.
+    pub summary: MapSummary,
+    /// From where it was seen.
+    pub arc: ViewArc,
+}
+
+/// Triangulates at most `landmarks_max` landmarks from views of one descriptor kind.
+///
+/// `world_from_anchor` places the anchor in the frame of the views' poses. `progress` is given the
+/// rounds that are done and their total; it may skip some.
+///
+/// # Errors
+/// Why the views and poses give no map.
+pub fn triangulate(
+    mut views: Vec<View>,
+    pairs: &[Pair],
+    world_from_anchor: &Isometry3<f64>,
+    landmarks_max: usize,
+    progress: &dyn Fn(usize, usize),
+) -> Result<Triangulated, MapError> {
+    views.iter_mut().for_each(|view| view.pose = world_from_anchor.inv_mul(&view.pose));
+    let given = Agreement::of(&views, pairs);
+    if given.contradicts_poses() {
+        let Agreement { consistent, matches, .. } = given;
+        return Err(MapError::InconsistentPoses { consistent, matches });
+    }
+    let (mut landmarks, refined) = find_landmarks(&mut views, pairs, given.noise_px, progress);
+    landmarks.retain(|landmark| landmark.position.amax() < f64::from(LANDMARK_COORDINATE_M_MAX));
+    if landmarks.len() < LANDMARKS_MIN {
+        let few = MapError::TooFewLandmarks(landmarks.len());
+        return Err(if given.lacks_parallax() { MapError::NoBaseline } else { few });
+    }
+    let kept = cut::cut(&landmarks, views.len(), landmarks_max.min(LANDMARKS_MAX));
+    let map = landmark::to_map(views[0].features.kind(), &views, &kept)?;
+    let summary = MapSummary::new(&views, &landmarks, &kept, &given, refined);
+    Ok(Triangulated { map, summary, arc: ViewArc::new(&views, &kept) })
+}
+
+/// Returns the landmarks, and whether the poses in `views` were refined for them.
+fn find_landmarks(
+    views: &mut [View],
+    pairs: &[Pair],
+    given_noise_px: f64,
+    progress: &dyn Fn(usize, usize),
+) -> (Vec<Landmark>, bool) {
+    let report = |done| progress(done, ADJUST_ROUNDS + 1);
+    let landmarks_of = |views: &[View], noise_px| -> Vec<Landmark> {
+        let tolerance_px = pairs::tolerance_px(noise_px);
+        let tracks = tracks::join(views, pairs, tolerance_px).into_iter();
+        tracks.flat_map(|track| landmark::triangulate(views, track, tolerance_px)).collect()
+    };
+    report(0);
+    let given: Vec<_> = views.iter().map(|view| view.pose).collect();
+    let (mut noise_px, mut refined) = (given_noise_px, false);
+    let mut landmarks = landmarks_of(views, noise_px);
+    let rounds = if noise_px > NOISE_PX_EXACT { ADJUST_ROUNDS } else { 0 };
+    for round in 1..=rounds {
+        report(round);
+        let before: Vec<_> = views.iter().map(|view| view.pose).collect();
+        let sample = cut::cut(&landmarks, views.len(), ADJUST_LANDMARKS_PER_PHOTO * views.len());
+        adjust::refine_poses(views, &sample, &given, given_noise_px);
+        let left_px = Agreement::of(views, pairs).noise_px;
+        if left_px >= noise_px.min(NOISE_SHARE_LEFT_MAX * given_noise_px) {
+            views.iter_mut().zip(before).for_each(|(view, pose)| view.pose = pose);
+            break;
+        }
+        (noise_px, refined) = (left_px, true);
+        landmarks = landmarks_of(views, noise_px);
+    }
+    report(ADJUST_ROUNDS + 1);
+    (landmarks, refined)
+}

@@ -1,0 +1,86 @@
+//! A mapping photo as rays in the frame of its pose.
+
+use anchorhold_localization::{Camera, DescriptorKind, FeatureError, Features};
+use nalgebra::{Isometry3, Vector3};
+
+use crate::sift::SIFT_SIDE_PX;
+
+/// The longer side of ORB's finest level, at most.
+pub const ORB_SIDE_PX: usize = 1024;
+/// Keypoints with which a pair of photos is probed.
+const STRONGEST_KEYPOINTS: usize = 600;
+
+/// The features of one photo or frame, with its camera and pose.
+#[derive(Clone)]
+pub struct View {
+    pub(crate) name: String,
+    pub(crate) camera: Camera,
+    /// `world_from_camera`; `anchor_from_camera` while the views are triangulated.
+    pub(crate) pose: Isometry3<f64>,
+    /// Strongest first, and only those that the camera has a ray for.
+    pub(crate) features: Features,
+    /// The first of `features`.
+    pub(crate) strongest: Features,
+    /// For each keypoint, the unit vector in the camera's frame.
+    pub(crate) bearings: Vec<Vector3<f64>>,
+    /// Turns small angles into the detector's pixels.
+    pub(crate) focal_px: f64,
+}
+
+/// One keypoint of one photo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Observation {
+    pub(crate) photo: usize,
+    pub(crate) keypoint: usize,
+}
+
+impl View {
+    /// A view of the first `keypoints_max` features, which should be the strongest. `pose` is
+    /// `world_from_camera`, and warnings call the view `name`.
+    ///
+    /// # Errors
+    /// If the descriptors that are kept are plainly not of their kind.
+    pub fn new(
+        name: String,
+        camera: Camera,
+        pose: Isometry3<f64>,
+        all: &Features,
+        keypoints_max: usize,
+    ) -> Result<Self, FeatureError> {
+        let (mut keypoints, mut descriptors, mut bearings) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, &pixel) in all.keypoints().iter().enumerate().take(keypoints_max) {
+            if let Some(bearing) = camera.unproject(pixel.map(f64::from)) {
+                keypoints.push(pixel);
+                descriptors.extend_from_slice(all.descriptor(index));
+                bearings.push(bearing);
+            }
+        }
+        let first = |count: usize| {
+            let rows = descriptors[..count * all.kind().size_bytes()].to_vec();
+            Features::new(all.kind(), keypoints[..count].to_vec(), rows)
+        };
+        let features = first(keypoints.len())?;
+        let strongest = first(keypoints.len().min(STRONGEST_KEYPOINTS))?;
+        let side_px = camera.width().max(camera.height());
+        let focal_px = camera.focal_length_px() / stored_px_per_detector_px(all.kind(), side_px);
+        Ok(Self { name, camera, pose, features, strongest, bearings, focal_px })
+    }
+
+    pub(crate) fn centre(&self) -> Vector3<f64> {
+        self.pose.translation.vector
+    }
+
+    /// The unit vector through a keypoint, in the anchor's frame.
+    pub(crate) fn ray(&self, keypoint: usize) -> Vector3<f64> {
+        self.pose.rotation * self.bearings[keypoint]
+    }
+}
+
+/// Stored pixels for each pixel of the detector. Keypoints are accurate to a fraction of that.
+fn stored_px_per_detector_px(kind: DescriptorKind, longer_side_px: u32) -> f64 {
+    let detector_side_px = match kind {
+        DescriptorKind::RootSift => SIFT_SIDE_PX / 2,
+        DescriptorKind::Orb => ORB_SIDE_PX,
+    };
+    (f64::from(longer_side_px) / detector_side_px as f64).max(1.0)
+}

@@ -1,0 +1,54 @@
+//! An inverted index from radio tags to the anchors that have them.
+//!
+//! Tags are kept as 64-bit hashes. A collision can only add a candidate, so a search checks each
+//! against its record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use anchorhold_model::{Anchor, Key, KeyRange};
+use anchorhold_proto::limits::RADIO_TAG_PREFIX;
+
+/// The hashes of one anchor's radio tags.
+pub(super) type RadioTags = Box<[u64]>;
+
+#[derive(Default)]
+pub(super) struct RadioIndex {
+    /// A tag's hash and an anchor's key, as bytes: aligned, it would take a third more.
+    postings: BTreeSet<(u64, [u8; 16])>,
+    /// Only anchors that have radio tags.
+    of: BTreeMap<Key, RadioTags>,
+}
+
+pub(super) fn hash(tag: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    tag.hash(&mut hasher);
+    hasher.finish()
+}
+
+pub(super) fn tags_of(anchor: &Anchor) -> RadioTags {
+    let tags = anchor.tags.iter().filter(|tag| tag.starts_with(RADIO_TAG_PREFIX));
+    tags.map(|tag| hash(tag)).collect()
+}
+
+impl RadioIndex {
+    /// Replaces an anchor's tags. Without any it is forgotten.
+    pub(super) fn set(&mut self, key: Key, tags: RadioTags) {
+        let posting = |tag: &u64| (*tag, key.0.to_be_bytes());
+        for old in &self.of.remove(&key).unwrap_or_default() {
+            self.postings.remove(&posting(old));
+        }
+        if !tags.is_empty() {
+            self.postings.extend(tags.iter().map(posting));
+            self.of.insert(key, tags);
+        }
+    }
+
+    /// The keys of a range that have a tag, ascending.
+    pub(super) fn keys(&self, tag: u64, range: KeyRange) -> impl Iterator<Item = Key> {
+        let from = self.postings.range((tag, range.start.0.to_be_bytes())..);
+        let keys = from.take_while(move |(found, _)| *found == tag);
+        keys.map(|(_, key)| Key(u128::from_be_bytes(*key)))
+            .take_while(move |key| range.contains(*key))
+    }
+}

@@ -1,0 +1,187 @@
+//! Builds a landmark map from tracked frames, in short steps on the localizer's pool.
+//!
+//! A step extracts one frame, probes a few pairs, matches one pair, or triangulates. Between steps
+//! other calls get the thread, and the build ends if its deadline has passed or its caller has left.
+//!
+//! Not here: the algorithms (`mapping`), reading the map that is extended (`api`).
+
+use std::sync::Arc;
+
+use anchorhold_localization::{FeatureError, Gravity, LandmarkMap};
+use anchorhold_mapping::{
+    MapError, Pair, Triangulated, View, candidate_pairs, choose_pairs, extend_map, triangulate,
+};
+use anchorhold_proto::convert::{
+    BuildMapSpec, TrackedFrame, landmark_map_to_wire, landmarks_max, vector_to_wire,
+};
+use anchorhold_proto::limits::BUILD_KEYPOINTS_MAX;
+use anchorhold_proto::{Failure, FieldError, Reason, v1};
+use nalgebra::Vector3;
+
+use super::pool::Turn;
+use super::{FRAME_KEYPOINTS_MAX, extract};
+use crate::protocol::ShardError;
+
+/// Keypoints that are extracted from each frame, at most. More cost time and add no accuracy.
+const EXTRACTED_KEYPOINTS_MAX: usize = 2_000;
+const PROBES_PER_STEP: usize = 16;
+/// Frames that are all this close to the first one show no depth.
+const MOTION_M_MIN: f64 = 0.01;
+/// Directions of gravity that differ by more contradict each other.
+const GRAVITY_ERROR_DEG_MAX: f64 = 10.0;
+
+/// The map that a build extends, and its gravity.
+pub(crate) type StoredMap = (LandmarkMap, Option<Gravity>);
+
+/// Why no map was built.
+pub(crate) enum BuildError {
+    /// There was no thread or no time.
+    Pool(ShardError),
+    /// The request gives no map.
+    Input(Failure),
+}
+
+impl From<ShardError> for BuildError {
+    fn from(error: ShardError) -> Self {
+        Self::Pool(error)
+    }
+}
+
+impl From<MapError> for BuildError {
+    fn from(error: MapError) -> Self {
+        let reason = match error {
+            MapError::NoBaseline => Reason::TooLittleMotion,
+            MapError::TooFewLandmarks(_) => Reason::TooFewFeatures,
+            MapError::WrongConvention(_) | MapError::InconsistentPoses { .. } => {
+                Reason::PosesInconsistent
+            }
+            MapError::Features(error) => return error.into(),
+        };
+        Self::Input(Failure::new(reason, error.to_string()))
+    }
+}
+
+impl From<FeatureError> for BuildError {
+    fn from(error: FeatureError) -> Self {
+        Self::Input(FieldError::invalid("frames", error).into())
+    }
+}
+
+/// A build that has passed the checks that need no thread.
+pub(super) struct Build {
+    spec: BuildMapSpec,
+    stored: Option<StoredMap>,
+    /// In the anchor's frame.
+    gravity: Option<Gravity>,
+    warnings: Vec<String>,
+}
+
+impl Build {
+    pub(super) fn new(spec: BuildMapSpec, stored: Option<StoredMap>) -> Result<Self, BuildError> {
+        let place = |frame: &TrackedFrame| frame.tracking_from_camera.translation.vector;
+        let first = &spec.frames[0];
+        if spec.frames.iter().all(|frame| (place(frame) - place(first)).norm() < MOTION_M_MIN) {
+            return Err(MapError::NoBaseline.into());
+        }
+        let mut warnings = Vec::new();
+        let mut gravity = mean_gravity(&spec, &mut warnings);
+        if let Some((map, stored_gravity)) = &stored {
+            if map.kind() != first.query.features().kind() {
+                let problem = format!("must be that of the map that is extended, {}", map.kind());
+                let error = FieldError::invalid("frames[0].descriptor_kind", problem);
+                return Err(BuildError::Input(error.into()));
+            }
+            if gravity.zip(*stored_gravity).is_some_and(|(new, old)| contradicts(&new.down(), old))
+            {
+                let message = "`tracking_from_anchor` tilts the frames against the gravity of the map \
+                               that is extended: resolve the anchor again";
+                return Err(BuildError::Input(Failure::new(Reason::PosesInconsistent, message)));
+            }
+            gravity = stored_gravity.or(gravity);
+        }
+        Ok(Self { spec, stored, gravity, warnings })
+    }
+
+    /// The response, without an etag.
+    pub(super) async fn run(mut self, turn: &Turn<'_>) -> Result<v1::BuildMapResponse, BuildError> {
+        let frames = std::mem::take(&mut self.spec.frames);
+        let extracted_max = (BUILD_KEYPOINTS_MAX / frames.len()).min(EXTRACTED_KEYPOINTS_MAX);
+        let room = landmarks_max(frames[0].query.features().kind());
+        let mut views = Vec::new();
+        for (at, frame) in frames.into_iter().enumerate() {
+            views.push(turn.run(move |_| view(at, &frame, extracted_max)).await??);
+        }
+        let views = Arc::new(views);
+        let mut probes = Vec::new();
+        for batch in candidate_pairs(&views).chunks(PROBES_PER_STEP) {
+            let (views, batch) = (Arc::clone(&views), batch.to_vec());
+            let probe = move |pair| Pair::probe(&views, pair);
+            probes.extend(turn.run(move |_| Vec::from_iter(batch.into_iter().map(probe))).await?);
+        }
+        let (probed, mut pairs) = (Arc::clone(&views), Vec::new());
+        for pair in turn.run(move |_| choose_pairs(&probed, &probes)).await?? {
+            let views = Arc::clone(&views);
+            pairs.push(turn.run(move |_| Pair::new(&views, pair)).await?);
+        }
+        let finish = move |_: &dyn Fn() -> bool| {
+            let (views, origin) = (Arc::unwrap_or_clone(views), self.spec.tracking_from_anchor);
+            self.respond(triangulate(views, &pairs, &origin, room, &|_, _| ())?, room)
+        };
+        turn.run(finish).await?
+    }
+
+    fn respond(self, built: Triangulated, room: usize) -> Result<v1::BuildMapResponse, BuildError> {
+        let Triangulated { map, summary, arc } = built;
+        let (map, added) = match &self.stored {
+            Some((stored, _)) => extend_map(stored, &map, room)?,
+            None => (map, summary.landmarks),
+        };
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let summary = v1::MapSummary {
+            frames: count(summary.photos),
+            frames_used: count(summary.photos_used),
+            landmarks: count(map.len()),
+            landmarks_added: count(added),
+            reprojection_error_px: summary.reprojection_error_px,
+            viewing_distance_m: summary.viewing_distance_m,
+            view_arc_deg: arc.angle_deg,
+            view_direction: Some(vector_to_wire(&arc.direction)),
+            gravity: self.gravity.map(|gravity| vector_to_wire(&gravity.down())),
+            poses_refined: summary.poses_refined,
+            warnings: [self.warnings, summary.warnings].concat(),
+        };
+        let feature_map = Some(landmark_map_to_wire(&map, self.gravity));
+        Ok(v1::BuildMapResponse { feature_map, summary: Some(summary), etag: String::new() })
+    }
+}
+
+fn view(at: usize, frame: &TrackedFrame, extracted_max: usize) -> Result<View, FeatureError> {
+    let camera = frame.query.camera();
+    let extracted = extract(camera, &frame.pixels, extracted_max)?;
+    let features = extracted.as_ref().unwrap_or(frame.query.features());
+    let (name, pose) = (format!("frames[{at}]"), frame.tracking_from_camera);
+    View::new(name, camera.clone(), pose, features, FRAME_KEYPOINTS_MAX)
+}
+
+/// The frames' gravity in the anchor's frame, unless they disagree about it.
+fn mean_gravity(spec: &BuildMapSpec, warnings: &mut Vec<String>) -> Option<Gravity> {
+    let down = |frame: &TrackedFrame| {
+        let anchor_from_camera = spec.tracking_from_anchor.inv_mul(&frame.tracking_from_camera);
+        Some(anchor_from_camera * frame.query.gravity()?.down())
+    };
+    let downs: Vec<_> = spec.frames.iter().filter_map(down).collect();
+    let mean = Gravity::new(downs.iter().sum::<Vector3<f64>>().into()).ok();
+    let agreed = mean.filter(|mean| !downs.iter().any(|down| contradicts(down, *mean)));
+    if agreed.is_none() && !downs.is_empty() {
+        warnings.push(
+            "the frames disagree about gravity, so theirs is ignored: give it in each camera's \
+             frame, with the same axes as its pose"
+                .to_owned(),
+        );
+    }
+    agreed
+}
+
+fn contradicts(down: &Vector3<f64>, gravity: Gravity) -> bool {
+    GRAVITY_ERROR_DEG_MAX < down.angle(&gravity.down()).to_degrees()
+}

@@ -1,0 +1,131 @@
+//! Finds the anchors of one replica that share the most radio ids with a device.
+//!
+//! The index ranks the candidates, and records are read in that order until enough pass the filter.
+//! Only while the index is being built, after a start, a split or a merge, the records are scanned.
+//! Either way the search takes one of the `limits.scans_max` places.
+
+use std::cmp::Reverse;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use anchorhold_consensus::Replica;
+use anchorhold_model::{Anchor, AnchorId};
+
+use super::Routed;
+use super::read::{Sight, TICKS_MAX, failed, is_fresh};
+use crate::core::Core;
+use crate::deadline::Deadline;
+use crate::index::ShardIndex;
+use crate::protocol::radio::{RadioMatch, RadioQuery, keep_best};
+use crate::protocol::{ShardError, ShardReply};
+
+pub(super) async fn search(
+    core: &Core,
+    replica: &Arc<Replica>,
+    query: &RadioQuery,
+    routed: &Routed,
+    deadline: &Deadline,
+) -> Result<ShardReply, ShardError> {
+    let (account, level) = (query.keys.start.account(), query.read.level);
+    let (mut place, mut ticks) = (None, 0);
+    loop {
+        let view = core.view(replica, &query.read, routed, deadline).await?;
+        let viewed = core.clock.monotonic();
+        place = place.or_else(|| core.scan_room.try_take(account));
+        if place.is_none() {
+            place = Some(core.wait_for_room(account, deadline).await?);
+            continue; // The view has aged during the wait.
+        }
+        let index = core.indexes.shard(replica.shard_id()).filter(|index| !index.is_inheriting());
+        if let Some(index) = &index
+            && !index.reach(view.shard.revision, view.shard.shard_time, deadline.remaining()).await
+        {
+            return Err(ShardError::Behind);
+        }
+        let waited = core.clock.monotonic().saturating_sub(viewed);
+        let staleness = view.staleness.map(|staleness| staleness + waited);
+        if !is_fresh(level, staleness) {
+            return Err(ShardError::Behind);
+        }
+        let sight = core.sight(&view.shard, level);
+        let mut search = Search { replica, query, deadline, sight, found: Vec::new() };
+        let mut result = Ok(());
+        core.offload.in_place(&mut || {
+            result = match &index {
+                Some(index) => search.by_index(index),
+                None => search.by_scan(),
+            };
+        });
+        result?;
+        let Search { sight, found: mut anchors, .. } = search;
+        if let Some(due) = sight.due.filter(|_| ticks < TICKS_MAX) {
+            (place, ticks) = (None, ticks + 1);
+            core.ask_for_tick(replica, due, deadline).await?;
+            continue;
+        }
+        keep_best(&mut anchors, query.limit);
+        let served = core.served(replica, &replica.state(), staleness, level);
+        return Ok(ShardReply::FoundByRadio { anchors, served });
+    }
+}
+
+struct Search<'a> {
+    replica: &'a Replica,
+    query: &'a RadioQuery,
+    deadline: &'a Deadline,
+    sight: Sight,
+    found: Vec<RadioMatch>,
+}
+
+impl Search<'_> {
+    fn by_index(&mut self, index: &ShardIndex) -> Result<(), ShardError> {
+        let mut keys = Vec::new();
+        for id in &self.query.ids {
+            self.check_time()?;
+            index.radio_keys(id, self.query.keys, &mut keys);
+        }
+        keys.sort();
+        let runs = keys.chunk_by(|a, b| a == b);
+        let mut ranked: Vec<_> = runs.map(|run| (Reverse(run.len()), run[0])).collect();
+        ranked.sort_unstable();
+        for id in ranked.into_iter().filter_map(|(_, key)| AnchorId::from_key(key).ok()) {
+            if self.query.limit <= self.found.len() {
+                break;
+            }
+            self.check_time()?;
+            if let Some(anchor) = self.replica.anchor(id).map_err(failed)? {
+                self.consider(anchor);
+            }
+        }
+        Ok(())
+    }
+
+    fn by_scan(&mut self) -> Result<(), ShardError> {
+        let (replica, limit) = (self.replica, self.query.limit);
+        let keys = self.query.keys.intersect(&replica.state().descriptor.range);
+        let scanned = replica.scan_anchors(keys, &mut |anchor| {
+            self.consider(anchor);
+            if limit.saturating_mul(2) < self.found.len() {
+                keep_best(&mut self.found, limit);
+            }
+            if self.deadline.has_passed() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+        scanned.map_err(failed)?;
+        self.check_time()
+    }
+
+    fn consider(&mut self, anchor: Arc<Anchor>) {
+        let shared = self.query.ids.intersection(&anchor.tags).fold(0, |count, _| count + 1);
+        if 0 < shared && self.query.filter.passes(&anchor) && self.sight.sees(&anchor) {
+            self.found.push(RadioMatch { shared, anchor });
+        }
+    }
+
+    fn check_time(&self) -> Result<(), ShardError> {
+        if self.deadline.has_passed() { Err(ShardError::TimeUp) } else { Ok(()) }
+    }
+}
