@@ -17,6 +17,14 @@ lint:
 breaking:
   use:
     - FILE
+  except:
+    # The recorded releases have no language options. Ours spell out the names that the generators choose
+    # without them, which the test `docs::schema` checks.
+    - FILE_SAME_CSHARP_NAMESPACE
+    - FILE_SAME_GO_PACKAGE
+    - FILE_SAME_JAVA_OUTER_CLASSNAME
+    - FILE_SAME_JAVA_PACKAGE
+    - FILE_SAME_SWIFT_PREFIX
   ignore:
     # Versioned by the handshake's protocol version, not by its wire names.
     - anchorhold/peer

@@ -1,17 +1,26 @@
-// gRPC-web clients for one credential, and what their errors mean.
+// Clients for one credential, and what their errors mean. The TypeScript SDK makes the calls.
 //
-// A credential lives only in the closure of its transport, and leaves it only as a request header.
+// A credential lives only in its SDK client, and leaves it only as a request header.
 
-import type { DescService } from "@bufbuild/protobuf";
-import { type Client, Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect";
-import { createGrpcWebTransport } from "@connectrpc/connect-web";
+import {
+  create, type DescMethod, type DescService, fromJson, type JsonValue, type MessageInitShape, type MessageShape, toJson,
+} from "@bufbuild/protobuf";
+import { AnchorholdError, Client as SdkClient } from "anchorhold";
 import { ClusterService, type WhoAmIResponse } from "../gen/anchorhold/admin/v1/cluster_service_pb.js";
+
+export { sleep } from "anchorhold";
 
 /** Options of every call but `Watch`. */
 export interface CallOptions {
   signal: AbortSignal;
   timeoutMs: number;
 }
+
+type Call<Method extends DescMethod> = (request: MessageInitShape<Method["input"]>, options: Partial<CallOptions>) =>
+  Method["methodKind"] extends "unary" ? Promise<MessageShape<Method["output"]>> : AsyncIterable<MessageShape<Method["output"]>>;
+
+/** A service's methods, with the generated messages: the SDK has no types for the administrator's. */
+type Client<Service extends DescService> = { [Name in keyof Service["method"]]: Call<Service["method"][Name]> };
 
 /** A key or token that the node has accepted. */
 export interface Credential {
@@ -34,50 +43,45 @@ export function within(signal: AbortSignal): CallOptions {
   return { signal, timeoutMs: CALL_TIMEOUT_MS };
 }
 
+function clientOf<Service extends DescService>(sdk: SdkClient, service: Service): Client<Service> {
+  const calls = service.methods.map(({ name, localName, methodKind, input, output }) => {
+    const write = (request: Record<string, unknown>): object => toJson(input, create(input, request)) as object;
+    const read = (response: object): unknown => fromJson(output, response as JsonValue, { ignoreUnknownFields: true });
+    const unary = async (request: Record<string, unknown>, options: CallOptions): Promise<unknown> =>
+      read(await sdk.call(name as Parameters<SdkClient["call"]>[0], write(request), options));
+    async function* watch(request: Record<string, unknown>, options: CallOptions): AsyncIterable<unknown> {
+      for await (const response of sdk.watch(write(request), options)) yield read(response);
+    }
+    return [localName, methodKind === "unary" ? unary : watch];
+  });
+  return Object.fromEntries(calls) as Client<Service>;
+}
+
 /** Asks the node whom `secret` belongs to. Throws if the node refuses it. */
 export async function authenticate(secret: string): Promise<Credential> {
-  if (!/^[!-~]+$/.test(secret)) {
-    throw new ConnectError("a key or token is one word of ASCII characters", Code.InvalidArgument);
-  }
-  const authorize: Interceptor = (next) => (request) => {
-    request.header.set("authorization", `Bearer ${secret}`);
-    return next(request);
-  };
   // Relative to the page, so that it works below a reverse proxy's path.
-  const baseUrl = new URL("..", location.href).href;
-  const transport = createGrpcWebTransport({ baseUrl, interceptors: [authorize] });
-  const who = await createClient(ClusterService, transport).whoAmI({}, { timeoutMs: CALL_TIMEOUT_MS });
-  return { who, client: (service) => createClient(service, transport) };
+  const endpoints = [new URL("..", location.href).href];
+  // No retries: the pages poll, and show a failure at once.
+  const sdk = new SdkClient({ endpoints, token: secret, timeoutMs: CALL_TIMEOUT_MS, retry: false });
+  const who = await clientOf(sdk, ClusterService).whoAmI({}, {});
+  return { who, client: (service) => clientOf(sdk, service) };
 }
 
-export function codeOf(error: unknown): Code {
-  return ConnectError.from(error).code;
+/** The Connect code, such as `unauthenticated`. */
+export function codeOf(error: unknown): string {
+  return error instanceof AnchorholdError ? error.code : "unknown";
 }
 
-/** Whether no answer came at all: `fetch` fails with a TypeError, and a frozen node times out. */
+/** Whether no answer came at all. An error that a node has sent has no cause. */
 export function isUnreachable(error: unknown): boolean {
-  const { code, cause, metadata } = ConnectError.from(error);
-  return cause instanceof TypeError || (code === Code.DeadlineExceeded && !metadata.has("grpc-status"));
+  return error instanceof AnchorholdError && error.failure.outcome === "unknown" && error.cause !== undefined;
 }
 
 export function explain(error: unknown): string {
   if (isUnreachable(error)) return "The node does not answer.";
-  const { rawMessage, code } = ConnectError.from(error);
-  const message = rawMessage || Code[code];
+  const text = error instanceof Error ? error.message : String(error);
+  const message = error instanceof AnchorholdError ? error.failure.message : text;
   return `${message.charAt(0).toUpperCase()}${message.slice(1)}${message.endsWith(".") ? "" : "."}`;
-}
-
-/** Resolves after `ms`, or as soon as `signal` is aborted. */
-export function sleep(ms: number, signal: AbortSignal): Promise<void> {
-  return new Promise((resolve) => {
-    const done = (): void => {
-      clearTimeout(timer);
-      signal.removeEventListener("abort", done);
-      resolve();
-    };
-    const timer = setTimeout(done, signal.aborted ? 0 : ms);
-    signal.addEventListener("abort", done);
-  });
 }
 
 /** A function, because TypeScript takes `signal.aborted` as unchanged across an `await`. */

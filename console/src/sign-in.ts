@@ -1,6 +1,5 @@
 // The sign-in dialog. Keys stay in the page's memory: a reload signs out.
 
-import { Code } from "@connectrpc/connect";
 import { authenticate, codeOf, type Credential, explain, type Session } from "./api.js";
 import { byId, inputById } from "./dom.js";
 
@@ -88,7 +87,7 @@ export class SignIn {
     this.running = new AbortController();
     const { signal } = this.running;
     const checkRefusal = (credential: Credential, error: unknown): void => {
-      if (signal.aborted || codeOf(error) !== Code.Unauthenticated) return;
+      if (signal.aborted || codeOf(error) !== "unauthenticated") return;
       if (credential === this.admin) this.admin = undefined;
       else this.account = undefined;
       this.start();

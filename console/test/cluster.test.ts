@@ -28,8 +28,9 @@ const complaints: string[] = [];
 context.on("request", (request) => urls.push(request.url()));
 page.on("pageerror", (error) => complaints.push(String(error)));
 page.on("console", (message) => {
-  // Calls to a killed node fail, and the browser logs each.
-  if (message.type() === "error" && !message.text().includes("net::ERR_")) complaints.push(message.text());
+  // The browser logs each call to a killed node, and each call that a node answers with an error.
+  const isRefusal = message.location().url.includes("/anchorhold.") && message.text().includes("responded with a status of");
+  if (message.type() === "error" && !message.text().includes("net::ERR_") && !isRefusal) complaints.push(message.text());
 });
 
 /** The canvas's label counts what MapLibre has rendered. */

@@ -5,7 +5,6 @@
 // Every tile is read after the watch has started, so no change is missed and no resume token is needed.
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import { Code } from "@connectrpc/connect";
 import type { Anchor, FilterSchema, RegionSchema } from "../../gen/anchorhold/v1/anchor_pb.js";
 import { Consistency } from "../../gen/anchorhold/v1/common_pb.js";
 import { LocateService } from "../../gen/anchorhold/v1/locate_service_pb.js";
@@ -40,8 +39,6 @@ const RELOAD_PAUSE_MS = 250;
 const RETRY_PAUSE_MS = 2000;
 /** How long the tiles wait for the watch to start. */
 const WATCH_WAIT_MS = 1000;
-/** A node sends a progress mark every 5 s. */
-const WATCH_SILENCE_MS_MAX = 15_000;
 const EVENTS_PER_SECOND_MAX = 1000;
 const BUSY_PAUSE_MS = 5000;
 
@@ -93,7 +90,7 @@ export class Viewport {
       if (isAborted(this.signal)) return;
       const failure = failures.find((it) => it !== undefined);
       // A token's rate limit only slows the loading down.
-      const isFailed = failure !== undefined && codeOf(failure) !== Code.ResourceExhausted;
+      const isFailed = failure !== undefined && codeOf(failure) !== "resource_exhausted";
       this.problem = isFailed ? explain(failure) : undefined;
       this.listener.onChange();
       const isIncomplete = [...this.loaded.values()].some((it) => it.isIncomplete);
@@ -153,30 +150,20 @@ export class Viewport {
 
   /** Follows one stream, and says why it ended. */
   private async watch(): Promise<Liveness> {
-    const closing = new AbortController();
-    const signal = AbortSignal.any([this.signal, closing.signal]);
-    const awaitResponse = (): number => window.setTimeout(() => closing.abort(), WATCH_SILENCE_MS_MAX);
-    let [silence, isFirst, second, events] = [awaitResponse(), true, 0, 0];
-    try {
-      const request = { region: regionOf(this.grid.bounds), filter: this.filter };
-      for await (const response of this.account.client(WatchService).watch(request, { signal })) {
-        clearTimeout(silence);
-        silence = awaitResponse();
-        if (isFirst) {
-          [isFirst, this.liveness] = [false, "live"];
-          this.markAllStale();
-          this.listener.onChange();
-        }
-        const now = Math.floor(performance.now() / 1000);
-        [second, events] = [now, (now === second ? events : 0) + response.events.length];
-        if (events > EVENTS_PER_SECOND_MAX) return "busy";
-        if (response.events.length > 0) this.apply(response.events);
+    let [isFirst, second, events] = [true, 0, 0];
+    const request = { region: regionOf(this.grid.bounds), filter: this.filter };
+    for await (const response of this.account.client(WatchService).watch(request, { signal: this.signal })) {
+      if (isFirst) {
+        [isFirst, this.liveness] = [false, "live"];
+        this.markAllStale();
+        this.listener.onChange();
       }
-      return "interrupted";
-    } finally {
-      clearTimeout(silence);
-      closing.abort();
+      const now = Math.floor(performance.now() / 1000);
+      [second, events] = [now, (now === second ? events : 0) + response.events.length];
+      if (events > EVENTS_PER_SECOND_MAX) return "busy";
+      if (response.events.length > 0) this.apply(response.events);
     }
+    return "interrupted";
   }
 
   private apply(events: WatchEvent[]): void {

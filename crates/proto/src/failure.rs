@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
+use crate::advice::{Outcome, Retry};
 use crate::v1::{CallStatus, ItemError};
 use crate::{FieldError, Reason, reason, text};
 
@@ -74,6 +76,14 @@ pub const METADATA_FENCED: &str = "fenced";
 pub const METADATA_CLUSTER_ID: &str = "cluster_id";
 /// The header in which a response names the node's cluster, and a request the cluster that it is meant for.
 pub const HEADER_CLUSTER_ID: &str = "anchorhold-cluster-id";
+/// The trailer with an error's reason, for clients that do not decode `google.rpc` details.
+pub const HEADER_REASON: &str = "anchorhold-reason";
+/// The trailer with an error's [`Retry`].
+pub const HEADER_RETRY: &str = "anchorhold-retry";
+/// The trailer with the milliseconds to wait before a retry, if they are known.
+pub const HEADER_RETRY_AFTER_MS: &str = "anchorhold-retry-after-ms";
+/// The trailer with an error's [`Outcome`].
+pub const HEADER_OUTCOME: &str = "anchorhold-outcome";
 /// The metadata key of what is limited, `anchors` or `bytes`, in QUOTA_EXCEEDED.
 pub const METADATA_RESOURCE: &str = "resource";
 /// The metadata key of the quota, in QUOTA_EXCEEDED.
@@ -115,6 +125,22 @@ impl Failure {
         self.retry_after = Some(delay);
         self
     }
+
+    /// The reason and the advice as plain text.
+    fn trailers(&self) -> MetadataMap {
+        let mut trailers = MetadataMap::new();
+        for (name, value) in [
+            (HEADER_REASON, self.reason.as_str()),
+            (HEADER_RETRY, Retry::of(self.reason).as_str()),
+            (HEADER_OUTCOME, Outcome::of(self.reason).as_str()),
+        ] {
+            trailers.insert(name, MetadataValue::from_static(value));
+        }
+        if let Some(delay) = self.retry_after {
+            trailers.insert(HEADER_RETRY_AFTER_MS, crate::advice::whole_ms(delay).into());
+        }
+        trailers
+    }
 }
 
 impl ReceivedFailure {
@@ -134,6 +160,7 @@ impl From<FieldError> for Failure {
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
+        let trailers = failure.trailers();
         let metadata: HashMap<String, String> =
             failure.metadata.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         let mut details =
@@ -149,7 +176,8 @@ impl From<Failure> for Status {
                     .collect::<Vec<_>>(),
             );
         }
-        Self::with_error_details(failure.reason.code(), failure.message, details)
+        let code = failure.reason.code();
+        Self::with_error_details_and_metadata(code, failure.message, details, trailers)
     }
 }
 
@@ -250,6 +278,8 @@ mod tests {
             assert_eq!(received.message, "something happened");
             assert_eq!(received.metadata[METADATA_SHARD], "7");
             assert_eq!(received.retry_after, Some(Duration::from_millis(250)));
+            assert_eq!(status.metadata().get(HEADER_REASON).unwrap(), reason.as_str());
+            assert_eq!(status.metadata().get(HEADER_RETRY_AFTER_MS).unwrap(), "250");
         }
     }
 

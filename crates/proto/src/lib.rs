@@ -6,12 +6,14 @@
 //! * [`v1`], [`admin_v1`], [`peer_v1`]: generated from the `.proto` files at the top of the
 //!   workspace, which are the reference of the API.
 //! * [`limits`]: its bounds. [`Reason`]: its errors. [`Failure`]: errors on their way to the wire.
+//! * [`advice`]: what a client should do about an error.
 //! * [`etag`], [`PageToken`], [`SessionToken`], [`ResumeToken`], [`Credential`]: its opaque values.
 //! * [`convert`]: messages to and from model types.
 //!
 //! Not here: services (`server`), retries and routing (`client`), the content of peer messages
 //! (`consensus`).
 
+pub mod advice;
 mod codec;
 pub mod convert;
 pub mod credential;

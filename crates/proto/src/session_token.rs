@@ -228,26 +228,46 @@ impl SessionToken {
     /// # Errors
     /// SESSION_TOKEN_INVALID, on the field `session_token`, if it is damaged or too large.
     pub fn decode(bytes: &[u8]) -> Result<Self, FieldError> {
+        Self::decode_segments(bytes).map(|(token, _)| token)
+    }
+
+    /// Reads the token of a request. Merging keeps only the later incarnation of each key, so tokens that
+    /// disagree are refused here: clients then need not look into them to notice a failover.
+    ///
+    /// # Errors
+    /// As [`Self::decode`]; SESSION_LOST if its parts saw a key in two incarnations.
+    pub(crate) fn decode_demand(bytes: &[u8]) -> Result<Self, FieldError> {
+        let (token, spans_failover) = Self::decode_segments(bytes)?;
+        if spans_failover {
+            let problem = "a shard was failed over since the session saw it";
+            return Err(FieldError::because(Reason::SessionLost, "session_token", problem));
+        }
+        Ok(token)
+    }
+
+    /// The merged token, and whether its parts saw a key in two incarnations.
+    fn decode_segments(bytes: &[u8]) -> Result<(Self, bool), FieldError> {
         let invalid = |problem: &str| {
             FieldError::because(Reason::SessionTokenInvalid, "session_token", problem)
         };
         if SESSION_TOKEN_BYTES_MAX < bytes.len() {
             return Err(invalid("too large"));
         }
-        let mut token = Self::default();
+        let (mut token, mut spans_failover) = (Self::default(), false);
         let (mut rest, mut entries_left) = (bytes, ENTRIES_READ_MAX);
         while !rest.is_empty() {
-            token
+            spans_failover |= token
                 .read_segment(&mut rest, &mut entries_left)
                 .ok_or_else(|| invalid("damaged, or not made by this service"))?;
             if SESSION_ENTRIES_MAX < token.spans.len() {
                 return Err(invalid("tells too many ranges apart"));
             }
         }
-        Ok(token)
+        Ok((token, spans_failover))
     }
 
-    fn read_segment(&mut self, rest: &mut &[u8], entries_left: &mut usize) -> Option<()> {
+    /// Returns whether the segment has a key that was noted in another incarnation before.
+    fn read_segment(&mut self, rest: &mut &[u8], entries_left: &mut usize) -> Option<bool> {
         let segment = *rest;
         let has_time = match rest.try_get_u8().ok()? {
             FORMAT => true,
@@ -261,7 +281,7 @@ impl SessionToken {
         if rest.try_get_u64().ok()? != text::fnv1a(&segment[..checked_bytes]) {
             return None;
         }
-        let mut end_before = None;
+        let (mut end_before, mut disagrees) = (None, false);
         while !body.is_empty() {
             *entries_left = entries_left.checked_sub(1)?;
             let flags = body.try_get_u8().ok()?;
@@ -271,10 +291,11 @@ impl SessionToken {
             let version = Version { incarnation, revision: get_varint(&mut body)? };
             let shard_time = Timestamp(if has_time { get_varint(&mut body)? } else { 0 });
             let range = KeyRange { start: Key(start), end: end.map(Key) };
+            disagrees |= !matches!(self.demand(&range, incarnation), Demand::Reached { .. });
             self.note(&range, Moment { version, shard_time });
             end_before = end;
         }
-        Some(())
+        Some(disagrees)
     }
 }
 

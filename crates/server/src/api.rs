@@ -20,6 +20,7 @@ mod call_stats;
 mod cluster;
 mod cluster_check;
 mod confinement;
+pub(crate) mod connect;
 mod debug;
 mod decommission;
 mod failed_auth;

@@ -19,7 +19,7 @@ for _name in [name for name in os.environ if name.startswith("ANCHORHOLD_")]:
 
 
 class Cluster:
-    def __init__(self) -> None:
+    def __init__(self, *options: str) -> None:
         self._root = Path(tempfile.mkdtemp())
         self.data_dir = self._root / "demo"
         anchors, log = self._root / "anchors.csv", self._root / "demo.log"
@@ -27,7 +27,7 @@ class Cluster:
         arguments = ["--tls", "--data-dir", str(self.data_dir), "--anchors", str(anchors)]
         with log.open("w") as errors:
             self._demo = subprocess.Popen(
-                [BINARY, "demo", *arguments, "-o", "json"],
+                [BINARY, "demo", *arguments, *options, "-o", "json"],
                 stdout=subprocess.PIPE,
                 stderr=errors,
                 text=True,
@@ -42,6 +42,7 @@ class Cluster:
             raise RuntimeError(f"the demo did not start:\n{log.read_text()}")
         summary = json.loads(text)
         self.endpoints = {node["zone"]: node["client_address"] for node in summary["nodes"]}
+        self.http_addresses = {node["zone"]: node["http_address"] for node in summary["nodes"]}
         self.ca_file = summary["ca_file"]
         self.api_key = Path(summary["api_key_file"]).read_text().strip()
 

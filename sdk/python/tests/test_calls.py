@@ -1,6 +1,9 @@
 """Every call against a real cluster. Each test has a local space or a place of its own."""
 
 import hashlib
+import importlib.metadata
+import subprocess
+import sys
 import tempfile
 import time
 import unittest
@@ -11,7 +14,6 @@ from unittest import mock
 
 import anchorhold as ah
 import cluster
-from anchorhold import _incarnations
 
 
 class Calls(unittest.TestCase):
@@ -110,7 +112,6 @@ class Calls(unittest.TestCase):
         session = self.client.session()
         created = {session.create_anchor(ah.LocalPose(4, x, 0)) for x in range(30)}
         self.assertLess(len(session.token), 500)
-        self.assertTrue(_incarnations.decode(session.token), "the SDK must read the nodes' format")
         for endpoint in self.cluster.endpoints.values():
             key, ca_file = self.cluster.api_key, self.cluster.ca_file
             with ah.Client(endpoint, api_key=key, ca_file=ca_file) as other:
@@ -154,6 +155,30 @@ class Calls(unittest.TestCase):
         self.client.delete_anchor(anchor)
         with self.client.watch(space=8, resume_token=watch.resume_token) as watch:
             self.assertEqual([next(watch).type, next(watch).type], ["updated", "deleted"])
+
+    def test_a_uuid_names_an_anchor(self):
+        first, second = (self.client.create_anchor(ah.LocalPose(13, x, 0)) for x in (0, 1))
+        id = uuid.UUID(first.id)
+        self.assertEqual(self.client.get_anchors([id]), [first])
+        self.assertEqual(self.client.nearest(id, k=1)[0].anchor, second)
+
+    def test_the_version_is_that_of_the_package(self):
+        self.assertEqual(ah.__version__, importlib.metadata.version("anchorhold"))
+
+    def test_a_watch_works_under_gevent(self):
+        self.client.create_anchor(ah.LocalPose(14, 0, 0))
+        program = """if True:
+            from gevent import monkey
+            monkey.patch_all()
+            import anchorhold as ah
+            with ah.Client() as client, client.watch(space=14, include_existing=True) as watch:
+                client.delete_anchor(next(watch).anchor)
+                print(next(watch).type, watch.poll(0.1))
+        """
+        printed = subprocess.check_output(
+            [sys.executable, "-c", program], env=self.cluster.environment(), text=True, timeout=120
+        )
+        self.assertEqual(printed, "deleted []\n")
 
     def test_nodes_of_an_unknown_ca_are_refused_without_waiting_for_the_timeout(self):
         other = Path(self.enterContext(tempfile.TemporaryDirectory())) / "other"

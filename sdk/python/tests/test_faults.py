@@ -3,9 +3,9 @@
 import pickle
 import socket
 import threading
+import time
 import unittest
 import uuid
-from contextlib import suppress
 from functools import partial
 from unittest import mock
 
@@ -33,12 +33,6 @@ def batch(*items):
             for item in items
         ]
     )
-
-
-def token_of(start, end, incarnation):
-    """A session token for the keys with a first byte in [start, end). Its checksum is not valid."""
-    body = bytes([0, 1, start, 1, end, incarnation, 0x87, 1, 9])
-    return bytes([2, len(body)]) + body + bytes(8)
 
 
 def events(token, *ids):
@@ -90,6 +84,7 @@ class Retries(Scripted):
             ([BROKEN, EXPIRED], ah.OutcomeUnknown),
             ([BROKEN, Fail("RESOURCE_EXHAUSTED", "DISK_FULL")], ah.OutcomeUnknown),
             ([BROKEN, FENCED], ah.OutcomeUnknown),
+            ([BROKEN, Fail("FAILED_PRECONDITION", "NOT_FINALIZED")], ah.OutcomeUnknown),
             ([BROKEN, Fail("NOT_FOUND", "ANCHOR_DELETED")], ah.AnchorDeleted),
         ]:
             with self.subTest(script=script), self.after_failures(3):
@@ -99,6 +94,19 @@ class Retries(Scripted):
                     copy = pickle.loads(pickle.dumps(error))
                     self.assertEqual(copy.request_id, node.requests[0].request_id)
                     self.assertIn(copy.request_id, str(copy))
+
+    def test_a_write_is_not_sent_again_after_the_machine_has_slept(self):
+        node, now = self.node(BROKEN, CREATED), time.time()
+        with mock.patch(
+            "anchorhold._transport.wall_clock", lambda: now + 1200 * len(node.requests)
+        ):
+            self.raised(ah.OutcomeUnknown, self.client(node).create_anchor, POSE)
+        self.assertEqual(len(node.requests), 1)
+
+    def test_a_write_that_a_proxy_refuses_is_not_sent_again(self):
+        node = self.node(Fail("UNKNOWN", message="Received http2 header with status: 413"), CREATED)
+        error = self.raised(ah.AnchorholdError, self.client(node).create_anchor, POSE)
+        self.assertEqual((type(error), len(node.requests)), (ah.AnchorholdError, 1))
 
     def test_a_write_that_never_left_is_known_to_have_failed(self):
         with socket.socket() as refusing, self.after_failures(2):
@@ -151,10 +159,10 @@ class Retries(Scripted):
     def test_an_overloaded_node_is_asked_less_and_less_often(self) -> None:
         refused = Fail("RESOURCE_EXHAUSTED", "OVERLOADED", retry_after_s=0.1)
         node = self.node(*[refused] * 6, CREATED)
-        with mock.patch("anchorhold._transport.time") as time:
-            time.monotonic.return_value = 0.0
+        with mock.patch("anchorhold._transport.time") as clock:
+            clock.monotonic.return_value = 0.0
             self.client(node).create_anchor(POSE)
-        pauses = [call.args[0] for call in time.sleep.call_args_list]
+        pauses = [call.args[0] for call in clock.sleep.call_args_list]
         self.assertEqual(pauses[:3], [0.1] * 3)
         self.assertGreaterEqual(min(pauses[4:]), 0.125)
 
@@ -287,62 +295,27 @@ class Sessions(Scripted):
         self.raised(ah.SessionLost, session.get_anchor, "a")
         self.assertEqual(session.get_anchor("a").id, "a")
 
-    def is_lost(self, *replies, token=None):
-        """Whether a read raises `SessionLost` after writes with these replies."""
-        found = self.reply(pb.GetAnchorResponse, b"r", shard=99)
-        session = self.client(self.node(*replies, found)).session(token=token)
-        for _ in replies:
-            with suppress(ah.EtagMismatch):
+    def test_a_failover_that_a_node_finds_in_the_tokens_is_reported_once(self):
+        lost = Fail("FAILED_PRECONDITION", "SESSION_LOST")
+        written = self.reply(pb.CreateAnchorResponse, b"w", 1)
+        # The node gets both tokens with the read, or with the merge after the write.
+        for unmerged_bytes_max in (100, 0):
+            node = self.node(written, lost, self.reply(pb.GetAnchorResponse, b"r"))
+            session = self.client(node).session(token=b"g")
+            with mock.patch("anchorhold._session._UNMERGED_BYTES_MAX", unmerged_bytes_max):
                 session.create_anchor(POSE)
-        try:
-            session.get_anchor("a")
-        except ah.SessionLost:
+            self.raised(ah.SessionLost, session.get_anchor, "a")
+            self.assertEqual(sorted(node.requests[1].read.session_token), sorted(b"gw"))
             self.assertEqual((session.token, session.get_anchor("a").id), (b"", "a"))
-            return True
-        return False
 
-    def written(self, start, end, incarnation, shard=1):
-        token = token_of(start, end, incarnation)
-        return self.reply(pb.CreateAnchorResponse, token, incarnation, shard)
-
-    def test_a_write_does_not_hide_a_failover_since_the_given_token(self):
-        # Format 1: one range to the last key. Format 2: a second range that touches the first.
-        without_time = bytes([1, 4, 2, 0, 0, 7]) + bytes(8)
-        touching = bytes([2, 13, 0, 0, 1, 8, 1, 7, 9, 1, 1, 9, 0, 7, 9]) + bytes(8)
-        for token, is_lost in [
-            (token_of(1, 9, 0), True),
-            (token_of(20, 30, 0) + token_of(8, 9, 0), True),
-            (without_time, True),
-            (touching, True),
-            (token_of(1, 9, 1), False),
-            (token_of(0, 1, 0) + token_of(9, 20, 0), False),
-            (token_of(1, 9, 0)[:5], False),
-        ]:
-            with self.subTest(token=token):
-                self.assertEqual(self.is_lost(self.written(1, 9, 1), token=token), is_lost)
-
-    def test_a_failover_is_found_by_key_range(self):
-        refused = Fail("ABORTED", "ETAG_MISMATCH", {"session_token": token_of(1, 9, 1).hex()})
-        whole = self.written(1, 9, 0)
-        for name, replies, is_lost in [
-            ("split", [whole, self.written(5, 9, 1, shard=2)], True),
-            ("split before", [whole, self.written(1, 5, 0), self.written(5, 9, 1, shard=2)], True),
-            ("merge", [self.written(5, 9, 0, shard=2), self.written(1, 9, 1)], True),
-            ("error", [whole, refused], True),
-            ("late reply", [self.written(1, 9, 1), whole], True),
-            ("split alone", [whole, self.written(5, 9, 0, shard=2)], False),
-            ("other keys", [whole, self.written(9, 20, 1, shard=2)], False),
-        ]:
-            with self.subTest(name):
-                self.assertEqual(self.is_lost(*replies), is_lost)
-
-    def test_a_token_that_would_hide_a_failover_is_not_handed_on(self):
-        session = self.client(self.node(self.written(1, 9, 0), self.written(1, 9, 1))).session()
+    def test_a_token_that_has_met_a_failover_is_not_handed_on(self):
+        writes = [self.reply(pb.CreateAnchorResponse, b"%d" % it, it) for it in (0, 1)]
+        session = self.client(self.node(*writes)).session()
         session.create_anchor(POSE)
         session.create_anchor(POSE)
         self.raised(ah.SessionLost, lambda: session.token)
         session.create_anchor(POSE)
-        self.assertEqual(session.token, token_of(1, 9, 1))
+        self.assertEqual(session.token, b"1")
 
 
 class Watches(Scripted):

@@ -13,7 +13,7 @@ import anchorhold as ah
 import cluster
 
 TO_OPENGL = np.diag([1, -1, -1, 1])
-PLACE = ah.LocalPose(30, 0, 0)
+PLACE = ah.LocalPose(31, 0, 0)
 
 
 def session(name):

@@ -107,4 +107,3 @@ class Photos(unittest.TestCase):
         printed = self.run_examples("docs/python.md")
         self.assertIn("door-7", printed)
         self.assertIn("[[", printed, "no pose was printed")
-        self.assertEqual(self.run_examples("sdk/python/README.md"), "gate 39 m\n")

@@ -1,13 +1,16 @@
 //! The manual against the product.
 //!
 //! The `*_page` modules generate a reference page each and compare it with the one in `docs/`;
-//! `UPDATE_EXPECT=1 cargo test -p anchorhold-tests docs` rewrites the pages. The others check what
-//! is written by hand.
+//! `UPDATE_EXPECT=1 cargo test -p anchorhold-tests docs` rewrites the pages, the OpenAPI file and
+//! the generated code of the SDKs. The others check what is written by hand.
 
 mod cli_page;
 mod errors_page;
 mod metrics_page;
 mod settings_page;
+mod schema;
+mod openapi;
+mod sdk_code;
 mod links;
 mod quick_start;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use serde::Serialize;
@@ -90,6 +90,8 @@ pub(super) fn text(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Re
     let nodes = table(["NODE", "CLIENTS", "METRICS"], nodes);
     let kept = if is_temporary { " (removed at the end; keep it by --data-dir)" } else { "" };
     let data_dir = format!("{}{kept}", demo.cluster.data_dir().display());
+    let endpoints = Vec::from_iter(state.nodes.iter().map(|node| node.endpoint()));
+    let exports = exports(&endpoints, state.api_key_file.as_deref(), ca_file.as_deref());
     let api_key = state.api_key_file.map_or(String::new(), |path| path.display().to_string());
     let mut places = vec![
         ("anchors", thousands(demo.scanned.rows)),
@@ -103,9 +105,24 @@ pub(super) fn text(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Re
     let query = format!("{},{}", demo.near.latitude_deg, demo.near.longitude_deg);
     Ok(format!(
         "\nAnchorhold runs here: {count}, not for production.\n\n{nodes}\n\n{places}\n\n\
+         For programs that use an SDK or curl:\n{exports}\n\
          $ anchorhold locate --near {query} -k 3\n{}",
         found.table()
     ))
+}
+
+/// Shell lines that set the SDKs' variables. They read the key from its file, and so do not show it.
+fn exports(endpoints: &[String], api_key_file: Option<&Path>, ca_file: Option<&Path>) -> String {
+    let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
+    let mut lines = format!("  export ANCHORHOLD_ENDPOINTS={}\n", endpoints.join(","));
+    if let Some(file) = api_key_file {
+        lines += &format!("  export ANCHORHOLD_API_KEY=\"$(cat {})\"\n", quoted(file));
+    }
+    if let Some(file) = ca_file {
+        lines += &format!("  export ANCHORHOLD_CA_FILE={}\n", quoted(file));
+        lines += "  export NODE_EXTRA_CA_CERTS=\"$ANCHORHOLD_CA_FILE\"\n";
+    }
+    lines
 }
 
 /// The web console of the last node, which none of the suggested commands kills. The link holds no key:
@@ -128,4 +145,22 @@ pub(super) fn invitation(commands: &str) -> String {
     format!(
         "\nNow try in another terminal (it finds this cluster by itself):\n{commands}\nCtrl-C ends it."
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_the_export_lines_whatever_the_paths_hold() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("it's a $key");
+        std::fs::write(&file, "ahk_1\n").unwrap();
+        let lines =
+            exports(&["https://a:1".into(), "https://b:2".into()], Some(&file), Some(&file));
+        let script = lines + "printenv ANCHORHOLD_ENDPOINTS ANCHORHOLD_API_KEY NODE_EXTRA_CA_CERTS";
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        let expected = format!("https://a:1,https://b:2\nahk_1\n{}\n", file.display());
+        assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+    }
 }

@@ -260,7 +260,7 @@ pub fn read_from_wire(read: Option<v1::ReadOptions>) -> Result<ReadSpec, FieldEr
             })?)
         }
     };
-    Ok(ReadSpec { level, session: SessionToken::decode(&session_token)? })
+    Ok(ReadSpec { level, session: SessionToken::decode_demand(&session_token)? })
 }
 
 /// Checks a request to list the anchors of an account.

@@ -212,3 +212,24 @@ fn more_entries_than_two_tokens_have_are_not_laid_over_each_other() {
     assert!(read(ENTRIES_READ_MAX).is_ok());
     assert_eq!(read(ENTRIES_READ_MAX + 1).unwrap_err().reason, Reason::SessionTokenInvalid);
 }
+
+#[test]
+fn a_request_whose_tokens_saw_a_key_in_two_incarnations_is_told_that_the_session_is_lost() {
+    let part = |(start, end, incarnation): (u128, u128, u32)| {
+        let mut token = SessionToken::default();
+        token.note(&range(start, end), version(incarnation, 7));
+        token.encode().unwrap()
+    };
+    for (name, parts, is_lost) in [
+        ("split", &[(1, 9, 0), (5, 9, 1)][..], true),
+        ("split before", &[(1, 9, 0), (1, 5, 0), (5, 9, 1)], true),
+        ("merge", &[(5, 9, 0), (1, 9, 1)], true),
+        ("late reply", &[(1, 9, 1), (1, 9, 0)], true),
+        ("split alone", &[(1, 9, 0), (5, 9, 0)], false),
+        ("other keys", &[(1, 9, 0), (9, 20, 1)], false),
+    ] {
+        let bytes: Vec<u8> = parts.iter().copied().flat_map(part).collect();
+        let reason = SessionToken::decode_demand(&bytes).err().map(|error| error.reason);
+        assert_eq!(reason, is_lost.then_some(Reason::SessionLost), "{name}");
+    }
+}

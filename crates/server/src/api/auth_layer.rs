@@ -25,6 +25,7 @@ use tower::{Layer, Service};
 
 use super::authorize::Attempt;
 use super::cluster_check::ClusterId;
+use super::connect::Transcoder;
 use super::request_budget::{Meter, RequestBudget};
 use super::response_guard::{MULTIPLEX, Recipient};
 use crate::api::{Door, count_failure};
@@ -157,12 +158,21 @@ where
             let authorization = parts.headers.get(header::AUTHORIZATION).cloned();
             parts.extensions.insert(caller);
             parts.extensions.insert(attempt);
-            let (body, _reservation) = if rule.method == MULTIPLEX {
-                (body, Default::default())
-            } else {
-                Meter::new(received, holder.clone(), rule.method, &door.core.limits).wrap(body)
+            let json = parts.extensions.remove::<Transcoder>();
+            let meter =
+                Meter::new(received.clone(), holder.clone(), rule.method, &door.core.limits);
+            let (body, _reservation) = match json {
+                Some(json) => json.request(body, meter),
+                None if rule.method == MULTIPLEX => (body, Default::default()),
+                None => meter.wrap(body),
             };
-            let answer = inner.call(Request::from_parts(parts, body)).await?;
+            let mut answer = inner.call(Request::from_parts(parts, body)).await?;
+            if let Some(json) = json {
+                // Inside the guard, which must count the bytes that are really sent.
+                let (unsent, holder) = (Arc::clone(&door.core.unsent), holder.clone());
+                let hold = move |bytes| unsent.take_for(&holder, bytes);
+                answer = answer.map(|body| json.response(body, received, hold));
+            }
             Ok(answer.map(|body| Recipient { door, attempt, holder, authorization }.guard(body)))
         });
         match span {

@@ -14,9 +14,11 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 
 use anchorhold_proto::{Failure, Reason};
+use bytes::Bytes;
 use flate2::read::GzDecoder;
 use futures::StreamExt as _;
-use http_body_util::{BodyStream, StreamBody};
+use http_body_util::{BodyDataStream, BodyStream, StreamBody};
+use hyper::body::Frame;
 use metrics::counter;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -30,9 +32,9 @@ use crate::core::fair_budget::{FairBudget, Holder, Share};
 use crate::telemetry::name;
 
 /// A message of at most so many bytes is not counted.
-const SMALL_BYTES: usize = 16 << 10;
+pub(super) const SMALL_BYTES: usize = 16 << 10;
 /// A flag for compression, and the length. Source: gRPC over HTTP2, "Length-Prefixed-Message".
-const HEADER_BYTES: usize = 5;
+pub(super) const HEADER_BYTES: usize = 5;
 
 /// Keeps a request's bytes counted until it is dropped.
 #[derive(Clone, Default)]
@@ -50,6 +52,21 @@ impl RequestBudget {
     /// `decoders` is the number of large messages that may be ready to be decoded at once.
     pub(super) fn new(decoders: usize) -> Self {
         Self { bytes: Arc::default(), decoders: Arc::new(Semaphore::new(decoders)) }
+    }
+
+    /// Runs a conversion of so many bytes: a large one on a blocking thread, as one of the decoders.
+    pub(super) async fn convert<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if bytes <= SMALL_BYTES {
+            return work();
+        }
+        // The thread has the permit: it goes on if the caller hangs up.
+        let permit = Arc::clone(&self.decoders).acquire_owned().await;
+        let done = tokio::task::spawn_blocking(move || (work(), permit).0).await;
+        done.unwrap_or_else(|_| Err(Status::unavailable("the node is stopping")))
     }
 }
 
@@ -109,6 +126,55 @@ impl Meter {
             }
         });
         (Body::new(StreamBody::new(frames)), reservation)
+    }
+
+    /// Receives a body of another format than gRPC's, and has `convert` make a gRPC message of it.
+    /// `declared` is its length, if the client has stated one.
+    pub(super) fn wrap_converted(
+        self,
+        body: Body,
+        declared: Option<usize>,
+        convert: impl FnOnce(Vec<u8>) -> Result<Bytes, Failure> + Send + 'static,
+    ) -> (Body, Reservation) {
+        let reservation = self.reservation.clone();
+        let message = futures::stream::once(async move {
+            let content = self.receive_whole(body, declared).await?;
+            let (method, reservation, bytes) = (self.method, self.reservation, content.len());
+            let work = move || {
+                let _counted = reservation;
+                convert(content).map_err(|failure| count_failure(method, failure))
+            };
+            self.budget.convert(bytes, work).await.map(Frame::data)
+        });
+        (Body::new(StreamBody::new(message)), reservation)
+    }
+
+    async fn receive_whole(&self, body: Body, declared: Option<usize>) -> Result<Vec<u8>, Status> {
+        let (mut content, mut pieces) = (Vec::new(), BodyDataStream::new(body));
+        self.grow(&mut content, declared.unwrap_or(0))?;
+        while let Some(piece) = pieces.next().await.transpose()? {
+            let bytes = content.len() + piece.len();
+            self.grow(&mut content, bytes)?;
+            content.extend_from_slice(&piece);
+        }
+        Ok(content)
+    }
+
+    /// Makes room for so many bytes, and counts that room.
+    fn grow(&self, content: &mut Vec<u8>, bytes: usize) -> Result<(), Status> {
+        let most = self.message_bytes_max;
+        if most < bytes {
+            let message = format!("the request has more than {most} bytes");
+            return Err(count_failure(self.method, Failure::new(Reason::MessageTooLarge, message)));
+        }
+        if content.capacity() < bytes {
+            let room = bytes.max(2 * content.capacity()).min(most);
+            // Its own earlier bytes must not be what it is refused for.
+            *self.reservation.0.lock() = None;
+            self.reserve(room)?;
+            content.reserve_exact(room - content.len());
+        }
+        Ok(())
     }
 
     /// Whether the message is counted, and all of it has arrived.
@@ -224,6 +290,25 @@ mod tests {
             drop(first);
             assert!(budget.bytes.is_unused());
         }
+    }
+
+    #[tokio::test]
+    async fn a_large_body_is_counted_and_converted_on_another_thread_under_a_permit() {
+        let (budget, here) = (RequestBudget::new(1), std::thread::current().id());
+        for (bytes, is_large) in [(SMALL_BYTES, false), (SMALL_BYTES + 1, true)] {
+            let seen = budget.clone();
+            let convert = move |_| {
+                let is_elsewhere = std::thread::current().id() != here;
+                let has_permit = seen.decoders.available_permits() == 0;
+                Ok(Bytes::from_iter(
+                    [is_elsewhere, has_permit, !seen.bytes.is_unused()].map(u8::from),
+                ))
+            };
+            let content = Body::new(Full::from(vec![b' '; bytes]));
+            let (body, _) = meter(&budget).wrap_converted(content, None, convert);
+            assert_eq!(body.collect().await.unwrap().to_bytes(), [u8::from(is_large); 3][..]);
+        }
+        assert!(budget.bytes.is_unused());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Serves the web console's built files at `/console/` of the client port.
 //!
-//! The files hold no data of the cluster and need no key. The page then calls the gRPC-web services of
+//! The files hold no data of the cluster and need no key. The page then calls the JSON API of
 //! the same origin with the user's key. Its source is in `console/` at the top of the repository.
 
 use std::future::{Ready, ready};

@@ -2,13 +2,26 @@
 
 use std::time::Duration;
 
+use anchorhold_proto::failure::{
+    HEADER_CLUSTER_ID, HEADER_OUTCOME, HEADER_REASON, HEADER_RETRY, HEADER_RETRY_AFTER_MS,
+};
 use axum::http::{HeaderName, HeaderValue, Method};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 /// How long a browser may remember that it may call.
 const PREFLIGHT_AGE_MAX: Duration = Duration::from_secs(3600);
-/// What a page may read of a reply that is an error and nothing else.
-const GRPC_HEADERS: [&str; 3] = ["grpc-status", "grpc-message", "grpc-status-details-bin"];
+/// The headers of a reply that a page may read.
+const EXPOSED: [&str; 9] = [
+    "grpc-status",
+    "grpc-message",
+    "grpc-status-details-bin",
+    "retry-after",
+    HEADER_CLUSTER_ID,
+    HEADER_OUTCOME,
+    HEADER_REASON,
+    HEADER_RETRY,
+    HEADER_RETRY_AFTER_MS,
+];
 
 /// Lets pages of these origins call, `*` any page; `None` if there are none.
 pub(super) fn layer(origins: &[String]) -> Option<CorsLayer> {
@@ -25,7 +38,7 @@ pub(super) fn layer(origins: &[String]) -> Option<CorsLayer> {
             .allow_methods([Method::POST])
             // A wildcard would leave out `authorization`.
             .allow_headers(AllowHeaders::mirror_request())
-            .expose_headers(GRPC_HEADERS.map(HeaderName::from_static))
+            .expose_headers(EXPOSED.map(HeaderName::from_static))
             .max_age(PREFLIGHT_AGE_MAX),
     )
 }

@@ -33,7 +33,7 @@ use crate::api::{
     Accounts, Anchors, Backups, Cluster, Debugging, Door, Localizations, Locates, Multiplexing,
     Placement, Regions, Routing, Tokens, Watches,
 };
-use crate::api::{auth_layer, status_layer};
+use crate::api::{auth_layer, connect, status_layer};
 use crate::config::NodeConfig;
 use crate::core::Core;
 use crate::node::listen::{Connection, Listening};
@@ -182,6 +182,7 @@ async fn serve_clients(
         .max_concurrent_streams(streams_max)
         .layer(option_layer(cors::layer(&config.cors_origins)))
         .layer(console::layer(&config))
+        .layer(connect::layer())
         .layer(GrpcWebLayer::new())
         .layer(status_layer::layer(Arc::clone(&door.core().clock), request_time_max))
         .layer(auth_layer::layer(door.clone(), stopping.clone()))

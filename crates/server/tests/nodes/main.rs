@@ -16,6 +16,7 @@ mod grants;
 mod guards;
 mod healing;
 mod horizontal;
+mod json;
 mod hosting;
 mod layouts;
 mod anchors;

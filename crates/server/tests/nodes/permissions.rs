@@ -11,6 +11,7 @@ use anchorhold_server::auth::AdminRole;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message;
+use prost_reflect::{DynamicMessage, Value};
 use tonic::codegen::http;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -20,8 +21,8 @@ use self::{Needs::*, Reach::*};
 use crate::administrators::{ROLES, add_named_keys, named_key};
 use crate::cluster::{ADMIN_KEY, Cluster, geo};
 use crate::credentials::{area, local_space, own_terms, reason, terms};
-use crate::localize;
 use crate::multiplex::Line;
+use crate::{json, localize};
 
 /// In the anchor's tags and its map: a response that holds it has shown the anchor.
 const MARKER: &str = "confidential";
@@ -42,6 +43,14 @@ enum Reach {
     ById,
     ByPlace,
     Not,
+}
+
+/// How a request is sent.
+#[derive(Debug)]
+enum Wire {
+    Grpc,
+    Json,
+    Stream(MultiplexedMethod),
 }
 
 /// Methods by name, and a request to each, given the id of an anchor.
@@ -220,11 +229,20 @@ async fn call(channel: Channel, path: &str, key: &str, message: Vec<u8>) -> Resu
     let status = match Status::from_header_map(&head.headers) {
         Some(status) => status,
         None => match body.frame().await.unwrap().unwrap().into_data() {
-            Ok(data) => return Ok(data),
+            Ok(data) => return Ok(whole_message(data.to_vec(), body).await),
             Err(frame) => Status::from_header_map(frame.trailers_ref().unwrap()).unwrap(),
         },
     };
     if status.code() == Code::Ok { Ok(Bytes::new()) } else { Err(status) }
+}
+
+/// A large message comes in several frames.
+async fn whole_message(mut framed: Vec<u8>, mut rest: tonic::body::Body) -> Bytes {
+    let length = u32::from_be_bytes(framed[1..5].try_into().unwrap()) as usize;
+    while framed.len() < 5 + length {
+        framed.extend(rest.frame().await.unwrap().unwrap().into_data().unwrap());
+    }
+    framed.into()
 }
 
 fn holds(response: &[u8], text: &str) -> bool {
@@ -300,14 +318,19 @@ async fn every_method_takes_exactly_the_credentials_that_the_table_says() {
             let expected = expected(*kind, needs, reach);
             let may_open_stream = self::expected(*kind, Role(Reader), Not).is_ok();
             let on_stream = multiplexed(&name).filter(|_| may_open_stream);
-            for method in [None].into_iter().chain(on_stream.map(Some)) {
-                let result = match method {
-                    Some(method) => {
-                        Line::open(channel.clone(), key).await.call(method, request(&id)).await
+            let as_json = (name != "Multiplex").then_some(Wire::Json);
+            for wire in [Wire::Grpc].into_iter().chain(as_json).chain(on_stream.map(Wire::Stream)) {
+                let (channel, request) = (channel.clone(), request(&id));
+                let result = match wire {
+                    Wire::Grpc => call(channel, &path, key, request).await.map_err(reason),
+                    Wire::Json => {
+                        json::call(channel, &path, key, &request).await.map_err(|it| it.0)
                     }
-                    None => call(channel.clone(), &path, key, request(&id)).await.map_err(reason),
+                    Wire::Stream(method) => {
+                        Line::open(channel, key).await.call(method, request).await
+                    }
                 };
-                let what = format!("{name} (multiplexed: {}) with {kind:?}", method.is_some());
+                let what = format!("{name} by {wire:?} with {kind:?}");
                 if matches!(needs, Admin(_)) && expected.is_ok() {
                     let code = result.err().map(Reason::code);
                     assert!(
@@ -324,6 +347,39 @@ async fn every_method_takes_exactly_the_credentials_that_the_table_says() {
                 }
             }
         }
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_unary_call_has_the_same_result_by_json_as_by_grpc() {
+    let mut cluster = Cluster::start_with(1, |it| it.limits.deadline_ms_default = 60_000).await;
+    let (primary, channel) = (cluster.account("mine", 1).await, cluster.channel(0));
+    let unary = methods().into_iter().filter(|it| !["Multiplex", "Watch"].contains(&&*it.1));
+    for (number, (path, name)) in (1..).zip(unary) {
+        let (_, needs, _, request) = table().into_iter().find(|row| row.0 == name).unwrap();
+        let (method, is_admin) = (json::method(&path), path.contains(".admin."));
+        let key = if matches!(needs, Admin(_)) { ADMIN_KEY } else { &primary };
+        let id = if is_admin { String::new() } else { new_anchor(&cluster, &primary).await };
+        // With one request id, the second write is answered as the first one was.
+        let mut request = DynamicMessage::decode(method.input(), &*request(&id)).unwrap();
+        let request_id = Value::String(crate::cluster::request_id(number));
+        drop(request.try_set_field_by_name("request_id", request_id));
+        let request = request.encode_to_vec();
+
+        let by_grpc = call(channel.clone(), &path, key, request.clone()).await;
+        let by_grpc =
+            by_grpc.map_err(|status| (reason(status.clone()), status.message().to_owned()));
+        let by_json = json::call(channel.clone(), &path, key, &request).await;
+        let stable = |message: &[u8]| {
+            let mut message = DynamicMessage::decode(method.output(), message).unwrap();
+            // These tell the time. So do most responses to administrators.
+            for field in ["session_token", "token", "expire_time"] {
+                message.clear_field_by_name(field);
+            }
+            (!is_admin).then_some(message)
+        };
+        assert_eq!(by_json.map(|it| stable(&it)), by_grpc.map(|it| stable(&it[5..])), "{name}");
     }
     cluster.stop_all().await;
 }

@@ -1,5 +1,6 @@
 """Client for Anchorhold, a distributed store of spatial anchors. Start with `Client`."""
 
+from anchorhold._async import AsyncClient, AsyncResolver, AsyncSession, AsyncWatch
 from anchorhold._client import Client, Session
 from anchorhold._errors import (
     AliasExists,
@@ -57,6 +58,8 @@ from anchorhold._types import (
 )
 from anchorhold._watch import Event, Watch
 
+__version__ = "0.2.0"
+
 __all__ = [
     "Accuracy",
     "AliasExists",
@@ -66,6 +69,10 @@ __all__ = [
     "AnchorNotFound",
     "AnchorRef",
     "AnchorholdError",
+    "AsyncClient",
+    "AsyncResolver",
+    "AsyncSession",
+    "AsyncWatch",
     "BatchError",
     "Box",
     "Camera",

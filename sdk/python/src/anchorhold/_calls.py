@@ -1,11 +1,10 @@
 """Sends reads and writes, and keeps the session's token up to date with their replies."""
 
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from anchorhold._errors import AnchorholdError, from_item
+from anchorhold._errors import AnchorholdError, SessionLost, from_item
 from anchorhold._session import SessionState
 from anchorhold._transport import Call, Reply, Transport
 from anchorhold.v1 import anchor_pb2, common_pb2
@@ -72,14 +71,17 @@ class Calls:
 
     def _merge_tokens(self) -> None:
         """Lets a small read merge the tokens of many writes. Its failure is not the write's."""
-        sent = set() if self.session is None else self.session.to_merge()
-        if not sent:
+        if self.session is None or not (sent := self.session.to_merge()):
             return
         read = common_pb2.ReadOptions(
             consistency=common_pb2.CONSISTENCY_LOCAL, session_token=b"".join(sent)
         )
         request = pb.ListAnchorsRequest(page_size=1, read=read)
-        with suppress(AnchorholdError, RuntimeError):
+        try:
             call = Call(replace(self.transport, timeout_s=_MERGE_TIMEOUT_S))
             reply = call.unary("AnchorService/ListAnchors", request, pb.ListAnchorsResponse)
             self._note(reply, sent)
+        except SessionLost:
+            self.session.note_lost()
+        except (AnchorholdError, RuntimeError):
+            pass

@@ -598,8 +598,8 @@ class Session(Client):
         It is `None` once the session has seen more than a token holds. The session then reads
         linearizably, and so should whoever continues it.
 
-        Raises `SessionLost` in place of the next read if the session has met a failover, which the
-        token would hide. The session then starts anew.
+        Raises `SessionLost` in place of the next read if the session knows that it has met a
+        failover. The session then starts anew.
         """
         return self._state.token()
 

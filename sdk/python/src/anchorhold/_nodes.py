@@ -1,9 +1,11 @@
 """The connections to the nodes, and which node is asked next."""
 
+import importlib
 import os
 import random
 import re
 import ssl
+import sys
 import threading
 import time
 from dataclasses import dataclass
@@ -61,6 +63,13 @@ def _tls(
     return grpc.ssl_channel_credentials(Path(system).read_bytes() if system else None)
 
 
+def _cooperate_with_gevent() -> None:
+    """Under gevent's `patch_all`, a stream that waits in gRPC would stop every greenlet."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is not None and monkey.is_module_patched("threading"):
+        importlib.import_module("grpc.experimental.gevent").init_gevent()
+
+
 class Nodes:
     """Calls stay with one node until it fails. Any node forwards a call to its shard's leader."""
 
@@ -73,6 +82,7 @@ class Nodes:
             if (parts := _parse(endpoint)) is None:
                 raise ValueError(f"endpoint {number} must be HOST:PORT or https://HOST:PORT")
             parsed.append(parts)
+        _cooperate_with_gevent()
         self._tls = _tls({scheme for scheme, _ in parsed}, ca_file)
         self._lock = threading.Lock()
         self._known: dict[str, Node] = {}

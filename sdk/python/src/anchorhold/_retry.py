@@ -3,33 +3,15 @@
 import random
 import re
 
+from anchorhold._advice import ADVICE
 from anchorhold._errors import AnchorholdError
 
 _PAUSE_S_MIN = 0.02
 _PAUSE_S_MAX = 0.25
-_TRANSIENT_REASONS = {
-    "DEADLINE_EXCEEDED",
-    "OPERATIONS_FULL",
-    "OVERLOADED",
-    "RATE_LIMITED",
-    "STALE_EPOCH",
-}
-_NODE_REASONS = {
-    "ISSUER_UNAVAILABLE",
-    "NODE_FENCED",
-    "NODE_STARTING",
-    "NODE_STOPPING",
-    "WRONG_CLUSTER",
-}
 # What gRPC and proxies report when a connection or a stream breaks.
 _TRANSPORT_CODES = {"CANCELLED", "DEADLINE_EXCEEDED", "INTERNAL", "UNAVAILABLE", "UNKNOWN"}
-_VERDICT_CODES = {
-    "ABORTED",
-    "ALREADY_EXISTS",
-    "FAILED_PRECONDITION",
-    "INVALID_ARGUMENT",
-    "NOT_FOUND",
-}
+# A proxy has refused the request, as for its size. 408 and 429 ask for a retry.
+_REFUSED = re.compile(r"http2 header with status: 4(?!08|29)\d\d")
 # gRPC tells only by its text that a request never left. With any other text, it may have.
 _NOT_SENT = re.compile(
     r"\S+: (failed to connect to all addresses|DNS resolution failed|errors resolving)"
@@ -37,11 +19,21 @@ _NOT_SENT = re.compile(
 _TLS = re.compile(r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|[Vv]erification|Peer name")
 
 
+def _advice(error: AnchorholdError) -> tuple[str, str]:
+    """Where to retry, and the outcome, in the words of docs/json.md."""
+    if error.reason:
+        newer = "any_node" if error.code == "UNAVAILABLE" else "never"
+        return ADVICE.get(error.reason, (newer, "not_applied"))
+    if _REFUSED.search(error.message):
+        return "never", "not_applied"
+    is_unsent = error.code == "UNAVAILABLE" and _NOT_SENT.match(error.message)
+    retry = "other_node" if error.code in _TRANSPORT_CODES else "never"
+    return retry, "not_applied" if is_unsent else "unknown"
+
+
 def is_transient(error: AnchorholdError) -> bool:
     """Whether the same request may succeed after a pause."""
-    if not error.reason:
-        return error.code in _TRANSPORT_CODES
-    return error.code == "UNAVAILABLE" or error.reason in _TRANSIENT_REASONS
+    return _advice(error)[0] in ("same_node", "any_node", "other_node")
 
 
 def may_retry(error: AnchorholdError) -> bool:
@@ -50,7 +42,11 @@ def may_retry(error: AnchorholdError) -> bool:
 
 
 def is_node_at_fault(error: AnchorholdError) -> bool:
-    return not error.reason or error.reason in _NODE_REASONS
+    return _advice(error)[0] in ("other_node", "other_region")
+
+
+def is_same_elsewhere(error: AnchorholdError) -> bool:
+    return _advice(error)[0] == "same_node"
 
 
 def is_timeout(error: AnchorholdError) -> bool:
@@ -63,15 +59,12 @@ def is_tls_failure(error: AnchorholdError) -> bool:
 
 
 def may_have_written(error: AnchorholdError) -> bool:
-    if error.reason:
-        return error.reason in ("COMMIT_UNKNOWN", "INTERNAL")
-    return not (error.code == "UNAVAILABLE" and _NOT_SENT.match(error.message))
+    return _advice(error)[1] == "unknown"
 
 
 def settles_outcome(error: AnchorholdError) -> bool:
     """Whether this answer tells what became of all attempts of a write, not only of the last."""
-    is_of_node = error.reason in ("", "NODE_FENCED", "STALE_EPOCH", "WRONG_REGION")
-    return error.code in _VERDICT_CODES and not is_of_node
+    return _advice(error)[1] == "final"
 
 
 def more_telling(earlier: AnchorholdError | None, later: AnchorholdError) -> AnchorholdError:

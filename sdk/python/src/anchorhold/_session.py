@@ -1,6 +1,7 @@
 """What a session has seen, so that its reads see no less.
 
 Two tokens that are concatenated demand both, and a read's reply merges those that the read carried.
+Tokens are opaque: a node refuses a read whose tokens lie on both sides of a failover.
 A session that outgrows a token reads linearizably from then on, which is always safe.
 """
 
@@ -9,7 +10,6 @@ from datetime import timedelta
 
 from anchorhold import _check
 from anchorhold._errors import AnchorholdError, make_error
-from anchorhold._incarnations import Incarnations
 from anchorhold.v1 import common_pb2 as pb
 
 _LEVELS = {
@@ -38,12 +38,10 @@ class SessionState:
         self._reset()
         self._given = given
         self._parts.update(filter(None, [given]))
-        self._is_lost = not self._by_key.add(given)
 
     def _reset(self) -> None:
         self._parts: set[bytes] = set()
-        self._by_key = Incarnations()
-        # For tokens of a newer format, whose ranges cannot be read.
+        # The incarnation of each shard that has answered, for a session that has no token to send.
         self._by_shard: dict[int, int] = {}
         self._has_overflowed = False
         self._is_lost = False
@@ -79,9 +77,6 @@ class SessionState:
     def note(self, token: bytes, serving: pb.ServingInfo, sent: set[bytes] | None = None) -> None:
         """Takes in the reply to a write, or to a read that carried `sent`."""
         with self._lock:
-            # A merged token hides a failover from the nodes, so the session reports it.
-            if token not in self._parts:
-                self._is_lost |= not self._by_key.add(token)
             for shard in serving.shards:
                 seen = self._by_shard.get(shard.shard_id, shard.incarnation)
                 self._is_lost |= seen < shard.incarnation
@@ -100,6 +95,11 @@ class SessionState:
                 self._reset()
         elif token := error.metadata.get("session_token"):
             self.note(bytes.fromhex(token), pb.ServingInfo())
+
+    def note_lost(self) -> None:
+        """Makes the next read raise `SessionLost`."""
+        with self._lock:
+            self._is_lost = True
 
     def has_outgrown(self, error: AnchorholdError, sent: set[bytes]) -> bool:
         """Whether a node refused tokens that nodes made. If so, later reads go without them."""

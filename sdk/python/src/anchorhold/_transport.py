@@ -9,7 +9,9 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass, field
+from time import time as wall_clock
 from typing import TypeAlias, TypeVar
 
 import grpc
@@ -36,6 +38,14 @@ _REDIRECTS_MAX = 2
 # Time for the endpoints to name their clusters.
 _PROBE_S = 1.0
 _UNKNOWN_IDS_MAX = 100_000
+
+# From the asyncio client. Once the event is set, this thread's call sends nothing more.
+CANCELED: ContextVar[threading.Event | None] = ContextVar("canceled", default=None)
+
+
+def _is_canceled() -> bool:
+    canceled = CANCELED.get()
+    return canceled is not None and canceled.is_set()
 
 
 class UnknownIds:
@@ -79,6 +89,7 @@ class Call:
         self._nodes = transport.nodes
         self._request_id = request_id
         self._deadline = time.monotonic() + transport.timeout_s
+        self._wall_deadline = wall_clock() + transport.timeout_s
         self._failures = self._pauses = self._timeouts = self._redirects = 0
         # Addresses at which waiting does not help: TLS fails, or the node is fenced.
         self._unusable: set[str] = set()
@@ -89,6 +100,9 @@ class Call:
 
     def unary(self, method: str, request: Message, reply: type[Reply]) -> Reply:
         """Calls `method`, which is `Service/Method`."""
+        # A canceled `host` must still delete its anchor.
+        if _is_canceled() and not method.endswith("/DeleteAnchor"):
+            raise Unavailable("the call was canceled", code="CANCELLED")
         body = request.SerializeToString(deterministic=True)
         is_slow = method.partition("/")[2].startswith(_SLOW_METHODS)
         first_s = (_SLOW_ATTEMPT_S if is_slow else _ATTEMPT_S) + len(body) / _BYTES_PER_S_MIN
@@ -121,6 +135,9 @@ class Call:
                 secret = self._transport.credential.get()
             except AnchorholdError as failure:
                 raise self._final(failure) from failure.__cause__
+            # A machine that has slept must not send a request id that nodes have forgotten.
+            if report is not None and self._is_over(0.0):
+                raise self._final(report)
             node, self._redirect = self._redirect or self._nodes.current(), None
             metadata = (("authorization", f"Bearer {secret}"), *self._transport.cluster.metadata())
             try:
@@ -162,6 +179,11 @@ class Call:
             self._nodes.move_on(node, is_at_fault=True)
         return self._redirect is not None
 
+    def _is_over(self, after_s: float) -> bool:
+        """By two clocks: the monotonic one stops during sleep, and the other can be set back."""
+        left_s = min(self._deadline - time.monotonic(), self._wall_deadline - wall_clock())
+        return left_s <= after_s or _is_canceled()
+
     def _time_s(self, first_s: float) -> float:
         """Time for an attempt. Half of what is left stays for another node, if this one hangs."""
         left_s = max(self._deadline - time.monotonic(), 0.001)
@@ -191,7 +213,7 @@ class Call:
             if self._redirect is not None and self._redirects <= _REDIRECTS_MAX:
                 return 0.0
         is_at_fault = _retry.is_node_at_fault(error)
-        if error.reason != "RATE_LIMITED":
+        if not _retry.is_same_elsewhere(error):
             self._nodes.move_on(node, is_at_fault=is_at_fault)
         # Each node gets one attempt before anything is waited for.
         return 0.0 if is_at_fault and self._failures < len(addresses) else self._pause_s(error)
@@ -201,10 +223,10 @@ class Call:
         return max(error.retry_after or 0.0, _retry.backoff_s(self._pauses - 1))
 
     def _sleep(self, pause_s: float) -> bool:
-        if self._nodes.is_closed or self._deadline <= time.monotonic() + pause_s:
+        if self._nodes.is_closed or self._is_over(pause_s):
             return False
         time.sleep(pause_s)
-        return True
+        return not self._is_over(0.0)
 
     def _final(self, error: AnchorholdError) -> AnchorholdError:
         if self._request_id and self.unknown_attempts and not _retry.settles_outcome(error):

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias
+from uuid import UUID
 
 from anchorhold import _check
 
@@ -174,7 +175,7 @@ class Anchor:
     revision: int
 
 
-AnchorRef: TypeAlias = Anchor | str
+AnchorRef: TypeAlias = Anchor | str | UUID
 """An anchor, its id, or the result of `by_alias`."""
 
 

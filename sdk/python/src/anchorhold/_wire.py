@@ -2,8 +2,9 @@
 
 import enum
 from collections.abc import Iterable, Mapping
-from datetime import UTC, datetime
+from datetime import datetime, timezone
 from typing import Any
+from uuid import UUID
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
@@ -47,9 +48,9 @@ class Keep(enum.Enum):
 def anchor_id(anchor: AnchorRef) -> str:
     if isinstance(anchor, Anchor):
         return anchor.id
-    if not isinstance(anchor, str):
-        raise _check.wrong_type("anchor", "an Anchor or its id as a str", anchor)
-    return anchor
+    if not isinstance(anchor, str | UUID):
+        raise _check.wrong_type("anchor", "an Anchor or its id as a str or UUID", anchor)
+    return str(anchor)
 
 
 def _coordinates(place: Pose | LatLon | LocalXY) -> dict[str, Any]:
@@ -160,11 +161,11 @@ def nearest(
         return locate_pb.LocateRequest(
             near_point=locate_pb.NearPoint(horizontal=center, k=k, radius_m=radius_m)
         )
-    if not isinstance(near, GeoPose | LocalPose | Anchor | str):
+    if not isinstance(near, GeoPose | LocalPose | Anchor | str | UUID):
         raise _check.wrong_type("near", "a LatLon, LocalXY, GeoPose, LocalPose or anchor", near)
     if band is not None or accuracy_m is not None:
         raise ValueError("heights and accuracy_m need a LatLon or a LocalXY to search around")
-    if isinstance(near, Anchor | str):
+    if isinstance(near, Anchor | str | UUID):
         return locate_pb.LocateRequest(
             near_anchor=locate_pb.NearAnchor(id=anchor_id(near), k=k, radius_m=radius_m)
         )
@@ -259,7 +260,7 @@ def update(
 
 
 def read_time(stamp: Timestamp) -> datetime:
-    return stamp.ToDatetime(UTC)
+    return stamp.ToDatetime(timezone.utc)
 
 
 def read_quaternion(turn: pb.Quaternion) -> Quaternion:

@@ -1,0 +1,212 @@
+//! JSON over HTTP: the unary calls and server streams of the Connect protocol.
+//!
+//! This layer turns a Connect request into a gRPC request and the gRPC response back, so every call passes
+//! the same deadline, authorization and admission layers. It changes headers and framing only. Messages are
+//! converted by the [`Transcoder`] that it attaches, which `auth_layer` runs once the caller is known.
+//!
+//! Source: <https://connectrpc.com/docs/protocol>.
+
+mod error;
+mod json;
+mod upload;
+
+use std::mem;
+use std::task::{Context, Poll};
+
+use anchorhold_consensus::seams::BoxFuture;
+use anchorhold_proto::FieldError;
+use axum::http::response::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use bytes::{BufMut as _, Bytes, BytesMut};
+use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+use http_body_util::{BodyStream, StreamBody};
+use hyper::body::Frame;
+use tonic::body::Body;
+use tonic::{Code, Status};
+use tower::layer::layer_fn;
+use tower::{Layer, Service};
+
+pub(super) use self::json::Transcoder;
+use self::json::{Codec, Rpc};
+use super::request_budget::HEADER_BYTES;
+
+const API_PATHS: &str = "/anchorhold.";
+const TIMEOUT: &str = "connect-timeout-ms";
+/// The largest number that `grpc-timeout` can hold.
+const TIMEOUT_MS_MAX: u64 = 99_999_999;
+/// The flag of the last envelope of a stream.
+const END_OF_STREAM: u8 = 2;
+
+#[derive(Clone)]
+pub(crate) struct Connect<Inner>(Inner);
+
+/// Must stand outside the gRPC-web layer, which refuses all other HTTP/1.1 requests.
+pub(crate) fn layer<Inner>() -> impl Layer<Inner, Service = Connect<Inner>> + Clone + use<Inner> {
+    layer_fn(Connect)
+}
+
+impl<Inner> Service<Request<Body>> for Connect<Inner>
+where
+    Inner: Service<Request<Body>, Response = Response<Body>>,
+    Inner::Future: Send + 'static,
+    Inner::Error: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = Inner::Error;
+    type Future =
+        future::Either<Inner::Future, BoxFuture<'static, Result<Response<Body>, Inner::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Inner::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        if !is_connect(&request) {
+            return future::Either::Left(self.0.call(request));
+        }
+        let version = request.version();
+        let mut request = request.map(|body| upload::drained_when_dropped(body, version));
+        let answer: BoxFuture<'static, _> = match to_grpc(&mut request) {
+            Ok(transcoder) => {
+                let answer = self.0.call(request);
+                Box::pin(async move {
+                    let mut answer = from_grpc(answer.await?, transcoder).await;
+                    *answer.version_mut() = version;
+                    Ok(answer)
+                })
+            }
+            Err((code, status)) => Box::pin(future::ok(error::of_protocol(code, &status))),
+        };
+        future::Either::Right(answer)
+    }
+}
+
+/// The content type without its parameters.
+fn media_type(headers: &HeaderMap) -> Option<&str> {
+    let value = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
+    value.split(';').next().map(str::trim)
+}
+
+/// Whether a request is for this layer. It also explains what is wrong with those that are for nobody.
+fn is_connect(request: &Request<Body>) -> bool {
+    let is_api = request.uri().path().starts_with(API_PATHS);
+    match media_type(request.headers()) {
+        Some(kind) if kind.starts_with("application/grpc") => false,
+        Some(kind) => is_api || kind.eq_ignore_ascii_case("application/json"),
+        // Some gRPC clients send none.
+        None => is_api && (request.version(), request.method()) != (Version::HTTP_2, &Method::POST),
+    }
+}
+
+fn content_type(rpc: &Rpc, codec: Codec) -> &'static str {
+    match (rpc.is_stream, codec) {
+        (false, Codec::Json) => "application/json",
+        (false, Codec::Proto) => "application/proto",
+        (true, Codec::Json) => "application/connect+json",
+        (true, Codec::Proto) => "application/connect+proto",
+    }
+}
+
+/// Gives a request the headers of gRPC.
+fn to_grpc(request: &mut Request<Body>) -> Result<Transcoder, (StatusCode, Status)> {
+    let Some(rpc) = Rpc::at(request.uri().path()) else {
+        let message =
+            "there is no such method; a path is like /anchorhold.v1.AnchorService/GetAnchor";
+        return Err((StatusCode::NOT_FOUND, Status::unimplemented(message)));
+    };
+    if request.method() != Method::POST {
+        return Err((
+            StatusCode::METHOD_NOT_ALLOWED,
+            Status::unimplemented("every call is a POST"),
+        ));
+    }
+    let headers = request.headers_mut();
+    let unsupported =
+        |message| (StatusCode::UNSUPPORTED_MEDIA_TYPE, Status::unimplemented(message));
+    let kind = media_type(headers).unwrap_or_default();
+    let is_named = |codec: &Codec| kind.eq_ignore_ascii_case(content_type(rpc, *codec));
+    let Some(codec) = [Codec::Json, Codec::Proto].into_iter().find(is_named) else {
+        let wanted = content_type(rpc, Codec::Json);
+        return Err(unsupported(format!("send the header `content-type: {wanted}`")));
+    };
+    let encodings = ["content-encoding", "connect-content-encoding"];
+    if encodings.iter().filter_map(|name| headers.get(*name)).any(|it| it != "identity") {
+        return Err(unsupported("only gRPC requests may be compressed".to_owned()));
+    }
+    if let Some(timeout) = headers.remove(TIMEOUT) {
+        let ms = timeout.to_str().ok().and_then(|text| text.parse::<u64>().ok());
+        let timeout = ms.and_then(|ms| format!("{}m", ms.min(TIMEOUT_MS_MAX)).parse().ok());
+        let invalid = || FieldError::invalid(TIMEOUT, "must be a whole number of milliseconds");
+        let timeout = timeout.ok_or_else(|| (StatusCode::BAD_REQUEST, invalid().into()))?;
+        headers.insert("grpc-timeout", timeout);
+    }
+    let length = headers.remove(header::CONTENT_LENGTH);
+    let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    *request.version_mut() = Version::HTTP_2;
+    let transcoder = Transcoder { rpc, codec, length };
+    request.extensions_mut().insert(transcoder);
+    Ok(transcoder)
+}
+
+/// The messages of `response` are converted already, but its status is still gRPC's.
+async fn from_grpc(response: Response<Body>, transcoder: Transcoder) -> Response<Body> {
+    let (mut parts, body) = response.into_parts();
+    let frames = match Status::from_header_map(&parts.headers) {
+        Some(status) => stream::iter([Err(status)]).left_stream(),
+        None => BodyStream::new(body).and_then(|frame| future::ready(data(frame))).right_stream(),
+    };
+    remove_grpc_headers(&mut parts);
+    let kind = content_type(transcoder.rpc, transcoder.codec);
+    parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    if transcoder.rpc.is_stream {
+        // Or nginx holds the events back until it has a buffer full.
+        parts.headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+        let end = |status: Status| envelope(END_OF_STREAM, &error::end_of_stream(&status));
+        let frames = frames.map(move |item| Ok::<_, Status>(Frame::data(item.unwrap_or_else(end))));
+        return Response::from_parts(parts, Body::new(StreamBody::new(frames)));
+    }
+    // The HTTP status precedes the body, so the first frame decides it.
+    let mut frames = Box::pin(frames).peekable();
+    if let Some(Err(status)) = std::pin::Pin::new(&mut frames).peek().await {
+        return error::of_call(parts, status);
+    }
+    let is_success =
+        |item: &Result<Bytes, Status>| item.as_ref().is_err_and(|it| it.code() == Code::Ok);
+    let frames = frames.take_while(move |item| future::ready(!is_success(item)));
+    Response::from_parts(parts, Body::new(StreamBody::new(frames.map_ok(Frame::data))))
+}
+
+/// A frame's data. Trailers become their status, even if that is OK.
+fn data(frame: Frame<Bytes>) -> Result<Bytes, Status> {
+    frame.into_data().map_err(|frame| {
+        let status = frame.trailers_ref().and_then(Status::from_header_map);
+        status.unwrap_or_else(|| Status::internal("the response has no status"))
+    })
+}
+
+fn remove_grpc_headers(parts: &mut Parts) {
+    let headers = mem::take(&mut parts.headers);
+    let is_kept = |name: &header::HeaderName| {
+        !name.as_str().starts_with("grpc-") && name != header::CONTENT_LENGTH
+    };
+    let kept = headers.iter().filter(|(name, _)| is_kept(name));
+    parts.headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+}
+
+/// A message behind its flags and its length, as gRPC and Connect's streams both frame it.
+fn envelope(flags: u8, message: &[u8]) -> Bytes {
+    let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.len());
+    framed.put_u8(flags);
+    framed.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
+    framed.put_slice(message);
+    framed.freeze()
+}
+
+/// The first message of `framed`, if it is whole and has no flags, and what follows it.
+fn split_envelope(framed: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (&[0, length @ ..], rest) = framed.split_first_chunk::<HEADER_BYTES>()? else {
+        return None;
+    };
+    rest.split_at_checked(u32::from_be_bytes(length) as usize)
+}

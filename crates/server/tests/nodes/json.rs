@@ -1,0 +1,199 @@
+//! The JSON API on the wire. `permissions` compares every call with its gRPC form.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::LazyLock;
+
+use anchorhold_proto::{Reason, v1};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use prost::Message as _;
+use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
+use serde_json::{Value, json};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::transport::Channel;
+use tower::ServiceExt as _;
+
+use crate::cluster::{Cluster, geo};
+
+const GET: &str = "/anchorhold.v1.AnchorService/GetAnchor";
+const CREATE: &str = "/anchorhold.v1.AnchorService/CreateAnchor";
+const WATCH: &str = "/anchorhold.v1.WatchService/Watch";
+const JSON: &str = "application/json";
+const STREAM: &str = "application/connect+json";
+const MESSAGE_BYTES_MAX: usize = 8 << 20;
+
+pub(crate) fn method(path: &str) -> MethodDescriptor {
+    static POOL: LazyLock<DescriptorPool> =
+        LazyLock::new(|| DescriptorPool::decode(anchorhold_proto::FILE_DESCRIPTOR_SET).unwrap());
+    let (service, name) = path[1..].split_once('/').unwrap();
+    POOL.get_service_by_name(service).unwrap().methods().find(|it| it.name() == name).unwrap()
+}
+
+async fn post(
+    channel: Channel,
+    path: &str,
+    key: &str,
+    kind: &str,
+    body: Vec<u8>,
+) -> Response<Body> {
+    let mut request = Request::post(path).header("content-type", kind);
+    if !key.is_empty() {
+        request = request.header("authorization", format!("Bearer {key}"));
+    }
+    channel.oneshot(request.body(Body::new(Full::from(body))).unwrap()).await.unwrap()
+}
+
+async fn whole(response: Response<Body>) -> Value {
+    serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
+}
+
+fn enveloped(message: &[u8]) -> Vec<u8> {
+    [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat()
+}
+
+/// The next small message of a stream.
+async fn next(stream: &mut Body) -> Value {
+    let data = stream.frame().await.unwrap().unwrap().into_data().unwrap();
+    serde_json::from_slice(&data[5..]).unwrap()
+}
+
+/// Sends a binary message as JSON. Returns the first response in binary, or a reason and its message.
+pub(crate) async fn call(
+    channel: Channel,
+    path: &str,
+    key: &str,
+    message: &[u8],
+) -> Result<Bytes, (Reason, String)> {
+    let method = method(path);
+    let text =
+        serde_json::to_vec(&DynamicMessage::decode(method.input(), message).unwrap()).unwrap();
+    let (reply, error) = if method.is_server_streaming() {
+        let reply = next(post(channel, path, key, STREAM, enveloped(&text)).await.body_mut()).await;
+        (reply.clone(), reply.get("error").cloned())
+    } else {
+        let response = post(channel, path, key, JSON, text).await;
+        let (is_ok, reply) = (response.status() == 200, whole(response).await);
+        (reply.clone(), (!is_ok).then_some(reply))
+    };
+    if let Some(error) = error {
+        let reason = Reason::from_wire(error["reason"].as_str().unwrap()).unwrap();
+        return Err((reason, error["message"].as_str().unwrap().to_owned()));
+    }
+    Ok(DynamicMessage::deserialize(method.output(), reply).unwrap().encode_to_vec().into())
+}
+
+/// Sends a whole HTTP/1.1 request before it reads, as browsers do. Returns the head and the first JSON text.
+fn http_1(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> (String, Value) {
+    let mut stream = TcpStream::connect(address).unwrap();
+    let length = format!("content-length: {}\r\n", body.len());
+    let length = if headers.contains("content-length") { "" } else { &length };
+    write!(stream, "{line} HTTP/1.1\r\nhost: node\r\n{length}{headers}\r\n").unwrap();
+    stream.write_all(body).unwrap();
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while !head.ends_with("\r\n\r\n") {
+        assert_ne!(stream.read_line(&mut head).unwrap(), 0, "{head}");
+    }
+    stream.skip_until(b'{').unwrap();
+    let mut values = serde_json::Deserializer::from_reader(b"{".chain(stream)).into_iter();
+    (head, values.next().unwrap().unwrap())
+}
+
+fn check_http_1(address: SocketAddr, key: &str) {
+    let authorized = format!("authorization: Bearer {key}\r\norigin: https://maps.example\r\n");
+    let usual = format!("{authorized}content-type: Application/JSON; charset=utf-8\r\n");
+    let create = format!("POST {CREATE}");
+    let body = br#"{"anchor": {"pose": {"geo": {"latitude_deg": 0, "longitudeDeg": 8.5}}}}"#;
+    let (head, reply) = http_1(address, &create, &usual, body);
+    assert!(head.starts_with("HTTP/1.1 200") && !head.contains("grpc-status:"), "{head}");
+    assert!(head.contains("access-control-allow-origin: https://maps.example"), "{head}");
+    assert_eq!(reply["anchor"]["pose"]["geo"]["latitudeDeg"], 0.0);
+
+    let (head, error) = http_1(address, &create, &usual, br#"{"anchor": {"pose": {"gps": 1}}}"#);
+    assert!(head.contains("anchorhold-reason: FIELD_INVALID"), "{head}");
+    assert!(error["violations"]["anchor.pose"].as_str().unwrap().contains("'gps'"), "{error}");
+    assert_eq!(error["details"][0]["type"], "google.rpc.ErrorInfo");
+
+    let large = vec![b' '; MESSAGE_BYTES_MAX];
+    let with = |header: &str| format!("{usual}{header}\r\n");
+    let declared = with(&format!("content-length: {}", MESSAGE_BYTES_MAX + 1));
+    let stalled = with("content-length: 9\r\nconnect-timeout-ms: 200");
+    let stranger = format!("content-type: {JSON}\r\n");
+    for (line, headers, body, expected) in [
+        (&*create, &stranger, &large[..], (401, "CREDENTIAL_MISSING", "new_credential")),
+        (&create, &declared, b"", (429, "MESSAGE_TOO_LARGE", "never")),
+        (&create, &stalled, b"{", (504, "", "other_node")),
+        (&create, &usual, &b"[".repeat(1 << 20), (400, "FIELD_INVALID", "never")),
+        (&create, &usual, b"{} {}", (400, "FIELD_INVALID", "never")),
+        (&create, &usual, b"", (400, "FIELD_INVALID", "never")),
+        (&create, &with("connect-timeout-ms: soon"), body, (400, "FIELD_INVALID", "never")),
+        (&create, &with("content-encoding: gzip"), body, (415, "", "never")),
+        (&create, &authorized, body, (415, "", "never")),
+        (&format!("POST {WATCH}"), &usual, b"{}", (415, "", "never")),
+        (&format!("GET {GET}"), &authorized, b"", (405, "", "never")),
+        ("POST /anchorhold.peer.v1.Peer/Link", &usual, b"{}", (404, "", "never")),
+    ] {
+        let (head, error) = http_1(address, line, headers, body);
+        let [reason, retry] = ["reason", "retry"].map(|key| error[key].as_str().unwrap());
+        assert_eq!((head[9..12].parse().unwrap(), reason, retry), expected, "{head}{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_port_answers_as_the_connect_protocol_says() {
+    let mut cluster = Cluster::start_with(1, |config| {
+        config.limits.deadline_ms_default = 60_000;
+        config.limits.message_bytes_max = MESSAGE_BYTES_MAX;
+        config.cors_origins = vec!["https://maps.example".to_owned()];
+    })
+    .await;
+    let (key, channel) = (cluster.account("one", 1).await, cluster.channel(0));
+    let address = cluster.nodes[0].as_ref().unwrap().addresses().client;
+    tokio::task::block_in_place(|| check_http_1(address, &key));
+
+    // Without a stated length, a body is measured as it arrives.
+    let pieces = futures::stream::repeat_with(|| {
+        Ok::<_, tonic::Status>(hyper::body::Frame::data(Bytes::from(vec![b' '; 1 << 20])))
+    });
+    let endless = Request::post(GET).header("content-type", JSON);
+    let endless = endless.header("authorization", format!("Bearer {key}"));
+    let endless = endless.body(Body::new(http_body_util::StreamBody::new(pieces))).unwrap();
+    let refused = channel.clone().oneshot(endless).await.unwrap();
+    assert_eq!(refused.headers()["anchorhold-reason"], "MESSAGE_TOO_LARGE");
+
+    let mut watch = post(channel.clone(), WATCH, &key, STREAM, enveloped(b"{}")).await.into_body();
+    assert_eq!(next(&mut watch).await["events"], json!([]));
+    let request = v1::CreateAnchorRequest::from(geo(1.0, 2.0, 3.0)).encode_to_vec();
+    let created = post(channel.clone(), CREATE, &key, "application/proto", request).await;
+    let created = created.into_body().collect().await.unwrap().to_bytes();
+    let id = v1::CreateAnchorResponse::decode(created).unwrap().anchor.unwrap().id;
+    let mut seen = Value::Null;
+    while seen["events"][0].is_null() {
+        seen = next(&mut watch).await;
+    }
+    assert_eq!(seen["events"][0]["anchor"]["id"], id);
+
+    // A response of many pieces.
+    let content = Bytes::from_iter((0..=255).cycle().take(300_000));
+    let feature_map = Some(v1::FeatureMap { format: "x".to_owned(), content });
+    let set = v1::SetFeatureMapRequest { id: id.clone(), feature_map, ..Default::default() };
+    drop(watch);
+    let path = |name: &str| format!("/anchorhold.v1.AnchorService/{name}");
+    call(channel.clone(), &path("SetFeatureMap"), &key, &set.encode_to_vec()).await.unwrap();
+    let get = v1::GetFeatureMapRequest::from(&*id).encode_to_vec();
+    let got = call(channel.clone(), &path("GetFeatureMap"), &key, &get).await.unwrap();
+    assert_eq!(v1::GetFeatureMapResponse::decode(got).unwrap().feature_map, set.feature_map);
+
+    let mut watch = post(channel, WATCH, &key, STREAM, enveloped(b"{}")).await.into_body();
+    let ending = tokio::spawn(async move {
+        loop {
+            if let Some(error) = next(&mut watch).await.get("error") {
+                break error.clone();
+            }
+        }
+    });
+    cluster.stop_all().await;
+    let error = ending.await.unwrap();
+    assert_eq!([&error["code"], &error["retry"]], ["unavailable", "other_node"], "{error}");
+}

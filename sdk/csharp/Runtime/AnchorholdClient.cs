@@ -1,0 +1,122 @@
+#nullable enable
+using System;
+using System.Collections.Generic;
+using System.Linq;
+using System.Runtime.CompilerServices;
+using System.Threading;
+using System.Threading.Tasks;
+using Anchorhold.Api;
+
+namespace Anchorhold
+{
+    /// <summary>
+    /// A client of one cluster, which threads may share. A call is retried on other nodes until its timeout, and a write
+    /// takes effect once however often it is sent. Failed calls throw an <see cref="AnchorholdException"/>. A write that is
+    /// canceled may have been applied. Every id may be "alias:" followed by an anchor's alias.
+    /// </summary>
+    public sealed class AnchorholdClient : IDisposable
+    {
+        private readonly Transport transport;
+
+        /// <summary>Checks the options. Connections are opened by the first call.</summary>
+        public AnchorholdClient(ClientOptions options) => transport = new Transport(options);
+
+        /// <summary>Calls one of <see cref="Methods"/>. A write without a request id gets one.</summary>
+        public Task<TResponse> CallAsync<TRequest, TResponse>(
+            Method<TRequest, TResponse> method, TRequest request, CancellationToken cancel = default) where TRequest : class
+        {
+            var (message, requestId) = ((object)request, (string?)null);
+            if (method.Writes)
+            {
+                var tree = Json.Tree(request);
+                requestId = (string?)tree["requestId"] is { Length: > 0 } given ? given : Guid.NewGuid().ToString();
+                (tree["requestId"], message) = (requestId, tree);
+            }
+            return new Attempts(transport, method.Path, Json.Write(message), requestId).RunAsync(
+                async (response, _, attempt) => Json.Read<TResponse>(await Attempts.BodyAsync(response, attempt).ConfigureAwait(false)),
+                cancel);
+        }
+
+        /// <summary>Creates an anchor. Pass a request id only to repeat a write after an unknown outcome or a crash.</summary>
+        public async Task<Anchor> CreateAnchorAsync(Anchor anchor, string? requestId = null, CancellationToken cancel = default)
+        {
+            var request = new CreateAnchorRequest { Anchor = anchor, RequestId = requestId ?? "" };
+            return Present((await CallAsync(Methods.CreateAnchor, request, cancel).ConfigureAwait(false)).Anchor);
+        }
+
+        /// <summary>Reads an anchor, or fails with <see cref="Reasons.AnchorNotFound"/>.</summary>
+        public async Task<Anchor> GetAnchorAsync(string id, CancellationToken cancel = default) =>
+            Present((await CallAsync(Methods.GetAnchor, new GetAnchorRequest { Id = id }, cancel).ConfigureAwait(false)).Anchor);
+
+        /// <summary>
+        /// Replaces the parts that the paths name, such as "expire_time" or "properties.floor"; by default those that are
+        /// set. If the anchor has an etag, the call fails with <see cref="Reasons.EtagMismatch"/> when it has changed since.
+        /// </summary>
+        public async Task<Anchor> UpdateAnchorAsync(
+            Anchor anchor, IEnumerable<string>? paths = null, string? requestId = null, CancellationToken cancel = default)
+        {
+            var mask = paths == null ? null : new FieldMask { Paths = paths.ToList() };
+            var request = new UpdateAnchorRequest { Anchor = anchor, UpdateMask = mask, RequestId = requestId ?? "" };
+            return Present((await CallAsync(Methods.UpdateAnchor, request, cancel).ConfigureAwait(false)).Anchor);
+        }
+
+        /// <summary>Deletes an anchor; with an etag, only if it has not changed since.</summary>
+        public Task DeleteAnchorAsync(string id, string? etag = null, string? requestId = null, CancellationToken cancel = default) =>
+            CallAsync(Methods.DeleteAnchor, new DeleteAnchorRequest { Id = id, Etag = etag ?? "", RequestId = requestId ?? "" }, cancel);
+
+        /// <summary>Yields the matching anchors in id order, and fetches pages as they are needed.</summary>
+        public async IAsyncEnumerable<Anchor> ListAnchorsAsync(
+            ListAnchorsRequest? request = null, [EnumeratorCancellation] CancellationToken cancel = default)
+        {
+            var next = Json.Copy(request ?? new ListAnchorsRequest());
+            do
+            {
+                var page = await CallAsync(Methods.ListAnchors, next, cancel).ConfigureAwait(false);
+                foreach (var anchor in page.Anchors) yield return anchor;
+                // An empty page is not the end.
+                next.PageToken = page.NextPageToken;
+            }
+            while (next.PageToken.Length > 0);
+        }
+
+        /// <summary>Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers.</summary>
+        public async Task<IReadOnlyList<LocatedAnchor>> LocateAsync(LocateRequest request, CancellationToken cancel = default)
+        {
+            var complete = Json.Copy(request);
+            complete.RequireComplete = true;
+            return (await CallAsync(Methods.Locate, complete, cancel).ConfigureAwait(false)).Anchors;
+        }
+
+        /// <summary>
+        /// Follows the matching anchors until the loop is left. The first response has no events: every change
+        /// acknowledged after it is delivered once, also if the watch has to resume at another node.
+        /// </summary>
+        public IAsyncEnumerable<WatchResponse> WatchAsync(WatchRequest? request = null, CancellationToken cancel = default) =>
+            WatchStream.FollowAsync(transport, request ?? new WatchRequest(), cancel);
+
+        /// <summary>
+        /// Creates an anchor with a map of the place. If hosting fails or is canceled, the anchor is deleted, or else
+        /// expires within 15 minutes.
+        /// </summary>
+        /// <param name="frames">About a dozen, from an arc around the place.</param>
+        /// <param name="at">Where the user put the anchor, in the space of the frames.</param>
+        /// <param name="anchor">Its pose says roughly where that is on Earth or in a local space.</param>
+        /// <param name="cancel">Ends the hosting.</param>
+        public Task<Hosted> HostAsync(IEnumerable<Frame> frames, UnityPose at, Anchor anchor, CancellationToken cancel = default) =>
+            Hosting.HostAsync(this, frames, at, anchor, cancel);
+
+        /// <summary>Finds hosted anchors in the frames of one AR session. The query has Anchors, Position or Radio, and no observation.</summary>
+        public Resolver CreateResolver(LocalizeRequest query) => new(this, query);
+
+        /// <summary>Closes the connections. Calls and watches end with an ObjectDisposedException.</summary>
+        public void Dispose() => transport.Dispose();
+
+        /// <summary>The response to a retried write has no anchor if that is gone since.</summary>
+        private static Anchor Present(Anchor? anchor) => anchor ?? throw new AnchorholdException(new Failure
+        {
+            Code = "not_found",
+            Reason = Reasons.AnchorDeleted,
+            Message = "an earlier attempt of this write succeeded, and the anchor is gone since",
+        });
+    }
+}

@@ -1,0 +1,189 @@
+// Sends a call until it is answered, no retry can help, or its time is over. Each error of a node says
+// what to do about it. All attempts of a write carry one request id, so together they have one effect.
+#nullable enable
+using System;
+using System.Collections.Generic;
+using System.Diagnostics;
+using System.Globalization;
+using System.IO;
+using System.Linq;
+using System.Net;
+using System.Net.Http;
+using System.Net.Http.Headers;
+using System.Threading;
+using System.Threading.Tasks;
+using Newtonsoft.Json;
+
+namespace Anchorhold
+{
+    /// <summary>The attempts of one call.</summary>
+    internal sealed class Attempts
+    {
+        private const double TimeoutMs = 30_000;
+        private const double BuildTimeoutMs = 60_000;
+        // Time for the first attempt. Each attempt that runs out of time doubles it.
+        private const double AttemptMs = 5000;
+        // The slowest uplink that a large request gets time for: 1 Mbit/s.
+        private const double BytesPerMsMin = 128;
+        private const double PauseMsMin = 20;
+        private const double PauseMsMax = 1000;
+        private const string ClusterId = "anchorhold-cluster-id";
+
+        private readonly Transport transport;
+        private readonly string path;
+        private readonly byte[] body;
+        private readonly string? requestId;
+        private readonly double timeMs;
+        private readonly double firstMs;
+        private readonly Stopwatch running = Stopwatch.StartNew();
+        private readonly DateTimeOffset started;
+        // Endpoints that will never serve the call, and those of another cluster than the client's.
+        private readonly HashSet<string> refusing = new(), foreign = new();
+        private int failures, timeouts;
+        private bool mayHaveApplied, hasRefreshed;
+
+        public Attempts(Transport transport, string path, byte[] body, string? requestId = null)
+        {
+            (this.transport, this.path, this.body, this.requestId) = (transport, path, body, requestId);
+            // Stopping a build early would waste its work.
+            var isBuild = path == Api.Methods.BuildMap.Path;
+            timeMs = transport.Timeout?.TotalMilliseconds ?? (isBuild ? BuildTimeoutMs : TimeoutMs);
+            firstMs = isBuild ? timeMs : AttemptMs + body.Length / BytesPerMsMin;
+            started = transport.Now();
+        }
+
+        /// <summary>Takes over a successful response from an endpoint.</summary>
+        public delegate Task<T> Reader<T>(HttpResponseMessage response, string endpoint, CancellationToken cancel);
+
+        /// <summary>By two clocks: the monotonic one stops while a device sleeps, and the other can be set back.</summary>
+        private double LeftMs => timeMs - Math.Max(running.ElapsedMilliseconds, (transport.Now() - started).TotalMilliseconds);
+
+        private bool IsStream => path == WatchStream.Path;
+
+        /// <summary>Whether an exception says that a connection broke, or carried no valid response.</summary>
+        public static bool IsBreak(Exception error) =>
+            error is HttpRequestException or IOException or WebException or JsonException or OperationCanceledException or ObjectDisposedException;
+
+        public static async Task<byte[]> BodyAsync(HttpResponseMessage response, CancellationToken cancel)
+        {
+            // .NET Standard 2.1 cannot cancel the read in another way.
+            using (response)
+            using (cancel.Register(response.Dispose))
+            {
+                using var stream = await response.Content.ReadAsStreamAsync().ConfigureAwait(false);
+                using var bytes = new MemoryStream();
+                await stream.CopyToAsync(bytes, cancel).ConfigureAwait(false);
+                return bytes.ToArray();
+            }
+        }
+
+        public async Task<T> RunAsync<T>(Reader<T> read, CancellationToken cancel)
+        {
+            // The error to report when time is over: a node's reason says more than a dead connection.
+            AnchorholdException? report = null;
+            while (true)
+            {
+                ThrowIfEnded(cancel);
+                var fetching = transport.Token();
+                var token = await TokenAsync(fetching, cancel).ConfigureAwait(false);
+                // After every wait: a device that has slept must not send a request id that nodes have forgotten.
+                if (report != null && LeftMs <= 0) throw Final(report);
+                var endpoint = transport.Endpoint;
+                try
+                {
+                    return await OnceAsync(endpoint, token, read, cancel).ConfigureAwait(false);
+                }
+                catch (AnchorholdException error)
+                {
+                    mayHaveApplied |= error.Failure.Outcome == "unknown";
+                    if (error.Reason.Length > 0 || string.IsNullOrEmpty(report?.Reason)) report = error;
+                    var pauseMs = NextAttempt(endpoint, error.Failure, fetching) ?? throw Final(error);
+                    if (LeftMs <= pauseMs) throw Final(report!);
+                    await Task.Delay(TimeSpan.FromMilliseconds(pauseMs), cancel).ConfigureAwait(false);
+                }
+            }
+        }
+
+        private void ThrowIfEnded(CancellationToken cancel)
+        {
+            cancel.ThrowIfCancellationRequested();
+            if (transport.Closed.IsCancellationRequested) throw new ObjectDisposedException(nameof(AnchorholdClient));
+        }
+
+        private AnchorholdException Final(AnchorholdException error)
+        {
+            error.RequestId = requestId;
+            error.OutcomeUnknown = requestId != null && mayHaveApplied && error.Failure.Outcome != "final";
+            return error;
+        }
+
+        private async Task<string> TokenAsync(Task<string> fetching, CancellationToken cancel)
+        {
+            if (!fetching.IsCompleted)
+            {
+                using var waiting = CancellationTokenSource.CreateLinkedTokenSource(cancel, transport.Closed);
+                var late = Task.Delay(TimeSpan.FromMilliseconds(Math.Max(LeftMs, 0)), waiting.Token);
+                await Task.WhenAny(fetching, late).ConfigureAwait(false);
+                waiting.Cancel();
+                ThrowIfEnded(cancel);
+            }
+            if (fetching.Status == TaskStatus.RanToCompletion) return fetching.Result;
+            transport.Discard(fetching);
+            var cause = fetching.Exception?.InnerException;
+            var message = $"no token: {cause?.Message ?? "FetchToken did not finish in time"}";
+            throw Final(AnchorholdException.Local("unauthenticated", message, "never", "not_applied", cause));
+        }
+
+        private async Task<T> OnceAsync<T>(string endpoint, string token, Reader<T> read, CancellationToken cancel)
+        {
+            var attemptMs = (int)Math.Max(1, Math.Min(firstMs * Math.Pow(2, timeouts), LeftMs));
+            using var timeout = CancellationTokenSource.CreateLinkedTokenSource(cancel, transport.Closed);
+            timeout.CancelAfter(attemptMs);
+            using var request = new HttpRequestMessage(HttpMethod.Post, endpoint + path) { Content = new ByteArrayContent(body) };
+            request.Content.Headers.ContentType = new MediaTypeHeaderValue(IsStream ? "application/connect+json" : "application/json");
+            request.Headers.Authorization = new AuthenticationHeaderValue("Bearer", token);
+            if (!IsStream) request.Headers.Add("connect-timeout-ms", attemptMs.ToString(CultureInfo.InvariantCulture));
+            if (transport.Cluster is { } cluster) request.Headers.Add(ClusterId, cluster);
+            try
+            {
+                var response = await transport.Http.SendAsync(request, HttpCompletionOption.ResponseHeadersRead, timeout.Token).ConfigureAwait(false);
+                if (!response.IsSuccessStatusCode)
+                {
+                    throw AnchorholdException.Of(endpoint, (int)response.StatusCode, await BodyAsync(response, timeout.Token).ConfigureAwait(false));
+                }
+                if (!IsStream)
+                {
+                    // A large response has the rest of the call's time.
+                    timeout.CancelAfter((int)Math.Max(1, LeftMs));
+                    if (response.Headers.TryGetValues(ClusterId, out var named)) transport.Cluster ??= named.First();
+                }
+                return await read(response, endpoint, timeout.Token).ConfigureAwait(false);
+            }
+            catch (Exception cause) when (IsBreak(cause))
+            {
+                ThrowIfEnded(cancel);
+                throw timeout.IsCancellationRequested
+                    ? AnchorholdException.Unanswered("deadline_exceeded", $"{endpoint} did not answer in time", cause)
+                    : AnchorholdException.Unanswered("unavailable", $"{endpoint} did not answer: {cause.GetBaseException().Message}", cause);
+            }
+        }
+
+        /// <summary>Chooses the next node. Returns the pause before asking it, or null to give up.</summary>
+        private double? NextAttempt(string endpoint, Failure failure, Task<string> token)
+        {
+            var (hadRefreshed, nodes) = (hasRefreshed, transport.Endpoints.Length);
+            hasRefreshed = failure.Retry == "new_credential";
+            if (hasRefreshed) return transport.Discard(token) && !hadRefreshed ? 0 : (double?)null;
+            if (failure.Retry == "never") return null;
+            if (failure.Retry != "same_node") transport.MoveOn(endpoint);
+            if (failure.Retry == "other_region") return refusing.Add(endpoint) && refusing.Count == nodes ? (double?)null : 0;
+            // As after a restore into new nodes at the old addresses.
+            if (failure.Metadata.ContainsKey("cluster_id") && foreign.Add(endpoint) && foreign.Count == nodes) transport.Cluster = null;
+            if (failure.Code == "deadline_exceeded" || failure.Reason == Reasons.Incomplete) timeouts += 1;
+            // Each node gets one attempt before anything is waited for.
+            if (++failures < nodes && failure.Retry == "other_node") return 0;
+            var backoffMs = Math.Min(PauseMsMin * Math.Pow(2, failures - 1), PauseMsMax);
+            return Math.Max(failure.RetryAfterMs, backoffMs * (0.5 + new Random().NextDouble() / 2));
+        }
+    }
+}

@@ -1,0 +1,110 @@
+// Protobuf's JSON mapping for the generated messages.
+#nullable enable
+using System;
+using System.Collections.Generic;
+using System.Globalization;
+using System.IO;
+using System.Text;
+using System.Text.RegularExpressions;
+using Newtonsoft.Json;
+using Newtonsoft.Json.Linq;
+
+// Messages are read by reflection. Unity's linker keeps an assembly that has an attribute of this name.
+[assembly: Anchorhold.Preserve]
+
+namespace Anchorhold.Api
+{
+    /// <summary>The fields that an update changes.</summary>
+    public sealed class FieldMask
+    {
+        /// <summary>Paths as the protos spell them, such as "expire_time" or "properties.floor".</summary>
+        [JsonProperty("paths")] public List<string> Paths { get; set; } = new();
+    }
+
+    /// <summary>A unary method of the API. <see cref="Methods"/> has them all.</summary>
+    public sealed class Method<TRequest, TResponse>
+    {
+        internal Method(string path, bool writes) => (Path, Writes) = (path, writes);
+
+        internal string Path { get; }
+        internal bool Writes { get; }
+    }
+}
+
+namespace Anchorhold
+{
+    [AttributeUsage(AttributeTargets.Assembly)]
+    internal sealed class PreserveAttribute : Attribute { }
+
+    internal static class Json
+    {
+        // Not CreateDefault: an app's own settings must not change the wire format.
+        private static readonly JsonSerializer Serializer = JsonSerializer.Create(new JsonSerializerSettings
+        {
+            NullValueHandling = NullValueHandling.Ignore,
+            // A property's value that looks like a date or a reference stays text.
+            DateParseHandling = DateParseHandling.None,
+            MetadataPropertyHandling = MetadataPropertyHandling.Ignore,
+            Converters = { new TextConverter() },
+        });
+
+        public static JObject Tree(object message) => JObject.FromObject(message, Serializer);
+
+        public static T Copy<T>(T message) where T : class => Read<T>(Write(message));
+
+        public static byte[] Write(object message)
+        {
+            using var bytes = new MemoryStream();
+            using (var text = new StreamWriter(bytes)) Serializer.Serialize(text, message);
+            return bytes.ToArray();
+        }
+
+        public static T Read<T>(byte[] json)
+        {
+            using var reader = new JsonTextReader(new StreamReader(new MemoryStream(json), Encoding.UTF8));
+            return Serializer.Deserialize<T>(reader) ?? throw new JsonException("the response is empty");
+        }
+
+        /// <summary>Enums, durations and times, which are all strings.</summary>
+        private sealed class TextConverter : JsonConverter
+        {
+            private static readonly CultureInfo Invariant = CultureInfo.InvariantCulture;
+
+            public override bool CanConvert(Type objectType)
+            {
+                var type = Nullable.GetUnderlyingType(objectType) ?? objectType;
+                return type.IsEnum || type == typeof(TimeSpan) || type == typeof(DateTimeOffset);
+            }
+
+            public override void WriteJson(JsonWriter writer, object? value, JsonSerializer serializer) =>
+                writer.WriteValue(value switch
+                {
+                    TimeSpan span => ((decimal)span.Ticks / TimeSpan.TicksPerSecond).ToString(Invariant) + "s",
+                    DateTimeOffset time => time.UtcDateTime.ToString("O", Invariant),
+                    _ => value == null ? null : WireName(value),
+                });
+
+            public override object? ReadJson(JsonReader reader, Type objectType, object? existingValue, JsonSerializer serializer)
+            {
+                var type = Nullable.GetUnderlyingType(objectType) ?? objectType;
+                if (reader.Value == null) return existingValue;
+                var text = Convert.ToString(reader.Value, Invariant);
+                if (type == typeof(DateTimeOffset)) return DateTimeOffset.Parse(text, Invariant);
+                if (type == typeof(TimeSpan))
+                {
+                    return TimeSpan.FromTicks((long)(decimal.Parse(text.TrimEnd('s'), Invariant) * TimeSpan.TicksPerSecond));
+                }
+                foreach (var value in Enum.GetValues(type))
+                {
+                    if (WireName(value) == text) return value;
+                }
+                // A value of a newer node.
+                return Enum.ToObject(type, 0);
+            }
+
+            /// <summary>AccessRole.Owner as ACCESS_ROLE_OWNER.</summary>
+            private static string WireName(object value) =>
+                Regex.Replace(value.GetType().Name + value, "(?<=.)[A-Z]", "_$0").ToUpperInvariant();
+        }
+    }
+}

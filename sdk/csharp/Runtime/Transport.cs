@@ -1,0 +1,83 @@
+// What the calls of a client share: the connections, the current node, the token and the cluster's id.
+#nullable enable
+using System;
+using System.Linq;
+using System.Net.Http;
+using System.Threading;
+using System.Threading.Tasks;
+
+namespace Anchorhold
+{
+    internal sealed class Transport : IDisposable
+    {
+        // Nodes remember a request id for 15 minutes; the rest allows for clock skew.
+        private static readonly TimeSpan TimeoutMax = TimeSpan.FromMinutes(10);
+
+        private readonly CancellationTokenSource closing = new();
+        private readonly Func<CancellationToken, Task<string>>? fetchToken;
+        private readonly object gate = new();
+        private Task<string>? token;
+        private int current;
+
+        public Transport(ClientOptions options)
+        {
+            if (options.Timeout <= TimeSpan.Zero || options.Timeout > TimeoutMax)
+            {
+                throw new ArgumentException("Timeout must be positive, and at most 10 minutes");
+            }
+            if ((options.Token == null) == (options.FetchToken == null)) throw new ArgumentException("set either Token or FetchToken");
+            (Endpoints, Timeout, Now, fetchToken) = (options.Urls(), options.Timeout, options.Now, options.FetchToken);
+            if (options.Token != null) token = Task.FromResult(Checked(options.Token));
+            current = new Random().Next(Endpoints.Length);
+            Closed = closing.Token;
+            Http = options.NewHttpClient();
+        }
+
+        public HttpClient Http { get; }
+        public string[] Endpoints { get; }
+        public TimeSpan? Timeout { get; }
+        public Func<DateTimeOffset> Now { get; }
+        public CancellationToken Closed { get; }
+
+        /// <summary>The cluster of the first response. Nodes of any other refuse requests that name it.</summary>
+        public string? Cluster { get; set; }
+
+        /// <summary>Calls stay with one node until it fails. Any node forwards a call to its shard's leader.</summary>
+        public string Endpoint => Endpoints[current];
+
+        /// <summary>Leaves an endpoint for the next one, unless another call has done so.</summary>
+        public void MoveOn(string endpoint)
+        {
+            lock (gate) current = Endpoint == endpoint ? (current + 1) % Endpoints.Length : current;
+        }
+
+        /// <summary>Concurrent calls share one fetch.</summary>
+        public Task<string> Token()
+        {
+            lock (gate) return token ??= Task.Run(async () => Checked(await fetchToken!(Closed).ConfigureAwait(false)));
+        }
+
+        /// <summary>Returns whether there may be another token.</summary>
+        public bool Discard(Task<string> refused)
+        {
+            if (fetchToken == null) return false;
+            lock (gate) token = token == refused ? null : token;
+            return true;
+        }
+
+        public void Dispose()
+        {
+            if (Closed.IsCancellationRequested) return;
+            closing.Cancel();
+            Http.Dispose();
+            closing.Dispose();
+        }
+
+        private static string Checked(string? secret)
+        {
+            var word = secret?.Trim() ?? "";
+            if (word.Length > 0 && word.All(it => it is >= '!' and <= '~')) return word;
+            throw new ArgumentException("a key or token is one word of ASCII characters");
+        }
+    }
+}

@@ -1,0 +1,153 @@
+// Faults that a cluster rarely shows, from a scripted handler. sdk/tests uses a real cluster.
+using System.Globalization;
+using System.Net;
+using Anchorhold;
+using Anchorhold.Api;
+using Newtonsoft.Json;
+using Newtonsoft.Json.Linq;
+using Step = System.Func<System.Net.Http.HttpResponseMessage>;
+
+Step Reply(string json, int status = 200) => () => new((HttpStatusCode)status) { Content = new StringContent(json) };
+Step Fail(string reason, string retry, string outcome) =>
+    Reply(JsonConvert.SerializeObject(new { code = "unavailable", message = "scripted", reason, retry, outcome }), 503);
+Step broken = () => throw new HttpRequestException("reset");
+var noLeader = Fail("NO_LEADER", "any_node", "not_applied");
+var expired = Fail("CREDENTIAL_EXPIRED", "new_credential", "not_applied");
+var full = Fail("QUOTA_EXCEEDED", "never", "not_applied");
+var stored = Reply("{'anchor': {'id': 'a'}}");
+Frame FrameAt(float x) => new(new byte[4], new(2, 2, 2, 2, 1, 1), new(new(x, 0, 0), System.Numerics.Quaternion.Identity));
+
+var tests = new Dictionary<string, Func<Task>>
+{
+    ["an outcome stays unknown until an answer settles it"] = async () =>
+    {
+        foreach (var (script, isUnknown) in new (Step[], bool)[]
+        {
+            ([noLeader, full], false),
+            ([broken, noLeader, full], true),
+            ([broken, expired], true),
+            ([broken, Fail("ALIAS_EXISTS", "never", "final")], false),
+            ([Reply("too large", 413)], false),
+            ([Fail("NODE_FENCED", "other_region", "not_applied")], false),
+        })
+        {
+            var node = new Node(script);
+            var error = await Throws<AnchorholdException>(() => node.Client().CreateAnchorAsync(new()));
+            Equal(isUnknown, error.OutcomeUnknown);
+            Equal(script.Select(_ => error.RequestId), node.Requests.Select(it => it.Body["requestId"]));
+        }
+    },
+    ["a write is not sent again after the device has slept"] = async () =>
+    {
+        var now = DateTimeOffset.UtcNow;
+        var node = new Node(() => { now += TimeSpan.FromMinutes(20); return broken(); }, stored);
+        var error = await Throws<AnchorholdException>(() => node.Client(it => it.Now = () => now).CreateAnchorAsync(new()));
+        Equal((true, 1), (error.OutcomeUnknown, node.Requests.Count));
+    },
+    ["a refused token is fetched again once"] = async () =>
+    {
+        var (node, count) = (new Node(expired, stored, expired), 0);
+        var client = node.Client(it => (it.Token, it.FetchToken) = (null, _ => Task.FromResult($"t{++count}")));
+        await client.GetAnchorAsync("a");
+        Equal(Reasons.CredentialExpired, (await Throws<AnchorholdException>(() => client.GetAnchorAsync("a"))).Reason);
+        Equal(new[] { "t1", "t2", "t2", "t3" }, node.Requests.Select(it => it.Token));
+    },
+    ["a failed or canceled host leaves no anchor without a map"] = async () =>
+    {
+        foreach (var isCanceled in new[] { false, true })
+        {
+            var canceling = new CancellationTokenSource();
+            var node = new Node(Reply("{}"), () => { if (isCanceled) canceling.Cancel(); return stored(); }, full);
+            var error = await Throws<Exception>(() => node.Client().HostAsync([FrameAt(0)], FrameAt(0).Pose, new(), canceling.Token));
+            Equal(true, isCanceled ? error is OperationCanceledException : ((AnchorholdException)error).Metadata["anchor_id"] == "a");
+            Equal(true, node.Requests[1].Body["anchor"]["expireTime"] != null);
+            Equal(("DeleteAnchor", "a"), (node.Requests[^1].Method, node.Requests[^1].Body["id"]));
+        }
+    },
+    ["BuildMap gets the whole time of the call"] = async () =>
+    {
+        var node = new Node(Reply("{}"));
+        await node.Client().CallAsync(Methods.BuildMap, new());
+        await node.Client().CallAsync(Methods.Locate, new());
+        Equal(new[] { true, false }, node.Requests.Select(it => it.TimeoutMs > 100_000));
+    },
+    ["a resolver keeps the best of five trusted results"] = async () =>
+    {
+        Step Found(int inliers, bool trusted = true) => Reply(JsonConvert.SerializeObject(new
+        {
+            anchors = new[] { new { anchor = new { id = "a" }, trusted, trackingFromAnchor = new { }, inlierKeypoints = new int[inliers] } },
+        }));
+        var node = new Node(Found(99, false), Found(50), Found(20));
+        var (resolver, best) = (node.Client().CreateResolver(new()), new List<int?>());
+        for (var x = 0; x < 7; x++) best.Add((await resolver.AddAsync(FrameAt(x))).FirstOrDefault()?.Inliers);
+        Equal(new int?[] { null, 50, 50, 50, 50, 50, 20 }, best);
+        Equal(1.0, (double)node.Requests[0].Body["observation"]["gravity"]["y"]);
+    },
+    ["values keep their meaning in any culture"] = async () =>
+    {
+        CultureInfo.CurrentCulture = new CultureInfo("") { NumberFormat = { NumberDecimalSeparator = "," } };
+        var properties = new Dictionary<string, string> { ["$id"] = "x", ["When"] = "2030-01-02T03:04:05+01:00" };
+        var node = new Node(Reply($"{{'anchor': {{'revision': '18446744073709551615', 'properties': {JsonConvert.SerializeObject(properties)},"
+            + "'createTime': '2030-01-02T03:04:05.000000600Z'}, 'serving': {'shards': [{'staleness': '0.250s', 'role': 'NEWER'}]}, 'newer': 1}"));
+        var read = new ReadOptions { Consistency = Consistency.BoundedStaleness, MaxStaleness = TimeSpan.FromSeconds(1.5) };
+        var reply = await node.Client().CallAsync(Methods.GetAnchor, new() { Read = read });
+        Equal(new { consistency = "CONSISTENCY_BOUNDED_STALENESS", maxStaleness = "1.5s", sessionToken = "" }, node.Requests[0].Body["read"]);
+        Equal((ulong.MaxValue, properties), (reply.Anchor.Revision, reply.Anchor.Properties));
+        Equal(new DateTimeOffset(2030, 1, 2, 3, 4, 5, TimeSpan.Zero).AddTicks(6), reply.Anchor.CreateTime);
+        Equal((TimeSpan.FromMilliseconds(250), ReplicaRole.Unspecified), (reply.Serving.Shards[0].Staleness, reply.Serving.Shards[0].Role));
+    },
+    ["bad arguments are refused before anything is sent"] = async () =>
+    {
+        var node = new Node(stored);
+        foreach (var change in new Action<ClientOptions>[] { it => it.Endpoints = "ahk_key", it => it.Token = "a\nb", it => it.Timeout = TimeSpan.FromHours(1) })
+        {
+            Equal(false, (await Throws<ArgumentException>(() => node.Client(change).GetAnchorAsync("a"))).Message.Contains("ahk_key"));
+        }
+        await Throws<ArgumentException>(() => Task.FromResult(new Frame(new byte[5], new(2, 2, 2, 2, 1, 1), default)));
+        Equal(0, node.Requests.Count);
+    },
+};
+foreach (var (name, test) in tests)
+{
+    Console.WriteLine(name);
+    await test();
+}
+
+static void Equal(object expected, object actual)
+{
+    var (wanted, got) = (JsonConvert.SerializeObject(expected), JsonConvert.SerializeObject(actual));
+    if (wanted != got) throw new InvalidOperationException($"expected {wanted}, got {got}");
+}
+
+static async Task<T> Throws<T>(Func<Task> call) where T : Exception
+{
+    try
+    {
+        await call();
+    }
+    catch (T error)
+    {
+        return error;
+    }
+    throw new InvalidOperationException($"no {typeof(T).Name}");
+}
+
+/// <summary>Each request takes the next step, and the last one repeats.</summary>
+sealed class Node(params Step[] script) : HttpMessageHandler
+{
+    public readonly List<(string Method, string Token, int TimeoutMs, JObject Body)> Requests = [];
+
+    public AnchorholdClient Client(Action<ClientOptions> change = null)
+    {
+        var options = new ClientOptions { Endpoints = "http://127.0.0.1", Token = "secret", Handler = this, Timeout = TimeSpan.FromMinutes(5) };
+        change?.Invoke(options);
+        return new(options);
+    }
+
+    protected override async Task<HttpResponseMessage> SendAsync(HttpRequestMessage request, CancellationToken cancel)
+    {
+        var (body, timeoutMs) = (JObject.Parse(await request.Content.ReadAsStringAsync()), request.Headers.GetValues("connect-timeout-ms"));
+        Requests.Add((request.RequestUri.Segments[^1], request.Headers.Authorization.Parameter, int.Parse(timeoutMs.First()), body));
+        return script[Math.Min(Requests.Count, script.Length) - 1]();
+    }
+}

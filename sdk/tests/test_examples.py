@@ -1,0 +1,78 @@
+"""The READMEs' examples with the installed packages, the manual's curl lines, a stock client."""
+
+import re
+import shutil
+import subprocess
+import sys
+import unittest
+
+import harness
+import numpy as np
+from harness import PROJECTS, ROOT
+
+
+def blocks(page, language):
+    return re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+
+
+class Examples(unittest.TestCase):
+    def run_in(self, project, *command):
+        done = subprocess.run(
+            command,
+            cwd=PROJECTS / project,
+            env=harness.environment(),
+            capture_output=True,
+            text=True,
+            timeout=300,
+        )
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        return done.stdout
+
+    def write_example(self, sdk, language, path):
+        harness.write_captures()
+        code = "".join(blocks(f"sdk/{sdk}/README.md", language))
+        self.assertLessEqual(len([line for line in code.splitlines() if line]), 20)
+        (PROJECTS / path).write_text(code)
+
+    def check(self, sdk, printed):
+        found, drawn = printed.splitlines()
+        self.assertEqual(found, "gate 39 m")
+        position = [float(number) for number in re.findall(r"-?\d+\.\d+", drawn)]
+        expected = harness.in_axes(sdk, harness.RESOLVING @ harness.ANCHOR)[:3, 3]
+        np.testing.assert_allclose(position, expected, atol=0.1)
+        with harness.demo().client() as client:
+            client.delete_anchors(client.list_anchors(space="earth"))
+
+    def test_python(self):
+        self.write_example("python", "python", "python/example.py")
+        self.check("python", self.run_in("python", sys.executable, "example.py"))
+
+    def test_typescript(self):
+        self.write_example("typescript", "ts", "node/example.mts")
+        tsc = PROJECTS / "typescript/node_modules/.bin/tsc"
+        options = "--strict --skipLibCheck --module nodenext --target es2022 --types node".split()
+        self.run_in("node", tsc, *options, "example.mts")
+        self.check("typescript", self.run_in("node", "node", "example.mjs"))
+
+    def test_csharp(self):
+        shutil.copytree(PROJECTS / "dotnet", PROJECTS / "example", dirs_exist_ok=True)
+        self.write_example("csharp", "csharp", "example/Program.cs")
+        self.run_in("example", "dotnet", "build", "-o", "out")
+        self.check("csharp", self.run_in(".", "dotnet", "example/out/Driver.dll"))
+
+    def test_the_curl_lines_print_what_the_manual_shows(self):
+        script, shown = "set -eo pipefail\n", []
+        for line in "".join(blocks("docs/json.md", "console")).splitlines():
+            if line.startswith("$ ") or script.endswith("\\\n"):
+                script += line.removeprefix("$ ") + "\n"
+            else:
+                shown += [part.strip() for part in line.split("…")]
+        printed = self.run_in(".", "bash", "-c", script)
+        self.assertGreater(len(shown), 5)
+        for part in shown:
+            self.assertIn(part, printed)
+            printed = printed[printed.index(part) + len(part) :]
+
+    def test_a_stock_connect_client(self):
+        self.run_in("node", "buf", "build", ROOT / "proto", "-o", "api.binpb")
+        self.assertEqual(self.run_in("node", "node", "connect.mjs"), "json\nbinary\n")

@@ -1,0 +1,101 @@
+import type {
+  Anchor, ListAnchorsRequest, LocatedAnchor, LocateRequest, Methods, WatchRequest, WatchResponse,
+} from "./api.gen.js";
+import { AnchorholdError } from "./error.js";
+import type { Frame, XrPose } from "./frames.js";
+import { host, type Hosted } from "./host.js";
+import { Resolver, type ResolverQuery } from "./resolver.js";
+import { type CallOptions, type ClientOptions, type Init, Transport } from "./transport.js";
+import { watch } from "./watch.js";
+
+export interface WriteOptions extends CallOptions {
+  /** A UUID, only for repeating a write after `outcomeUnknown` or a crash. */
+  requestId?: string | undefined;
+}
+
+/**
+ * A client of one cluster. A call is retried on other nodes until its timeout, and a write takes effect once
+ * however often it is sent. Failed calls reject with an `AnchorholdError`.
+ *
+ * Every `id` may be `alias:` followed by an anchor's alias.
+ */
+export class Client {
+  private readonly transport: Transport;
+
+  constructor(options: ClientOptions) {
+    this.transport = new Transport(options);
+  }
+
+  /** Calls any unary method. A write without a `requestId` gets one. */
+  call<Name extends Exclude<keyof Methods, "Watch">>(
+    method: Name, request: Init<Methods[Name][0]>, options: CallOptions = {},
+  ): Promise<Methods[Name][1]> {
+    return this.transport.unary(method, request, options) as Promise<Methods[Name][1]>;
+  }
+
+  async createAnchor(anchor: Init<Anchor>, options: WriteOptions = {}): Promise<Anchor> {
+    return anchorOf(await this.call("CreateAnchor", { anchor, requestId: options.requestId }, options));
+  }
+
+  async getAnchor(id: string, options?: CallOptions): Promise<Anchor> {
+    return anchorOf(await this.call("GetAnchor", { id }, options));
+  }
+
+  /**
+   * Replaces the parts that `paths` names, such as `expire_time` or `properties.floor`; by default those that
+   * are set. If `anchor` has an `etag`, the call fails with ETAG_MISMATCH when the anchor has changed since.
+   */
+  async updateAnchor(anchor: Init<Anchor>, paths?: string[], options: WriteOptions = {}): Promise<Anchor> {
+    const request = { anchor, updateMask: paths && { paths }, requestId: options.requestId };
+    return anchorOf(await this.call("UpdateAnchor", request, options));
+  }
+
+  async deleteAnchor(id: string, options: WriteOptions & { etag?: string } = {}): Promise<void> {
+    await this.call("DeleteAnchor", { id, etag: options.etag, requestId: options.requestId }, options);
+  }
+
+  /** Yields the matching anchors in id order, and fetches pages as they are needed. */
+  async *listAnchors(request: Init<ListAnchorsRequest> = {}, options?: CallOptions): AsyncGenerator<Anchor, void> {
+    let pageToken = request.pageToken;
+    do {
+      const page = await this.call("ListAnchors", { ...request, pageToken }, options);
+      yield* page.anchors;
+      // An empty page is not the end.
+      pageToken = page.nextPageToken;
+    } while (pageToken);
+  }
+
+  /** Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers. */
+  async locate(request: Init<LocateRequest>, options?: CallOptions): Promise<LocatedAnchor[]> {
+    return (await this.call("Locate", { ...request, requireComplete: true }, options)).anchors;
+  }
+
+  /**
+   * Follows the matching anchors until the loop is left. The first response has no events: every change
+   * acknowledged after it is delivered once, also if the watch has to resume at another node.
+   */
+  watch(request: Init<WatchRequest> = {}, options: CallOptions = {}): AsyncGenerator<WatchResponse, void> {
+    return watch(this.transport, request, options);
+  }
+
+  /**
+   * Creates `anchor` with a map of the place that a dozen `frames` show from an arc around it. `at` is where
+   * the user put it, in the frames' reference space. `anchor.pose` says roughly where that is on Earth or in a
+   * local space. If hosting fails or is canceled, the anchor is deleted, or else expires within 15 minutes.
+   */
+  host(frames: Frame[], at: XrPose, anchor: Init<Anchor>, options: CallOptions = {}): Promise<Hosted> {
+    return host(this, frames, at, anchor, options);
+  }
+
+  /** Finds hosted anchors in the frames of one tracking session. */
+  resolver(query: ResolverQuery): Resolver {
+    return new Resolver(this, query);
+  }
+}
+
+/** The response to a retried write has no anchor if that is gone since. */
+function anchorOf({ anchor }: { anchor?: Anchor }): Anchor {
+  if (anchor) return anchor;
+  const message = "an earlier attempt of this write succeeded, and the anchor is gone since";
+  throw new AnchorholdError({ code: "not_found", reason: "ANCHOR_DELETED", message, retry: "never", outcome: "final" });
+}

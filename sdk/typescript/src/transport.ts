@@ -1,0 +1,263 @@
+// Sends a call until it is answered, no retry can help, or its time is over. Each error of a node says
+// what to do about it. All attempts of a write carry one request id, so together they have one effect.
+
+import { METHODS, type Methods } from "./api.gen.js";
+import { AnchorholdError, errorOf, unanswered } from "./error.js";
+
+/** A message of a request: any field may be left out. */
+export type Init<T> = T extends (infer Item)[] ? Init<Item>[]
+  : T extends object ? { [Key in keyof T]?: Init<T[Key]> | undefined } : T;
+
+export interface ClientOptions {
+  /** URLs of nodes in different zones or of a balancer, as a list or separated by commas. */
+  endpoints: string | string[];
+  /** A token or key, or a function that fetches a token: at first, and whenever a node refuses it. */
+  token: string | (() => string | Promise<string>);
+  /** Time for a call with all its retries, at most 10 minutes. By default 30 s, and 60 s for `BuildMap`. */
+  timeoutMs?: number;
+  /** Whether to retry failed calls and resume watches. By default true. */
+  retry?: boolean;
+}
+
+export interface CallOptions {
+  /** Ends the call, which rejects with the signal's reason. A write may have been applied. */
+  signal?: AbortSignal | undefined;
+  /** In place of the client's. */
+  timeoutMs?: number | undefined;
+}
+
+/** Sends one attempt, which has `timeMs` for the response's headers. Its body has the call's time. */
+type Send = (body: BodyInit, contentType: string, timeMs?: number) => Promise<Response>;
+
+const TIMEOUT_MS = 30_000;
+const BUILD_TIMEOUT_MS = 60_000;
+/** Nodes remember a request id for 15 minutes; the rest allows for clock skew. */
+const TIMEOUT_MS_MAX = 600_000;
+/** Time for the first attempt. Each attempt that runs out of time doubles it. */
+const ATTEMPT_MS = 5000;
+/** The slowest uplink that a large request gets time for: 1 Mbit/s. */
+const BYTES_PER_MS_MIN = 128;
+const PAUSE_MS_MIN = 20;
+const PAUSE_MS_MAX = 1000;
+const CLUSTER_ID = "anchorhold-cluster-id";
+
+/** Resolves after `ms`, or as soon as `signal` is aborted. */
+export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve) => {
+    const done = (): void => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", done);
+      resolve();
+    };
+    const timer = setTimeout(done, signal?.aborted ? 0 : ms);
+    signal?.addEventListener("abort", done);
+  });
+}
+
+/** Counts down by two clocks: the monotonic one stops while a device sleeps, and the other can be set back. */
+function countdown(ms: number): () => number {
+  if (!(ms > 0 && ms <= TIMEOUT_MS_MAX)) throw new RangeError(`timeoutMs must be in (0, ${TIMEOUT_MS_MAX}]`);
+  const [monotonic, wall] = [performance.now(), Date.now()];
+  return () => ms - Math.max(performance.now() - monotonic, Date.now() - wall);
+}
+
+/** `crypto.randomUUID` is missing on pages that are served without TLS. */
+function newRequestId(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return hex.replace(/^(.{8})(.{4}).(.{3}).(.{3})/, "$1-$2-4$3-8$4-");
+}
+
+function baseUrl(endpoint: string, index: number): string {
+  // Not quoted: it may be a key in the wrong place.
+  const isUrl = /^https?:\/\/[^\s@]+$/.test(endpoint);
+  if (!isUrl) throw new TypeError(`endpoint ${index + 1} must be a URL, such as https://HOST:6480`);
+  return new URL(endpoint).href.replace(/\/$/, "");
+}
+
+/** What the attempts of one call have met. */
+class Attempts {
+  failures = 0;
+  timeouts = 0;
+  mayHaveApplied = false;
+  hasRefreshed = false;
+  /** The error to report when time is over: a node's reason says more than a dead connection. */
+  report: AnchorholdError | undefined;
+  /** Endpoints that will never serve the call. */
+  readonly refusing = new Set<string>();
+  /** Endpoints of another cluster than the client's. */
+  readonly foreign = new Set<string>();
+}
+
+export class Transport {
+  readonly retries: boolean;
+  private readonly endpoints: string[];
+  /** Calls stay with one node until it fails. Any node forwards a call to its shard's leader. */
+  private current: number;
+  #token: Promise<string> | undefined;
+  /** The cluster of the first response. Nodes of any other refuse requests that name it. */
+  private cluster: string | null = null;
+  readonly #options: ClientOptions;
+
+  constructor(options: ClientOptions) {
+    const listed = typeof options.endpoints === "string" ? options.endpoints.split(",") : options.endpoints;
+    if (!Array.isArray(listed) || listed.length === 0) throw new TypeError("endpoints must name a node");
+    this.endpoints = [...new Set(listed.map((endpoint, index) => baseUrl(endpoint.trim(), index)))];
+    this.current = Math.floor(Math.random() * this.endpoints.length);
+    this.retries = options.retry ?? true;
+    this.#options = options;
+  }
+
+  async unary(method: keyof Methods, request: object, options: CallOptions): Promise<unknown> {
+    const effect = METHODS[method][1];
+    const given = (request as { requestId?: string }).requestId;
+    const requestId = effect === "write" ? (given === undefined || given === "" ? newRequestId() : given) : undefined;
+    const body = new TextEncoder().encode(JSON.stringify({ ...request, requestId }, finiteNumbers));
+    // Stopping one of these early would waste its work, or leave its outcome unknown for good.
+    const needsAllTime = method === "BuildMap" || effect === "once" || !this.retries;
+    const timeMs = needsAllTime ? Infinity : ATTEMPT_MS + body.length / BYTES_PER_MS_MIN;
+    try {
+      return await this.run(method, options, async (send): Promise<unknown> => {
+        return (await send(body, "application/json", timeMs)).json();
+      });
+    } catch (error) {
+      if (error instanceof AnchorholdError) error.requestId = requestId;
+      throw error;
+    }
+  }
+
+  /** Runs `attempt` with one node after another until it returns. */
+  async run<T>(method: keyof Methods, options: CallOptions, attempt: (send: Send) => Promise<T>): Promise<T> {
+    const [path, effect] = METHODS[method];
+    const { signal, timeoutMs = this.#options.timeoutMs } = options;
+    const leftMs = countdown(timeoutMs ?? (method === "BuildMap" ? BUILD_TIMEOUT_MS : TIMEOUT_MS));
+    const tried = new Attempts();
+    const final = (error: AnchorholdError): AnchorholdError => {
+      error.outcomeUnknown = effect !== "read" && tried.mayHaveApplied && error.failure.outcome !== "final";
+      return error;
+    };
+    for (;;) {
+      const fetching = (this.#token ??= this.fetchToken());
+      const token = await within(fetching, leftMs(), signal).catch((cause: unknown) => {
+        signal?.throwIfAborted();
+        if (this.#token === fetching) this.#token = undefined;
+        const message = `no token: ${cause instanceof Error ? cause.message : "the token function failed"}`;
+        throw final(new AnchorholdError({ code: "unauthenticated", message, retry: "never", outcome: "not_applied" }, { cause }));
+      });
+      // After every wait: a device that has slept must not send a request id that nodes have forgotten.
+      if (tried.report && leftMs() <= 0) throw final(tried.report);
+      const endpoint = this.endpoints[this.current] ?? "";
+      const result = await this.once({ url: endpoint + path, token, leftMs, tried, signal, isStream: method === "Watch" }, attempt);
+      if (!(result instanceof AnchorholdError)) return result;
+      const { retry, outcome } = result.failure;
+      tried.mayHaveApplied ||= outcome === "unknown";
+      if (result.reason || !tried.report?.reason) tried.report = result;
+      if (retry === "new_credential" && this.#token === fetching) this.#token = undefined;
+      // As after a restore into new nodes at the old addresses.
+      if (result.metadata.cluster_id && tried.foreign.add(endpoint).size === this.endpoints.length) this.cluster = null;
+      const maySend = this.retries && !(effect === "once" && tried.mayHaveApplied);
+      const pauseMs = maySend ? this.nextAttempt(endpoint, result, tried) : undefined;
+      if (pauseMs === undefined) throw final(result);
+      if (leftMs() <= pauseMs) throw final(tried.report);
+      await sleep(pauseMs, signal);
+    }
+  }
+
+  /** Leaves an endpoint for the next one, unless another call has done so. */
+  moveOn(endpoint: string): void {
+    if (this.endpoints[this.current] === endpoint) this.current = (this.current + 1) % this.endpoints.length;
+  }
+
+  private async fetchToken(): Promise<string> {
+    const source = this.#options.token;
+    const token: unknown = typeof source === "function" ? await source() : source;
+    if (typeof token === "string" && /^[!-~]+$/.test(token.trim())) return token.trim();
+    throw new TypeError("a key or token is one word of ASCII characters");
+  }
+
+  private async once<T>(call: Target, attempt: (send: Send) => Promise<T>): Promise<T | AnchorholdError> {
+    const timeout = new AbortController();
+    const signal = call.signal ? AbortSignal.any([call.signal, timeout.signal]) : timeout.signal;
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const abortIn = (ms: number): void => {
+      clearTimeout(timer);
+      timer = setTimeout(() => timeout.abort(), ms);
+    };
+    const send: Send = async (body, contentType, firstMs = ATTEMPT_MS) => {
+      const timeMs = Math.max(1, Math.ceil(Math.min(firstMs * 2 ** call.tried.timeouts, call.leftMs())));
+      const headers: Record<string, string> = { authorization: `Bearer ${call.token}`, "content-type": contentType };
+      if (!call.isStream) headers["connect-timeout-ms"] = String(timeMs);
+      if (this.cluster) headers[CLUSTER_ID] = this.cluster;
+      abortIn(timeMs);
+      const response = await fetch(call.url, { method: "POST", headers, body, signal, redirect: "error" });
+      if (!response.ok) throw await errorOf(response);
+      if (!call.isStream) {
+        abortIn(call.leftMs());
+        this.cluster ??= response.headers.get(CLUSTER_ID);
+      }
+      return response;
+    };
+    try {
+      return await attempt(send);
+    } catch (cause) {
+      call.signal?.throwIfAborted();
+      if (cause instanceof AnchorholdError) return cause;
+      const { host } = new URL(call.url);
+      if (timeout.signal.aborted) return unanswered("deadline_exceeded", `${host} did not answer in time`, cause);
+      return unanswered("unavailable", `${host} did not answer: ${innermost(cause)}`, cause);
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  /** Chooses the next node. Returns the pause before asking it, or nothing to give up. */
+  private nextAttempt(endpoint: string, error: AnchorholdError, tried: Attempts): number | undefined {
+    const { retry, retryAfterMs = 0 } = error.failure;
+    const hadRefreshed = tried.hasRefreshed;
+    tried.hasRefreshed = retry === "new_credential";
+    if (tried.hasRefreshed) return hadRefreshed || typeof this.#options.token === "string" ? undefined : 0;
+    if (retry === "never") return undefined;
+    if (retry !== "same_node") this.moveOn(endpoint);
+    if (retry === "other_region") return tried.refusing.add(endpoint).size < this.endpoints.length ? 0 : undefined;
+    if (error.code === "deadline_exceeded" || error.reason === "INCOMPLETE") tried.timeouts += 1;
+    // Each node gets one attempt before anything is waited for.
+    if (++tried.failures < this.endpoints.length && retry === "other_node") return 0;
+    const backoffMs = Math.min(PAUSE_MS_MIN * 2 ** (tried.failures - 1), PAUSE_MS_MAX);
+    return Math.max(retryAfterMs, backoffMs * (0.5 + Math.random() / 2));
+  }
+}
+
+/** Where one attempt goes, and what bounds it. */
+interface Target {
+  url: string;
+  token: string;
+  leftMs: () => number;
+  tried: Attempts;
+  signal: AbortSignal | undefined;
+  isStream: boolean;
+}
+
+/** `JSON.stringify` writes NaN as null, which a node would read as 0. */
+export function finiteNumbers(key: string, value: unknown): unknown {
+  if (typeof value === "number" && !Number.isFinite(value)) throw new RangeError(`${key} must be finite, not ${value}`);
+  return value;
+}
+
+/** Waits for a promise that other calls share. */
+async function within<T>(promise: Promise<T>, ms: number, signal: AbortSignal | undefined): Promise<T> {
+  const done = new AbortController();
+  const late = sleep(ms, signal ? AbortSignal.any([signal, done.signal]) : done.signal).then(() => {
+    throw new Error("the token function took too long");
+  });
+  try {
+    return await Promise.race([promise, late]);
+  } finally {
+    done.abort();
+  }
+}
+
+/** Node.js says what went wrong, such as an unknown CA, only in an error's cause. */
+function innermost(error: unknown): string {
+  if (!(error instanceof Error)) return String(error);
+  return error.cause instanceof Error ? innermost(error.cause) : error.message;
+}

@@ -1,0 +1,101 @@
+// A watch that resumes at another node when its stream breaks.
+
+import { METHODS, type WatchRequest, type WatchResponse } from "./api.gen.js";
+import { AnchorholdError, isFailure, unanswered } from "./error.js";
+import { type CallOptions, finiteNumbers, type Init, sleep, type Transport } from "./transport.js";
+
+/** Silence after which a stream counts as broken. A node sends a progress mark after 5 s. */
+const SILENCE_MS_MAX = 15_000;
+/** Two streams that break within this time are one problem. */
+const REPEAT_MS = 30_000;
+const REOPEN_PAUSE_MS = 250;
+/** Flags, and a length in four bytes. Source: the Connect protocol, "Enveloped-Message". */
+const HEADER_BYTES = 5;
+const END_OF_STREAM = 2;
+
+/** One call of `Watch`. */
+class Stream {
+  readonly endpoint: string;
+  private readonly reader: ReadableStreamDefaultReader<Uint8Array>;
+  private rest: Uint8Array = new Uint8Array();
+
+  constructor(response: Response) {
+    this.endpoint = response.url.slice(0, -METHODS.Watch[0].length);
+    this.reader = (response.body ?? new ReadableStream<Uint8Array>()).getReader();
+  }
+
+  /** Throws only `AnchorholdError`, and closes the stream then. */
+  async next(): Promise<WatchResponse> {
+    try {
+      const header = new DataView((await this.read(HEADER_BYTES)).buffer);
+      const message: unknown = JSON.parse(new TextDecoder().decode(await this.read(header.getUint32(1))));
+      if (!(header.getUint8(0) & END_OF_STREAM)) return message as WatchResponse;
+      const { error } = message as { error?: unknown };
+      throw isFailure(error) ? new AnchorholdError(error) : new Error("the stream has ended");
+    } catch (cause) {
+      this.close();
+      throw cause instanceof AnchorholdError ? cause : unanswered("unavailable", `the watch at ${this.endpoint} broke`, cause);
+    }
+  }
+
+  close(): void {
+    this.reader.cancel().catch(() => undefined);
+  }
+
+  private async read(length: number): Promise<Uint8Array> {
+    const bytes = new Uint8Array(length);
+    for (let filled = 0; filled < length;) {
+      if (this.rest.length === 0) {
+        const silence = setTimeout(() => this.close(), SILENCE_MS_MAX);
+        const { value } = await this.reader.read().finally(() => clearTimeout(silence));
+        if (!value) throw new Error("the stream is silent or has ended");
+        this.rest = value;
+      }
+      const piece = this.rest.subarray(0, length - filled);
+      bytes.set(piece, filled);
+      [filled, this.rest] = [filled + piece.length, this.rest.subarray(piece.length)];
+    }
+    return bytes;
+  }
+}
+
+function open(transport: Transport, request: Init<WatchRequest>, options: CallOptions): Promise<[Stream, WatchResponse]> {
+  const message = new TextEncoder().encode(JSON.stringify(request, finiteNumbers));
+  const body = new Uint8Array(HEADER_BYTES + message.length);
+  new DataView(body.buffer).setUint32(1, message.length);
+  body.set(message, HEADER_BYTES);
+  return transport.run("Watch", options, async (send) => {
+    const stream = new Stream(await send(body, "application/connect+json"));
+    return [stream, await stream.next()];
+  });
+}
+
+export async function* watch(
+  transport: Transport, request: Init<WatchRequest>, options: CallOptions,
+): AsyncGenerator<WatchResponse, void> {
+  let [resumeToken, lastBreak] = [request.resumeToken, { reason: "", time: -Infinity }];
+  for (;;) {
+    const [stream, first] = await open(transport, { ...request, resumeToken }, options);
+    const close = (): void => stream.close();
+    options.signal?.addEventListener("abort", close);
+    try {
+      for (let response = first; ; response = await stream.next()) {
+        options.signal?.throwIfAborted();
+        resumeToken = response.resumeToken;
+        yield response;
+      }
+    } catch (error) {
+      options.signal?.throwIfAborted();
+      if (!(error instanceof AnchorholdError) || !transport.retries || error.failure.retry === "never") throw error;
+      const isRepeated = performance.now() < lastBreak.time + REPEAT_MS;
+      // Two nodes in a row cannot serve it, as when a shard has lost its majority.
+      if (isRepeated && error.failure.retry === "any_node" && error.reason === lastBreak.reason) throw error;
+      lastBreak = { reason: error.reason, time: performance.now() };
+      if (error.failure.retry !== "new_credential") transport.moveOn(stream.endpoint);
+      if (isRepeated) await sleep(REOPEN_PAUSE_MS, options.signal);
+    } finally {
+      options.signal?.removeEventListener("abort", close);
+      close();
+    }
+  }
+}

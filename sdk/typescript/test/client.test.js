@@ -1,0 +1,140 @@
+// Faults that a cluster rarely shows, from scripted nodes on loopback. `sdk/tests` uses a real cluster.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { buffer } from "node:stream/consumers";
+import { test } from "node:test";
+import { Client, fromBase64, grayFromRgba, intrinsicsFromProjection, toBase64 } from "../dist/index.js";
+
+const BROKEN = (response) => response.destroy();
+const fail = (reason, retry, outcome) => (response) => {
+  response.writeHead(503).end(JSON.stringify({ code: "unavailable", message: "scripted", reason, retry, outcome }));
+};
+const NO_LEADER = fail("NO_LEADER", "any_node", "not_applied");
+const EXPIRED = fail("CREDENTIAL_EXPIRED", "new_credential", "not_applied");
+const FULL = fail("QUOTA_EXCEEDED", "never", "not_applied");
+const ANCHOR = { anchor: { id: "a" } };
+const ORIGIN = { position: { x: 0, y: 0, z: 0 }, orientation: { x: 0, y: 0, z: 0, w: 1 } };
+const frameAt = (x) => ({
+  pixels: new Uint8Array(4),
+  camera: { width: 2, height: 2, fx: 2, fy: 2, cx: 1, cy: 1 },
+  pose: { ...ORIGIN, position: { x, y: 0, z: 0 } },
+});
+
+/** Each request takes the next step, and the last one repeats. */
+async function scripted(t, script, options = {}) {
+  const requests = [];
+  const server = createServer(async (request, response) => {
+    const body = JSON.parse(await buffer(request));
+    requests.push({ method: request.url.split("/").pop(), headers: request.headers, body });
+    const step = script.length > 1 ? script.shift() : script[0];
+    if (typeof step === "function") step(response);
+    else response.end(JSON.stringify(step));
+  }).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  t.after(() => server.close().closeAllConnections());
+  const endpoints = `http://127.0.0.1:${server.address().port}`;
+  return { requests, client: new Client({ endpoints, token: "secret", timeoutMs: 300_000, ...options }) };
+}
+
+test("an outcome stays unknown until an answer settles it", async (t) => {
+  for (const [script, outcomeUnknown] of [
+    [[NO_LEADER, FULL], false],
+    [[BROKEN, NO_LEADER, FULL], true],
+    [[BROKEN, EXPIRED], true],
+    [[BROKEN, fail("ALIAS_EXISTS", "never", "final")], false],
+    [[(response) => response.writeHead(413).end("too large")], false],
+  ]) {
+    const steps = script.length;
+    const { client, requests } = await scripted(t, script);
+    const error = await client.createAnchor({}).catch((it) => it);
+    assert.equal(error.outcomeUnknown, outcomeUnknown);
+    assert.deepEqual(requests.map((it) => it.body.requestId), Array(steps).fill(error.requestId));
+  }
+});
+
+test("a write is not sent again after the device has slept", async (t) => {
+  const woken = Date.now() + 20 * 60_000;
+  const asleep = (response) => {
+    t.mock.method(Date, "now", () => woken);
+    BROKEN(response);
+  };
+  const { client, requests } = await scripted(t, [asleep, ANCHOR]);
+  await assert.rejects(client.createAnchor({}), { outcomeUnknown: true });
+  assert.equal(requests.length, 1);
+});
+
+test("a write without a request id is sent again only if it was not applied", async (t) => {
+  const { client, requests } = await scripted(t, [NO_LEADER, BROKEN, {}]);
+  await assert.rejects(client.call("SplitShard", {}), { outcomeUnknown: true, requestId: undefined });
+  assert.deepEqual(requests.map((it) => it.body), [{}, {}]);
+});
+
+test("a refused token is fetched again once", async (t) => {
+  let count = 0;
+  const { client, requests } = await scripted(t, [EXPIRED, ANCHOR, EXPIRED], { token: async () => `t${++count}` });
+  await client.getAnchor("a");
+  await assert.rejects(client.getAnchor("a"), { reason: "CREDENTIAL_EXPIRED" });
+  assert.deepEqual(requests.map((it) => it.headers.authorization.slice(7)), ["t1", "t2", "t2", "t3"]);
+});
+
+test("a failed or canceled host leaves no anchor without a map", async (t) => {
+  for (const isCanceled of [false, true]) {
+    const canceling = new AbortController();
+    const created = (response) => {
+      if (isCanceled) canceling.abort();
+      response.end(JSON.stringify(ANCHOR));
+    };
+    const { client, requests } = await scripted(t, [{ summary: {} }, created, FULL]);
+    const hosting = client.host([frameAt(0)], ORIGIN, {}, { signal: canceling.signal });
+    await assert.rejects(hosting, isCanceled ? { name: "AbortError" } : { metadata: { anchor_id: "a" } });
+    assert.ok(requests[1].body.anchor.expireTime);
+    assert.deepEqual([requests.at(-1).method, requests.at(-1).body.id], ["DeleteAnchor", "a"]);
+  }
+});
+
+test("hosting never brings an expiry forward", async (t) => {
+  const { client, requests } = await scripted(t, [{ summary: {} }, ANCHOR]);
+  const expireTime = new Date(Date.now() + 60_000).toISOString();
+  await client.host([frameAt(0)], ORIGIN, { expireTime });
+  assert.deepEqual([requests[1].body.anchor.expireTime, requests[3].body.anchor.expireTime], [expireTime, expireTime]);
+});
+
+test("BuildMap gets the whole time of the call", async (t) => {
+  const { client, requests } = await scripted(t, [{}]);
+  await client.call("BuildMap", {});
+  await client.call("Locate", {});
+  assert.deepEqual(requests.map((it) => it.headers["connect-timeout-ms"] > 100_000), [true, false]);
+});
+
+test("a resolver sends keyframes and keeps the best of five trusted results", async (t) => {
+  const found = (inliers, trusted = true) => ({
+    anchors: [{ ...ANCHOR, trusted, trackingFromAnchor: ORIGIN, inlierKeypoints: Array(inliers).fill(0) }],
+  });
+  const { client, requests } = await scripted(t, [found(99, false), found(50), found(20)]);
+  t.mock.method(performance, "now", () => 0);
+  const [resolver, best] = [client.resolver({}), []];
+  for (const x of [0, 0.01, 1, 2, 3, 4, 5, 6]) best.push((await resolver.add(frameAt(x)))[0]?.inliers);
+  assert.deepEqual(best, [undefined, undefined, 50, 50, 50, 50, 50, 20]);
+  assert.equal(requests.length, 7);
+  assert.deepEqual(Object.values(requests[0].body.observation.gravity).map((it) => it + 0), [0, 1, 0]);
+});
+
+test("bad arguments are refused before anything is sent", async (t) => {
+  const { client, requests } = await scripted(t, [ANCHOR]);
+  await assert.rejects(client.createAnchor({ pose: { geo: { latitudeDeg: NaN } } }), /latitudeDeg must be finite/);
+  await assert.rejects(client.resolver({}).add({ ...frameAt(0), pixels: new Uint8Array(16) }), /has 4 bytes/);
+  assert.throws(() => new Client({ endpoints: "ahk_key", token: "k" }), /^TypeError: endpoint 1 must be a URL/);
+  assert.deepEqual(requests, []);
+});
+
+test("images and projections of WebXR are converted", () => {
+  const rgba = [255, 255, 255, 255, 0, 255, 0, 255];
+  assert.deepEqual([...grayFromRgba(rgba, 1, "bottom-up")], [150, 255]);
+  // The frustum from -1 to 3 and from -1.5 to 0.5 at a distance of 1: the axis is left of the middle and above it.
+  const matrix = [0.5, 0, 0, 0, 0, 1, 0, 0, 0.5, -0.5, -1, -1, 0, 0, -2, 0];
+  assert.deepEqual(intrinsicsFromProjection(matrix, 400, 200), { width: 400, height: 200, fx: 100, fy: 100, cx: 100, cy: 50 });
+  const bytes = Uint8Array.from({ length: 40_000 }, (_, index) => index);
+  assert.deepEqual(fromBase64(toBase64(bytes)), bytes);
+});
