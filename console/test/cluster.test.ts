@@ -5,6 +5,7 @@ import { getPriority, setPriority } from "node:os";
 import { test } from "node:test";
 import { firstKey, indexAt, keyOfId, toVector } from "../src/map/cells.js";
 import { launchBrowser, shows, signIn, startDemo, WINDOW } from "./demo.js";
+import { createRooms, showsDots } from "./room.js";
 
 const MARKUP = "<img src=x onerror=alert(1)><b>bold</b>";
 /** One on each face of the S2 cube. */
@@ -85,8 +86,8 @@ await step("search, results and map work by keyboard", async () => {
   await page.keyboard.press("/");
   await page.keyboard.type("47.3102, 8.5\n");
   await shows(page, "#results h3", "stop 10");
-  // The search button, the close button, the first result, the second.
-  for (let tabs = 0; tabs < 4; tabs++) await page.keyboard.press("Tab");
+  // The search button, the close button, the anchor's link and zoom, the first result, the second.
+  for (let tabs = 0; tabs < 6; tabs++) await page.keyboard.press("Tab");
   await page.keyboard.press("Enter");
   await shows(page, "#results h3", "stop 11");
   await shows(page, ":focus", "stop 11");
@@ -112,6 +113,49 @@ await step("changes appear live, and HTML in an anchor stays text", async () => 
   await shows(page, "#map-status", /Live.*(1 anchor|No anchors) in/);
   await search(id);
   await shows(page, "#results [role=alert]", /anchor/i);
+});
+
+await step("thirty anchors a meter apart are drawn apart, on Earth and in a local space", async () => {
+  await createRooms(demo);
+  await search("corridor");
+  await draws("30 single anchors, 0 groups");
+  await search("hall");
+  await shows(page, "#map .step", "grid 1 m");
+  await shows(page, "#map-status", /Live.*30 anchors in/);
+  await draws("30 single anchors, 0 groups");
+  await showsDots(page, 30);
+  await search("space:7");
+  await shows(page, "#plan-status", "Local space 7 · 30 anchors · grid 1 m");
+  await showsDots(page, 30);
+  await page.locator("#plan-surface").press("+");
+  await shows(page, "#plan-status", "grid 0.5 m");
+  await page.locator("#plan-surface").press("Enter");
+  await shows(page, "#results h3", /lab 1[45]/);
+});
+
+await step("a word finds an alias, a name or a value, and a link an anchor with its axes and landmarks", async () => {
+  for (const [word, view] of [["lab-8", "#plan"], ["hall 8", "#map"]] as const) {
+    await search(word);
+    await shows(page, "#results h2", word);
+    await shows(page, "#results dl", /Landmarks\s*120/);
+    await page.locator(`${view} .landmarks[d^="M"]`).waitFor({ state: "attached" });
+    // The anchor's x, and so its wall, is north of it.
+    const [axis, wall] = await page.locator(`${view} .landmarks, ${view} .axes .x path`).evaluateAll((all) => (
+      all.map((it) => (it as SVGGraphicsElement).getBBox()).reverse().map(({ y, width, height }) => ({ y, width, height }))
+    ));
+    assert.ok(axis && wall && axis.width < 1 && wall.y < axis.y && wall.height * 10 < wall.width, JSON.stringify([axis, wall]));
+  }
+  const link = await page.getByRole("link", { name: "Link to this anchor" }).getAttribute("href");
+  await search("Site of lab");
+  await shows(page, "#results h2", "With site=Site of lab");
+  await search("nowhere");
+  await shows(page, "#results", "No anchor found");
+  assert.equal(await page.locator("#filter button").count(), 0);
+  await page.goto(`${demo.console_url}${link ?? ""}`);
+  await shows(page, "#results h3", "hall 8");
+  await page.reload();
+  await signIn(page, demo.apiKey, "");
+  await shows(page, "#results h3", "hall 8");
 });
 
 await step("the admin key, read from its file, adds counts and health", async () => {

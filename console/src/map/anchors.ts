@@ -9,6 +9,12 @@ export function positionOf(anchor: Anchor | undefined): LonLat | undefined {
   return frame?.case === "geo" ? [frame.value.longitudeDeg, frame.value.latitudeDeg] : undefined;
 }
 
+/** Unset for an anchor on Earth. */
+export function localOf(anchor: Anchor | undefined): { space: number; point: [number, number] } | undefined {
+  const frame = anchor?.pose?.frame;
+  return frame?.case === "local" ? { space: frame.value.space, point: [frame.value.xM, frame.value.yM] } : undefined;
+}
+
 export function titleOf(anchor: Anchor): string {
   return anchor.properties.name || anchor.alias || `…${anchor.id.slice(-12)}`;
 }

@@ -10,9 +10,10 @@ import type { Theme } from "../theme.js";
 import { positionOf, titleOf } from "./anchors.js";
 import { lonNear, type LonLat } from "./cells.js";
 import { loadLand } from "./land.js";
+import { axes, grid, gridStep, landmarks, meters, type Subject, svg, type Xy } from "./scene.js";
 import { shapesOf, type Span } from "./shard-shapes.js";
-import { layersOf, type SourceName, stipple, styleOf } from "./style.js";
-import type { Bounds } from "./tiles.js";
+import { CLUSTER_PX, layersOf, type SourceName, stipple, styleOf } from "./style.js";
+import { type Bounds, LATITUDE_MAX } from "./tiles.js";
 import type { LoadedTile } from "./viewport.js";
 
 export interface DrawnShard extends Span {
@@ -31,6 +32,11 @@ interface Settings {
 }
 
 const PULSE_MS = 1500;
+const METERS_PER_DEGREE = 111_320;
+const ZOOM_MAX = 22;
+/** From here on the map has a grid, and groups only anchors whose dots would cover each other. */
+const CLOSE_ZOOM = 17;
+const CLOSE_CLUSTER_PX = 5;
 
 export class Canvas {
   private readonly map: MapLibre;
@@ -38,6 +44,9 @@ export class Canvas {
   private shards: DrawnShard[] = [];
   private labels: (LonLat | undefined)[] = [];
   private pulseTimer = 0;
+  private readonly scene = svg("svg.scene", { "aria-hidden": "true" });
+  private subject: Subject | undefined;
+  private isClose = false;
 
   /** Throws if the browser has no WebGL 2. */
   constructor(theme: Theme, private readonly listener: CanvasListener) {
@@ -53,7 +62,10 @@ export class Canvas {
     this.map.addControl(new ScaleControl({}), "bottom-left");
     this.ready = new Promise((resolve) => this.map.once("style.load", resolve));
     void this.ready.then(() => this.map.addImage("stipple", stipple(), { pixelRatio: 2 }));
+    this.map.getCanvasContainer().append(this.scene);
+    this.map.on("move", () => this.drawScene());
     this.map.on("moveend", () => {
+      this.regroup();
       this.drawShapes();
       listener.onMove();
     });
@@ -84,10 +96,20 @@ export class Canvas {
     });
   }
 
-  show({ west, south, east, north }: Bounds, maxZoom = 19): void {
+  show({ west, south, east, north }: Bounds, maxZoom = ZOOM_MAX): void {
     const { clientWidth, clientHeight } = this.map.getContainer();
-    const padding = Math.min(clientWidth, clientHeight) / 5;
+    const padding = Math.min(clientWidth, clientHeight) / 7;
     this.map.fitBounds([west, south, east, north], { padding, maxZoom, maxDuration: 1200, speed: 3 });
+  }
+
+  showAround([lon, lat]: LonLat, radiusM: number): void {
+    const [south, north] = [-radiusM, radiusM].map((by) => Math.max(-LATITUDE_MAX, Math.min(LATITUDE_MAX, lat + by / METERS_PER_DEGREE)));
+    this.show({ west: lon, east: lon, south: south ?? lat, north: north ?? lat });
+  }
+
+  setSubject(subject: Subject | undefined): void {
+    this.subject = subject;
+    this.drawScene();
   }
 
   /** Moves the map only if `position` is out of sight. */
@@ -146,6 +168,34 @@ export class Canvas {
     this.map.addSource("tiles", { type: "raster", tiles: [tilesUrl], tileSize: 256, maxzoom: 19 });
     this.map.addLayer({ id: "tiles", type: "raster", source: "tiles" }, "areas");
     if (tilesAttribution) byId("credit").prepend(`${tilesAttribution} · `);
+  }
+
+  private regroup(): void {
+    if (this.isClose === this.zoom >= CLOSE_ZOOM) return;
+    this.isClose = !this.isClose;
+    const options = { cluster: true, clusterRadius: this.isClose ? CLOSE_CLUSTER_PX : CLUSTER_PX };
+    void this.ready.then(() => this.map.getSource<GeoJSONSource>("anchors")?.setClusterOptions(options));
+  }
+
+  /** The grid runs through the selected anchor. */
+  private drawScene(): void {
+    const { map, subject } = this;
+    const position = positionOf(subject?.anchor);
+    if (!subject || !position || this.zoom < CLOSE_ZOOM) {
+      this.scene.replaceChildren();
+      return;
+    }
+    const { clientWidth, clientHeight } = map.getContainer();
+    const { lng, lat } = map.getCenter();
+    const { x, y } = map.project([lonNear(position[0], lng), position[1]]);
+    const origin: Xy = [x, y];
+    const pixelsPerM = (512 * 2 ** this.zoom) / (360 * METERS_PER_DEGREE * Math.cos((lat * Math.PI) / 180));
+    this.scene.replaceChildren(
+      grid({ size: [clientWidth, clientHeight], origin, pixelsPerM }, false),
+      landmarks(subject, origin, pixelsPerM),
+      axes(subject.anchor, origin),
+      svg("text.step", { x: 12, y: clientHeight - 40 }, `grid ${meters(gridStep(pixelsPerM))}`),
+    );
   }
 
   private drawShapes(): void {

@@ -1,12 +1,20 @@
 // One anchor's fields.
 
 import type { Anchor, Quaternion } from "../../gen/anchorhold/v1/anchor_pb.js";
-import { type Child, el, facts } from "../dom.js";
+import { button, type Child, el, facts, withAttributes } from "../dom.js";
 import { bytes, utc } from "../format.js";
 import { titleOf } from "./anchors.js";
 
-/** `shard` says where the anchor is stored. */
-export function details(anchor: Anchor, shard: Child, isGone: boolean): HTMLElement {
+export interface Extras {
+  /** Where the anchor is stored. */
+  shard: Child;
+  /** How many landmarks its feature map has, or why they are not drawn. */
+  landmarks: Child;
+  isGone: boolean;
+  onZoom: () => void;
+}
+
+export function details(anchor: Anchor, { shard, landmarks, isGone, onZoom }: Extras): HTMLElement {
   const { accuracy, featureMap, createTime, updateTime, expireTime } = anchor;
   const errors = [
     accuracy?.horizontalM !== undefined && `±${accuracy.horizontalM} m horizontal`,
@@ -16,6 +24,9 @@ export function details(anchor: Anchor, shard: Child, isGone: boolean): HTMLElem
   return el("article.details",
     el("h3", titleOf(anchor)),
     el("code.id", anchor.id),
+    !isGone && el("p.links",
+      withAttributes(el("a", "Link to this anchor"), { href: `#anchor=${anchor.id}`, "data-key": `link/${anchor.id}` }),
+      button(`zoom/${anchor.id}`, "link", onZoom, "Zoom to it")),
     isGone && el("p.error", "This anchor was deleted or has expired."),
     anchor.tags.length > 0 && el("p.tags", ...anchor.tags.map((tag) => el("span.tag", tag))),
     facts([
@@ -24,6 +35,7 @@ export function details(anchor: Anchor, shard: Child, isGone: boolean): HTMLElem
       ["Quality", anchor.quality?.toFixed(2)],
       ["Alias", anchor.alias || undefined],
       ["Feature map", featureMap && `${featureMap.format}, ${bytes(featureMap.sizeBytes)}`],
+      ["Landmarks", landmarks],
       ["Creator", anchor.creator || undefined],
       ["Created", createTime && utc(createTime)],
       ["Updated", updateTime && createTime && utc(updateTime) !== utc(createTime) && utc(updateTime)],

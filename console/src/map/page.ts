@@ -12,13 +12,14 @@ import { positionOf } from "./anchors.js";
 import { Canvas } from "./canvas.js";
 import { keyOfId, keysOf, lonNear, type LonLat } from "./cells.js";
 import { Results } from "./results.js";
-import { type Found, parseQuery, type Query, search } from "./search.js";
+import { type FilterQuery, type Found, parseQuery, type Query, readLandmarks, search } from "./search.js";
 import { boundsOf, shardsOf, spansOf } from "./shard-shapes.js";
 import { LATITUDE_MAX } from "./tiles.js";
 import type { Filter } from "./viewport.js";
 
 const SHARDS_LISTED_MAX = 200;
-const METERS_PER_DEGREE = 111_320;
+/** A partial listing that spans no more than this is taken for one site. */
+const SITE_DEGREES = 0.01;
 
 export class MapPage {
   /** Unset if the browser cannot draw it. Searches work without it. */
@@ -42,7 +43,12 @@ export class MapPage {
     } catch {
       update(byId("map"), el("p.empty", "The map needs WebGL 2, which this browser does not offer. Search and the cluster page work without it."));
     }
-    this.results = new Results(this.canvas, (anchor) => this.shardOf(anchor));
+    this.results = new Results(this.canvas, {
+      shardOf: (anchor) => this.shardOf(anchor),
+      readLandmarks: async ({ id }) => (this.session?.account ? readLandmarks(this.session.account, id, this.session.signal) : []),
+      onChoose: ({ id }) => void this.find({ kind: "id", id }, false),
+    });
+    addEventListener("hashchange", () => this.followLink());
     byId("search-form").addEventListener("submit", (event) => {
       event.preventDefault();
       this.submit(inputById("search").value.trim());
@@ -62,11 +68,12 @@ export class MapPage {
     });
     this.setFilter(undefined);
     this.renderShards();
+    if (this.followLink()) return;
     const scope = session.account?.who.scope?.kind;
-    if (scope?.case === "localSpace") void this.find({ kind: "space", space: scope.value }, false);
+    if (scope?.case === "localSpace") void this.find({ kind: "space", space: scope.value }, true);
     if (scope?.case === "area" && scope.value.center) {
       const { center: { longitudeDeg: lon, latitudeDeg: lat }, radiusM } = scope.value;
-      this.frame([[lon, lat - radiusM / METERS_PER_DEGREE], [lon, lat + radiusM / METERS_PER_DEGREE]]);
+      this.canvas?.showAround([lon, lat], radiusM);
     }
   }
 
@@ -99,8 +106,17 @@ export class MapPage {
     this.renderShards();
   }
 
+  /** Shows the anchor that the page's address names. Returns whether it names one. */
+  private followLink(): boolean {
+    const id = new URLSearchParams(location.hash.slice(1)).get("anchor");
+    if (id) void this.find({ kind: "id", id }, true);
+    return !!id;
+  }
+
   private submit(text: string): void {
+    if (location.hash.startsWith("#anchor=")) history.replaceState(null, "", "#");
     if (text === "") {
+      this.searching.abort();
       this.setFilter(undefined);
       this.results.show(undefined);
       return;
@@ -108,11 +124,11 @@ export class MapPage {
     try {
       void this.find(parseQuery(text), true);
     } catch (error) {
-      this.results.say("error", explain(error));
+      this.results.fail(explain(error));
     }
   }
 
-  private setFilter(query: (Query & { kind: "filter" }) | undefined): void {
+  private setFilter(query: FilterQuery | undefined): void {
     this.filter = query?.filter ?? {};
     this.layer?.setFilter(this.filter);
     this.followView();
@@ -132,29 +148,36 @@ export class MapPage {
     this.searching.abort();
     this.searching = new AbortController();
     const signal = AbortSignal.any([session.signal, this.searching.signal]);
-    this.results.say("hint", "Searching…");
+    this.results.wait();
     let found: Found;
     try {
       found = await search(session.account, query, this.filter, signal);
     } catch (error) {
       session.checkRefusal(session.account, error);
-      if (!isAborted(signal)) this.results.say("error", explain(error));
+      if (!isAborted(signal)) this.results.fail(explain(error));
       return;
     }
     this.results.show(found);
-    if (query.kind === "filter") this.setFilter(query);
-    const positions = found.hits.map((it) => positionOf(it.anchor)).filter((it) => !!it);
-    // A partial listing lies in one corner of what the filter matches.
-    if (!movesMap || (query.kind === "filter" && found.note)) return;
-    this.frame(query.kind === "near" ? [query.position, ...positions] : positions);
+    if (found.filter || query.kind === "word") this.setFilter(found.filter);
+    if (movesMap) this.fit(query, found);
   }
 
-  private frame(positions: LonLat[]): void {
+  private fit(query: Query, { hits, space, isPartial }: Found): void {
+    if (space) this.results.fitPlan(query.kind === "space");
+    const only = hits.length === 1 && query.kind !== "near" && query.kind !== "space" ? hits[0]?.anchor : undefined;
+    const positions = hits.map((it) => positionOf(it.anchor)).filter((it) => !!it);
+    if (only && (query.kind === "id" || only.featureMap || space)) void this.results.zoomToSelected();
+    else this.frame(query.kind === "near" ? [query.position, ...positions] : positions, isPartial ?? false);
+  }
+
+  private frame(positions: LonLat[], isPartial: boolean): void {
     const [first] = positions;
     if (!first) return;
     const lons = positions.map(([lon]) => lonNear(lon, first[0]));
     const lats = positions.map(([, lat]) => Math.max(-LATITUDE_MAX, Math.min(LATITUDE_MAX, lat)));
     const bounds = { west: Math.min(...lons), south: Math.min(...lats), east: Math.max(...lons), north: Math.max(...lats) };
+    // A partial listing lies in one corner of what the filter matches.
+    if (isPartial && Math.max(bounds.east - bounds.west, bounds.north - bounds.south) > SITE_DEGREES) return;
     this.canvas?.show(bounds, positions.length === 1 ? Math.max(8, this.canvas.zoom) : undefined);
   }
 

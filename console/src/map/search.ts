@@ -1,9 +1,12 @@
 // What the search box understands, and the calls that answer it.
 
+import { fromBinary } from "@bufbuild/protobuf";
 import { AnchorService } from "../../gen/anchorhold/v1/anchor_service_pb.js";
 import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
+import { LandmarkMapSchema } from "../../gen/anchorhold/v1/localization_service_pb.js";
 import { LocateService } from "../../gen/anchorhold/v1/locate_service_pb.js";
 import { type Credential, within } from "../api.js";
+import { localOf } from "./anchors.js";
 import type { LonLat } from "./cells.js";
 import type { Filter } from "./viewport.js";
 
@@ -11,16 +14,36 @@ export type Query =
   | { kind: "near"; position: LonLat }
   | { kind: "id"; id: string }
   | { kind: "space"; space: number }
-  | { kind: "filter"; filter: Filter; text: string };
+  | { kind: "word"; text: string }
+  | FilterQuery;
+
+export interface FilterQuery {
+  kind: "filter";
+  filter: Filter;
+  text: string;
+}
 
 export interface Found {
   title: string;
   hits: { anchor: Anchor; distanceM?: number | undefined }[];
   note?: string | undefined;
+  /** The listing did not reach its end. */
+  isPartial?: boolean;
+  /** What the map should be narrowed to. */
+  filter?: FilterQuery;
+  /** The local space that was asked for, or that of the first hit. */
+  space?: { number: number; anchors: Anchor[]; isPartial: boolean };
 }
+
+export const LANDMARKS_FORMAT = "anchorhold.landmarks/1";
 
 const NEAREST = 8;
 const LISTED_MAX = 50;
+const PLAN_ANCHORS_MAX = 1000;
+const TAG_BYTES_MAX = 64;
+/** Properties beside `name` in which a word is looked for, and the anchors that their names are taken from. */
+const OTHER_PROPERTIES_MAX = 6;
+const SAMPLED_MAX = 500;
 /** Pages may be empty where few anchors pass a filter. */
 const PAGES_MAX = 5;
 
@@ -41,12 +64,27 @@ export function parseQuery(text: string): Query {
   }
   const [, name, value] = (text.startsWith("tag:") ? null : /^([^=]+)=(.*)$/.exec(text)) ?? [];
   if (name) return { kind: "filter", filter: { properties: { [name.trim()]: value?.trim() ?? "" } }, text };
-  const tag = text.replace(/^tag:\s*/, "");
+  return text.startsWith("tag:") ? withTag(text.replace(/^tag:\s*/, "")) : { kind: "word", text };
+}
+
+function withTag(tag: string): FilterQuery {
   return { kind: "filter", filter: { tagsAll: [tag] }, text: `tag:${tag}` };
 }
 
 /** `filter` is the map's, and narrows a search for the nearest anchors. */
 export async function search(account: Credential, query: Query, filter: Filter, signal: AbortSignal): Promise<Found> {
+  const found = await hitsOf(account, query, filter, signal);
+  const number = localOf(found.hits[0]?.anchor)?.space;
+  return found.space || number === undefined ? found : { ...found, space: await readSpace(account, number, signal) };
+}
+
+/** x, y, z of each landmark of an anchor whose feature map has `LANDMARKS_FORMAT`. */
+export async function readLandmarks(account: Credential, id: string, signal: AbortSignal): Promise<number[]> {
+  const { featureMap } = await account.client(AnchorService).getFeatureMap({ id }, within(signal));
+  return featureMap?.format === LANDMARKS_FORMAT ? fromBinary(LandmarkMapSchema, featureMap.content).positions : [];
+}
+
+async function hitsOf(account: Credential, query: Query, filter: Filter, signal: AbortSignal): Promise<Found> {
   switch (query.kind) {
     case "near":
       return nearest(account, query.position, filter, signal);
@@ -54,11 +92,46 @@ export async function search(account: Credential, query: Query, filter: Filter, 
       const { anchor } = await account.client(AnchorService).getAnchor({ id: query.id }, within(signal));
       return { title: "Found", hits: anchor ? [{ anchor }] : [] };
     }
-    case "space":
-      return list(account, `In local space ${query.space}`, { space: { kind: { case: "local", value: query.space } } }, signal);
+    case "space": {
+      const space = await readSpace(account, query.space, signal);
+      return { ...listed(`In local space ${query.space}`, space), space };
+    }
     case "filter":
-      return list(account, `With ${query.text}`, { filter: query.filter }, signal);
+      return { ...listed(`With ${query.text}`, await list(account, { filter: query.filter }, LISTED_MAX, signal)), filter: query };
+    case "word":
+      return byWord(account, query.text, signal);
   }
+}
+
+/** Tries a word as an alias, a name and a tag. If it is none of them, as the value of other properties. */
+async function byWord(account: Credential, word: string, signal: AbortSignal): Promise<Found> {
+  const tag = withTag(word);
+  const withValue = (name: string): Promise<Listing> => list(account, { filter: { properties: { [name]: word } } }, LISTED_MAX, signal);
+  const none: Listing = { anchors: [], isPartial: false };
+  const [aliased, named, tagged] = await Promise.all([
+    // Most words are no alias. Any other failure ends the listings too.
+    account.client(AnchorService).getAnchor({ id: `alias:${word}` }, within(signal)).then((it) => it.anchor, () => undefined),
+    withValue("name"),
+    new TextEncoder().encode(word).length <= TAG_BYTES_MAX ? list(account, { filter: tag.filter }, LISTED_MAX, signal) : none,
+  ]);
+  const byId = new Map([...(aliased ? [aliased] : []), ...named.anchors, ...tagged.anchors].map((it) => [it.id, it]));
+  if (byId.size > 0) {
+    if (!aliased && named.anchors.length === 0) return { ...listed(`With ${tag.text}`, tagged), filter: tag };
+    const isPartial = [named, tagged].some((it) => it.isPartial && it.anchors.length > 0);
+    return listed(`With the alias, name or tag ${word}`, { anchors: [...byId.values()], isPartial });
+  }
+  const sample = await list(account, { filter: {} }, SAMPLED_MAX, signal);
+  const names = [...new Set(sample.anchors.flatMap((it) => Object.keys(it.properties)))].filter((it) => it !== "name");
+  for (const name of names.slice(0, OTHER_PROPERTIES_MAX)) {
+    const listing = await withValue(name);
+    if (listing.anchors.length > 0) return listed(`With ${name}=${word}`, listing);
+  }
+  const searched = named.isPartial || tagged.isPartial ? "Only the first anchors were searched. " : "";
+  return { title: `With the alias, name or tag ${word}`, hits: [], note: `${searched}The whole text must match, with its case. For a property, write key=value.` };
+}
+
+async function readSpace(account: Credential, number: number, signal: AbortSignal): Promise<Listing & { number: number }> {
+  return { number, ...await list(account, { space: { kind: { case: "local", value: number } } }, PLAN_ANCHORS_MAX, signal) };
 }
 
 async function nearest(account: Credential, [lon, lat]: LonLat, filter: Filter, signal: AbortSignal): Promise<Found> {
@@ -76,18 +149,29 @@ async function nearest(account: Credential, [lon, lat]: LonLat, filter: Filter, 
   };
 }
 
+interface Listing {
+  anchors: Anchor[];
+  isPartial: boolean;
+}
+
 async function list(
-  account: Credential, title: string,
-  request: { filter: Filter } | { space: { kind: { case: "local"; value: number } } }, signal: AbortSignal,
-): Promise<Found> {
-  const hits: Found["hits"] = [];
+  account: Credential, request: { filter: Filter } | { space: { kind: { case: "local"; value: number } } },
+  countMax: number, signal: AbortSignal,
+): Promise<Listing> {
+  const anchors: Anchor[] = [];
   let pageToken = "";
-  for (let page = 0; page < PAGES_MAX && hits.length < LISTED_MAX; page++) {
-    const pageSize = LISTED_MAX - hits.length;
+  for (let page = 0; page < PAGES_MAX && anchors.length < countMax; page++) {
+    const pageSize = countMax - anchors.length;
     const reply = await account.client(AnchorService).listAnchors({ ...request, pageSize, pageToken }, within(signal));
-    hits.push(...reply.anchors.map((anchor) => ({ anchor })));
+    anchors.push(...reply.anchors);
     pageToken = reply.nextPageToken;
-    if (pageToken === "") return { title, hits };
+    if (pageToken === "") break;
   }
-  return { title, hits, note: `These are the first ${hits.length} by id. There may be more.` };
+  return { anchors, isPartial: pageToken !== "" };
+}
+
+function listed(title: string, listing: Listing): Found {
+  const hits = listing.anchors.slice(0, LISTED_MAX).map((anchor) => ({ anchor }));
+  const isPartial = listing.isPartial || hits.length < listing.anchors.length;
+  return { title, hits, isPartial, note: isPartial ? `These are the first ${hits.length} by id. There may be more.` : undefined };
 }

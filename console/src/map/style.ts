@@ -10,6 +10,9 @@ const PALETTES = {
 const FONT = ["Inter", "Segoe UI", "Helvetica Neue", "Arial", "sans-serif"];
 const EMPTY = { type: "FeatureCollection", features: [] } as const satisfies GeoJSON.FeatureCollection;
 
+/** Anchors that are nearer to each other are drawn as a group. */
+export const CLUSTER_PX = 28;
+
 /** Sources that the page fills. */
 export type SourceName = "land" | "areas" | "borders" | "labels" | "full" | "anchors" | "results" | "pulses";
 
@@ -24,7 +27,7 @@ export function styleOf(theme: Theme): StyleSpecification {
       borders: { ...source, maxzoom: 22, tolerance: 0 },
       labels: source,
       full: { ...source, maxzoom: 22 },
-      anchors: { ...source, maxzoom: 22, cluster: true, clusterRadius: 28, clusterMaxZoom: 21, clusterProperties },
+      anchors: { ...source, maxzoom: 22, cluster: true, clusterRadius: CLUSTER_PX, clusterMaxZoom: 21, clusterProperties },
       results: { ...source, maxzoom: 22 },
       pulses: { ...source, maxzoom: 22 },
     },
@@ -95,6 +98,15 @@ function anchorLayers(theme: Theme): LayerSpecification[] {
       paint: { "circle-radius": 4, "circle-color": ink, "circle-stroke-color": paper, "circle-stroke-width": 1.5 },
     },
     {
+      id: "results", type: "circle", source: "results",
+      paint: { "circle-radius": 4.5, "circle-color": accent, "circle-stroke-color": paper, "circle-stroke-width": 1.5 },
+    },
+    {
+      id: "names", type: "symbol", source: "anchors", filter: ["!", isGroup], minzoom: 8,
+      layout: { "text-field": ["get", "title"], "text-font": FONT, "text-size": 11, "text-anchor": "top", "text-offset": [0, 1.1], "text-padding": 1 },
+      paint: { "text-color": ink, "text-halo-color": paper, "text-halo-width": 1.2 },
+    },
+    {
       id: "groups", type: "circle", source: "anchors", filter: isGroup,
       paint: {
         "circle-radius": ["case", hasMore, 18, ["step", ["get", "count"], 9, 10, 12, 100, 15]],
@@ -104,27 +116,18 @@ function anchorLayers(theme: Theme): LayerSpecification[] {
       },
     },
     {
-      // A single anchor has an invisible count, which keeps shards' labels off it.
+      // Upper layers are placed first, so names and shards' labels avoid the counts. A single anchor has an invisible one.
       id: "counts", type: "symbol", source: "anchors",
       layout: {
         "text-field": ["concat", ["get", "count"], ["case", hasMore, "+", ""]],
-        "text-font": FONT, "text-size": 11, "text-allow-overlap": true, "text-padding": 6,
+        "text-font": FONT, "text-size": 11, "text-allow-overlap": true, "text-padding": 3,
       },
       paint: { "text-color": ["case", hasMore, paper, ink], "text-opacity": ["case", isGroup, 1, 0] },
-    },
-    {
-      id: "names", type: "symbol", source: "anchors", filter: ["!", isGroup], minzoom: 8,
-      layout: { "text-field": ["get", "title"], "text-font": FONT, "text-size": 11, "text-anchor": "top", "text-offset": [0, 0.9] },
-      paint: { "text-color": ink, "text-halo-color": paper, "text-halo-width": 1.2 },
     },
     { id: "pulses", type: "circle", source: "pulses", paint: { ...ring, "circle-radius": 22, "circle-stroke-width": 2 } },
     {
       id: "selected", type: "circle", source: "results", filter: ["get", "isSelected"],
       paint: { ...ring, "circle-radius": 10, "circle-stroke-width": 2.5 },
-    },
-    {
-      id: "results", type: "circle", source: "results",
-      paint: { "circle-radius": 4.5, "circle-color": accent, "circle-stroke-color": paper, "circle-stroke-width": 1.5 },
     },
   ];
 }

@@ -47,8 +47,8 @@ pub(crate) struct ClientArgs {
         help_heading = "Cluster"
     )]
     endpoint: Vec<String>,
-    /// The saved endpoints, CA and keys to use, unless endpoints or a demo are given [default: the one
-    /// that `context use` has selected]
+    /// The saved endpoints, CA and keys to use [default: the one that `context use` has selected, unless
+    /// endpoints or a demo are given]
     #[arg(long, global = true, value_name = "NAME", env = CONTEXT_VARIABLE, help_heading = "Cluster")]
     context: Option<String>,
     /// The CAs to trust (PEM); turns TLS on for endpoints without a scheme [default: the system's]
@@ -59,11 +59,14 @@ pub(crate) struct ClientArgs {
         long,
         global = true,
         value_name = "KEY",
-        env = "ANCHORHOLD_API_KEY",
+        env = API_KEY_VARIABLE,
         hide_env_values = true,
         help_heading = "Cluster"
     )]
     api_key: Option<String>,
+    /// File whose first line is the account's key, or a token
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Cluster")]
+    api_key_file: Option<PathBuf>,
     /// The admin key; --admin-key-file keeps it out of the process list
     #[arg(
         long,
@@ -119,6 +122,7 @@ pub(crate) const CONTEXT_VARIABLE: &str = "ANCHORHOLD_CONTEXT";
 pub(crate) const ENDPOINTS_VARIABLE: &str = "ANCHORHOLD_ENDPOINTS";
 const CA_FILE_VARIABLE: &str = "ANCHORHOLD_CA_FILE";
 pub(crate) const DEMO_VARIABLE: &str = "ANCHORHOLD_DEMO";
+const API_KEY_VARIABLE: &str = "ANCHORHOLD_API_KEY";
 const KEY_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY";
 const KEY_FILE_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY_FILE";
 
@@ -131,7 +135,7 @@ pub(crate) struct Context {
     endpoints: Vec<String>,
     ca_file: Option<PathBuf>,
     api_key: Option<String>,
-    /// Where a named context has it: read when it is needed.
+    /// Where it is instead: read when it is needed.
     api_key_file: Option<PathBuf>,
     admin_key: Option<String>,
     /// Where it is instead: read when it is needed.
@@ -151,11 +155,15 @@ impl Context {
     /// # Errors
     /// If a named file cannot be read, or a named demo or context is not there.
     pub(crate) fn resolve(args: &ClientArgs) -> anyhow::Result<Self> {
+        if args.api_key_file.is_some() && !is_from(API_KEY_VARIABLE, &args.api_key) {
+            let problem = "--api-key cannot be used with --api-key-file";
+            return Err(Failure::new(Exit::Usage, problem, "give one of them").into());
+        }
         let mut context = Self {
             endpoints: args.endpoint.clone(),
             ca_file: args.ca_file.clone(),
-            api_key: args.api_key.clone(),
-            api_key_file: None,
+            api_key: args.api_key.clone().filter(|_| args.api_key_file.is_none()),
+            api_key_file: args.api_key_file.clone(),
             admin_key: args.admin_key.clone(),
             admin_key_file: args.admin_key_file.clone(),
             timeout: args.timeout,
@@ -197,7 +205,7 @@ impl Context {
         if named.ca_file.is_some() && is_from(CA_FILE_VARIABLE, &self.ca_file) {
             self.ca_file = None;
         }
-        if named.api_key_file.is_some() && is_from("ANCHORHOLD_API_KEY", &self.api_key) {
+        if named.api_key_file.is_some() && is_from(API_KEY_VARIABLE, &self.api_key) {
             self.api_key = None;
         }
         if named.admin_key_file.is_some()
@@ -212,7 +220,7 @@ impl Context {
     fn use_named(&mut self, named: NamedContext) {
         self.endpoints = named.endpoints;
         self.ca_file = self.ca_file.take().or(named.ca_file);
-        if self.api_key.is_none() {
+        if !self.has_api_key() {
             self.api_key_file = named.api_key_file;
         }
         if !self.has_admin_key() {
@@ -235,7 +243,7 @@ impl Context {
         if is_other {
             (self.admin_key, self.admin_key_file) = (None, Some(state.admin_key_file.clone()));
         }
-        if let Some(path) = state.api_key_file.as_ref().filter(|_| self.api_key.is_none()) {
+        if let Some(path) = state.api_key_file.as_ref().filter(|_| !self.has_api_key()) {
             self.api_key = Some(read_key(path)?);
         }
         self.demo = Some(state);
@@ -286,6 +294,10 @@ impl Context {
         HttpPort::at_url(self.url(address), self.ca_file.clone())
     }
 
+    fn has_api_key(&self) -> bool {
+        self.api_key.is_some() || self.api_key_file.is_some()
+    }
+
     /// Whether the admin key is known.
     pub(crate) fn has_admin_key(&self) -> bool {
         self.admin_key.is_some() || self.admin_key_file.is_some()
@@ -318,8 +330,8 @@ impl Context {
         let Some(api_key) = self.api_key.clone().or(from_file) else {
             return Err(self.no_key(
                 "no API key is given",
-                "pass --api-key or set ANCHORHOLD_API_KEY; `anchorhold account create NAME` makes \
-                 an account with a key",
+                "pass --api-key or --api-key-file, or set ANCHORHOLD_API_KEY; `anchorhold account \
+                 create NAME` makes an account with a key",
             ));
         };
         Ok(ClientConfig { connections_per_node, ..self.config(api_key) })
@@ -423,20 +435,33 @@ pub(crate) fn find_demo(named: Option<&Path>) -> anyhow::Result<StateFile> {
 }
 
 impl ClientArgs {
+    /// The endpoints as their variable would hold them.
+    fn endpoints(&self) -> Option<String> {
+        Some(self.endpoint.join(",")).filter(|joined| !joined.is_empty())
+    }
+
     /// The context that a flag or variable names.
     fn context_name(&self) -> Option<&str> {
         self.context.as_deref().filter(|name| !name.is_empty())
     }
 
-    /// The context that applies. None does, and their file is not read, if the cluster is named otherwise.
+    /// The context that applies. None does, and their file is not read, if the cluster is named otherwise;
+    /// but `--context` wins over variables.
     fn named_context(&self) -> Result<Option<(String, NamedContext)>, Failure> {
+        let is_by_flag = self.context_name().is_some() && !is_from(CONTEXT_VARIABLE, &self.context);
+        if is_by_flag
+            && is_from(ENDPOINTS_VARIABLE, &self.endpoints())
+            && is_from(DEMO_VARIABLE, &self.demo)
+        {
+            return named::select(self.context_name());
+        }
         let other = match (self.endpoint.is_empty(), &self.demo) {
             (true, None) => return named::select(self.context_name()),
             (true, Some(_)) => format!("--demo or {DEMO_VARIABLE}"),
             (false, _) => format!("--endpoint or {ENDPOINTS_VARIABLE}"),
         };
         if let Some(name) = self.context_name() {
-            if !is_from(CONTEXT_VARIABLE, &self.context) {
+            if is_by_flag {
                 let problem = format!("--context {name} cannot be used with {other}");
                 return Err(Failure::new(Exit::Usage, problem, "name the cluster in one way"));
             }
@@ -447,10 +472,9 @@ impl ClientArgs {
 
     /// The flags that lead another administrative command to the same cluster. A key is not shown.
     pub(crate) fn flags(&self) -> Vec<String> {
-        let endpoints = Some(self.endpoint.join(",")).filter(|joined| !joined.is_empty());
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let given = [
-            ("--endpoint", ENDPOINTS_VARIABLE, endpoints),
+            ("--endpoint", ENDPOINTS_VARIABLE, self.endpoints()),
             ("--context", CONTEXT_VARIABLE, self.context.clone()),
             ("--ca-file", CA_FILE_VARIABLE, path(&self.ca_file)),
             ("--admin-key-file", KEY_FILE_VARIABLE, path(&self.admin_key_file)),

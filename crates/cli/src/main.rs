@@ -87,7 +87,7 @@ enum Command {
     Locate(locate::LocateArgs),
     /// Find where a photo was taken, relative to the anchors that it shows
     Localize(Box<localize::LocalizeArgs>),
-    /// Import anchors from a CSV, GeoJSON or NDJSON file
+    /// Import anchors from a CSV, GeoJSON, NDJSON, KML, KMZ or GPX file
     Import(import::ImportArgs),
     /// Export all anchors to a CSV, GeoJSON or NDJSON file
     Export(export::ExportArgs),

@@ -6,6 +6,7 @@ pub(crate) mod source;
 pub(crate) mod validate;
 pub(crate) mod report;
 pub(crate) mod send;
+mod update;
 pub(crate) mod checkpoint;
 pub(crate) mod export;
 pub(crate) mod map_dir;

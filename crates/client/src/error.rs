@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use anchorhold_proto::{Reason, ReceivedFailure};
+use anchorhold_proto::{Failure, Reason, ReceivedFailure};
 use tonic::Code;
 
 use crate::escape_controls;
@@ -35,6 +35,14 @@ impl ClientError {
             },
             0,
         )
+    }
+
+    /// What a node would have answered.
+    pub(crate) fn refused(failure: Failure) -> Self {
+        let mut error = Self::local(failure.reason.code(), failure.message);
+        error.0.failure.reason = Some(failure.reason);
+        failure.reason.as_str().clone_into(&mut error.0.failure.reason_text);
+        error
     }
 
     pub(crate) fn of(failure: ReceivedFailure, attempts: u32) -> Self {

@@ -495,6 +495,7 @@ impl Transport {
 }
 
 fn authorization(credential: &str) -> Result<MetadataValue<Ascii>, ClientError> {
+    anchorhold_proto::credential::check_token_length(credential).map_err(ClientError::refused)?;
     let mut value: MetadataValue<Ascii> = format!("Bearer {credential}")
         .parse()
         .map_err(|_| ClientError::local(Code::InvalidArgument, "the API key is not ASCII text"))?;

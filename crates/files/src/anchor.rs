@@ -12,6 +12,7 @@ use anchorhold_model::{AccountNumber, Alias, AnchorId};
 use anchorhold_proto::v1;
 
 use crate::columns::{Columns, NAME_THEM, Role, Shape};
+use crate::coverage::Coverage;
 use crate::error::{Fault, listed, quoted, shown};
 use crate::findings::{Event, Findings};
 use crate::geometry;
@@ -25,6 +26,8 @@ pub(crate) struct Anchors<'a> {
     pub(crate) columns: Columns<'a>,
     pub(crate) numbers: Numbers,
     pub(crate) findings: Findings,
+    /// Of the last record.
+    pub(crate) coverage: Coverage,
     /// The names and the shape of the last record, and their roles: most records repeat them.
     names: Vec<String>,
     shape: Option<Shape>,
@@ -37,7 +40,8 @@ impl<'a> Anchors<'a> {
     pub(crate) fn new(columns: Columns<'a>, numbers: Numbers) -> Self {
         let findings = Findings::new(columns.wanted());
         let (names, roles, aliases) = (Vec::new(), Vec::new(), BTreeMap::new());
-        Self { columns, numbers, findings, names, shape: None, roles, aliases }
+        let coverage = Coverage::default();
+        Self { columns, numbers, findings, coverage, names, shape: None, roles, aliases }
     }
 
     /// The anchor of the record on this line.
@@ -64,11 +68,17 @@ impl<'a> Anchors<'a> {
             self.names = names.map(str::to_owned).collect();
             self.roles = self.columns.roles(&self.names, shape, &mut self.findings)?;
             self.shape = Some(shape);
+            let clues = &mut self.findings.clues;
+            clues.has_position = clues.has_position
+                || record.geometry.is_some()
+                || !self.columns.position(&self.names).is_empty();
         }
+        self.coverage = Coverage::default();
         let mut fields = Fields {
             columns: &self.columns,
             numbers: &mut self.numbers,
             findings: &mut self.findings,
+            coverage: &mut self.coverage,
             record,
             roles: &self.roles,
             line,
@@ -133,6 +143,7 @@ struct Fields<'r, 'a> {
     columns: &'r Columns<'a>,
     numbers: &'r mut Numbers,
     findings: &'r mut Findings,
+    coverage: &'r mut Coverage,
     record: &'r Record<'r>,
     roles: &'r [Role],
     line: u64,
@@ -146,6 +157,13 @@ struct Fields<'r, 'a> {
 impl<'r> Fields<'r, '_> {
     /// Sorts the values into fields and properties.
     fn sort(&mut self) -> Result<(), Fault> {
+        for ((name, value), role) in self.record.cells.iter().zip(self.roles) {
+            match *role {
+                Role::Field(field, _) => self.coverage.fields[field as usize] = true,
+                Role::Property if value.is_absent() => self.note_empty(name),
+                Role::Property | Role::LeftOut => {}
+            }
+        }
         let cells = self.record.cells.iter().zip(self.roles).filter(|((_, it), _)| !it.is_absent());
         for ((name, value), role) in cells.clone() {
             if let Role::Field(field, rank) = *role
@@ -183,12 +201,10 @@ impl<'r> Fields<'r, '_> {
             None => String::new(),
         };
         let point = match self.take(Field::Geometry) {
-            Some((_, geometry)) => Some(geometry::point(geometry, self.line, mapping)?),
+            Some(cell) => Some(self.point_in(cell)?),
             None => point,
         };
-        if point.is_some_and(|point| point.has_more) {
-            self.events.push(Event::FourthNumber);
-        }
+        point.inspect(|point| self.note_point(point));
         let mut anchor = v1::Anchor {
             id,
             pose: Some(v1::Pose { frame: Some(self.frame(point)?) }),
@@ -218,6 +234,7 @@ impl<'r> Fields<'r, '_> {
             let is_object = !fields.is_export && fields.add_members(name, value)?;
             if is_object {
                 fields.events.push(Event::TagsObject);
+                fields.coverage.fields[Field::Tags as usize] = false;
             }
             values::tags(Some(value).filter(|_| !is_object), &mapping.tags)
         })?;
@@ -234,10 +251,52 @@ impl<'r> Fields<'r, '_> {
         Ok(v1::Anchor { properties: self.properties, ..anchor })
     }
 
+    /// The point in a cell. Members that GeoJSON does not know become properties, such as `location.city`.
+    fn point_in(&mut self, (name, value): Cell<'_>) -> Result<geometry::Point, Fault> {
+        let point = geometry::point(value, self.line, self.columns.mapping)?;
+        for (member, value) in value.object().unwrap_or_default() {
+            if !value.is_absent()
+                && !geometry::MEMBERS.iter().any(|it| it.eq_ignore_ascii_case(&member))
+            {
+                let name = format!("{name}.{member}");
+                let role = self.columns.property(&name);
+                self.findings.note_role(&name, role, Shape::default());
+                if role == Role::Property {
+                    self.add_property(&name, &value)?;
+                }
+            }
+        }
+        Ok(point)
+    }
+
+    fn note_point(&mut self, point: &geometry::Point) {
+        if point.has_more {
+            self.events.push(Event::FourthNumber);
+        }
+        let Some(pair) = point.pair else { return };
+        let is_swapped = self.columns.mapping.swaps_lat_lon;
+        self.findings.count_with(pair, self.line, || {
+            let first =
+                if (pair == Event::PairInText) == is_swapped { "longitude" } else { "latitude" };
+            let flag = if is_swapped { "by --swap-lat-lon" } else { "--swap-lat-lon turns it" };
+            format!("{first} first ({flag})")
+        });
+    }
+
+    fn note_empty(&mut self, property: &str) {
+        if self.columns.mapping.updates {
+            self.coverage.empty_properties.push(property.to_owned());
+        }
+    }
+
     fn alias(&mut self) -> Result<Option<Alias>, Fault> {
         let cell = self.take(Field::Alias).filter(|(_, value)| !value.as_str().trim().is_empty());
         let is_wanted =
             self.columns.is_given(Field::Alias) && !self.columns.is_unused(Field::Alias);
+        if cell.is_none() && self.columns.mapping.updates {
+            let hint = if is_wanted { "" } else { "name its column: --column alias=NAME" };
+            return Err(Fault::hinted("the row has no alias, which --update needs", hint));
+        }
         if cell.is_none() && is_wanted {
             self.events.push(Event::NoAlias);
         }
@@ -296,9 +355,13 @@ impl<'r> Fields<'r, '_> {
     /// Makes properties of an object's members. Returns whether `value` is an object.
     fn add_members(&mut self, parent: &str, value: &Value<'_>) -> Result<bool, Fault> {
         let Some(members) = value.object() else { return Ok(false) };
-        for (name, value) in members.iter().filter(|(_, value)| *value != Value::Null) {
+        for (name, value) in &members {
             self.findings.note_name(name);
             if self.columns.property(name) == Role::LeftOut {
+                continue;
+            }
+            if *value == Value::Null {
+                self.note_empty(name);
                 continue;
             }
             if self.add_property(name, value).is_err() {

@@ -30,27 +30,59 @@ pub(crate) struct Shape {
     pub(crate) is_feature: bool,
 }
 
+/// Where the position is in a file that has none under the usual names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fallback {
+    #[default]
+    None,
+    /// Under names of other languages.
+    Translations,
+    /// In the only column that holds points.
+    PointColumn(String),
+}
+
 type Claim = Option<(Field, Rank)>;
 
 const GEOGRAPHIC: [Field; 3] = [Field::Latitude, Field::Longitude, Field::Geometry];
 const LOCAL: [Field; 4] = [Field::Space, Field::X, Field::Y, Field::Z];
 pub(crate) const NAME_THEM: &str = "say which they are: --column latitude=NAME --column longitude=NAME, \
-                                    or --column geometry=NAME for points as WKT or GeoJSON";
+                                    or --column geometry=NAME for both in one value";
 
 const DEPTHS: &str = "the features look like earthquakes, whose third coordinate is a depth in km; it \
                       is stored as a height in meters unless --column height_m= leaves it out";
 
 /// The rules of one import.
+#[derive(Clone)]
 pub(crate) struct Columns<'a> {
     pub(crate) mapping: &'a Mapping,
     given: Vec<(Field, &'a str)>,
     /// Names of optional fields that never hold such a value in this file.
     misnamed: &'a BTreeSet<String>,
+    pub(crate) fallback: Fallback,
 }
 
 impl<'a> Columns<'a> {
     pub(crate) fn new(mapping: &'a Mapping, misnamed: &'a BTreeSet<String>) -> Result<Self, Error> {
-        Ok(Self { mapping, given: mapping.given()?, misnamed })
+        Ok(Self { mapping, given: mapping.given()?, misnamed, fallback: Fallback::None })
+    }
+
+    pub(crate) fn with(&self, fallback: Fallback) -> Self {
+        Self { fallback, ..self.clone() }
+    }
+
+    /// The column that gives the position because it holds points.
+    pub(crate) fn point_column(&self) -> Option<&str> {
+        match &self.fallback {
+            Fallback::PointColumn(name) => Some(name),
+            Fallback::None | Fallback::Translations => None,
+        }
+    }
+
+    /// Whether a column may give the position because it holds points.
+    pub(crate) fn may_hold_points(&self, name: &str) -> bool {
+        !GEOGRAPHIC.iter().any(|field| self.is_given(*field))
+            && !self.given.iter().any(|(_, given)| *given == name)
+            && !matches_any(&self.mapping.drop, name)
     }
 
     /// Whether `--column` says where a field is, or that it is nowhere.
@@ -98,6 +130,10 @@ impl<'a> Columns<'a> {
             };
             if matches!(role, Role::Field(Field::Height, _)) {
                 self.check_unit(name)?;
+            }
+            if self.point_column() == Some(name) {
+                findings
+                    .note(|| format!("{} holds points, and is read as the position", shown(name)));
             }
             // The USGS and others break the rule of GeoJSON that the third number is a height.
             if name == "magType" && shape.geometry == Some(true) && !self.is_given(Field::Height) {
@@ -155,6 +191,9 @@ impl<'a> Columns<'a> {
         if shape.geometry.is_some() || self.is_given(Field::Geometry) {
             release(&mut claims, &GEOGRAPHIC);
             release(&mut claims, &LOCAL);
+        } else if let Some(column) = self.point_column().and_then(|name| find(names, name)) {
+            release(&mut claims, &GEOGRAPHIC);
+            claims[column] = Some((Field::Geometry, Rank::Implied));
         } else if has(&claims, Field::Latitude) && has(&claims, Field::Longitude) {
             release(&mut claims, &[Field::Geometry]);
         } else if !is_reserved_only && !GEOGRAPHIC.iter().any(|field| has(&claims, *field)) {
@@ -175,6 +214,7 @@ impl<'a> Columns<'a> {
             _ if is_alias && shape.is_export => (Field::Alias, Rank::Reserved),
             _ if is_reserved_only => (names::reserved(name)?, Rank::Reserved),
             None if is_in_feet && names::is_height_in_feet(name) => (Field::Height, Rank::Implied),
+            None if self.fallback == Fallback::Translations => names::translated(name)?,
             claim => claim?,
         };
         let is_possible = if matches!(field, Field::Id | Field::OutputOnly) {

@@ -10,6 +10,7 @@ pub use anchorhold_proto::text::counted;
 
 use crate::columns::{self, Role, Shape};
 use crate::error::{Error, listed, quoted, shown};
+use crate::layout::Clues;
 use crate::names::{self, Field, Rank};
 use crate::value::Value;
 
@@ -49,6 +50,12 @@ pub(crate) enum Event {
     ForeignMember,
     Angles,
     NoAlias,
+    /// A height that is the marker with this index.
+    NoDataHeight(usize),
+    PairInText,
+    PairInList,
+    AboveGround,
+    Markup,
 }
 
 #[derive(Debug)]
@@ -73,6 +80,7 @@ pub(crate) struct Findings {
     pub(crate) misnamed: BTreeMap<String, (Field, String)>,
     /// The number of positions on Earth, and the sums of their latitudes and longitudes.
     pub(crate) sums: (u64, [f64; 2]),
+    pub(crate) clues: Clues,
     tallies: BTreeMap<Event, Tally>,
     notes: Vec<String>,
 }
@@ -235,6 +243,17 @@ impl Findings {
             Event::Angles => {
                 format!("angles stays a property in {rows}: only a quaternion is an orientation")
             }
+            Event::NoDataHeight(_) => format!(
+                "the height is {detail} in {rows}, which often means unknown; \
+                 --no-data-height={detail} reads it as no height"
+            ),
+            Event::PairInText => format!("a pair of numbers in text is read as {detail} in {rows}"),
+            Event::PairInList => format!("a JSON list of numbers is read as {detail} in {rows}"),
+            Event::AboveGround => format!(
+                "the altitude is relative to the ground in {rows}: it is no height, and becomes the \
+                 property altitude_above_ground"
+            ),
+            Event::Markup => format!("{detail} is left out in {rows}: it holds XML elements"),
         })
     }
 

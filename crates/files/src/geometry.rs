@@ -1,6 +1,9 @@
-//! Points as GeoJSON and WKT, and the coordinate reference systems that they may be in.
+//! Points as GeoJSON, WKT or a pair of numbers, and the coordinate reference systems that they may be in.
 
 use crate::error::{Error, Fault, quoted, shown};
+use crate::findings::Event;
+use crate::names::Field;
+use crate::number::Numbers;
 use crate::options::Mapping;
 use crate::value::{Value, member};
 
@@ -15,11 +18,27 @@ pub(crate) struct Point {
     pub(crate) height: Option<f64>,
     /// Whether it had a measure or another further number.
     pub(crate) has_more: bool,
+    /// For bare numbers, whose order is a convention: which kind they are.
+    pub(crate) pair: Option<Event>,
+}
+
+/// The members that GeoJSON gives a geometry.
+pub(crate) const MEMBERS: [&str; 4] = ["type", "coordinates", "crs", "bbox"];
+
+/// Whether a value is a point in GeoJSON or WKT. Bare numbers may be anything.
+pub(crate) fn is_point(value: &Value<'_>) -> bool {
+    let text = value.as_str().trim_start();
+    let begins =
+        |word: &&str| text.get(..word.len()).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    ["{", "POINT", "MULTIPOINT", "SRID="].iter().any(begins)
+        && point(value, 0, &Mapping { ignores_crs: true, ..Mapping::default() }).is_ok()
 }
 
 /// The point that a geometry is.
 pub(crate) fn point(geometry: &Value<'_>, line: u64, mapping: &Mapping) -> Result<Point, Fault> {
-    let Some(object) = geometry.object() else { return wkt(geometry.as_str(), line, mapping) };
+    let Some(object) = geometry.object() else {
+        return pair(geometry).map_or_else(|| wkt(geometry.as_str(), line, mapping), Ok);
+    };
     if let Some(crs) = member(&object, "crs") {
         check_crs(crs, line, mapping)?;
     }
@@ -52,13 +71,46 @@ fn numbers(coordinates: &[Value<'_>]) -> Option<Point> {
         latitude: number(coordinates.get(1)?)?,
         height,
         has_more: 3 < coordinates.len(),
+        pair: None,
+    })
+}
+
+/// `[longitude, latitude]` as in GeoJSON, or `latitude, longitude` as people write it. A height may follow.
+fn pair(value: &Value<'_>) -> Option<Point> {
+    if let Some(list) = value.list() {
+        let point = numbers(&list).filter(|point| !point.has_more)?;
+        return Some(Point { pair: Some(Event::PairInList), ..point });
+    }
+    let text = value.as_str().trim();
+    let inner = text.strip_prefix('(').and_then(|it| it.strip_suffix(')')).unwrap_or(text).trim();
+    // A bare comma separates only where it cannot be a decimal mark.
+    let is_comma_clear = inner.contains('.') || inner.contains(",-");
+    let separators = [";", "/", "，", ", ", ",", " "].into_iter();
+    separators.filter(|it| *it != "," || is_comma_clear).find_map(|separator| {
+        let mut parts = inner.split(separator).map(str::trim).filter(|part| !part.is_empty());
+        let mut numbers = Numbers::default();
+        let latitude = numbers.degrees(parts.next()?, Field::Latitude).ok()?;
+        let longitude = numbers.degrees(parts.next()?, Field::Longitude).ok()?;
+        let height = parts.next().map(|part| numbers.parse(part, false)).transpose().ok()?;
+        let pair = Some(Event::PairInText);
+        parts.next().is_none().then_some(Point {
+            longitude,
+            latitude,
+            height,
+            has_more: false,
+            pair,
+        })
     })
 }
 
 /// `POINT (8.54 47.37)`, with `Z`, `M` and `SRID=4326;` as PostGIS and GDAL write them.
 fn wkt(text: &str, line: u64, mapping: &Mapping) -> Result<Point, Fault> {
-    let wrong =
-        || Fault::row(format!("{} is not a point such as POINT (8.54 47.37)", quoted(text)));
+    let wrong = || {
+        Fault::row(format!(
+            "{} is not a point such as POINT (8.54 47.37) or 47.37, 8.54",
+            quoted(text)
+        ))
+    };
     let upper = text.trim().to_ascii_uppercase();
     let mut rest = upper.as_str();
     if let Some((code, after)) = rest.strip_prefix("SRID=").and_then(|it| it.split_once(';')) {

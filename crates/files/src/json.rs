@@ -5,37 +5,56 @@
 
 mod scan;
 mod document;
+mod list;
 mod object;
 
 use self::document::{Document, LISTS};
+use self::list::List;
 use self::scan::{Scanned, Scanner, too_deep};
 use crate::RECORD_BYTES_MAX;
+use crate::columns::Columns;
 use crate::error::{Error, Fault};
 use crate::findings::Findings;
-use crate::options::Mapping;
+use crate::layout::Clues;
 use crate::text::{Text, is_padding, lines};
 use crate::value::{Record, members};
 
 /// Reads the records of JSON text.
 pub(crate) struct Json {
-    /// `None` if each line is a record.
-    document: Option<Document>,
+    container: Container,
     record: Vec<u8>,
 }
 
+enum Container {
+    /// Each line is a record.
+    Lines,
+    Document(Document),
+    /// The records are in the list at one path.
+    List(List),
+}
+
 impl Json {
-    pub(crate) fn new(is_by_line: bool) -> Self {
-        Self { document: (!is_by_line).then(Document::default), record: Vec::new() }
+    /// `list` is the path of the records, if it is known.
+    pub(crate) fn new(is_by_line: bool, list: Option<&str>) -> Self {
+        let container = match list {
+            Some(path) => Container::List(List::new(path)),
+            None if is_by_line => Container::Lines,
+            None => Container::Document(Document::default()),
+        };
+        Self { container, record: Vec::new() }
     }
 
     /// Reads the next record, and returns its line.
     pub(crate) fn advance(
         &mut self,
         text: &mut Text<'_>,
-        mapping: &Mapping,
+        columns: &Columns<'_>,
+        clues: &mut Clues,
     ) -> Result<Option<u64>, Error> {
-        if let Some(document) = &mut self.document {
-            return document.advance(text, mapping, &mut self.record);
+        match &mut self.container {
+            Container::Lines => {}
+            Container::Document(it) => return it.advance(text, columns, clues, &mut self.record),
+            Container::List(it) => return it.advance(text, columns, clues, &mut self.record),
         }
         loop {
             let line = text.line;
@@ -53,23 +72,48 @@ impl Json {
         &self,
         text: &Text<'_>,
         line: u64,
-        mapping: &Mapping,
+        columns: &Columns<'_>,
         findings: &mut Findings,
     ) -> Result<Record<'_>, Fault> {
-        if self.document.is_some() && RECORD_BYTES_MAX < self.record.len() {
+        let record = self.parse(text, line, columns, findings);
+        let (clues, json) = (&mut findings.clues, self.record.trim_ascii());
+        clues.records += 1;
+        let is_early = !clues.has_position && clues.records <= list::ITEMS_MAX as u64;
+        match &self.container {
+            _ if record.as_ref().is_ok_and(|it| it.is_feature) => clues.is_collection = true,
+            Container::Lines if clues.records == 1 => {
+                list::find("", json, columns, &mut clues.outer_lists);
+            }
+            Container::Document(document) if is_early => {
+                if let Some(path) = document.list_path() {
+                    list::find(path, json, columns, &mut clues.inner_lists);
+                }
+            }
+            Container::Lines | Container::Document(_) | Container::List(_) => {}
+        }
+        record
+    }
+
+    fn parse(
+        &self,
+        text: &Text<'_>,
+        line: u64,
+        columns: &Columns<'_>,
+        findings: &mut Findings,
+    ) -> Result<Record<'_>, Fault> {
+        let is_by_line = matches!(self.container, Container::Lines);
+        if !is_by_line && RECORD_BYTES_MAX < self.record.len() {
             return Err(Fault::hinted(
                 "the record is longer than 1 MiB",
-                format!("a list of records must be at the top, or under {}", LISTS.join(", ")),
+                "if it holds a list of rows, name that: --list NAME",
             ));
         }
         let json = str::from_utf8(&self.record).map_err(|_| text.undecodable())?;
         let json = json.trim_matches(is_padding);
-        if self.document.is_none()
-            && let Scanned::TooDeep(_) = Scanner::default().scan(json.as_bytes())
-        {
+        if is_by_line && let Scanned::TooDeep(_) = Scanner::default().scan(json.as_bytes()) {
             return Err(Fault::row(too_deep()));
         }
-        object::record(json, line, mapping, findings)
+        object::record(json, line, columns, findings)
     }
 }
 
@@ -83,7 +127,8 @@ pub(crate) fn looks_like_json(head: &[u8]) -> bool {
 }
 
 /// Whether a text that should have one record on each line does, judging by its first lines.
-pub(crate) fn is_by_line(head: &[u8], mapping: &Mapping) -> bool {
+pub(crate) fn is_by_line(head: &[u8], columns: &Columns<'_>) -> bool {
+    let mapping = columns.mapping;
     let lines = lines(head).map(String::from_utf8_lossy);
     let mut lines = lines.filter(|line| !line.chars().all(is_padding));
     let (Some(first), second) = (lines.next(), lines.next()) else { return true };
@@ -93,8 +138,13 @@ pub(crate) fn is_by_line(head: &[u8], mapping: &Mapping) -> bool {
     let has_list = LISTS.iter().any(|name| first.contains(&format!("\"{name}\"")));
     let is_collection = first.contains("\"FeatureCollection\"");
     let is_open = Scanner::default().scan(first.as_bytes()) == Scanned::Open;
+    let mut lists = std::collections::BTreeSet::new();
+    if is_open && second.is_none() {
+        list::find("", first.as_bytes(), columns, &mut lists);
+    }
     // An open first line with a whole record below it is a damaged record.
     let goes_on = first.ends_with(['{', '['])
+        || !lists.is_empty()
         || second.is_some_and(|second| !second.trim_start_matches(is_padding).starts_with('{'));
     let is_document = match first.as_bytes().first() {
         Some(b'[') => looks_like_json(first.as_bytes()),

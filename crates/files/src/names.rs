@@ -40,6 +40,8 @@ pub(crate) enum Rank {
     Height,
     /// A name that other programs use.
     Usual,
+    /// A longer name with a word of another language in it.
+    Partial,
 }
 
 /// The names that are fields in an export; `export` writes no property under one of them. The first of
@@ -89,6 +91,21 @@ const PREFIXES: [&str; 13] = [
 const LATITUDES: [&str; 5] = ["latitude", "lat", "latitud", "latitudine", "breitengrad"];
 const LONGITUDES: [&str; 7] =
     ["longitude", "lon", "lng", "long", "longitud", "longitudine", "längengrad"];
+/// Latitude and longitude in Japanese, Chinese, Korean, Russian and Ukrainian, Dutch, German, the Nordic
+/// languages, Polish, Czech and Turkish, as a [`key`]. Words that also mean width and length are not here.
+#[rustfmt::skip]
+const TRANSLATIONS: [(Field, &[&str]); 2] = [
+    (Field::Latitude, &[
+        "緯度", "纬度", "北緯", "北纬", "위도", "широта", "breedtegraad", "noorderbreedte",
+        "geografischebreite", "geographischebreite", "breddgrad", "breddegrad", "leveysaste",
+        "szerokośćgeograficzna", "zeměpisnášířka", "enlem",
+    ]),
+    (Field::Longitude, &[
+        "経度", "经度", "經度", "東経", "东经", "東經", "경도", "долгота", "довгота", "lengtegraad",
+        "oosterlengte", "geografischelänge", "geographischelänge", "längdgrad", "lengdegrad",
+        "længdegrad", "pituusaste", "długośćgeograficzna", "zeměpisnádélka", "boylam",
+    ]),
+];
 const HEIGHTS: [&str; 7] =
     ["height", "altitude", "alt", "elevation", "elev", "ele", "ellipsoidalheight"];
 const DEGREES: [&str; 7] = ["", "deg", "degrees", "dd", "decimal", "decimaldegrees", "wgs84"];
@@ -152,6 +169,15 @@ pub(crate) fn claim(name: &str) -> Option<(Field, Rank)> {
         _ => return None,
     };
     Some((field, Rank::Usual))
+}
+
+/// The coordinate that a name stands for in another language, such as `緯度` or `위도(WGS84)`.
+pub(crate) fn translated(name: &str) -> Option<(Field, Rank)> {
+    let key = key(name);
+    let has = |words: &[&str]| words.iter().any(|word| key.contains(word));
+    let mut found = TRANSLATIONS.iter().filter(|(_, words)| has(words));
+    let (field, words) = found.next().filter(|_| found.next().is_none())?;
+    Some((*field, if words.contains(&key.as_str()) { Rank::Usual } else { Rank::Partial }))
 }
 
 /// Whether a name is `alias`. Many files mean a nickname by it, so it is a field only in an export.

@@ -32,6 +32,11 @@ pub enum FileFormat {
     Geojson,
     /// One JSON object, or one GeoJSON feature, on each line.
     Ndjson,
+    /// The placemarks of KML or KMZ.
+    #[value(alias = "kmz")]
+    Kml,
+    /// The waypoints of GPX.
+    Gpx,
 }
 
 /// How bytes become records. The default detects what can be detected.
@@ -74,6 +79,12 @@ pub struct Mapping {
     pub swaps_lat_lon: bool,
     /// Whether coordinates are WGS84 whatever the file says.
     pub ignores_crs: bool,
+    /// The path of the list of rows in JSON, or the kind of points in GPX.
+    pub list: Option<String>,
+    /// Numbers that stand for an unknown height.
+    pub no_data_heights: Vec<String>,
+    /// Whether rows change the anchors that have their aliases. A row without an alias is then bad.
+    pub updates: bool,
 }
 
 /// What stands between the whole part of a number and its fraction.
@@ -103,8 +114,15 @@ impl FileFormat {
             "tsv" | "tab" => Some(Self::Tsv),
             "geojson" | "json" => Some(Self::Geojson),
             "ndjson" | "jsonl" | "geojsonl" | "geojsons" | "geojsonseq" => Some(Self::Ndjson),
+            "kml" | "kmz" => Some(Self::Kml),
+            "gpx" => Some(Self::Gpx),
             _ => None,
         }
+    }
+
+    /// Whether a [`Writer`](crate::Writer) writes it.
+    pub fn is_written(self) -> bool {
+        !matches!(self, Self::Kml | Self::Gpx)
     }
 }
 
@@ -143,6 +161,8 @@ impl Options {
             FileFormat::Csv | FileFormat::Tsv => "Csv",
             FileFormat::Geojson => "Geojson",
             FileFormat::Ndjson => "Ndjson",
+            FileFormat::Kml => "Kml",
+            FileFormat::Gpx => "Gpx",
         };
         let Mapping { columns, properties, tags, keeps_ids, keep, drop, .. } = &self.mapping;
         let (unused, named): (Vec<_>, Vec<_>) = columns.iter().partition(|it| it.1.is_empty());
@@ -166,6 +186,8 @@ impl Options {
             ("header", dialect.header.clone()),
             ("plain-quotes", flag(dialect.plain_quotes)),
             ("ragged-rows", flag(dialect.ragged_rows)),
+            ("list", mapping.list.clone()),
+            ("no-data-height", list(&mapping.no_data_heights)),
         ];
         text.extend(others.into_iter().filter_map(|(name, it)| Some(format!(" {name}={}", it?))));
         text

@@ -10,21 +10,25 @@ use anchorhold_proto::v1;
 use encoding_rs::WINDOWS_1252;
 
 use crate::anchor::Anchors;
-use crate::bytes::Bytes;
+use crate::bytes::{Bytes, CONVERT};
 use crate::columns::Columns;
+use crate::coverage::Coverage;
 use crate::error::{Error, Fault, quoted, shown};
 use crate::findings::Column;
 use crate::json::{self, Json};
+use crate::layout::Layout;
 use crate::names::Field;
 use crate::number::{Marks, Numbers};
 use crate::options::{FileFormat, Options};
 use crate::table::Table;
 use crate::text::Text;
+use crate::xml::{self, Xml};
 
 /// Bytes by which the format is told.
 const HEAD_BYTES: usize = 64 << 10;
-/// Passes of a survey, at most. One each may be needed for the encoding and for every rank of a name.
-const PASSES_MAX: usize = 8;
+/// Passes of a survey, at most. One each may be needed for the encoding, the list, the position and every
+/// rank of a name.
+const PASSES_MAX: usize = 10;
 
 /// One row of a file.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,6 +44,7 @@ pub struct Row {
 pub struct Plan {
     is_windows_1252: bool,
     marks: Marks,
+    layout: Layout,
     /// Names of optional fields that never hold such a value.
     misnamed: BTreeSet<String>,
 }
@@ -81,7 +86,11 @@ pub fn survey<'a, T>(
         let mut next = plan.clone();
         if reader.text.is_not_utf8() {
             next.is_windows_1252 = true;
-        } else if visited.is_ok() {
+        } else {
+            let clues = &reader.anchors.findings.clues;
+            next.layout = plan.layout.next(clues, options, visited.is_ok())?;
+        }
+        if next == plan && visited.is_ok() {
             let Anchors { numbers, findings, .. } = &reader.anchors;
             if numbers.has_asked && numbers.seen.comma {
                 next.marks = numbers.seen;
@@ -102,6 +111,7 @@ pub fn survey<'a, T>(
 /// The rows of a file, in its order. After an error there are no more.
 pub struct Reader<'a> {
     options: &'a Options,
+    plan: &'a Plan,
     format: FileFormat,
     text: Text<'a>,
     records: Records<'a>,
@@ -113,6 +123,7 @@ enum Records<'a> {
     Header,
     Table(Table<'a>),
     Json(Json),
+    Xml(Xml),
     Ended,
 }
 
@@ -127,12 +138,25 @@ impl<'a> Reader<'a> {
         plan: &'a Plan,
     ) -> Result<Self, Error> {
         let columns = Columns::new(&options.mapping, &plan.misnamed)?;
+        let columns = columns.with(plan.layout.fallback.clone());
         let numbers = Numbers::new(options.mapping.decimal_mark, plan.marks);
         let encoding = options.dialect.encoding.or(plan.is_windows_1252.then_some(WINDOWS_1252));
         let mut text = Text::new(Bytes::new(input)?, encoding)?;
+        let is_archive = text.bytes.archive().is_some();
         let head = text.peek(HEAD_BYTES)?;
-        refuse_markup(head)?;
-        let format = match options.format {
+        let markup = markup_format(head)?;
+        let format = match markup.or(options.format) {
+            format
+                if markup.is_none()
+                    && (is_archive || format.is_some_and(|it| !it.is_written())) =>
+            {
+                if head.trim_ascii().is_empty() {
+                    return Err(Error::Malformed("the file is empty, and so not XML".to_owned()));
+                }
+                let start = quoted(String::from_utf8_lossy(head).trim());
+                let problem = format!("the file is neither KML nor GPX; it begins with {start}");
+                return Err(Error::Malformed(problem));
+            }
             Some(FileFormat::Geojson)
                 if head.len() < HEAD_BYTES && head.trim_ascii().is_empty() =>
             {
@@ -140,17 +164,20 @@ impl<'a> Reader<'a> {
             }
             Some(format) => format,
             None if !json::looks_like_json(head) => FileFormat::Csv,
-            None if json::is_by_line(head, &options.mapping) => FileFormat::Ndjson,
+            None if json::is_by_line(head, &columns) => FileFormat::Ndjson,
             None => FileFormat::Geojson,
         };
+        let list = options.mapping.list.as_deref().or(plan.layout.list.as_deref());
         let records = match format {
-            FileFormat::Csv | FileFormat::Tsv => Records::Header,
-            FileFormat::Geojson => Records::Json(Json::new(false)),
-            FileFormat::Ndjson => {
-                Records::Json(Json::new(json::is_by_line(head, &options.mapping)))
+            FileFormat::Csv | FileFormat::Tsv | FileFormat::Kml if list.is_some() => {
+                return Err(Error::unsettled("--list is for JSON and GPX", "leave it out"));
             }
+            FileFormat::Kml | FileFormat::Gpx => Records::Xml(Xml::new(format, &options.mapping)?),
+            FileFormat::Csv | FileFormat::Tsv => Records::Header,
+            FileFormat::Geojson => Records::Json(Json::new(false, list)),
+            FileFormat::Ndjson => Records::Json(Json::new(json::is_by_line(head, &columns), list)),
         };
-        Ok(Self { options, format, text, records, anchors: Anchors::new(columns, numbers) })
+        Ok(Self { options, plan, format, text, records, anchors: Anchors::new(columns, numbers) })
     }
 
     /// SHA-256 of the unpacked bytes read so far and of the options. At the end of the file it is equal
@@ -159,13 +186,19 @@ impl<'a> Reader<'a> {
         self.text.bytes.digest(&self.options.fingerprint(self.format))
     }
 
+    /// What the last row names, for [`Mapping::updates`](crate::Mapping::updates).
+    pub fn coverage(&self) -> &Coverage {
+        &self.anchors.coverage
+    }
+
     fn read_row(&mut self) -> Result<Option<Row>, Error> {
-        let Self { options, text, anchors, .. } = self;
+        let Self { options, plan, text, anchors, .. } = self;
         let (line, record) = match &mut self.records {
             Records::Ended => return Ok(None),
             Records::Header => {
                 let Anchors { columns, findings, .. } = anchors;
-                let table = Table::open(text, &options.dialect, columns, findings)?;
+                let table = Table::open(text, &options.dialect, columns, findings);
+                let table = table.map_err(|error| with_encoding(error, text, plan))?;
                 table.names().iter().for_each(|name| findings.note_name(name));
                 self.records = Records::Table(table);
                 return self.read_row();
@@ -175,8 +208,14 @@ impl<'a> Reader<'a> {
                 (line, table.record(text))
             }
             Records::Json(json) => {
-                let Some(line) = json.advance(text, &options.mapping)? else { return Ok(None) };
-                (line, json.record(text, line, &options.mapping, &mut anchors.findings))
+                let Anchors { columns, findings, .. } = anchors;
+                let next = json.advance(text, columns, &mut findings.clues)?;
+                let Some(line) = next else { return Ok(None) };
+                (line, json.record(text, line, columns, findings))
+            }
+            Records::Xml(xml) => {
+                let Some(line) = xml.advance(text)? else { return Ok(None) };
+                (line, xml.record(text, &mut anchors.findings))
             }
         };
         let anchor = match record.and_then(|record| anchors.anchor(&record, line)) {
@@ -194,8 +233,11 @@ impl<'a> Reader<'a> {
         misnamed: &BTreeMap<String, (Field, String)>,
     ) -> Result<Survey, Error> {
         let Anchors { numbers, findings, .. } = &self.anchors;
-        findings.check_wanted()?;
-        let mut notices = Vec::new();
+        findings.check_wanted().map_err(|error| with_encoding(error, &self.text, &plan))?;
+        let mut notices = plan.layout.notices(&findings.clues, self.options);
+        if let Records::Xml(xml) = &self.records {
+            notices.extend(xml.notices(self.text.bytes.archive()));
+        }
         if plan.is_windows_1252 {
             let sample = quoted(self.text.sample.as_deref().unwrap_or_default());
             notices.push(format!(
@@ -234,17 +276,38 @@ impl Iterator for Reader<'_> {
     }
 }
 
-fn refuse_markup(head: &[u8]) -> Result<(), Error> {
+/// Adds to an error about names that they may be garbled.
+fn with_encoding(error: Error, text: &Text<'_>, plan: &Plan) -> Error {
+    const FLAG: &str = "name its encoding, such as --encoding shift_jis, gbk or windows-1251";
+    let cause = match plan.is_windows_1252 {
+        true => "The file is not UTF-8, and was read as Windows-1252".to_owned(),
+        false if text.has_malformed() => format!("The file is not {} text", text.encoding().name()),
+        false => return error,
+    };
+    match error {
+        Error::Malformed(problem) => Error::Malformed(format!("{problem}. {cause}: {FLAG}")),
+        Error::Unsettled { problem, next } if !next.contains("--encoding") => {
+            Error::unsettled(format!("{problem}. {cause}"), format!("{FLAG}; or {next}"))
+        }
+        Error::Unsettled { .. } | Error::Io(_) => error,
+    }
+}
+
+/// KML or GPX, whatever the file's name says. Refuses other markup.
+fn markup_format(head: &[u8]) -> Result<Option<FileFormat>, Error> {
+    if let Some(format) = xml::format_of(head) {
+        return Ok(Some(format));
+    }
     let start = head.trim_ascii_start();
     let begins = |word: &&str| {
         start.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
     };
     let problem = if ["<!doctype html", "<html"].iter().any(begins) {
-        "the file is a web page; its download may have failed"
+        "the file is a web page; its download may have failed".to_owned()
     } else if ["<?xml", "<kml", "<gpx", "<osm"].iter().any(begins) {
-        "the file is XML; convert KML, GPX or OSM data: ogr2ogr -f GeoJSON out.geojson FILE"
+        format!("the file is XML, but neither KML nor GPX; if it is GML or OSM data, {CONVERT}")
     } else {
-        return Ok(());
+        return Ok(None);
     };
-    Err(Error::Malformed(problem.to_owned()))
+    Err(Error::Malformed(problem))
 }

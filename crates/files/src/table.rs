@@ -36,7 +36,7 @@ impl<'a> Table<'a> {
     pub(crate) fn open(
         text: &mut Text<'_>,
         dialect: &'a Dialect,
-        columns: &Columns<'_>,
+        columns: &mut Columns<'_>,
         findings: &mut Findings,
     ) -> Result<Self, Error> {
         let header = Header::read(text, dialect, columns, findings)?;

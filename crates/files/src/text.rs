@@ -1,6 +1,6 @@
 //! The text of a file as UTF-8, and the number of the line that is being read.
 //!
-//! A byte-order mark decides the encoding; without one the caller does. Bytes that are not of the
+//! A byte-order mark decides the encoding; without one the caller does, or an XML declaration. Bytes that are not of the
 //! encoding come out as [`UNDECODABLE`], which is no UTF-8, so that only their record is bad. A line
 //! ends with LF, CRLF or CR.
 
@@ -46,6 +46,7 @@ impl<'a> Text<'a> {
             _ => None,
         };
         let known = Encoding::for_bom(&chunk).map(|(marked, _)| marked).or(encoding).or(unmarked);
+        let known = known.or_else(|| crate::xml::declared_encoding(&chunk));
         let mut text = Self {
             bytes,
             decoder: known.unwrap_or(UTF_8).new_decoder_with_bom_removal(),
@@ -72,6 +73,11 @@ impl<'a> Text<'a> {
     /// here and there by chance; a file with more of that is UTF-8 with damaged rows.
     pub(crate) fn is_not_utf8(&self) -> bool {
         self.is_guessed && self.non_ascii * 10 < self.malformed
+    }
+
+    /// Whether any bytes so far were not of the encoding.
+    pub(crate) fn has_malformed(&self) -> bool {
+        self.malformed != 0
     }
 
     /// The fault of a record that holds [`UNDECODABLE`].

@@ -50,7 +50,7 @@ impl<'a> Writer<'a> {
     /// Writes what precedes the anchors.
     ///
     /// # Errors
-    /// If `out` cannot be written.
+    /// If `out` cannot be written, or the format is one that is only read.
     pub fn begin(format: FileFormat, out: &'a mut (dyn Write + Send)) -> io::Result<Self> {
         let mut writer = Self { format, out, count: 0 };
         match format {
@@ -59,6 +59,7 @@ impl<'a> Writer<'a> {
                 writer.out.write_all(b"{\"type\": \"FeatureCollection\", \"features\": [")?;
             }
             FileFormat::Ndjson => {}
+            FileFormat::Kml | FileFormat::Gpx => return Err(io::ErrorKind::Unsupported.into()),
         }
         Ok(writer)
     }
@@ -78,6 +79,7 @@ impl<'a> Writer<'a> {
                 self.out.write_all(if self.count == 0 { b"\n" } else { b",\n" })?;
                 serde_json::to_writer(&mut self.out, &feature(record)?)?;
             }
+            FileFormat::Kml | FileFormat::Gpx => return Err(io::ErrorKind::Unsupported.into()),
         }
         self.count += 1;
         Ok(())

@@ -33,6 +33,8 @@ pub const AUTHORIZATION: &str = "authorization";
 pub const SECRET_BYTES_MIN: usize = 16;
 /// Bytes of a key id or a secret, at most.
 pub const PART_BYTES_MAX: usize = 128;
+/// Bytes of a token, at most.
+const TOKEN_BYTES_MAX: usize = 12 << 10;
 
 impl<'a> Credential<'a> {
     /// Reads a key; `None` if it has no key's form.
@@ -68,6 +70,19 @@ pub fn token_of_metadata(metadata: &MetadataMap) -> Option<&str> {
     // Base64 of `{` and a quote, space or line break.
     bearer(metadata.get(AUTHORIZATION)?)
         .filter(|text| text.starts_with("ey") || text.starts_with("ew"))
+}
+
+/// Checks a token's length. Clients do it too: HTTP/2 refuses a very long header without a reason.
+///
+/// # Errors
+/// CREDENTIAL_INVALID.
+pub fn check_token_length(token: &str) -> Result<(), Failure> {
+    if TOKEN_BYTES_MAX < token.len() {
+        let message =
+            "the token is longer than 12 KiB: have its issuer leave out claims, such as groups";
+        return Err(Failure::new(Reason::CredentialInvalid, message));
+    }
+    Ok(())
 }
 
 fn bearer(value: &AsciiMetadataValue) -> Option<&str> {

@@ -11,6 +11,8 @@ pub(crate) mod key_sets;
 mod oidc;
 pub(crate) mod own;
 mod provider;
+mod roles;
+mod signing_key;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +20,7 @@ use std::sync::Arc;
 
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::CatalogState;
+use anchorhold_proto::credential::check_token_length;
 use anchorhold_proto::{Failure, Reason};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
@@ -29,8 +32,6 @@ pub(crate) use self::fetch::check_url;
 use self::key_sets::{KeySet, KeySets};
 use crate::auth::{self, Grant};
 
-/// Bytes of a token, at most.
-const TOKEN_BYTES_MAX: usize = 12 << 10;
 /// Bytes of a subject, at most, as in OpenID Connect Core section 2.
 pub(crate) const SUBJECT_BYTES_MAX: usize = 255;
 /// Verified tokens that are remembered, at most: about 25 MB.
@@ -73,9 +74,7 @@ impl Verifier {
         token: &str,
         now: Timestamp,
     ) -> Result<Arc<Grant>, Failure> {
-        if TOKEN_BYTES_MAX < token.len() {
-            return Err(invalid("the token is longer than 12 KiB"));
-        }
+        check_token_length(token)?;
         let digest = auth::digest(token.as_bytes());
         let cached = self.cache.lock().get(&digest).cloned();
         let verified = match cached.filter(|verified| verified.is_trusted(catalog)) {
@@ -110,7 +109,7 @@ impl Verifier {
             .map_err(|_| invalid("the token is no JWT, or is not signed"))?;
         // Unverified, and used only to choose the key.
         let claims: oidc::Claims = jsonwebtoken::dangerous::insecure_decode_claims(token)
-            .map_err(|_| invalid("the token is no JWT with `iss`, `aud`, `sub` and `exp`"))?;
+            .map_err(|_| invalid("the token is no JWT with `iss`, `sub` and `exp`"))?;
         if claims.iss == own::ISSUER {
             own::verify(catalog, token, &header)
         } else {
@@ -134,18 +133,21 @@ impl Verified {
     }
 }
 
-/// Checks a token's signature, issuer and audience. Times are left to the node's own clock.
+/// Checks a token's signature, issuer and audience, or that it has none. Times are left to the node's own clock.
 fn decode<Claims: DeserializeOwned>(
     token: &str,
     (algorithm, key): (Algorithm, &DecodingKey),
     issuer: &str,
-    audience: &str,
+    audience: Option<&str>,
 ) -> Result<Claims, Failure> {
     let mut validation = Validation::new(algorithm);
     validation.validate_exp = false;
     validation.set_issuer(&[issuer]);
-    validation.set_audience(&[audience]);
-    validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
+    validation.set_required_spec_claims(&["iss", "sub", "exp"]);
+    if let Some(audience) = audience {
+        validation.set_audience(&[audience]);
+        validation.required_spec_claims.insert("aud".to_owned());
+    }
     let decoded = jsonwebtoken::decode(token, key, &validation).map_err(|error| {
         if matches!(error.kind(), ErrorKind::InvalidSignature) {
             invalid("the token's signature is wrong")

@@ -87,7 +87,7 @@ impl Bundle {
     /// Skips sections that are no certificates. `origin` names the text in errors.
     pub(crate) fn parse(origin: &Path, pem: &[u8]) -> Result<Self, TlsError> {
         // The parser's own errors quote lines, which may be those of a key.
-        let der: Vec<_> = CertificateDer::pem_slice_iter(pem)
+        let der: Vec<_> = CertificateDer::pem_slice_iter(pem_text(pem).as_bytes())
             .collect::<Result<_, _>>()
             .map_err(|_| TlsError::new(origin, "the PEM text is damaged or incomplete"))?;
         if der.is_empty() {
@@ -98,6 +98,21 @@ impl Bundle {
             .ok_or_else(|| TlsError::new(origin, "a certificate is not valid X.509"))?;
         Ok(Self { der, certificates })
     }
+}
+
+/// The text of a PEM file in UTF-8 or UTF-16, without byte-order marks: also without those in the middle,
+/// where files were joined. PEM is ASCII, so all other bytes can be dropped.
+pub fn pem_text(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .filter(|byte| byte.is_ascii() && **byte != 0)
+        .map(|byte| char::from(*byte))
+        .collect()
+}
+
+/// Whether `der` is a certificate without extensions, as each of X.509 version 1 is.
+pub(crate) fn lacks_extensions(der: &[u8]) -> bool {
+    x509_parser::parse_x509_certificate(der).is_ok_and(|(_, it)| it.extensions().is_empty())
 }
 
 /// Trusts these certificates as CAs.

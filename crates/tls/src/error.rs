@@ -2,8 +2,10 @@
 
 use std::error::Error;
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 
+use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError};
 
 /// Why certificates or keys cannot be used. Never quotes a key.
@@ -40,6 +42,16 @@ enum Cause {
 /// What a node certificate is, for those who present another.
 pub(crate) const NODE_USAGE: &str =
     "its extended key usage must name both serverAuth and clientAuth";
+
+pub(crate) const NO_EXTENSIONS: &str = "has no extensions, as with X.509 version 1: issue one with a \
+    subjectAltName for its hosts and, for a node, extendedKeyUsage=serverAuth,clientAuth";
+
+pub(crate) fn address_as_dns_name(address: IpAddr) -> String {
+    format!(
+        "has the address {address} as a DNS name, but it must be an IP name: issue one with \
+         subjectAltName=IP:{address} in place of DNS:{address}"
+    )
+}
 
 impl HandshakeError {
     /// The handshake error among the sources of `error`, if there is one.
@@ -136,6 +148,18 @@ fn describe_certificate(error: &CertificateError) -> String {
             "the other side's certificate is not signed by a trusted CA: put the cluster's CA \
              certificate into the CA file"
                 .to_owned()
+        }
+        CertificateError::NotValidForNameContext {
+            expected: ServerName::IpAddress(address),
+            presented,
+        } if presented.contains(&format!("DnsName(\"{}\")", IpAddr::from(*address))) => {
+            format!("the other side's certificate {}", address_as_dns_name((*address).into()))
+        }
+        // rustls has no variant for it.
+        CertificateError::Other(other)
+            if format!("{other:?}").contains("UnsupportedCertVersion") =>
+        {
+            format!("the other side's certificate {NO_EXTENSIONS}")
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("{error}: connect to a host that it names, or issue one that names this host")

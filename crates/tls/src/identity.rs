@@ -1,5 +1,6 @@
 //! A certificate chain with its private key, checked before anybody is shown it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -10,8 +11,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use crate::certificate::Bundle;
+use crate::certificate::{Bundle, lacks_extensions, pem_text};
 use crate::connector::server_name;
+use crate::error::{NO_EXTENSIONS, address_as_dns_name};
 use crate::watched::File;
 use crate::{Certificate, TlsError, provider};
 
@@ -33,7 +35,7 @@ impl Identity {
         let Bundle { der, certificates } = Bundle::parse(cert_file, cert_pem)?;
         let leaf = certificates[0].clone();
         let wrong = |problem| TlsError::new(cert_file, problem);
-        let key = PrivateKeyDer::from_pem_slice(key_pem).map_err(|_| {
+        let key = PrivateKeyDer::from_pem_slice(pem_text(key_pem).as_bytes()).map_err(|_| {
             TlsError::new(
                 key_file,
                 "no unencrypted PEM private key found (PKCS #8, PKCS #1 or SEC1)",
@@ -43,7 +45,11 @@ impl Identity {
             let supported = "RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519";
             TlsError::new(key_file, format!("the key is damaged or unsupported: use {supported}"))
         })?;
-        let parsed = ParsedCertificate::try_from(&der[0])
+        let parsed = ParsedCertificate::try_from(&der[0]);
+        if lacks_extensions(&der[0]) && (parsed.is_err() || !hosts.is_empty()) {
+            return Err(wrong(format!("the certificate {NO_EXTENSIONS}")));
+        }
+        let parsed = parsed
             .map_err(|error| wrong(format!("the certificate cannot be used for TLS: {error}")))?;
         if key.public_key().is_some_and(|public| public != parsed.subject_public_key_info()) {
             return Err(wrong(format!(
@@ -53,6 +59,11 @@ impl Identity {
         }
         check_validity(&leaf).map_err(wrong)?;
         if let Some(host) = hosts.iter().find(|host| !names(&der[0], host)) {
+            if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>()
+                && leaf.hosts.iter().any(|name| name.parse() == Ok(address))
+            {
+                return Err(wrong(format!("the certificate {}", address_as_dns_name(address))));
+            }
             return Err(wrong(format!(
                 "this node advertises the host {host}, but the certificate's subject alternative \
                  names are {:?}: issue one for {host}, or set `client_advertised` and \

@@ -378,3 +378,62 @@ fn a_certificate_expires_soon_in_its_last_30_days_or_its_last_third() {
         );
     }
 }
+
+#[test]
+fn files_may_have_byte_order_marks_also_where_they_were_joined() {
+    let (ca, other) = (authority("ca"), authority("other"));
+    let issued = issue(&ca);
+    let encodings: [fn(&str) -> Vec<u8>; 3] = [
+        |text| text.into(),
+        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ];
+    for encode in encodings {
+        let marked = |text: &str| encode(&format!("\u{feff}{}", text.replace('\n', "\r\n")));
+        let files = Files::new(&issued, &[]);
+        let NodeSettings { cert_file, key_file, ca_file, .. } = files.settings();
+        std::fs::write(cert_file, marked(&issued.certificate_pem)).unwrap();
+        std::fs::write(key_file, marked(&issued.key_pem)).unwrap();
+        std::fs::write(&ca_file, [&other, &ca].map(|it| marked(&it.certificate_pem())).concat())
+            .unwrap();
+        assert_eq!(Certificate::read_all(&ca_file).unwrap().len(), 2);
+        assert_eq!(files.load().certificates().ca.subject, "CN=ca");
+    }
+}
+
+/// What `openssl x509 -req` of OpenSSL 3.0 makes without `-extfile`.
+const VERSION_1: &str = "-----BEGIN CERTIFICATE-----
+MIHUMIGHAhRnNF/AggTe9YyPwbYbHvMbon6KzjAFBgMrZXAwDDEKMAgGA1UEAwwB
+YTAgFw0yNjEyMjgyMzE3MjlaGA8yMTI2MTIwNDIzMTcyOVowDDEKMAgGA1UEAwwB
+YTAqMAUGAytlcAMhAAL4M9vhhnQLCs+3IS1rC3OzauEbJCxxLDqeCvFowEgBMAUG
+AytlcANBAK+vHuaptXpePD+KqIWwLIc7pwxyvT0QJ/rwCXiLe9Z0rzlOM4Ju8KEl
+HCfRBY1IMRtjwg0699U/tEcRFYKnEAA=
+-----END CERTIFICATE-----
+";
+
+#[tokio::test]
+async fn an_address_as_a_dns_name_and_a_certificate_without_extensions_are_explained() {
+    let (ca, key) = (authority("ca"), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
+    params.subject_alt_names.push(rcgen::SanType::DnsName("127.0.0.1".try_into().unwrap()));
+    params.extended_key_usages = vec![ServerAuth, ClientAuth];
+    let certificate_pem = params.signed_by(&key, &issuer(&ca)).unwrap().pem();
+    let files = Files::new(&Issued { certificate_pem, key_pem: key.serialize_pem() }, &[&ca]);
+    let at_address = || {
+        let settings = NodeSettings { peer_host: "127.0.0.1".to_owned(), ..files.settings() };
+        NodeTls::load(settings).err().unwrap().to_string()
+    };
+    let node = files.load();
+    for problem in [at_address(), link(&node, &node, "127.0.0.1").await.err().unwrap()] {
+        assert!(problem.contains("as a DNS name") && problem.contains("IP:127.0.0.1"), "{problem}");
+    }
+    files.write("node.crt", VERSION_1);
+    let der = CertificateDer::from_pem_slice(VERSION_1.as_bytes()).unwrap();
+    let refused = rustls::server::ParsedCertificate::try_from(&der).err().unwrap();
+    for problem in [at_address(), HandshakeError::from(refused).to_string()] {
+        assert!(
+            problem.contains("no extensions") && problem.contains("subjectAltName"),
+            "{problem}"
+        );
+    }
+}

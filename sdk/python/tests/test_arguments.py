@@ -48,6 +48,14 @@ class Arguments(unittest.TestCase):
         ]
         self.check(cases)
 
+    def test_a_token_that_is_too_long_is_not_sent(self):
+        long = "ey" + "J" * 100_000
+        for token in (long, lambda: long):
+            with ah.Client(self.node.address, token=token) as client:
+                with self.assertRaisesRegex(ah.Unauthenticated, "longer than 12 KiB"):
+                    client.create_anchor(POSE)
+        self.assertEqual(self.node.requests, [])
+
     def test_a_bad_argument_is_named(self):
         client, create = self.client, self.client.create_anchor
         cases = [

@@ -133,3 +133,36 @@ async fn exports_and_checkpoints_of_every_release_are_imported_as_before() {
     shell.age_progress_file(1);
     assert!(shell.run("import -", b"lat,lon\n1,2\n", 5).1.contains("an earlier release"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edited_file_updates_its_anchors_once() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    let line = "import - --update --column alias=no";
+    let counts = |flags: &str, input: &[u8]| {
+        let result = shell.json(&format!("{line}{flags}"), input);
+        ["created", "updated", "unchanged"].map(|key| result[key].as_u64().unwrap())
+    };
+    let export = || shell.run("export", b"", 0).0;
+    let first = b"no,lat,lon,ele,tags,name,orientation\n1,1,180,30,t,a,\"[0,0,0.7071,0.7071]\"\n2,3,4,50,u,b,\n";
+    assert_eq!(counts("", first), [2, 0, 0]);
+    let before = export();
+    assert_eq!(counts("", first), [0, 0, 2]);
+
+    let edited = b"no,lat,lon,name\n1,1,180,a\n2,3.0001,4,c\n3,5,6,d\n";
+    assert_eq!(counts(" --dry-run", edited), [1, 1, 1]);
+    let (_, words) = shell.run(line, b"no,lat,lon,name\n1,1,180,z\n2,3.01,4,b\n4,7,8,e\n", 2);
+    assert!(words.contains("input:3: the row moves") && words.contains("drift limit"), "{words}");
+    assert_eq!(export(), before);
+
+    assert_eq!(counts("", edited), [1, 1, 1]);
+    let changed = shell.json("anchor get alias:2", b"");
+    let parts = ["latitude", "height_m", "tags", "properties"].map(|key| changed[key].clone());
+    assert_eq!(parts, [json!(3.0001), json!(50.0), json!(["u"]), json!({"name": "c"})]);
+    let after = export();
+    assert_eq!((counts("", edited), export()), ([0, 0, 3], after));
+    assert_eq!(
+        counts(" --skip-bad", b"no,lat,lon,name\n1,1,180,z\n2,3.01,4,b\n4,7,8,e\n"),
+        [1, 1, 0]
+    );
+}

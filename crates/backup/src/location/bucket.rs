@@ -156,9 +156,10 @@ fn no_retries() -> RetryConfig {
 
 fn certificates(path: &str) -> Result<Vec<Certificate>, BackupError> {
     let refused = |why: String| invalid(format!("cannot use AWS_CA_BUNDLE, {path}: {why}"));
-    let pem = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-    let found = Certificate::from_pem_bundle(pem).map_err(|error| refused(error.to_string()))?;
+    let mut pem = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
+    // PEM is ASCII: this drops byte-order marks and the high bytes of UTF-16.
+    pem.retain(|byte| byte.is_ascii() && *byte != 0);
+    let found = Certificate::from_pem_bundle(&pem).map_err(|error| refused(error.to_string()))?;
     if found.is_empty() {
         Err(refused("it holds no PEM certificate".to_owned()))
     } else {

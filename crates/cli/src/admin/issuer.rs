@@ -1,14 +1,16 @@
 //! `anchorhold account issuer set|list|remove`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anchorhold_client::{AdminClient, admin_v1};
 use anyhow::Context as _;
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum as _};
 use serde::Serialize;
 
 use super::account;
 use super::token::Role;
+use crate::context::exit::{Exit, Failure};
 use crate::context::{Context, output};
 
 #[derive(Subcommand, Debug)]
@@ -32,7 +34,7 @@ pub(super) struct IssuerId {
     account: String,
     /// The `iss` claim of its tokens
     url: String,
-    /// The `aud` claim of the tokens that are meant for this account
+    /// The `aud` claim of the tokens that are meant for this account, or the `client_id` of tokens without one
     #[arg(long)]
     audience: String,
 }
@@ -45,6 +47,10 @@ pub(super) struct SetArgs {
     /// The claim that holds reader, contributor or owner, such as roles or realm_access.roles
     #[arg(long, value_name = "CLAIM", group = "roles")]
     role_claim: Option<String>,
+    /// Give ROLE to tokens whose role claim holds VALUE; may be given several times. No other value gives
+    /// a role then, not even reader, contributor or owner
+    #[arg(long, value_name = "VALUE=ROLE", requires = "role_claim", value_parser = role_mapping)]
+    role_map: Vec<admin_v1::RoleMapping>,
     /// Role of a token that names no role [default: the token is rejected]
     #[arg(long, value_enum, value_name = "ROLE", group = "roles")]
     default_role: Option<Role>,
@@ -65,6 +71,7 @@ struct IssuerView {
     url: String,
     audience: String,
     role_claim: Option<String>,
+    role_map: BTreeMap<String, Role>,
     default_role: Option<Role>,
     jwks_url: Option<String>,
     has_own_ca: bool,
@@ -106,9 +113,28 @@ pub(super) async fn run(
     }
 }
 
+/// A value may have `=` in it, as the name of an LDAP group has.
+fn role_mapping(text: &str) -> Result<admin_v1::RoleMapping, &'static str> {
+    let parts = text.rsplit_once('=').filter(|(value, _)| !value.is_empty());
+    let (value, role) = parts.ok_or("write VALUE=ROLE, such as editors=contributor")?;
+    let role = Role::from_str(role, true)
+        .map_err(|_| "the role after the last = must be reader, contributor or owner")?;
+    Ok(admin_v1::RoleMapping { value: value.to_owned(), role: role.to_wire() })
+}
+
 async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::Result<()> {
+    // A node of release 0.1.0 would store the issuer without its map.
+    if !args.role_map.is_empty()
+        && !admin.get_cluster_status(admin_v1::GetClusterStatusRequest::default()).await?.finalized
+    {
+        let next = "upgrade all nodes, and run `anchorhold cluster finalize`";
+        return Err(
+            Failure::new(Exit::Conflict, "--role-map needs a finalized cluster", next).into()
+        );
+    }
     let ca_pem = args.issuer_ca_file.map(|path| {
-        std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+        let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
+        bytes.map(|bytes| anchorhold_tls::pem_text(&bytes))
     });
     let issuer = admin_v1::Issuer {
         url: args.id.url,
@@ -117,6 +143,7 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
         ca_pem: ca_pem.transpose()?.unwrap_or_default(),
         role_claim: args.role_claim.unwrap_or_default(),
         default_role: args.default_role.map(Role::to_wire).unwrap_or_default(),
+        role_map: args.role_map,
     };
     let account = account::number(admin, &args.id.account).await?;
     let request = admin_v1::SetIssuerRequest {
@@ -137,6 +164,7 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
         Some(error) => {
             format!("warning: its keys cannot be fetched, and nodes keep trying: {error}")
         }
+        None if trusted.signing_keys == 0 => "warning: fetched 0 signing keys: the issuer publishes no RSA, P-256, P-384 or Ed25519 key for signatures".to_owned(),
         None => format!("fetched {}", output::counted(trusted.signing_keys.into(), "signing key")),
     });
     Ok(())
@@ -144,15 +172,18 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
 
 fn table(issuers: &[IssuerView]) -> String {
     let rows = issuers.iter().map(|issuer| {
+        let role_map =
+            issuer.role_map.iter().map(|(value, role)| format!("{value}={}", role.name()));
         [
             issuer.url.clone(),
             issuer.audience.clone(),
             issuer.role_claim.clone().unwrap_or_default(),
             issuer.default_role.map(Role::name).unwrap_or_default().to_owned(),
             if issuer.own { "own anchors" } else { "any anchor" }.to_owned(),
+            role_map.collect::<Vec<_>>().join(", "),
         ]
     });
-    output::table(["ISSUER", "AUDIENCE", "ROLE CLAIM", "DEFAULT ROLE", "CHANGES"], rows)
+    output::table(["ISSUER", "AUDIENCE", "ROLE CLAIM", "DEFAULT ROLE", "CHANGES", "ROLE MAP"], rows)
 }
 
 fn given(text: String) -> Option<String> {
@@ -161,10 +192,12 @@ fn given(text: String) -> Option<String> {
 
 impl IssuerView {
     fn new(issuer: admin_v1::Issuer, own: bool) -> Self {
+        let mapping = |it: admin_v1::RoleMapping| Some((it.value, Role::from_wire(it.role)?));
         Self {
             url: issuer.url,
             audience: issuer.audience,
             role_claim: given(issuer.role_claim),
+            role_map: issuer.role_map.into_iter().filter_map(mapping).collect(),
             default_role: Role::from_wire(issuer.default_role),
             jwks_url: given(issuer.jwks_url),
             has_own_ca: !issuer.ca_pem.is_empty(),

@@ -15,7 +15,6 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use crate::context::exit::{Exit, Failure};
-use crate::context::text_file;
 
 /// What the file holds.
 #[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -70,7 +69,7 @@ impl ContextsFile {
             let next = "correct or remove that file; commands with --endpoint do not need it";
             Failure::new(Exit::Usage, problem, next)
         };
-        let text = match text_file::read(&self.0) {
+        let text = match anchorhold_server::config::read_text_file(&self.0) {
             Ok(text) => text.replace("\r\n", "\n").replace('\r', "\n"),
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>

@@ -1,32 +1,11 @@
-//! Small text files that people make in an editor: key files and the contexts.
+//! Key files, which people make in an editor.
 
-use std::io::{self, Read as _};
 use std::path::Path;
 
+use anchorhold_server::config::read_text_file;
 use anyhow::Context as _;
-use encoding_rs::{Encoding, UTF_8};
 
 use crate::context::exit::{Exit, Failure};
-
-/// A larger file is the wrong one.
-const BYTES_MAX: u64 = 1 << 20;
-
-/// Reads UTF-8, or what a byte order mark announces.
-///
-/// # Errors
-/// `InvalidData` if it is no such text, or larger than 1 MiB.
-pub(super) fn read(path: &Path) -> io::Result<String> {
-    let invalid = |problem| io::Error::new(io::ErrorKind::InvalidData, problem);
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if BYTES_MAX < bytes.len() as u64 {
-        return Err(invalid("it is larger than 1 MiB"));
-    }
-    let (encoding, mark) = Encoding::for_bom(&bytes).unwrap_or((UTF_8, 0));
-    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
-    let text = text.filter(|text| !text.contains('\0'));
-    Ok(text.ok_or_else(|| invalid("it is not text in UTF-8"))?.into_owned())
-}
 
 /// The key in a file: its first line that is not blank.
 ///
@@ -34,7 +13,7 @@ pub(super) fn read(path: &Path) -> io::Result<String> {
 /// If the file cannot be read, or is empty.
 pub(crate) fn read_key(path: &Path) -> anyhow::Result<String> {
     let name = path.display();
-    let text = read(path).with_context(|| format!("cannot read the key file {name}"))?;
+    let text = read_text_file(path).with_context(|| format!("cannot read the key file {name}"))?;
     let key = text.split(['\n', '\r']).map(str::trim).find(|line| !line.is_empty());
     let empty = || Failure::new(Exit::Usage, format!("the key file {name} is empty"), "");
     Ok(key.ok_or_else(empty)?.to_owned())

@@ -248,7 +248,7 @@ pub(super) fn merge(file: Option<(&Path, &str)>, args: &SettingArgs) -> anyhow::
     let path = |path: &PathBuf| path.display().to_string();
     if let Some((file, origin)) = file {
         let name = file.display().to_string();
-        let text = std::fs::read_to_string(file)
+        let text = anchorhold_server::config::read_text_file(file)
             .with_context(|| format!("{origin}: cannot read the configuration {name}"))?;
         settings.read_file(&name, &text)?;
     }

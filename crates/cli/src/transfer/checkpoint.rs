@@ -41,8 +41,8 @@ struct FirstLine {
     rules: u32,
 }
 
-/// Counts the changes to which rows of a file are good. Release c85054f has 0.
-const RULES: u32 = 1;
+/// Counts the changes to which rows of a file are good. Release c85054f has 0, and 5c42b09 has 1.
+const RULES: u32 = 2;
 
 /// The progress file of one import.
 #[derive(Debug)]

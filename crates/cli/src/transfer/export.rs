@@ -29,7 +29,7 @@ pub(crate) struct ExportArgs {
     /// The file to write; compressed if its name ends in .gz [default: standard output]
     file: Option<PathBuf>,
     /// File format [default: detected from the file name, else ndjson]
-    #[arg(long, value_enum)]
+    #[arg(long, value_parser = written_formats())]
     format: Option<FileFormat>,
     /// Write the anchors' feature maps to this directory, for `import --feature-maps`; maps that
     /// are already there are not fetched again
@@ -60,6 +60,14 @@ struct Exported {
 /// Feature maps fetched at once.
 const MAPS_AT_ONCE: usize = 8;
 
+fn written_formats() -> impl clap::builder::TypedValueParser<Value = FileFormat> {
+    use clap::ValueEnum as _;
+    use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+    let formats = FileFormat::value_variants().iter().filter(|format| format.is_written());
+    PossibleValuesParser::new(formats.filter_map(FileFormat::to_possible_value))
+        .try_map(|name| FileFormat::from_str(&name, false))
+}
+
 /// Runs `anchorhold export`.
 ///
 /// # Errors
@@ -69,7 +77,7 @@ pub(crate) async fn run(args: ExportArgs) -> anyhow::Result<()> {
     let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
     let format = match (args.format, path) {
         (Some(format), _) => format,
-        (None, Some(path)) => FileFormat::of(path).with_context(|| {
+        (None, Some(path)) => FileFormat::of(path).filter(|it| it.is_written()).with_context(|| {
             let path = path.display();
             format!("{path}: the name does not tell the format; add --format csv, tsv, geojson or ndjson")
         })?,

@@ -28,6 +28,7 @@ use crate::transfer::reading::{HELP, ReadingArgs};
 use crate::transfer::report;
 use crate::transfer::send::{Sender, Sent};
 use crate::transfer::source::Source;
+use crate::transfer::update::{Changes, Updater};
 use crate::transfer::validate::{Scan, scan};
 
 /// `anchorhold import`.
@@ -51,6 +52,10 @@ pub(crate) struct ImportArgs {
     /// Sends the whole file each time
     #[arg(long)]
     keep_ids: bool,
+    /// Change the anchors that have the rows' aliases, and create the others. What the file has no
+    /// column for stays as it is
+    #[arg(long, conflicts_with_all = ["keep_ids", "progress_file"])]
+    update: bool,
     /// Skip invalid rows instead of rejecting the whole file
     #[arg(long)]
     skip_bad: bool,
@@ -112,10 +117,12 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     });
     let scanned = scanned.await??;
     report::tell_reading(&source, &scanned);
-    report::check_rows(&source, &scanned, args.skip_bad)?;
+    if !args.update || !args.skip_bad {
+        report::check_rows(&source, &scanned, args.skip_bad)?;
+    }
     report::check_maps(&source, &scanned)?;
-    if args.dry_run {
-        return report::print_dry_run(context.output, &scanned);
+    if args.dry_run && !args.update {
+        return report::print_dry_run(context.output, &scanned, None);
     }
     let mut config = context.client_config(1)?;
     config.retry.keepalive = KEEPALIVE;
@@ -123,6 +130,9 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     if scanned.maps_left_out != 0 {
         let count = counted(scanned.maps_left_out, "feature map");
         tell(&format!("warning: {count} left out: --feature-maps DIR says where they are"));
+    }
+    if args.update {
+        return update(&context, client, &args, source, scanned).await;
     }
     if args.keep_ids {
         return restore(&context, client, &args, source, &scanned).await;
@@ -161,6 +171,63 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     ledger.note_complete()?;
     report_left_out(sent);
     print(&context, &scanned, sent, started.elapsed())
+}
+
+/// What an import with `--update` did.
+#[derive(Serialize)]
+struct Updated {
+    #[serde(flatten)]
+    imported: Imported,
+    #[serde(flatten)]
+    changes: Changes,
+}
+
+/// Compares all rows before it writes any, so that one that moves its anchor too far is a bad row.
+async fn update(
+    context: &Context,
+    client: Client,
+    args: &ImportArgs,
+    source: std::sync::Arc<Source>,
+    mut scanned: Scan,
+) -> anyhow::Result<()> {
+    let started = tokio::time::Instant::now();
+    let updater = Updater { client: &client, source: &source, parallel: args.parallel };
+    let mut compared = updater.pass(&scanned, false).await?;
+    let (rows, mut changes) = (scanned.rows, compared.changes);
+    scanned.rows -= compared.bad_rows;
+    scanned.bad_rows += compared.bad_rows;
+    scanned.bad.append(&mut compared.bad);
+    scanned.bad.sort();
+    report::check_rows(&source, &scanned, args.skip_bad)?;
+    let mut sent = Sent { expired: compared.expired, ..Sent::default() };
+    report_left_out(sent);
+    if args.dry_run {
+        return report::print_dry_run(context.output, &scanned, Some(changes));
+    }
+    if changes.updated != 0 {
+        let applied = updater.pass(&scanned, true).await;
+        changes = applied.map_err(|error| broken_off(error, &source, "imported"))?.changes;
+    }
+    if changes.created == rows {
+        lay_out(context, &client, &scanned, args.shards).await?;
+    }
+    if changes.created != 0 {
+        let sender = Sender::new(client, rand::random(), args.parallel)?.by_alias();
+        let created = sender.send(source.clone(), &scanned, None).await;
+        let created = created.map_err(|error| broken_off(error, &source, "imported"))?;
+        changes.created = rows.saturating_sub(created.stored_before + created.expired);
+    }
+    sent.stored_before = changes.unchanged;
+    let imported = Imported::new(&scanned, sent, started.elapsed());
+    output::print(context.output, &Updated { imported, changes }, || {
+        output::facts(&[
+            ("created", thousands(changes.created)),
+            ("updated", thousands(changes.updated)),
+            ("unchanged", thousands(changes.unchanged)),
+            ("rows left out", thousands(imported.rows_skipped)),
+            ("time", format!("{:.2} s", imported.seconds)),
+        ])
+    })
 }
 
 /// Sends everything: what is there already stays as it is, so nothing need be remembered.
@@ -211,6 +278,7 @@ impl ImportArgs {
             properties: self.property.iter().cloned().collect(),
             tags: self.tag.clone(),
             keeps_ids: self.keep_ids,
+            updates: self.update,
             ..Mapping::default()
         });
         let maps = self.feature_maps.as_deref().map(MapDir::open);

@@ -11,7 +11,7 @@ pub(super) const HELP: &str = "\
 Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an anchor's parts:
   latitude|lat, longitude|lon|lng|long degrees, WGS84
   height_m|height|altitude|elevation   meters above the WGS84 ellipsoid, not above sea level
-  geometry|wkt                         instead: a point as WKT or GeoJSON
+  geometry|wkt                         instead: a point as WKT, GeoJSON or a pair of numbers
   space, x_m, y_m, z_m                 instead: a position in a local space
   orientation                          unit quaternion [x, y, z, w]
   horizontal_accuracy_m, vertical_accuracy_m, quality, creator
@@ -24,7 +24,8 @@ Case and blanks or brackets between the words do not count: `Height (m)` is heig
 Everything else becomes a property under its own name; empty values are left out. Rename by
 --column, such as --column latitude=Y --column longitude=X.
 The delimiter, decimal commas, title rows, the encoding and gzip are detected. GeoJSON positions
-come from the geometry, which must be a Point. `--dry-run -o json` shows what would be stored.
+come from the geometry, which must be a Point. KML and KMZ give their placemarks, and GPX its
+waypoints. `--dry-run -o json` shows what would be stored.
 
 Anchors get new ids, unless --keep-ids restores those of an export. Ids begin with the account's
 number: a new cluster's account needs the same one (`account create NAME --number N`).
@@ -60,6 +61,13 @@ pub(super) struct ReadingArgs {
     /// The unit of the file's heights [default: m]
     #[arg(long, value_enum, value_name = "UNIT", help_heading = HEADING)]
     height_unit: Option<HeightUnit>,
+    /// Heights that mean unknown, such as -9999
+    #[arg(long, value_name = "NUMBER,...", value_delimiter = ',', allow_hyphen_values = true, value_parser = number, help_heading = HEADING)]
+    no_data_height: Vec<String>,
+    /// JSON: the list of rows, such as data.stations, or . for the values at the top. GPX: wpt, rtept or
+    /// trkpt [default: detected; wpt]
+    #[arg(long, value_name = "PATH", help_heading = HEADING)]
+    list: Option<String>,
     /// Swap latitude and longitude, for a file that has them reversed
     #[arg(long, help_heading = HEADING)]
     swap_lat_lon: bool,
@@ -83,6 +91,10 @@ pub(super) struct ReadingArgs {
     number_duplicates: bool,
 }
 
+fn number(text: &str) -> Result<String, std::num::ParseFloatError> {
+    text.trim().parse::<f64>().map(|number| number.to_string())
+}
+
 impl ReadingArgs {
     /// What the flags say, added to `mapping`.
     pub(super) fn options(&self, mapping: Mapping) -> Options {
@@ -102,6 +114,8 @@ impl ReadingArgs {
             height_unit: self.height_unit,
             swaps_lat_lon: self.swap_lat_lon,
             ignores_crs: self.ignore_crs,
+            list: self.list.clone(),
+            no_data_heights: self.no_data_height.clone(),
             ..mapping
         };
         Options { format: self.format, dialect, mapping }

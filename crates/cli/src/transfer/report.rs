@@ -6,6 +6,7 @@ use serde::Serialize;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format, tell, thousands};
 use crate::transfer::source::Source;
+use crate::transfer::update::Changes;
 use crate::transfer::validate::Scan;
 
 /// Bad rows shown, at most.
@@ -19,6 +20,9 @@ struct DryRun<'a> {
     anchors: u64,
     /// Bad rows that would be left out.
     rows_skipped: u64,
+    /// Only with `--update`.
+    #[serde(flatten)]
+    changes: Option<Changes>,
     format: FileFormat,
     encoding: &'a str,
     columns: &'a [Column],
@@ -88,7 +92,15 @@ pub(super) fn check_maps(source: &Source, scanned: &Scan) -> anyhow::Result<()> 
 }
 
 /// Prints what an import would store.
-pub(super) fn print_dry_run(format: Format, scanned: &Scan) -> anyhow::Result<()> {
+pub(super) fn print_dry_run(
+    format: Format,
+    scanned: &Scan,
+    changes: Option<Changes>,
+) -> anyhow::Result<()> {
+    if let Some(Changes { created, updated, unchanged }) = changes {
+        let [created, updated, unchanged] = [created, updated, unchanged].map(thousands);
+        tell(&format!("would be: {created} created, {updated} updated, {unchanged} unchanged"));
+    }
     tell(&format!("{} can be imported; nothing was written", counted(scanned.rows, "anchor")));
     if format == Format::Table {
         return Ok(());
@@ -98,6 +110,7 @@ pub(super) fn print_dry_run(format: Format, scanned: &Scan) -> anyhow::Result<()
         dry_run: true,
         anchors: scanned.rows,
         rows_skipped: scanned.bad_rows,
+        changes,
         format: survey.format,
         encoding: survey.encoding,
         columns: &survey.columns,

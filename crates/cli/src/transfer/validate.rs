@@ -34,7 +34,7 @@ pub(crate) struct Scan<S = Survey> {
 }
 
 /// Bad rows kept, at most.
-const BAD_KEPT_MAX: usize = 100;
+pub(super) const BAD_KEPT_MAX: usize = 100;
 /// Good rows kept, at most.
 const FIRST_MAX: usize = 10;
 /// Poses in a sample, at most.

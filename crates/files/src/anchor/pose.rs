@@ -15,6 +15,9 @@ use crate::value::Value;
 
 const HEIGHTS_M: RangeInclusive<f64> = -11_000.0..=100_000.0;
 const LOCAL_M: RangeInclusive<f64> = -1_000_000.0..=1_000_000.0;
+/// What files write for an unknown height, within the range of real ones.
+const NO_DATA_HEIGHTS: [f64; 8] =
+    [-999.0, -999.9, -999.99, -9_999.0, -9_999.9, 9_999.0, 9_999.9, 99_999.0];
 const METERS_PER_FOOT: f64 = 0.3048;
 
 /// A number, with its name in the file.
@@ -35,6 +38,7 @@ impl<'r> Fields<'r, '_> {
                 let (latitude_deg, longitude_deg) = self.on_earth(latitude, longitude)?;
                 let height_m = self.height_m(point)?;
                 self.events.push(if height_m.is_some() { Event::Height } else { Event::NoHeight });
+                self.coverage.fields[Field::Height as usize] = height_m.is_some();
                 let height_m = height_m.unwrap_or(0.0);
                 let pose = v1::GeoPose { latitude_deg, longitude_deg, height_m, orientation };
                 Ok(v1::pose::Frame::Geo(pose))
@@ -126,13 +130,16 @@ impl<'r> Fields<'r, '_> {
     fn height_m(&mut self, point: Option<Point>) -> Result<Option<f64>, Fault> {
         let is_in_feet = self.columns.mapping.height_unit == Some(HeightUnit::Ft);
         let in_meters = |height: f64| if is_in_feet { height * METERS_PER_FOOT } else { height };
-        let of_point = point.and_then(|point| point.height);
+        let of_point = point.and_then(|point| point.height).filter(|it| !self.is_no_data(*it));
         if of_point.is_some() && !self.columns.is_given(Field::Height) {
             self.keep_as_property(Field::Height)?;
         }
         let of_column = self.optional_number(Field::Height, |fields, (name, value)| {
             let (digits, unit) = split_unit(value.as_str());
             let height = fields.parse(name, value, digits)?;
+            if fields.is_no_data(height) {
+                return Ok(None);
+            }
             let height_m = match unit {
                 None => in_meters(height),
                 Some(HeightUnit::M) => height,
@@ -142,12 +149,31 @@ impl<'r> Fields<'r, '_> {
                     return Err(Fault::hinted(problem, "give --height-unit ft to convert heights"));
                 }
             };
-            within((name, height_m), HEIGHTS_M)
+            fields.checked_height((name, height_m), height).map(Some)
         })?;
+        let of_column = of_column.flatten();
         match of_point.filter(|_| of_column.is_none() && !self.columns.is_unused(Field::Height)) {
-            Some(height) => within(("height_m", in_meters(height)), HEIGHTS_M).map(Some),
+            Some(height) => self.checked_height(("height_m", in_meters(height)), height).map(Some),
             None => Ok(of_column),
         }
+    }
+
+    fn is_no_data(&self, height: f64) -> bool {
+        self.columns.mapping.no_data_heights.iter().any(|marker| marker.parse() == Ok(height))
+    }
+
+    /// `written` is the height in the file's unit.
+    fn checked_height(&mut self, height_m: Named<'_>, written: f64) -> Result<f64, Fault> {
+        if let Some(marker) = NO_DATA_HEIGHTS.iter().position(|marker| *marker == written) {
+            self.findings
+                .count_with(Event::NoDataHeight(marker), self.line, || written.to_string());
+        }
+        within(height_m, HEIGHTS_M).map_err(|fault| match written {
+            ..=-32_767.0 => {
+                fault.or_hint(|| "if it means unknown, give it as --no-data-height".into())
+            }
+            _ => fault,
+        })
     }
 
     pub(super) fn accuracy(&mut self) -> Result<Option<v1::Accuracy>, Fault> {

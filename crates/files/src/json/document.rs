@@ -3,10 +3,12 @@
 //! The text is any number of values. A list gives its items. An object gives the items of its
 //! `features` or of a like member; any other object is one record.
 
+use super::list;
 use super::scan::{Scanned, Scanner, too_deep};
+use crate::columns::Columns;
 use crate::error::{Error, quoted};
 use crate::geometry::check_crs;
-use crate::options::Mapping;
+use crate::layout::Clues;
 use crate::text::Text;
 use crate::value::Value;
 use crate::{RECORD_BYTES_MAX, SKIPPED_BYTES_MAX};
@@ -36,6 +38,10 @@ struct Object {
     is_geojson: bool,
     /// Whether a list of records was entered, so that it is no record itself.
     has_records: bool,
+    /// The name of the last one.
+    list_name: String,
+    /// Whether it is the first value of the text, in which other lists are looked for.
+    is_first: bool,
     /// Whether its `features` are an empty list.
     is_empty: bool,
     /// Whether it has a position, and so is a record whatever lists it holds.
@@ -44,18 +50,25 @@ struct Object {
 }
 
 impl Document {
+    /// The path of the list that the last record is an item of, if it is one.
+    pub(super) fn list_path(&self) -> Option<&str> {
+        self.list.map(|_| self.object.as_ref().map_or("", |object| &object.list_name))
+    }
+
     /// Replaces `record` by the next one and returns its line. Of a record that is too long, only a
     /// little more than the limit is kept.
     pub(super) fn advance(
         &mut self,
         text: &mut Text<'_>,
-        mapping: &Mapping,
+        columns: &Columns<'_>,
+        clues: &mut Clues,
         record: &mut Vec<u8>,
     ) -> Result<Option<u64>, Error> {
         record.clear();
         loop {
             let next = skip_space(text)?;
             if let Some(has_items) = self.list {
+                clues.is_collection = true;
                 if next == Some(b']') {
                     text.consume(1);
                     self.list = None;
@@ -80,7 +93,7 @@ impl Document {
                     }
                 }
                 (_, Some(mut object)) => {
-                    self.list = object.read_member(text, mapping, record)?.then_some(false);
+                    self.list = object.read_member(text, columns, clues, record)?.then_some(false);
                     self.object = Some(object);
                 }
                 (None, None) => return Ok(None),
@@ -89,7 +102,11 @@ impl Document {
                     self.list = Some(false);
                 }
                 (Some(_), None) => {
-                    self.object = Some(Object { line: text.line, ..Object::default() });
+                    self.object = Some(Object {
+                        line: text.line,
+                        is_first: clues.records == 0,
+                        ..Object::default()
+                    });
                     expect(text, b'{', "`{` or `[`")?;
                     record.clear();
                     record.push(b'{');
@@ -114,19 +131,15 @@ impl Object {
     fn read_member(
         &mut self,
         text: &mut Text<'_>,
-        mapping: &Mapping,
+        columns: &Columns<'_>,
+        clues: &mut Clues,
         record: &mut Vec<u8>,
     ) -> Result<bool, Error> {
         if std::mem::replace(&mut self.has_members, true) {
             expect(text, b',', "`,` or `}`")?;
             append(record, b",");
         }
-        if skip_space(text)? != Some(b'"') {
-            return Err(unexpected(text, "a name in double quotes"));
-        }
-        let (mut key, mut value) = (Vec::new(), Vec::new());
-        read_value(text, &mut key)?;
-        expect(text, b':', "`:`")?;
+        let (mapping, key, mut value) = (columns.mapping, read_name(text)?, Vec::new());
         skip_space(text)?;
         let (name, line) = (String::from_utf8_lossy(&key), text.line);
         let name = name.trim_matches('"');
@@ -142,9 +155,15 @@ impl Object {
         };
         if is_list {
             text.consume(1);
-            self.has_records = true;
+            (self.has_records, self.list_name) = (true, name.to_owned());
         } else {
-            read_value(text, &mut value)?;
+            // A value that is too long may hold the rows.
+            let read = read_value(text, &mut value);
+            if self.is_first {
+                let name: String = serde_json::from_slice(&key).unwrap_or_default();
+                list::find(&name, &value, columns, &mut clues.outer_lists);
+            }
+            read?;
             self.length += key.len() + value.len() + 4;
             check_length(self.length, self.line)?;
             [&key[..], b":", &value[..]].into_iter().for_each(|part| append(record, part));
@@ -173,8 +192,19 @@ fn append(record: &mut Vec<u8>, bytes: &[u8]) {
     record.extend_from_slice(&bytes[..bytes.len().min(room)]);
 }
 
+/// Reads a member's name and its colon. Returns the name as JSON.
+pub(super) fn read_name(text: &mut Text<'_>) -> Result<Vec<u8>, Error> {
+    if skip_space(text)? != Some(b'"') {
+        return Err(unexpected(text, "a name in double quotes"));
+    }
+    let mut name = Vec::new();
+    read_value(text, &mut name)?;
+    expect(text, b':', "`:`")?;
+    Ok(name)
+}
+
 /// Appends the value that begins with the next byte.
-fn read_value(text: &mut Text<'_>, record: &mut Vec<u8>) -> Result<(), Error> {
+pub(super) fn read_value(text: &mut Text<'_>, record: &mut Vec<u8>) -> Result<(), Error> {
     let (line, mut scanner, mut length) = (text.line, Scanner::default(), 0);
     loop {
         let next = text.peek(1)?;
@@ -218,7 +248,7 @@ fn check_length(length: usize, line: u64) -> Result<(), Error> {
 }
 
 /// Passes white space, record separators and byte-order marks. Returns the byte that follows.
-fn skip_space(text: &mut Text<'_>) -> Result<Option<u8>, Error> {
+pub(super) fn skip_space(text: &mut Text<'_>) -> Result<Option<u8>, Error> {
     let (line, mut length) = (text.line, 0);
     loop {
         let next = text.peek(3)?;
@@ -234,7 +264,7 @@ fn skip_space(text: &mut Text<'_>) -> Result<Option<u8>, Error> {
     }
 }
 
-fn expect(text: &mut Text<'_>, byte: u8, what: &str) -> Result<(), Error> {
+pub(super) fn expect(text: &mut Text<'_>, byte: u8, what: &str) -> Result<(), Error> {
     if skip_space(text)? != Some(byte) {
         return Err(unexpected(text, what));
     }

@@ -1,10 +1,10 @@
 //! One JSON object as a record: a GeoJSON feature, a bare geometry, or named values.
 
+use crate::columns::{Columns, Fallback};
 use crate::error::{Fault, quoted, shown};
 use crate::findings::{Event, Findings};
-use crate::geometry::check_crs;
+use crate::geometry::{check_crs, is_point};
 use crate::names::{self, Field};
-use crate::options::Mapping;
 use crate::value::{Members, Record, Value, member, members};
 
 /// Objects whose members may be a pose: of OGC GeoPose, of Anchorhold's API, and of many others.
@@ -25,17 +25,60 @@ const ZERO_IF_ABSENT: [(&str, &[&str]); 2] = [
     ("pose.geo", &["latitude_deg", "longitude_deg", "height_m"]),
     ("pose.local", &["space", "x_m", "y_m", "z_m"]),
 ];
+/// Names with points that are remembered: more than one means that none is chosen.
+const POINT_NAMES_MAX: usize = 2;
 const FEATURE_MEMBERS: [&str; 7] =
     ["type", "geometry", "properties", "id", "bbox", "crs", "coordinates"];
+
+/// Whether a text is an object with a position, under any of the names that may give one.
+pub(super) fn has_position(json: &str, columns: &Columns<'_>) -> bool {
+    let mut findings = Findings::default();
+    let is_named = match record(json, 1, columns, &mut findings) {
+        Ok(record) => {
+            record.geometry.is_some() || !columns.position(&names_of(&record.cells)).is_empty()
+        }
+        // Only a position has a `crs` to refuse.
+        Err(fault) => matches!(fault, Fault::File(_)),
+    };
+    is_named || findings.clues.has_translations || !findings.clues.point_names.is_empty()
+}
+
+fn names_of(cells: &Members<'_>) -> Vec<String> {
+    cells.iter().map(|(name, _)| name.to_string()).collect()
+}
+
+/// Flattens an object's members. Until a record has had a position, notes where else it might be.
+fn cells_of<'a>(
+    object: Members<'a>,
+    columns: &Columns<'_>,
+    opens_groups: bool,
+    findings: &mut Findings,
+) -> Members<'a> {
+    let clues = &mut findings.clues;
+    if clues.has_position {
+        return flatten(object, columns, opens_groups);
+    }
+    let points = object.iter().filter(|(name, it)| is_point(it) && columns.may_hold_points(name));
+    for (name, _) in points {
+        if clues.point_names.len() < POINT_NAMES_MAX {
+            clues.point_names.insert(name.to_string());
+        }
+    }
+    let cells = flatten(object, columns, opens_groups);
+    clues.has_translations = clues.has_translations
+        || (cells.iter().any(|(name, _)| names::translated(name).is_some())
+            && !columns.with(Fallback::Translations).position(&names_of(&cells)).is_empty());
+    cells
+}
 
 /// The record of the object that begins on `line`.
 pub(super) fn record<'a>(
     json: &'a str,
     line: u64,
-    mapping: &Mapping,
+    columns: &Columns<'_>,
     findings: &mut Findings,
 ) -> Result<Record<'a>, Fault> {
-    let object = parse(json, line)?;
+    let (mapping, object) = (columns.mapping, parse(json, line)?);
     let kind = member(&object, "type").map_or("", Value::as_str);
     let is_foreign = |name: &str| !FEATURE_MEMBERS.iter().any(|it| it.eq_ignore_ascii_case(name));
     let has_feature_shape = member(&object, "geometry").is_some()
@@ -44,9 +87,13 @@ pub(super) fn record<'a>(
     let is_feature = kind.trim().eq_ignore_ascii_case("Feature") || has_feature_shape;
     let has_position = |name: &str| names::gives(name, &[Field::Latitude, Field::X]);
     let has_position = !is_feature && object.iter().any(|(name, _)| has_position(name));
-    let is_geometry = !kind.is_empty() && !has_position && member(&object, "coordinates").is_some();
+    let is_named = |(_, name): &(String, String)| name.eq_ignore_ascii_case("coordinates");
+    let is_geometry = !kind.is_empty()
+        && !has_position
+        && member(&object, "coordinates").is_some()
+        && !mapping.columns.iter().any(is_named);
     if !is_feature && !is_geometry {
-        let cells = flatten(object, mapping, !has_position);
+        let cells = cells_of(object, columns, !has_position, findings);
         if member(&cells, "angles").is_some() && member(&cells, "position.h").is_some() {
             findings.count_with(Event::Angles, line, String::new);
         }
@@ -82,7 +129,7 @@ pub(super) fn record<'a>(
     let geometry =
         if is_feature { member(&object, "geometry").cloned() } else { Some(Value::Json(json)) };
     Ok(Record {
-        cells: flatten(cells, mapping, false),
+        cells: cells_of(cells, columns, false, findings),
         geometry,
         has_export_header: false,
         is_feature: true,
@@ -114,7 +161,8 @@ fn parse(json: &str, line: u64) -> Result<Members<'_>, Fault> {
 
 /// Replaces objects by their members, as `position.lat`: those that `--column` reaches into and, if
 /// `opens_groups`, those that may hold a pose.
-fn flatten<'a>(cells: Members<'a>, mapping: &Mapping, opens_groups: bool) -> Members<'a> {
+fn flatten<'a>(cells: Members<'a>, columns: &Columns<'_>, opens_groups: bool) -> Members<'a> {
+    let mapping = columns.mapping;
     if !opens_groups && mapping.columns.is_empty() {
         return cells;
     }
@@ -123,7 +171,9 @@ fn flatten<'a>(cells: Members<'a>, mapping: &Mapping, opens_groups: bool) -> Mem
             |given: &str| given.strip_prefix(name).is_some_and(|it| it.starts_with('.'));
         let is_group = opens_groups && GROUPS.iter().any(|it| it.eq_ignore_ascii_case(name));
         let mut given = mapping.columns.iter().map(|(_, given)| given);
-        !given.clone().any(|given| given == name) && (is_group || given.any(|it| is_inside(it)))
+        let is_whole =
+            columns.point_column() == Some(name) || given.clone().any(|given| given == name);
+        !is_whole && (is_group || given.any(|it| is_inside(it)))
     };
     let (mut flat, mut waiting) = (Vec::new(), cells);
     waiting.reverse();

@@ -1,20 +1,24 @@
 //! Finds the header of a table and its delimiter.
 //!
 //! The header is the first line that names a position under one of the delimiters. Lines above it are
-//! titles and comments, unless they look like rows.
+//! titles and comments, unless they look like rows. If no line has the usual names, those of other
+//! languages are tried, and then the only column that holds points.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cells::Cells;
 use crate::RECORD_BYTES_MAX;
-use crate::columns::Columns;
-use crate::error::{Error, quoted};
+use crate::columns::{Columns, Fallback};
+use crate::error::{Error, listed, quoted, shown};
 use crate::findings::{Findings, counted};
+use crate::geometry::is_point;
 use crate::names::Field;
 use crate::number::Numbers;
 use crate::options::Dialect;
 use crate::text::{Text, is_padding, line_too_long, lines};
+use crate::value::Value;
 
 /// What may stand between columns. Spreadsheets write `;` in much of Europe.
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
@@ -40,11 +44,11 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Reads up to the end of the header.
+    /// Reads up to the end of the header, and sets the fallback of `columns`.
     pub(super) fn read(
         text: &mut Text<'_>,
         dialect: &Dialect,
-        columns: &Columns<'_>,
+        columns: &mut Columns<'_>,
         findings: &mut Findings,
     ) -> Result<Self, Error> {
         let head = text.peek(RECORD_BYTES_MAX + 1)?;
@@ -53,16 +57,10 @@ impl Header {
             raw.iter().map(|line| String::from_utf8_lossy(line)).collect();
         let declared = head.first().and_then(|line| declared_delimiter(line));
         let delimiters = declared.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
-        let search = Search { head: &head, delimiters, dialect, columns };
+        let mut search = Search { head: &head, delimiters, dialect, columns: columns.clone() };
         let first = usize::from(declared.is_some());
-        let (at, mut header) = match &dialect.header {
-            Some(names) => (first, search.given(names, first)),
-            None => search.find(first).ok_or_else(|| {
-                Error::Malformed(
-                    "the file is empty; CSV begins with a line that names its columns".into(),
-                )
-            })?,
-        };
+        let (at, mut header) = search.settle(first)?;
+        columns.fallback = search.columns.fallback.clone();
         let is_cut = |line: &&[u8]| RECORD_BYTES_MAX < line.len();
         let looked_at = if header.position.is_empty() { raw.len() } else { at + header.lines };
         if let Some(long) = raw[..looked_at].iter().position(is_cut) {
@@ -108,6 +106,11 @@ impl Header {
     pub(super) fn is_export(&self) -> bool {
         let has = |name: &str| self.names.iter().any(|it| it.eq_ignore_ascii_case(name));
         crate::writer::COLUMNS.iter().all(|name| *name == "alias" || has(name))
+    }
+
+    /// Whether some of its names are numbers or points, as in a row.
+    fn has_values(&self) -> bool {
+        self.names.iter().any(|name| is_number(name) || holds_point(name))
     }
 
     /// Whether a line, read without regard to quotes, has all columns and a position.
@@ -194,54 +197,161 @@ struct Search<'a> {
     head: &'a [Cow<'a, str>],
     delimiters: Vec<char>,
     dialect: &'a Dialect,
-    columns: &'a Columns<'a>,
+    columns: Columns<'a>,
 }
 
 impl Search<'_> {
-    /// The header and the index of its line. If no line names a position, the one that comes closest, so
-    /// that the error lists the columns as they were meant. `None` if there is no line.
-    fn find(&self, first: usize) -> Option<(usize, Header)> {
-        let mut filled = (first..self.head.len()).filter(|at| !is_blank(&self.head[*at]));
-        let mut closest: Option<((bool, usize), (usize, Header))> = None;
-        while let Some(at) = filled.next() {
-            let header = self.at(at);
-            if header.position.is_empty() {
-                let rank = (self.columns.has_coordinate(&header.names), header.names.len());
-                if closest.as_ref().is_none_or(|(best, _)| *best < rank) {
-                    closest = Some((rank, (at, header)));
-                }
-                continue;
-            }
-            // A title or a comment may mention the columns, too.
-            let below = |next: &usize| at + header.lines <= *next && !is_comment(&self.head[*next]);
-            let is_no_header = |next: usize| {
-                let other = self.at(next);
-                let is_number = |name: &String| Numbers::default().parse(name, true).is_ok();
-                other.position.is_empty()
-                    || other.names.iter().any(is_number)
-                    || header.looks_like_row(&self.head[next])
-            };
-            if header.is_export() || filled.clone().find(below).is_none_or(is_no_header) {
-                return Some((at, header));
+    /// The header and the index of its line. If nothing gives a position, the line that is most likely
+    /// meant as the header, so that the error lists its columns.
+    fn settle(&mut self, first: usize) -> Result<(usize, Header), Error> {
+        let filled: Vec<usize> =
+            (first..self.head.len()).filter(|at| !is_blank(&self.head[*at])).collect();
+        let given =
+            |search: &Self| Some((first, search.given(search.dialect.header.as_ref()?, first)));
+        for fallback in [Fallback::None, Fallback::Translations] {
+            self.columns.fallback = fallback;
+            let found = given(self).or_else(|| self.find(&filled));
+            if let Some(found) = found.filter(|(_, header)| !header.position.is_empty()) {
+                return Ok(found);
             }
         }
-        closest.map(|(_, found)| found)
+        let (at, mut header) =
+            given(self).or_else(|| self.likeliest(&filled)).ok_or_else(|| {
+                let problem = "the file is empty; CSV begins with a line that names its columns";
+                Error::Malformed(problem.into())
+            })?;
+        match &self.point_columns(at, &header)[..] {
+            [] => {}
+            [only] => {
+                self.columns.fallback = Fallback::PointColumn((*only).clone());
+                header.position = self.columns.position(&header.names);
+            }
+            several => {
+                return Err(Error::unsettled(
+                    format!("line {}: several columns hold points: {}", at + 1, listed(several)),
+                    format!("choose one: --column geometry={}", shown(several[0])),
+                ));
+            }
+        }
+        Ok((at, header))
+    }
+
+    /// The first of these lines that names a whole position.
+    fn find(&self, filled: &[usize]) -> Option<(usize, Header)> {
+        filled.iter().map(|at| (*at, self.at(*at))).find(|(at, header)| {
+            if header.position.is_empty() || self.is_row(*at, header) {
+                return false;
+            }
+            // A title or a comment may mention the columns, too.
+            let below =
+                |next: &&usize| at + header.lines <= **next && !is_comment(&self.head[**next]);
+            let is_no_header = |next: &usize| {
+                let other = self.at(*next);
+                other.position.is_empty()
+                    || other.names.iter().any(|name| is_number(name))
+                    || header.looks_like_row(&self.head[*next])
+            };
+            header.is_export() || filled.iter().find(below).is_none_or(is_no_header)
+        })
+    }
+
+    /// Whether a line only has cells such as `X` and `Y`. A header may have numbers as names too, but then
+    /// it is the first line of its width, or has coordinates below it.
+    fn is_row(&self, at: usize, header: &Header) -> bool {
+        let has_digits = |row: Vec<String>| {
+            let has_digit = |cell: &String| cell.contains(char::is_numeric);
+            header.position.iter().all(|(column, _)| row.get(*column).is_some_and(has_digit))
+        };
+        header.has_values()
+            && self.rows(0..at, header.delimiter).any(|row| row.len() == header.width)
+            && !self.rows(at + header.lines..self.head.len(), header.delimiter).any(has_digits)
+    }
+
+    /// The widest line that names a coordinate; otherwise the first of the shape that most lines have.
+    fn likeliest(&self, filled: &[usize]) -> Option<(usize, Header)> {
+        let widest = |(at, header): &(usize, Header)| (header.names.len(), Reverse(*at));
+        let is_named = |(_, header): &(usize, Header)| {
+            let has_tick = header.names.iter().any(|name| name == "X" || name == "Y");
+            self.columns.has_coordinate(&header.names) && !has_tick && !header.has_values()
+        };
+        let named = filled.iter().map(|at| (*at, self.at(*at))).filter(is_named);
+        if let Some(found) = named.max_by_key(widest) {
+            return Some(found);
+        }
+        let mut shapes: BTreeMap<(usize, char), Vec<usize>> = BTreeMap::new();
+        for at in filled {
+            for delimiter in &self.delimiters {
+                let width = self.rows(*at..at + 1, *delimiter).map(|row| row.len()).sum();
+                shapes.entry((width, *delimiter)).or_default().push(*at);
+            }
+        }
+        let ((_, delimiter), lines) = shapes
+            .into_iter()
+            .max_by_key(|((width, _), lines)| (1 < *width, lines.len(), Reverse(lines[0])))?;
+        let parse = |at: usize| {
+            let cells = Cells::new(delimiter, self.dialect.plain_quotes);
+            (at, Header::parse(&self.head[at..], cells, &self.columns))
+        };
+        let is_remark =
+            |at: usize| self.head[at].starts_with("# ") || self.head[at].starts_with("//");
+        let (at, header) = lines
+            .iter()
+            .map(|at| parse(*at))
+            .max_by_key(|found| (!is_remark(found.0), widest(found)))?;
+        // The header may be wider than the rows, or be written as a comment.
+        let above = filled.iter().rfind(|other| **other < at).map(|other| parse(*other));
+        let is_header = |(_, other): &(usize, Header)| {
+            header.has_values() && !other.has_values() && header.names.len() <= other.names.len()
+        };
+        Some(above.filter(is_header).unwrap_or((at, header)))
+    }
+
+    /// The names of the columns in which most of the first values are points.
+    fn point_columns<'h>(&self, at: usize, header: &'h Header) -> Vec<&'h String> {
+        let mut votes = vec![0_i32; header.names.len()];
+        for row in self.rows(at + header.lines..self.head.len(), header.delimiter) {
+            for (vote, cell) in votes.iter_mut().zip(&row).filter(|(_, cell)| !cell.is_empty()) {
+                *vote += if holds_point(cell) { 2 } else { -1 };
+            }
+        }
+        let is_name = |name: &str| {
+            !name.is_empty() && !holds_point(name) && self.columns.may_hold_points(name)
+        };
+        let columns = header.names.iter().zip(votes);
+        columns.filter(|(name, votes)| 0 < *votes && is_name(name)).map(|(name, _)| name).collect()
+    }
+
+    /// The cells of the whole rows in these lines.
+    fn rows(
+        &self,
+        lines: std::ops::Range<usize>,
+        delimiter: char,
+    ) -> impl Iterator<Item = Vec<String>> {
+        let mut cells = Cells::new(delimiter, self.dialect.plain_quotes);
+        self.head[lines].iter().filter_map(move |line| {
+            if !cells.push(line) {
+                return None;
+            }
+            let row = cells.iter().take(COLUMNS_MAX + 1).map(|it| it.trim().to_owned()).collect();
+            cells.clear();
+            Some(row)
+        })
     }
 
     /// The line read as a header, under the delimiter that suits it best.
     fn at(&self, at: usize) -> Header {
         let headers = self.delimiters.iter().rev().map(|delimiter| {
             let cells = Cells::new(*delimiter, self.dialect.plain_quotes);
-            Header::parse(&self.head[at..], cells, self.columns)
+            Header::parse(&self.head[at..], cells, &self.columns)
         });
         // The last of equals wins.
         let best = headers.max_by_key(|header| (!header.position.is_empty(), header.names.len()));
-        best.unwrap_or_else(|| Header::parse(&[""], Cells::new(',', true), self.columns))
+        best.unwrap_or_else(|| Header::parse(&[""], Cells::new(',', true), &self.columns))
     }
 
     /// The header that the user gave, with the delimiter that splits the first row into as many cells.
     fn given(&self, names: &str, first: usize) -> Header {
-        let header = Header::parse(&[names], Cells::new(',', false), self.columns);
+        let header = Header::parse(&[names], Cells::new(',', false), &self.columns);
         let row = self.head[first..].iter().find(|line| !is_blank(line));
         let delimiter = self.delimiters.iter().min_by_key(|delimiter| {
             let mut cells = Cells::new(**delimiter, self.dialect.plain_quotes);
@@ -273,6 +383,14 @@ fn declared_delimiter(line: &str) -> Option<char> {
     let (word, rest) = line.split_at_checked(4)?;
     let delimiter = rest.chars().next().filter(|_| word.eq_ignore_ascii_case("sep="))?;
     rest.chars().all(|other| other == delimiter || other == '"').then_some(delimiter)
+}
+
+fn is_number(cell: &str) -> bool {
+    Numbers::default().parse(cell, true).is_ok()
+}
+
+fn holds_point(cell: &str) -> bool {
+    is_point(&Value::Text(cell.into()))
 }
 
 fn is_blank(line: &str) -> bool {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::io::Read;
 
-use anchorhold_files::FileFormat::{Csv, Geojson, Ndjson};
+use anchorhold_files::FileFormat::{Csv, Geojson, Gpx, Kml, Ndjson};
 use anchorhold_files::{
     FileFormat, NESTING_MAX, Options, Plan, RECORD_BYTES_MAX, Reader, SKIPPED_BYTES_MAX, survey,
 };
@@ -56,6 +56,7 @@ fn an_endless_line_is_refused_at_the_limit() {
     for (start, repeated) in [("{\"a\": \"", "x"), (COLLECTION, " "), ("{", &member)] {
         check_refusal(Geojson, start, repeated, "longer than 32 MiB", SKIPPED_BYTES_MAX + most);
     }
+    check_refusal(Kml, "<kml><!--", "x", "longer than 32 MiB", SKIPPED_BYTES_MAX + most);
 }
 
 #[test]
@@ -64,6 +65,7 @@ fn endless_nesting_is_refused_at_once() {
         check_refusal(format, "", "[", "nested more than 128 levels", 0);
         check_refusal(format, COLLECTION, "{\"a\":", "nested more than 128 levels", 0);
     }
+    check_refusal(Kml, "<kml>", "<Folder>", "nested more than 128 levels", 0);
     let nested =
         |depth| format!("{{\"lat\":1,\"lon\":2,\"a\":{}{}}}", "[".repeat(depth), "]".repeat(depth));
     ndjson(nested(100_000)).gives(&["1! nested more than 128 levels"]);
@@ -86,6 +88,7 @@ fn every_format_gives_its_rows_without_reading_far_ahead() {
         (Ndjson, "", format!("{object}\n")),
         (Geojson, COLLECTION, format!("{object},")),
         (Geojson, "[", format!("{object},")),
+        (Gpx, "<gpx>", format!("<wpt lat='1' lon='2'><name>{name}</name></wpt>")),
     ];
     for (format, start, row) in files {
         let taken = Cell::new(0);

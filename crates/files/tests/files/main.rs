@@ -5,8 +5,11 @@
 mod cases;
 mod tables;
 mod json;
+mod markup;
 mod fields;
+mod positions;
 mod aliases;
+mod updates;
 mod limits;
 mod round_trip;
 mod mutation;

@@ -6,10 +6,17 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
+use crate::markup::{GPX, KML, Packing, zip};
 use crate::round_trip::{FORMATS, export};
 use crate::{cases, file, gzip, utf16};
 
-const SAMPLES: [&str; 3] = [
+const SAMPLES: [&str; 9] = [
+    KML,
+    KML,
+    GPX,
+    GPX,
+    "{\"a\":{\"crs\":null,\"b\":[{\"c\":[{\"緯度\":1,\"経度\":2}]},[]]}}",
+    "Title\nname;shape;geom2\nX;POINT (2 1 -999);(1.5, 2)\n",
     "sep=;\nTitle\nWKT;ele;quality;expire_time\nSRID=4326;POINT Z (2 1 3);1.234,5 m;0,5;2030-01-01 10:00:00+0100\n",
     "lat,lon,,tags\n\"47°22'38\"\"N\",W 8°30.6',x,\"{\"\"a\"\":1}\"\n",
     "{\"pose\":{\"local\":{\"space\":7,\"orientation\":{\"w\":1}}},\"accuracy\":{\"horizontalM\":1}}",
@@ -18,6 +25,7 @@ const SAMPLES: [&str; 3] = [
 const TOKENS: &[&[u8]] = &[
     b"\"", b",", b";", b"\n", b"\r", b"\0", b"\\", b"{", b"}", b"[", b"]", b":", b"-", b".", b"e999",
     b"\xff", b"\xff\xfe", b"\xef\xbb\xbf", b"\xc3\xa9", b"\xe2\x88\x92", b"\x1e", b"\x1b", b"null", b"\\ud800",
+    b"<", b">", b"&", b"&#27;", b"</", b"<a>", b"<!--", b"<![CDATA[", b"<Placemark/>", b"PK\x07\x08",
 ];
 
 fn mutate(rng: &mut StdRng, bytes: &mut Vec<u8>) {
@@ -47,6 +55,11 @@ fn a_mutated_file_gives_an_error_or_the_same_rows_in_each_pass() {
             false => samples.choose(&mut rng).unwrap().clone(),
         };
         (0..rng.random_range(1..4)).for_each(|_| mutate(&mut rng, &mut bytes));
+        if bytes.starts_with(b"<") && rng.random() {
+            let packing = Packing { is_deflated: rng.random(), is_streamed: rng.random() };
+            bytes = zip(&[("a.png", "x"), ("doc.kml", &String::from_utf8_lossy(&bytes))], packing);
+            (0..rng.random_range(0..2)).for_each(|_| mutate(&mut rng, &mut bytes));
+        }
         let mut file = file(Some(format).filter(|_| rng.random_ratio(1, 4)), bytes);
         file.options.dialect.plain_quotes = rng.random_ratio(1, 8);
         file.options.dialect.ragged_rows = rng.random_ratio(1, 8);

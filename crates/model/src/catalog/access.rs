@@ -73,21 +73,28 @@ pub struct Issuer {
     pub default_role: Option<AccessRole>,
     /// Whether its tokens change only the anchors whose creator is their subject. Needs format 3.
     pub own: bool,
+    /// The role that each value of the role claim gives; empty for the roles' own names. Needs format 3.
+    pub role_map: BTreeMap<String, AccessRole>,
 }
 
 /// The last position of an encoded [`Issuer`]. The first two variants have the bytes of the `Option` that
-/// stood there, so `own` travels wherever an issuer does: in rows, entries and peer messages.
+/// stood there, so `own` and `role_map` travel wherever an issuer does: in rows, entries and peer messages.
 #[derive(Serialize, Deserialize)]
 enum IssuerTail {
     NoDefaultRole,
     DefaultRole(AccessRole),
     Own(Option<AccessRole>),
+    Mapped { own: bool, default_role: Option<AccessRole>, role_map: BTreeMap<String, AccessRole> },
 }
 
 impl Serialize for Issuer {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { url, audience, jwks_url, ca_pem, role_claim, default_role, own } = self;
+        let Self { url, audience, jwks_url, ca_pem, role_claim, default_role, own, role_map } =
+            self;
         let tail = match (*own, *default_role) {
+            (own, default_role) if !role_map.is_empty() => {
+                IssuerTail::Mapped { own, default_role, role_map: role_map.clone() }
+            }
             (false, None) => IssuerTail::NoDefaultRole,
             (false, Some(role)) => IssuerTail::DefaultRole(role),
             (true, role) => IssuerTail::Own(role),
@@ -100,12 +107,13 @@ impl<'de> Deserialize<'de> for Issuer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (url, audience, jwks_url, ca_pem, role_claim, tail) =
             Deserialize::deserialize(deserializer)?;
-        let (own, default_role) = match tail {
-            IssuerTail::NoDefaultRole => (false, None),
-            IssuerTail::DefaultRole(role) => (false, Some(role)),
-            IssuerTail::Own(role) => (true, role),
+        let (own, default_role, role_map) = match tail {
+            IssuerTail::NoDefaultRole => (false, None, BTreeMap::new()),
+            IssuerTail::DefaultRole(role) => (false, Some(role), BTreeMap::new()),
+            IssuerTail::Own(role) => (true, role, BTreeMap::new()),
+            IssuerTail::Mapped { own, default_role, role_map } => (own, default_role, role_map),
         };
-        Ok(Self { url, audience, jwks_url, ca_pem, role_claim, default_role, own })
+        Ok(Self { url, audience, jwks_url, ca_pem, role_claim, default_role, own, role_map })
     }
 }
 

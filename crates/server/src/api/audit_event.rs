@@ -199,8 +199,13 @@ fn nested_target(request: &dyn Any) -> Option<Fields> {
         let issuer = request.issuer.as_ref().or(request.own_issuer.as_ref())?;
         // One with a password is refused, and not logged.
         let url = |url: &str| crate::token::check_url(url).ok().map(|_| url.to_owned());
+        let role_map =
+            issuer.role_map.iter().take(64).map(|it| {
+                (it.value.chars().take(TEXT_LENGTH_MAX).collect::<String>(), role(it.role))
+            });
         return Some(fields! {
             account: request.account,
+            role_map: (!issuer.role_map.is_empty()).then(|| role_map.collect::<Value>()),
             url: url(&issuer.url),
             audience: issuer.audience.as_str(),
             jwks_url: url(&issuer.jwks_url),

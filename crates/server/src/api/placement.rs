@@ -197,7 +197,7 @@ async fn explain_node(
     let blocked = departure.blocked.iter().map(|one| wire::Blocked {
         cause: one.why.to_string(),
         detail: one.shards.first().map(|id| explainer.explain(one.why, *id)).unwrap_or_default(),
-        remedy: one.why.remedy().to_owned(),
+        remedy: explainer.remedy(one.why, one.shards.first().copied()).to_owned(),
         shards: one.count,
         shard_ids: one.shards.iter().map(|shard| shard.0).collect(),
     });
@@ -325,7 +325,7 @@ fn refusal(refusal: &Refusal, explainer: &Explainer<'_>) -> wire::Refusal {
         need: refusal.need.map(|need| need.to_string()).unwrap_or_default(),
         cause: refusal.why.to_string(),
         detail: explainer.explain(refusal.why, refusal.shard_id),
-        remedy: refusal.why.remedy().to_owned(),
+        remedy: explainer.remedy(refusal.why, Some(refusal.shard_id)).to_owned(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AdminKey, ConfigError, NodeConfig, is_name, wrong};
+use super::{AdminKey, ConfigError, NodeConfig, is_name, read_text_file, wrong};
 use crate::auth::{AcceptedKey, AdminRole, NamedAdmin};
 
 /// An admin key with a role: the section `[admin_keys.NAME]`.
@@ -59,7 +59,7 @@ fn digests(key: &AdminKey) -> Result<Vec<[u8; 32]>, ConfigError> {
 /// The first line is a key. Of the others, those that do not begin as a key are comments.
 fn digests_in(path: &Path) -> Result<Vec<[u8; 32]>, ConfigError> {
     let wrong = |problem: String| wrong("admin_key.file", format!("{}: {problem}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
+    let text = read_text_file(path).map_err(|error| wrong(error.to_string()))?;
     let mut digests = Vec::new();
     for (index, line) in text.split('\n').map(str::trim).enumerate() {
         if index == 0 || line.starts_with("aha_") {
@@ -100,6 +100,19 @@ mod tests {
             let text = format!("[admin_key]\nsha256 = '{same}'\n[admin_keys.{section}");
             let error = NodeConfig::from_toml(&text).unwrap().validate().unwrap_err().to_string();
             assert!(error.contains(words) && !error.contains("hush"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_key_file_may_have_byte_order_marks() {
+        let keys = ["aha_0123456789abcdef", "aha_fedcba9876543210"];
+        let text = keys.map(|key| format!("\u{feff}{key}\r\n")).concat();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let key = AdminKey { file: Some(file.path().to_owned()), ..AdminKey::default() };
+        for bytes in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(digests(&key).unwrap(), keys.map(|key| digest(key.as_bytes())));
+            assert_eq!(key.digest().unwrap(), Some(digest(keys[0].as_bytes())));
         }
     }
 }

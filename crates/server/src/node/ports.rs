@@ -42,6 +42,8 @@ use crate::node::{fencing, http};
 /// Pings on an idle connection, and how long an answer may take.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Well above the longest token, so that one that is too long gets its reason and not HTTP status 431.
+const HEADER_BYTES_MAX: u32 = 64 << 10;
 /// The pause after the HTTP port has failed to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Flow-control windows of the peer port: entries and snapshots are large.
@@ -177,6 +179,7 @@ async fn serve_clients(
     let request_time_max = Duration::from_millis(config.limits.deadline_ms_max.saturating_mul(2));
     let served = Server::builder()
         .accept_http1(true)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .max_concurrent_streams(streams_max)

@@ -2,8 +2,8 @@
 //!
 //! Not here: the short causes and their remedies (`placement::WhyNot`).
 
-use anchorhold_model::catalog::{NodeRecord, NodeState};
-use anchorhold_model::{NodeId, ShardId, Timestamp};
+use anchorhold_model::catalog::{NodeRecord, NodeState, Wish};
+use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
 use anchorhold_placement::{
     ClusterView, DiskState, Limit, PlacementConfig, ShardStatus, WhyNot, words,
 };
@@ -41,9 +41,10 @@ impl Explainer<'_> {
             WhyNot::OperatorInFlight => "another operator is changing the shard",
             WhyNot::RegionLost => "no node of the region is up",
             WhyNot::ResidencyForbids => "only nodes outside the pinned region could take a replica",
-            WhyNot::NoLeaderTarget => {
-                "no other voter may lead: their nodes are drained, unhealthy or not up"
-            }
+            WhyNot::NoLeaderTarget => match self.returning_voter(shard_id) {
+                Some((left_ms, node_id)) => return self.returning_node(node_id, left_ms),
+                None => "no other voter may lead: their nodes are drained, unhealthy or not up",
+            },
             WhyNot::Hysteresis => "a move would improve the balance too little",
             WhyNot::PreferredZone => "the leader is in a preferred zone",
             WhyNot::Settling => "the shard has changed recently, or another change comes first",
@@ -52,6 +53,40 @@ impl Explainer<'_> {
             WhyNot::Paired => "shards of a paired region do not merge",
         };
         words.to_owned()
+    }
+
+    /// What would make the change possible.
+    pub(crate) fn remedy(&self, why: WhyNot, shard_id: Option<ShardId>) -> &'static str {
+        let is_returning = || shard_id.and_then(|id| self.returning_voter(id)).is_some();
+        if why == WhyNot::NoLeaderTarget && is_returning() { "wait" } else { why.remedy() }
+    }
+
+    /// The returning voter that will be up first, and the milliseconds until then, at least. They count
+    /// from its start: only the catalog's leader knows since when it has been caught up.
+    fn returning_voter(&self, shard_id: ShardId) -> Option<(u64, NodeId)> {
+        let Survey { catalog, reports, .. } = self.survey;
+        let replicas = catalog.shards.get(&shard_id)?.replicas.iter();
+        let returning = replicas.filter(|it| it.role == ReplicaRole::Voter).filter_map(|replica| {
+            let (node, report) =
+                catalog.nodes.get(&replica.node_id).zip(reports.get(&replica.node_id))?;
+            let left_ms =
+                self.settings.steady_ms.saturating_sub(self.now.0.saturating_sub(report.started.0));
+            (node.state == NodeState::Returning && node.wish == Wish::Serve)
+                .then_some((left_ms, node.node_id))
+        });
+        returning.min()
+    }
+
+    fn returning_node(&self, node_id: NodeId, left_ms: u64) -> String {
+        let steady_s = self.settings.steady_ms / 1_000;
+        let left = match left_ms.div_ceil(1_000) {
+            0 => String::new(),
+            left_s => format!(", in {left_s} s at the earliest"),
+        };
+        format!(
+            "no other voter may lead yet: {node_id} is returning, and is up once it has been caught \
+             up for {steady_s} s (placement.steady_ms){left}"
+        )
     }
 
     fn silent_node(&self, node_id: NodeId) -> String {
@@ -167,5 +202,21 @@ mod tests {
         );
         Arc::make_mut(&mut found.catalog).nodes.get_mut(&NodeId(3)).unwrap().zone = "z1".to_owned();
         assert!(explain(&found, why).ends_with("for 300 s (placement.down_ms)"));
+    }
+
+    #[test]
+    fn a_drain_that_waits_for_a_returning_node_names_the_remaining_time() {
+        let (mut found, why) = (survey(&[1, 2, 3]), WhyNot::NoLeaderTarget);
+        assert!(explain(&found, why).ends_with("drained, unhealthy or not up"));
+        for (node_id, started) in [(NodeId(2), 90_000), (NodeId(3), 80_000)] {
+            Arc::make_mut(&mut found.catalog).nodes.get_mut(&node_id).unwrap().state =
+                NodeState::Returning;
+            found.reports.get_mut(&node_id).unwrap().started = Timestamp(started);
+        }
+        assert_eq!(
+            explain(&found, why),
+            "no other voter may lead yet: n3 is returning, and is up once it has been caught up for \
+             60 s (placement.steady_ms), in 40 s at the earliest"
+        );
     }
 }

@@ -13,6 +13,8 @@ use serde_json::Value;
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// Bytes of a document, at most.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+/// Kubernetes serves its key set only as the second one (RFC 7517 section 8.5).
+const MEDIA_TYPES: &str = "application/json, application/jwk-set+json";
 
 /// Checks that a URL is HTTPS, or HTTP on loopback.
 ///
@@ -68,7 +70,7 @@ async fn discover(issuer: &Issuer) -> Result<String, String> {
 async fn get_json(issuer: &Issuer, url: &str) -> Result<Value, String> {
     let uri = check_url(url).map_err(|rule| format!("{url} {rule}"))?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let answer = http::get(&uri, path, "application/json", DOCUMENT_BYTES_MAX, connector(issuer));
+    let answer = http::get(&uri, path, MEDIA_TYPES, DOCUMENT_BYTES_MAX, connector(issuer));
     let answer = answer.await.map_err(|error| format!("{url}: {error}"))?;
     if !answer.status().is_success() {
         return Err(format!("{url}: HTTP status {}", answer.status()));

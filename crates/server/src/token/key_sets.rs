@@ -1,7 +1,7 @@
 //! The signing keys of OIDC issuers, cached in memory.
 //!
 //! Every node fetches an issuer's keys when an account begins to trust it, again every five minutes, and
-//! when a token names a key that it lacks. A failed fetch keeps the keys, however old they are: an issuer
+//! when none of its keys verifies a token. A failed fetch keeps the keys, however old they are: an issuer
 //! that is down stops nobody whose key is cached.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,25 +13,22 @@ use anchorhold_consensus::Clock;
 use anchorhold_model::catalog::{CatalogState, Issuer};
 use anchorhold_proto::{Failure, Reason};
 use arc_swap::ArcSwap;
-use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
-use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header};
+use jsonwebtoken::{DecodingKey, Header};
 use metrics::counter;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::watch;
 
 use super::fetch;
+use super::signing_key::SigningKey;
 use crate::telemetry::name;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// Time between background attempts while an issuer is down.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Least time between two fetches: anyone can send tokens with unknown key ids.
+/// Least time between two fetches: anyone can send tokens with unknown key ids or wrong signatures.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How long a call waits for a fetch, which goes on without it.
 const FETCH_WAIT_MAX: Duration = Duration::from_millis(1_800);
-/// Keys of one issuer, at most.
-const KEYS_MAX: usize = 100;
 
 /// The key sets of all trusted issuers, by URL and audience.
 pub(crate) struct KeySets {
@@ -54,7 +51,7 @@ pub(crate) struct KeySet {
 pub(crate) struct Keys {
     /// Rises when the keys change.
     pub(super) version: u64,
-    keys: Vec<(Jwk, DecodingKey)>,
+    keys: Vec<SigningKey>,
     /// Why the last fetch failed, if it did.
     pub(crate) error: Option<String>,
 }
@@ -122,22 +119,18 @@ impl KeySets {
 }
 
 impl KeySet {
-    fn keys(&self) -> Arc<Keys> {
+    pub(super) fn keys(&self) -> Arc<Keys> {
         self.keys.load_full()
     }
 
-    /// The keys, fetched again if none has this id.
+    /// The keys, fetched again for a token that none has verified. A new key may have an old one's id.
     ///
     /// # Errors
-    /// ISSUER_UNAVAILABLE if none has it, and the issuer may have one that does.
-    pub(super) async fn keys_with(
+    /// ISSUER_UNAVAILABLE if the issuer is slow, or is down and no key has this id.
+    pub(super) async fn refetch(
         self: &Arc<Self>,
         key_id: Option<&str>,
     ) -> Result<Arc<Keys>, Failure> {
-        let keys = self.keys();
-        if keys.has(key_id) {
-            return Ok(keys);
-        }
         let asked = self.clock.monotonic();
         let fetch = async {
             // Only a fetch that ends after the token has arrived can tell that its key does not exist.
@@ -145,7 +138,7 @@ impl KeySet {
                 self.start_fetch(FETCH_INTERVAL_MIN);
                 let fetched = *self.fetched.lock().await;
                 let Some(ended) = fetched else { continue };
-                if asked <= ended || self.keys().has(key_id) || self.keys().error.is_some() {
+                if asked <= ended || self.keys().error.is_some() {
                     return;
                 }
                 let age = self.clock.monotonic().saturating_sub(ended);
@@ -154,7 +147,8 @@ impl KeySet {
         };
         let is_late = tokio::time::timeout(FETCH_WAIT_MAX, fetch).await.is_err();
         let keys = self.keys();
-        if !keys.has(key_id) && (is_late || keys.error.is_some()) {
+        let is_unknown = if keys.error.is_some() { !keys.has(key_id) } else { is_late };
+        if is_unknown {
             let message = "this node could not fetch the token's signing key from its issuer yet";
             return Err(Failure::new(Reason::IssuerUnavailable, message));
         }
@@ -176,18 +170,17 @@ impl KeySet {
         }
         let set = Arc::clone(self);
         tokio::spawn(async move {
-            set.record(fetch::key_set(&set.issuer).await.and_then(|set| signing_keys(&set)));
+            set.record(fetch::key_set(&set.issuer).await.and_then(|set| SigningKey::all_of(&set)));
             *fetched = Some(set.clock.monotonic());
         });
     }
 
-    fn record(&self, fetched: Result<Vec<(Jwk, DecodingKey)>, String>) {
+    fn record(&self, fetched: Result<Vec<SigningKey>, String>) {
         let result = if fetched.is_ok() { "ok" } else { "failed" };
         counter!(name::ISSUER_FETCHES_TOTAL, "result" => result).increment(1);
         let before = self.keys.rcu(|before| match &fetched {
             Ok(keys) => {
-                let old = before.keys.iter().map(|(jwk, _)| jwk);
-                let is_changed = !old.eq(keys.iter().map(|(jwk, _)| jwk));
+                let is_changed = before.keys != *keys;
                 Keys {
                     version: before.version + u64::from(is_changed),
                     keys: keys.clone(),
@@ -223,7 +216,7 @@ impl Keys {
     }
 
     fn has(&self, key_id: Option<&str>) -> bool {
-        self.keys.iter().any(|(jwk, _)| key_id.is_none() || jwk.common.key_id.as_deref() == key_id)
+        self.keys.iter().any(|key| key.has_id(key_id))
     }
 
     /// The keys that may have signed a token.
@@ -231,23 +224,7 @@ impl Keys {
         &'a self,
         header: &'a Header,
     ) -> impl Iterator<Item = &'a DecodingKey> {
-        let matching = self.keys.iter().filter(|(jwk, key)| {
-            (header.kid.is_none() || header.kid == jwk.common.key_id)
-                && key.family() == header.alg.family()
-        });
         // A token without a key id is tried against a few keys only.
-        matching.map(|(_, key)| key).take(4)
+        self.keys.iter().filter(|key| key.fits(header)).map(|key| &key.key).take(4)
     }
-}
-
-/// The public signing keys of a JSON Web Key Set. Other keys are skipped, as RFC 7517 section 5 asks.
-fn signing_keys(set: &Value) -> Result<Vec<(Jwk, DecodingKey)>, String> {
-    let keys = set["keys"].as_array().ok_or("the key set has no list of `keys`")?;
-    let keys = keys.iter().filter_map(|key| {
-        let jwk: Jwk = serde_json::from_value(key.clone()).ok()?;
-        let key = DecodingKey::from_jwk(&jwk).ok()?;
-        let signs = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature));
-        (signs && key.family() != AlgorithmFamily::Hmac).then_some((jwk, key))
-    });
-    Ok(keys.take(KEYS_MAX).collect())
 }

@@ -3,25 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_model::catalog::{AccessRole, CatalogState, Issuer};
+use anchorhold_model::catalog::{CatalogState, Issuer};
 use anchorhold_model::{AccountNumber, Timestamp};
 use anchorhold_proto::{Failure, Reason};
 use jsonwebtoken::{AlgorithmFamily, Header};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::key_sets::KeySets;
+use super::key_sets::{KeySets, Keys};
+use super::roles::role;
 use super::{SUBJECT_BYTES_MAX, Signer, Verified, decode, invalid};
 use crate::auth::Grant;
 
 /// How far an issuer's clock may be ahead: it sets `nbf` to the moment of issue.
 const NOT_BEFORE_LEEWAY_MS: u64 = 60_000;
+const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
-/// The claims that every token has.
+/// The claims that are read before the signature is checked.
 #[derive(Deserialize)]
 pub(super) struct Claims {
     pub(super) iss: String,
-    aud: Audience,
+    aud: Option<Audience>,
+    /// The access tokens of Amazon Cognito have it in place of `aud`.
+    client_id: Option<Value>,
     sub: String,
     /// Seconds since 1970, as is `nbf`.
     exp: f64,
@@ -46,19 +50,44 @@ pub(super) async fn verify(
     if header.alg.family() == AlgorithmFamily::Hmac {
         return Err(invalid("the token is signed with a shared secret, which is not supported"));
     }
-    let (account, issuer) = trusting_account(catalog, claims)?;
-    let set = key_sets.of(issuer);
-    let keys = set.keys_with(header.kid.as_deref()).await?;
-    let mut decoded = Err(invalid("the issuer publishes no key with the token's `kid` and `alg`"));
-    for key in keys.matching(header) {
-        decoded = decode::<Value>(token, (header.alg, key), &issuer.url, &issuer.audience);
-        if decoded.is_ok() {
-            break;
-        }
+    if !header.typ.as_deref().is_none_or(is_credential_type) {
+        return Err(invalid(
+            "the token's `typ` is neither that of an access token nor of an ID token",
+        ));
     }
-    let role = role(issuer, &decoded?).ok_or_else(|| {
+    let (account, issuer) = trusting_account(catalog, claims)?;
+    let audience = claims.aud.as_ref().map(|_| issuer.audience.as_str());
+    let decode_with = |keys: &Keys| {
+        let mut decoded =
+            Err(invalid("the issuer publishes no signing key with the token's `kid` and `alg`"));
+        for key in keys.matching(header) {
+            decoded = decode::<Value>(token, (header.alg, key), &issuer.url, audience);
+            if decoded.is_ok() {
+                break;
+            }
+        }
+        decoded
+    };
+    let set = key_sets.of(issuer);
+    let mut keys = set.keys();
+    let decoded = match decode_with(&keys) {
+        Ok(decoded) => decoded,
+        Err(_) => {
+            keys = set.refetch(header.kid.as_deref()).await?;
+            decode_with(&keys)?
+        }
+    };
+    // Not all issuers give a logout token its type.
+    if decoded["events"].get(LOGOUT_EVENT).is_some() {
+        return Err(invalid("the token is a logout token"));
+    }
+    let role = role(issuer, &decoded).ok_or_else(|| {
         let claim = issuer.role_claim.as_deref().unwrap_or_default();
-        let message = format!("the token's claim `{claim}` names no reader, contributor or owner");
+        let wanted = match issuer.role_map.is_empty() {
+            true => "reader, contributor or owner",
+            false => "value of the issuer's role map",
+        };
+        let message = format!("the token's claim `{claim}` names no {wanted}");
         Failure::new(Reason::PermissionDenied, message)
     })?;
     let grant = Grant {
@@ -73,13 +102,27 @@ pub(super) async fn verify(
     Ok(Verified { grant: Arc::new(grant), not_before: Timestamp(not_before), signer })
 }
 
+/// Whether a `typ` is generic, such as `JWT`, or explicit and that of an access or ID token (RFC 8725
+/// section 3.11). Some issuers put their name before `at+jwt`.
+pub(super) fn is_credential_type(typ: &str) -> bool {
+    let typ = typ.to_ascii_lowercase();
+    let Some((kind, _)) = typ.trim_start_matches("application/").split_once('+') else {
+        return true;
+    };
+    let kind = kind.trim_end_matches("token").trim_end_matches(['-', '_']);
+    matches!(kind.rsplit(['-', '.']).next(), Some("at" | "access" | "id"))
+}
+
 fn trusting_account<'a>(
     catalog: &'a CatalogState,
     claims: &Claims,
 ) -> Result<(AccountNumber, &'a Issuer), Failure> {
-    let audiences = match &claims.aud {
-        Audience::One(audience) => std::slice::from_ref(audience),
-        Audience::Many(audiences) => audiences.as_slice(),
+    let audiences: Vec<&str> = match (&claims.aud, &claims.client_id) {
+        (Some(Audience::One(audience)), _) | (None, Some(Value::String(audience))) => {
+            vec![audience]
+        }
+        (Some(Audience::Many(audiences)), _) => audiences.iter().map(String::as_str).collect(),
+        (None, _) => return Err(invalid("the token has neither `aud` nor `client_id`")),
     };
     let mut trusting = audiences.iter().filter_map(|aud| catalog.issuer(&claims.iss, aud));
     let first = trusting
@@ -89,22 +132,6 @@ fn trusting_account<'a>(
         return Err(invalid("the token's audiences name several accounts"));
     }
     Ok(first)
-}
-
-/// The highest role that the role claim names, or the default.
-pub(super) fn role(issuer: &Issuer, claims: &Value) -> Option<AccessRole> {
-    let claim = issuer.role_claim.as_ref().and_then(|name| {
-        let nested = || name.split('.').try_fold(claims, |value, part| value.get(part));
-        claims.get(name).or_else(nested)
-    });
-    let named = match claim {
-        Some(Value::String(words)) => words.split(' ').filter_map(AccessRole::from_name).max(),
-        Some(Value::Array(items)) => {
-            items.iter().filter_map(Value::as_str).filter_map(AccessRole::from_name).max()
-        }
-        Some(_) | None => None,
-    };
-    named.or(issuer.default_role)
 }
 
 pub(super) fn subject(claim: &str) -> Result<Arc<str>, Failure> {

@@ -110,7 +110,7 @@ pub(super) fn verify(
         .token_key(key_id)
         .ok_or_else(|| invalid("the key that created the token is unknown or revoked"))?;
     let key = DecodingKey::from_ed_der(public_key);
-    let claims: Claims = decode(token, (Algorithm::EdDSA, &key), ISSUER, &audience(catalog))?;
+    let claims: Claims = decode(token, (Algorithm::EdDSA, &key), ISSUER, Some(&audience(catalog)))?;
     let malformed = || invalid("the token's role or scope is malformed");
     let role = AccessRole::from_name(&claims.role).ok_or_else(malformed)?;
     // Whoever holds the API key can derive the signing key, and sign any claims without a node.

@@ -1,6 +1,7 @@
 use anchorhold_model::catalog::{AccessRole, Issuer};
 use serde_json::{Value, json};
 
+use super::signing_key::SigningKey;
 use super::*;
 
 /// A public key, and tokens that PyJWT signed with it.
@@ -25,7 +26,8 @@ fn rsa_signatures_of_another_library_are_verified() {
     let key = DecodingKey::from_rsa_components(RSA_MODULUS, "AQAB").unwrap();
     for (algorithm, token) in [(Algorithm::RS256, RS256), (Algorithm::PS384, PS384)] {
         let check = |token: &str, audience| {
-            let claims = decode::<Value>(token, (algorithm, &key), "https://id.example", audience);
+            let claims =
+                decode::<Value>(token, (algorithm, &key), "https://id.example", Some(audience));
             claims.map(|claims| claims["sub"].clone()).map_err(|failure| failure.message)
         };
         assert_eq!(check(token, "app").unwrap(), "ann");
@@ -36,21 +38,107 @@ fn rsa_signatures_of_another_library_are_verified() {
     }
 }
 
+/// Whether a set of one RSA key, with these members, verifies a token.
+fn verifies(members: Value, token: &str) -> bool {
+    provider::install();
+    let mut key = json!({"kty": "RSA", "n": RSA_MODULUS, "e": "AQAB"});
+    key.as_object_mut().unwrap().extend(members.as_object().unwrap().clone());
+    let header = jsonwebtoken::decode_header(token).unwrap();
+    let keys = SigningKey::all_of(&json!({"keys": [7, key]})).unwrap();
+    keys.iter().filter(|key| key.fits(&header)).any(|key| {
+        decode::<Value>(token, (header.alg, &key.key), "https://id.example", Some("app")).is_ok()
+    })
+}
+
+#[test]
+fn a_key_verifies_only_with_its_algorithm_and_only_if_it_is_for_signatures() {
+    let padded = format!("{RSA_MODULUS}==");
+    for members in [
+        json!({}),
+        json!({"alg": "RS256", "use": "sig", "x5c": ["AAAA"], "x5t": "a", "x5t#S256": "b"}),
+        json!({"use": "sig", "issuer": "https://id.example/{tenantid}", "cloud_instance_name": "a"}),
+        json!({"alg": "RSA", "key_ops": []}),
+        json!({"key_ops": ["verify"]}),
+        json!({"key_ops": ["encrypt", "sign"]}),
+        json!({"n": padded}),
+        json!({"n": padded.replace('-', "+").replace('_', "/")}),
+    ] {
+        assert!(verifies(members.clone(), RS256), "{members}");
+    }
+    for members in [
+        json!({"alg": "PS384"}),
+        json!({"use": "enc"}),
+        json!({"alg": "RSA-OAEP-512"}),
+        json!({"key_ops": ["encrypt", "wrapKey"]}),
+    ] {
+        assert!(!verifies(members.clone(), RS256), "{members}");
+    }
+    assert!(verifies(json!({}), PS384) && !verifies(json!({"alg": "RS256"}), PS384));
+}
+
+#[test]
+fn an_explicit_type_must_be_that_of_an_access_or_id_token() {
+    for typ in
+        ["JWT", "jose", "Bearer", "at+JWT", "application/at+jwt", "id_token+jwt", "vendor-at+jwt"]
+    {
+        assert!(oidc::is_credential_type(typ), "{typ}");
+    }
+    for typ in
+        ["logout+jwt", "application/secevent+JWT", "dpop+jwt", "rt+jwt", "token-introspection+jwt"]
+    {
+        assert!(!oidc::is_credential_type(typ), "{typ}");
+    }
+}
+
+fn issuer(claim: &str) -> Issuer {
+    Issuer {
+        url: String::new(),
+        audience: String::new(),
+        jwks_url: None,
+        ca_pem: None,
+        role_claim: Some(claim.to_owned()),
+        default_role: None,
+        own: false,
+        role_map: [].into(),
+    }
+}
+
+#[test]
+fn names_may_have_dots_and_roles_may_be_keys() {
+    let role = |claim: &str, claims: Value| roles::role(&issuer(claim), &claims);
+    let clients = json!({"access": {"org": {"x": 1}, "org.example": {"roles": ["owner"]}}});
+    assert_eq!(role("access.org.example.roles", clients), Some(AccessRole::Owner));
+    let under_url = json!({"https://x.example/app": {"role": "owner"}});
+    assert_eq!(role("https://x.example/app.role", under_url), Some(AccessRole::Owner));
+    for denied in [json!(false), json!(null), json!("bob"), json!([]), json!(0)] {
+        let roles = json!({"reader": {"1": "a.example"}, "owner": denied});
+        assert_eq!(role("r", json!({"r": [roles]})), Some(AccessRole::Reader));
+        assert_eq!(role("r", json!({"r": roles})), Some(AccessRole::Reader));
+    }
+}
+
+#[test]
+fn a_role_map_matches_whole_values_and_replaces_the_usual_names() {
+    use AccessRole::{Contributor, Owner, Reader};
+    let role = |claim: &str, value: Value| {
+        let pairs = [("AR editors", Contributor), ("admins", Owner), ("42", Reader)];
+        let role_map = pairs.map(|(value, role)| (value.to_owned(), role)).into();
+        roles::role(&Issuer { role_map, ..issuer(claim) }, &json!({claim: value}))
+    };
+    assert_eq!(role("groups", json!("AR editors")), Some(Contributor));
+    assert_eq!(role("groups", json!([42, "AR editors", "former admins"])), Some(Contributor));
+    assert_eq!(role("groups", json!([42])), Some(Reader));
+    for value in ["former admins", "Admins", "owner"] {
+        assert_eq!(role("groups", json!(value)), None, "{value}");
+    }
+    assert_eq!(role("scope", json!("openid admins")), Some(Owner));
+}
+
 #[test]
 fn the_highest_role_that_the_claim_names_counts() {
     use AccessRole::{Contributor, Owner, Reader};
     let role = |claim: &str, default_role, claims: Value| {
-        let (url, audience, role_claim) = (String::new(), String::new(), Some(claim.to_owned()));
-        let issuer = Issuer {
-            url,
-            audience,
-            jwks_url: None,
-            ca_pem: None,
-            role_claim,
-            default_role,
-            own: false,
-        };
-        oidc::role(&issuer, &claims)
+        roles::role(&Issuer { default_role, ..issuer(claim) }, &claims)
     };
     assert_eq!(role("role", None, json!({"role": "owner"})), Some(Owner));
     assert_eq!(

@@ -36,8 +36,11 @@ impl SigningKey {
     }
 
     fn sign_as(&self, algorithm: &str, claims: &Value) -> String {
-        let header = json!({"alg": algorithm, "kid": self.0});
-        let signed = [&header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
+        self.sign_with(&json!({"alg": algorithm, "kid": self.0}), claims)
+    }
+
+    fn sign_with(&self, header: &Value, claims: &Value) -> String {
+        let signed = [header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
         let signature = self.1.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
         format!("{signed}.{}", BASE64.encode(signature))
     }
@@ -70,7 +73,10 @@ impl Issuer {
                 while stream.read_line(&mut head).await.is_ok_and(|read| 2 < read) {}
                 let body = match head.split(' ').nth(1) {
                     Some("/realm/.well-known/openid-configuration") => discovery.to_string(),
-                    Some("/realm/keys") => json!({"keys": *published.lock()}).to_string(),
+                    // As in Kubernetes, the key set has only its own media type.
+                    Some("/realm/keys") if head.contains("application/jwk-set+json") => {
+                        json!({"keys": *published.lock()}).to_string()
+                    }
                     _ => String::new(),
                 };
                 let response =
@@ -122,6 +128,8 @@ async fn role(cluster: &Cluster, token: &str) -> Result<AccessRole, Reason> {
 async fn bad_tokens_are_refused(cluster: &Cluster, issuer: &Issuer, key: &SigningKey) {
     let (valid, invalid) = (issuer.claims(json!({})), Reason::CredentialInvalid);
     let with = |changes| key.sign(&issuer.claims(changes));
+    let logout = json!({"alg": "ES256", "kid": key.0, "typ": "logout+jwt"});
+    let events = json!({"http://schemas.openid.net/event/backchannel-logout": {}});
     let unsigned = key.sign_as("none", &valid);
     for (what, token, expected) in [
         ("no signature", unsigned[..=unsigned.rfind('.').unwrap()].to_owned(), invalid),
@@ -131,6 +139,12 @@ async fn bad_tokens_are_refused(cluster: &Cluster, issuer: &Issuer, key: &Signin
         ("another key", SigningKey::new(key.0).sign(&valid), invalid),
         ("an unknown key", SigningKey::new("unknown").sign(&valid), invalid),
         ("audience", with(json!({"aud": "other"})), invalid),
+        ("only the client", with(json!({"aud": "other", "client_id": "app"})), invalid),
+        ("another client", with(json!({"aud": null, "client_id": "other"})), invalid),
+        ("no audience", with(json!({"aud": null})), invalid),
+        ("a logout token", key.sign_with(&logout, &valid), invalid),
+        ("a logout token without a type", with(json!({"events": events})), invalid),
+        ("21 KB", with(json!({"groups": "g".repeat(16_000)})), invalid),
         ("issuer", with(json!({"iss": "https://id.example"})), invalid),
         ("no expiry", with(json!({"exp": null})), invalid),
         ("no subject", with(json!({"sub": ""})), invalid),
@@ -139,6 +153,84 @@ async fn bad_tokens_are_refused(cluster: &Cluster, issuer: &Issuer, key: &Signin
         ("no role", with(json!({"roles": ["admin"]})), Reason::PermissionDenied),
     ] {
         assert_eq!(role(cluster, &token).await, Err(expected), "{what}");
+    }
+}
+
+/// For each provider: its `typ`, the role claim, the value that is mapped, and the claims of a token.
+fn providers() -> Vec<(Option<&'static str>, &'static str, Option<&'static str>, Value)> {
+    let group = "0f1e2d3c-4b5a-4978-8695-a4b3c2d1e0f9";
+    let keycloak = json!({
+        "aud": ["app", "account"], "typ": "Bearer", "azp": "org.example.tours", "scope": "openid profile",
+        "realm_access": {"roles": ["offline_access"]}, "groups": ["/AR editors"],
+        "resource_access": {"org.example.tours": {"roles": ["contributor"]}},
+    });
+    let auth0 = json!({
+        "aud": ["app", "https://id.example/userinfo"], "sub": "auth0|5f7c", "client_id": "spa",
+        "scope": "openid write:anchors", "permissions": ["write:anchors"],
+        "https://tours.example/roles": ["contributor"],
+    });
+    let entra = json!({
+        "aud": "app", "nbf": 1_600_000_000, "tid": group, "ver": "2.0", "groups": [group],
+        "roles": ["Anchors.Write"], "scp": "User.Read Anchors.Write",
+    });
+    let cognito_access =
+        json!({"client_id": "app", "token_use": "access", "cognito:groups": ["editors"]});
+    let cognito_id = json!({"aud": "app", "token_use": "id", "custom:role": "AR editors"});
+    let zitadel = json!({
+        "aud": ["1042", "app"], "client_id": "1042",
+        "urn:zitadel:iam:org:project:roles": {"contributor": {"7": "tours.example"}},
+    });
+    let workload = "system:serviceaccount:tours:backend";
+    let kubernetes = json!({
+        "aud": ["app"], "sub": workload, "nbf": 1_600_000_000,
+        "kubernetes.io": {"namespace": "tours", "serviceaccount": {"name": "backend", "uid": group}},
+    });
+    let jwt = Some("JWT");
+    vec![
+        (jwt, "resource_access.org.example.tours.roles", None, keycloak.clone()),
+        (jwt, "groups", Some("/AR editors"), keycloak),
+        (jwt, "https://tours.example/roles", None, auth0.clone()),
+        (Some("at+jwt"), "permissions", Some("write:anchors"), auth0),
+        (jwt, "groups", Some(group), entra.clone()),
+        (jwt, "scp", Some("Anchors.Write"), entra),
+        (None, "cognito:groups", Some("editors"), cognito_access),
+        (None, "custom:role", Some("AR editors"), cognito_id),
+        (jwt, "urn:zitadel:iam:org:project:roles", None, zitadel),
+        (None, "sub", Some(workload), kubernetes.clone()),
+        (None, "kubernetes.io.namespace", Some("tours"), kubernetes),
+    ]
+}
+
+async fn tokens_of_common_providers_are_accepted(
+    cluster: &Cluster,
+    account: u32,
+    issuer: &Issuer,
+    key: &SigningKey,
+) {
+    for (typ, claim, value, own_claims) in providers() {
+        let mapping = |value: &str| admin_v1::RoleMapping {
+            value: value.into(),
+            role: AccessRole::Contributor.into(),
+        };
+        let role_map = value.map(mapping).into_iter().collect();
+        let settings = admin_v1::Issuer { role_claim: claim.into(), role_map, ..issuer.settings() };
+        trust(cluster, account, settings).await.unwrap();
+        let mut header = json!({"alg": "ES256", "kid": key.0});
+        header.as_object_mut().unwrap().extend(typ.map(|typ| ("typ".to_owned(), typ.into())));
+        let mut claims = json!({"iss": issuer.url, "sub": "ann", "iat": 1_600_000_000, "exp": 9_000_000_000_u64});
+        claims.as_object_mut().unwrap().extend(own_claims.as_object().unwrap().clone());
+        let token = key.sign_with(&header, &claims);
+        assert_eq!(role(cluster, &token).await, Ok(AccessRole::Contributor), "{claim}");
+    }
+    trust(cluster, account, issuer.settings()).await.unwrap();
+}
+
+async fn a_new_key_needs_no_new_id(cluster: &Cluster, issuer: &Issuer, old: &SigningKey) {
+    for header in [json!({"alg": "ES256", "kid": old.0}), json!({"alg": "ES256"})] {
+        let key = SigningKey::new(old.0);
+        *issuer.keys.lock() = vec![old.jwk(), key.jwk()];
+        let token = key.sign_with(&header, &issuer.claims(json!({})));
+        assert_eq!(role(cluster, &token).await, Ok(AccessRole::Reader), "{header}");
     }
 }
 
@@ -204,6 +296,8 @@ async fn an_issuers_tokens_work_through_key_rotation_and_an_outage_until_trust_e
     assert_eq!(create(&old.sign(&issuer.claims(json!({"roles": "contributor"})))).await, Ok(()));
     bad_tokens_are_refused(&cluster, &issuer, &old).await;
     the_own_rule_applies_to_tokens_in_use(&cluster, account, &issuer, &old).await;
+    tokens_of_common_providers_are_accepted(&cluster, account, &issuer, &old).await;
+    a_new_key_needs_no_new_id(&cluster, &issuer, &old).await;
 
     // A token of the new key makes the node fetch again, which ends the old key's tokens.
     *issuer.keys.lock() = vec![new.jwk()];

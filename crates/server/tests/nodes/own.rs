@@ -67,7 +67,7 @@ async fn only_owners_create_them_and_their_anchors_are_their_own(cluster: &Clust
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_own_rule_waits_for_finalization_and_reaches_every_node_and_backup() {
+async fn the_own_rule_and_role_maps_wait_for_finalization_and_reach_every_node_and_backup() {
     let mut cluster =
         Cluster::start_with(3, |config| config.limits.deadline_ms_default = 60_000).await;
     let key = cluster.account("mine", 1).await;
@@ -82,6 +82,16 @@ async fn the_own_rule_waits_for_finalization_and_reaches_every_node_and_backup()
         default_role: Contributor.into(),
         ..Default::default()
     };
+    let mapped = admin_v1::Issuer {
+        role_claim: "groups".to_owned(),
+        role_map: vec![admin_v1::RoleMapping { value: "AR guests".into(), role: Reader.into() }],
+        ..issuer("mapped")
+    };
+    let map = async |cluster: &Cluster, node: usize| {
+        let issuer = Some(mapped.clone());
+        let request = admin_v1::SetIssuerRequest { account, issuer, ..Default::default() };
+        cluster.accounts(node).set_issuer(request).await.map(drop).map_err(reason)
+    };
     let trust = async |cluster: &Cluster, node: usize| {
         let own_issuer = Some(issuer(&node.to_string()));
         let request = admin_v1::SetIssuerRequest { account, own_issuer, ..Default::default() };
@@ -92,6 +102,7 @@ async fn the_own_rule_waits_for_finalization_and_reaches_every_node_and_backup()
     eventually("the key is known", || async { cluster.who(0, &key).await.ok() }).await;
     assert_eq!(cluster.token(&key, own_terms("ann")).await, Err(Reason::NotFinalized));
     assert_eq!(trust(&cluster, 0).await, Err(Reason::NotFinalized));
+    assert_eq!(map(&cluster, 0).await, Err(Reason::NotFinalized));
     assert_eq!(restore(&cluster, &issuer("restored")).await, Err(Reason::NotFinalized));
 
     let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
@@ -108,6 +119,10 @@ async fn the_own_rule_waits_for_finalization_and_reaches_every_node_and_backup()
         assert!(accounts.iter().all(|account| account.issuers.is_empty()));
         assert_eq!(accounts[0].own_issuers, [issuer("0"), issuer("1")]);
         assert_eq!(accounts[1].own_issuers, [issuer("restored")]);
+    }
+    for node in 0..2 {
+        map(&cluster, node).await.unwrap();
+        assert_eq!(backed_up(&cluster, node).await[0].issuers, std::slice::from_ref(&mapped));
     }
     closing.abort();
     cluster.stop_all().await;

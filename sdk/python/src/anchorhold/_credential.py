@@ -11,6 +11,10 @@ from anchorhold._types import Token
 
 TokenSource: TypeAlias = str | Token | Callable[[], str | Token]
 
+# gRPC refuses a very long header before a node can say this.
+_TOKEN_BYTES_MAX = 12 * 1024
+_TOO_LONG = "the token is longer than 12 KiB: have its issuer leave out claims, such as groups"
+
 
 def _secret(name: str, value: object) -> str:
     secret = (value.secret if isinstance(value, Token) else _check.text(name, value)).strip()
@@ -36,6 +40,12 @@ class Credential:
                 except Exception as error:
                     message = f"the token function failed with {type(error).__name__}"
                     raise Unauthenticated(message, code="UNAUTHENTICATED") from error
+            if len(self._secret) > _TOKEN_BYTES_MAX:
+                if self._fetch is not None:
+                    self._secret = None
+                raise Unauthenticated(
+                    _TOO_LONG, reason="CREDENTIAL_INVALID", code="UNAUTHENTICATED"
+                )
             return self._secret
 
     def discard(self, refused: str) -> bool:

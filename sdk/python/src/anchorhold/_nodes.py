@@ -49,10 +49,11 @@ def _tls(
     if ca_file is not None:
         if "http" in schemes:
             raise ValueError("a CA file is given, but an http:// endpoint does not use TLS")
-        pem = Path(ca_file).read_bytes()
+        # PEM is ASCII: this drops byte-order marks and the high bytes of UTF-16.
+        pem = bytes(byte for byte in Path(ca_file).read_bytes() if 0 < byte < 128)
         try:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(ca_file)
-        except ssl.SSLError:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode())
+        except (ssl.SSLError, ValueError):
             raise ValueError(f"the CA file {ca_file} holds no PEM certificate") from None
         return grpc.ssl_channel_credentials(pem)
     if "https" not in schemes:

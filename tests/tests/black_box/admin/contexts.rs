@@ -65,7 +65,18 @@ async fn a_context_applies_whole_and_only_if_nothing_else_names_a_cluster() {
     assert_eq!(user.json(&by_flag), json!([created]));
     // The same nodes, named in another way, get neither key.
     user.says(&format!("node list --endpoint {endpoints}"), USAGE, "no admin key");
-    let both = format!("ANCHORHOLD_ENDPOINTS={endpoints} anchor list --context full");
+    let exported = format!("ANCHORHOLD_ENDPOINTS={endpoints} ANCHORHOLD_API_KEY={}", other.key);
+    for flag in
+        ["--context full", "--api-key-file api.key", "--context bare --api-key-file api.key"]
+    {
+        assert_eq!(
+            user.json(&format!("{exported} anchor list {flag}")),
+            json!([created]),
+            "{flag}"
+        );
+    }
+    user.says("anchor list --api-key-file api.key --api-key k", USAGE, "give one of them");
+    let both = format!("anchor list --endpoint {endpoints} --context full");
     user.says(&both, USAGE, "--context full cannot be used with");
     let both = format!("ANCHORHOLD_CONTEXT=full anchor list --endpoint {endpoints}");
     user.says(&both, USAGE, "no API key");

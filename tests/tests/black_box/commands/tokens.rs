@@ -44,6 +44,10 @@ async fn a_named_key_creates_tokens_that_end_with_it_and_no_secret_is_logged() {
         json!([shown["subject"], shown["role"], shown["own"]]),
         json!(["cyd", "contributor", true])
     );
+    for length in [13_000, 100_000] {
+        let line = format!("token show --api-key ey{}", "J".repeat(length));
+        shell.fails(&words(&line), FAILED, "the token is longer than 12 KiB");
+    }
     shell.fails(&words("token create x --lifetime 25h"), USAGE, "24 hours");
     shell.fails(&words(&format!("locate --near 47,8 --api-key {confined}")), FAILED, "confined");
 
@@ -98,6 +102,11 @@ async fn an_issuer_is_trusted_with_a_warning_while_it_is_down() {
     assert_eq!(listed(), json!([url, true, null]));
     shell.json(&words(&format!("account issuer set {issuer} --default-role reader")));
     assert_eq!(listed(), json!([url, false, null]));
+    let mapped = format!("account issuer set {issuer} --role-claim groups --role-map");
+    shell.json(&[&words(&mapped)[..], &["CN=AR editors,OU=a=owner"]].concat());
+    let role_map = &shell.json(&["account", "issuer", "list", &number])[0]["role_map"];
+    assert_eq!(*role_map, json!({"CN=AR editors,OU=a": "owner"}));
+    shell.fails(&words(&format!("{mapped} a=admin")), USAGE, "reader, contributor or owner");
     shell.json(&words(&format!("account issuer remove {issuer}")));
     shell.fails(&words(&format!("account issuer remove {issuer}")), NOT_FOUND, "no issuer");
     closing.abort();

@@ -34,7 +34,8 @@ impl Pair {
     /// The certificate and the key.
     pub(super) fn read(&self) -> anyhow::Result<(String, String)> {
         let read = |path: &Path| {
-            fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+            let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()));
+            bytes.map(|bytes| anchorhold_tls::pem_text(&bytes))
         };
         Ok((read(&self.certificate)?, read(&self.key)?))
     }

@@ -31,6 +31,12 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two warnings about failed exports, at least.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+/// The SDK takes any number for these. It allocates the whole queue at once, and spins without a delay.
+const BATCH_BOUNDS: [(&str, u64, u64); 3] = [
+    ("OTEL_BSP_MAX_QUEUE_SIZE", 1, 262_144),
+    ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 1, 262_144),
+    ("OTEL_BSP_SCHEDULE_DELAY", 10, 3_600_000),
+];
 
 /// The export of a running node.
 pub(super) struct Traces(SdkTracerProvider);
@@ -75,6 +81,7 @@ fn provider(endpoint: &str, config: &NodeConfig) -> anyhow::Result<SdkTracerProv
     }
     let [sampler, ratio] = ["OTEL_TRACES_SAMPLER", "OTEL_TRACES_SAMPLER_ARG"].map(variable);
     check_sampler(sampler.as_deref(), ratio.as_deref())?;
+    check_batching(variable)?;
     let endpoint = parse_endpoint(endpoint)?;
     // The connection gets a runtime that is never dropped. The SDK's thread may still wait for the
     // collector when the process ends, and a timer of a dropped runtime panics.
@@ -101,6 +108,19 @@ fn check_sampler(sampler: Option<&str>, ratio: Option<&str>) -> anyhow::Result<(
             "OTEL_TRACES_SAMPLER is {sampler:?}: write always_on, always_off or traceidratio, with \
              or without parentbased_ before it"
         ),
+    }
+    Ok(())
+}
+
+/// The SDK ignores a value that is no number.
+fn check_batching(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<()> {
+    for (name, least, most) in BATCH_BOUNDS {
+        if let Some(value) = variable(name).and_then(|text| text.parse::<u64>().ok()) {
+            ensure!(
+                (least..=most).contains(&value),
+                "{name} is {value}: write a number from {least} to {most}"
+            );
+        }
     }
     Ok(())
 }
@@ -218,6 +238,18 @@ mod tests {
         assert!(parse_endpoint("https://collector.example:4317").is_ok());
         for url in ["collector.example:4317", "grpc://collector.example:4317", "http://a b"] {
             assert!(parse_endpoint(url).is_err(), "{url}");
+        }
+    }
+
+    #[test]
+    fn a_queue_that_takes_gigabytes_and_a_delay_that_spins_are_refused() {
+        let check =
+            |name: &str, value: &str| check_batching(|it| (it == name).then(|| value.to_owned()));
+        for (name, wrong) in
+            [("OTEL_BSP_MAX_QUEUE_SIZE", "2147483647"), ("OTEL_BSP_SCHEDULE_DELAY", "0")]
+        {
+            assert!(check(name, wrong).unwrap_err().to_string().contains(name));
+            assert!(check(name, "5000").is_ok());
         }
     }
 }

@@ -42,6 +42,7 @@ fn issuer(audience: &str) -> AccessChange {
         role_claim: None,
         default_role: Some(AccessRole::Reader),
         own: false,
+        role_map: [].into(),
     })
 }
 

@@ -26,6 +26,7 @@ fn rows(number: u32, name: &str) -> (AccountRecord, AccountAccess) {
             role_claim: None,
             default_role: Some(AccessRole::Reader),
             own: false,
+            role_map: [].into(),
         }],
     };
     (record, access)

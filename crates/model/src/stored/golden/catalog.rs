@@ -43,6 +43,7 @@ fn issuer() -> Issuer {
         role_claim: Some(text("claim")),
         default_role: Some(AccessRole::Owner),
         own: false,
+        role_map: [].into(),
     }
 }
 
@@ -370,5 +371,9 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     let issuers = vec![Issuer { default_role: None, ..issuer() }, Issuer { own: true, ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+own", &CatalogChange::Access(access));
+    let role_map = [(text("AR editors"), AccessRole::Contributor)].into();
+    let issuers = vec![Issuer { own: true, role_map, ..issuer() }];
+    let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
+    golden.record("Access+role_map", &CatalogChange::Access(access));
     expect_file!["catalog.txt"].assert_eq(&golden.0);
 }

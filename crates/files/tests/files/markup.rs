@@ -1,0 +1,215 @@
+//! KML, KMZ and GPX.
+
+use std::io::{Read, Write as _};
+
+use anchorhold_files::{FileFormat, Options, RECORD_BYTES_MAX, survey};
+use flate2::write::DeflateEncoder;
+use flate2::{Compression, Crc};
+
+use crate::{File, file, gzip, utf16};
+
+pub(crate) const KML: &str = r##"<?xml version="1.0" encoding="UTF-8"?>
+<kml xmlns="http://www.opengis.net/kml/2.2"><Document><name>Park</name>
+<Folder><name>Signs</name>
+<Placemark id="p1"><name>Gate &amp; caf&#233;</name><styleUrl>#red</styleUrl><Point><coordinates> 4.8, 52.3,0
+</coordinates></Point></Placemark></Folder>
+<Placemark><description><![CDATA[<b>Lion</b>]]>&nbsp;</description><ExtendedData><Data name="tags"><value>a;b</value></Data>
+<SchemaData><SimpleData name="kind">statue</SimpleData></SchemaData></ExtendedData>
+<MultiGeometry><Point><altitudeMode>absolute</altitudeMode><coordinates>4.9,52.4,7</coordinates></Point></MultiGeometry></Placemark>
+</Document></kml>
+"##;
+const KML_ROWS: [&str; 2] = [
+    "4: 52.3 4.8 0 folder=Signs id=p1 name=Gate & café",
+    "6: 52.4 4.9 7 #a #b description=<b>Lion</b>&nbsp; kind=statue",
+];
+pub(crate) const GPX: &str = r#"<?xml version="1.0"?>
+<gpx version="1.1" xmlns:o="urn:example"><metadata><name>Walk</name></metadata>
+<wpt lat="46.5" lon="6.6"><ele>372.5</ele><name>Pier</name><link href="a.jpg"/><link href="b.jpg"/>
+<extensions><o:height>3</o:height></extensions></wpt>
+<wpt lon='6.7' lat='46.6'/>
+<trk><trkseg><trkpt lat="1" lon="2"><ele>3</ele></trkpt></trkseg></trk>
+</gpx>
+"#;
+
+/// How an archive stores its files.
+#[derive(Clone, Copy)]
+pub(crate) struct Packing {
+    pub(crate) is_deflated: bool,
+    /// Whether the sizes follow the data.
+    pub(crate) is_streamed: bool,
+}
+
+const USUAL: Packing = Packing { is_deflated: true, is_streamed: false };
+
+fn entry_header(name: &str, packing: Packing, sizes: [u32; 3]) -> Vec<u8> {
+    let (flags, method) = (u8::from(packing.is_streamed) * 8, u8::from(packing.is_deflated) * 8);
+    let mut bytes = [b"PK\x03\x04", &[20, 0, flags, 0, method, 0, 0, 0, 0, 0][..]].concat();
+    bytes.extend(sizes.into_iter().flat_map(u32::to_le_bytes));
+    bytes.extend([u8::try_from(name.len()).unwrap(), 0, 0, 0]);
+    bytes.extend(name.bytes());
+    bytes
+}
+
+/// An archive up to the start of its central directory.
+pub(crate) fn zip(files: &[(&str, &str)], packing: Packing) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (name, text) in files {
+        let (mut crc, mut encoder) = (Crc::new(), DeflateEncoder::new(vec![], Compression::fast()));
+        crc.update(text.as_bytes());
+        encoder.write_all(text.as_bytes()).unwrap();
+        let packed = if packing.is_deflated { encoder.finish().unwrap() } else { (*text).into() };
+        let sizes = [crc.sum(), packed.len().try_into().unwrap(), crc.amount()];
+        bytes.extend(entry_header(name, packing, if packing.is_streamed { [0; 3] } else { sizes }));
+        bytes.extend(packed);
+        if packing.is_streamed {
+            bytes.extend(b"PK\x07\x08");
+            bytes.extend(sizes.into_iter().flat_map(u32::to_le_bytes));
+        }
+    }
+    [&bytes[..], b"PK\x01\x02"].concat()
+}
+
+fn kml(inner: &str) -> File {
+    file(None, format!("<kml><Document>{inner}</Document></kml>"))
+}
+
+fn point(inner: &str) -> String {
+    format!("<Placemark><Point>{inner}</Point></Placemark>\n")
+}
+
+#[test]
+fn placemarks_are_read_in_any_encoding_and_whatever_the_name_says() {
+    let latin1 = KML.replace("UTF-8", "ISO-8859-15").replace("&#233;", "\0");
+    let latin1: Vec<u8> = latin1.bytes().map(|it| if it == 0 { 0xe9 } else { it }).collect();
+    let prefixed =
+        KML.replace("<Placemark", "<k:Placemark").replace("</Placemark", "</k:Placemark");
+    let texts = [KML.into(), gzip(KML.as_bytes()), utf16(KML, u16::to_be_bytes, true), latin1];
+    for bytes in texts.into_iter().chain([prefixed.into(), KML.replace('\n', "\r\n").into()]) {
+        for format in [None, Some(FileFormat::Kml), Some(FileFormat::Csv)] {
+            let survey = file(format, &bytes).gives(&KML_ROWS).read().unwrap().1;
+            assert_eq!((survey.format, survey.notices.len()), (FileFormat::Kml, 1), "{survey:?}");
+            assert!(
+                survey.columns.iter().any(|it| it.name == "styleUrl" && it.field == "left_out")
+            );
+        }
+    }
+    file(Some(FileFormat::Kml), "lat,lon\n1,2\n").fails_with(&["neither KML nor GPX", "lat,lon"]);
+    file(Some(FileFormat::Gpx), "\n").fails_with(&["is empty"]);
+}
+
+#[test]
+fn a_placemark_that_is_no_point_is_a_bad_row() {
+    let rows = [
+        "<Placemark><LineString><coordinates>1,2 3,4</coordinates></LineString></Placemark>\n".into(),
+        "<Placemark><name>a</name><LookAt><latitude>1</latitude><longitude>2</longitude></LookAt></Placemark>\n".into(),
+        point("<coordinates>1,2 3,4</coordinates>"),
+        point(&format!("<coordinates>{}</coordinates>", " ".repeat(RECORD_BYTES_MAX))),
+        point("<altitudeMode>relativeToGround</altitudeMode><coordinates>2,1,30</coordinates>"),
+    ];
+    kml(&rows.concat()).says("relative to the ground in 1 row").gives(&[
+        "1! the geometry is a LINESTRING",
+        "2! there is no position",
+        "3! are not longitude,latitude",
+        "4! longer than 1 MiB",
+        "5: 1 2 0 altitude_above_ground=30",
+    ]);
+}
+
+#[test]
+fn waypoints_are_read_and_tracks_only_on_request() {
+    let rows = ["3: 46.5 6.6 372.5 height=3 link=a.jpg link_2=b.jpg name=Pier", "5: 46.6 6.7 0"];
+    file(None, GPX)
+        .gives(&rows)
+        .says("1 track point left out; --list trkpt")
+        .mapping(|it| it.list = Some("trkpt".to_owned()))
+        .gives(&["6: 1 2 3"])
+        .says("2 waypoints left out");
+    file(None, GPX.replace("wpt", "rtept")).fails_with(&["no waypoints", "--list rtept"]);
+    file(None, "<gpx><wpt lat='x' lon='2'/></gpx>").gives(&["1! lat \"x\" is not a number"]);
+}
+
+#[test]
+fn an_archive_is_read_however_it_is_packed_and_refused_if_it_is_cut_or_changed() {
+    for (is_deflated, is_streamed) in [(true, true), (true, false), (false, true), (false, false)] {
+        let files = [("files/", ""), ("files/a.png", "PK\x07\x08 image"), ("Doc.KML", KML)];
+        let mut bytes = zip(&files, Packing { is_deflated, is_streamed });
+        file(None, &bytes).gives(&KML_ROWS).says("left out: \"files/a.png\"");
+        for length in (4..bytes.len()).step_by(7) {
+            file(None, &bytes[..length]).fails_with(&["truncated or damaged"]);
+        }
+        let at = bytes.len() - 40;
+        bytes[at] ^= 1;
+        file(None, &bytes).fails_with(&["truncated or damaged"]);
+    }
+}
+
+#[test]
+fn links_and_whatever_else_is_left_out_are_reported() {
+    let link = |to| format!("<NetworkLink><Link><href>{to}</href></Link></NetworkLink>");
+    let links = ["layers/a.kml", "../b.kml", "https://maps.example/c.kml"].map(link).concat();
+    let main = format!("<kml><Document>{links}<GroundOverlay/></Document></kml>\n");
+    let layer = format!(
+        "\u{feff}<?xml version='1.0'?><kml>{}</kml>",
+        point("<coordinates>2,1</coordinates>")
+    );
+    file(None, zip(&[("doc.kml", &main), ("layers/a.kml", &layer), ("more.kmz", "")], USUAL))
+        .gives(&["2: 1 2 0"])
+        .says("themselves: \"../b.kml\", \"https://maps.example/c.kml\"")
+        .says("1 GroundOverlay left out")
+        .says("all KML files of the archive are read")
+        .says("left out: more.kmz");
+    file(None, main).gives(&[]).says("layers/a.kml");
+}
+
+#[test]
+fn other_formats_get_advice_that_fits() {
+    let command = "ogr2ogr -f GeoJSONSeq out.geojsonl";
+    let archive = |name| file(None, zip(&[(name, "x")], USUAL));
+    archive("trees.shp").fails_with(&[&format!("{command} '/vsizip/{{FILE}}'")]);
+    archive("a/trees.shp").fails_with(&["'/vsizip/{FILE}/a'"]);
+    archive("xl/workbook.xml").fails_with(&["spreadsheet", "save it as CSV"]);
+    archive("a.csv").fails_with(&["unpack it", "a.csv"]);
+    file(None, "SQLite format 3\0").fails_with(&[command]);
+    file(None, "<?xml version='1.0'?><osm/>").fails_with(&[command]);
+}
+
+#[test]
+fn damaged_xml_entities_and_deep_nesting_are_refused() {
+    for length in KML.find("<Document").unwrap()..KML.trim_end().len() {
+        file(None, &KML[..length]).fails_with(&["not XML"]);
+    }
+    kml("\n<a></b>").fails_with(&["line 2", "<a> is closed by </b>"]);
+    file(None, "<!DOCTYPE kml [<!ENTITY a SYSTEM 'other.txt'>]><kml>&a;</kml>")
+        .fails_with(&["declares XML entities"]);
+    for outer in ["", "<Placemark>"] {
+        kml(&format!("{outer}{}", "<Folder>".repeat(100_000)))
+            .fails_with(&["more than 128 levels"]);
+    }
+}
+
+#[test]
+fn an_archive_that_inflates_to_gigabytes_is_refused_after_its_first_kilobytes() {
+    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(format!("<kml>{}", " ".repeat(1 << 20)).as_bytes()).unwrap();
+    encoder.flush().unwrap();
+    let start = encoder.get_ref().len();
+    encoder.write_all(&vec![b' '; 1 << 20]).unwrap();
+    encoder.flush().unwrap();
+    let (first, mebibyte) = encoder.get_ref().split_at(start);
+    let packed = [first, &mebibyte.repeat(3 << 10)].concat();
+    let (size, streamed) =
+        (packed.len().try_into().unwrap(), Packing { is_streamed: true, ..USUAL });
+    let headers = [
+        (entry_header("doc.kml", USUAL, [0, size, 3 << 30]), "256 MiB"),
+        (entry_header("doc.kml", USUAL, [0, size, 100]), "200 times"),
+        (entry_header("doc.kml", streamed, [0; 3]), "200 times"),
+        (entry_header("a.png", streamed, [0; 3]), "200 times"),
+    ];
+    for (header, limit) in headers {
+        // Reading on would find it truncated.
+        let open = || Ok(Box::new(header.chain(&packed[..]).take(16 << 10)) as Box<dyn Read>);
+        let error = survey(open, &Options::default(), |rows| rows.try_for_each(|it| it.map(drop)));
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains("inflates to more than") && error.contains(limit), "{error}");
+    }
+}
