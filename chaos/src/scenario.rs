@@ -189,6 +189,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("one-way-partitions", include_str!("../scenarios/one-way-partitions.toml")),
     ("flapping-links", include_str!("../scenarios/flapping-links.toml")),
     ("slow-disk-leader", include_str!("../scenarios/slow-disk-leader.toml")),
+    ("slow-link-leader", include_str!("../scenarios/slow-link-leader.toml")),
     ("full-disk", include_str!("../scenarios/full-disk.toml")),
     ("clock-jump", include_str!("../scenarios/clock-jump.toml")),
     ("wiped-node-rejoins", include_str!("../scenarios/wiped-node-rejoins.toml")),

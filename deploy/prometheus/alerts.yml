@@ -148,7 +148,7 @@ groups:
           summary: "{{ $labels.instance }} leads nothing because of {{ $labels.trouble }}."
           remedy: >-
             For clock_off, check its time service. For disk_stalled, check the kernel log and other users of the
-            disk.
+            disk. For link_slow, check its network for delay and packet loss.
           runbook: docs/troubleshooting.md#a-node-leads-nothing
 
       - alert: AnchorholdOpenFilesHigh

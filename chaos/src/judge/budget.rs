@@ -9,6 +9,7 @@ use super::timeline::Story;
 use super::traffic::Traffic;
 use crate::events::{Canary, FaultEvent, Sample};
 use crate::report::{BudgetResult, FaultResult, RecoveryRow, Spread};
+use crate::scenario::FaultKind;
 
 /// How long before a fault a gap may begin.
 const BEFORE_NS: u64 = 200_000_000;
@@ -54,6 +55,7 @@ pub(super) fn faults(story: &Story, traffic: &Traffic, state: &FinalState) -> Ve
             ("shard_gap_ms", gaps.worst_shard),
             ("unaffected_shard_gap_ms", gaps.worst_unaffected_shard),
             ("leaders_ms", leaders),
+            ("leaders_moved_ms", leaders_moved(fault, story)),
             ("replication_ms", replication),
             ("rebuilt_ms", rebuilt),
             ("spread_ms", spread),
@@ -110,6 +112,17 @@ fn window(fault: &FaultEvent, story: &Story, last_ack_ns: u64) -> Window {
 fn next_fault_ns(fault: &FaultEvent, story: &Story) -> Option<u64> {
     let healed_ns = fault.healed_ns?;
     story.faults.values().map(|other| other.asked_ns).filter(|ns| healed_ns <= *ns).min()
+}
+
+/// From a slow or lossy link until its nodes led nothing for the rest of the fault; as long as was
+/// looked, if that never came. `None` for other faults.
+fn leaders_moved(fault: &FaultEvent, story: &Story) -> Option<u64> {
+    let kinds = [FaultKind::Slow, FaultKind::Lossy];
+    kinds.iter().find(|kind| kind.row().name == fault.fault)?;
+    let lead_nothing = |sample: &Sample| {
+        !fault.nodes.iter().any(|name| sample.leaders_per_node.contains_key(name))
+    };
+    story.time_until(fault.applied_ns?, fault.healed_ns?, lead_nothing)
 }
 
 /// From the heal of a fault until no replica was missing; as long as was looked, if that never came.
@@ -283,6 +296,26 @@ mod tests {
             detail: String::new(),
         };
         Event { t_ns: SECOND_NS, kind: EventKind::Fault(fault) }
+    }
+
+    #[test]
+    fn leaders_have_moved_once_a_slow_node_leads_nothing_until_the_heal() {
+        let moved_ms = |kind: &str, leaders: [&str; 4]| {
+            let mut events = vec![fault()];
+            events.extend((2..).zip(leaders).map(|(at_s, leader)| {
+                let leaders_per_node = BTreeMap::from([(leader.to_owned(), 1)]);
+                let sample = Sample { leaders_per_node, answered: true, ..Sample::default() };
+                Event { t_ns: at_s * SECOND_NS, kind: EventKind::Sample(sample) }
+            }));
+            let mut story = Story::of(&events);
+            story.faults.values_mut().for_each(|fault| fault.fault = kind.to_owned());
+            let found = faults(&story, &Traffic::default(), &FinalState::default());
+            measure_of(&found[0], "leaders_moved_ms")
+        };
+        assert_eq!(moved_ms("slow", ["c1", "a1", "a1", "a1"]), Some(2_000.0));
+        assert_eq!(moved_ms("lossy", ["a1", "c1", "a1", "a1"]), Some(3_000.0));
+        assert_eq!(moved_ms("slow", ["c1"; 4]), Some(4_000.0));
+        assert_eq!(moved_ms("kill", ["a1"; 4]), None);
     }
 
     #[track_caller]

@@ -168,6 +168,7 @@ pub const BUDGETS: &[Budget] = &[
         text: "longest time without an acknowledged write in a shard that no hit node led",
     },
     Budget { name: "leaders_ms", text: "until every shard had a leader again" },
+    Budget { name: "leaders_moved_ms", text: "until nodes with a slow or lossy link led nothing" },
     Budget { name: "replication_ms", text: "from the heal until no replica was missing" },
     Budget {
         name: "rebuilt_ms",

@@ -24,6 +24,9 @@ pub struct ConsensusConfig {
     pub election_timeout_ms_min: u64,
     /// Longest election timeout in milliseconds; also the leader's lease.
     pub election_timeout_ms_max: u64,
+    /// Milliseconds of silence, beyond the usual round trip, after which a node's leaders are replaced;
+    /// 0: only after the lease and an election timeout.
+    pub liveness_timeout_ms: u64,
     /// Commands carried by one entry, at most.
     pub entry_commands_max: usize,
     /// Bytes of commands carried by one entry, at most.
@@ -68,6 +71,9 @@ pub struct ConsensusConfig {
     /// Milliseconds that the node's clock may be off the median of all before it counts as unfit to
     /// lead.
     pub clock_offset_ms_max: u64,
+    /// Milliseconds of mean round trip to most nodes of its region, beyond what is usual among them, at
+    /// which the node counts as unfit to lead; 0: never.
+    pub slow_link_ms: u64,
     /// Seconds for which a node with an empty data directory tries to join before it exits; 0 means no limit.
     pub join_timeout_s: u64,
 }
@@ -79,6 +85,7 @@ impl Default for ConsensusConfig {
             heartbeat_ms: 150,
             election_timeout_ms_min: 450,
             election_timeout_ms_max: 750,
+            liveness_timeout_ms: 250,
             entry_commands_max: 4_096,
             entry_bytes_max: 1 << 20,
             entries_in_flight_max: 1,
@@ -98,6 +105,7 @@ impl Default for ConsensusConfig {
             quiesce_after_ms: 10_000,
             log_stall_ms: 500,
             clock_offset_ms_max: 500,
+            slow_link_ms: 30,
             join_timeout_s: 60,
         }
     }

@@ -1,18 +1,22 @@
 //! Whether this node should lead, and what follows from that.
 //!
-//! A node is *unfit* to lead while its disk is short of room or does not answer, or while its clock
-//! is off. Every node asks the others how they are, all the time; that also compares the clocks. An
-//! unfit node gives its leaderships to fit ones and does not campaign while one of them can; no
-//! safety depends on it.
+//! A node is *unfit* to lead while its disk is short of room or does not answer, while its clock
+//! is off, or while its link is slow. Every node asks the others how they are, all the time; that also
+//! compares the clocks. An unfit node gives its leaderships to fit ones and does not campaign while one
+//! of them can; no safety depends on it.
 //!
 //! States of a trouble: absent → present when its threshold is crossed → absent when it has stayed
 //! clear of the threshold: of half of it (clock), for five seconds without another stall (log), of a
-//! quarter more (disk, decided by `storage::disk_space`).
+//! quarter more (disk, decided by `storage::disk_space`), for 30 seconds (link).
 //!
 //! Not here: how full the disk is (`server::disk`), what a replica does about it (`conduct`).
 
 pub(crate) mod clock;
+pub(crate) mod liveness;
+mod pause;
 pub(crate) mod policy;
+pub(crate) mod slow_link;
+pub(crate) mod window;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +28,8 @@ use anchorhold_storage::DiskState;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::liveness::Delays;
+use self::pause::Pauses;
 use self::policy::NodeFitness;
 use crate::config::ConsensusConfig;
 use crate::log::stall_detector::WatchedLog;
@@ -33,6 +39,8 @@ use crate::seams::Clock;
 pub(crate) const HEARD_MAX: Duration = Duration::from_secs(4);
 /// A log that did not answer must do without another stall for this long.
 const STALL_REST: Duration = Duration::from_secs(5);
+/// A link that was slow must be fast for this long: leaders must not move back and forth.
+const SLOW_LINK_REST: Duration = Duration::from_secs(30);
 /// The others' clocks, as they were heard last, count for this long as a bound on this one.
 const BOUND_MAX: Duration = Duration::from_secs(60);
 /// A clock is not compared by an answer that took longer: half of it is the error.
@@ -49,6 +57,8 @@ pub enum Trouble {
     DiskStalled,
     /// Its clock is too far off those of the others.
     ClockOff,
+    /// Its round trips to most nodes of its region are slow. Only in a finalized cluster.
+    LinkSlow,
 }
 
 /// What a node tells the others of itself.
@@ -92,10 +102,14 @@ struct State {
     spare_bytes: u64,
     /// Monotonic time of the last moment of a stall.
     stalled_at: Option<Duration>,
+    /// Monotonic time at which the link was last found slow.
+    slow_link_at: Option<Duration>,
     is_clock_off: bool,
     /// The median of all wall clocks at a monotonic time; `None` before another was heard.
     median: Option<(Timestamp, Duration)>,
     others: BTreeMap<NodeId, Other>,
+    delays: Delays,
+    pauses: Pauses,
 }
 
 struct Other {
@@ -118,7 +132,7 @@ impl Fitness {
             stall_max: Duration::from_millis(config.log_stall_ms),
             clock_offset_ms_max: config.clock_offset_ms_max,
             is_withdrawn: AtomicBool::new(false),
-            state: Mutex::default(),
+            state: Mutex::new(State { pauses: Pauses::new(config), ..State::default() }),
         }
     }
 
@@ -136,6 +150,31 @@ impl Fitness {
     /// Notes whether the node is to lead nothing for now.
     pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
         self.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
+    }
+
+    /// Notes that the process runs. To be called every [`liveness::TICK`].
+    pub(crate) fn tick(&self, now: Duration) {
+        self.state.lock().pauses.tick(now);
+    }
+
+    /// Whether this process has just resumed after a pause, so that expired timers prove nothing.
+    pub(crate) fn has_just_resumed(&self) -> bool {
+        let now = self.clock.monotonic();
+        self.state.lock().pauses.is_in_grace(now)
+    }
+
+    /// What this node responds to a probe with.
+    pub(crate) fn delays(&self) -> Delays {
+        self.state.lock().delays
+    }
+
+    pub(crate) fn set_delays(&self, delays: Delays) {
+        self.state.lock().delays = delays;
+    }
+
+    /// Notes that this node's link is slow.
+    pub(crate) fn note_slow_link(&self) {
+        self.state.lock().slow_link_at = Some(self.clock.monotonic());
     }
 
     /// Whether a node that is so should lead.
@@ -170,7 +209,7 @@ impl Fitness {
         let wall = self.clock.wall();
         let mut state = self.state.lock();
         state.median = state.median_wall(wall, now).map(|median| (median, now)).or(state.median);
-        if self.stall_max < silent {
+        if self.stall_max < silent && !state.pauses.is_in_grace(now) {
             state.stalled_at = Some(now);
         }
         let offsets = state.heard(now).filter_map(|(_, other)| other.clock_offset_ms);
@@ -182,11 +221,13 @@ impl Fitness {
         };
         state.is_clock_off = offset.is_some_and(|offset| bound < offset.unsigned_abs());
         let is_stalled = state.stalled_at.is_some_and(|at| now.saturating_sub(at) < STALL_REST);
+        let is_slow = state.slow_link_at.is_some_and(|at| now.saturating_sub(at) < SLOW_LINK_REST);
         let troubles = [
             (Trouble::DiskAlmostFull, state.disk == DiskState::AlmostFull),
             (Trouble::DiskFull, state.disk == DiskState::Full),
             (Trouble::DiskStalled, is_stalled),
             (Trouble::ClockOff, state.is_clock_off),
+            (Trouble::LinkSlow, is_slow),
         ];
         FitnessReport {
             disk: state.disk,
@@ -408,6 +449,16 @@ mod tests {
         fitness.set_withdrawn(true);
         assert!(!fitness.vitals().is_fit && fitness.report().troubles.is_empty());
         fitness.set_withdrawn(false);
+        assert!(fitness.vitals().is_fit);
+    }
+
+    #[test]
+    fn a_slow_link_makes_a_node_unfit_for_30_seconds() {
+        let (fitness, clock) = fitness();
+        fitness.note_slow_link();
+        clock.0.fetch_add(29_999, Ordering::Relaxed);
+        assert_eq!(fitness.report().troubles, [Trouble::LinkSlow]);
+        clock.0.fetch_add(1, Ordering::Relaxed);
         assert!(fitness.vitals().is_fit);
     }
 

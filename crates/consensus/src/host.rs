@@ -59,7 +59,7 @@ use crate::state_machine::pending_splits::Births;
 use crate::state_machine::throttle::{Bulk, Pace};
 use crate::transport::fencing::Fencing;
 use crate::transport::stamp::Stamp;
-use crate::transport::{CallKind, Peers};
+use crate::transport::{CallKind, Peers, Wait};
 
 /// The cluster epoch of a cluster that never lost its home region.
 pub const FIRST_CLUSTER_EPOCH: u16 = 1;
@@ -429,7 +429,20 @@ impl Host {
         content: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.peers().forward(node, content, timeout).await
+        self.peers().forward(node, content, Wait::For(timeout)).await
+    }
+
+    /// As [`Self::forward`], but gives up when the node has been silent for the liveness timeout.
+    ///
+    /// # Errors
+    /// [`CallError`] if there is no answer by then.
+    pub async fn forward_unless_silent(
+        &self,
+        node: NodeId,
+        content: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.peers().forward(node, content, Wait::UnlessSuspected(timeout)).await
     }
 
     /// Notes where a peer can be reached, beside what the catalog and handshakes say.

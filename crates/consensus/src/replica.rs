@@ -4,7 +4,7 @@ pub(crate) mod alias;
 mod append_guard;
 pub(crate) mod batcher;
 mod campaign;
-mod candidacy;
+pub(crate) mod candidacy;
 mod digest;
 mod feature_map;
 pub(crate) mod heartbeat;
@@ -14,6 +14,7 @@ pub(crate) mod network;
 mod progress;
 pub(crate) mod proposer;
 pub(crate) mod quiescence;
+mod raft_config;
 mod read_barrier;
 mod read_index;
 mod snapshot_receiver;
@@ -64,6 +65,7 @@ use crate::log::submitter::Submitter;
 use crate::replica::listener::{Listener, ListenerAdapter};
 use crate::replica::network::Network;
 use crate::replica::proposer::{Proposer, propose_error};
+use crate::replica::raft_config::raft_config;
 use crate::replica::read_index::{Freshness, ReadRounds, RoundFailure, RoundsUnderWay};
 use crate::replica::stored_state::Standing;
 use crate::seams::Seams;
@@ -94,6 +96,7 @@ pub struct Replica {
     peers: Arc<Peers>,
     seams: Seams,
     stamper: Arc<Stamper>,
+    fitness: Arc<Fitness>,
     /// Which writes it takes as leader: an [`Admission`].
     admission: AtomicU8,
     takes_entries: AtomicBool,
@@ -199,28 +202,6 @@ fn catalog_shard() -> ShardState {
     ShardState::new(ShardDescriptor::found(ShardId::CATALOG, nothing, DEFAULT_CLASS, &[]))
 }
 
-fn raft_config(config: &ConsensusConfig) -> openraft::Config {
-    openraft::Config {
-        cluster_name: "anchorhold".into(),
-        heartbeat_interval: config.heartbeat_ms,
-        election_timeout_min: config.election_timeout_ms_min,
-        election_timeout_max: config.election_timeout_ms_max,
-        install_snapshot_timeout: 600_000,
-        max_payload_entries: 64,
-        snapshot_policy: openraft::SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: config.snapshot_entries_kept,
-        replication_lag_threshold: config.snapshot_entries,
-        enable_pre_vote: Some(true),
-        // A leader that comes back proves itself anew: what it remembers may be long over.
-        enable_leader_restore: Some(false),
-        // `Replica::keep_silence` does that: this would keep a leader that has rested silent too.
-        quorum_loss_probe_interval: None,
-        // A follower whose disk lost entries gets them again; `fence` keeps it from doing harm.
-        allow_log_reversion: Some(true),
-        ..openraft::Config::default()
-    }
-}
-
 /// How far a group's log is on disk, which apply waits for.
 #[cfg_attr(not(debug_assertions), expect(unused_variables, reason = "nothing is broken"))]
 fn durable(parts: &NodeParts, log: &GroupLogStorage) -> watch::Receiver<u64> {
@@ -318,6 +299,7 @@ impl Replica {
             peers: parts.peers.clone(),
             seams: parts.seams.clone(),
             stamper: parts.stamper.clone(),
+            fitness: parts.fitness.clone(),
             admission: AtomicU8::default(),
             takes_entries: AtomicBool::new(true),
             campaigns: AtomicBool::new(true),

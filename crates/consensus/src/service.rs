@@ -33,7 +33,7 @@ use crate::replica::heartbeat::{Heartbeat, RESPONSE_WAIT};
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
 use crate::transport::{CallKind, FENCED_OFF};
-use crate::worker::fast_failover::RefusedCall;
+use crate::worker::fast_failover::{self, RefusedCall};
 use crate::worker::health_check::VitalsCall;
 use crate::worker::quiescence;
 
@@ -129,7 +129,13 @@ async fn serve_link(
         if host.check_raft_peer(from).is_err() {
             return;
         }
+        host.peers().note_heard(from);
         for message in frame.messages {
+            if message.kind == MessageKind::Probe.number() {
+                let delays = wire::encode(&host.fitness().delays());
+                drop(answers.try_send(answer_to(&message, MessageKind::Answer, delays)));
+                continue;
+            }
             let group = GroupId { shard: message.shard_id, incarnation: message.incarnation };
             let Some(replica) = host.replica_of_group(group) else {
                 drop(answers.try_send(refusal(&message, "no replica of this group lives here")));
@@ -311,6 +317,7 @@ async fn answer_question(
             let raft = replica.raft();
             let response = if kind == MessageKind::PreVote {
                 quiescence::may_be_replaced(host.registry(), replica, from).await?;
+                replica.may_pre_vote(from)?;
                 raft.pre_vote(vote.request()).await
             } else {
                 let response = raft.vote(vote.request()).await;
@@ -338,9 +345,11 @@ async fn answer_question(
             let index = replica.lead_read_round().await?;
             Ok(wire::encode(&index))
         }
-        MessageKind::Hello | MessageKind::Append | MessageKind::Answer | MessageKind::Refused => {
-            Err("not a question".into())
-        }
+        MessageKind::Hello
+        | MessageKind::Append
+        | MessageKind::Answer
+        | MessageKind::Refused
+        | MessageKind::Probe => Err("not a question".into()),
     }
 }
 
@@ -375,6 +384,9 @@ async fn dispatch(
         CallKind::Failover => serve(&content, |call| failover::answer(host, call)).await,
         CallKind::Recovery => serve(&content, |call| recovery::call::answer(host, call)).await,
         CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
+        CallKind::LeaderLost => {
+            serve(&content, |call| ready(fast_failover::answer_leader_lost(registry, call))).await
+        }
         CallKind::Refused => {
             serve(&content, |RefusedCall(node)| ready(host.peers().refuses(node))).await
         }

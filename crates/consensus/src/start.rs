@@ -14,7 +14,7 @@ use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
 use crate::transport::MESSAGE_BYTES_MAX;
 use crate::worker::{
-    catalog_voters, fast_failover, health_check, log_compaction, quiescence, replica_repair,
+    catalog_voters, fast_failover, health_check, log_compaction, probe, quiescence, replica_repair,
     shard_report,
 };
 
@@ -87,6 +87,7 @@ impl Host {
         host.spawn(log_compaction::keep);
         host.spawn(|host| health_check::ask_others(Arc::clone(host.registry())));
         host.spawn(|host| health_check::act(Arc::clone(host.registry())));
+        host.spawn(|host| probe::keep(Arc::clone(host.registry())));
         host.spawn(|host| fast_failover::replace_gone(Arc::clone(host.registry())));
         host.spawn(|host| quiescence::keep(Arc::clone(host.registry())));
         host.spawn_until_fenced(replica_repair::keep);

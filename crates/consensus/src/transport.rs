@@ -12,6 +12,7 @@
 
 pub(crate) mod call;
 pub(crate) mod fencing;
+pub(crate) mod liveness;
 pub(crate) mod rejection;
 pub(crate) mod stamp;
 pub(crate) mod stream;
@@ -38,6 +39,7 @@ use crate::error::CallError;
 use crate::format::protocol;
 use crate::seams::Dial;
 use crate::transport::fencing::{Fencing, Permit};
+use crate::transport::liveness::Liveness;
 use crate::transport::rejection::{Belonging, FAILOVERS};
 use crate::transport::stamp::Stamp;
 
@@ -59,8 +61,8 @@ pub(crate) struct Peers {
     dial: Arc<dyn Dial>,
     messages_max: usize,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
-    /// Told when a peer begins to refuse connections.
-    refused: Notify,
+    /// Told when a peer begins to refuse connections, or becomes suspected.
+    lost: Notify,
     /// What they say of this node.
     pub(crate) belonging: Belonging,
     /// Which of them this node may talk to.
@@ -79,6 +81,7 @@ pub(crate) struct Place {
     refuses: AtomicBool,
     /// The protocol version agreed in its last handshake; 0 before the first.
     protocol: AtomicU32,
+    liveness: Liveness,
 }
 
 impl Place {
@@ -118,7 +121,7 @@ impl Peers {
             dial,
             messages_max,
             peers: RwLock::default(),
-            refused: Notify::new(),
+            lost: Notify::new(),
             belonging: Belonging::default(),
             fencing,
             stamp,
@@ -256,7 +259,8 @@ impl Peers {
         peers.entry(node).or_insert_with(|| {
             let address = ArcSwap::from_pointee(address.to_owned());
             let refuses = AtomicBool::new(false);
-            let place = Arc::new(Place { node_id: node, address, refuses, protocol: 0.into() });
+            let (protocol, liveness) = (0.into(), Liveness::default());
+            let place = Arc::new(Place { node_id: node, address, refuses, protocol, liveness });
             let stream =
                 |class| LinkStream::start(self.clone(), place.clone(), class, self.messages_max);
             Arc::new(Peer {
@@ -282,25 +286,18 @@ impl Peers {
     /// Notes how an attempt to connect to a peer went.
     fn note_refusal(&self, place: &Place, refuses: bool) {
         if !place.refuses.swap(refuses, Ordering::AcqRel) && refuses {
-            self.refused.notify_one();
+            self.lost.notify_one();
         }
     }
 
     /// Whether a peer refuses connections.
     pub(crate) fn refuses(&self, node: NodeId) -> bool {
-        self.get(node).is_some_and(|peer| peer.place.refuses.load(Ordering::Acquire))
+        self.get(node).is_some_and(|peer| peer.refuses())
     }
 
-    /// All peers that refuse connections.
-    pub(crate) fn refusing(&self) -> Vec<NodeId> {
-        let peers = self.peers.read();
-        let refusing = peers.iter().filter(|(_, peer)| peer.place.refuses.load(Ordering::Acquire));
-        refusing.map(|(node, _)| *node).collect()
-    }
-
-    /// Waits until another peer refuses connections.
-    pub(crate) async fn refused(&self) {
-        self.refused.notified().await;
+    /// All known peers.
+    pub(crate) fn all(&self) -> BTreeMap<NodeId, Arc<Peer>> {
+        self.peers.read().clone()
     }
 
     /// All known peers and their addresses.
@@ -317,7 +314,7 @@ impl Peers {
         content: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_over(|peer| &peer.calls, node, kind, content, timeout).await
+        self.call_over(|peer| &peer.calls, node, kind, content, Wait::For(timeout)).await
     }
 
     /// One question to a peer's server for a client. However much clients send and are sent, it keeps no
@@ -326,9 +323,9 @@ impl Peers {
         &self,
         node: NodeId,
         content: Bytes,
-        timeout: Duration,
+        wait: Wait,
     ) -> Result<Bytes, CallError> {
-        self.call_over(|peer| &peer.forwards, node, CallKind::Server, content, timeout).await
+        self.call_over(|peer| &peer.forwards, node, CallKind::Server, content, wait).await
     }
 
     /// Asks a peer which protocol versions it offers now.
@@ -348,8 +345,10 @@ impl Peers {
         node: NodeId,
         kind: CallKind,
         content: Bytes,
-        timeout: Duration,
+        wait: Wait,
     ) -> Result<Bytes, CallError> {
+        let (Wait::For(timeout) | Wait::UnlessSuspected(timeout)) = wait;
+        let gives_up = matches!(wait, Wait::UnlessSuspected(_));
         let unreachable =
             |sent, reason: String| CallError::Unreachable { node: node.0, sent, reason };
         let peer = self.get(node).ok_or(CallError::UnknownNode { node: node.0 })?;
@@ -365,9 +364,20 @@ impl Peers {
             content,
         });
         request.set_timeout(timeout);
-        let answer = permit.unless_revoked(tokio::time::timeout(timeout, client.call(request)));
+        let answer = permit.unless_revoked(async {
+            tokio::select! {
+                biased;
+                answer = tokio::time::timeout(timeout, client.call(request)) => {
+                    answer.map_err(|_| format!("no answer within {timeout:?}"))
+                }
+                () = peer.liveness().until_suspected(), if gives_up => {
+                    Err("the node is silent".to_owned())
+                }
+            }
+        });
         match answer.await.ok_or_else(|| unreachable(true, FENCED_OFF.to_owned()))? {
             Ok(Ok(reply)) => {
+                peer.liveness().note_heard();
                 let reply = reply.into_inner();
                 if !reply.hello.is_empty() {
                     let hello = PeerHello::decode(reply.hello);
@@ -385,9 +395,18 @@ impl Peers {
                 let sent = !gate.cancel() && reason_of(&status) != Some(Reason::TlsRequired);
                 Err(unreachable(sent, status.message().to_owned()))
             }
-            Err(_) => Err(unreachable(!gate.cancel(), format!("no answer within {timeout:?}"))),
+            Err(reason) => Err(unreachable(!gate.cancel(), reason)),
         }
     }
+}
+
+/// How long a call waits for its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// So long.
+    For(Duration),
+    /// So long, or until the peer is suspected.
+    UnlessSuspected(Duration),
 }
 
 /// What a call asks.
@@ -417,10 +436,12 @@ pub(crate) enum CallKind {
     Failover,
     /// What a recovery from a lost quorum needs beyond a failover.
     Recovery,
+    /// Whether a leader's node is lost to the node too, and how long its logs are.
+    LeaderLost,
 }
 
 impl CallKind {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Server,
         Self::Catalog,
         Self::Vitals,
@@ -433,6 +454,7 @@ impl CallKind {
         Self::SendSnapshot,
         Self::Failover,
         Self::Recovery,
+        Self::LeaderLost,
     ];
 
     pub(crate) fn number(self) -> u32 {
@@ -449,6 +471,7 @@ impl CallKind {
             Self::SendSnapshot => 10,
             Self::Failover => 11,
             Self::Recovery => 12,
+            Self::LeaderLost => 13,
         }
     }
 

@@ -45,7 +45,7 @@ pub struct NodeStatus {
     pub state: NodeState,
     /// How full its disk is.
     pub disk: DiskState,
-    /// Whether its disk does not answer or its clock is off, so that it should not lead.
+    /// Whether its disk does not answer, its clock is off or its link is slow, so that it should not lead.
     pub is_slow: bool,
     /// Whether its disk has been far slower than the others' for a while: it should not lead either.
     pub has_slow_disk: bool,

@@ -531,6 +531,7 @@ impl From<admin_v1::Node> for NodeView {
             admin_v1::NodeTrouble::DiskStalled => "disk stalled",
             admin_v1::NodeTrouble::ClockOff => "clock off",
             admin_v1::NodeTrouble::DiskSlow => "disk slow",
+            admin_v1::NodeTrouble::LinkSlow => "link slow",
         });
         Self {
             state,

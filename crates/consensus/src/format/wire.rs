@@ -39,10 +39,12 @@ pub(crate) enum MessageKind {
     ReadIndex,
     Answer,
     Refused,
+    /// Asks whether the node is alive; belongs to no group. Release 0.1.0 refuses it.
+    Probe,
 }
 
 impl MessageKind {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Hello,
         Self::Append,
         Self::Vote,
@@ -51,6 +53,7 @@ impl MessageKind {
         Self::ReadIndex,
         Self::Answer,
         Self::Refused,
+        Self::Probe,
     ];
 
     pub(crate) fn number(self) -> u32 {
@@ -63,6 +66,7 @@ impl MessageKind {
             Self::ReadIndex => 6,
             Self::Answer => 7,
             Self::Refused => 8,
+            Self::Probe => 9,
         }
     }
 

@@ -4,7 +4,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
+use serde::{Deserialize, Serialize};
+
 use super::Replica;
+use crate::format::wire::{WireLogId, to_wire_log_id};
 
 /// How long it counts that a candidate lacked entries: some election timeouts, so that the replica gets
 /// its turn.
@@ -19,7 +23,25 @@ pub(super) struct Candidacy {
     needed_at: AtomicU64,
 }
 
+/// A voter's chances in an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Candidate {
+    pub(crate) term: u64,
+    pub(crate) last_log: Option<WireLogId>,
+    /// Whether its node's health lets it campaign.
+    pub(crate) may_campaign: bool,
+}
+
 impl Replica {
+    /// Its chances in an election; `None` if it may not vote.
+    pub(crate) fn candidate(&self) -> Option<Candidate> {
+        self.may_vote().ok()?;
+        let term = self.raft.metrics().borrow_watched().current_term;
+        let last_log = self.raft.data_metrics().borrow_watched().last_log;
+        let last_log = last_log.as_ref().map(to_wire_log_id);
+        Some(Candidate { term, last_log, may_campaign: self.may_campaign() })
+    }
+
     /// Counts an append of a leader.
     pub(crate) fn note_leaders_word(&self) {
         self.candidacy.words.fetch_add(1, Ordering::Relaxed);

@@ -123,7 +123,21 @@ impl Replica {
         // Elected just now, it has no lease yet. The only voter is a quorum by itself.
         self.is_lease_over(metrics)
             && !self.is_silence_excused()
+            && !self.fitness.has_just_resumed()
             && 1 < metrics.membership_config.membership().voter_ids().count()
+    }
+
+    /// Whether a pre-vote of a node may be granted. Right after a pause of this process the lease has
+    /// lapsed, although the leader may be well.
+    ///
+    /// # Errors
+    /// Why not.
+    pub(crate) fn may_pre_vote(&self, from: NodeId) -> Result<(), String> {
+        let is_led_by_another = self.leader().is_some_and(|leader| leader.node_id != from);
+        if is_led_by_another && self.fitness.has_just_resumed() {
+            return Err("the node has just resumed after a pause".to_owned());
+        }
+        Ok(())
     }
 
     /// Keeps a leader silent that has lost its quorum, so that the others elect another one; it speaks
@@ -188,7 +202,7 @@ impl Replica {
         is_led.then_some(led)
     }
 
-    /// Campaigns in the place of a leader that is gone for certain: the other voters do not wait
+    /// Campaigns in the place of a leader that a quorum has lost: the other voters do not wait
     /// for its lease either. Nothing happens if another leader is known by now.
     pub(crate) async fn replace_leader(&self, led: &Led) {
         self.stir();

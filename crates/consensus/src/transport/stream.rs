@@ -169,7 +169,8 @@ async fn run(
                     peers.note_refusal(&place, false);
                 }
                 let is_current = || peers.stamp.version() == stamp;
-                let exchange = exchange(&mut queue, frames, answers, &pending, is_current);
+                place.liveness.note_heard();
+                let exchange = exchange(&mut queue, frames, answers, &pending, &place, is_current);
                 let closed = permit.unless_outdated(exchange).await;
                 pending.lock().clear();
                 if closed == Some(true) {
@@ -269,10 +270,12 @@ async fn exchange(
     frames: mpsc::Sender<LinkFrame>,
     mut answers: tonic::Streaming<LinkFrame>,
     pending: &Pending,
+    place: &Place,
     is_current: impl Fn() -> bool,
 ) -> bool {
     let answered = async {
         while let Some(Ok(frame)) = answers.next().await {
+            place.liveness.note_heard();
             for message in frame.messages {
                 let Some(kind) = MessageKind::from_number(message.kind) else { continue };
                 let waiting = pending.lock().remove(&message.id);

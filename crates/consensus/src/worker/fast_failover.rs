@@ -1,34 +1,36 @@
-//! Replaces leaders whose process has ended, without waiting for their lease to run out.
+//! Replaces leaders whose node is lost, without waiting for their lease to run out.
 //!
-//! A process that has ended is told apart from one that is only silent: its host refuses
-//! connections. A voter whose leader's node refuses it asks the other voters; where a quorum is
-//! refused, one of them campaigns at once, and the others grant their votes in spite of the lease,
-//! as in a transfer of leadership. A campaign that nobody wins is repeated after a while; the usual
-//! election comes sooner where its timeout is shorter.
+//! A node is *lost* to this one if its host refuses connections, or if it is suspected (`probe`). A
+//! voter that has lost its leader's node asks the other voters. If a quorum agrees, the one with the
+//! longest log campaigns at once, and the others grant their votes in spite of the lease, as in a
+//! transfer of leadership. A campaign that nobody wins is repeated after a while; the usual election
+//! comes sooner where its timeout is shorter.
 //!
 //! No safety depends on this: reads do not rest on leases, and a wrong verdict costs an election.
-//! Not here: nodes that are silent; those are replaced by the election timeout.
+//! Not here: quiesced shards of a silent node, which wake a few at a time (`quiescence`).
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
+use anchorhold_storage::GroupId;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::host::registry::Registry;
 use crate::replica::Replica;
+use crate::replica::candidacy::Candidate;
 use crate::replica::leader::Led;
 use crate::transport::CallKind;
 use crate::transport::call::PeerCall;
 use crate::worker::health_check::{ReplicaKey, key};
 
-/// Time between two looks while a node that leads refuses connections, and while one that leads
-/// nothing does.
+/// Time between two looks while a node that leads is lost, and while one that leads nothing is.
 const INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long another voter may take to say whether the node refuses it too.
+/// How long another voter may take to say whether it has lost the node too.
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Each voter campaigns so much after the one before it, so that votes are not split.
 pub(crate) const TURN: Duration = Duration::from_millis(250);
@@ -36,7 +38,29 @@ pub(crate) const TURN: Duration = Duration::from_millis(250);
 /// How long a campaign may go without a result before it is repeated.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Asks a node whether the named node refuses its connections.
+/// The first protocol version that has [`LeaderLostCall`].
+const LEADER_LOST_PROTOCOL: u32 = 3;
+
+/// Asks a node whether it has lost the leader's node too. The response has an item for each group:
+/// `None` if the node has not, or cannot vote in that group.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LeaderLostCall {
+    leader: NodeId,
+    /// Each as (shard, incarnation).
+    groups: Vec<(u64, u32)>,
+}
+
+impl PeerCall for LeaderLostCall {
+    const KIND: CallKind = CallKind::LeaderLost;
+    const REQUEST_NAME: &'static str = "a lost leader's groups";
+    const RESPONSE_NAME: &'static str = "a list of candidates";
+    type Response = Vec<Option<Candidate>>;
+}
+
+/// The voters of a group that have lost its leader. One of release 0.1.0 says nothing of its log.
+type Agreed = BTreeMap<NodeId, Option<Candidate>>;
+
+/// Asks a node of release 0.1.0 whether the named node refuses its connections.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RefusedCall(pub(crate) NodeId);
 
@@ -51,17 +75,18 @@ impl PeerCall for RefusedCall {
 pub(crate) async fn replace_gone(registry: Arc<Registry>) {
     let mut campaigns = Campaigns::default();
     loop {
-        let refusing = registry.peers().refusing();
-        if refusing.is_empty() {
+        let lost = registry.peers().lost();
+        if lost.is_empty() {
             campaigns.0.clear();
-            registry.peers().refused().await;
+            registry.peers().next_lost().await;
             continue;
         }
         let mut leads = false;
-        for node in refusing {
+        for node in lost {
             leads |= replace_leaders_on(&registry, node, &mut campaigns).await;
         }
-        tokio::time::sleep(if leads { INTERVAL } else { IDLE_INTERVAL }).await;
+        let interval = if leads { INTERVAL } else { IDLE_INTERVAL };
+        drop(tokio::time::timeout(interval, registry.peers().next_lost()).await);
     }
 }
 
@@ -89,48 +114,131 @@ async fn replace_leaders_on(registry: &Registry, gone: NodeId, campaigns: &mut C
     replicas.push(registry.catalog_replica());
     let now = registry.parts().seams.clock.monotonic();
     campaigns.repeat(&replicas, now).await;
+    let has_ended = registry.peers().refuses(gone);
     let led: Vec<(Arc<Replica>, Led)> = replicas
         .into_iter()
+        .filter(|replica| has_ended || !replica.is_quiesced())
         .filter_map(|replica| {
             let led = replica.led()?;
             let is_concerned = led.leader.node_id == gone && led.voters.contains(&own);
             let is_open = campaigns.is_open(&replica, led.term, now);
-            (is_concerned && is_open && replica.may_campaign()).then_some((replica, led))
+            (is_concerned && is_open).then_some((replica, led))
         })
         .collect();
     if led.is_empty() {
         return false;
     }
-    let others: BTreeSet<NodeId> = led
-        .iter()
-        .flat_map(|(_, led)| led.voters.iter().copied())
-        .filter(|node| *node != own && *node != gone)
-        .collect();
-    let asked = others
-        .into_iter()
-        .map(|node| async move { (node, is_refused(registry, node, gone).await) });
-    let answers = join_all(asked).await;
-    let mut refused: BTreeSet<NodeId> =
-        answers.into_iter().filter(|(_, is)| *is).map(|(node, _)| node).collect();
-    refused.insert(own);
+    let agreed = ask_voters(registry, gone, &led).await;
+    if !registry.peers().is_lost(gone) {
+        return false;
+    }
     let now = registry.parts().seams.clock.monotonic();
-    for (replica, led) in led {
-        let Some(turn) = turn(replica.shard_id().0, &led.voters, &refused, own) else { continue };
+    for ((replica, led), mut agreed) in led.into_iter().zip(agreed) {
+        let turn = replica.candidate().and_then(|candidate| {
+            agreed.insert(own, Some(candidate));
+            turn_by_log(replica.shard_id().0, &led.voters, &agreed, own)
+        });
+        let Some(turn) = turn else {
+            campaigns.stop_waiting(&replica);
+            continue;
+        };
         if campaigns.is_due(&replica, led.term, turn, now) {
-            tracing::info!(
-                shard = replica.shard_id().0,
-                node = gone.0,
-                "the leader's process has ended; starting an election"
-            );
+            let (shard, node) = (replica.shard_id().0, gone.0);
+            if has_ended {
+                tracing::info!(shard, node, "the leader's process has ended; starting an election");
+            } else {
+                tracing::info!(shard, node, "the leader's node is silent; starting an election");
+            }
             replica.replace_leader(&led).await;
         }
     }
     true
 }
 
-/// Asks a node whether another one refuses its connections too.
-async fn is_refused(registry: &Registry, asked: NodeId, gone: NodeId) -> bool {
-    registry.peers().ask(asked, &RefusedCall(gone), ASK_TIMEOUT).await.unwrap_or(false)
+/// Asks the other voters of some groups, each node once. Returns for each group who agrees.
+async fn ask_voters(registry: &Registry, gone: NodeId, led: &[(Arc<Replica>, Led)]) -> Vec<Agreed> {
+    let own = registry.identity().node_id;
+    let mut places: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    for (place, (_, led)) in led.iter().enumerate() {
+        for node in led.voters.iter().filter(|node| **node != own && **node != gone) {
+            places.entry(*node).or_default().push(place);
+        }
+    }
+    // A node that is lost too would only hold up the others' responses.
+    places.retain(|node, _| !registry.peers().is_lost(*node));
+    let asked = places.into_iter().map(|(node, places)| async move {
+        let groups = places.iter().map(|place| led[*place].0.group());
+        let groups = groups.map(|group| (group.shard, group.incarnation)).collect();
+        let response = ask_voter(registry, node, LeaderLostCall { leader: gone, groups }).await;
+        (node, places, response)
+    });
+    let mut agreed = vec![Agreed::new(); led.len()];
+    for (node, places, response) in join_all(asked).await {
+        for (place, verdict) in places.into_iter().zip(response) {
+            let candidate = match verdict {
+                // A voter in a later term has elected another leader, or is about to.
+                Verdict::Lost(candidate) if candidate.term <= led[place].1.term => Some(candidate),
+                Verdict::Refused => None,
+                Verdict::Lost(_) | Verdict::No => continue,
+            };
+            agreed[place].insert(node, candidate);
+        }
+    }
+    agreed
+}
+
+/// What a voter says of one group's leader.
+#[derive(Clone, Copy)]
+enum Verdict {
+    No,
+    Lost(Candidate),
+    /// The voter runs release 0.1.0, and the leader's node refuses it.
+    Refused,
+}
+
+/// A node's verdict for each group of the call; empty if it has none.
+async fn ask_voter(registry: &Registry, node: NodeId, call: LeaderLostCall) -> Vec<Verdict> {
+    let peers = registry.peers();
+    if peers.protocol(node).is_some_and(|version| LEADER_LOST_PROTOCOL <= version) {
+        let candidates = peers.ask(node, &call, ASK_TIMEOUT).await.unwrap_or_default();
+        return candidates.into_iter().map(|one| one.map_or(Verdict::No, Verdict::Lost)).collect();
+    }
+    let is_refused = peers.ask(node, &RefusedCall(call.leader), ASK_TIMEOUT).await.unwrap_or(false);
+    if is_refused { vec![Verdict::Refused; call.groups.len()] } else { Vec::new() }
+}
+
+/// Responds to a [`LeaderLostCall`].
+pub(crate) fn answer_leader_lost(
+    registry: &Registry,
+    LeaderLostCall { leader, groups }: LeaderLostCall,
+) -> Vec<Option<Candidate>> {
+    let is_lost = registry.peers().is_lost(leader);
+    let candidate = |(shard, incarnation)| {
+        let replica = registry.replica_of_group(GroupId { shard, incarnation });
+        replica.filter(|_| is_lost)?.candidate()
+    };
+    groups.into_iter().map(candidate).collect()
+}
+
+/// After how many others this voter campaigns: by log, then by health, then as [`turn`] says. `None`
+/// if no quorum would vote for it, or if its node is unhealthy and a healthy one has as long a log.
+fn turn_by_log(shard: u64, voters: &BTreeSet<NodeId>, agreed: &Agreed, own: NodeId) -> Option<u32> {
+    let nodes = agreed.keys().copied().collect();
+    let this = (*agreed.get(&own)?)?;
+    let all: Option<Vec<_>> = agreed.iter().map(|(node, one)| Some((*node, (*one)?))).collect();
+    let Some(all) = all else {
+        // The order that a node of release 0.1.0 goes by.
+        return turn(shard, voters, &nodes, own).filter(|_| this.may_campaign);
+    };
+    let votes = all.iter().filter(|(_, one)| one.last_log <= this.last_log).count();
+    let has_rival = all.iter().any(|(_, one)| one.may_campaign && this.last_log <= one.last_log);
+    if votes <= voters.len() / 2 || !this.may_campaign && has_rival {
+        return None;
+    }
+    let rank = |node, one: Candidate| {
+        (Reverse(one.last_log), !one.may_campaign, turn(shard, voters, &nodes, node))
+    };
+    u32::try_from(all.iter().filter(|(node, one)| rank(*node, *one) < rank(own, this)).count()).ok()
 }
 
 /// After how many others this voter campaigns; `None` if no quorum of the voters is refused. Which
@@ -157,6 +265,13 @@ impl Campaigns {
             Step::Asked(at) if known.term == term => AGAIN_AFTER <= now.saturating_sub(at),
             Step::Asked(_) | Step::Waiting(_) => true,
         })
+    }
+
+    /// The replica has no turn at present. If it gets one later, its wait begins anew.
+    fn stop_waiting(&mut self, replica: &Replica) {
+        if self.0.get(&key(replica)).is_some_and(|known| matches!(known.step, Step::Waiting(_))) {
+            self.0.remove(&key(replica));
+        }
     }
 
     /// Whether the replica's turn has come; says so once, and once more when nothing has come of it.
@@ -198,6 +313,38 @@ mod tests {
         let set = |ids: &[u64]| ids.iter().map(|id| NodeId(*id)).collect::<BTreeSet<_>>();
         let (voters, refused) = (set(voters), set(refused));
         voters.iter().map(|own| turn(shard, &voters, &refused, *own)).collect()
+    }
+
+    /// The turns of voters 2, 3 and so on, from (last index, may campaign); voter 1 is lost.
+    fn turns_by_log(voters: u64, logs: &[Option<(u64, bool)>]) -> Vec<Option<u32>> {
+        let candidate =
+            |(index, may_campaign)| Candidate { term: 1, last_log: Some((1, index)), may_campaign };
+        let agreed: Agreed =
+            (2..).map(NodeId).zip(logs.iter().map(|one| one.map(candidate))).collect();
+        let voters = (1..=voters).map(NodeId).collect();
+        agreed.keys().map(|own| turn_by_log(0, &voters, &agreed, *own)).collect()
+    }
+
+    #[test]
+    fn the_longest_log_campaigns_first_and_one_that_cannot_win_does_not() {
+        assert_eq!(turns_by_log(3, &[Some((7, true)), Some((7, true))]), [Some(0), Some(1)]);
+        assert_eq!(turns_by_log(3, &[Some((6, true)), Some((7, true))]), [None, Some(0)]);
+        assert_eq!(turns_by_log(3, &[Some((7, true))]), [None], "one voter starts nothing");
+        let five = [5, 7, 6, 8].map(|index| Some((index, true)));
+        assert_eq!(turns_by_log(5, &five), [None, Some(1), None, Some(0)]);
+    }
+
+    #[test]
+    fn an_unhealthy_voter_campaigns_only_with_the_longest_log() {
+        assert_eq!(turns_by_log(3, &[Some((7, false)), Some((7, true))]), [None, Some(0)]);
+        assert_eq!(turns_by_log(3, &[Some((8, false)), Some((7, true))]), [Some(0), None]);
+    }
+
+    #[test]
+    fn beside_a_voter_of_the_previous_release_the_logs_do_not_count() {
+        assert_eq!(turns_by_log(3, &[None, Some((7, true))])[1], Some(1));
+        assert_eq!(turns_by_log(3, &[Some((7, true)), None])[0], Some(0));
+        assert_eq!(turns_by_log(3, &[Some((7, false)), None])[0], None);
     }
 
     #[test]

@@ -13,6 +13,7 @@ fn slow_elections() -> ConsensusConfig {
     ConsensusConfig {
         election_timeout_ms_min: 2_000,
         election_timeout_ms_max: 4_000,
+        liveness_timeout_ms: 0,
         ..ConsensusConfig::default()
     }
 }

@@ -58,6 +58,7 @@ async fn a_leader_whose_process_has_ended_is_replaced_without_an_election_timeou
     let config = ConsensusConfig {
         election_timeout_ms_min: 600_000,
         election_timeout_ms_max: 900_000,
+        liveness_timeout_ms: 0,
         ..ConsensusConfig::default()
     };
     let mut cluster = TestCluster::start_with(3, config).await;
@@ -80,6 +81,7 @@ async fn heartbeats_that_a_follower_cannot_answer_yet_do_not_pile_up_there() {
         heartbeat_ms: 50,
         election_timeout_ms_min: 10_000,
         election_timeout_ms_max: 15_000,
+        liveness_timeout_ms: 0,
         ..ConsensusConfig::default()
     };
     let cluster = TestCluster::start_with(3, config).await;
@@ -122,6 +124,7 @@ async fn a_follower_whose_state_waits_for_room_still_votes_and_goes_on_afterward
     let config = ConsensusConfig {
         election_timeout_ms_min: 3_000,
         election_timeout_ms_max: 4_000,
+        liveness_timeout_ms: 0,
         ..ConsensusConfig::default()
     };
     let mut cluster = TestCluster::start_with(3, config).await;

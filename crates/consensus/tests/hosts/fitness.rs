@@ -282,6 +282,7 @@ async fn an_unfit_leader_hands_nothing_over_to_the_only_fit_node_before_that_has
     let config = ConsensusConfig {
         election_timeout_ms_min: 10_000,
         election_timeout_ms_max: 15_000,
+        liveness_timeout_ms: 0,
         log_stall_ms: 600_000,
         ..ConsensusConfig::default()
     };

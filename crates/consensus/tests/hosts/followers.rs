@@ -163,6 +163,7 @@ async fn followers_confirm_their_leader_while_an_entry_waits_for_their_disks() {
         heartbeat_ms: 1_000,
         election_timeout_ms_min: 10_000,
         election_timeout_ms_max: 15_000,
+        liveness_timeout_ms: 0,
         ..ConsensusConfig::default()
     };
     let cluster = TestCluster::start_with(3, config).await;

@@ -10,6 +10,7 @@ mod cuts;
 mod damage;
 mod digests;
 mod failover;
+mod fast_failover;
 mod faults;
 mod fencing;
 mod fitness;

@@ -308,6 +308,7 @@ pub(crate) fn no_elections() -> ConsensusConfig {
     ConsensusConfig {
         election_timeout_ms_min: 6_000,
         election_timeout_ms_max: 9_000,
+        liveness_timeout_ms: 0,
         log_stall_ms: 60_000,
         ..ConsensusConfig::default()
     }

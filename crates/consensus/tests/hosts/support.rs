@@ -315,6 +315,22 @@ impl TestNode {
         &self.running.as_ref().unwrap().host
     }
 
+    /// Blocks both worker threads of the node, as SIGSTOP would, until the flag is cleared.
+    pub(crate) async fn freeze(&self, is_frozen: &Arc<AtomicBool>) {
+        let runtime = self.running.as_ref().unwrap().runtime.as_ref().unwrap();
+        for _ in 0..runtime.metrics().num_workers() {
+            let (is_frozen, (blocks, blocked)) =
+                (is_frozen.clone(), tokio::sync::oneshot::channel());
+            runtime.spawn(async move {
+                blocks.send(()).unwrap();
+                while is_frozen.load(Ordering::SeqCst) {
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+            });
+            blocked.await.unwrap();
+        }
+    }
+
     /// Tasks that the node has not ended.
     pub(crate) fn tasks(&self) -> usize {
         let running = self.running.as_ref().unwrap();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use anchorhold_consensus::Dial;
@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::Sleep;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
@@ -37,6 +38,8 @@ struct State {
     dialled: BTreeMap<NodeId, u64>,
     /// So many of them over one connection, and nothing passes it any more.
     clogged_at: Option<u64>,
+    /// A node, and how long each write waits on its connections.
+    slow: Option<(String, Duration)>,
 }
 
 impl Wires {
@@ -55,11 +58,17 @@ impl Wires {
         self.0.lock().clogged_at = Some(bytes);
     }
 
+    /// Every round trip to or from a node takes so much longer.
+    pub(crate) fn slow_down(&self, node: &str, delay: Duration) {
+        self.0.lock().slow = Some((node.to_owned(), delay));
+    }
+
     /// All links are whole again.
     pub(crate) fn heal(&self) {
         let mut state = self.0.lock();
         state.cut.clear();
         state.clogged_at = None;
+        state.slow = None;
     }
 
     /// Bytes that one node has sent to the other over connections that it made.
@@ -101,7 +110,7 @@ impl Dial for WireDial {
                     return Err(io::ErrorKind::ConnectionRefused.into());
                 }
                 let stream = TcpStream::connect(&ends.1).await?;
-                Ok::<_, io::Error>(TokioIo::new(Wire { stream, ends, wires, sent: 0 }))
+                Ok::<_, io::Error>(TokioIo::new(Wire { stream, ends, wires, sent: 0, delay: None }))
             }
         });
         let endpoint = endpoint.connect_timeout(Duration::from_secs(1)).tcp_nodelay(true);
@@ -116,6 +125,8 @@ struct Wire {
     wires: Wires,
     /// Bytes.
     sent: u64,
+    /// What the next write waits for.
+    delay: Option<Pin<Box<Sleep>>>,
 }
 
 impl Wire {
@@ -155,6 +166,13 @@ impl AsyncWrite for Wire {
         if self.is_held(&self.ends.0, &self.ends.1, context) {
             return Poll::Pending;
         }
+        let slow = self.wires.0.lock().slow.clone();
+        let slow = slow.filter(|(node, _)| *node == self.ends.0 || *node == self.ends.1);
+        if let Some((_, delay)) = slow {
+            let sleep = self.delay.get_or_insert_with(|| Box::pin(tokio::time::sleep(delay)));
+            ready!(sleep.as_mut().poll(context));
+        }
+        self.delay = None;
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if let Poll::Ready(Ok(count)) = written {
             self.sent += count as u64;

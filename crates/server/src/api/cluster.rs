@@ -243,6 +243,7 @@ fn trouble(trouble: Trouble) -> wire::NodeTrouble {
         Trouble::DiskFull => wire::NodeTrouble::DiskFull,
         Trouble::DiskStalled => wire::NodeTrouble::DiskStalled,
         Trouble::ClockOff => wire::NodeTrouble::ClockOff,
+        Trouble::LinkSlow => wire::NodeTrouble::LinkSlow,
     }
 }
 

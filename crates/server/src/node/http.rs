@@ -45,11 +45,12 @@ async fn render(State(core): State<Arc<Core>>) -> Response {
 }
 
 /// The troubles as labels.
-const TROUBLES: [(Trouble, &str); 4] = [
+const TROUBLES: [(Trouble, &str); 5] = [
     (Trouble::DiskAlmostFull, "disk_almost_full"),
     (Trouble::DiskFull, "disk_full"),
     (Trouble::DiskStalled, "disk_stalled"),
     (Trouble::ClockOff, "clock_off"),
+    (Trouble::LinkSlow, "link_slow"),
 ];
 
 impl Core {

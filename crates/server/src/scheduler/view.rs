@@ -86,8 +86,9 @@ fn node_status(
         },
         is_slow: report.is_some_and(|report| {
             let troubles = report.troubles.iter();
-            let mut slow = troubles
-                .filter(|trouble| matches!(trouble, Trouble::DiskStalled | Trouble::ClockOff));
+            let mut slow = troubles.filter(|trouble| {
+                matches!(trouble, Trouble::DiskStalled | Trouble::ClockOff | Trouble::LinkSlow)
+            });
             slow.next().is_some()
         }),
         has_slow_disk: seen.slow_disks.contains_key(&node.node_id),

@@ -3,8 +3,8 @@
 //! The node that a client talks to tries; nodes that are asked never send a request on (but for a
 //! tick, which its leader answers by itself), so no request goes in circles. Refusals correct what
 //! is known of the shard: leaders named are followed, newer descriptors learned. Everything ends
-//! with the deadline; a node that is silent leaves time for the others (`try_time`). Repeating a
-//! write is safe because its operation id is the same.
+//! with the deadline; a node that is silent leaves time for the others (`try_time`), and is given up
+//! once it is suspected. Repeating a write is safe because its operation id is the same.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use anchorhold_consensus::CallError;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 use metrics::counter;
 
 use crate::core::call_stats::Outcome;
@@ -35,6 +35,9 @@ const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(50);
 /// How often a try looks whether the shard is led elsewhere by now.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Bytes of a request and its answer up to which a try ends when its node is suspected. More may fill a
+/// narrow link, and delay the probes.
+const SMALL_BYTES_MAX: usize = 64 << 10;
 /// First pause between rounds, doubled up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -288,6 +291,8 @@ impl Dispatch<'_> {
         let timeout = try_time(&request, is_here || is_slow, deadline.remaining());
         let (is_write, needs_leader) = (request.is_write(), request.needs_leader());
         let (kind, answer_bytes) = (request.kind(), answer_bytes(&request));
+        let is_long = may_read_all(&request)
+            || matches!(request, ShardRequest::Split { .. } | ShardRequest::Merge(_));
         let (shard_id, epoch) = (shard.shard_id, shard.epoch);
         // What the other node says in the last moment is still to arrive.
         let budget = timeout.saturating_sub(ANSWER_TIME_MAX.min(timeout / 10));
@@ -301,7 +306,11 @@ impl Dispatch<'_> {
         // The other node's time begins when it has all of this.
         let bytes = content.len() + answer_bytes;
         let timeout = with_sending(timeout, bytes, deadline.remaining());
-        let answer = core.host.forward(node, content, timeout);
+        let answer = if is_long || SMALL_BYTES_MAX < bytes {
+            Either::Left(core.host.forward(node, content, timeout))
+        } else {
+            Either::Right(core.host.forward_unless_silent(node, content, timeout))
+        };
         let answer = if needs_leader {
             tokio::select! {
                 answer = answer => answer,

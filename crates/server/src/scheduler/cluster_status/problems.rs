@@ -209,6 +209,10 @@ fn describe(report: &NodeReport, trouble: Trouble) -> String {
             "node {node}: its clock is {} ms off the cluster's median; check its time service",
             report.clock_offset_ms.unwrap_or(0)
         ),
+        Trouble::LinkSlow => format!(
+            "node {node}: its link to the other nodes is slow, so it leads nothing; check its \
+             network for delay and packet loss"
+        ),
     }
 }
 

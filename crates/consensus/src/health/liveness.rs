@@ -1,0 +1,161 @@
+//! Decides when a silent peer is suspected. Pure.
+//!
+//! ```text
+//! heard ── silent for the timeout, while watched ──▶ suspected ── any message ──▶ heard
+//! ```
+//!
+//! Three rules keep a busy machine from suspecting a live peer. Time in which this node's own timer
+//! ran late is no silence. The timeout grows with the timer lag of either node. And a suspicion that
+//! proves wrong within a second doubles the timeout for a minute.
+//!
+//! Not here: sending probes (`worker::probe`), acting on a suspicion (`worker::fast_failover`).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::ConsensusConfig;
+
+/// Time between two ticks of the detector.
+pub(crate) const TICK: Duration = Duration::from_millis(50);
+/// A timer fires up to this much late on an idle machine.
+pub(crate) const TIMER_SLACK: Duration = Duration::from_millis(2);
+/// The longest stalls of a busy process are about this many times its mean timer lag.
+const STALL_PER_LAG: u32 = 20;
+/// A suspected peer that is heard within this time was suspected wrongly.
+const WRONG_WITHIN: Duration = Duration::from_secs(1);
+/// How long a doubled timeout lasts.
+const DOUBLED_FOR: Duration = Duration::from_secs(60);
+
+/// What a node says about its own delays in the response to a probe.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Delays {
+    /// How late its timer fires, on average.
+    pub(crate) timer_lag: Duration,
+    /// The median of its mean round trips within its region; `None` if it has not measured any.
+    pub(crate) round_trip: Option<Duration>,
+}
+
+/// What one tick knows of a peer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Observation {
+    /// Monotonic time.
+    pub(crate) now: Duration,
+    /// Time since the previous tick.
+    pub(crate) elapsed: Duration,
+    /// Whether anything has arrived from the peer in that time.
+    pub(crate) is_heard: bool,
+    /// Whether the peer is probed as soon as it is silent. Otherwise its silence means nothing.
+    pub(crate) is_watched: bool,
+    /// The usual round trip to it.
+    pub(crate) round_trip: Duration,
+    /// The greater of both nodes' mean timer lags.
+    pub(crate) timer_lag: Duration,
+}
+
+/// The failure detector for one peer.
+#[derive(Default)]
+pub(crate) struct Detector {
+    silence: Duration,
+    suspected_at: Option<Duration>,
+    /// The timeout after wrong suspicions, and when it ends.
+    doubled: Option<(Duration, Duration)>,
+}
+
+impl Detector {
+    /// Takes in one tick. Returns whether the peer is suspected.
+    pub(crate) fn observe(&mut self, seen: Observation, config: &ConsensusConfig) -> bool {
+        let configured = Duration::from_millis(config.liveness_timeout_ms);
+        let doubled = self.doubled.filter(|(_, until)| seen.now < *until);
+        let timeout = doubled.map_or(configured, |(timeout, _)| timeout);
+        if seen.is_heard {
+            let suspected_at = self.suspected_at.take();
+            if suspected_at.is_some_and(|at| seen.now.saturating_sub(at) <= WRONG_WITHIN) {
+                let lease = Duration::from_millis(config.election_timeout_ms_max);
+                let timeout = (2 * timeout).min(lease).max(configured);
+                self.doubled = Some((timeout, seen.now + DOUBLED_FOR));
+            }
+        }
+        if seen.is_heard || !seen.is_watched || configured.is_zero() {
+            self.silence = Duration::ZERO;
+        } else {
+            self.silence += seen.elapsed.min(TICK + TIMER_SLACK);
+            if timeout + seen.round_trip + STALL_PER_LAG * seen.timer_lag <= self.silence {
+                self.suspected_at.get_or_insert(seen.now);
+            }
+        }
+        self.suspected_at.is_some()
+    }
+
+    /// Forgets the silence: the peer's process has ended, so no suspicion of it was wrong.
+    pub(crate) fn reset(&mut self) {
+        (self.silence, self.suspected_at) = (Duration::ZERO, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SILENT: Observation = Observation {
+        now: Duration::ZERO,
+        elapsed: TICK,
+        is_heard: false,
+        is_watched: true,
+        round_trip: Duration::ZERO,
+        timer_lag: Duration::ZERO,
+    };
+    const HEARD: Observation = Observation { is_heard: true, ..SILENT };
+
+    #[derive(Default)]
+    struct Peer {
+        detector: Detector,
+        config: ConsensusConfig,
+        now: Duration,
+    }
+
+    impl Peer {
+        fn tick(&mut self, seen: Observation) -> bool {
+            self.now += seen.elapsed;
+            self.detector.observe(Observation { now: self.now, ..seen }, &self.config)
+        }
+
+        /// Such ticks until it is suspected.
+        fn ticks(&mut self, seen: Observation) -> Option<u32> {
+            (1..100).find(|_| self.tick(seen))
+        }
+    }
+
+    #[test]
+    fn a_watched_peer_is_suspected_after_the_timeout_and_its_round_trip() {
+        assert_eq!(Peer::default().ticks(SILENT), Some(5));
+        let far = Observation { round_trip: Duration::from_millis(100), ..SILENT };
+        assert_eq!(Peer::default().ticks(far), Some(7));
+        assert_eq!(Peer::default().ticks(HEARD), None);
+        assert_eq!(Peer::default().ticks(Observation { is_watched: false, ..SILENT }), None);
+        let config = ConsensusConfig { liveness_timeout_ms: 0, ..ConsensusConfig::default() };
+        assert_eq!(Peer { config, ..Peer::default() }.ticks(SILENT), None);
+    }
+
+    #[test]
+    fn a_late_timer_is_no_silence_and_a_busy_node_gets_more_time() {
+        let paused = Observation { elapsed: Duration::from_secs(9), ..SILENT };
+        assert_eq!(Peer::default().ticks(paused), Some(5));
+        let busy = Observation { timer_lag: Duration::from_millis(25), ..SILENT };
+        assert_eq!(Peer::default().ticks(busy), Some(15));
+    }
+
+    #[test]
+    fn a_wrong_suspicion_doubles_the_timeout_up_to_the_lease_for_a_minute() {
+        let mut peer = Peer::default();
+        for expected in [5, 10, 15, 15] {
+            assert_eq!(peer.ticks(SILENT), Some(expected));
+            assert!(!peer.tick(HEARD));
+        }
+        peer.tick(Observation { elapsed: DOUBLED_FOR, ..HEARD });
+        assert_eq!(peer.ticks(SILENT), Some(5));
+        // This suspicion was right.
+        peer.tick(Observation { elapsed: 2 * WRONG_WITHIN, ..HEARD });
+        assert_eq!(peer.ticks(SILENT), Some(5));
+    }
+}

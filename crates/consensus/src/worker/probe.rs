@@ -1,0 +1,164 @@
+//! Probes peers: marks those that stay silent as suspected, and notices a slow link of this node.
+//!
+//! A node *watches* the nodes that lead an awake shard which votes here, and those that a forwarded
+//! call waits for. Every message is a sign of life, so a watched node gets a probe only after a tick
+//! without one, and every 250 ms to measure the round trip. At most one probe to a peer is in flight.
+//! In a finalized cluster the round trips to all nodes of the region are measured too.
+//!
+//! Invariant: no read and no acknowledgement depends on a probe.
+//!
+//! Not here: the timeout (`health::liveness`), what is slow (`health::slow_link`), replacing
+//! leaders (`fast_failover`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_model::NodeId;
+use futures::FutureExt as _;
+use tokio::task::JoinHandle;
+
+use crate::format::{protocol, wire};
+use crate::health::liveness::{Delays, Detector, Observation, TICK, TIMER_SLACK};
+use crate::health::slow_link::RegionLinks;
+use crate::health::window::Window;
+use crate::host::registry::Registry;
+use crate::transport::Peer;
+
+/// Time between two measurements of a round trip, and between two looks at who leads.
+const ROUND: Duration = Duration::from_millis(250);
+/// A probe that takes longer met an outage, and measures nothing.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node stays watched after the last reason for it.
+const WATCHED_FOR: Duration = Duration::from_secs(1);
+/// The most that one late tick adds to the timer lag: a single long pause is no load.
+const LAG_CAP: Duration = Duration::from_millis(250);
+
+/// The round trip of a probe, and the peer's delays unless it runs release 0.1.0.
+type Probed = (Duration, Option<Delays>);
+
+/// What is known of one peer.
+#[derive(Default)]
+struct Target {
+    detector: Detector,
+    watched_until: Duration,
+    /// Whether its round trip counts for the verdict on this node's link.
+    is_measured: bool,
+    probe: Option<JoinHandle<Option<Probed>>>,
+    round_trips: Window,
+    delays: Option<Delays>,
+}
+
+/// One run of the timer.
+#[derive(Clone, Copy)]
+struct Tick {
+    now: Duration,
+    elapsed: Duration,
+    /// Whether a [`ROUND`] has passed.
+    is_round: bool,
+    /// This node's mean timer lag.
+    timer_lag: Duration,
+}
+
+/// Probes peers, for ever.
+pub(crate) async fn keep(registry: Arc<Registry>) {
+    let clock = &registry.parts().seams.clock;
+    let mut targets: BTreeMap<NodeId, Target> = BTreeMap::new();
+    let mut lags = Window::default();
+    let (mut before, mut round_at) = (clock.monotonic(), Duration::ZERO);
+    loop {
+        tokio::time::sleep(TICK).await;
+        let now = clock.monotonic();
+        let elapsed = now.saturating_sub(std::mem::replace(&mut before, now));
+        registry.fitness().tick(now);
+        lags.push(now, elapsed.saturating_sub(TICK + TIMER_SLACK));
+        let tick = Tick { now, elapsed, is_round: round_at <= now, timer_lag: lags.mean(LAG_CAP) };
+        let peers = registry.peers().all();
+        if tick.is_round {
+            round_at = now + ROUND;
+            targets.retain(|node, _| peers.contains_key(node));
+            watch_leaders(&registry, &mut targets, now);
+            judge_link(&registry, &mut targets, tick.timer_lag);
+        }
+        for (node, peer) in &peers {
+            targets.entry(*node).or_default().tick(&registry, peer, tick);
+        }
+    }
+}
+
+/// Watches the nodes that lead an awake shard which votes here.
+fn watch_leaders(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, now: Duration) {
+    let own = registry.identity().node_id;
+    let mut replicas = registry.replicas();
+    replicas.push(registry.catalog_replica());
+    let awake = replicas.iter().filter(|replica| !replica.is_quiesced());
+    for led in awake.filter_map(|replica| replica.led()).filter(|led| led.voters.contains(&own)) {
+        targets.entry(led.leader.node_id).or_default().watched_until = now + WATCHED_FOR;
+    }
+}
+
+/// Chooses the peers to measure, and reports this node's delays and whether its link is slow.
+fn judge_link(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, timer_lag: Duration) {
+    let threshold = Duration::from_millis(registry.parts().config.slow_link_ms);
+    // Release 0.1.0 cannot decode a report with this trouble.
+    let is_on = !threshold.is_zero() && registry.peers().stamp.version() == protocol::SUPPORTED.max;
+    let catalog = registry.catalog().borrow().clone();
+    let region = |node: &NodeId| catalog.nodes.get(node).map(|record| &record.region);
+    let own = region(&registry.identity().node_id).filter(|_| is_on);
+    for (node, target) in targets.iter_mut() {
+        target.is_measured = own.is_some() && region(node) == own;
+    }
+    let measured = targets.values().filter(|target| target.is_measured);
+    let measured = measured.filter_map(|target| Some((&target.round_trips, target.delays?)));
+    let links = RegionLinks::new(threshold, measured);
+    registry.fitness().set_delays(Delays { timer_lag, round_trip: links.median() });
+    if links.is_slow(timer_lag) {
+        registry.fitness().note_slow_link();
+    }
+}
+
+impl Target {
+    /// Updates the peer's suspicion, and sends a probe if one is due.
+    fn tick(&mut self, registry: &Registry, peer: &Arc<Peer>, tick: Tick) {
+        let Tick { now, elapsed, .. } = tick;
+        let config = &registry.parts().config;
+        self.collect_probe(now);
+        let is_heard = peer.liveness().take_heard();
+        if peer.refuses() {
+            self.detector.reset();
+            registry.peers().set_suspected(peer, false);
+            return;
+        }
+        if peer.liveness().take_awaited() {
+            self.watched_until = now + WATCHED_FOR;
+        }
+        let is_watched = now < self.watched_until && config.liveness_timeout_ms != 0;
+        let timer_lag = tick.timer_lag.max(self.delays.unwrap_or_default().timer_lag.min(LAG_CAP));
+        let round_trip = self.round_trips.mean(PROBE_TIMEOUT);
+        let seen = Observation { now, elapsed, is_heard, is_watched, round_trip, timer_lag };
+        registry.peers().set_suspected(peer, self.detector.observe(seen, config));
+        let is_due = is_watched && !is_heard || tick.is_round && (is_watched || self.is_measured);
+        if is_due && self.probe.is_none() {
+            let (peer, clock) = (Arc::clone(peer), Arc::clone(&registry.parts().seams.clock));
+            self.probe = Some(tokio::spawn(async move {
+                let sent = clock.monotonic();
+                let response = peer.probe(PROBE_TIMEOUT).await?;
+                let round_trip = clock.monotonic().saturating_sub(sent);
+                Some((round_trip, wire::decode("a node's delays", &response).ok()))
+            }));
+        }
+    }
+
+    /// Takes in the result of the probe in flight, if it has ended.
+    fn collect_probe(&mut self, now: Duration) {
+        self.round_trips.expire(now);
+        let Some(ended) = self.probe.as_mut().and_then(|probe| probe.now_or_never()) else {
+            return;
+        };
+        self.probe = None;
+        if let Ok(Some((round_trip, delays))) = ended {
+            self.round_trips.push(now, round_trip);
+            self.delays = delays;
+        }
+    }
+}
