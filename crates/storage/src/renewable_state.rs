@@ -265,7 +265,7 @@ impl RenewableState {
         let numbers = 1..number_of(place).unwrap_or(0);
         let copies = numbers.map(|number| self.dir.join(format!("renewed-{number}")));
         for old in std::iter::once(self.dir.clone()).chain(copies) {
-            if old.join("current").exists() {
+            if old.join(sled_state::CONTENT).exists() {
                 self.remove(&old);
             }
         }
@@ -316,13 +316,15 @@ fn settle(dir: &Path) -> io::Result<()> {
     for (_, copy) in copies.iter().rev() {
         if copy.join("complete").try_exists()? {
             // Without content it was moved by a start that then ended.
-            let (content, expected) = (copy.join("current"), dir.join("current"));
-            if content.try_exists()? {
-                if expected.try_exists()? {
-                    fs::remove_dir_all(&expected)?;
+            for name in [sled_state::CONTENT, sled_state::FORMAT_3_CONTENT] {
+                let (content, expected) = (copy.join(name), dir.join(name));
+                if content.try_exists()? {
+                    if expected.try_exists()? {
+                        fs::remove_dir_all(&expected)?;
+                    }
+                    fs::rename(&content, &expected)?;
+                    durable::sync_dir(dir)?;
                 }
-                fs::rename(&content, &expected)?;
-                durable::sync_dir(dir)?;
             }
             break;
         }

@@ -1,4 +1,10 @@
-//! The state store on disk: one `sled` tree per node.
+//! The state store on disk: sorted runs of packed rows, in one `sled` tree per node.
+//!
+//! A key of sled costs far more than a row's bytes, so rows are packed into *blocks*, one key each, as
+//! in a log-structured merge tree. Commits go to a *memtable* (`memtable`). A thread (`writer`)
+//! flushes it as a *run* of *tables* (`table`), and merges runs. One key, the *manifest* (`version`),
+//! names the runs; it is written last, so a crash leaves a flush whole or not at all. A read looks at
+//! the memtables and then at the runs, newest first.
 //!
 //! sled's own `flush` does not survive a power loss. Nothing here is trusted as the only durable
 //! copy, and no acknowledgement waits for it; a *checkpoint* is what can be relied on: flush, then
@@ -11,14 +17,15 @@
 //! | path | content |
 //! |---|---|
 //! | `lock` | empty; locked while the store is open |
-//! | `current/sled/` | sled's files. `blobs/` stays empty: sled never syncs what it puts there |
-//! | `current/values/` | long values, each in a file that is named by the SHA-256 of its content |
-//! | `current/checkpoint` | the marker |
-//! | `current/opening` | only while sled opens: starts that tried, in decimal. From the third start that was killed there on, the state is discarded |
-//! | `current/damaged` | why the next start must discard the state: what was found damaged, a failed write, or the message of a panic inside sled. Written by a panic hook, because a release build aborts |
+//! | `packed/sled/` | sled's files. `blobs/` stays empty: sled never syncs what it puts there |
+//! | `packed/values/` | long values, each in a file that is named by the SHA-256 of its content |
+//! | `packed/checkpoint` | the marker |
+//! | `packed/opening` | only while sled opens: starts that tried, in decimal. From the third start that was killed there on, the state is discarded |
+//! | `packed/damaged` | why the next start must discard the state: what was found damaged, a failed write, or the message of a panic inside sled. Written by a panic hook, because a release build aborts |
+//! | `current/` | a state of format 3, which a start converts (`format3`) |
 //! | `discarded-N/` | being deleted |
 //!
-//! # The marker, format 3
+//! # The marker, format 4
 //!
 //! | bytes | field |
 //! |---|---|
@@ -27,41 +34,51 @@
 //! | 12–19 | sequence number of the newest completed checkpoint, `u64` little-endian |
 //! | 20–23 | CRC32C of bytes 0–19, little-endian |
 //!
-//! # The tree, format 3
+//! # The tree, format 4
+//!
+//! Numbers are big-endian in keys and little-endian in values.
 //!
 //! | key | value |
 //! |---|---|
-//! | `00` "checkpoint" | sequence number of the newest checkpoint begun, `u64` little-endian |
-//! | `00` "sum" | sum of the hashes of all rows, `u64` little-endian: XXH3 of the value as stored, seeded with that of the key with its `01`; none before the first batch |
-//! | `01` caller's key | `00` value: at most 2048 bytes, stored whole |
-//! | `01` caller's key | `01`, length `u32`, CRC32C `u32`, chunk id `u64`, all little-endian: a longer value |
-//! | `01` caller's key | `02`, length `u32`, CRC32C `u32`, both little-endian, SHA-256: a value of more than 16 KiB, in a file |
-//! | `02` chunk id `u64` big-endian, number `u32` big-endian | up to 2048 bytes of that value |
+//! | `00` "manifest" | newest checkpoint begun `u64`, bytes of live rows `u64`, then the runs, newest first |
+//! | `01` run `u64`, table `u32`, block `u32`, `00` | a block |
+//! | `01` run `u64`, table `u32`, block `u32`, `01` to `09` | empty: spacers, which give the block a page of sled to itself |
 //!
-//! A small row costs two bytes and no extra access. A long value gets a fresh chunk id each time it
-//! is written, in the same batch that removes the old chunks: a reader who finds them gone was
-//! overtaken and looks again. So does one who finds a file gone. When files are written, synced and
+//! A run in the manifest: id `u64`, first table `u32`, last table plus one `u32`, sum of the tables'
+//! checksums `u64`, length of the floor `u16`, floor. A block is a sequence of rows in key order:
+//!
+//! | row | meaning |
+//! |---|---|
+//! | key length `u16`, value length `u16`, key, value | a value of at most 16 KiB |
+//! | key length `u16`, `FFFE`, key, value length `u32`, CRC32C `u32`, SHA-256 | a longer value, in a file |
+//! | key length `u16`, `FFFF`, key | a tombstone |
+//!
+//! A reader who finds a file gone was overtaken and looks again. When files are written, synced and
 //! removed: see `files`.
-//!
-//! Batches do not go to sled one by one: a thread gathers them (see `buffer`), and reads look at
-//! what is gathered first. A crash loses it, as it loses everything after the last checkpoint.
 //!
 //! Not here: when to checkpoint (`consensus`), what the rows mean (`model`).
 
-mod buffer;
+mod bloom;
+mod cursor;
 mod engine;
 mod files;
+mod format3;
 mod inventory;
-mod key_set;
 mod layout;
 mod marker;
+mod memtable;
+mod merge_policy;
 mod open;
 mod panic_note;
 mod room;
+mod table;
+mod version;
+mod writer;
 
 #[cfg(test)]
 mod tests;
 
+use std::fmt;
 use std::ops::{ControlFlow, Range};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -70,25 +87,31 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use bytes::Bytes;
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use self::buffer::Buffer;
-use self::engine::{Engine, Found, Written};
-use self::layout::LongRef;
-use self::open::Paths;
+use self::cursor::MergedRows;
+use self::engine::Engine;
+use self::files::ValueFiles;
+use self::layout::{FileRef, Value};
+use self::memtable::Memtables;
 pub(crate) use self::open::lock;
+use self::open::{Opening, Paths};
 use self::room::Room;
+use self::table::Found;
+use self::version::Version;
+use self::writer::Writer;
 use crate::fs::{FileSystem, RealFs, RealLock};
-use crate::state_store::{
-    Batch, Glance, KEY_BYTES_MAX, StateError, StateStats, StateStore, Visit, VisitGlance,
-};
+use crate::state_store::{Batch, Glance, StateError, StateStats, StateStore, Visit, VisitGlance};
 
-/// Gathered rows that a scan copies at a time.
-const SCAN_ROWS_MAX: usize = 512;
+/// The directory with everything that is discarded together. Release 0.1.0 does not know it, and
+/// rebuilds its own state after a rollback.
+pub(crate) const CONTENT: &str = "packed";
+/// The same of format 3.
+pub(crate) const FORMAT_3_CONTENT: &str = "current";
 
 /// Looks that a reader of a long value takes before it calls the value damaged. Each look but the
-/// last was overtaken by a write of the same row, which takes a whole batch of sled.
+/// last was overtaken by a write of the same row, and by a checkpoint.
 const LOOKS_MAX: usize = 100;
 
 /// Between two looks at a full disk.
@@ -109,6 +132,32 @@ impl Default for SledConfig {
     }
 }
 
+/// The shape of the runs. No part of the format: a store opens with any.
+#[derive(Clone, Copy, Debug)]
+struct Sizes {
+    /// Memory at which a memtable is flushed.
+    memtable_bytes: usize,
+    /// Rows at which a table ends. `room` must keep enough for one.
+    table_bytes: usize,
+    /// Rows in a block, at most 16 KiB. Larger blocks make writes cheaper, and cache misses dearer.
+    /// sled's cache counts a page as the next power of two.
+    block_bytes: usize,
+    /// Runs of one size that are merged into one. At least 2.
+    fanout: u64,
+    /// Smaller runs count as this large, and less garbage causes no merge.
+    run_bytes_min: u64,
+}
+
+impl Sizes {
+    const DEFAULT: Self = Self {
+        memtable_bytes: 8 << 20,
+        table_bytes: 512 << 10,
+        block_bytes: 15 << 10,
+        fanout: 8,
+        run_bytes_min: 32 << 10,
+    };
+}
+
 /// What was found when the store was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opened {
@@ -126,7 +175,7 @@ pub enum Opened {
     },
 }
 
-/// Ordered rows in sled. Dropping it writes what is gathered, without making it durable.
+/// Ordered rows in sled. Dropping it flushes the memtables, without making it durable.
 #[derive(Debug)]
 pub struct SledState {
     shared: Arc<Shared>,
@@ -137,20 +186,156 @@ pub struct SledState {
     dirty: AtomicBool,
     checkpoints: AtomicU64,
     /// Dropped last.
-    _lock: RealLock,
+    _lock: Arc<RealLock>,
 }
 
-#[derive(Debug)]
+/// What readers, checkpoints and the writer share.
 struct Shared {
     engine: Engine,
-    buffer: Buffer,
+    files: ValueFiles,
+    memtables: Memtables,
+    version: ArcSwap<Version>,
+    /// The newest checkpoint that was begun. Held while the manifest is written.
+    sequence: Mutex<u64>,
     room: Mutex<Room>,
 }
 
+impl Shared {
+    /// Whether sled may be given one more table, or a checkpoint.
+    fn has_room(&self) -> Result<bool, StateError> {
+        self.room.lock().has().map_err(StateError::Io)
+    }
+
+    /// Writes the manifest of a version whose tables are written, and shows the version to readers.
+    fn publish(&self, version: Version) -> Result<(), StateError> {
+        let sequence = self.sequence.lock();
+        self.engine.write_manifest(&version.encode(*sequence))?;
+        self.version.store(Arc::new(version));
+        Ok(())
+    }
+
+    /// Makes the published runs durable as checkpoint `next`.
+    fn checkpoint(&self, next: u64) -> Result<(), StateError> {
+        self.engine.check()?;
+        self.files.begin(next);
+        let mut sequence = self.sequence.lock();
+        *sequence = next;
+        self.engine.write_manifest(&self.version.load().encode(next))?;
+        drop(sequence);
+        self.engine.sync(next)?;
+        self.files.collect(next);
+        Ok(())
+    }
+
+    /// The newest row of a key in the runs.
+    fn find(&self, key: &[u8]) -> Result<Option<Found>, StateError> {
+        version::find(&self.engine, &self.version.load().runs, key)
+    }
+
+    /// A long value; `None` if its file is gone or damaged.
+    fn read_file(&self, file: &FileRef) -> Result<Option<Vec<u8>>, StateError> {
+        self.files.read(file).map_err(|error| {
+            if open::is_of_surroundings(&error) {
+                StateError::Io(error)
+            } else {
+                self.engine.damaged(&format!("the file of a long value cannot be read: {error}"))
+            }
+        })
+    }
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared").field("dir", &self.engine.paths.dir).finish_non_exhaustive()
+    }
+}
+
 impl SledState {
+    /// Opens the store in `dir`, which is made if it does not exist. Blocks for as long as sled
+    /// recovers, or a state of an earlier release is converted.
+    ///
+    /// # Errors
+    /// [`StateError::InUse`], [`StateError::UnknownFormat`], or [`StateError::Io`] if the disk does
+    /// not let it be opened or made. Damage is no error: see [`Opened::Discarded`].
+    pub fn open(dir: &Path, config: SledConfig) -> Result<(Self, Opened), StateError> {
+        Self::open_with(dir, config, Sizes::DEFAULT, &(Arc::new(RealFs) as Arc<dyn FileSystem>))
+    }
+
+    /// As `open`, with long values on a disk of their own.
+    fn open_with(
+        dir: &Path,
+        config: SledConfig,
+        sizes: Sizes,
+        disk: &Arc<dyn FileSystem>,
+    ) -> Result<(Self, Opened), StateError> {
+        let (paths, old) = (Paths::new(dir), Paths::of_format_3(dir));
+        let lock = Arc::new(lock(dir, "lock")?);
+        open::prepare(dir).map_err(StateError::Io)?;
+        let start = || {
+            let (opening, opened) = open::open(&paths, &config, disk)?;
+            let (mut store, writer) = Self::new(opening, sizes, Arc::clone(&lock))?;
+            store.spawn(writer)?;
+            Ok((store, opened))
+        };
+        if old.content.try_exists().map_err(StateError::Io)? {
+            return format3::convert(&old, &paths, &**disk, || start().map(|(store, _)| store));
+        }
+        start()
+    }
+
+    /// A store, and its writer, which does not run yet.
+    fn new(
+        opening: Opening,
+        sizes: Sizes,
+        lock: Arc<RealLock>,
+    ) -> Result<(Self, Writer), StateError> {
+        let Opening { engine, files, sequence, version, orphans } = opening;
+        let room = Room::new(&engine.paths.engine.join("db")).map_err(StateError::Io)?;
+        let shared = Arc::new(Shared {
+            engine,
+            files,
+            memtables: Memtables::new(sizes.memtable_bytes),
+            version: ArcSwap::from_pointee(version),
+            sequence: Mutex::new(sequence),
+            room: Mutex::new(room),
+        });
+        let writer = Writer::new(Arc::clone(&shared), sizes, orphans);
+        let store = Self {
+            shared,
+            writer: None,
+            checkpointer: Mutex::new(sequence),
+            dirty: AtomicBool::new(true),
+            checkpoints: AtomicU64::new(0),
+            _lock: lock,
+        };
+        Ok((store, writer))
+    }
+
+    fn spawn(&mut self, writer: Writer) -> Result<(), StateError> {
+        let shared = Arc::clone(&self.shared);
+        let thread = std::thread::Builder::new().name("state-writer".to_owned()).spawn(move || {
+            if catch_unwind(AssertUnwindSafe(|| writer.run())).is_err() {
+                // Only in a build that unwinds. Those who wait must not wait for ever.
+                shared.engine.condemn("the engine panicked while it wrote");
+                shared.memtables.fail("the engine panicked");
+            }
+        });
+        self.writer = Some(thread.map_err(StateError::Io)?);
+        Ok(())
+    }
+
     #[cfg(test)]
     pub(crate) fn set_full(&self, is_full: bool) {
         self.shared.room.lock().is_full = is_full;
+    }
+
+    /// Waits until sled's files stand still, so that a copy of them is what a crash would leave.
+    #[cfg(test)]
+    pub(crate) fn wait_for_merges(&self) {
+        while !self.shared.memtables.is_writer_idle() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        self.shared.engine.tree.flush().unwrap();
     }
 
     /// Commits a batch. With some `patience` it does not wait for ever while nothing is written.
@@ -164,92 +349,9 @@ impl SledState {
     ) -> Result<(), StateError> {
         batch.check_lengths()?;
         self.shared.engine.check()?;
-        self.shared.buffer.commit(batch, patience)?;
+        self.shared.memtables.commit(batch, patience)?;
         self.dirty.store(true, Ordering::Release);
         Ok(())
-    }
-}
-
-impl Shared {
-    /// Brings groups into the tree until the store is dropped or fails. On a full disk they stay
-    /// where they are, visible and not durable, until there is room.
-    fn write_groups(&self, mut written: Written) {
-        let mut is_waiting = false;
-        while let Some(group) = self.buffer.next() {
-            match self.write_group(&mut written, &group.rows) {
-                Ok(()) => {
-                    if std::mem::take(&mut is_waiting) {
-                        tracing::info!("the disk has room again: the state goes on");
-                    }
-                    self.buffer.done(&group);
-                }
-                Err(StateError::NoSpace) => {
-                    if !std::mem::replace(&mut is_waiting, true) {
-                        tracing::warn!("the disk is full: the state waits for room");
-                    }
-                    if !self.buffer.postpone(ROOM_PAUSE) {
-                        return; // The store is dropped: as after a crash, the log has it all.
-                    }
-                }
-                Err(error) => self.buffer.fail(&error.to_string()),
-            }
-        }
-    }
-
-    /// Brings rows into the tree if there is room for them and for their files.
-    fn write_group(&self, written: &mut Written, rows: &buffer::Rows) -> Result<(), StateError> {
-        let bytes = rows.iter().map(|(key, value)| layout::tree_bytes(key, value.as_deref()));
-        let has_room = self.room.lock().has(bytes.sum::<usize>() as u64).map_err(StateError::Io)?;
-        if has_room { self.engine.apply(written, rows) } else { Err(StateError::NoSpace) }
-    }
-}
-
-impl SledState {
-    /// Opens the store in `dir`, which is made if it does not exist. Blocks for as long as sled
-    /// recovers.
-    ///
-    /// # Errors
-    /// [`StateError::InUse`], [`StateError::UnknownFormat`], or [`StateError::Io`] if the disk does
-    /// not let it be opened or made. Damage is no error: see [`Opened::Discarded`].
-    pub fn open(dir: &Path, config: SledConfig) -> Result<(Self, Opened), StateError> {
-        Self::open_with(dir, config, &(Arc::new(RealFs) as Arc<dyn FileSystem>))
-    }
-
-    /// As `open`, with long values on a disk of their own.
-    fn open_with(
-        dir: &Path,
-        config: SledConfig,
-        disk: &Arc<dyn FileSystem>,
-    ) -> Result<(Self, Opened), StateError> {
-        let paths = Paths::new(dir);
-        let lock = lock(dir, "lock")?;
-        let (opening, opened) = open::open(&paths, &config, disk)?;
-        let sequence = opening.sequence;
-        let room = Room::new(&paths.engine.join("db")).map_err(StateError::Io)?;
-        let (engine, written) = Engine::new(opening, paths)?;
-        let room = Mutex::new(room);
-        let shared = Arc::new(Shared { engine, buffer: Buffer::default(), room });
-        let writer = std::thread::Builder::new().name("state-writer".to_owned());
-        let writer = writer.spawn({
-            let shared = Arc::clone(&shared);
-            move || {
-                let ended = catch_unwind(AssertUnwindSafe(|| shared.write_groups(written)));
-                if ended.is_err() {
-                    // Only in a build that unwinds. Those who wait must not wait for ever.
-                    shared.engine.condemn("the engine panicked while it wrote");
-                    shared.buffer.fail("the engine panicked");
-                }
-            }
-        });
-        let store = Self {
-            shared,
-            writer: Some(writer.map_err(StateError::Io)?),
-            checkpointer: Mutex::new(sequence),
-            dirty: AtomicBool::new(true),
-            checkpoints: AtomicU64::new(0),
-            _lock: lock,
-        };
-        Ok((store, opened))
     }
 
     /// Bytes of keys and values, counted row by row.
@@ -258,7 +360,7 @@ impl SledState {
     /// [`StateError`] if a row cannot be read.
     pub fn live_bytes(&self) -> Result<u64, StateError> {
         let mut bytes = 0;
-        self.skim(&[][..]..&[u8::MAX; KEY_BYTES_MAX][..], &mut |key, value| {
+        self.skim(&[][..]..layout::END, &mut |key, value| {
             bytes += (key.len() + value.bytes()) as u64;
             ControlFlow::Continue(())
         })?;
@@ -271,45 +373,49 @@ impl SledState {
     /// # Errors
     /// [`StateError::InUse`], [`StateError::Io`].
     pub fn discard(dir: &Path) -> Result<(), StateError> {
-        let paths = Paths::new(dir);
         let _lock = lock(dir, "lock")?;
-        open::discard(&paths).map_err(StateError::Io)
+        let all = [Paths::new(dir), Paths::of_format_3(dir)];
+        all.iter().try_for_each(open::discard).map_err(StateError::Io)
     }
 
-    /// Brings everything into the tree and makes that durable, if the disk has the room.
+    /// Flushes the memtables and makes the runs durable, if the disk has the room.
     fn make_durable(&self, sequence: u64) -> Result<(), StateError> {
         for _ in 0..ROOM_LOOKS_MAX {
-            if self.shared.room.lock().has(0).map_err(StateError::Io)?
-                && self.shared.buffer.drain(ROOM_PAUSE)?
-            {
-                return self.shared.engine.checkpoint(sequence);
+            if self.shared.has_room()? && self.shared.memtables.flush()? {
+                return self.shared.checkpoint(sequence);
             }
-            if !self.shared.buffer.pause(ROOM_PAUSE) {
+            if !self.shared.memtables.pause(ROOM_PAUSE) {
                 break;
             }
         }
         Err(StateError::NoSpace)
     }
 
-    /// A row that a scan found as a long value which may have been replaced meanwhile.
-    fn get_settled(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StateError> {
-        for _ in 0..LOOKS_MAX {
-            if let Some(gathered) = self.shared.buffer.get(key) {
-                return Ok(gathered.map(Vec::from));
-            }
-            match self.shared.engine.read(key)? {
-                None => return Ok(None),
-                Some(Some(value)) => return Ok(Some(value)),
-                Some(None) => {}
-            }
+    /// Shows the newest row of each key in a range, tombstones included, without reading files.
+    fn walk(
+        &self,
+        range: Range<&[u8]>,
+        mut visit: impl FnMut(&[u8], Value<'_>) -> Result<ControlFlow<()>, StateError>,
+    ) -> Result<(), StateError> {
+        if range.is_empty() {
+            return Ok(());
         }
-        Err(self.shared.engine.damaged("a long value does not fit its row"))
+        // In this order: a memtable that is missing in the list is in the version.
+        let memtables = self.shared.memtables.all();
+        let version = self.shared.version.load_full();
+        let mut rows = MergedRows::new(&self.shared.engine, &memtables, &version.runs, range)?;
+        while let Some((key, value)) = rows.row()
+            && visit(key, value)?.is_continue()
+        {
+            rows.advance()?;
+        }
+        Ok(())
     }
 }
 
 impl Drop for SledState {
     fn drop(&mut self) {
-        self.shared.buffer.end();
+        self.shared.memtables.end();
         if let Some(writer) = self.writer.take() {
             // It catches its own panics.
             let _ = writer.join();
@@ -319,29 +425,44 @@ impl Drop for SledState {
 
 impl StateStore for SledState {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StateError> {
-        self.get_settled(key)
+        for _ in 0..LOOKS_MAX {
+            if let Some(value) = self.shared.memtables.get(key) {
+                return Ok(value.map(Vec::from));
+            }
+            match self.shared.find(key)?.as_ref().map_or(Value::Deleted, Found::value) {
+                Value::Deleted => return Ok(None),
+                Value::Inline(value) => return Ok(Some(value.to_vec())),
+                Value::Filed(file) => {
+                    if let Some(value) = self.shared.read_file(&file)? {
+                        return Ok(Some(value));
+                    }
+                }
+            }
+        }
+        Err(self.shared.engine.damaged("a long value does not fit its row"))
     }
 
     fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
-        if let Some(gathered) = self.shared.buffer.get(key) {
-            gathered.iter().for_each(|value| show(value));
+        if let Some(value) = self.shared.memtables.get(key) {
+            value.iter().for_each(|value| show(value));
             return Ok(());
         }
-        match self.shared.engine.find(key)? {
-            None => {}
-            Some(Found::Whole(stored)) => show(Found::whole(&stored)),
-            Some(Found::Long(_)) => self.get_settled(key)?.iter().for_each(|value| show(value)),
+        match self.shared.find(key)?.as_ref().map_or(Value::Deleted, Found::value) {
+            Value::Deleted => {}
+            Value::Inline(value) => show(value),
+            Value::Filed(_) => self.get(key)?.iter().for_each(|value| show(value)),
         }
         Ok(())
     }
 
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {
-        self.walk(range, &mut |key, met| match met {
-            Met::Here(value) => Ok(visit(key, value)),
-            Met::Elsewhere(reference) => {
-                let value = match self.shared.engine.read_long(reference)? {
+        self.walk(range, |key, value| match value {
+            Value::Deleted => Ok(ControlFlow::Continue(())),
+            Value::Inline(value) => Ok(visit(key, value)),
+            Value::Filed(file) => {
+                let value = match self.shared.read_file(&file)? {
                     Some(value) => Some(value),
-                    None => self.get_settled(key)?,
+                    None => self.get(key)?,
                 };
                 Ok(value.map_or(ControlFlow::Continue(()), |value| visit(key, &value)))
             }
@@ -349,12 +470,12 @@ impl StateStore for SledState {
     }
 
     fn skim(&self, range: Range<&[u8]>, visit: VisitGlance<'_>) -> Result<(), StateError> {
-        self.walk(range, &mut |key, met| {
-            let glance = match met {
-                Met::Here(value) => Glance::of(value),
-                Met::Elsewhere(reference) => Glance::Long(reference.bytes()),
-            };
-            Ok(visit(key, glance))
+        self.walk(range, |key, value| {
+            Ok(match value {
+                Value::Deleted => ControlFlow::Continue(()),
+                Value::Inline(value) => visit(key, Glance::of(value)),
+                Value::Filed(file) => visit(key, Glance::Long(file.bytes as usize)),
+            })
         })
     }
 
@@ -363,17 +484,22 @@ impl StateStore for SledState {
     }
 
     fn commit_may_wait(&self) -> bool {
-        self.shared.buffer.is_crowded()
+        self.shared.memtables.is_crowded()
     }
 
     fn is_full(&self) -> bool {
-        self.shared.buffer.is_full()
+        self.shared.memtables.is_full()
     }
 
     fn settle(&self) -> Result<(), StateError> {
-        let is_settled = self.shared.buffer.drain(ROOM_PAUSE)?;
-        let has_room = || self.shared.room.lock().has(0).map_err(StateError::Io);
-        if is_settled || !self.is_full() && has_room()? { Ok(()) } else { Err(StateError::NoSpace) }
+        // The active memtable is nobody's backlog, and flushing it would make a run of each piece.
+        self.shared.memtables.wait_for_frozen()?;
+        let is_settled = self.shared.memtables.is_empty();
+        if is_settled || !self.is_full() && self.shared.has_room()? {
+            Ok(())
+        } else {
+            Err(StateError::NoSpace)
+        }
     }
 
     fn checkpoint(&self) -> Result<(), StateError> {
@@ -385,7 +511,7 @@ impl StateStore for SledState {
                 self.dirty.store(true, Ordering::Release);
                 // A failed sync may have dropped pages: it is never retried.
                 if !matches!(error, StateError::NoSpace) {
-                    self.shared.buffer.fail(&error.to_string());
+                    self.shared.memtables.fail(&error.to_string());
                 }
             })?;
             *sequence = next;
@@ -395,81 +521,11 @@ impl StateStore for SledState {
     }
 
     fn stats(&self) -> StateStats {
-        let file_bytes = self.shared.engine.files.bytes();
+        let file_bytes = self.shared.files.bytes();
         StateStats {
             disk_bytes: self.shared.engine.tree_bytes() + file_bytes,
             file_bytes,
             checkpoints: self.checkpoints.load(Ordering::Relaxed),
         }
-    }
-}
-
-/// A value as a walk meets it.
-enum Met<'a> {
-    Here(&'a [u8]),
-    /// Not read yet, and maybe replaced by now.
-    Elsewhere(LongRef),
-}
-
-/// What a walk calls with each row.
-type Meet<'a> = &'a mut dyn FnMut(&[u8], Met<'_>) -> Result<ControlFlow<()>, StateError>;
-
-impl SledState {
-    /// Meets the rows of a range in order, without reading long values.
-    fn walk(&self, range: Range<&[u8]>, meet: Meet<'_>) -> Result<(), StateError> {
-        let mut start = range.start.to_vec();
-        while start.as_slice() < range.end {
-            // What is gathered comes first: what leaves it meanwhile is in the tree before.
-            let page = self.shared.buffer.page(start.as_slice()..range.end, SCAN_ROWS_MAX);
-            let end = page.next.as_deref().unwrap_or(range.end);
-            if self.walk_page(start.as_slice()..end, page.rows, meet)?.is_break() {
-                break;
-            }
-            match page.next {
-                Some(next) => start = next,
-                None => break,
-            }
-        }
-        Ok(())
-    }
-
-    /// Merges gathered rows with those in the tree; a gathered row hides the tree's.
-    fn walk_page(
-        &self,
-        range: Range<&[u8]>,
-        gathered: Vec<(Bytes, Option<Bytes>)>,
-        meet: Meet<'_>,
-    ) -> Result<ControlFlow<()>, StateError> {
-        let mut gathered = gathered.into_iter().peekable();
-        let mut show = |key: &[u8], met: Option<Met<'_>>| match met {
-            Some(met) => meet(key, met),
-            None => Ok(ControlFlow::Continue(())),
-        };
-        for row in self.shared.engine.range(range) {
-            let (row_key, found) = row?;
-            let key = &row_key[1..];
-            while let Some((earlier, value)) = gathered.next_if(|(gathered, _)| gathered < key) {
-                if show(&earlier, value.as_deref().map(Met::Here))?.is_break() {
-                    return Ok(ControlFlow::Break(()));
-                }
-            }
-            let flow = if let Some((_, value)) = gathered.next_if(|(gathered, _)| gathered == key) {
-                show(key, value.as_deref().map(Met::Here))?
-            } else {
-                match found {
-                    Found::Whole(stored) => show(key, Some(Met::Here(Found::whole(&stored))))?,
-                    Found::Long(reference) => show(key, Some(Met::Elsewhere(reference)))?,
-                }
-            };
-            if flow.is_break() {
-                return Ok(flow);
-            }
-        }
-        for (key, value) in gathered {
-            if show(&key, value.as_deref().map(Met::Here))?.is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
-        }
-        Ok(ControlFlow::Continue(()))
     }
 }

@@ -95,8 +95,7 @@ pub const SHORT_BYTES_MAX: usize = 2_048;
 /// Rows that [`StateStore::clear`] removes at a time.
 const CLEAR_BATCH_ROWS_MAX: usize = 128;
 
-/// Longest key in bytes. Keys of this length still fit 256 times in one index page of sled without
-/// becoming a file of its own, which sled would never sync.
+/// Longest key in bytes.
 pub const KEY_BYTES_MAX: usize = 256;
 
 /// Longest value in bytes. Far above any row there is; it keeps lengths in 32 bits.
@@ -149,8 +148,7 @@ pub trait StateStore: Send + Sync + 'static {
     /// [`StateError`] if it cannot be read.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StateError>;
 
-    /// Shows a row's value if there is one, without a copy. For rows that are most likely there: `get`
-    /// is quicker to say that one is not. `show` must not use the store.
+    /// Shows a row's value if there is one, without a copy. `show` must not use the store.
     ///
     /// # Errors
     /// [`StateError`] if it cannot be read.

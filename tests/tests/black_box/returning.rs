@@ -179,7 +179,7 @@ fn spoil_state(data_dir: &std::path::Path, damage: &str) {
     }
     if damage == "unspeakable" {
         // The one damage that is sure to make sled panic when it opens: a name that is no text.
-        let blob = state.join("current/sled/blobs").join(OsStr::from_bytes(b"\xff"));
+        let blob = state.join("packed/sled/blobs").join(OsStr::from_bytes(b"\xff"));
         return std::fs::write(blob, "").expect("writable");
     }
     let mut directories = vec![state];

@@ -219,7 +219,7 @@ impl Rounds {
             }),
             _ => {
                 // The engine's file is older than what names its checkpoint.
-                let file = copy.path().join("current/sled/db");
+                let file = copy.path().join("packed/sled/db");
                 let length = fs::metadata(&file).map_or(0, |found| found.len());
                 let file = fs::File::options().write(true).open(file);
                 drop(file.map(|file| file.set_len(length / 2)));

@@ -29,6 +29,7 @@ fn bloated(dir: &Path) -> RenewableState {
         }
         state.checkpoint().unwrap();
     }
+    state.current.load().wait_for_merges();
     state
 }
 
@@ -82,7 +83,7 @@ fn a_renewed_state_holds_the_same_rows_in_less_room_and_is_found_again() {
     drop(state);
     let (state, opened) = open(dir.path());
     assert!(matches!(opened, Opened::Intact { .. }), "{opened:?}");
-    assert_eq!(names(dir.path()), ["current", "lock", "owner"]);
+    assert_eq!(names(dir.path()), ["lock", "owner", "packed"]);
     assert_eq!(state.get(b"later").unwrap().as_deref(), Some(&b"is kept"[..]));
     commit(&state, &[(b"later", None)]);
     assert_eq!(rows(&state, b"", END), before);
@@ -147,7 +148,7 @@ fn a_crash_at_any_step_leaves_everything_in_one_place() {
     let check = |after: &str| {
         let (left, state) = crash(dir.path());
         assert!(rows(&state, b"", END) == before, "{after}");
-        assert_eq!(names(left.path()), ["current", "lock", "owner"], "{after}");
+        assert_eq!(names(left.path()), ["lock", "owner", "packed"], "{after}");
     };
     check("before anything");
     let (path, copy) = state.begin(&state.dir.clone()).unwrap();
@@ -171,10 +172,10 @@ fn a_crash_at_any_step_leaves_everything_in_one_place() {
     for step in 0..3 {
         let left = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), left.path());
-        let moved = left.path().join("current");
+        let moved = left.path().join("packed");
         if step == 1 {
-            copy_dir(&left.path().join("renewed-1/current"), &moved);
-            fs::remove_dir_all(left.path().join("renewed-1/current")).unwrap();
+            copy_dir(&left.path().join("renewed-1/packed"), &moved);
+            fs::remove_dir_all(left.path().join("renewed-1/packed")).unwrap();
         }
         if step == 2 {
             // An old one that was not removed, and was removed in part.
@@ -182,7 +183,7 @@ fn a_crash_at_any_step_leaves_everything_in_one_place() {
             fs::write(moved.join("checkpoint"), b"an old one").unwrap();
         }
         assert!(rows(&open(left.path()).0, b"", END) == before, "step {step}");
-        assert_eq!(names(left.path()), ["current", "lock", "owner"]);
+        assert_eq!(names(left.path()), ["lock", "owner", "packed"]);
     }
     // A start that ends while it removes what two renewals have left: the older one must not pass for
     // what is in use afterwards.
@@ -222,7 +223,7 @@ fn a_renewal_that_is_broken_off_or_missed_a_commit_changes_nothing() {
     let state = bloated(dir.path());
     let before = rows(&state, b"", END);
     assert_eq!(state.renew(&mut |_| ControlFlow::Break(())).unwrap(), None);
-    assert_eq!(names(dir.path()), ["current", "lock", "owner"]);
+    assert_eq!(names(dir.path()), ["lock", "owner", "packed"]);
     let missed = state.renew(&mut |_| {
         if let Some(copy) = &*state.copy.read() {
             copy.is_broken.store(true, Ordering::Relaxed);
@@ -258,7 +259,7 @@ fn an_old_state_that_is_still_read_goes_although_the_disk_is_short_of_room() {
     });
     assert_eq!(names(dir.path()), ["lock", "owner", "renewed-1"]);
     // As one that was read for too long.
-    fs::create_dir(dir.path().join("current")).unwrap();
+    fs::create_dir(dir.path().join("packed")).unwrap();
     state.renew(&mut at_once).unwrap().unwrap();
     assert_eq!(names(dir.path()), ["lock", "owner", "renewed-2"]);
 }
@@ -279,7 +280,8 @@ fn spoilt(dir: &Path, cache_bytes_max: u64) -> RenewableState {
         state.commit(Batch { rows: (first..first + 500).map(row).collect() }).unwrap();
     }
     state.checkpoint().unwrap();
-    let db = dir.join("current/sled/db");
+    state.current.load().wait_for_merges();
+    let db = dir.join("packed/sled/db");
     let bytes = fs::read(&db).unwrap();
     let file = fs::File::options().write(true).open(&db).unwrap();
     let mut changed = 0;

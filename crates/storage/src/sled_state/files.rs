@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -94,6 +94,26 @@ pub(super) fn note(named: &mut NamedFiles, reference: FileRef) {
     named.entry(reference.name).or_insert(Named { rows: 0, bytes: reference.bytes }).rows += 1;
 }
 
+/// A value in `dir`; `None` if its file is gone or is not what it should be.
+pub(super) fn read(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    reference: &FileRef,
+) -> io::Result<Option<Vec<u8>>> {
+    let mut value = vec![0; reference.bytes as usize];
+    let read = fs.open(&dir.join(reference.name.to_string())).and_then(|file| {
+        file.read_at(&mut value, 0)?;
+        Ok(file.length()? == u64::from(reference.bytes))
+    });
+    match read {
+        Ok(is_whole) => Ok((is_whole && crc32c::crc32c(&value) == reference.crc).then_some(value)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
 impl ValueFiles {
     /// Finds the files of a tree whose next checkpoint will be `next`. What the tree does not name is
     /// removed. Of the others only the length is looked at: the scrub reads them.
@@ -139,24 +159,9 @@ impl ValueFiles {
         }
     }
 
-    /// A value; `None` if its file is gone or is not what it should be.
+    /// See [`read`].
     pub(super) fn read(&self, reference: &FileRef) -> io::Result<Option<Vec<u8>>> {
-        let mut value = vec![0; reference.bytes as usize];
-        let read = self.fs.open(&self.path(reference.name)).and_then(|file| {
-            file.read_at(&mut value, 0)?;
-            Ok(file.length()? == u64::from(reference.bytes))
-        });
-        match read {
-            Ok(is_whole) => {
-                Ok((is_whole && crc32c::crc32c(&value) == reference.crc).then_some(value))
-            }
-            Err(error)
-                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) =>
-            {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+        read(&*self.fs, &self.dir, reference)
     }
 
     /// Makes sure that a value has its file, and counts one more row that names it. The row may follow
@@ -164,7 +169,8 @@ impl ValueFiles {
     ///
     /// # Errors
     /// Whatever the file system says; nothing has changed then.
-    pub(super) fn take(&self, value: &[u8], bytes: u32) -> io::Result<FileRef> {
+    pub(super) fn take(&self, value: &[u8]) -> io::Result<FileRef> {
+        let bytes = u32::try_from(value.len()).map_err(io::Error::other)?;
         let name = FileName::of(value);
         let mut held = self.held.lock();
         match held.files.get_mut(&name) {

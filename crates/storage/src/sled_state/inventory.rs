@@ -1,162 +1,115 @@
-//! Reads every row once when the store opens, on all cores.
+//! Reads every block once when the store opens, on all cores: verifies the runs against the manifest,
+//! and builds their indexes.
 //!
-//! The key space is cut into contiguous parts, so the result does not depend on where the cuts fall.
+//! sled itself goes on where it finds a hole in its file: pages are then as they once were, each of
+//! them sound. Blocks never change, so such a page shows as a missing block or as an older manifest.
 
-use std::collections::VecDeque;
 use std::num::NonZeroUsize;
-use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
-
-use super::engine::read_chunks;
+use super::engine::Engine;
 use super::files::{self, NamedFiles};
-use super::key_set::KeySet;
-use super::layout::{self, LongRef, RowSum, Stored};
-use super::panic_note;
+use super::layout::{FileRef, TableId, Value};
+use super::table::Table;
+use super::version::{self, Manifest, Run, Version};
 use crate::state_store::StateError;
 
-/// Bytes of sled's file for each part.
-const PART_BYTES: u64 = 4 << 20;
-/// Parts, at most. Many more than threads, because they differ in size.
-const PARTS_MAX: u64 = 256;
 const THREADS_MAX: usize = 16;
 
-type Keys = Range<Vec<u8>>;
-
 /// What a start finds in the tree.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Inventory {
-    /// What all rows come to.
-    pub(super) sum: RowSum,
-    /// Their keys.
-    pub(super) keys: KeySet,
-    /// The files that they name.
+    pub(super) version: Version,
+    /// The files that live rows name.
     pub(super) named: NamedFiles,
+    /// Tables that the manifest does not name: a crash came before their publication or removal.
+    pub(super) orphans: Vec<TableId>,
 }
 
-struct Reader<'a> {
-    tree: &'a sled::Tree,
-    parts: Mutex<Vec<Keys>>,
-    sum: Mutex<RowSum>,
-    keys: KeySet,
-    named: Mutex<NamedFiles>,
+/// A table, and those of its rows that name a file.
+struct Loaded {
+    table: Table,
+    filed: Vec<(Vec<u8>, FileRef)>,
 }
 
-fn failure(error: sled::Error) -> StateError {
-    StateError::Engine { reason: error.to_string() }
-}
-
-/// Reads all rows and their chunks, before anybody writes. A panic of sled is noted in `note`, and
-/// goes on in the calling thread.
-pub(super) fn read_all(
-    tree: &sled::Tree,
-    file_bytes: u64,
-    note: &Arc<Path>,
-) -> Result<Inventory, StateError> {
-    let parts = partition(tree, (file_bytes / PART_BYTES).min(PARTS_MAX))?;
-    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let threads = cores.min(THREADS_MAX).min(parts.len());
-    let (sum, keys, named) = Default::default();
-    let reader = Reader { tree, parts: Mutex::new(parts), sum, keys, named };
-    std::thread::scope(|scope| {
-        let read = || panic_note::noting(note, || reader.read_parts());
-        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, read).ok();
-        // Without further threads this one reads all parts.
-        let others: Vec<_> = (1..threads).filter_map(spawn).collect();
-        others.into_iter().fold(read(), |result, other| {
-            result.and(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-        })
-    })?;
-    let Reader { sum, keys, named, .. } = reader;
-    Ok(Inventory { sum: sum.into_inner(), keys, named: named.into_inner() })
-}
-
-impl Reader<'_> {
-    fn read_parts(&self) -> Result<(), StateError> {
-        let next = || self.parts.lock().pop();
-        std::iter::from_fn(next).try_for_each(|part| self.read_part(part))
-    }
-
-    fn read_part(&self, part: Keys) -> Result<(), StateError> {
-        let mut sum = RowSum::default();
-        for row in self.tree.range(part) {
-            let (row_key, stored) = row.map_err(failure)?;
-            let key_hash = layout::key_hash(&row_key);
-            sum.add(key_hash, &stored);
-            self.keys.insert(key_hash);
-            match layout::decode(&stored)? {
-                Stored::Whole(_) => {}
-                Stored::Long(LongRef::Filed(file)) => files::note(&mut self.named.lock(), file),
-                Stored::Long(LongRef::Chunked(reference)) => {
-                    if read_chunks(self.tree, reference).map_err(failure)?.is_none() {
-                        let reason = "the chunks of a long value do not fit its row".to_owned();
-                        return Err(StateError::Damaged { reason });
-                    }
+/// Reads the runs of a manifest, before anybody writes.
+pub(super) fn read_all(engine: &Engine, manifest: &Manifest) -> Result<Inventory, StateError> {
+    let ids = manifest
+        .runs
+        .iter()
+        .flat_map(|record| record.tables.clone().map(|number| TableId { run: record.id, number }));
+    let mut loaded = load_tables(engine, &ids.collect::<Vec<_>>())?.into_iter();
+    let (mut runs, mut named) = (Vec::new(), NamedFiles::new());
+    for record in &manifest.runs {
+        let mut run = Run { floor: record.floor.clone(), ..Run::new(record.id) };
+        for Loaded { table, filed } in loaded.by_ref().take(record.tables.len()) {
+            for (key, file) in filed {
+                // `runs` has the newer ones. The file of a replaced row may be gone.
+                if run.floor <= key && version::find(engine, &runs, &key)?.is_none() {
+                    files::note(&mut named, file);
                 }
             }
+            run.push(table);
         }
-        self.sum.lock().merge(sum);
-        Ok(())
+        if run.checksum() != record.checksum {
+            return Err(mismatch());
+        }
+        runs.push(Arc::new(run));
     }
+    let version = Version { runs, live_bytes: manifest.live_bytes };
+    Ok(Inventory { version, named, orphans: orphans(engine, manifest)? })
 }
 
-/// Cuts the rows' keys into up to `count` parts, and at least one.
-fn partition(tree: &sled::Tree, count: u64) -> Result<Vec<Keys>, StateError> {
-    let all = layout::all_rows();
-    let mut open = VecDeque::from([all.start.to_vec()..all.end.to_vec()]);
-    let mut parts = Vec::new();
-    while ((parts.len() + open.len()) as u64) < count
-        && let Some(part) = open.pop_front()
-    {
-        match split_key(tree, &part)? {
-            Some(key) => open.extend([part.start..key.clone(), key..part.end]),
-            None => parts.push(part),
-        }
-    }
-    parts.extend(open);
-    Ok(parts)
+fn mismatch() -> StateError {
+    StateError::Damaged { reason: "blocks are missing, or do not match the manifest".to_owned() }
 }
 
-/// Where the keys of a part first differ: the shortest prefix that has rows on both sides of it.
-fn split_key(tree: &sled::Tree, part: &Keys) -> Result<Option<Vec<u8>>, StateError> {
-    let first_from = |start: &[u8]| {
-        tree.range(start..part.end.as_slice()).keys().next().transpose().map_err(failure)
+/// The tables in the order of `ids`. A panic of sled goes on in the calling thread.
+fn load_tables(engine: &Engine, ids: &[TableId]) -> Result<Vec<Loaded>, StateError> {
+    let next = AtomicUsize::new(0);
+    let load_some = || {
+        let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        let indexes = indexes.take_while(|index| *index < ids.len());
+        let loaded = indexes.map(|index| Ok((index, load_table(engine, ids[index])?)));
+        loaded.collect::<Result<Vec<_>, StateError>>()
     };
-    let Some(first) = first_from(&part.start)? else { return Ok(None) };
-    for (index, byte) in first.iter().enumerate() {
-        for bit in (0..8).rev().filter(|bit| byte >> bit & 1 == 0) {
-            let key = [&first[..index], &[(byte >> bit | 1) << bit]].concat();
-            if key < part.end && first_from(&key)?.is_some() {
-                return Ok(Some(key));
-            }
+    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    let mut loaded = std::thread::scope(|scope| {
+        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, load_some).ok();
+        // Without further threads this one reads all tables.
+        let others: Vec<_> = (1..cores.min(THREADS_MAX).min(ids.len())).filter_map(spawn).collect();
+        let mut parts = vec![load_some()];
+        for other in others {
+            parts.push(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         }
-    }
-    Ok(None)
+        let parts = parts.into_iter().collect::<Result<Vec<_>, _>>();
+        parts.map(|parts| parts.into_iter().flatten().collect::<Vec<_>>())
+    })?;
+    loaded.sort_unstable_by_key(|(index, _)| *index);
+    Ok(loaded.into_iter().map(|(_, loaded)| loaded).collect())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn load_table(engine: &Engine, id: TableId) -> Result<Loaded, StateError> {
+    let mut filed = Vec::new();
+    let table = Table::load(engine, id, |key, value| {
+        if let Value::Filed(file) = value {
+            filed.push((key.to_vec(), file));
+        }
+    })?;
+    Ok(Loaded { table: table.ok_or_else(mismatch)?, filed })
+}
 
-    #[test]
-    fn parts_are_even_and_together_read_each_row_once() {
-        let dir = tempfile::tempdir().unwrap();
-        let tree = sled::open(dir.path()).unwrap();
-        let mut sum = RowSum::default();
-        for number in 0..4_096_u32 {
-            let key = layout::row_key(&[b"common prefix", &number.to_be_bytes()[..]].concat());
-            let stored = layout::whole(&number.to_le_bytes());
-            sum.add(layout::key_hash(&key), &stored);
-            tree.insert(key, stored).unwrap();
+fn orphans(engine: &Engine, manifest: &Manifest) -> Result<Vec<TableId>, StateError> {
+    let (mut orphans, mut from) = (Vec::new(), TableId::default());
+    while let Some(id) = engine.first_table_from(from)? {
+        let mut records = manifest.runs.iter();
+        let record = records.find(|run| run.id == id.run && run.tables.contains(&id.number));
+        if record.is_none() {
+            orphans.push(id);
         }
-        let parts = partition(&tree, 8).unwrap();
-        let sizes: Vec<_> = parts.into_iter().map(|part| tree.range(part).count()).collect();
-        assert_eq!(sizes, [512; 8]);
-        let note = dir.path().join("note").into();
-        for file_bytes in [0, 8 * PART_BYTES, u64::MAX] {
-            assert_eq!(read_all(&tree, file_bytes, &note).unwrap().sum, sum);
-        }
+        let number = record.map_or(id.number.checked_add(1), |record| Some(record.tables.end));
+        from = TableId { run: id.run, number: number.ok_or_else(mismatch)? };
     }
+    Ok(orphans)
 }

@@ -1,47 +1,69 @@
-//! How rows lie in the tree. See the tables in [`super`].
+//! Keys of the tree and rows of a block. See the tables in [`super`].
 
-use twox_hash::XxHash3_64;
+use std::ops::Range;
 
 use super::files::FileName;
-use crate::state_store::StateError;
+use crate::state_store::KEY_BYTES_MAX;
 
-/// Longest part of a value in one row of the tree, in bytes. Small enough that no page of sled
-/// becomes a file of its own ("blob"), which sled would never sync.
-pub(super) const PART_BYTES_MAX: usize = PART_BYTES as usize;
+/// Keys with empty values that follow each block, so that a page of sled holds about one block.
+///
+/// sled splits a page of 17 keys into 9 and 8, whatever their size. It reads and caches whole pages,
+/// rewrites both halves at a split, and never syncs a page of more than 128 KiB ("blob"). With the
+/// spacers written first, pages split while they are empty, and a block goes to the disk once.
+pub(super) const SPACERS: u8 = 9;
 
-const PART_BYTES: u32 = 2048;
+/// Longest value in a block, in bytes; a longer one has a file. Only feature maps are that long.
+const INLINE_BYTES_MAX: usize = 16 << 10;
 
-/// Longest value in the tree, in bytes; a longer one has a file. Only feature maps are that long, and
-/// most of them are.
-pub(super) const TREE_BYTES_MAX: usize = 16 << 10;
+/// The key of the manifest.
+pub(super) const MANIFEST_KEY: &[u8] = b"\x00manifest";
 
-/// The row that holds the sequence number of the newest checkpoint.
-pub(super) const SEQUENCE_KEY: &[u8] = b"\x00checkpoint";
+/// Sorts after every key of a row.
+pub(super) const END: &[u8] = &[u8::MAX; KEY_BYTES_MAX + 1];
 
-/// The row that holds the sum of all rows ([`RowSum`]).
-pub(super) const SUM_KEY: &[u8] = b"\x00sum";
+const BLOCK: u8 = 1;
 
-const ROW: u8 = 1;
-const CHUNK: u8 = 2;
+const HEADER_BYTES: usize = 4;
+const FILE_REFERENCE_BYTES: usize = 40;
+/// In the place of a value's length.
+const FILED: u16 = u16::MAX - 1;
+const DELETED: u16 = u16::MAX;
 
-const WHOLE: u8 = 0;
-const CHUNKED: u8 = 1;
-const FILED: u8 = 2;
+/// Names a table. The order is that of the tables' keys in the tree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TableId {
+    pub(super) run: u64,
+    pub(super) number: u32,
+}
 
-/// Length of what stands in for a chunked value.
-const REFERENCE_BYTES: usize = 17;
-/// Length of what stands in for a value in a file.
-pub(super) const FILE_REFERENCE_BYTES: usize = 41;
+impl TableId {
+    /// What the keys of all its blocks begin with.
+    pub(super) fn prefix(self) -> [u8; 13] {
+        let mut prefix = [BLOCK; 13];
+        prefix[1..9].copy_from_slice(&self.run.to_be_bytes());
+        prefix[9..].copy_from_slice(&self.number.to_be_bytes());
+        prefix
+    }
 
-/// Where a chunked value is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ChunkRef {
-    /// Names the chunks; never used twice while the store is open.
-    pub(super) id: u64,
-    /// Length of the value in bytes.
-    pub(super) bytes: u32,
-    /// CRC32C of the value.
-    pub(super) crc: u32,
+    /// The key of a block (`slot` 0) or of one of its spacers.
+    pub(super) fn key(self, block: u32, slot: u8) -> [u8; 18] {
+        let mut key = [slot; 18];
+        key[..13].copy_from_slice(&self.prefix());
+        key[13..17].copy_from_slice(&block.to_be_bytes());
+        key
+    }
+
+    /// The table that a key of the tree belongs to.
+    pub(super) fn of_key(key: &[u8]) -> Option<Self> {
+        let mut rest = key.strip_prefix(&[BLOCK])?;
+        let run = u64::from_be_bytes(take(&mut rest)?);
+        Some(Self { run, number: u32::from_be_bytes(take(&mut rest)?) })
+    }
+}
+
+/// Whether a key of the tree is a spacer's.
+pub(super) fn is_spacer(key: &[u8]) -> bool {
+    matches!(key, [BLOCK, .., 1..=u8::MAX])
 }
 
 /// Which file a value is in.
@@ -55,207 +77,112 @@ pub(super) struct FileRef {
     pub(super) name: FileName,
 }
 
-/// Where a value is that is not in its row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LongRef {
-    /// In chunks of the tree.
-    Chunked(ChunkRef),
-    /// In a file.
-    Filed(FileRef),
-}
-
-/// What a row of the tree holds.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stored<'a> {
-    /// The value itself.
-    Whole(&'a [u8]),
-    /// A reference to it.
-    Long(LongRef),
-}
-
-/// The tree's key of a caller's key.
-pub(super) fn row_key(key: &[u8]) -> Vec<u8> {
-    let mut stored = Vec::with_capacity(1 + key.len());
-    stored.push(ROW);
-    stored.extend_from_slice(key);
-    stored
-}
-
-/// The bounds of all rows.
-pub(super) fn all_rows() -> std::ops::Range<[u8; 1]> {
-    [ROW]..[CHUNK]
-}
-
-/// The value of a row that needs no chunks.
-pub(super) fn whole(value: &[u8]) -> Vec<u8> {
-    let mut stored = Vec::with_capacity(1 + value.len());
-    stored.push(WHOLE);
-    stored.extend_from_slice(value);
-    stored
-}
-
-/// Whether a value goes into a file.
-pub(super) fn has_file(value: &[u8]) -> bool {
-    TREE_BYTES_MAX < value.len()
-}
-
-/// Bytes that a row brings into the tree.
-pub(super) fn tree_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
-    let value =
-        value.map_or(0, |value| if has_file(value) { FILE_REFERENCE_BYTES } else { value.len() });
-    key.len() + value
-}
-
-/// The length of a value as references hold it.
-pub(super) fn length(value: &[u8]) -> Result<u32, StateError> {
-    let value_bytes = value.len();
-    u32::try_from(value_bytes).map_err(|_| StateError::TooLong { key_bytes: 0, value_bytes })
-}
-
-/// What all rows come to, whatever their order: the sum of their hashes, each XXH3 with 64 bits of the
-/// value as stored, seeded with that of the key. It is written with every batch, so that a row which
-/// the disk has lost, or kept although it was removed, does not fit it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct RowSum(u64);
-
-impl RowSum {
-    /// Counts a row in, by the hash of its key.
-    pub(super) fn add(&mut self, key_hash: u64, stored: &[u8]) {
-        self.0 = self.0.wrapping_add(XxHash3_64::oneshot_with_seed(key_hash, stored));
-    }
-
-    /// Counts the rows of another sum in.
-    pub(super) fn merge(&mut self, other: Self) {
-        self.0 = self.0.wrapping_add(other.0);
-    }
-
-    /// Counts a row out.
-    pub(super) fn remove(&mut self, key_hash: u64, stored: &[u8]) {
-        self.0 = self.0.wrapping_sub(XxHash3_64::oneshot_with_seed(key_hash, stored));
-    }
-
-    /// What the sum's row holds.
-    pub(super) fn encode(self) -> [u8; 8] {
-        self.0.to_le_bytes()
-    }
-
-    /// The sum in its row; that of no rows if there is none.
-    pub(super) fn decode(stored: Option<&[u8]>) -> Result<Self, StateError> {
-        let Some(stored) = stored else { return Ok(Self::default()) };
-        let stored = stored.try_into().map_err(|_| damaged("the sum has a wrong length"))?;
-        Ok(Self(u64::from_le_bytes(stored)))
-    }
-}
-
-/// XXH3 with 64 bits of a key of the tree.
-pub(super) fn key_hash(row_key: &[u8]) -> u64 {
-    XxHash3_64::oneshot(row_key)
-}
-
-impl ChunkRef {
-    /// A reference to the chunks of a value.
-    pub(super) fn of(id: u64, value: &[u8]) -> Result<Self, StateError> {
-        Ok(Self { id, bytes: length(value)?, crc: crc32c::crc32c(value) })
-    }
-
-    /// What stands in for the value.
-    pub(super) fn encode(self) -> Vec<u8> {
-        let mut stored = Vec::with_capacity(REFERENCE_BYTES);
-        stored.push(CHUNKED);
-        stored.extend_from_slice(&self.bytes.to_le_bytes());
-        stored.extend_from_slice(&self.crc.to_le_bytes());
-        stored.extend_from_slice(&self.id.to_le_bytes());
-        stored
-    }
-
-    /// Number of chunks.
-    pub(super) fn count(self) -> u32 {
-        self.bytes.div_ceil(PART_BYTES)
-    }
-
-    /// The tree's key of one chunk.
-    pub(super) fn chunk_key(self, number: u32) -> Vec<u8> {
-        let mut key = Vec::with_capacity(13);
-        key.extend_from_slice(&self.prefix());
-        key.extend_from_slice(&number.to_be_bytes());
-        key
-    }
-
-    /// What the keys of all chunks begin with.
-    pub(super) fn prefix(self) -> [u8; 9] {
-        let mut prefix = [CHUNK; 9];
-        prefix[1..].copy_from_slice(&self.id.to_be_bytes());
-        prefix
-    }
-}
-
 impl FileRef {
-    /// What stands in for the value.
-    pub(super) fn encode(self) -> Vec<u8> {
-        let mut stored = Vec::with_capacity(FILE_REFERENCE_BYTES);
-        stored.push(FILED);
-        stored.extend_from_slice(&self.bytes.to_le_bytes());
-        stored.extend_from_slice(&self.crc.to_le_bytes());
-        stored.extend_from_slice(&self.name.0);
-        stored
-    }
-
-    /// Reads what follows the kind.
-    fn decode(reference: &[u8]) -> Option<Self> {
-        let (bytes, rest) = reference.split_first_chunk()?;
-        let (crc, name) = rest.split_first_chunk()?;
+    pub(super) fn decode(mut stored: &[u8]) -> Option<Self> {
         Some(Self {
-            bytes: u32::from_le_bytes(*bytes),
-            crc: u32::from_le_bytes(*crc),
-            name: FileName(name.try_into().ok()?),
+            bytes: u32::from_le_bytes(take(&mut stored)?),
+            crc: u32::from_le_bytes(take(&mut stored)?),
+            name: FileName(stored.try_into().ok()?),
         })
     }
 }
 
-impl LongRef {
-    /// Length of the value in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        match self {
-            Self::Chunked(reference) => reference.bytes as usize,
-            Self::Filed(reference) => reference.bytes as usize,
+/// What a row holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Value<'a> {
+    /// A tombstone: it hides the key in older runs.
+    Deleted,
+    /// The value itself.
+    Inline(&'a [u8]),
+    /// A reference to the value's file.
+    Filed(FileRef),
+}
+
+/// Whether a value goes into a file.
+pub(super) fn has_file(value: &[u8]) -> bool {
+    INLINE_BYTES_MAX < value.len()
+}
+
+/// Bytes that a row takes in a block.
+pub(super) fn row_bytes(key: &[u8], value: Value<'_>) -> usize {
+    let value_bytes = match value {
+        Value::Deleted => 0,
+        Value::Inline(value) if !has_file(value) => value.len(),
+        Value::Inline(_) | Value::Filed(_) => FILE_REFERENCE_BYTES,
+    };
+    HEADER_BYTES + key.len() + value_bytes
+}
+
+/// Appends a row to a block.
+pub(super) fn encode_row(block: &mut Vec<u8>, key: &[u8], value: Value<'_>) {
+    let kind = match value {
+        Value::Deleted => DELETED,
+        Value::Inline(value) => length(value),
+        Value::Filed(_) => FILED,
+    };
+    block.extend_from_slice(&length(key).to_le_bytes());
+    block.extend_from_slice(&kind.to_le_bytes());
+    block.extend_from_slice(key);
+    match value {
+        Value::Deleted => {}
+        Value::Inline(value) => block.extend_from_slice(value),
+        Value::Filed(file) => {
+            block.extend_from_slice(&file.bytes.to_le_bytes());
+            block.extend_from_slice(&file.crc.to_le_bytes());
+            block.extend_from_slice(&file.name.0);
         }
     }
 }
 
-/// The prefix of all chunks of all values.
-pub(super) fn all_chunks() -> [u8; 1] {
-    [CHUNK]
+/// The length of a key or of an inline value.
+#[expect(clippy::cast_possible_truncation, reason = "asserted")]
+pub(super) fn length(bytes: &[u8]) -> u16 {
+    assert!(!has_file(bytes), "{} bytes do not belong in a block", bytes.len());
+    bytes.len() as u16
 }
 
-/// The id in the key of a chunk.
-pub(super) fn chunk_id(key: &[u8]) -> Result<u64, StateError> {
-    let id = key.get(1..9).and_then(|bytes| <[u8; 8]>::try_from(bytes).ok());
-    id.map(u64::from_be_bytes).ok_or_else(|| damaged("a chunk's key is too short"))
+/// Where a row is in its block.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RowAt {
+    key: Range<usize>,
+    kind: u16,
+    /// Where the next row begins.
+    pub(super) end: usize,
 }
 
-/// Reads the value of a row.
-pub(super) fn decode(stored: &[u8]) -> Result<Stored<'_>, StateError> {
-    match stored.split_first() {
-        Some((&WHOLE, value)) => Ok(Stored::Whole(value)),
-        Some((&CHUNKED, reference)) => {
-            let reference: &[u8; REFERENCE_BYTES - 1] = reference
-                .try_into()
-                .map_err(|_| damaged("a chunk reference has a wrong length"))?;
-            let [b0, b1, b2, b3, c0, c1, c2, c3, id @ ..] = *reference;
-            Ok(Stored::Long(LongRef::Chunked(ChunkRef {
-                id: u64::from_le_bytes(id),
-                bytes: u32::from_le_bytes([b0, b1, b2, b3]),
-                crc: u32::from_le_bytes([c0, c1, c2, c3]),
-            })))
+impl RowAt {
+    /// The row that begins at `start`; `None` unless all of it is in the block.
+    pub(super) fn decode(block: &[u8], start: usize) -> Option<Self> {
+        let [k0, k1, v0, v1] = *block.get(start..)?.first_chunk()?;
+        let key_start = start + HEADER_BYTES;
+        let key = key_start..key_start + usize::from(u16::from_le_bytes([k0, k1]));
+        let kind = u16::from_le_bytes([v0, v1]);
+        let value_bytes = match kind {
+            DELETED => 0,
+            FILED => FILE_REFERENCE_BYTES,
+            length => usize::from(length),
+        };
+        let end = key.end + value_bytes;
+        (end <= block.len()).then_some(Self { key, kind, end })
+    }
+
+    pub(super) fn key<'a>(&self, block: &'a [u8]) -> &'a [u8] {
+        &block[self.key.clone()]
+    }
+
+    pub(super) fn value<'a>(&self, block: &'a [u8]) -> Value<'a> {
+        let stored = &block[self.key.end..self.end];
+        match self.kind {
+            DELETED => Value::Deleted,
+            FILED => Value::Filed(FileRef::decode(stored).expect("`decode` checked the length")),
+            _ => Value::Inline(stored),
         }
-        Some((&FILED, reference)) => match FileRef::decode(reference) {
-            Some(reference) => Ok(Stored::Long(LongRef::Filed(reference))),
-            None => Err(damaged("the reference to a file has a wrong length")),
-        },
-        Some(_) | None => Err(damaged("a row is neither whole nor chunked nor in a file")),
     }
 }
 
-fn damaged(reason: &str) -> StateError {
-    StateError::Damaged { reason: reason.to_owned() }
+/// Takes the first `N` bytes off a slice.
+pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
 }

@@ -10,7 +10,7 @@ use crate::fs::{FileSystem as _, RealFs};
 const MAGIC: &[u8; 8] = b"AHSTATE\0";
 
 /// Format of the marker and of the rows in the tree.
-pub(super) const FORMAT: u32 = 3;
+pub(super) const FORMAT: u32 = 4;
 
 const MARKER_BYTES: usize = 24;
 
@@ -52,8 +52,8 @@ fn encode(sequence: u64) -> Vec<u8> {
     content
 }
 
-/// Reads the marker.
-pub(super) fn read(path: &Path) -> io::Result<Marker> {
+/// Reads a marker that should be of the format `expected`.
+pub(super) fn read(path: &Path, expected: u32) -> io::Result<Marker> {
     let Some(content) = durable::read_if_present(path)? else { return Ok(Marker::Missing) };
     let Ok([m0, m1, m2, m3, m4, m5, m6, m7, f0, f1, f2, f3, rest @ ..]) =
         <[u8; MARKER_BYTES]>::try_from(content.as_slice())
@@ -67,7 +67,7 @@ pub(super) fn read(path: &Path) -> io::Result<Marker> {
         return Ok(Marker::Damaged);
     }
     let format = u32::from_le_bytes([f0, f1, f2, f3]);
-    match format.cmp(&FORMAT) {
+    match format.cmp(&expected) {
         Ordering::Less => return Ok(Marker::OlderFormat(format)),
         Ordering::Greater => return Ok(Marker::UnknownFormat(format)),
         Ordering::Equal => {}

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::engine::Engine;
 use super::files::{NamedFiles, Unfit, ValueFiles};
 use super::inventory::{self, Inventory};
-use super::key_set::KeySet;
-use super::layout::RowSum;
+use super::layout::TableId;
 use super::marker::{self, Marker};
-use super::{Opened, SledConfig, layout, panic_note};
+use super::version::Version;
+use super::{CONTENT, FORMAT_3_CONTENT, Opened, SledConfig, panic_note};
 use crate::durable;
 use crate::fs::{FileSystem, RealLock};
 use crate::state_store::StateError;
@@ -26,12 +27,12 @@ const LOCK_ATTEMPTS_MAX: u32 = 500;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The files of one store.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Paths {
     /// The directory given by the caller.
     pub(super) dir: PathBuf,
     /// Everything that is discarded together.
-    pub(super) current: PathBuf,
+    pub(super) content: PathBuf,
     /// sled's own directory.
     pub(super) engine: PathBuf,
     /// The files of long values.
@@ -46,36 +47,40 @@ pub(super) struct Paths {
 
 impl Paths {
     pub(super) fn new(dir: &Path) -> Self {
-        let current = dir.join("current");
+        Self::below(dir, CONTENT)
+    }
+
+    pub(super) fn of_format_3(dir: &Path) -> Self {
+        Self::below(dir, FORMAT_3_CONTENT)
+    }
+
+    fn below(dir: &Path, name: &str) -> Self {
+        let content = dir.join(name);
         Self {
             dir: dir.to_owned(),
-            engine: current.join("sled"),
-            values: current.join("values"),
-            marker: current.join("checkpoint"),
-            opening: current.join("opening"),
-            note: current.join("damaged").into(),
-            current,
+            engine: content.join("sled"),
+            values: content.join("values"),
+            marker: content.join("checkpoint"),
+            opening: content.join("opening"),
+            note: content.join("damaged").into(),
+            content,
         }
     }
 }
 
 /// An opened tree and what was found in it.
 pub(super) struct Opening {
-    pub(super) db: sled::Db,
-    pub(super) tree: sled::Tree,
-    /// The keys of its rows.
-    pub(super) keys: KeySet,
+    pub(super) engine: Engine,
     pub(super) files: ValueFiles,
     /// The newest checkpoint in the tree.
     pub(super) sequence: u64,
-    /// The highest chunk id in the tree.
-    pub(super) chunk_id_last: Option<u64>,
-    /// What all rows come to.
-    pub(super) sum: RowSum,
+    pub(super) version: Version,
+    /// Tables that the manifest does not name.
+    pub(super) orphans: Vec<TableId>,
 }
 
 /// Why the engine is not open.
-enum Refusal {
+pub(super) enum Refusal {
     /// The state is of no use.
     Discard(String),
     /// The state may be fine; this start must end.
@@ -104,15 +109,19 @@ pub(crate) fn lock(dir: &Path, name: &str) -> Result<RealLock, StateError> {
     })
 }
 
+/// Prepares the process and a locked directory for [`open`].
+pub(super) fn prepare(dir: &Path) -> io::Result<()> {
+    panic_note::install_hook();
+    remove_discarded(dir)
+}
+
 /// Opens what is there, or starts empty. Long values lie on `disk`.
 pub(super) fn open(
     paths: &Paths,
     config: &SledConfig,
     disk: &Arc<dyn FileSystem>,
 ) -> Result<(Opening, Opened), StateError> {
-    panic_note::install_hook();
-    remove_discarded(&paths.dir).map_err(StateError::Io)?;
-    if !paths.current.try_exists().map_err(StateError::Io)? {
+    if !paths.content.try_exists().map_err(StateError::Io)? {
         return Ok((create(paths, config, disk)?, Opened::New));
     }
     match open_existing(paths, config, disk) {
@@ -122,15 +131,16 @@ pub(super) fn open(
         }
         Err(Refusal::Stop(error)) => Err(error),
         Err(Refusal::Discard(reason)) => {
-            tracing::warn!(
-                path = %paths.dir.display(),
-                reason,
-                "the node's state is discarded and will be rebuilt"
-            );
+            warn_of_discard(paths, &reason);
             discard(paths).map_err(StateError::Io)?;
             Ok((create(paths, config, disk)?, Opened::Discarded { reason }))
         }
     }
+}
+
+pub(super) fn warn_of_discard(paths: &Paths, reason: &str) {
+    let path = paths.dir.display();
+    tracing::warn!(%path, reason, "the node's state is discarded and will be rebuilt");
 }
 
 fn open_existing(
@@ -138,10 +148,31 @@ fn open_existing(
     config: &SledConfig,
     disk: &Arc<dyn FileSystem>,
 ) -> Result<Opening, Refusal> {
+    attempt(paths, marker::FORMAT, |published| {
+        let (db, tree) = open_engine(paths, config)?;
+        let engine = Engine::new(db, tree, paths.clone())?;
+        let manifest = engine.read_manifest().map_err(unreadable)?;
+        let sequence = manifest.sequence;
+        check_sequence(sequence, published)?;
+        let Inventory { version, named, orphans } =
+            inventory::read_all(&engine, &manifest).map_err(unreadable)?;
+        let (disk, dir) = (Arc::clone(disk), paths.values.clone());
+        let files = ValueFiles::open(disk, dir, &named, sequence + 1).map_err(unfit)?;
+        Ok(Opening { engine, files, sequence, version, orphans })
+    })
+}
+
+/// Lets `read` open a store of the given format, unless its notes or its marker rule that out. `read`
+/// is told the checkpoint that the marker names.
+pub(super) fn attempt<T>(
+    paths: &Paths,
+    format: u32,
+    read: impl FnOnce(u64) -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
     if let Some(note) = durable::read_if_present(&paths.note)? {
         return Err(Refusal::Discard(String::from_utf8_lossy(&note).into_owned()));
     }
-    let published = match marker::read(&paths.marker)? {
+    let published = match marker::read(&paths.marker, format)? {
         Marker::Sequence(sequence) => sequence,
         Marker::Missing => return Err(discard_because("its creation never finished")),
         Marker::Damaged => return Err(discard_because("its checkpoint marker is damaged")),
@@ -159,17 +190,25 @@ fn open_existing(
         return Err(Refusal::Discard(reason));
     }
     fs::write(&paths.opening, (attempts + 1).to_string())?;
-    let opened = open_engine(paths, config).and_then(|(db, tree)| {
-        let file_bytes = db.size_on_disk().unwrap_or(0);
-        let Checked { sequence, chunk_id_last, found } =
-            check(&tree, file_bytes, &paths.note, published)?;
-        let Inventory { sum, keys, named } = found;
-        let (disk, dir) = (Arc::clone(disk), paths.values.clone());
-        let files = ValueFiles::open(disk, dir, &named, sequence + 1).map_err(unfit)?;
-        Ok(Opening { db, tree, keys, files, sequence, chunk_id_last, sum })
-    });
+    let unwound = catch_unwind(AssertUnwindSafe(|| read(published)));
     durable::remove_if_present(&paths.opening)?;
-    opened
+    unwound.unwrap_or_else(|_| Err(discard_because("the engine panicked when it was read")))
+}
+
+/// Compares the checkpoint in the tree with that of the marker.
+pub(super) fn check_sequence(stored: u64, published: u64) -> Result<(), Refusal> {
+    if stored < published {
+        let reason = format!("it holds checkpoint {stored}, but {published} was completed");
+        return Err(Refusal::Discard(reason));
+    }
+    Ok(())
+}
+
+fn unreadable(error: StateError) -> Refusal {
+    if let StateError::Io(error) = error {
+        return error.into();
+    }
+    Refusal::Discard(error.to_string())
 }
 
 fn unfit(unfit: Unfit) -> Refusal {
@@ -182,7 +221,7 @@ fn unfit(unfit: Unfit) -> Refusal {
     }
 }
 
-fn discard_because(reason: &str) -> Refusal {
+pub(super) fn discard_because(reason: &str) -> Refusal {
     Refusal::Discard(reason.to_owned())
 }
 
@@ -190,47 +229,6 @@ fn discard_because(reason: &str) -> Refusal {
 fn read_attempts(path: &Path) -> io::Result<u32> {
     let content = durable::read_if_present(path)?;
     Ok(content.map_or(0, |content| String::from_utf8_lossy(&content).trim().parse().unwrap_or(1)))
-}
-
-/// What was found in a tree.
-struct Checked {
-    sequence: u64,
-    chunk_id_last: Option<u64>,
-    found: Inventory,
-}
-
-/// Compares the tree with the marker and its rows with their sum. sled itself goes on where it finds
-/// a hole: rows are then as they once were, each of them sound.
-fn check(
-    tree: &sled::Tree,
-    file_bytes: u64,
-    note: &Arc<Path>,
-    published: u64,
-) -> Result<Checked, Refusal> {
-    let unwound = catch_unwind(AssertUnwindSafe(|| {
-        panic_note::noting(note, || {
-            let stored = tree.get(layout::SEQUENCE_KEY).map_err(refusal)?;
-            let stored = stored.as_deref().and_then(|bytes| <[u8; 8]>::try_from(bytes).ok());
-            let stored = stored.map_or(0, u64::from_le_bytes);
-            if stored < published {
-                let reason = format!("it holds checkpoint {stored}, but {published} was completed");
-                return Err(Refusal::Discard(reason));
-            }
-            let discard = |error: StateError| Refusal::Discard(error.to_string());
-            let noted = tree.get(layout::SUM_KEY).map_err(refusal)?;
-            let noted = layout::RowSum::decode(noted.as_deref()).map_err(discard)?;
-            let found = inventory::read_all(tree, file_bytes, note).map_err(discard)?;
-            if found.sum != noted {
-                return Err(discard_because("rows are missing in it, or older than others"));
-            }
-            let newest = tree.scan_prefix(layout::all_chunks()).next_back();
-            let (newest, _) = newest.transpose().map_err(refusal)?.unzip();
-            let chunk_id_last =
-                newest.map(|key| layout::chunk_id(&key)).transpose().map_err(discard)?;
-            Ok(Checked { sequence: stored, chunk_id_last, found })
-        })
-    }));
-    unwound.unwrap_or_else(|_| Err(discard_because("the engine panicked when it was read")))
 }
 
 /// Starts an empty store; durable when it returns.
@@ -254,19 +252,22 @@ fn create(
     let durable = || {
         File::open(paths.engine.join("db"))?.sync_all()?;
         durable::sync_dir(&paths.engine)?;
-        durable::sync_dir(&paths.current)?;
+        durable::sync_dir(&paths.content)?;
         // The marker comes last: a store without one was never handed out.
         marker::create(&paths.marker)?;
         durable::sync_dir(&paths.dir)
     };
     durable().map_err(StateError::Io)?;
-    let (keys, sum) = (KeySet::default(), RowSum::default());
-    Ok(Opening { db, tree, keys, files, sequence: 0, chunk_id_last: None, sum })
+    let engine = Engine::new(db, tree, paths.clone()).map_err(StateError::Io)?;
+    Ok(Opening { engine, files, sequence: 0, version: Version::default(), orphans: Vec::new() })
 }
 
 /// Opens sled. In a build that unwinds a panic is caught here; in one that aborts the note is what
 /// the next start finds.
-fn open_engine(paths: &Paths, config: &SledConfig) -> Result<(sled::Db, sled::Tree), Refusal> {
+pub(super) fn open_engine(
+    paths: &Paths,
+    config: &SledConfig,
+) -> Result<(sled::Db, sled::Tree), Refusal> {
     let settings = sled::Config::default()
         .path(&paths.engine)
         .cache_capacity(config.cache_bytes_max)
@@ -305,7 +306,7 @@ fn is_lock_held(error: &sled::Error) -> bool {
 }
 
 /// Tells a damaged state from a fault of its surroundings, which discarding would not heal.
-fn refusal(error: sled::Error) -> Refusal {
+pub(super) fn refusal(error: sled::Error) -> Refusal {
     match error {
         sled::Error::Io(error) if is_of_surroundings(&error) => {
             Refusal::Stop(StateError::Io(error))
@@ -339,13 +340,16 @@ pub(super) fn is_kept(error: sled::Error) -> bool {
     matches!(refusal(error), Refusal::Stop(_))
 }
 
-/// Moves the state aside in one step, then deletes it.
+/// Moves the state aside in one step, if there is one, then deletes it.
 pub(super) fn discard(paths: &Paths) -> io::Result<()> {
+    if !paths.content.try_exists()? {
+        return Ok(());
+    }
     let aside = (0u32..)
         .map(|number| paths.dir.join(format!("discarded-{number}")))
         .find(|path| !path.exists())
         .unwrap_or_else(|| paths.dir.join("discarded"));
-    fs::rename(&paths.current, aside)?;
+    fs::rename(&paths.content, aside)?;
     durable::sync_dir(&paths.dir)?;
     remove_discarded(&paths.dir)
 }

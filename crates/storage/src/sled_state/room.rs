@@ -11,10 +11,9 @@ use std::path::Path;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-/// Bytes kept whatever is to be written: pages that sled rewrites by the way, and its checkpoints.
+/// Bytes kept for one table, for the pages that sled rewrites by the way, and for a checkpoint. The
+/// same for every write, so that no flush goes on where merges cannot.
 const BYTES_MIN: u64 = 6 << 20;
-/// What a byte of rows may become in sled's file, pages rewritten with it.
-const FACTOR: u64 = 4;
 /// Asked for at a time, beyond what is needed.
 const STEP_BYTES: u64 = 4 << 20;
 
@@ -44,8 +43,8 @@ impl Room {
         })
     }
 
-    /// Whether sled may be given rows of so many bytes.
-    pub(super) fn has(&mut self, bytes: u64) -> io::Result<bool> {
+    /// Whether sled may be given one more table.
+    pub(super) fn has(&mut self) -> io::Result<bool> {
         #[cfg(test)]
         if self.is_full {
             return Ok(false);
@@ -55,7 +54,7 @@ impl Room {
             self.kept_end = 0; // Cutting the file has given back what was behind its end.
         }
         self.length = length;
-        let needed_end = length + BYTES_MIN + FACTOR * bytes;
+        let needed_end = length + BYTES_MIN;
         if needed_end <= self.kept_end {
             return Ok(true);
         }

@@ -1,6 +1,9 @@
+mod converted;
 mod filed;
+mod model;
 #[cfg(target_os = "linux")]
 mod power;
+mod runs;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,18 +15,21 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::MemoryState;
+use crate::fs::MemoryFs;
+use crate::state_store::clear_range;
 use crate::state_store::conformance::{self, EDGE_LENGTHS, clear, commit, rows, value};
 use crate::testing::copy_dir;
 
 const END: &[u8] = &[0xff; 8];
+/// A small cache: pages leave memory and are read back.
+const CONFIG: SledConfig = SledConfig { cache_bytes_max: 4 << 20 };
 
 fn temp() -> TempDir {
     tempfile::tempdir().unwrap()
 }
 
-/// A small cache: pages leave memory and are read back.
 fn open(dir: &Path) -> (SledState, Opened) {
-    SledState::open(dir, SledConfig { cache_bytes_max: 4 << 20 }).unwrap()
+    SledState::open(dir, CONFIG).unwrap()
 }
 
 /// A closed store with rows in checkpoint 1.
@@ -90,11 +96,12 @@ fn what_is_settled_is_nobodys_backlog() {
     let dir = temp();
     let (store, _) = open(dir.path());
     for number in 0..40u8 {
-        let rows = (0..40u8).map(|row| (vec![number, row], Some(vec![row; 200])));
+        let rows = (0..40u8).map(|row| (vec![number, row], Some(vec![row; 6_000])));
         store.commit(Batch { rows: rows.collect() }).unwrap();
     }
     store.settle().unwrap();
-    assert!(!store.shared.buffer.has_closed_groups());
+    assert!(store.shared.memtables.oldest_frozen().is_none());
+    assert_eq!(store.shared.version.load().runs.len(), 1, "the active memtable is not flushed");
     store.set_full(true);
     commit(&store, &[(b"one", Some(b"more"))]);
     assert!(matches!(store.settle(), Err(StateError::NoSpace)));
@@ -113,11 +120,11 @@ fn assert_discarded_and_working(dir: &Path, part_of_reason: &str) {
     assert_eq!(opened, Opened::Intact { checkpoint: 1 });
     assert_eq!(store.get(b"again").unwrap().as_deref(), Some(b"works".as_slice()));
     let left = fs::read_dir(dir).unwrap().count();
-    assert_eq!(left, 2, "only `lock` and `current` are left");
+    assert_eq!(left, 2, "only `lock` and `packed` are left");
 }
 
 fn engine_dir(dir: &Path) -> PathBuf {
-    dir.join("current").join("sled")
+    dir.join("packed").join("sled")
 }
 
 #[test]
@@ -160,6 +167,7 @@ fn a_store_that_was_killed_holds_at_least_its_checkpoint() {
             commit(&store, &[(&[number], Some(&row))]);
         }
         store.checkpoint().unwrap();
+        store.wait_for_merges();
         commit(&store, &[(b"later", Some(&round.to_be_bytes()))]);
         // What a killed process leaves is what is in its files at that moment.
         let copy = killed.path().join(round.to_string());
@@ -190,14 +198,15 @@ fn a_killed_store_holds_a_prefix_of_whole_batches() {
     for round in 0..8u64 {
         for number in 0..60 {
             write(round * 60 + number);
+            if number == 30 {
+                store.shared.memtables.freeze();
+            }
         }
         if round == 1 {
             store.checkpoint().unwrap();
         }
-        // Closed groups go to sled, and some of it to the file; the rest is lost with the process.
-        while store.shared.buffer.has_closed_groups() {
-            std::thread::yield_now();
-        }
+        // Frozen memtables go to sled; the active one is lost with the process.
+        store.wait_for_merges();
         let copy = killed.path().join(round.to_string());
         copy_dir(dir.path(), &copy);
         let (left, opened) = open(&copy);
@@ -239,7 +248,7 @@ fn a_hole_before_the_checkpoint_discards_the_state() {
 fn a_newer_tree_than_its_marker_is_fine() {
     let (dir, old) = (temp(), temp());
     let expected = store_with_rows(dir.path());
-    let marker = dir.path().join("current").join("checkpoint");
+    let marker = dir.path().join("packed").join("checkpoint");
     fs::copy(&marker, old.path().join("checkpoint")).unwrap();
     let (store, _) = open(dir.path());
     commit(&store, &[(b"new", Some(b"row"))]);
@@ -255,9 +264,9 @@ fn a_newer_tree_than_its_marker_is_fine() {
 fn missing_and_foreign_files_discard_the_state() {
     type Harm = fn(&Path);
     let harms: [(&str, Harm); 7] = [
-        ("creation never finished", |dir| fs::remove_file(dir.join("current/checkpoint")).unwrap()),
+        ("creation never finished", |dir| fs::remove_file(dir.join("packed/checkpoint")).unwrap()),
         ("checkpoint marker is damaged", |dir| {
-            let marker = dir.join("current/checkpoint");
+            let marker = dir.join("packed/checkpoint");
             let mut content = fs::read(&marker).unwrap();
             content[13] ^= 1;
             fs::write(&marker, content).unwrap();
@@ -269,11 +278,11 @@ fn missing_and_foreign_files_discard_the_state() {
             db.set_len(4096).unwrap();
         }),
         ("a page was bad", |dir| {
-            fs::write(dir.join("current/damaged"), "a page was bad").unwrap();
+            fs::write(dir.join("packed/damaged"), "a page was bad").unwrap();
         }),
         // Stands in for a sector that cannot be read.
         ("one of its files cannot be used", |dir| {
-            let marker = dir.join("current/checkpoint");
+            let marker = dir.join("packed/checkpoint");
             fs::remove_file(&marker).unwrap();
             fs::create_dir(&marker).unwrap();
         }),
@@ -319,15 +328,15 @@ fn a_damaged_byte_is_noticed_or_harmless() {
 fn an_unknown_format_stops_the_start_and_touches_nothing() {
     let dir = temp();
     let expected = store_with_rows(dir.path());
-    let marker = dir.path().join("current/checkpoint");
+    let marker = dir.path().join("packed/checkpoint");
     let sound = fs::read(&marker).unwrap();
     let mut newer = sound.clone();
-    newer[8] = 4;
+    newer[8] = 5;
     let crc = crc32c::crc32c(&newer[..20]);
     newer[20..].copy_from_slice(&crc.to_le_bytes());
     fs::write(&marker, newer).unwrap();
     let refused = SledState::open(dir.path(), SledConfig::default());
-    assert!(matches!(refused, Err(StateError::UnknownFormat { found: 4, known: 3 })));
+    assert!(matches!(refused, Err(StateError::UnknownFormat { found: 5, known: 4 })));
     fs::write(&marker, sound).unwrap();
     assert!(rows(&open(dir.path()).0, b"", END) == expected);
 }
@@ -336,7 +345,7 @@ fn an_unknown_format_stops_the_start_and_touches_nothing() {
 fn starts_that_are_killed_while_opening_discard_the_state_in_the_end() {
     let dir = temp();
     store_with_rows(dir.path());
-    let opening = dir.path().join("current/opening");
+    let opening = dir.path().join("packed/opening");
     fs::write(&opening, "2").unwrap();
     assert_eq!(open(dir.path()).1, Opened::Intact { checkpoint: 1 });
     assert!(!opening.exists(), "an open that succeeds begins a new count");
@@ -393,18 +402,18 @@ fn a_panic_in_the_engine_condemns_the_state_and_other_panics_do_not() {
 fn a_damaged_row_is_reported_condemns_the_state_and_stops_writes() {
     let dir = temp();
     store_with_rows(dir.path());
+    // Row 0 gets a run of its own: take its block away behind the store's back.
+    commit(&open(dir.path()).0, &[(&[0], Some(b"new"))]);
     let (store, _) = open(dir.path());
-    // Row 0 is long: take one of its chunks away behind the store's back.
-    let (chunk, _) =
-        store.shared.engine.tree.scan_prefix(layout::all_chunks()).next().unwrap().unwrap();
-    store.shared.engine.tree.remove(chunk).unwrap();
+    let table = store.shared.version.load().runs[0].tables[0].id;
+    store.shared.engine.tree.remove(table.key(0, 0)).unwrap().unwrap();
     let damaged = (0..40u8).filter(|key| store.get(&[*key]).is_err()).count();
     assert_eq!(damaged, 1);
     let refused = store.commit(Batch { rows: vec![(b"a".to_vec(), None)] });
     assert!(matches!(refused, Err(StateError::Engine { .. })));
     assert!(store.checkpoint().is_err());
     drop(store);
-    assert_discarded_and_working(dir.path(), "a long value does not fit");
+    assert_discarded_and_working(dir.path(), "a block of rows is missing");
 }
 
 #[test]
@@ -427,18 +436,18 @@ fn replaced_long_values_leave_nothing_behind() {
             commit(&store, &[(&[key], Some(&value(round, length)))]);
         }
     }
-    let chunks = |store: &SledState| {
-        assert!(store.shared.buffer.drain(ROOM_PAUSE).unwrap());
-        store.shared.engine.tree.scan_prefix(layout::all_chunks()).count()
-    };
-    let needed = EDGE_LENGTHS.iter().filter(|length| (2049..=16 << 10).contains(*length));
-    assert_eq!(chunks(&store), needed.map(|length| length.div_ceil(2048)).sum::<usize>());
     store.checkpoint().unwrap();
     drop(store);
     let (store, _) = open(dir.path());
     assert_eq!(clear(&store, b""..END), EDGE_LENGTHS.len() as u64);
-    assert_eq!(chunks(&store), 0, "chunks written before the store was reopened go too");
     store.checkpoint().unwrap();
+    store.wait_for_merges();
+    assert_eq!(
+        store.shared.engine.tree.len(),
+        1,
+        "blocks from before the store was reopened go too"
+    );
+    assert_eq!(store.stats().file_bytes, 0);
     let blobs = fs::read_dir(engine_dir(dir.path()).join("blobs")).unwrap().count();
     assert_eq!(blobs, 0, "no page became a file of its own");
 }
@@ -450,7 +459,7 @@ fn pages_full_of_the_longest_rows_never_become_blobs() {
     for number in 0..700u64 {
         let mut key = value(number, 256);
         key[..2].copy_from_slice(&[1, 2]);
-        commit(&store, &[(&key, Some(&value(number, 2048)))]);
+        commit(&store, &[(&key, Some(&value(number, 16 << 10)))]);
     }
     store.checkpoint().unwrap();
 }
@@ -474,6 +483,7 @@ fn checkpoints_beside_writers_lose_nothing() {
         }
     });
     store.checkpoint().unwrap();
+    store.wait_for_merges();
     copy_dir(dir.path(), killed.path());
     let (left, _) = open(killed.path());
     for writer in 0..2u8 {
@@ -605,6 +615,7 @@ fn a_lost_tail_is_noticed_or_harmless() {
             continue;
         }
         let expected = rows(&store, b"", END);
+        store.wait_for_merges();
         let killed = temp();
         copy_dir(dir.path(), killed.path());
         let db = fs::read(engine_dir(killed.path()).join("db")).unwrap();
@@ -634,7 +645,7 @@ fn a_lost_tail_is_noticed_or_harmless() {
 fn a_state_of_an_older_format_is_rebuilt() {
     let dir = temp();
     store_with_rows(dir.path());
-    let marker = dir.path().join("current/checkpoint");
+    let marker = dir.path().join("packed/checkpoint");
     let mut older = fs::read(&marker).unwrap();
     older[8] = 1;
     let crc = crc32c::crc32c(&older[..20]);
@@ -655,12 +666,20 @@ fn open_raw(engine: &Path) -> sled::Db {
 }
 
 #[test]
-fn a_row_that_is_not_as_it_was_written_last_is_noticed() {
+fn a_block_that_is_not_as_it_was_written_is_noticed() {
     type Harm = fn(&sled::Tree);
-    let harms: [Harm; 3] = [
-        |tree| drop(tree.remove(layout::row_key(&[3])).unwrap()),
-        |tree| drop(tree.insert(layout::row_key(b"gone"), layout::whole(b"back")).unwrap()),
-        |tree| drop(tree.insert(layout::row_key(&[3]), layout::whole(b"older")).unwrap()),
+    fn block(number: u32) -> [u8; 18] {
+        layout::TableId::default().key(number, 0)
+    }
+    let harms: [Harm; 4] = [
+        |tree| drop(tree.remove(block(0)).unwrap().unwrap()),
+        |tree| drop(tree.remove(block(1)).unwrap().unwrap()),
+        |tree| drop(tree.insert(block(1), tree.get(block(0)).unwrap().unwrap()).unwrap()),
+        |tree| {
+            let mut changed = tree.get(block(1)).unwrap().unwrap().to_vec();
+            changed[20] ^= 1;
+            tree.insert(block(1), changed).unwrap();
+        },
     ];
     for harm in harms {
         let dir = temp();
@@ -668,6 +687,6 @@ fn a_row_that_is_not_as_it_was_written_last_is_noticed() {
         let db = open_raw(&engine_dir(dir.path()));
         harm(&db.open_tree("state").unwrap());
         drop(db);
-        assert_discarded_and_working(dir.path(), "older than others");
+        assert_discarded_and_working(dir.path(), "do not match the manifest");
     }
 }

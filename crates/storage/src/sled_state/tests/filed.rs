@@ -2,7 +2,7 @@
 //! that forgets nothing. So whatever a row needs of its file must have been synced by then.
 
 use super::*;
-use crate::fs::{Fault, MemoryFs};
+use crate::fs::Fault;
 
 const LONG: usize = 20_000;
 
@@ -10,11 +10,11 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open_on(dir: &Path, disk: &MemoryFs) -> (SledState, Opened) {
     let disk: Arc<dyn FileSystem> = Arc::new(disk.clone());
-    SledState::open_with(dir, SledConfig { cache_bytes_max: 4 << 20 }, &disk).unwrap()
+    SledState::open_with(dir, CONFIG, Sizes::DEFAULT, &disk).unwrap()
 }
 
 fn files(dir: &Path, disk: &MemoryFs) -> Vec<String> {
-    disk.list(&dir.join("current/values")).unwrap()
+    disk.list(&dir.join("packed/values")).unwrap()
 }
 
 fn found(store: &SledState) -> Rows {
@@ -27,7 +27,7 @@ fn cut_power(dir: &Path, disk: &MemoryFs, seed: u64) -> (TempDir, MemoryFs) {
     copy_dir(dir, left.path());
     // The files' directory is another one then.
     let (disk, moved) = (disk.after_crash(seed), MemoryFs::new());
-    let (from, to) = (dir.join("current/values"), left.path().join("current/values"));
+    let (from, to) = (dir.join("packed/values"), left.path().join("packed/values"));
     moved.create_dir_all(&to).unwrap();
     for name in disk.list(&from).unwrap_or_default() {
         let bytes = disk.bytes(&from.join(&name)).unwrap();
@@ -48,14 +48,14 @@ fn rows_share_a_file_that_goes_after_the_checkpoint_that_does_not_need_it() {
     assert_eq!(count(), 2);
     let disk_bytes = store.stats().disk_bytes;
     commit(&store, &[(b"a", None), (b"c", Some(b"short"))]);
-    assert!(store.shared.buffer.drain(ROOM_PAUSE).unwrap());
+    assert!(store.shared.memtables.flush().unwrap());
     assert_eq!(count(), 2, "a crash may bring its row back");
     store.checkpoint().unwrap();
     assert_eq!(count(), 1, "the other row needs it");
     assert!(store.stats().disk_bytes < disk_bytes);
     // Given up and named again between two checkpoints.
     commit(&store, &[(b"b", None)]);
-    assert!(store.shared.buffer.drain(ROOM_PAUSE).unwrap());
+    assert!(store.shared.memtables.flush().unwrap());
     commit(&store, &[(b"d", Some(&shared))]);
     store.checkpoint().unwrap();
     assert!(store.get(b"d").unwrap().unwrap() == shared);
@@ -74,7 +74,7 @@ fn a_row_that_is_in_the_tree_has_its_file_whether_a_checkpoint_follows_or_not() 
         if round < 3 {
             store.checkpoint().unwrap();
         } else {
-            assert!(store.shared.buffer.drain(ROOM_PAUSE).unwrap());
+            assert!(store.shared.memtables.flush().unwrap());
             // sled writes its log's buffers in the background: it may or may not have got to this one.
             store.shared.engine.tree.flush().unwrap();
         }
@@ -168,7 +168,7 @@ fn a_file_that_is_missing_cut_or_damaged_discards_the_state() {
         store.checkpoint().unwrap();
         drop(store);
         let [name] = &files(dir.path(), &disk)[..] else { panic!() };
-        harm(&disk, &dir.path().join("current/values").join(name));
+        harm(&disk, &dir.path().join("packed/values").join(name));
         if !is_found_at_start {
             let (store, opened) = open_on(dir.path(), &disk);
             assert!(matches!(opened, Opened::Intact { .. }), "{opened:?}");
