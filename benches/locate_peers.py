@@ -7,7 +7,8 @@ lets the same number of Python processes ask each store in turn, five rounds int
 prints medians. Everything listens on loopback, lives in a temporary directory and is ended here.
 
     python3 -m venv venv && venv/bin/pip install -r benches/requirements.txt
-    cargo build --release && venv/bin/python benches/locate_peers.py --anchors 1000000
+    cargo build --profile dist -p anchorhold
+    venv/bin/python benches/locate_peers.py --anchors 1000000
 
 What is compared: k = 10 by distance. Anchorhold answers in true 3-D meters from three replicas
 behind gRPC, at BOUNDED_STALENESS(1 s) and LINEARIZABLE; Redis by its sphere within 1,000 m from
@@ -34,10 +35,10 @@ import time
 
 import numpy
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+from common import ROOT, add_binary_option, cpu_s, cpu_us_per_operation
+
 K = 10
 ROUNDS = 5
-TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def free_port():
@@ -95,14 +96,10 @@ def queries(stored, count, rng):
     return near
 
 
-def cpu_s(pids):
-    """Processor time that these processes and their ended children have used, in seconds."""
-    used = 0
-    for pid in pids:
-        with contextlib.suppress(OSError):
-            fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-            used += sum(int(field) for field in fields[11:15])
-    return used / TICKS
+def node_cpu_s(store):
+    """Processor time of each node. Only Anchorhold has several; PostgreSQL's processes are one."""
+    pids = store.pids()
+    return [cpu_s([pid]) for pid in pids] if store.name == "Anchorhold" else [cpu_s(pids)]
 
 
 def rss_mb(pids):
@@ -363,8 +360,7 @@ def ask(store, arguments, seed, stored, seconds, results):
 
 def measure(store, arguments, clients, stored, seconds):
     results = multiprocessing.Queue()
-    pids = store.pids()
-    before = cpu_s(pids)
+    before = node_cpu_s(store)
     asking = [
         multiprocessing.Process(target=ask, args=(store, arguments, 100 + number, stored, seconds, results))
         for number in range(clients)
@@ -372,14 +368,16 @@ def measure(store, arguments, clients, stored, seconds):
     [process.start() for process in asking]
     answers = [results.get() for _ in asking]
     # PostgreSQL serves each connection by a process of its own, which is still there.
-    used = cpu_s(sorted({*pids, *store.pids()})) - before
+    after = node_cpu_s(store)
     [process.join() for process in asking]
     latencies = numpy.sort(numpy.concatenate([latency for latency, _ in answers])) * 1e3
+    cpu_us, busiest_cpu_us = cpu_us_per_operation(before, after, len(latencies))
     return {
         "rate": len(latencies) / seconds,
         "p50_ms": latencies[len(latencies) // 2],
         "p99_ms": latencies[int(len(latencies) * 0.99)],
-        "cpu_us": used / len(latencies) * 1e6,
+        "cpu_us": cpu_us,
+        "busiest_cpu_us": busiest_cpu_us,
         "found": sum(found for _, found in answers) / len(latencies),
     }
 
@@ -393,7 +391,7 @@ def main():
     options.add_argument("--clients", type=int, nargs="*", default=[1, 8])
     options.add_argument("--seconds", type=float, default=4)
     options.add_argument("--wait", action="store_true", help="wait for Enter before the rounds")
-    options.add_argument("--binary", default=str(ROOT / "target/release/anchorhold"))
+    add_binary_option(options)
     options = options.parse_args()
     with tempfile.TemporaryDirectory(prefix="anchorhold-locate-") as directory:
         ok = compare(options, pathlib.Path(directory))
@@ -449,12 +447,12 @@ def rounds(options, stores, stored):
         for case, (store, arguments, clients) in enumerate(cases):
             measured[case].append(measure(store, arguments, clients, stored, options.seconds))
         print(f"round {number + 1} of {ROUNDS} done", file=sys.stderr, flush=True)
-    print(f"{'store':<28}{'clients':>8}{'queries/s':>11}{'p50 ms':>9}{'p99 ms':>9}{'server CPU us/query':>21}{'found':>7}")
+    print(f"{'store':<28}{'clients':>8}{'queries/s':>11}{'p50 ms':>9}{'p99 ms':>9}{'server CPU us/query':>21}{'busiest node':>14}{'found':>7}")
     for (store, arguments, clients), rows in zip(cases, measured):
         name = " ".join([store.name, *arguments])
         median = {key: statistics.median(row[key] for row in rows) for key in rows[0]}
         print(f"{name:<28}{clients:>8}{median['rate']:>11.0f}{median['p50_ms']:>9.2f}"
-              f"{median['p99_ms']:>9.2f}{median['cpu_us']:>21.0f}{median['found']:>7.1f}")
+              f"{median['p99_ms']:>9.2f}{median['cpu_us']:>21.0f}{median['busiest_cpu_us']:>14.0f}{median['found']:>7.1f}")
 
 
 if __name__ == "__main__":

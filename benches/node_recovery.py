@@ -10,7 +10,7 @@ Starts three nodes on this machine with `anchorhold demo`, imports a million anc
 
 Everything listens on loopback, lives in one directory and is ended here.
 
-    cargo build --release
+    cargo build --profile dist -p anchorhold
     python3 benches/node_recovery.py --anchors 1000000
 """
 
@@ -26,7 +26,8 @@ import tempfile
 import time
 import urllib.request
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+from common import add_binary_option
+
 ZONES = ["a", "b", "c"]
 
 
@@ -161,7 +162,7 @@ def restart(cluster, zone, spoil=None):
 
 def main():
     options = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    options.add_argument("--binary", default=str(ROOT / "target/release/anchorhold"))
+    add_binary_option(options)
     options.add_argument("--anchors", type=int, default=1_000_000)
     options.add_argument("--shards", type=int, default=10)
     options.add_argument("--dir", help="where to keep everything [default: a temporary one]")

@@ -5,9 +5,10 @@ Starts a three-node Anchorhold and, if etcd is installed, a three-node etcd on t
 with an fsync before each acknowledgement; lets closed-loop clients of the same kind (Rust, tonic,
 one connection to a node) create 256-byte values in each in turn, five rounds; prints medians.
 Anchorhold's client lets its calls share a stream; the rows "unary" make a gRPC call of each, as etcd's does.
+CPU per write is that of all nodes together, and that of the busiest node, which decides on separate machines.
 Everything listens on loopback, lives in a temporary directory and is ended here.
 
-    cargo build --release
+    cargo build --profile dist -p anchorhold
     cargo build --release --manifest-path benches/etcd-writes/Cargo.toml   # needs protoc
     python3 benches/write_peers.py
 """
@@ -25,7 +26,8 @@ import sys
 import tempfile
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+from common import ROOT, add_binary_option, cpu_s, cpu_us_per_operation
+
 BYTES = 256
 NODES = 3
 SHARDS = (1, 12)
@@ -82,6 +84,8 @@ class Anchorhold:
             "p50_ms": ran["latency_us"]["p50"] / 1e3,
             "p99_ms": ran["latency_us"]["p99"] / 1e3,
             **ran["nodes"],
+            "cpu_us": ran["nodes"]["cpu_us_per_request"],
+            "busiest_node_cpu_us": ran["nodes"].get("busiest_cpu_us_per_request"),
         }
 
     def stop(self):
@@ -111,14 +115,21 @@ class Etcd:
             ))
         time.sleep(4)
 
+    def cpu_s(self):
+        return [cpu_s([process.pid]) for process in self.processes]
+
     def measure(self, clients, seconds):
+        before = self.cpu_s()
         ran = subprocess.run(
             [self.load, self.endpoints, str(clients), str(seconds), str(BYTES)],
             stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
         )
         if ran.returncode != 0:
             sys.exit(ran.stderr)
-        return json.loads(ran.stdout)
+        row = json.loads(ran.stdout)
+        # Both the time and the count include the warm-up.
+        row["cpu_us"], row["busiest_node_cpu_us"] = cpu_us_per_operation(before, self.cpu_s(), row["writes"])
+        return row
 
     def stop(self):
         for process in self.processes:
@@ -129,7 +140,7 @@ class Etcd:
 
 def main():
     options = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    options.add_argument("--binary", default=str(ROOT / "target/release/anchorhold"))
+    add_binary_option(options)
     options.add_argument(
         "--etcd-writes", default=str(ROOT / "benches/etcd-writes/target/release/etcd-writes"),
         help="the load program of benches/etcd-writes",
@@ -177,13 +188,13 @@ def compare(cases, rounds):
         for case, (_, _, measure) in enumerate(cases):
             measured[case].append(measure())
         print(f"round {number + 1} of {rounds} done", file=sys.stderr, flush=True)
-    columns = ["rate", "p50_ms", "p99_ms", "cpu_us_per_request", "entries_per_fsync", "anchors_per_fsync"]
-    print(f"{'store':<30}{'clients':>8}" + "".join(f"{column:>19}" for column in columns))
+    columns = ["rate", "p50_ms", "p99_ms", "cpu_us", "busiest_node_cpu_us", "entries_per_fsync", "anchors_per_fsync"]
+    print(f"{'store':<30}{'clients':>8}" + "".join(f"{column:>21}" for column in columns))
     for (name, clients, _), rows in zip(cases, measured):
         cells = ""
         for column in columns:
             values = [row[column] for row in rows if row.get(column) is not None]
-            cells += f"{statistics.median(values):>19.2f}" if values else f"{'-':>19}"
+            cells += f"{statistics.median(values):>21.2f}" if values else f"{'-':>21}"
         print(f"{name:<30}{clients:>8}{cells}")
 
 

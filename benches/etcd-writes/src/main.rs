@@ -1,7 +1,7 @@
 //! Closed-loop writes to the leader of an etcd cluster: each client puts one key at a time.
 //!
 //! `etcd-writes ENDPOINT[,ENDPOINT…] CLIENTS SECONDS BYTES` prints one line of JSON:
-//! `{"rate": writes per second, "p50_ms": …, "p99_ms": …}`.
+//! `{"rate": writes per second, "p50_ms": …, "p99_ms": …, "writes": all, with those of the warm-up}`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,21 +33,20 @@ async fn put_until(
     mut client: Client,
     number: usize,
     bytes: usize,
-) -> Result<Histogram<u64>, Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<(Histogram<u64>, u64), Box<dyn std::error::Error + Send + Sync>> {
     let mut latencies = Histogram::new(3).expect("three digits are allowed");
     let value = vec![b'x'; bytes];
-    for write in 0_u64.. {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
+    let mut writes = 0_u64;
+    while !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
         // New keys, as creates are.
-        client.put(format!("{number:05}/{write:010}"), value.clone(), None).await?;
+        client.put(format!("{number:05}/{writes:010}"), value.clone(), None).await?;
+        writes += 1;
         if measured.load(Ordering::Relaxed) {
             latencies.record(start.elapsed().as_micros() as u64)?;
         }
     }
-    Ok(latencies)
+    Ok((latencies, writes))
 }
 
 #[tokio::main]
@@ -75,11 +74,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let elapsed = start.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
     let mut all = Histogram::<u64>::new(3)?;
+    let mut writes = 0;
     for task in tasks {
-        all.add(task.await?.map_err(|error| error.to_string())?)?;
+        let (latencies, count) = task.await?.map_err(|error| error.to_string())?;
+        all.add(latencies)?;
+        writes += count;
     }
     println!(
-        "{{\"rate\": {:.1}, \"p50_ms\": {:.3}, \"p99_ms\": {:.3}}}",
+        "{{\"rate\": {:.1}, \"p50_ms\": {:.3}, \"p99_ms\": {:.3}, \"writes\": {writes}}}",
         all.len() as f64 / elapsed,
         all.value_at_quantile(0.5) as f64 / 1e3,
         all.value_at_quantile(0.99) as f64 / 1e3,

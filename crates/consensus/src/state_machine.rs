@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 #[cfg(debug_assertions)]
 use anchorhold_model::Key;
-use anchorhold_model::apply::{AnchorChange, OperationRecord, apply_journaled};
+use anchorhold_model::apply::{Applied as AppliedEntry, OperationRecord, apply_encoded};
 use anchorhold_model::catalog::{self, CatalogState};
 use anchorhold_model::{
     Anchor, AnchorId, Changes, KeyRange, NodeId, OperationId, Outcome, Records, Replica, ReplicaId,
@@ -264,7 +264,7 @@ impl Hooks {
         &self,
         records: &StoredRecords<'_>,
         entry: &anchorhold_model::Entry,
-    ) -> Result<anchorhold_model::apply::Journaled, StateError> {
+    ) -> Result<AppliedEntry, StateError> {
         let is_of_anchor = |write: &Write| {
             matches!(
                 write,
@@ -274,22 +274,21 @@ impl Hooks {
         if !self.has(Mutant::EpochUnchecked)
             || !entry.commands.iter().all(|command| is_of_anchor(&command.write))
         {
-            return apply_journaled(records, entry);
+            return apply_encoded(records, entry);
         }
         let (mut entry, mut shard) = (entry.clone(), ShardState::clone(records.shard));
         entry.commands.iter_mut().for_each(|command| command.epoch = shard.descriptor.epoch);
         shard.descriptor.range = KeyRange { start: Key(0), end: None };
-        let (outcomes, mut changes, journal) =
-            apply_journaled(&StoredRecords { shard: &shard, ..*records }, &entry)?;
-        changes.shard.descriptor.range = records.shard.descriptor.range;
-        Ok((outcomes, changes, journal))
+        let mut applied = apply_encoded(&StoredRecords { shard: &shard, ..*records }, &entry)?;
+        applied.changes.shard.descriptor.range = records.shard.descriptor.range;
+        Ok(applied)
     }
 }
 
 /// Receives the changes that a state machine makes. Called on the apply path, in log order.
 pub(crate) trait ApplyObserver: Send + Sync + 'static {
     /// Called just before `applied`, with the state before the entry and its changes of anchors.
-    fn journaled(&self, _before: &ShardState, _changes: &Changes, _journal: &[AnchorChange]) {}
+    fn journaled(&self, _before: &ShardState, _applied: &AppliedEntry) {}
     /// An entry was applied and committed to the state.
     fn applied(&self, shard: ShardId, changes: &Changes);
     /// The shard's records are being replaced by a snapshot.
@@ -394,7 +393,7 @@ impl Machine {
         #[cfg(debug_assertions)]
         let mut run = || applied = Some(self.shared.hooks.apply(&records, &entry));
         #[cfg(not(debug_assertions))]
-        let mut run = || applied = Some(apply_journaled(&records, &entry));
+        let mut run = || applied = Some(apply_encoded(&records, &entry));
         if entry.commands.iter().any(|command| matches!(command.write, Write::Split { .. })) {
             // It may have to count rows: that takes a while.
             self.shared.offload.in_place(&mut run);
@@ -402,10 +401,11 @@ impl Machine {
             run();
         }
         let applied = applied.ok_or_else(|| io::Error::other("nothing was applied"))?;
-        let (outcomes, changes, journal) = applied.map_err(|error| self.shared.fail(&error))?;
+        let applied = applied.map_err(|error| self.shared.fail(&error))?;
+        let changes = &applied.changes;
         header.shard = Some(changes.shard.clone());
         let mut rows: Vec<_> =
-            changes.rows().map(|(key, value)| (keys::record(&key), value)).collect();
+            applied.rows().map(|(key, value)| (keys::record(&key), value)).collect();
         let birth = changes.child.as_deref().map(|child| {
             let index = header.applied.map_or(0, |(_, index)| index);
             let (birth, child_rows) = pending_splits::rows(self.shared.shard_id, index, child);
@@ -432,8 +432,8 @@ impl Machine {
         // Known before the parent's range shrinks: nobody else may take the child's keys.
         birth.into_iter().for_each(|birth| self.shared.births.add(birth));
         self.shared.commit(rows, header)?;
-        self.listener.journaled(&shard, &changes, &journal);
-        self.listener.applied(self.shared.shard_id, &changes);
+        self.listener.journaled(&shard, &applied);
+        self.listener.applied(self.shared.shard_id, changes);
         if is_split {
             *self.shared.count.lock() = None;
             self.shared.births.announce();
@@ -442,8 +442,8 @@ impl Machine {
             *self.shared.count.lock() = None;
             self.shared.merges.taken_in(source.state.descriptor.shard_id);
         }
-        self.follow_preparations(&entry, &outcomes, &changes.shard);
-        Ok(Reply::Shard(Arc::new(outcomes)))
+        self.follow_preparations(&entry, &applied.outcomes, &changes.shard);
+        Ok(Reply::Shard(Arc::new(applied.outcomes)))
     }
 
     /// Begins to count for a split that is near, and gives up a count that nobody came for. The lock

@@ -30,8 +30,9 @@ pub use features::{
     LANDMARKS_MAX, LandmarkMap,
 };
 pub use localize::{
-    CANDIDATES_MAX, Candidate, Localization, LocalizeConfig, Outcomes, Rejection, localize,
-    localize_among, localize_matches, shortlist,
+    CANDIDATES_MAX, Candidate, Localization, LocalizeConfig, MapSample, Outcomes, PRESELECTED_MIN,
+    Rejection, Votes, localize, localize_among, localize_matches, localize_preselected, preselect,
+    shortlist,
 };
 pub use matching::{DescriptorIndex, Match};
 pub use position_index::{

@@ -20,7 +20,10 @@ use crate::pose::{GravityPrior, Pair, Problem};
 use crate::prepared_map::PreparedMap;
 use crate::query::{Gravity, Query};
 use crate::random::Random;
-pub use among::{CANDIDATES_MAX, Candidate, Outcomes, localize_among, shortlist};
+pub use among::{
+    CANDIDATES_MAX, Candidate, MapSample, Outcomes, PRESELECTED_MIN, Votes, localize_among,
+    localize_preselected, preselect, shortlist,
+};
 pub use config::LocalizeConfig;
 pub use rejection::Rejection;
 

@@ -12,6 +12,8 @@ mod cells;
 #[cfg(test)]
 mod tests;
 
+use std::sync::OnceLock;
+
 use crate::features::{DescriptorKind, Features};
 pub(crate) use cells::Cells;
 pub(crate) use descriptors::Descriptors;
@@ -39,7 +41,8 @@ pub struct Match {
 /// Descriptors, prepared to be searched many times.
 pub struct DescriptorIndex {
     targets: Descriptors,
-    search: Search,
+    /// A scan is laid out when it is first needed: most maps are only ranked.
+    search: OnceLock<Search>,
 }
 
 enum Search {
@@ -55,13 +58,19 @@ impl DescriptorIndex {
     }
 
     pub(crate) fn of(targets: Descriptors) -> Self {
-        let above = |count| targets.kind() == DescriptorKind::RootSift && targets.len() > count;
-        let search = match above(SCAN_TARGETS_MAX).then(|| Forest::new(&targets)).flatten() {
-            Some(forest) => Search::Forest(forest),
-            None if above(EXACT_TARGETS_MAX) => Search::Coarse(CoarseScan::new(&targets)),
-            None => Search::Scan(Scan::new(&targets)),
-        };
+        let forest = is_above(&targets, SCAN_TARGETS_MAX).then(|| Forest::new(&targets)).flatten();
+        let search = forest.map_or_else(OnceLock::new, |forest| Search::Forest(forest).into());
         Self { targets, search }
+    }
+
+    fn search(&self) -> &Search {
+        self.search.get_or_init(|| {
+            if is_above(&self.targets, EXACT_TARGETS_MAX) {
+                Search::Coarse(CoarseScan::new(&self.targets))
+            } else {
+                Search::Scan(Scan::new(&self.targets))
+            }
+        })
     }
 
     /// The matches with a ratio below `ratio_max`, best first, at most one for each target.
@@ -90,7 +99,7 @@ impl DescriptorIndex {
             if should_stop() {
                 return None;
             }
-            nearest.extend(match &self.search {
+            nearest.extend(match self.search() {
                 Search::Scan(scan) => scan.nearest_two(batch),
                 Search::Coarse(scan) => scan.nearest_two(&self.targets, batch),
                 Search::Forest(forest) => forest.nearest_two(&self.targets, batch),
@@ -112,15 +121,22 @@ impl DescriptorIndex {
         &self.targets
     }
 
-    /// The memory that it holds.
+    /// The memory that it holds once it has been searched.
     pub fn size_bytes(&self) -> usize {
         self.targets.bytes().len()
-            + match &self.search {
-                Search::Scan(scan) => scan.size_bytes(),
-                Search::Coarse(scan) => scan.size_bytes(),
-                Search::Forest(forest) => forest.size_bytes(),
+            + match self.search.get() {
+                Some(Search::Forest(forest)) => forest.size_bytes(),
+                _ if is_above(&self.targets, EXACT_TARGETS_MAX) => {
+                    CoarseScan::size_bytes(&self.targets)
+                }
+                _ => Scan::size_bytes(&self.targets),
             }
     }
+}
+
+/// Whether there are more than `count` RootSIFT descriptors.
+fn is_above(targets: &Descriptors, count: usize) -> bool {
+    targets.kind() == DescriptorKind::RootSift && targets.len() > count
 }
 
 /// The two nearest targets so far, each as `distance << 32 | index`: ties go to the lower index.

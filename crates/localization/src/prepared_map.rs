@@ -19,7 +19,7 @@ pub struct PreparedMap {
 
 #[expect(clippy::len_without_is_empty, reason = "a map is never empty")]
 impl PreparedMap {
-    /// Up to 32,768 landmarks this is two passes over the descriptors. Larger RootSIFT maps get a
+    /// Up to 32,768 landmarks this is one pass over the descriptors. Larger RootSIFT maps get a
     /// forest of k-d trees.
     pub fn new(map: LandmarkMap) -> Self {
         let index = DescriptorIndex::of(Descriptors::new(map.kind(), map.descriptors()));

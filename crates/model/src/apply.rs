@@ -144,6 +144,31 @@ pub struct AnchorChange {
 /// What [`apply()`] returns, and every change of an anchor's row in order.
 pub type Journaled = (Vec<Outcome>, Changes, Vec<AnchorChange>);
 
+/// The values of an anchor's row before and after one [`AnchorChange`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EncodedChange {
+    /// The value before.
+    pub before: Option<Arc<[u8]>>,
+    /// The value after.
+    pub after: Option<Arc<[u8]>>,
+}
+
+/// Everything that one entry does. Each anchor is encoded once: the shard's size, the state and the
+/// history of changes all take these bytes.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Applied {
+    /// One for each command.
+    pub outcomes: Vec<Outcome>,
+    /// What to commit.
+    pub changes: Changes,
+    /// Every change of an anchor's row, in order.
+    pub journal: Vec<AnchorChange>,
+    /// The values of each change in `journal`.
+    pub encoded: Vec<EncodedChange>,
+}
+
 /// Decides what one committed entry changes. Deterministic and total: every command has an outcome
 /// on every state, and the outcome depends on nothing but the arguments.
 ///
@@ -161,6 +186,15 @@ pub fn apply<R: Records>(records: &R, entry: &Entry) -> Result<(Vec<Outcome>, Ch
 /// # Errors
 /// Only if `records` cannot be read.
 pub fn apply_journaled<R: Records>(records: &R, entry: &Entry) -> Result<Journaled, R::Error> {
+    let Applied { outcomes, changes, journal, .. } = apply_encoded(records, entry)?;
+    Ok((outcomes, changes, journal))
+}
+
+/// As [`apply_journaled`], with the encoded rows.
+///
+/// # Errors
+/// Only if `records` cannot be read.
+pub fn apply_encoded<R: Records>(records: &R, entry: &Entry) -> Result<Applied, R::Error> {
     run_entry(records, entry, OPERATIONS_MAX)
 }
 
@@ -180,14 +214,14 @@ fn apply_bounded<R: Records>(
     entry: &Entry,
     operations_max: u64,
 ) -> Result<(Vec<Outcome>, Changes), R::Error> {
-    run_entry(records, entry, operations_max).map(|(outcomes, changes, _)| (outcomes, changes))
+    run_entry(records, entry, operations_max).map(|applied| (applied.outcomes, applied.changes))
 }
 
 fn run_entry<R: Records>(
     records: &R,
     entry: &Entry,
     operations_max: u64,
-) -> Result<Journaled, R::Error> {
+) -> Result<Applied, R::Error> {
     let mut overlay = Overlay::new(records, operations_max);
     overlay.advance_time(entry.stamp.time);
     let mut outcomes = Vec::with_capacity(entry.commands.len());
@@ -198,7 +232,8 @@ fn run_entry<R: Records>(
         let revision = overlay.shard().revision;
         overlay.journal[first..].iter_mut().for_each(|change| change.revision = revision);
     }
-    Ok((outcomes, overlay.changes, overlay.journal))
+    let Overlay { changes, journal, encoded, .. } = overlay;
+    Ok(Applied { outcomes, changes, journal, encoded })
 }
 
 #[cfg(test)]

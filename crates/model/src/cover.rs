@@ -25,7 +25,7 @@ use crate::{AccountNumber, KeyRange, Pose, Space};
 pub const DRIFT_M_MAX: f64 = 100.0;
 /// Cells of a sphere's covering, at most; more where it lies on several faces of the S2 cube.
 pub const CELLS_MAX: usize = 8;
-/// The same for a rectangle. No index serves it, so every row of its covering may be read.
+/// The same for a rectangle. No index serves a large one, so every row of its covering may be read.
 const RECT_CELLS_MAX: usize = 32;
 
 /// Added to coverings and taken off bounds, in meters: far above the rounding of the arithmetic.

@@ -10,7 +10,9 @@
 //! Numbers in keys are big-endian, so keys sort as ids do and dedup entries follow their anchor.
 //! A value is one byte of format version, then a [`stored`] record. Values are not chunked here (`storage`).
 
-use crate::apply::OperationRecord;
+use std::collections::BTreeMap;
+
+use crate::apply::{Applied, OperationRecord};
 use crate::catalog::{CatalogChange, CatalogEntry};
 use crate::stored::{self, Stored};
 use crate::{
@@ -282,6 +284,11 @@ impl Changes {
         let anchors = self.anchors.iter().map(|(id, anchor)| {
             (anchor_key(*id).to_vec(), anchor.as_ref().map(|anchor| encode_anchor(anchor)))
         });
+        anchors.chain(self.other_rows())
+    }
+
+    /// The rows that are not anchors.
+    fn other_rows(&self) -> impl Iterator<Item = Row> {
         let operations = self.operations.iter().map(|((id, operation), record)| {
             (operation_key(*id, *operation).to_vec(), record.as_ref().map(encode_operation))
         });
@@ -292,7 +299,20 @@ impl Changes {
         let claims = self.claims.iter();
         let claims =
             claims.map(|(slot, claim)| (claim_key(*slot).to_vec(), claim.as_ref().map(encode)));
-        anchors.chain(operations).chain(feature_maps).chain(claims)
+        operations.chain(feature_maps).chain(claims)
+    }
+}
+
+impl Applied {
+    /// As [`Changes::rows`], without encoding the anchors again.
+    pub fn rows(&self) -> impl Iterator<Item = Row> {
+        let mut last = BTreeMap::new();
+        for (change, encoded) in self.journal.iter().zip(&self.encoded) {
+            last.insert(change.id, encoded.after.as_deref());
+        }
+        let anchors =
+            last.into_iter().map(|(id, value)| (anchor_key(id).to_vec(), value.map(Vec::from)));
+        anchors.chain(self.changes.other_rows())
     }
 }
 

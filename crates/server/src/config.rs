@@ -190,7 +190,7 @@ pub struct Limits {
     /// Whether Localize and BuildMap take gray images in place of keypoints. If false, such a request
     /// still reaches the node, and fails with PIXELS_DISABLED.
     pub accept_pixels: bool,
-    /// Bytes of decoded landmark maps that are kept in memory.
+    /// Bytes of decoded landmark maps and their samples that are kept in memory.
     pub map_cache_bytes_max: usize,
     /// Watch streams that this node serves at once, at most, three quarters of it for one account and an
     /// eighth for the subject of a token; beyond it RESOURCE_EXHAUSTED.

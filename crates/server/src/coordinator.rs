@@ -8,6 +8,7 @@ pub(crate) mod backup;
 pub(crate) mod failure;
 mod reads;
 mod router;
+mod write;
 mod nearest;
 mod list;
 pub(crate) mod localize;
@@ -15,13 +16,12 @@ pub(crate) mod quota;
 pub(crate) mod radio;
 pub(crate) mod watch;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anchorhold_consensus::MappedAnchor;
 use anchorhold_model::{
-    AccountNumber, Anchor, AnchorId, Command, Key, KeyRange, OperationId, Outcome, ShardDescriptor,
-    ShardId, Version, Write,
+    AccountNumber, Anchor, AnchorId, Key, KeyRange, OperationId, ShardId, Version, Write,
 };
 use anchorhold_proto::convert::{FilterSpec, ReadSpec};
 use anchorhold_proto::{Failure, Moment, SessionToken};
@@ -29,19 +29,15 @@ use futures::StreamExt;
 use futures::stream;
 
 use self::reads::{Get, GetFeatureMap};
-use self::router::{Lot, Router, group, keeps_changing, linearizable, rounds, unexpected};
+use self::router::{Router, linearizable, unexpected};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::{Served, ShardError, ShardReply, ShardRequest};
+use crate::protocol::Served;
 
 pub(crate) use self::list::scoped_page;
 pub use self::list::{Page, PageQuery};
+pub(crate) use self::nearest::find_with_ranges;
 pub use self::nearest::{Found, Near, Unanswered};
-
-/// Commands that travel to a shard together, at most.
-const CHUNK_COMMANDS_MAX: usize = 256;
-/// Bytes of commands that travel to a shard together, about.
-const CHUNK_BYTES_MAX: usize = 512 << 10;
 
 /// One write of a request.
 #[derive(Clone, Debug)]
@@ -57,6 +53,8 @@ pub struct RoutedWrite {
 /// Which shards contributed to an answer.
 #[derive(Clone, Debug, Default)]
 pub struct Contributions {
+    /// The one contribution of most answers, which takes no allocation. `by_keys` is empty then.
+    only: Option<Served>,
     /// By what a revision speaks for: a shard that is cut or merged meanwhile counts on for other keys.
     by_keys: BTreeMap<(KeyRange, ShardId, u32), Served>,
 }
@@ -64,8 +62,14 @@ pub struct Contributions {
 impl Contributions {
     /// Notes one. A shard that was asked several times is as stale as its stalest answer was.
     pub fn note(&mut self, served: Served) {
-        let key = (served.range, served.shard, served.incarnation);
-        let known = self.by_keys.entry(key).or_insert(served);
+        let key = |served: &Served| (served.range, served.shard, served.incarnation);
+        let is_only = self.only.map_or(self.by_keys.is_empty(), |only| key(&only) == key(&served));
+        let known = if is_only {
+            self.only.get_or_insert(served)
+        } else {
+            self.by_keys.extend(self.only.take().map(|only| (key(&only), only)));
+            self.by_keys.entry(key(&served)).or_insert(served)
+        };
         let revision = known.revision.max(served.revision);
         let shard_time = known.shard_time.max(served.shard_time);
         // How stale it is may be unknown, which is more than any time.
@@ -83,12 +87,16 @@ impl Contributions {
 
     /// In key order.
     pub fn iter(&self) -> impl Iterator<Item = &Served> {
-        self.by_keys.values()
+        self.only.iter().chain(self.by_keys.values())
     }
 
     /// What a session has seen by this answer.
     pub fn session(&self) -> SessionToken {
-        let mut token = SessionToken::default();
+        self.session_after(SessionToken::default())
+    }
+
+    /// What a session that has seen `token` has seen with this answer.
+    pub(crate) fn session_after(&self, mut token: SessionToken) -> SessionToken {
         for served in self.iter() {
             let version = Version { incarnation: served.incarnation, revision: served.revision };
             token.note(&served.range, Moment { version, shard_time: served.shard_time });
@@ -112,58 +120,6 @@ async fn fan_out<Request: Future>(
 }
 
 impl Core {
-    /// Does writes, each at its shard. Results are in the order of the writes.
-    pub async fn write_all(
-        &self,
-        writes: Vec<RoutedWrite>,
-        deadline: &Deadline,
-    ) -> (Vec<Result<Outcome, Failure>>, Contributions) {
-        let mut contributions = Contributions::default();
-        let mut results: Vec<Option<Result<Outcome, ShardError>>> = vec![None; writes.len()];
-        let mut open: Vec<usize> = (0..writes.len()).collect();
-        // Of these a try at a shard that has changed since may have taken effect.
-        let mut unknown: BTreeSet<usize> = BTreeSet::new();
-        for () in rounds(deadline) {
-            let (lots, unowned) = group(self, &open, |item| writes[item].key);
-            set_all(&mut results, &unowned, &ShardError::NoReplica);
-            let asked = chunks(&writes, lots).into_iter().map(|(shard, items)| {
-                let commands = items.iter().map(|item| command(&shard, &writes[*item]));
-                let request = ShardRequest::Write { commands: commands.collect() };
-                async move { (items, self.ask(&shard, request, deadline).await) }
-            });
-            let answers = fan_out(asked, self.limits.fan_out_max).await;
-            open.clear();
-            for (items, answer) in answers {
-                match answer {
-                    Ok(ShardReply::Written { outcomes, served }) => {
-                        contributions.note(served);
-                        for (item, outcome) in items.into_iter().zip(outcomes) {
-                            results[item] = Some(Ok(outcome));
-                        }
-                    }
-                    Err(ShardError::StaleEpoch { maybe_done, .. }) => {
-                        unknown.extend(items.iter().filter(|_| maybe_done));
-                        open.extend(items);
-                    }
-                    Ok(_) => set_all(&mut results, &items, &unexpected()),
-                    Err(error) => set_all(&mut results, &items, &error),
-                }
-            }
-            if open.is_empty() {
-                break;
-            }
-        }
-        let results = results.into_iter().enumerate().map(|(item, result)| match result {
-            Some(Ok(outcome)) => Ok(outcome),
-            Some(Err(_)) | None if unknown.contains(&item) => {
-                Err(self.failure(&ShardError::OutcomeUnknown, None))
-            }
-            Some(Err(error)) => Err(self.failure_at(writes[item].key, &error, None)),
-            None => Err(keeps_changing()),
-        });
-        (results.collect(), contributions)
-    }
-
     /// Reads anchors, each at its shard. Results are in the order of the ids.
     pub async fn get_all(
         &self,
@@ -222,41 +178,6 @@ impl Core {
     }
 }
 
-/// Splits the writes for each shard into chunks of bounded size.
-fn chunks(writes: &[RoutedWrite], lots: BTreeMap<ShardId, Lot>) -> Vec<Lot> {
-    let mut chunks = Vec::new();
-    for (shard, items) in lots.into_values() {
-        let mut chunk = Vec::new();
-        let mut bytes = 0;
-        for item in items {
-            let size = writes[item].write.estimated_bytes();
-            let is_full = CHUNK_COMMANDS_MAX <= chunk.len() || CHUNK_BYTES_MAX < bytes + size;
-            if is_full && !chunk.is_empty() {
-                chunks.push((Arc::clone(&shard), std::mem::take(&mut chunk)));
-                bytes = 0;
-            }
-            bytes += size;
-            chunk.push(item);
-        }
-        chunks.push((shard, chunk));
-    }
-    chunks
-}
-
-fn command(shard: &ShardDescriptor, routed: &RoutedWrite) -> Command {
-    Command { operation: routed.operation, epoch: shard.epoch, write: routed.write.clone() }
-}
-
-fn set_all(
-    results: &mut [Option<Result<Outcome, ShardError>>],
-    items: &[usize],
-    error: &ShardError,
-) {
-    for item in items {
-        results[*item] = Some(Err(error.clone()));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use anchorhold_model::{NodeId, ReplicaRole, Timestamp};
@@ -299,6 +220,16 @@ mod tests {
         };
         assert_eq!(shown(&[(1, secs(0)), (2, secs(3)), (3, secs(1))]), [(2, secs(3), 3)]);
         assert_eq!(shown(&[(1, secs(5)), (2, None), (3, secs(9))]), [(2, None, 3)]);
+    }
+
+    #[test]
+    fn contributions_come_in_key_order_and_each_shard_once() {
+        let mut seen = Contributions::default();
+        for (shard, start, revision) in [(2, 10, 1), (2, 10, 3), (1, 0, 7), (2, 10, 2)] {
+            seen.note(served(shard, range(start, start + 10), revision));
+        }
+        let all = Vec::from_iter(seen.iter().map(|it| (it.shard.0, it.revision)));
+        assert_eq!(all, [(1, 7), (2, 3)]);
     }
 
     #[test]

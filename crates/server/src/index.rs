@@ -13,6 +13,7 @@
 mod build_queue;
 pub mod contents;
 mod forest;
+mod projections;
 mod radio;
 
 use std::collections::BTreeMap;
@@ -259,6 +260,48 @@ impl Indexes {
         drop(self.offload.spawn(Box::new(work)));
     }
 
+    /// Whether an index can be searched horizontally. If not, that is prepared in the background.
+    pub(crate) fn request_projections(&self, index: &Arc<ShardIndex>) -> bool {
+        let mut contents = index.contents.lock();
+        let (has_projections, build) = (contents.has_projections(), contents.request_projections());
+        drop(contents);
+        let Some(build) = build else { return has_projections };
+        let index = Arc::clone(index);
+        gauge!(name::INDEX_BUILDS).increment(1);
+        self.builds.push(Box::new(move || {
+            let source = index.source.get().and_then(Weak::upgrade).filter(|_| !index.has_ended());
+            let scanned = source.and_then(|source| {
+                let log = |error: &StateError| {
+                    tracing::error!(%error, "a horizontal index could not be built");
+                };
+                build.run(&*source).inspect_err(log).ok()
+            });
+            if index.contents.lock().finish_projections(scanned) {
+                index.reached.send_modify(|_| {});
+            }
+            gauge!(name::INDEX_BUILDS).decrement(1);
+        }));
+        false
+    }
+
+    /// Waits until an index can be searched horizontally. False if it was replaced or the time was up.
+    pub(crate) async fn reach_projections(
+        &self,
+        index: &Arc<ShardIndex>,
+        timeout: Duration,
+    ) -> bool {
+        let mut receiver = index.reached.subscribe();
+        let built = async {
+            while !self.request_projections(index) {
+                if index.has_ended() || receiver.changed().await.is_err() {
+                    return false;
+                }
+            }
+            true
+        };
+        tokio::time::timeout(timeout, built).await.unwrap_or(false)
+    }
+
     /// Points in all indexes of this node.
     pub fn points(&self) -> usize {
         let shards: Vec<_> = self.shards.read().values().cloned().collect();
@@ -330,7 +373,8 @@ impl ShardIndex {
     }
 
     fn build(&self, source: &dyn Source, config: ForestConfig) {
-        let loaded = match Loaded::scan(source, config) {
+        let is_projected = self.contents.lock().uses_projections();
+        let loaded = match Loaded::scan_with(source, config, is_projected) {
             Ok(loaded) => loaded,
             Err(error) => {
                 // Queries of this shard go on to other replicas; consensus deals with the store.

@@ -9,6 +9,7 @@
 //! candidates (`coordinator`), the bound on waiting calls (`shard`, `api`).
 
 mod build;
+mod loader;
 mod map_cache;
 mod pool;
 
@@ -16,21 +17,23 @@ use std::sync::Arc;
 
 use anchorhold_consensus::{Offload, Replica};
 use anchorhold_localization::{
-    Camera, Candidate, FeatureError, Features, Localization, LocalizeConfig, Trust, localize_among,
+    Camera, Candidate, FeatureError, Features, Localization, LocalizeConfig, Trust, Votes,
+    localize_preselected,
 };
 use anchorhold_mapping::{GrayImage, root_sift};
 use anchorhold_model::{AccountNumber, Anchor, AnchorId};
 use anchorhold_proto::convert::{
     BuildMapSpec, localization_to_wire, observation_from_wire, rejection_to_wire,
 };
-use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::v1;
 use bytes::Bytes;
 use prost::Message as _;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::build::Build;
 pub(crate) use self::build::{BuildError, StoredMap};
-use self::map_cache::{CachedMap, MapCache};
+use self::loader::{Loader, Mapped};
+use self::map_cache::MapCache;
 use self::pool::{Pool, Work};
 use crate::config::Limits;
 use crate::deadline::Deadline;
@@ -44,6 +47,8 @@ const FRAME_KEYPOINTS_MAX: usize = 4_000;
 /// The node's capacity for localization.
 pub(crate) struct Localizer {
     pool: Pool,
+    /// Photos that may be sent to another replica for the sake of its cache.
+    forwards: Semaphore,
     cache: Arc<MapCache>,
 }
 
@@ -65,7 +70,12 @@ impl Localizer {
             threads => threads,
         };
         let cache = Arc::new(MapCache::new(limits.map_cache_bytes_max));
-        Self { pool: Pool::new(threads, offload), cache }
+        Self { pool: Pool::new(threads, offload), forwards: Semaphore::new(threads), cache }
+    }
+
+    /// Counts a photo that is sent to another replica for the sake of its cache, if one more may be.
+    pub(crate) fn try_forward(&self) -> Option<SemaphorePermit<'_>> {
+        self.forwards.try_acquire().ok()
     }
 
     /// Runs a job when a thread is free. Returns its anchors and misses.
@@ -139,23 +149,21 @@ impl Job {
         let observation = observation.map_err(|error| misunderstood(error.to_string()))?;
         let query = observation_from_wire(&observation)
             .map_err(|error| misunderstood(error.to_string()))?;
-        let (mut response, mut maps) = (v1::LocalizeResponse::default(), Vec::new());
-        for anchor in &self.anchors {
-            if should_stop() {
-                return Err(ShardError::TimeUp);
-            }
-            match self.load(anchor, cache)? {
-                Ok(mapped) => maps.push(mapped),
-                Err(why) => {
-                    response.misses.push(miss(anchor.id, v1::MissReason::NoLandmarkMap, why))
-                }
-            }
-        }
+        let mut response = v1::LocalizeResponse::default();
+        let misses = &mut response.misses;
+        let mut loader = Loader { replica: &self.replica, cache, should_stop, misses };
+        let (maps, votes): (Vec<Mapped>, Vec<Votes>) =
+            loader.load_likeliest(&query, &self.anchors)?.into_iter().unzip();
         let candidates =
             maps.iter().map(|(_, one)| Candidate { map: &one.map, gravity: one.gravity });
-        let candidates: Vec<_> = candidates.collect();
-        let outcomes =
-            localize_among(&query, &candidates, &LocalizeConfig::default(), SEED, should_stop);
+        let candidates: Vec<_> = candidates.zip(votes).collect();
+        let outcomes = localize_preselected(
+            &query,
+            &candidates,
+            &LocalizeConfig::default(),
+            SEED,
+            should_stop,
+        );
         if outcomes.stopped && outcomes.found.is_empty() {
             return Err(ShardError::TimeUp);
         }
@@ -173,44 +181,6 @@ impl Job {
             .misses
             .splice(..0, rejected.map(|(at, why)| rejection_to_wire(maps[*at].0.id, why)));
         Ok(response)
-    }
-
-    /// An anchor and its decoded map, as they were at one moment, or why it has no usable map.
-    fn load(
-        &self,
-        anchor: &Arc<Anchor>,
-        cache: &MapCache,
-    ) -> Result<Result<Mapped, String>, ShardError> {
-        if let Some(why) = unusable(anchor) {
-            return Ok(Err(why));
-        }
-        if let Some(map) = anchor.feature_map.as_ref().and_then(|summary| cache.get(summary)) {
-            return Ok(Ok((Arc::clone(anchor), map)));
-        }
-        let stored = self.replica.anchor_with_map(anchor.id);
-        let stored = stored.map_err(|error| ShardError::Failed { reason: error.to_string() })?;
-        let Some((anchor, Some(map))) = stored else {
-            return Ok(Err("the anchor's feature map has just been deleted".to_owned()));
-        };
-        if let Some(why) = unusable(&anchor) {
-            return Ok(Err(why));
-        }
-        // Only maps that were stored before this format was checked can fail here.
-        let invalid = |error| format!("the feature map is not a valid LandmarkMap: {error}");
-        Ok(cache.insert(&map).map(|map| (anchor, map)).map_err(invalid))
-    }
-}
-
-type Mapped = (Arc<Anchor>, Arc<CachedMap>);
-
-fn unusable(anchor: &Anchor) -> Option<String> {
-    match &anchor.feature_map {
-        None => Some("the anchor has no feature map".to_owned()),
-        Some(summary) if summary.format != LANDMARK_MAP_FORMAT => Some(format!(
-            "the anchor's feature map has the format {:?}, not {LANDMARK_MAP_FORMAT:?}",
-            summary.format
-        )),
-        Some(_) => None,
     }
 }
 

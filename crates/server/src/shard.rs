@@ -8,6 +8,7 @@
 //! Not here: choosing the replica (`dispatch`), merging shards (`coordinator`), errors for clients
 //! (`coordinator`, `api`).
 
+mod affinity;
 pub(crate) mod changes;
 pub mod dispatch;
 pub(crate) mod follow;

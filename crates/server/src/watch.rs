@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::Clock;
-use anchorhold_model::{Anchor, AnchorChange, Changes, KeyRange, ShardId, ShardState, row};
+use anchorhold_model::apply::Applied;
+use anchorhold_model::{KeyRange, ShardId, ShardState};
 use metrics::gauge;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -95,14 +96,14 @@ impl Histories {
     }
 
     /// Takes in one applied entry.
-    pub(crate) fn append(&self, before: &ShardState, changes: &Changes, journal: &[AnchorChange]) {
-        let encode = |anchor: &Arc<Anchor>| Arc::from(row::encode_anchor(anchor));
-        let rows = journal.iter().map(|change| RowChange {
+    pub(crate) fn append(&self, before: &ShardState, applied: &Applied) {
+        let Applied { changes, journal, encoded, .. } = applied;
+        let rows = journal.iter().zip(encoded).map(|(change, values)| RowChange {
             key: change.id.key(),
             revision: change.revision,
             time: changes.shard.shard_time,
-            before: change.before.as_ref().map(encode),
-            after: change.after.as_ref().map(encode),
+            before: values.before.clone(),
+            after: values.after.clone(),
         });
         let (rows, now) = (rows.collect(), self.clock.monotonic());
         let mut inner = self.inner.lock();

@@ -6,14 +6,14 @@ use anchorhold_cluster::{HttpPort, ProcessIdentity};
 use anyhow::Context as _;
 
 /// Sums over all nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeCounters {
     /// Log entries appended.
     pub(crate) log_entries: u64,
     /// Fsyncs of the shared logs.
     pub(crate) fsyncs: u64,
-    /// Processor time of the processes, if all are known.
-    pub(crate) cpu: Option<Duration>,
+    /// Processor time of each process; empty unless all are known.
+    cpu: Vec<Duration>,
 }
 
 /// Reads the counters of all nodes.
@@ -53,21 +53,28 @@ pub(crate) async fn replicas_awake(ports: &[HttpPort]) -> anyhow::Result<Option<
 impl NodeCounters {
     /// What was counted since an earlier reading.
     pub(crate) fn since(self, earlier: Self) -> Self {
-        let cpu = self.cpu.zip(earlier.cpu).map(|(now, then)| now.saturating_sub(then));
+        let cpu = self.cpu.iter().zip(earlier.cpu).map(|(now, then)| now.saturating_sub(then));
         Self {
             log_entries: self.log_entries.saturating_sub(earlier.log_entries),
             fsyncs: self.fsyncs.saturating_sub(earlier.fsyncs),
-            cpu,
+            cpu: cpu.collect(),
         }
+    }
+
+    /// Processor time of all nodes together, if it is known.
+    pub(crate) fn cpu(&self) -> Option<Duration> {
+        self.cpu.iter().copied().reduce(Duration::saturating_add)
+    }
+
+    /// Processor time of the busiest node, if it is known.
+    pub(crate) fn cpu_max(&self) -> Option<Duration> {
+        self.cpu.iter().copied().max()
     }
 }
 
-/// Processor time of all processes together; `None` if one is unknown or there is none.
-fn cpu(processes: &[ProcessIdentity]) -> Option<Duration> {
-    if processes.is_empty() {
-        return None;
-    }
-    processes.iter().map(ProcessIdentity::cpu_time).sum()
+/// Processor time of each process; empty if one is unknown.
+fn cpu(processes: &[ProcessIdentity]) -> Vec<Duration> {
+    processes.iter().map(ProcessIdentity::cpu_time).collect::<Option<_>>().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -79,10 +86,23 @@ mod tests {
         let reading = |fsyncs, seconds| NodeCounters {
             log_entries: 2 * fsyncs,
             fsyncs,
-            cpu: Some(Duration::from_secs(seconds)),
+            cpu: vec![Duration::from_secs(seconds)],
         };
         assert_eq!(reading(7, 9).since(reading(3, 4)), reading(4, 5));
         let restarted = reading(1, 1).since(reading(3, 4));
-        assert_eq!((restarted.fsyncs, restarted.cpu), (0, Some(Duration::ZERO)));
+        assert_eq!((restarted.fsyncs, restarted.cpu()), (0, Some(Duration::ZERO)));
+    }
+
+    #[test]
+    fn the_busiest_node_is_the_one_that_worked_most_between_two_readings() {
+        let reading = |seconds: [u64; 3]| NodeCounters {
+            cpu: seconds.map(Duration::from_secs).into(),
+            ..NodeCounters::default()
+        };
+        let between = reading([91, 7, 4]).since(reading([90, 2, 2]));
+        let seconds = [between.cpu(), between.cpu_max()].map(|cpu| cpu.unwrap().as_secs());
+        assert_eq!(seconds, [8, 5]);
+        let unknown = reading([1; 3]).since(NodeCounters::default());
+        assert_eq!([unknown.cpu(), unknown.cpu_max()], [None; 2]);
     }
 }

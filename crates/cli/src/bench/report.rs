@@ -63,6 +63,8 @@ pub(crate) struct NodeWork {
     pub(crate) entries_per_fsync: Option<f64>,
     /// Processor time of all node processes per request, in microseconds, if they run here.
     pub(crate) cpu_us_per_request: Option<f64>,
+    /// The busiest node's part of that.
+    pub(crate) busiest_cpu_us_per_request: Option<f64>,
 }
 
 impl Report {
@@ -133,6 +135,8 @@ impl Report {
             lines.extend(per_fsync(work.anchors_per_fsync).map(|text| ("anchors/fsync", text)));
             let cpu = work.cpu_us_per_request.map(|cpu| format!("{cpu:.0} µs per request"));
             lines.extend(cpu.map(|text| ("node CPU", text)));
+            let cpu = work.busiest_cpu_us_per_request.map(|cpu| format!("{cpu:.0} µs per request"));
+            lines.extend(cpu.map(|text| ("busiest node", text)));
         }
         for (error, count) in &self.errors {
             lines.push(("failed", format!("{} × {error}", thousands(*count))));
@@ -144,13 +148,16 @@ impl Report {
 impl NodeWork {
     fn new(work: &NodeCounters, requests: u64, anchors: u64) -> Self {
         let per_fsync = |count| (work.fsyncs != 0).then(|| ratio(count, to_f64(work.fsyncs)));
-        let cpu = work.cpu.filter(|_| requests != 0);
+        let per_request = |cpu: Option<std::time::Duration>| {
+            cpu.filter(|_| requests != 0).map(|cpu| cpu.as_secs_f64() * 1e6 / to_f64(requests))
+        };
         Self {
             log_entries: work.log_entries,
             fsyncs: work.fsyncs,
             anchors_per_fsync: per_fsync(anchors),
             entries_per_fsync: per_fsync(work.log_entries),
-            cpu_us_per_request: cpu.map(|cpu| cpu.as_secs_f64() * 1e6 / to_f64(requests)),
+            cpu_us_per_request: per_request(work.cpu()),
+            busiest_cpu_us_per_request: per_request(work.cpu_max()),
         }
     }
 }

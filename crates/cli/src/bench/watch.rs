@@ -147,7 +147,7 @@ async fn idle(
     sleep(plan.settle).await;
     let before = node_counters::read(&[], processes).await?;
     sleep(duration).await;
-    let cpu = node_counters::read(&[], processes).await?.since(before).cpu;
+    let cpu = node_counters::read(&[], processes).await?.since(before).cpu();
     Ok(Idle {
         cpu_percent: cpu.map(|cpu| 100.0 * cpu.div_duration_f64(duration)),
         replicas_awake: node_counters::replicas_awake(ports).await?,

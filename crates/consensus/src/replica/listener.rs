@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anchorhold_model::apply::Applied;
 use anchorhold_model::{AnchorChange, Changes, ShardId, ShardState};
 
 use super::Replica;
@@ -16,6 +17,10 @@ pub trait Listener: Send + Sync + 'static {
     /// Called just before [`Self::applied`], with the shard's state before the entry and every change
     /// of an anchor's row in order.
     fn journaled(&self, _before: &ShardState, _changes: &Changes, _journal: &[AnchorChange]) {}
+    /// As [`Self::journaled`], which it calls unless it is implemented, with the encoded rows.
+    fn encoded(&self, before: &ShardState, applied: &Applied) {
+        self.journaled(before, &applied.changes, &applied.journal);
+    }
     /// An entry was applied and committed to the state.
     fn applied(&self, shard: ShardId, changes: &Changes);
     /// The records were replaced as a whole (a snapshot was installed): derived state is void.
@@ -28,8 +33,8 @@ pub trait Listener: Send + Sync + 'static {
 pub(crate) struct ListenerAdapter(pub(crate) Arc<dyn Listener>);
 
 impl ApplyObserver for ListenerAdapter {
-    fn journaled(&self, before: &ShardState, changes: &Changes, journal: &[AnchorChange]) {
-        self.0.journaled(before, changes, journal);
+    fn journaled(&self, before: &ShardState, applied: &Applied) {
+        self.0.encoded(before, applied);
     }
 
     fn applied(&self, shard: ShardId, changes: &Changes) {

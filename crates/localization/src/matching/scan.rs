@@ -74,18 +74,23 @@ impl Scan {
         }
     }
 
-    pub(super) fn size_bytes(&self) -> usize {
-        match self {
-            Self::RootSift(blocks) => size_of_val(blocks.as_slice()),
-            Self::Orb(targets) => size_of_val(targets.as_slice()),
+    /// The memory of a scan of these targets.
+    pub(super) fn size_bytes(targets: &Descriptors) -> usize {
+        match targets.kind() {
+            DescriptorKind::RootSift => block_count(targets.len()) * size_of::<Block<FULL_WORDS>>(),
+            DescriptorKind::Orb => targets.bytes().len(),
         }
     }
+}
+
+fn block_count(rows: usize) -> usize {
+    rows.div_ceil(2 * LANES) * 2
 }
 
 /// Of rows of `4 * WORDS` bins.
 fn blocks<const WORDS: usize>(rows: &[u8]) -> Vec<Block<WORDS>> {
     let unused = Block { words: [[0; 4 * LANES]; WORDS], keys: [u32::MAX; LANES] };
-    let mut blocks = vec![unused; (rows.len() / (4 * WORDS)).div_ceil(2 * LANES) * 2];
+    let mut blocks = vec![unused; block_count(rows.len() / (4 * WORDS))];
     for ((block, rows), number) in blocks.iter_mut().zip(rows.chunks(LANES * 4 * WORDS)).zip(0..) {
         for (lane, row) in rows.chunks_exact(4 * WORDS).enumerate() {
             block.keys[lane] = (squared_length(row) + OFFSET) << BLOCK_BITS | number;

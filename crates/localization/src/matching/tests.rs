@@ -72,8 +72,8 @@ fn the_coarse_scan_and_the_forest_find_nearly_all_matches_and_few_others() {
     for (count, right_min) in [(EXACT_TARGETS_MAX + 1, 298), (SCAN_TARGETS_MAX + 1, 280)] {
         let (targets, probes) = views(DescriptorKind::RootSift, count, 300);
         let index = DescriptorIndex::of(targets);
-        assert!(!matches!(index.search, Search::Scan(_)));
-        assert_eq!(matches!(index.search, Search::Forest(_)), count > SCAN_TARGETS_MAX);
+        assert!(!matches!(index.search(), Search::Scan(_)));
+        assert_eq!(matches!(index.search(), Search::Forest(_)), count > SCAN_TARGETS_MAX);
         let matches = |probes| index.matches_until(probes, 0.8, &|| false).unwrap();
         let right = matches(&probes).iter().filter(|m| m.keypoint == m.target).count();
         let wrong = matches(&strangers).len();

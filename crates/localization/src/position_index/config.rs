@@ -11,11 +11,12 @@ pub struct ForestConfig {
     pub dead_share_max: f64,
 }
 
-/// Measured on 1,000,000 positions: a factor of 8 gives four trees, and a query over them costs
-/// 1.3 times a query over one tree; scanning 1,024 positions takes under 2 µs.
+/// A factor of 2 rebuilds each position least often. It leaves more trees than a larger one, but the
+/// largest is searched first and bounds the search of the others. Scanning 1,024 positions takes
+/// under 2 µs.
 impl Default for ForestConfig {
     fn default() -> Self {
-        Self { buffer_max: 1024, factor: 8, dead_share_max: 0.2 }
+        Self { buffer_max: 1024, factor: 2, dead_share_max: 0.2 }
     }
 }
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{AnchorChange, Changes, OperationRecord, Records};
+use super::{AnchorChange, Changes, EncodedChange, OperationRecord, Records};
 use crate::{
     AliasClaim, Anchor, AnchorId, KeyRange, OperationId, RowTotals, ShardState, Timestamp, Version,
     row,
@@ -15,6 +15,8 @@ pub(super) struct Overlay<'a, R> {
     pub(super) changes: Changes,
     /// Every change of an anchor's row, in order.
     pub(super) journal: Vec<AnchorChange>,
+    /// The values of each change in `journal`.
+    pub(super) encoded: Vec<EncodedChange>,
 }
 
 impl<'a, R: Records> Overlay<'a, R> {
@@ -29,7 +31,7 @@ impl<'a, R: Records> Overlay<'a, R> {
             child: None,
             absorbed: None,
         };
-        Self { records, operations_max, changes, journal: Vec::new() }
+        Self { records, operations_max, changes, journal: Vec::new(), encoded: Vec::new() }
     }
 
     pub(super) fn shard(&self) -> &ShardState {
@@ -138,24 +140,27 @@ impl<'a, R: Records> Overlay<'a, R> {
     pub(super) fn replace_anchor(
         &mut self,
         id: AnchorId,
-        old: Option<&Anchor>,
+        old: Option<Arc<Anchor>>,
         new: Option<Arc<Anchor>>,
     ) {
+        let encode = |anchor: &Anchor| Arc::<[u8]>::from(row::encode_anchor(anchor));
+        let (before, after) = (old.as_deref().map(encode), new.as_deref().map(encode));
         let shard = &mut self.changes.shard;
-        if let Some(old) = old {
+        if let Some((old, value)) = old.as_ref().zip(before.as_ref()) {
             shard.anchors = shard.anchors.saturating_sub(1);
-            shard.bytes = shard.bytes.saturating_sub(anchor_bytes(old));
+            shard.bytes = shard.bytes.saturating_sub(encoded_anchor_bytes(old, value));
         }
-        if let Some(new) = &new {
+        if let Some((new, value)) = new.as_ref().zip(after.as_ref()) {
             shard.anchors = shard.anchors.saturating_add(1);
-            shard.bytes = shard.bytes.saturating_add(anchor_bytes(new));
+            shard.bytes = shard.bytes.saturating_add(encoded_anchor_bytes(new, value));
         }
         let has_map = |anchor: &Anchor| anchor.feature_map.is_some();
-        if old.is_some_and(has_map) && !new.as_deref().is_some_and(has_map) {
+        if old.as_deref().is_some_and(has_map) && !new.as_deref().is_some_and(has_map) {
             self.changes.feature_maps.insert(id, None);
         }
-        let (revision, before) = (self.shard().revision, old.cloned().map(Arc::new));
-        self.journal.push(AnchorChange { id, revision, before, after: new.clone() });
+        let revision = self.shard().revision;
+        self.journal.push(AnchorChange { id, revision, before: old, after: new.clone() });
+        self.encoded.push(EncodedChange { before, after });
         self.changes.anchors.insert(id, new);
     }
 
@@ -188,8 +193,16 @@ impl<'a, R: Records> Overlay<'a, R> {
 
 /// Bytes of an anchor's row and of its feature map's.
 fn anchor_bytes(anchor: &Anchor) -> u64 {
-    let map = anchor.feature_map.as_ref().map_or(0, row::feature_map_row_bytes);
-    row::anchor_row_bytes(anchor).saturating_add(map)
+    row::anchor_row_bytes(anchor).saturating_add(map_bytes(anchor))
+}
+
+/// As [`anchor_bytes`], from the row's value.
+fn encoded_anchor_bytes(anchor: &Anchor, value: &[u8]) -> u64 {
+    ((row::ANCHOR_KEY_LENGTH + value.len()) as u64).saturating_add(map_bytes(anchor))
+}
+
+fn map_bytes(anchor: &Anchor) -> u64 {
+    anchor.feature_map.as_ref().map_or(0, row::feature_map_row_bytes)
 }
 
 fn claim_bytes(claim: Option<AliasClaim>) -> u64 {

@@ -40,7 +40,7 @@ impl<R: Records> Overlay<'_, R> {
             feature_map: map.as_ref().map(FeatureMap::summary),
             ..anchor.clone()
         });
-        self.replace_anchor(anchor.id, stored.as_deref(), Some(restored));
+        self.replace_anchor(anchor.id, stored, Some(restored));
         if let Some(map) = map {
             self.changes.feature_maps.insert(anchor.id, Some(map.clone()));
         }

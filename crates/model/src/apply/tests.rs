@@ -469,6 +469,22 @@ proptest! {
     }
 
     #[test]
+    fn rows_that_are_encoded_once_equal_those_of_the_changes(log in any_log(20)) {
+        let mut shard = MemoryShard::new();
+        for entry in &log {
+            let applied = apply_encoded(&shard, entry).unwrap();
+            prop_assert_eq!(Vec::from_iter(applied.rows()), Vec::from_iter(applied.changes.rows()));
+            prop_assert_eq!(applied.journal.len(), applied.encoded.len());
+            let decode = |value: &[u8]| Arc::new(crate::row::decode_anchor(value).unwrap());
+            for (change, encoded) in applied.journal.iter().zip(&applied.encoded) {
+                prop_assert_eq!(&change.before, &encoded.before.as_deref().map(decode));
+                prop_assert_eq!(&change.after, &encoded.after.as_deref().map(decode));
+            }
+            shard.absorb(applied.changes);
+        }
+    }
+
+    #[test]
     fn counters_are_those_of_the_rows(log in any_log(30)) {
         let mut shard = MemoryShard::new();
         for entry in &log {

@@ -211,7 +211,7 @@ impl<R: Records> Overlay<'_, R> {
         anchor.update_time = self.shard().shard_time;
         anchor.version = version;
         anchor.created_by = None;
-        Ok(self.write(Some(&old), anchor))
+        Ok(self.write(Some(old), anchor))
     }
 
     fn edit(
@@ -246,14 +246,13 @@ impl<R: Records> Overlay<'_, R> {
             feature_map: map.map(FeatureMap::summary),
             ..Anchor::clone(&old)
         };
-        let outcome = self.write(Some(&old), anchor);
         if let Some(map) = map {
             self.changes.feature_maps.insert(old.id, Some(map.clone()));
         }
-        Ok(outcome)
+        Ok(self.write(Some(old), anchor))
     }
 
-    fn write(&mut self, old: Option<&Anchor>, anchor: Anchor) -> Outcome {
+    fn write(&mut self, old: Option<Arc<Anchor>>, anchor: Anchor) -> Outcome {
         let (version, time) = (anchor.version, anchor.update_time);
         let anchor = Arc::new(anchor);
         self.replace_anchor(anchor.id, old, Some(anchor.clone()));
@@ -265,7 +264,7 @@ impl<R: Records> Overlay<'_, R> {
         check_version(&old, if_version)?;
         self.keep_creation(&old);
         let version = self.next_version();
-        self.replace_anchor(old.id, Some(&old), None);
+        self.replace_anchor(old.id, Some(old), None);
         Ok(Outcome::Deleted { version })
     }
 
@@ -282,7 +281,7 @@ impl<R: Records> Overlay<'_, R> {
         let (mut anchors, mut operations) = (0_u32, 0_u32);
         for id in ids.iter().copied().filter(|id| range.contains_id(*id)) {
             if let Some(old) = self.anchor(id)?.filter(|old| is_anchor_due(old, time)) {
-                self.replace_anchor(id, Some(&old), None);
+                self.replace_anchor(id, Some(old), None);
                 anchors = anchors.saturating_add(1);
             }
         }
@@ -405,6 +404,9 @@ fn patched(old: &Anchor, patch: &AnchorPatch) -> Anchor {
         tags: patch.tags.as_ref().unwrap_or(&old.tags).clone(),
         expire_time: patch.expire_time.unwrap_or(old.expire_time),
         quality: patch.quality.unwrap_or(old.quality),
-        ..old.clone()
+        creator: old.creator.clone(),
+        feature_map: old.feature_map.clone(),
+        alias: old.alias.clone(),
+        ..*old
     }
 }

@@ -6,7 +6,7 @@ use anchorhold_model::{
     AccountNumber, Alias, Anchor, AnchorId, Key, OperationId, Outcome, Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
-    AnchorDraft, ReadSpec, alias_from_wire, anchor_id_from_wire, anchor_to_wire,
+    AnchorDraft, ReadSpec, alias_from_wire, anchor_id_from_wire, anchor_into_wire, anchor_to_wire,
     anchor_update_from_wire, check_batch, drafts_from_wire, list_from_wire, read_from_wire,
     request_id_from_wire,
 };
@@ -204,7 +204,8 @@ fn created(call: &Call, id: Key, outcome: Result<Outcome, Failure>) -> Result<v1
     match outcome? {
         // A retry gets the anchor as it is by then.
         Outcome::Written { anchor: Some(anchor), .. } => {
-            confinement::check_pose(call, &anchor.pose).map(|()| anchor_to_wire(&anchor))
+            confinement::check_pose(call, &anchor.pose)?;
+            Ok(anchor_into_wire(Arc::unwrap_or_clone(anchor)))
         }
         Outcome::Written { anchor: None, .. } => {
             let message =

@@ -48,13 +48,18 @@ pub struct RemoteAddress(pub Option<SocketAddr>);
 /// Stands before the services of a node.
 #[derive(Clone)]
 pub(crate) struct Gate<Inner> {
+    /// One pointer: the server clones its services for every request.
+    shared: Arc<Shared>,
+    inner: Inner,
+}
+
+struct Shared {
     door: Door,
     cluster_id: ClusterId,
     /// Places for calls of reflection.
     reflections: Arc<Semaphore>,
     received: RequestBudget,
     stopping: watch::Receiver<bool>,
-    inner: Inner,
 }
 
 pub(crate) fn layer<Inner>(
@@ -63,14 +68,9 @@ pub(crate) fn layer<Inner>(
 ) -> impl Layer<Inner, Service = Gate<Inner>> + Clone + use<Inner> {
     let reflections = Arc::new(Semaphore::new(REFLECTIONS_MAX));
     let received = RequestBudget::new(Handle::current().metrics().num_workers());
-    layer_fn(move |inner| Gate {
-        door: door.clone(),
-        cluster_id: ClusterId::of(&door.core.host),
-        reflections: Arc::clone(&reflections),
-        received: received.clone(),
-        stopping: stopping.clone(),
-        inner,
-    })
+    let cluster_id = ClusterId::of(&door.core.host);
+    let shared = Arc::new(Shared { door, cluster_id, reflections, received, stopping });
+    layer_fn(move |inner| Gate { shared: Arc::clone(&shared), inner })
 }
 
 /// The same stream of requests, which ends when the node stops: an idle one would hold up the shutdown.
@@ -93,14 +93,15 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (core, cluster_id) = (Arc::clone(&self.door.core), self.cluster_id.clone());
-        let answer = cluster_id.check(&core.host, request.headers()).map(|()| self.admit(request));
+        let shared = Arc::clone(&self.shared);
+        let checked = shared.cluster_id.check(&shared.door.core.host, request.headers());
+        let answer = checked.map(|()| self.admit(request));
         Box::pin(async move {
             let mut answer = match answer {
                 Ok(answer) => answer.await?,
                 Err(failure) => count_failure("unknown", failure).into_http(),
             };
-            cluster_id.announce(&core.host, answer.headers_mut());
+            shared.cluster_id.clone().announce(&shared.door.core.host, answer.headers_mut());
             Ok(answer)
         })
     }
@@ -118,14 +119,15 @@ where
         // The one that was polled is ready, not its clone.
         let next = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, next);
-        let (door, reflections) = (self.door.clone(), Arc::clone(&self.reflections));
-        let received = self.received.clone();
+        let shared = &*self.shared;
+        let (door, received) = (shared.door.clone(), shared.received.clone());
         let is_reflection = request.uri().path().starts_with(REFLECTION);
-        let stopping = is_reflection.then(|| self.stopping.clone());
+        let reflection =
+            is_reflection.then(|| (shared.stopping.clone(), Arc::clone(&shared.reflections)));
         let is_served = |path: &str| policy::rule(path).is_some();
         let span = CallSpan::begin(request.uri().path(), request.headers(), is_served);
         let answer: BoxFuture<'static, Result<_, Inner::Error>> = Box::pin(async move {
-            if let Some(stopping) = stopping {
+            if let Some((stopping, reflections)) = reflection {
                 let request = request.map(|body| until_stopped(body, stopping));
                 let Ok(place) = reflections.try_acquire_owned() else {
                     let message = "the node describes its services to as many as it may at once";

@@ -20,7 +20,7 @@ use super::{Call, Door, confinement, require_finalized, response_limit};
 use crate::auth::Audience::Accounts;
 use crate::auth::own;
 use crate::coordinator::radio::RadioSearch;
-use crate::coordinator::{Contributions, Near, PageQuery, Unanswered};
+use crate::coordinator::{Contributions, Near, PageQuery, Unanswered, find_with_ranges};
 
 /// The service.
 #[derive(Clone)]
@@ -138,13 +138,12 @@ async fn by_distance(
     let (filter, read) = (spec.filter, spec.read);
     let reach = confinement::radius(call, &near);
     let near = Near { account, place, k: asked, radius: reach, filter, read, horizontal };
-    let mut found = call.core.find_near(&near, &call.deadline).await;
+    let (mut found, ranges) = find_with_ranges(&call.core, &near, &call.deadline).await;
     // A shard that could only have told whether there are more does not make the answer incomplete.
     let last = found.anchors.iter().filter(|(_, anchor)| Some(anchor.id) != except).nth(k - 1);
     if let Some((distance_m, _)) = last {
         found.excuse_beyond(*distance_m, &near, &call.core.routes.bounds);
     }
-    let ranges = found.ranges(&near);
     let others = found.anchors.into_iter().filter(|(_, anchor)| Some(anchor.id) != except);
     let mut anchors: Vec<_> = others.map(|(meters, anchor)| (Some(meters), anchor)).collect();
     let truncated = radius.is_some() && k < anchors.len();

@@ -46,7 +46,5 @@ pub(super) fn session_token(contributions: &Contributions) -> Bytes {
 /// place of what they sent. Empty if it tells too many ranges apart: they then keep what they had. What was
 /// seen alone might fit, but in place of the other it would make them forget their own writes.
 pub(super) fn session_token_of_read(demanded: &SessionToken, seen: &Contributions) -> Bytes {
-    let mut token = demanded.clone();
-    token.merge(&seen.session());
-    token.encode().unwrap_or_default()
+    seen.session_after(demanded.clone()).encode().unwrap_or_default()
 }

@@ -6,6 +6,9 @@
 //! comes: most shards of a large account are far away. Exact: equal to a search of every anchor,
 //! ties by id, because bounds are never above a true distance and a shard at exactly the k-th
 //! distance is still asked.
+//!
+//! Most searches need no bounds: if one shard owns all keys around the position, it is the first wave,
+//! and if it also owns all keys within the k-th distance, the last.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -206,34 +209,112 @@ impl Ord for Candidate {
 impl Core {
     /// Finds the nearest anchors of an account.
     pub async fn find_near(&self, near: &Near, deadline: &Deadline) -> Found {
-        for () in rounds(deadline) {
-            if let Some(found) = search(self, near, deadline).await {
-                return found;
-            }
-        }
-        let (range, failure) = (KeyRange::of_account(near.account), keeps_changing());
-        let unanswered = vec![Unanswered { range, shard: ShardId::CATALOG, failure }];
-        Found { unanswered, ..Found::default() }
+        find_with_ranges(self, near, deadline).await.0
     }
 }
 
-/// One search by the routes as known now; `None` if a shard has changed.
-async fn search(core: &Core, near: &Near, deadline: &Deadline) -> Option<Found> {
-    let (account, space) = (near.account, KeyRange::of_space(near.account, near.place.space()));
-    let from = pose(&near.place);
-    let mut left =
-        Candidates::new(&core.routes.bounds, account, from, parts(&core.routes.table(), &space));
-    let mut found = Found::default();
-    let mut wave = WAVE_FIRST;
-    loop {
-        let within_m = found.distance_m_max(near);
-        let parts = left.next_wave(wave, core.limits.fan_out_max, within_m);
-        if parts.is_empty() {
+/// [`Core::find_near`], and the [`Found::ranges`] of its result.
+pub(crate) async fn find_with_ranges(
+    core: &Core,
+    near: &Near,
+    deadline: &Deadline,
+) -> (Found, Vec<KeyRange>) {
+    for () in rounds(deadline) {
+        if let Some((found, ranges)) = search(core, near, deadline).await {
             histogram!(name::LOCATE_SHARDS).record(f64::from(found.asked));
-            return Some(found);
+            return (found, ranges);
         }
+    }
+    let (range, failure) = (KeyRange::of_account(near.account), keeps_changing());
+    let unanswered = vec![Unanswered { range, shard: ShardId::CATALOG, failure }];
+    let found = Found { unanswered, ..Found::default() };
+    let ranges = found.ranges(near);
+    (found, ranges)
+}
+
+/// Chooses the shards of one search, wave after wave.
+struct Waves<'a> {
+    table: &'a RouteTable,
+    bounds: &'a KnownBounds,
+    near: &'a Near,
+    /// Parts of one wave, at most.
+    count_max: usize,
+    /// Parts of the next wave.
+    count: usize,
+    /// The shard that was the first wave, if it owns all keys around the position.
+    home: Option<&'a Arc<ShardDescriptor>>,
+    /// All other parts; ranked only if the home shard is not enough.
+    left: Option<Candidates<'a>>,
+}
+
+enum Wave {
+    /// `is_last` if no other part can be needed after these.
+    Ask { parts: Vec<Part>, is_last: bool },
+    /// The search is over; its [`Found::ranges`].
+    Done(Vec<KeyRange>),
+}
+
+impl<'a> Waves<'a> {
+    fn new(
+        table: &'a RouteTable,
+        bounds: &'a KnownBounds,
+        near: &'a Near,
+        count_max: usize,
+    ) -> Self {
+        Self { table, bounds, near, count_max, count: WAVE_FIRST, home: None, left: None }
+    }
+
+    /// What to do after the waves so far have found this.
+    fn next(&mut self, found: &Found) -> Wave {
+        let Self { table, bounds, near, count_max, count, .. } = *self;
+        let (account, from) = (near.account, pose(&near.place));
+        self.count = wave_after(count);
+        if count == WAVE_FIRST {
+            let around = cover::bound_near(account, &from, 0.0);
+            let first = around.first().and_then(|range| table.of_key(range.start));
+            self.home = first.filter(|shard| owns(shard, &around));
+            if let Some(home) = self.home {
+                let is_last = owns(home, &found.ranges(near));
+                return Wave::Ask { parts: vec![Part::Shard(Arc::clone(home))], is_last };
+            }
+        }
+        if let (Some(home), None) = (self.home, &self.left) {
+            let ranges = found.ranges(near);
+            if owns(home, &ranges) {
+                return Wave::Done(ranges);
+            }
+        }
+        let asked = self.home.map(|home| home.range.start);
+        let left = self.left.get_or_insert_with(|| {
+            let space = KeyRange::of_space(account, near.place.space());
+            let others = parts(table, &space).filter(|part| Some(part.start()) != asked);
+            Candidates::new(bounds, account, from, others)
+        });
+        let parts = left.next_wave(count, count_max, found.distance_m_max(near));
+        if parts.is_empty() {
+            return Wave::Done(found.ranges(near));
+        }
+        Wave::Ask { parts, is_last: left.heap.is_empty() }
+    }
+}
+
+fn owns(shard: &ShardDescriptor, ranges: &[KeyRange]) -> bool {
+    ranges.iter().all(|range| shard.range.contains_range(range))
+}
+
+/// One search by the routes as known now; `None` if a shard has changed.
+async fn search(core: &Core, near: &Near, deadline: &Deadline) -> Option<(Found, Vec<KeyRange>)> {
+    let (account, table) = (near.account, core.routes.table());
+    let mut waves = Waves::new(&table, &core.routes.bounds, near, core.limits.fan_out_max);
+    let mut found = Found::default();
+    loop {
+        let (parts, is_last) = match waves.next(&found) {
+            Wave::Ask { parts, is_last } => (parts, is_last),
+            Wave::Done(ranges) => return Some((found, ranges)),
+        };
+        let within_m = found.distance_m_max(near);
         // A silent shard must leave time for the others, if there are any.
-        let share = if left.heap.is_empty() { 1 } else { 2 };
+        let share = if is_last { 1 } else { 2 };
         let deadline = &core.deadline(deadline.remaining() / share);
         let router = Router { core, read: &near.read, deadline };
         let count = parts.len();
@@ -266,7 +347,6 @@ async fn search(core: &Core, near: &Near, deadline: &Deadline) -> Option<Found> 
                 }
             }
         }
-        wave = wave_after(wave);
     }
 }
 
@@ -309,7 +389,11 @@ pub(super) fn pose(place: &Place) -> Pose {
 
 /// Puts more neighbours in, and keeps the `k` nearest.
 fn merge(best: &mut Vec<(f64, Arc<Anchor>)>, more: Vec<(f64, Arc<Anchor>)>, k: usize) {
-    best.extend(more);
+    if best.is_empty() {
+        *best = more;
+    } else {
+        best.extend(more);
+    }
     best.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.id.cmp(&b.1.id)));
     best.truncate(k);
 }
@@ -399,6 +483,60 @@ mod tests {
             }
             let in_reach = exact.iter().filter(|(bound_m, _)| *bound_m <= within_m);
             assert_eq!(taken, in_reach.map(|(_, start)| *start).collect::<Vec<_>>(), "{within_m}");
+        }
+    }
+
+    /// The shards of each wave of a search whose first answer has its k-th anchor at `found_m`, and
+    /// whether any bounds were needed.
+    fn waves_of(table: &RouteTable, near: &Near, found_m: f64) -> (Vec<Vec<Key>>, bool) {
+        let bounds = KnownBounds::default();
+        let mut waves = Waves::new(table, &bounds, near, 16);
+        let (mut found, mut all) = (Found::default(), Vec::new());
+        while let Wave::Ask { parts, .. } = waves.next(&found) {
+            all.push(parts.iter().map(Part::start).collect());
+            found.anchors = vec![(found_m, anchor(0))];
+        }
+        (all, waves.left.is_some())
+    }
+
+    #[test]
+    fn a_search_asks_every_shard_in_reach_once_and_needs_no_bounds_inside_one() {
+        let account = AccountNumber(1);
+        let place = |latitude_deg| Place::Geo(GeoPoint::new(latitude_deg, 2.3, 0.0).unwrap());
+        let key = |latitude_deg| {
+            AnchorId::derive(account, &pose(&place(latitude_deg)), RequestId(1), 0, 0).key()
+        };
+        let mut cuts = [Key(0), key(48.8), key(48.9), key(-30.0), Key(u128::MAX)];
+        cuts.sort();
+        let table = RouteTable::new((1..).zip(cuts.windows(2)).map(|(id, cut)| {
+            let range = KeyRange { start: cut[0], end: Some(cut[1]) };
+            let (class, nodes) = (anchorhold_model::ClassId(1), [anchorhold_model::NodeId(1)]);
+            Arc::new(ShardDescriptor::found(ShardId(id), range, class, &nodes))
+        }));
+        let near = |latitude_deg| Near {
+            account,
+            place: place(latitude_deg),
+            k: 1,
+            radius: None,
+            filter: FilterSpec::default(),
+            read: crate::coordinator::linearizable(),
+            horizontal: None,
+        };
+        let home = table.of_key(key(10.0)).unwrap().range.start;
+        assert_eq!(waves_of(&table, &near(10.0), 50.0), (vec![vec![home]], false));
+        assert_eq!(waves_of(&table, &near(48.8), 50.0).0[0].len(), 2, "on a border");
+        let (bounds, keys) = (KnownBounds::default(), KeyRange::of_account(account));
+        for step in 0..120 {
+            let near = near(48.79 + 0.001 * f64::from(step));
+            for found_m in [0.0, 150.0, 2e3, 2e4, 2e7] {
+                let asked = waves_of(&table, &near, found_m).0.concat();
+                for shard in table.iter() {
+                    let bounds = bounds.exact(account, shard.range.intersect(&keys));
+                    let is_in_reach = bounds.lower_bound_m(&pose(&near.place)) <= found_m;
+                    let times = asked.iter().filter(|start| **start == shard.range.start).count();
+                    assert!((usize::from(is_in_reach)..=1).contains(&times), "{near:?} {found_m}");
+                }
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use crate::protocol::{Level, Read, Seen, Served, ShardError};
 const ROUTINGS_MAX: usize = 8;
 
 /// A shard, and the positions of the items of a request that go to it.
-pub(super) type Lot = (Arc<ShardDescriptor>, Vec<usize>);
+type Lot = (Arc<ShardDescriptor>, Vec<usize>);
 
 /// A shard's reply and who served it, or what the client is told instead.
 type Answer<R> = Result<(<R as ShardRead>::Reply, Served), Failure>;
@@ -150,7 +150,7 @@ pub(super) fn keeps_changing() -> Failure {
 }
 
 /// Groups positions by the shard that owns their key. Also returns those that no shard owns.
-pub(super) fn group(
+fn group(
     core: &Core,
     positions: &[usize],
     key: impl Fn(usize) -> Key,

@@ -18,6 +18,7 @@ use anchorhold_proto::convert::HorizontalSpec;
 use anchorhold_storage::StateError;
 
 use super::forest::{Forest, Point, Snapshot};
+use super::projections::{ProjectionBuild, Projections, Scanned};
 use super::radio::{self, RadioIndex, RadioTags};
 use super::{Frame, Source};
 
@@ -25,6 +26,7 @@ use super::{Frame, Source};
 pub struct Contents {
     config: ForestConfig,
     forests: BTreeMap<Frame, Forest>,
+    projections: Projections,
     expiries: Expiries,
     /// Of all stored rows, expired ones included. Empty until the index is built.
     pub(super) radio: RadioIndex,
@@ -53,6 +55,10 @@ impl Inherited {
         Self { range: KeyRange::FULL, snapshot }
     }
 
+    fn has_projections(&self) -> bool {
+        self.snapshot.projections.is_some()
+    }
+
     /// The same for the keys of a range only.
     pub fn within(&self, range: &KeyRange) -> Self {
         Self { range: self.range.intersect(range), snapshot: self.snapshot.clone() }
@@ -71,6 +77,11 @@ pub struct View {
 }
 
 impl View {
+    /// Whether a horizontal search of it is fast, and breaks ties as brute force does.
+    pub(crate) fn has_projections(&self) -> bool {
+        self.snapshots.iter().all(Inherited::has_projections)
+    }
+
     /// The nearest anchors that pass, nearest first, ties by id.
     ///
     /// # Errors
@@ -101,7 +112,7 @@ impl View {
         let band = horizontal.filter(|horizontal| horizontal.has_band());
         let mut found = Vec::new();
         for Inherited { range, snapshot } in &self.snapshots {
-            let Snapshot { positions, projections } = snapshot;
+            let positions = &snapshot.positions;
             let mut passes = |id: AnchorId| {
                 let is_in = |band: &HorizontalSpec| {
                     positions.position(id).is_some_and(|at| band.may_be_in_band(self.space, at))
@@ -109,7 +120,8 @@ impl View {
                 let is_current = range.contains_id(id) && !self.changed.contains_key(&id);
                 is_current && filter(id, &|| band.is_none_or(is_in))
             };
-            let searched = if horizontal.is_some() { projections } else { positions };
+            let projections = horizontal.map(|_| snapshot.projections(self.space)).transpose()?;
+            let searched = projections.as_ref().unwrap_or(positions);
             found.extend(searched.nearest(center, k, Some(distance_m_max), &mut passes)?);
         }
         if self.changed.is_empty() && self.snapshots.len() <= 1 {
@@ -117,7 +129,7 @@ impl View {
         }
         let moved = self.changed.iter().filter_map(|(id, point)| {
             let point = (*point)?;
-            let at = if horizontal.is_some() { point.projection } else { point.position };
+            let at = if horizontal.is_some() { point.projection? } else { point.position };
             let is_in = band.is_none_or(|band| band.may_be_in_band(self.space, point.position));
             is_in.then(|| Neighbor { item: *id, distance_m: at.distance_m(center) })
         });
@@ -160,6 +172,7 @@ pub struct SweepRules {
 /// What a scan of the records found.
 pub struct Loaded {
     forests: BTreeMap<Frame, Forest>,
+    is_projected: bool,
     expiries: Expiries,
     radio: RadioIndex,
     operations: Vec<KeptOperation>,
@@ -196,6 +209,7 @@ impl Contents {
         Self {
             config,
             forests: BTreeMap::new(),
+            projections: Projections::Unused,
             expiries: Expiries::default(),
             radio: RadioIndex::default(),
             operations: VecDeque::new(),
@@ -208,7 +222,9 @@ impl Contents {
     /// An index whose records are still to be scanned, and that searches what the shard had before
     /// its split until then.
     pub fn inheriting(config: ForestConfig, inherited: Inheritance) -> Self {
-        Self { inherited, ..Self::building(config) }
+        let is_projected = inherited.values().flatten().any(Inherited::has_projections);
+        let projections = if is_projected { Projections::Wanted } else { Projections::Unused };
+        Self { inherited, projections, ..Self::building(config) }
     }
 
     /// Whether the records are still to be scanned.
@@ -255,15 +271,18 @@ impl Contents {
     pub fn absorb(&mut self, changes: &Changes) -> Vec<FrameMerge> {
         self.absorb_operations(changes);
         if let Some(pending) = &mut self.pending {
+            // With projections: a search may still ask for them.
+            let place = |anchor: &Anchor| Place::of(anchor, true);
             let places = changes.anchors.iter();
-            pending.extend(places.map(|(id, anchor)| (*id, anchor.as_deref().map(Place::of))));
+            pending.extend(places.map(|(id, anchor)| (*id, anchor.as_deref().map(place))));
             return Vec::new();
         }
         let shard_time = changes.shard.shard_time;
         let mut touched = BTreeSet::new();
+        let is_projected = self.uses_projections();
         for (id, anchor) in &changes.anchors {
             touched.extend(Frame::of(*id));
-            self.set(*id, anchor.as_deref().map(Place::of), shard_time);
+            self.set(*id, anchor.as_deref().map(|it| Place::of(it, is_projected)), shard_time);
         }
         touched.extend(self.hide_expired(shard_time));
         touched.into_iter().filter_map(|frame| self.next_merge(frame)).collect()
@@ -274,6 +293,8 @@ impl Contents {
         // Built twice: the changes since the first time are not in what the second one saw.
         let Some(pending) = self.pending.take() else { return };
         self.forests = loaded.forests;
+        self.projections =
+            if loaded.is_projected { Projections::Built } else { Projections::Unused };
         self.expiries = loaded.expiries;
         self.radio = loaded.radio;
         // Entries that were applied during the scan are newer than what it saw, or the same.
@@ -289,6 +310,32 @@ impl Contents {
         }
         self.hide_expired(shard_time);
         self.inherited = Inheritance::default();
+    }
+
+    /// Whether a horizontal search has asked for projections.
+    pub(super) fn uses_projections(&self) -> bool {
+        self.projections.is_used()
+    }
+
+    /// Whether all that can be searched now has projections.
+    pub(super) fn has_projections(&self) -> bool {
+        if self.is_building() {
+            return self.inherited.values().flatten().all(Inherited::has_projections);
+        }
+        matches!(self.projections, Projections::Built)
+    }
+
+    /// Asks for projections. Returns their build, unless it has begun before or is part of the index's own.
+    pub(super) fn request_projections(&mut self) -> Option<ProjectionBuild> {
+        if self.is_building() {
+            self.projections = Projections::Wanted;
+        }
+        self.projections.begin(self.config, &self.forests)
+    }
+
+    /// Ends a build of projections; false if it has failed.
+    pub(super) fn finish_projections(&mut self, scanned: Option<Scanned>) -> bool {
+        self.projections.finish(self.config, scanned, &mut self.forests)
     }
 
     /// Puts a merged tree in. Returns the next merge of that forest.
@@ -404,8 +451,10 @@ impl Contents {
         let visible = expire_time.is_none_or(|expire_time| shard_time < expire_time);
         match place {
             Some(place) if visible => {
+                self.projections.note(id, place.point.projection);
+                let is_projected = matches!(self.projections, Projections::Built);
                 let forests = self.forests.entry(frame);
-                let forest = forests.or_insert_with(|| Forest::new(self.config));
+                let forest = forests.or_insert_with(|| Forest::new(self.config, is_projected));
                 if let Err(error) = forest.upsert(id, place.point) {
                     // Positions are checked before they are stored: only a bug gets here.
                     tracing::error!(%error, "a stored position cannot be indexed");
@@ -416,6 +465,7 @@ impl Contents {
     }
 
     fn remove_point(&mut self, frame: Frame, id: AnchorId) {
+        self.projections.note(id, None);
         if let Some(forest) = self.forests.get_mut(&frame) {
             forest.remove(id);
             if forest.is_empty() {
@@ -448,13 +498,23 @@ impl Loaded {
     /// # Errors
     /// If they cannot be read.
     pub fn scan(source: &dyn Source, config: ForestConfig) -> Result<Self, StateError> {
+        Self::scan_with(source, config, true)
+    }
+
+    /// As [`Self::scan`], with or without projections.
+    pub(super) fn scan_with(
+        source: &dyn Source,
+        config: ForestConfig,
+        is_projected: bool,
+    ) -> Result<Self, StateError> {
         let mut points: BTreeMap<Frame, Vec<(AnchorId, Point)>> = BTreeMap::new();
         let mut expiries = Expiries::default();
         let (mut radio, mut operations) = (RadioIndex::default(), Vec::new());
         source.scan(
             &mut |anchor| {
                 if let Some(frame) = Frame::of(anchor.id) {
-                    points.entry(frame).or_default().push((anchor.id, Point::of(&anchor.pose)));
+                    let point = Point::of(&anchor.pose, is_projected);
+                    points.entry(frame).or_default().push((anchor.id, point));
                     expiries.set(anchor.id, anchor.expire_time);
                     radio.set(anchor.id.key(), radio::tags_of(&anchor));
                 }
@@ -467,13 +527,13 @@ impl Loaded {
                 .map_err(|error| StateError::Damaged { reason: error.to_string() })?;
             forests.insert(frame, forest);
         }
-        Ok(Self { forests, expiries, radio, operations })
+        Ok(Self { forests, is_projected, expiries, radio, operations })
     }
 }
 
 impl Place {
-    fn of(anchor: &Anchor) -> Self {
-        let (point, radio) = (Point::of(&anchor.pose), radio::tags_of(anchor));
+    fn of(anchor: &Anchor, is_projected: bool) -> Self {
+        let (point, radio) = (Point::of(&anchor.pose, is_projected), radio::tags_of(anchor));
         Self { point, radio, expire_time: anchor.expire_time }
     }
 }

@@ -1,63 +1,71 @@
-//! The two k-d forests of one account's anchors in one space.
+//! The k-d forests of one account's anchors in one space.
 //!
-//! One holds the positions, the other their projections onto the ellipsoid (onto the x-y plane in a
-//! local space). The first cannot serve horizontal searches: a ball that covers all heights holds a
-//! whole city. Invariant: both hold the same anchors.
+//! One holds the positions. A second one, for shards that are searched horizontally, holds their
+//! projections onto the ellipsoid (onto the x-y plane in a local space). The first cannot serve those
+//! searches: a ball that covers all heights holds a whole city. Invariant: both hold the same anchors.
 
-use anchorhold_geometry::Ecef;
+use anchorhold_geometry::{Ecef, GeoPoint};
 use anchorhold_localization::{
     ForestConfig, MergeJob, MergedTree, PositionError, PositionIndex, PositionSnapshot,
 };
-use anchorhold_model::{AnchorId, Pose};
+use anchorhold_model::{AnchorId, Pose, Space};
 
 /// Where an anchor is indexed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Point {
     pub(super) position: Ecef,
-    pub(super) projection: Ecef,
+    /// `None` if no forest of projections needs it.
+    pub(super) projection: Option<Ecef>,
 }
 
 impl Point {
-    pub(super) fn of(pose: &Pose) -> Self {
-        Self { position: pose.position(), projection: pose.projection() }
+    pub(super) fn of(pose: &Pose, is_projected: bool) -> Self {
+        Self { position: pose.position(), projection: is_projected.then(|| pose.projection()) }
     }
 }
 
 pub(super) struct Forest {
     positions: PositionIndex<AnchorId>,
-    projections: PositionIndex<AnchorId>,
+    pub(super) projections: Option<PositionIndex<AnchorId>>,
 }
 
 /// A [`Forest`] at one moment.
 #[derive(Clone)]
 pub(super) struct Snapshot {
     pub(super) positions: PositionSnapshot<AnchorId>,
-    pub(super) projections: PositionSnapshot<AnchorId>,
+    pub(super) projections: Option<PositionSnapshot<AnchorId>>,
 }
 
 impl Forest {
-    pub(super) fn new(config: ForestConfig) -> Self {
-        Self { positions: PositionIndex::new(config), projections: PositionIndex::new(config) }
+    pub(super) fn new(config: ForestConfig, is_projected: bool) -> Self {
+        let projections = is_projected.then(|| PositionIndex::new(config));
+        Self { positions: PositionIndex::new(config), projections }
     }
 
+    /// With projections if all points have one.
     pub(super) fn from_points(
         config: ForestConfig,
         points: Vec<(AnchorId, Point)>,
     ) -> Result<Self, PositionError> {
-        let positions = points.iter().map(|(id, point)| (*id, point.position)).collect();
+        let projections: Option<Vec<_>> =
+            points.iter().map(|(id, point)| Some((*id, point.projection?))).collect();
+        let projections = projections.map(|all| PositionIndex::from_points(config, all));
+        let positions = points.into_iter().map(|(id, point)| (id, point.position)).collect();
         let positions = PositionIndex::from_points(config, positions)?;
-        let projections = points.into_iter().map(|(id, point)| (id, point.projection)).collect();
-        Ok(Self { positions, projections: PositionIndex::from_points(config, projections)? })
+        Ok(Self { positions, projections: projections.transpose()? })
     }
 
     pub(super) fn upsert(&mut self, id: AnchorId, point: Point) -> Result<(), PositionError> {
         self.positions.upsert(id, point.position)?;
-        self.projections.upsert(id, point.projection)
+        let both = self.projections.as_mut().zip(point.projection);
+        both.map_or(Ok(()), |(projections, projection)| projections.upsert(id, projection))
     }
 
     pub(super) fn remove(&mut self, id: AnchorId) {
         self.positions.remove(id);
-        self.projections.remove(id);
+        if let Some(projections) = &mut self.projections {
+            projections.remove(id);
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -69,25 +77,45 @@ impl Forest {
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
-        Snapshot { positions: self.positions.snapshot(), projections: self.projections.snapshot() }
+        let projections = self.projections.as_ref().map(PositionIndex::snapshot);
+        Snapshot { positions: self.positions.snapshot(), projections }
     }
 
     /// The next merge that either forest needs.
     pub(super) fn maintain(&mut self) -> Option<MergeJob<AnchorId>> {
-        self.positions.maintain().or_else(|| self.projections.maintain())
+        self.positions.maintain().or_else(|| self.projections.as_mut()?.maintain())
     }
 
     pub(super) fn install(&mut self, merged: MergedTree<AnchorId>) {
-        let is_positions = self.positions.awaits(&merged);
-        let forest = if is_positions { &mut self.positions } else { &mut self.projections };
-        forest.install(merged);
+        let projections = self.projections.as_mut().filter(|forest| forest.awaits(&merged));
+        projections.unwrap_or(&mut self.positions).install(merged);
     }
 }
 
 impl Snapshot {
     pub(super) fn points(&self) -> impl Iterator<Item = (AnchorId, Point)> + '_ {
-        self.positions.iter().filter_map(|(id, position)| {
-            Some((id, Point { position, projection: self.projections.position(id)? }))
+        self.positions.iter().map(|(id, position)| {
+            let projection = self.projections.as_ref().and_then(|all| all.position(id));
+            (id, Point { position, projection })
         })
+    }
+
+    /// Its projections. If it has none they are derived from the positions, which is slow and rounds
+    /// differently for each height.
+    pub(super) fn projections(
+        &self,
+        space: Space,
+    ) -> Result<PositionSnapshot<AnchorId>, PositionError> {
+        if let Some(projections) = &self.projections {
+            return Ok(projections.clone());
+        }
+        let project = |position: Ecef| match (space, position.xyz_m()) {
+            (Space::Local(_), [x_m, y_m, _]) => Ecef::new([x_m, y_m, 0.0]),
+            (Space::Earth, _) => {
+                GeoPoint::from_ecef(position).map_or(position, |at| at.on_ellipsoid().to_ecef())
+            }
+        };
+        let points = self.positions.iter().map(|(id, position)| (id, project(position)));
+        Ok(PositionIndex::from_points(ForestConfig::default(), points.collect())?.snapshot())
     }
 }

@@ -1,3 +1,5 @@
+mod horizontal;
+
 use std::collections::BTreeMap;
 use std::sync::mpsc;
 

@@ -1,11 +1,13 @@
-//! Decoded landmark maps, least recently used first out.
+//! Decoded landmark maps and their samples, least recently used first out.
+//!
+//! Samples are queued apart, and may take half of the room: the maps that pass through would push them out.
 //!
 //! The key is the hash of a map's content, which its anchor's row names: an entry is never stale, and
 //! nothing has to be invalidated when a map changes or a shard moves.
 
 use std::sync::Arc;
 
-use anchorhold_localization::{Gravity, PreparedMap};
+use anchorhold_localization::{Gravity, MapSample, PreparedMap};
 use anchorhold_model::{FeatureMap, FeatureMapSummary};
 use anchorhold_proto::FieldError;
 use anchorhold_proto::convert::landmark_map_from_wire;
@@ -26,20 +28,67 @@ pub(super) struct MapCache {
 }
 
 struct Held {
-    maps: LruCache<[u8; 32], Arc<CachedMap>>,
+    maps: Queue<CachedMap>,
+    samples: Queue<MapSample>,
+}
+
+struct Queue<T> {
+    /// Each with its bytes.
+    entries: LruCache<[u8; 32], (Arc<T>, usize)>,
     bytes: usize,
+}
+
+impl<T> Queue<T> {
+    fn new() -> Self {
+        Self { entries: LruCache::unbounded(), bytes: 0 }
+    }
+
+    fn get(&mut self, summary: &FeatureMapSummary) -> Option<Arc<T>> {
+        self.entries.get(&summary.sha256).map(|(entry, _)| Arc::clone(entry))
+    }
+
+    fn put(&mut self, summary: &FeatureMapSummary, entry: &Arc<T>, bytes: usize) {
+        let replaced = self.entries.put(summary.sha256, (Arc::clone(entry), bytes));
+        self.bytes = self.bytes + bytes - replaced.map_or(0, |(_, bytes)| bytes);
+    }
+
+    fn drop_oldest(&mut self) {
+        self.bytes -= self.entries.pop_lru().map_or(0, |(_, (_, bytes))| bytes);
+    }
+}
+
+impl Held {
+    fn bytes(&self) -> usize {
+        self.maps.bytes + self.samples.bytes
+    }
+
+    fn evict(&mut self, bytes_max: usize) {
+        while bytes_max < self.bytes() {
+            if bytes_max / 2 < self.samples.bytes {
+                self.samples.drop_oldest();
+            } else {
+                self.maps.drop_oldest();
+            }
+        }
+        gauge!(name::MAP_CACHE_BYTES).set(self.bytes() as f64);
+    }
 }
 
 impl MapCache {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, held: Mutex::new(Held { maps: LruCache::unbounded(), bytes: 0 }) }
+        Self { bytes_max, held: Mutex::new(Held { maps: Queue::new(), samples: Queue::new() }) }
     }
 
     pub(super) fn get(&self, summary: &FeatureMapSummary) -> Option<Arc<CachedMap>> {
-        let found = self.held.lock().maps.get(&summary.sha256).cloned();
-        let result = if found.is_some() { "hit" } else { "miss" };
-        counter!(name::MAP_CACHE_LOOKUPS_TOTAL, "result" => result).increment(1);
+        let found = self.held.lock().maps.get(summary);
+        count_lookup(if found.is_some() { "hit" } else { "miss" });
         found
+    }
+
+    /// A miss is not counted: the map is looked up next.
+    pub(super) fn sample(&self, summary: &FeatureMapSummary) -> Option<Arc<MapSample>> {
+        let found = self.held.lock().samples.get(summary);
+        found.inspect(|_| count_lookup("hit"))
     }
 
     /// Decodes a map, and keeps it as long as there is room.
@@ -47,17 +96,27 @@ impl MapCache {
         let (map, gravity) = landmark_map_from_wire(stored.content())?;
         let decoded = Arc::new(CachedMap { map: PreparedMap::new(map), gravity });
         let mut held = self.held.lock();
-        let replaced = held.maps.put(stored.summary().sha256, Arc::clone(&decoded));
-        held.bytes += decoded.map.size_bytes();
-        held.bytes -= replaced.map_or(0, |old| old.map.size_bytes());
-        while self.bytes_max < held.bytes
-            && let Some((_, oldest)) = held.maps.pop_lru()
-        {
-            held.bytes -= oldest.map.size_bytes();
-        }
-        gauge!(name::MAP_CACHE_BYTES).set(held.bytes as f64);
+        held.maps.put(&stored.summary(), &decoded, decoded.map.size_bytes());
+        held.evict(self.bytes_max);
         Ok(decoded)
     }
+
+    /// Takes the sample of a map, and keeps it as long as there is room.
+    pub(super) fn insert_sample(
+        &self,
+        summary: &FeatureMapSummary,
+        map: &PreparedMap,
+    ) -> Arc<MapSample> {
+        let sample = Arc::new(MapSample::of(map));
+        let mut held = self.held.lock();
+        held.samples.put(summary, &sample, sample.size_bytes());
+        held.evict(self.bytes_max);
+        sample
+    }
+}
+
+fn count_lookup(result: &'static str) {
+    counter!(name::MAP_CACHE_LOOKUPS_TOTAL, "result" => result).increment(1);
 }
 
 #[cfg(test)]
@@ -67,13 +126,31 @@ mod tests {
 
     use super::*;
 
+    fn stored(seed: u64) -> FeatureMap {
+        let recipe = Recipe::new("PINHOLE 640 480 500 500 320 240".parse().unwrap());
+        let wire = landmark_map_to_wire(&recipe.scene(seed).unwrap().map, None);
+        FeatureMap::new(wire.format, &wire.content)
+    }
+
+    #[test]
+    fn samples_outlast_their_maps_and_take_half_of_the_room_at_most() {
+        let maps = Vec::from_iter((0..20).map(stored));
+        let first = MapCache::new(0).insert(&maps[0]).unwrap();
+        let (map_bytes, sample_bytes) =
+            (first.map.size_bytes(), MapSample::of(&first.map).size_bytes());
+        let cache = MapCache::new(2 * map_bytes);
+        for map in &maps {
+            cache.insert_sample(&map.summary(), &cache.insert(map).unwrap().map);
+            assert!(cache.held.lock().bytes() <= 2 * map_bytes);
+        }
+        let samples = maps.iter().filter_map(|map| cache.sample(&map.summary())).count();
+        assert_eq!(samples, maps.len().min(map_bytes / sample_bytes));
+        assert_eq!(maps.iter().filter_map(|map| cache.get(&map.summary())).count(), 1);
+    }
+
     #[test]
     fn the_least_recently_used_map_makes_room() {
-        let recipe = Recipe::new("PINHOLE 640 480 500 500 320 240".parse().unwrap());
-        let [first, second, third] = [1, 2, 3].map(|seed| {
-            let wire = landmark_map_to_wire(&recipe.scene(seed).unwrap().map, None);
-            FeatureMap::new(wire.format, &wire.content)
-        });
+        let [first, second, third] = [1, 2, 3].map(stored);
         let bytes = MapCache::new(0).insert(&first).unwrap().map.size_bytes();
         let cache = MapCache::new(2 * bytes);
         for map in [&first, &second, &second] {
@@ -82,6 +159,6 @@ mod tests {
         assert!(cache.get(&first.summary()).is_some());
         cache.insert(&third).unwrap();
         let is_held = [first, second, third].map(|map| cache.get(&map.summary()).is_some());
-        assert_eq!((is_held, cache.held.lock().bytes), ([true, false, true], 2 * bytes));
+        assert_eq!((is_held, cache.held.lock().bytes()), ([true, false, true], 2 * bytes));
     }
 }

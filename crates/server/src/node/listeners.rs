@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use anchorhold_consensus::{Clock, Listener, Offload, Replica};
 use anchorhold_localization::ForestConfig;
-use anchorhold_model::{AnchorChange, Changes, ShardId, ShardState};
+use anchorhold_model::apply::Applied;
+use anchorhold_model::{Changes, ShardId, ShardState};
 
 use crate::config::Limits;
 use crate::index::Indexes;
@@ -32,8 +33,8 @@ impl Listener for Listeners {
         self.indexes.opened(replica);
     }
 
-    fn journaled(&self, before: &ShardState, changes: &Changes, journal: &[AnchorChange]) {
-        self.histories.append(before, changes, journal);
+    fn encoded(&self, before: &ShardState, applied: &Applied) {
+        self.histories.append(before, applied);
     }
 
     fn applied(&self, shard: ShardId, changes: &Changes) {

@@ -22,7 +22,7 @@ use crate::deadline::Deadline;
 use crate::protocol::{
     self, Level, NodeReply, NodeRequest, Read, ShardCall, ShardError, ShardReply, ShardRequest,
 };
-use crate::shard::millis;
+use crate::shard::{affinity, millis};
 use crate::telemetry::name;
 
 /// How long one try may take before another node is asked, at most.
@@ -71,21 +71,23 @@ impl Core {
         request: ShardRequest,
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
-        ask_boxed(self, shard, request, deadline).await
+        ask_boxed(self, shard, &request, deadline).await
     }
 }
 
-/// Not `async`, so that the future is compiled once, here, and not in each module that awaits it.
+/// [`Core::ask`] for a caller that keeps its request. Not `async`, so that the future is compiled once,
+/// here, and not in each module that awaits it.
 #[inline(never)]
-fn ask_boxed<'a>(
+pub(crate) fn ask_boxed<'a>(
     core: &'a Core,
     shard: &'a ShardDescriptor,
-    request: ShardRequest,
+    request: &'a ShardRequest,
     deadline: &'a Deadline,
 ) -> BoxFuture<'a, Result<ShardReply, ShardError>> {
     Box::pin(async move {
         let begun = core.clock.monotonic();
-        let answer = Dispatch { core, shard, request: &request, deadline }.run().await;
+        let (preferred, _forwarded) = affinity::preferred(core, shard, request).unzip();
+        let answer = Dispatch { core, shard, request, deadline, preferred }.run().await;
         let now = core.clock.monotonic();
         let outcome = match &answer {
             // The caller routes anew, and its client sees no error.
@@ -117,11 +119,13 @@ struct Dispatch<'a> {
     shard: &'a ShardDescriptor,
     request: &'a ShardRequest,
     deadline: &'a Deadline,
+    /// Asked before the replica here.
+    preferred: Option<NodeId>,
 }
 
 impl Dispatch<'_> {
     async fn run(self) -> Result<ShardReply, ShardError> {
-        let Self { core, shard, request, deadline } = self;
+        let Self { core, shard, request, deadline, .. } = self;
         let mut tries = Tries::default();
         while !deadline.has_passed() && !tries.is_region_down {
             let Some(node) = self.choose(&tries.failed) else {
@@ -202,7 +206,7 @@ impl Dispatch<'_> {
     /// # Errors
     /// `Busy` for a photo that no replica had room for: another round would only add to their load.
     async fn end_round(self, tries: &mut Tries) -> Result<(), ShardError> {
-        let Self { core, shard, request, deadline } = self;
+        let Self { core, shard, request, deadline, .. } = self;
         if tries.is_busy && matches!(request, ShardRequest::Localize(_)) {
             return Err(ShardError::Busy);
         }
@@ -263,7 +267,7 @@ impl Dispatch<'_> {
             // Nearly every read ends at the first of these: the others are looked up only then.
             let here = here.filter(|replica| replica.has_begun());
             let here = here.map(|_| core.place.node).filter(open);
-            here.or_else(|| {
+            self.preferred.filter(open).or(here).or_else(|| {
                 read_order(&core.catalog(), &core.place, shard, known()).into_iter().find(open)
             })
         }

@@ -13,7 +13,7 @@ use super::{Routed, region};
 use crate::core::Core;
 use crate::core::scan_limiter::ScanPlace;
 use crate::deadline::Deadline;
-use crate::index::Frame;
+use crate::index::{Frame, Indexes, ShardIndex};
 use crate::protocol::{
     Level, ListQuery, NearestQuery, Read, ShardCall, ShardError, ShardReply, ShardRequest,
 };
@@ -151,7 +151,7 @@ impl Core {
                 let mut result = Ok((Vec::new(), None));
                 self.offload.in_place(&mut || {
                     let picked = match &index {
-                        Some(index) => region::pick(replica, index, query, sight),
+                        Some(index) => region::pick(replica, &self.indexes, index, query, sight),
                         None => Ok(None),
                     };
                     result = match picked {
@@ -186,10 +186,8 @@ impl Core {
             let view = self.view(replica, &query.read, routed, &begin_by).await?;
             let viewed = self.clock.monotonic();
             let index = self.indexes.shard(replica.shard_id()).ok_or(ShardError::Behind)?;
-            let (revision, shard_time) = (view.shard.revision, view.shard.shard_time);
             searches += 1;
-            let wait_max = if index.is_ready() { Duration::MAX } else { INDEX_BUILD_WAIT };
-            if !index.reach(revision, shard_time, begin_by.remaining().min(wait_max)).await {
+            if !reach(&self.indexes, &index, &view.shard, query, &begin_by).await {
                 if index.has_ended() && searches < SEARCHES_MAX {
                     continue; // The next one is there already.
                 }
@@ -369,6 +367,20 @@ impl Core {
     }
 }
 
+/// Waits until an index has seen a state and can serve a query. Only briefly for one that is being built.
+async fn reach(
+    indexes: &Indexes,
+    index: &Arc<ShardIndex>,
+    state: &ShardState,
+    query: &NearestQuery,
+    deadline: &Deadline,
+) -> bool {
+    let build_wait = || deadline.remaining().min(INDEX_BUILD_WAIT);
+    let wait = if index.is_ready() { deadline.remaining() } else { build_wait() };
+    index.reach(state.revision, state.shard_time, wait).await
+        && (query.horizontal.is_none() || indexes.reach_projections(index, build_wait()).await)
+}
+
 /// Whether a state that may be so stale will do.
 pub(super) fn is_fresh(level: Level, staleness: Option<Duration>) -> bool {
     match level {
@@ -399,7 +411,7 @@ type Ranked = Vec<(f64, Arc<Anchor>)>;
 /// takes them where it meets them, if nobody who was left out was nearer when the index was searched.
 fn search(
     replica: &Replica,
-    index: &crate::index::ShardIndex,
+    index: &ShardIndex,
     query: &NearestQuery,
     wanted: usize,
     sight: &mut Sight,
@@ -411,8 +423,11 @@ fn search(
     // The index that a split's sides share for a moment does not hide what expires meanwhile.
     let looks_at_all = index.is_inheriting();
     let shard_time = sight.shard_time;
-    let neighbors = index
-        .view(frame)
+    let view = index.view(frame);
+    if query.horizontal.is_some() && !view.has_projections() {
+        return Ok(None); // It was built just now, without them.
+    }
+    let neighbors = view
         .search(
             query.position,
             query.horizontal.as_ref(),

@@ -155,6 +155,40 @@ async fn a_photo_is_found_in_its_own_map_and_misses_say_why() {
     account.cluster.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn among_many_maps_the_answer_is_the_same_whatever_is_cached_and_whichever_node_is_down() {
+    let cluster = Cluster::start_with(3, |config: &mut NodeConfig| {
+        config.limits.deadline_ms_default = 60_000;
+        // All samples, and a third of the maps.
+        config.limits.map_cache_bytes_max = 1_200_000;
+    })
+    .await;
+    let key = cluster.account("one", 1).await;
+    let mut account = Account { cluster, key };
+    let recipe = Recipe { landmarks: 100, outliers: 20, clutter: 100, ..recipe() };
+    let scenes: Vec<Scene> = (0..70).map(|seed| recipe.scene(seed).unwrap()).collect();
+    let create = |scene: &Scene| account.create(47.0, Some(landmark_map_to_wire(&scene.map, None)));
+    let ids = futures::future::join_all(scenes.iter().map(create)).await;
+    let request =
+        request(&scenes[41], Prior::Position(v1::PositionPrior::on_earth(47.0, 8.5, 20.0)));
+    let first = account.localize(0, request.clone()).await.unwrap();
+    assert_eq!((found(&first), first.candidates), (vec![ids[41].as_str()], 70));
+    let ask = async |account: &Account, node| {
+        let response = account.localize(node, request.clone()).await.unwrap();
+        assert_eq!((&response.anchors, &response.misses), (&first.anchors, &first.misses));
+    };
+    for node in 0..3 {
+        ask(&account, node).await;
+    }
+    // Whichever replica is preferred, each node is stopped once.
+    for node in 0..3 {
+        account.cluster.stop(node).await;
+        ask(&account, (node + 1) % 3).await;
+        account.cluster.restart(node).await;
+    }
+    account.cluster.stop_all().await;
+}
+
 /// The Raft term of every replica.
 fn terms(cluster: &Cluster) -> Vec<u64> {
     let reports = cluster.nodes.iter().flatten().map(|node| node.core().report());

@@ -184,6 +184,26 @@ async fn a_region_holds_what_brute_force_finds_whether_the_index_or_a_scan_serve
         assert_eq!(list(&cluster, &key, sphere, page_size).await, expected, "{radius_m} m");
     }
 
+    // The first listing is a scan, which lets the horizontal index be built.
+    for (half_deg, height_m_max) in [(0.004, None), (0.004, Some(20.0)), (0.0, None), (1.0, None)] {
+        let (south_deg, north_deg) = (52.5 - half_deg, 52.5 + half_deg);
+        let rectangle = v1::region::Shape::GeoRectangle(v1::GeoRectangle {
+            south_deg,
+            west_deg: 13.4,
+            north_deg,
+            east_deg: 13.4 + half_deg,
+            height_m_min: None,
+            height_m_max,
+        });
+        let inside = anchors.iter().zip(&places).filter(|(_, [latitude, _, height_m])| {
+            (south_deg..=north_deg).contains(latitude) && *height_m <= height_m_max.unwrap_or(99.0)
+        });
+        let mut expected: Vec<_> = inside.map(|((id, _), _)| id.clone()).collect();
+        expected.sort();
+        assert!(!expected.is_empty());
+        assert_eq!(list(&cluster, &key, rectangle, 100).await, expected, "{half_deg}°");
+    }
+
     // More in one box than the index serves, and a few in a corner of it.
     let corners: Vec<[f64; 3]> =
         (0..1_500).map(|n| [f64::from(n % 50), f64::from(n / 50), 2.5]).collect();

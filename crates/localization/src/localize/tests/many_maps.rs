@@ -60,3 +60,31 @@ fn the_work_ends_at_whichever_check_says_stop() {
         assert!(outcomes.found.is_empty() || outcomes.found == whole.found);
     }
 }
+
+#[test]
+fn a_first_round_on_samples_gives_what_one_on_whole_maps_gives() {
+    // Some maps are smaller than a sample.
+    let case =
+        |seed: u64| Case::new(&room([40, 100, 100][usize::try_from(seed % 3).unwrap()], 0), seed);
+    let mut maps: Vec<PreparedMap> = (0..256).map(|seed| case(seed).map()).collect();
+    maps.insert(5, Case::new(&Recipe { kind: DescriptorKind::Orb, ..room(50, 0) }, 1).map());
+    let samples: Vec<MapSample> = maps.iter().map(MapSample::of).collect();
+    assert!(samples.iter().all(|sample| sample.size_bytes() < 8_300));
+    let (samples, config) = (Vec::from_iter(&samples), LocalizeConfig::default());
+    let all = candidates(&maps);
+    for (seed, found) in [(199, vec![200]), (1_000, vec![])] {
+        let query = case(seed).query();
+        let passed = preselect(&query, &samples, &|| false).unwrap();
+        assert_eq!(passed.len(), PRESELECTED_MIN + 1);
+        let loaded = Vec::from_iter(passed.iter().map(|(at, votes)| (all[*at], *votes)));
+        let mut outcomes = localize_preselected(&query, &loaded, &config, 0, &|| false);
+        outcomes.found.iter_mut().for_each(|(at, _)| *at = passed[*at].0);
+        outcomes.rejected.iter_mut().for_each(|(at, _)| *at = passed[*at].0);
+        assert_eq!(Vec::from_iter(outcomes.found.iter().map(|(at, _)| *at)), found);
+        assert_eq!(outcomes, localize_among(&query, &all, &config, 0, &|| false));
+    }
+    let query = case(1).query();
+    assert_eq!(preselect(&query, &samples[..100], &|| false).unwrap().len(), PRESELECTED_MIN + 1);
+    assert_eq!(preselect(&query, &samples[..9], &|| true).unwrap().len(), 9);
+    assert_eq!(preselect(&query, &samples, &|| true), None);
+}

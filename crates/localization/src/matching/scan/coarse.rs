@@ -1,7 +1,9 @@
 //! Compares with all RootSIFT targets at half the cost: by four directions in each cell instead
 //! of eight. The few nearest are then ranked by all 128 bins.
 
-use super::{Block, FULL_WORDS, LANES, Lowest, blocks, lowest_keys, sift_tile, target_of};
+use super::{
+    Block, FULL_WORDS, LANES, Lowest, block_count, blocks, lowest_keys, sift_tile, target_of,
+};
 use crate::matching::NearestTwo;
 use crate::matching::descriptors::{Descriptors, SIFT_BINS, squared_distance};
 
@@ -39,8 +41,8 @@ impl CoarseScan {
         probes.as_chunks().0.iter().zip(lowest).map(rank).collect()
     }
 
-    pub(in crate::matching) fn size_bytes(&self) -> usize {
-        size_of_val(self.0.as_slice())
+    pub(in crate::matching) fn size_bytes(targets: &Descriptors) -> usize {
+        block_count(targets.len()) * size_of::<Block<{ FULL_WORDS / 2 }>>()
     }
 }
 

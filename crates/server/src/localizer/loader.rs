@@ -1,0 +1,106 @@
+//! Loads the maps that a photo is compared with.
+//!
+//! Of many candidates only the samples are read, and the whole maps of those that rank best by them.
+//! Invariant: the result does not depend on what is cached.
+
+use std::sync::Arc;
+
+use anchorhold_consensus::Replica;
+use anchorhold_localization::{PRESELECTED_MIN, Query, Votes, preselect};
+use anchorhold_model::Anchor;
+use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
+use anchorhold_proto::v1;
+
+use super::map_cache::{CachedMap, MapCache};
+use super::miss;
+use crate::protocol::ShardError;
+
+/// An anchor and its decoded map, as they were at one moment.
+pub(super) type Mapped = (Arc<Anchor>, Arc<CachedMap>);
+
+pub(super) struct Loader<'a> {
+    pub(super) replica: &'a Replica,
+    pub(super) cache: &'a MapCache,
+    pub(super) should_stop: &'a dyn Fn() -> bool,
+    /// Gets one for each anchor without a usable map.
+    pub(super) misses: &'a mut Vec<v1::LocalizeMiss>,
+}
+
+impl Loader<'_> {
+    /// The maps that are worth comparing, in the order of the anchors, each with its votes so far.
+    pub(super) fn load_likeliest(
+        &mut self,
+        query: &Query,
+        anchors: &[Arc<Anchor>],
+    ) -> Result<Vec<(Mapped, Votes)>, ShardError> {
+        let mut maps = Vec::new();
+        if anchors.len() <= PRESELECTED_MIN {
+            for anchor in anchors {
+                maps.extend(self.load(anchor)?.map(|mapped| (mapped, Votes::default())));
+            }
+            return Ok(maps);
+        }
+        // Each with its map, if that had to be loaded for the sample.
+        let (mut sampled, mut samples) = (Vec::new(), Vec::new());
+        for anchor in anchors {
+            let summary = anchor.feature_map.as_ref().filter(|_| unusable(anchor).is_none());
+            if let Some(sample) = summary.and_then(|summary| self.cache.sample(summary)) {
+                samples.push(sample);
+                sampled.push((anchor, None));
+            } else if let Some(mapped) = self.load(anchor)?
+                && let Some(summary) = &mapped.0.feature_map
+            {
+                samples.push(self.cache.insert_sample(summary, &mapped.1.map));
+                sampled.push((anchor, Some(mapped)));
+            }
+        }
+        let samples = Vec::from_iter(samples.iter().map(Arc::as_ref));
+        for (at, votes) in preselect(query, &samples, self.should_stop).ok_or(ShardError::TimeUp)? {
+            let (anchor, loaded) = &mut sampled[at];
+            let mapped = if loaded.is_some() { loaded.take() } else { self.load(anchor)? };
+            maps.extend(mapped.map(|mapped| (mapped, votes)));
+        }
+        Ok(maps)
+    }
+
+    /// `None`, and a miss, if the anchor has no usable map.
+    fn load(&mut self, anchor: &Arc<Anchor>) -> Result<Option<Mapped>, ShardError> {
+        if (self.should_stop)() {
+            return Err(ShardError::TimeUp);
+        }
+        let note = |why| miss(anchor.id, v1::MissReason::NoLandmarkMap, why);
+        Ok(self.read(anchor)?.map_err(|why| self.misses.push(note(why))).ok())
+    }
+
+    /// The anchor's map, or why it has no usable one.
+    fn read(&self, anchor: &Arc<Anchor>) -> Result<Result<Mapped, String>, ShardError> {
+        if let Some(why) = unusable(anchor) {
+            return Ok(Err(why));
+        }
+        if let Some(map) = anchor.feature_map.as_ref().and_then(|summary| self.cache.get(summary)) {
+            return Ok(Ok((Arc::clone(anchor), map)));
+        }
+        let stored = self.replica.anchor_with_map(anchor.id);
+        let stored = stored.map_err(|error| ShardError::Failed { reason: error.to_string() })?;
+        let Some((anchor, Some(map))) = stored else {
+            return Ok(Err("the anchor's feature map has just been deleted".to_owned()));
+        };
+        if let Some(why) = unusable(&anchor) {
+            return Ok(Err(why));
+        }
+        // Only maps that were stored before this format was checked can fail here.
+        let invalid = |error| format!("the feature map is not a valid LandmarkMap: {error}");
+        Ok(self.cache.insert(&map).map(|map| (anchor, map)).map_err(invalid))
+    }
+}
+
+fn unusable(anchor: &Anchor) -> Option<String> {
+    match &anchor.feature_map {
+        None => Some("the anchor has no feature map".to_owned()),
+        Some(summary) if summary.format != LANDMARK_MAP_FORMAT => Some(format!(
+            "the anchor's feature map has the format {:?}, not {LANDMARK_MAP_FORMAT:?}",
+            summary.format
+        )),
+        Some(_) => None,
+    }
+}
