@@ -31,8 +31,10 @@ const ROUND: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node stays watched after the last reason for it.
 const WATCHED_FOR: Duration = Duration::from_secs(1);
-/// The most that one late tick adds to the timer lag: a single long pause is no load.
+/// The most that one late tick adds to the timer lag.
 const LAG_CAP: Duration = Duration::from_millis(250);
+/// A tick that is this late follows a pause of the process, which says nothing about its load.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// The round trip of a probe, and the peer's delays unless it runs release 0.1.0.
 type Probed = (Duration, Option<Delays>);
@@ -71,8 +73,8 @@ pub(crate) async fn keep(registry: Arc<Registry>) {
         let now = clock.monotonic();
         let elapsed = now.saturating_sub(std::mem::replace(&mut before, now));
         registry.fitness().tick(now);
-        lags.push(now, elapsed.saturating_sub(TICK + TIMER_SLACK));
-        let tick = Tick { now, elapsed, is_round: round_at <= now, timer_lag: lags.mean(LAG_CAP) };
+        let timer_lag = note_lag(&mut lags, now, elapsed);
+        let tick = Tick { now, elapsed, is_round: round_at <= now, timer_lag };
         let peers = registry.peers().all();
         if tick.is_round {
             round_at = now + ROUND;
@@ -84,6 +86,14 @@ pub(crate) async fn keep(registry: Arc<Registry>) {
             targets.entry(*node).or_default().tick(&registry, peer, tick);
         }
     }
+}
+
+/// Takes in the time since the previous tick. Returns the mean timer lag.
+fn note_lag(lags: &mut Window, now: Duration, elapsed: Duration) -> Duration {
+    if elapsed < PAUSE_MIN {
+        lags.push(now, elapsed.saturating_sub(TICK + TIMER_SLACK));
+    }
+    lags.mean(LAG_CAP)
 }
 
 /// Watches the nodes that lead an awake shard which votes here.
@@ -160,5 +170,18 @@ impl Target {
             self.round_trips.push(now, round_trip);
             self.delays = delays;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_adds_no_timer_lag_and_a_late_tick_does() {
+        let (mut lags, ms) = (Window::default(), Duration::from_millis);
+        assert_eq!(note_lag(&mut lags, ms(50), TICK), ms(0));
+        assert_eq!(note_lag(&mut lags, ms(4_050), ms(4_000)), ms(0));
+        assert_eq!(note_lag(&mut lags, ms(4_202), ms(152)), ms(50));
     }
 }
