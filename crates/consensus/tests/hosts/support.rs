@@ -22,6 +22,7 @@ use anchorhold_model::{
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{LogStore, StateStore};
 use bytes::Bytes;
+use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
 use tonic::transport::Server;
 
@@ -164,6 +165,8 @@ pub(crate) struct TestNode {
     pub(crate) running: Option<Running>,
     pub(crate) region: String,
     pub(crate) zone: String,
+    /// Reservations of the ports that it has listened on.
+    ports: Vec<TcpSocket>,
 }
 
 /// A node's running parts, on threads of their own: a crash ends every task and connection.
@@ -220,6 +223,15 @@ fn registration(region: &str, zone: &str, address: &str) -> NodeRegistration {
     }
 }
 
+/// Listens on an ephemeral port. The second socket reserves the port without listening, so that no
+/// other test gets it while the node is down.
+async fn listen() -> (tokio::net::TcpListener, TcpSocket) {
+    let port = TcpSocket::new_v4().unwrap();
+    port.set_reuseaddr(true).unwrap();
+    port.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    (tokio::net::TcpListener::bind(port.local_addr().unwrap()).await.unwrap(), port)
+}
+
 impl TestNode {
     /// Binds, joins where needed, and starts.
     async fn first_start(
@@ -230,7 +242,7 @@ impl TestNode {
         durable: Option<DurableDisk>,
         wires: &Wires,
     ) -> Self {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (listener, port) = listen().await;
         let address = listener.local_addr().unwrap().to_string();
         let wires = wires.clone();
         let disk = Disk { durable, address: address.clone(), wires, ..Disk::new() };
@@ -256,6 +268,7 @@ impl TestNode {
             running: None,
             region: region.into(),
             zone: zone.into(),
+            ports: vec![port],
         };
         this.run(listener, peers, found, config).await;
         this
@@ -305,7 +318,8 @@ impl TestNode {
         peers: Vec<(NodeId, String)>,
         config: &ConsensusConfig,
     ) {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (listener, port) = listen().await;
+        self.ports.push(port);
         self.address = listener.local_addr().unwrap().to_string();
         self.disk.address = self.address.clone();
         self.run(listener, peers, None, config).await;

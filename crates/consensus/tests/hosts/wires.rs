@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use anchorhold_consensus::Dial;
@@ -17,9 +17,6 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
-
-/// How often a held transfer looks whether the link is whole again.
-const LOOK: Duration = Duration::from_millis(5);
 
 /// Addresses from and to.
 type Direction = (String, String);
@@ -40,6 +37,8 @@ struct State {
     clogged_at: Option<u64>,
     /// A node, and how long each write waits on its connections.
     slow: Option<(String, Duration)>,
+    /// Tasks whose transfer is held until the links heal.
+    held: Vec<Waker>,
 }
 
 impl Wires {
@@ -69,6 +68,7 @@ impl Wires {
         state.cut.clear();
         state.clogged_at = None;
         state.slow = None;
+        state.held.drain(..).for_each(Waker::wake);
     }
 
     /// Bytes that one node has sent to the other over connections that it made.
@@ -79,14 +79,6 @@ impl Wires {
     /// How often a node was dialled, by whomever and in vain or not.
     pub(crate) fn dialled(&self, node: NodeId) -> u64 {
         self.0.lock().dialled.get(&node).copied().unwrap_or_default()
-    }
-
-    fn is_cut(&self, from: &str, to: &str) -> bool {
-        self.0.lock().cut.contains(&(from.to_owned(), to.to_owned()))
-    }
-
-    fn is_clogged(&self, sent: u64) -> bool {
-        self.0.lock().clogged_at.is_some_and(|most| most <= sent)
     }
 }
 
@@ -130,15 +122,13 @@ struct Wire {
 }
 
 impl Wire {
-    /// Whether nothing passes in a direction; then the task is woken to look again.
+    /// Whether nothing passes in a direction; then the task is woken when the links heal.
     fn is_held(&self, from: &str, to: &str, context: &Context<'_>) -> bool {
-        let is_held = self.wires.is_cut(from, to) || self.wires.is_clogged(self.sent);
-        if is_held {
-            let waker = context.waker().clone();
-            tokio::spawn(async move {
-                tokio::time::sleep(LOOK).await;
-                waker.wake();
-            });
+        let mut state = self.wires.0.lock();
+        let is_held = state.cut.contains(&(from.to_owned(), to.to_owned()))
+            || state.clogged_at.is_some_and(|most| most <= self.sent);
+        if is_held && !state.held.iter().any(|waker| waker.will_wake(context.waker())) {
+            state.held.push(context.waker().clone());
         }
         is_held
     }
@@ -188,4 +178,27 @@ impl AsyncWrite for Wire {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
+}
+
+#[tokio::test]
+async fn a_held_connection_starts_no_task_and_is_woken_once_when_its_link_heals() {
+    struct Wakes(Mutex<u32>);
+    impl std::task::Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            *self.0.lock() += 1;
+        }
+    }
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (wires, ends) = (Wires::default(), Arc::new(("a".to_owned(), "b".to_owned())));
+    let mut wire = Wire { stream, ends, wires: wires.clone(), sent: 0, delay: None };
+    let wakes = Arc::new(Wakes(Mutex::new(0)));
+    let waker = Waker::from(wakes.clone());
+    let context = &mut Context::from_waker(&waker);
+    wires.cut("a", "b");
+    assert!(Pin::new(&mut wire).poll_write(context, b"x").is_pending());
+    assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
+    wires.heal();
+    assert_eq!(*wakes.0.lock(), 1);
+    assert!(Pin::new(&mut wire).poll_write(context, b"x").is_ready());
 }
