@@ -24,6 +24,8 @@ use crate::transport::fencing;
 const ONE_ANSWER_MAX: Duration = Duration::from_secs(15);
 /// Between two searches for the other nodes.
 const SEARCH_PAUSE: Duration = Duration::from_secs(2);
+/// Longest wait for the local catalog to catch up before a join is decided.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the founding of a cluster.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -134,6 +136,16 @@ async fn catalog_answers(host: &Host) -> bool {
     catalog.read_barrier(ReadLevel::Linearizable, SEARCH_PAUSE).await.is_ok()
 }
 
+/// Lets the local catalog catch up if it lacks a recorded failover or recovery. After a restart it
+/// may only lag, and one that is finished would look unfinished.
+async fn catch_up_with_failovers(host: &Host) {
+    let epoch = host.catalog().borrow().cluster_epoch();
+    if !host.is_fenced() && host.failovers().iter().any(|record| epoch < record.epoch) {
+        // Without a leader the catalog stays as it is, and the join is refused with the reason.
+        drop(host.catalog_replica().read_barrier(ReadLevel::Linearizable, CATCH_UP_TIMEOUT).await);
+    }
+}
+
 async fn ask(
     address: &str,
     instance: u128,
@@ -237,6 +249,9 @@ impl Host {
             client_address: request.client_address,
             version: request.version,
         };
+        if request.cluster_id.is_none() {
+            catch_up_with_failovers(self).await;
+        }
         self.check_fence(&node)?;
         // A second node would make the mistake look like a cluster.
         self.misplaced().map_or(Ok(()), |problem| Err(Status::unavailable(problem)))?;

@@ -229,6 +229,31 @@ async fn a_node_joins_the_lost_region_in_the_new_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_lagging_catalog_admits_a_node_after_a_finished_failover() {
+    let cluster = TestCluster::start_in(&["south", "south", "north"]).await;
+    let record = failover(2, "north", &[]);
+    for number in [0, 1] {
+        host(&cluster, number).record_failover(record.clone()).await.unwrap();
+    }
+    let lagging = [cluster.nodes[1].address.clone()];
+    cluster.wires.cut(&cluster.nodes[0].address, &lagging[0]);
+    let fail_over = CatalogCommand::FailOver { failover: record };
+    host(&cluster, 0).propose_catalog(fail_over, PATIENCE).await.unwrap();
+    assert_eq!(host(&cluster, 1).catalog().borrow().cluster_epoch(), 1);
+
+    let (mut node, seams) = cluster.newcomer("north");
+    node.peer_address = cluster.nodes[2].address.clone();
+    node.client_address = node.peer_address.clone();
+    let heal = async {
+        // Lets the request arrive while the catalog still lags.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        cluster.wires.heal();
+    };
+    let (joined, ()) = tokio::join!(join(&lagging, 99, &node, &seams), heal);
+    assert_eq!(joined.unwrap().0.cluster_epoch, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_hands_the_catalog_over_and_is_then_refused_on_links_and_snapshots() {
     let cluster = TestCluster::start(4).await;
     assert_eq!(raft_refusals(&cluster, 0, 1).await[0], None);
