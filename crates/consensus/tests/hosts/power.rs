@@ -37,6 +37,10 @@ const DELETES_MAX: usize = 250;
 /// A property of an anchor holds at most this many bytes.
 const FILLING_BYTES: usize = 3_900;
 
+/// The state's long values. Each is synced before a row names it, so a power cut leaves no zeros in
+/// one: they are copied after the rows, and not zeroed. The storage tests cover later damage.
+const VALUES_DIR: &str = "values";
+
 /// The smallest feature map.
 const MAP_BYTES_MIN: usize = 100;
 
@@ -212,6 +216,9 @@ impl Rounds {
                 file.set_len(self.choice.below(length + 1)).unwrap();
             }),
             4 => for_each_file(copy.path(), &mut |path, length| {
+                if path.parent().is_some_and(|dir| dir.ends_with(VALUES_DIR)) {
+                    return;
+                }
                 let mut bytes = fs::read(path).unwrap();
                 let from = usize::try_from(self.choice.below(length + 1)).unwrap();
                 bytes[from..].fill(0);
@@ -403,7 +410,9 @@ fn snapshot_files(files: &MemoryFs, shard: ShardId) -> Vec<PathBuf> {
 }
 
 fn copy_dir(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).unwrap().flatten() {
+    let mut entries: Vec<_> = fs::read_dir(from).unwrap().flatten().collect();
+    entries.sort_by_key(|entry| entry.file_name() == VALUES_DIR);
+    for entry in entries {
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
             fs::create_dir_all(&target).unwrap();

@@ -284,7 +284,8 @@ async fn a_snapshot_that_comes_in_the_name_of_its_receiver_is_refused_and_ends_n
     cluster.write(shard, 1).await;
     let leader = cluster.leader_of(shard).await;
     let member = (leader + 1) % 3;
-    let held = replica(&cluster, member, shard);
+    let held = eventually("it is open", || cluster.nodes[member].host().replica(shard)).await;
+    eventually("it has applied an entry", || held.status().applied_index).await;
     held.renew_snapshot().await;
     eventually("there is a snapshot", || held.status().snapshot_index).await;
     let leading = replica(&cluster, leader, shard);

@@ -212,6 +212,7 @@ pub(crate) async fn assert_all_there(cluster: &TestCluster, ids: &[AnchorId]) {
 pub(crate) async fn make_files(cluster: &TestCluster, shard: ShardId) {
     for running in cluster.nodes.iter().filter_map(|node| node.running.as_ref()) {
         let replica = eventually("the replica is open", || running.host.replica(shard)).await;
+        eventually("it has entries", || replica.status().applied_index.filter(|at| 5 < *at)).await;
         replica.renew_snapshot().await;
         eventually("there is a file", || replica.status().snapshot_index.filter(|at| 5 < *at))
             .await;
