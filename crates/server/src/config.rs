@@ -177,7 +177,7 @@ pub struct Limits {
     /// Calls a second that the subject of a token may make on this node, and twice as many at once; beyond it
     /// RATE_LIMITED. A batch, list, feature map, Localize or BuildMap counts for 10. 0 means no limit.
     pub subject_calls_per_second: u64,
-    /// Shards that one request talks to at once, at most.
+    /// Shards that one request talks to at once, at most; eight times as many for a batch of writes.
     pub fan_out_max: usize,
     /// Lists, filtered searches and radio searches that read shards of this node at once, at most, and half of it
     /// for one account; others wait.

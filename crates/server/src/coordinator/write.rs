@@ -22,6 +22,9 @@ use crate::shard::dispatch::ask_boxed;
 const CHUNK_COMMANDS_MAX: usize = 256;
 /// Bytes of commands that travel to a shard together, about.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
+/// Writes go to this many times `limits.fan_out_max` shards at once. Concurrent batches then meet at
+/// each shard and share its Raft entries. Unlike a search, a write does no extra work for it.
+const FAN_OUT_FACTOR: usize = 8;
 
 /// What is known of a write beside its command.
 #[derive(Clone, Copy)]
@@ -56,6 +59,7 @@ impl Core {
             if item.maybe_done { unknown() } else { self.failure_at(item.key, error, None) }
         };
         let (mut unrouted, mut stale) = (writes.into_iter().enumerate(), Vec::new());
+        let fan_out_max = self.limits.fan_out_max.saturating_mul(FAN_OUT_FACTOR);
         for () in rounds(deadline) {
             let new = unrouted
                 .by_ref()
@@ -65,7 +69,7 @@ impl Core {
                 results[item.at] = Some(Err(failed(item, &ShardError::NoReplica)));
             }
             let asked = chunks.into_iter().map(|chunk| chunk.send(self, deadline));
-            for (chunk, answer) in fan_out(asked, self.limits.fan_out_max).await {
+            for (chunk, answer) in fan_out(asked, fan_out_max).await {
                 let error = match answer {
                     Ok(ShardReply::Written { outcomes, served }) => {
                         contributions.note(served);
