@@ -87,11 +87,29 @@ fn sled_writes_a_block_about_once() {
     assert!(disk_bytes < row_bytes * 3 / 2, "{disk_bytes} bytes for {row_bytes}");
 }
 
+/// Runs the one test that matches `filter` in a child process. Returns `false` in that child.
+fn ran_in_own_process(filter: &str) -> bool {
+    const IS_CHILD: &str = "ANCHORHOLD_TEST_IS_CHILD";
+    if std::env::var_os(IS_CHILD).is_some() {
+        return false;
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = child.arg(filter).env(IS_CHILD, "1").output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && report.contains(" 1 passed"), "{report}");
+    true
+}
+
 /// The writer never has a free moment: it merges only what its flushes oblige it to.
 #[test]
 fn runs_memory_and_disk_stay_bounded_under_steady_overwrites_and_deletes() {
     const ROWS: u32 = 2_000;
     const LIVE_BYTES: usize = ROWS as usize * 208;
+    // sled reuses a segment only when every thread of the process has left its epoch, so the stores
+    // of other tests would make this one's file grow.
+    if ran_in_own_process("stay_bounded_under_steady_overwrites_and_deletes") {
+        return;
+    }
     let dir = temp();
     let (mut stepped, _) = Stepped::open(dir.path(), SMALL);
     write(&stepped.store, 0..ROWS, 0);
