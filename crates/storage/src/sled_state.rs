@@ -25,7 +25,7 @@
 //! | `current/` | a state of format 3, which a start converts (`format3`) |
 //! | `discarded-N/` | being deleted |
 //!
-//! # The marker, format 4
+//! # The marker, format 5
 //!
 //! | bytes | field |
 //! |---|---|
@@ -34,15 +34,16 @@
 //! | 12–19 | sequence number of the newest completed checkpoint, `u64` little-endian |
 //! | 20–23 | CRC32C of bytes 0–19, little-endian |
 //!
-//! # The tree, format 4
+//! # The tree, format 5
 //!
 //! Numbers are big-endian in keys and little-endian in values.
 //!
 //! | key | value |
 //! |---|---|
 //! | `00` "manifest" | newest checkpoint begun `u64`, bytes of live rows `u64`, then the runs, newest first |
-//! | `01` run `u64`, table `u32`, block `u32`, `00` | a block |
-//! | `01` run `u64`, table `u32`, block `u32`, `01` to `09` | empty: spacers, which give the block a page of sled to itself |
+//! | `01` slot `u32` | the directory entry of a slot (`slots`): run `u64`, table `u32`, blocks `u32`. Empty if the slot is free |
+//! | `02` slot `u32`, block `u32`, `00` | a block, or empty |
+//! | `02` slot `u32`, block `u32`, `01` to `09` | empty: spacers, which give the block a page of sled to itself |
 //!
 //! A run in the manifest: id `u64`, first table `u32`, last table plus one `u32`, sum of the tables'
 //! checksums `u64`, length of the floor `u16`, floor. A block is a sequence of rows in key order:
@@ -71,6 +72,7 @@ mod merge_policy;
 mod open;
 mod panic_note;
 mod room;
+mod slots;
 mod table;
 mod version;
 mod writer;
@@ -289,7 +291,7 @@ impl SledState {
         sizes: Sizes,
         lock: Arc<RealLock>,
     ) -> Result<(Self, Writer), StateError> {
-        let Opening { engine, files, sequence, version, orphans } = opening;
+        let Opening { engine, files, sequence, version, orphans, slots } = opening;
         let room = Room::new(&engine.paths.engine.join("db")).map_err(StateError::Io)?;
         let shared = Arc::new(Shared {
             engine,
@@ -299,7 +301,7 @@ impl SledState {
             sequence: Mutex::new(sequence),
             room: Mutex::new(room),
         });
-        let writer = Writer::new(Arc::clone(&shared), sizes, orphans);
+        let writer = Writer::new(Arc::clone(&shared), sizes, slots, orphans);
         let store = Self {
             shared,
             writer: None,

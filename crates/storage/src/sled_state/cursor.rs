@@ -162,7 +162,7 @@ impl<'a> RunCursor<'a> {
             return Ok(None);
         };
         let (block_number, row_start) = table.seek(start);
-        let block = engine.read_block(table.id, block_number)?;
+        let block = engine.read_block(table.entry.slot, block_number)?;
         let row = engine.decode_row(&block, row_start)?;
         let mut cursor = Self { engine, tables, block_number, end: range.end, block, row };
         while cursor.key() < start {
@@ -176,11 +176,11 @@ impl<'a> RunCursor<'a> {
     /// Goes to the first row of the next block, if there is one.
     fn next_block(&mut self) -> Result<bool, StateError> {
         self.block_number += 1;
-        if self.block_number == self.tables[0].blocks {
+        if self.block_number == self.tables[0].entry.blocks {
             (self.tables, self.block_number) = (&self.tables[1..], 0);
         }
         let Some(table) = self.tables.first() else { return Ok(false) };
-        let block = self.engine.read_block(table.id, self.block_number)?;
+        let block = self.engine.read_block(table.entry.slot, self.block_number)?;
         self.row = self.engine.decode_row(&block, 0)?;
         self.block = block;
         Ok(true)

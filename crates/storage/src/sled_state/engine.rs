@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use sled::IVec;
 
-use super::layout::{self, RowAt, TableId};
+use super::layout::{self, RowAt};
 use super::open::Paths;
 use super::version::Manifest;
 use super::{marker, panic_note};
 use crate::fs::is_no_space;
 use crate::state_store::StateError;
 
-/// What a test does after each write of a block or of the manifest.
+/// What a test does after each write that is not a spacer's.
 #[cfg(test)]
 type AfterWrite = Box<dyn FnMut(&Engine) + Send>;
 
@@ -68,17 +68,14 @@ impl Engine {
         Ok(())
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<IVec>, StateError> {
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<IVec>, StateError> {
         self.call(|| self.tree.get(key)).map_err(|error| self.failure(error))
     }
 
-    /// Writes or removes one key. Not as a batch of sled, which would block readers.
-    fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), StateError> {
-        let written = self.call(|| match value {
-            Some(value) => self.tree.insert(key, value),
-            None => self.tree.remove(key),
-        });
-        written.map_err(|error| {
+    /// Writes one key. Not as a batch of sled, which would block readers. Keys are never removed: see
+    /// `slots`.
+    pub(super) fn set(&self, key: &[u8], value: &[u8]) -> Result<(), StateError> {
+        self.call(|| self.tree.insert(key, value)).map_err(|error| {
             let failure = self.failure(error);
             self.condemn(&format!("a write failed: {failure}"));
             failure
@@ -92,43 +89,17 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn find_block(&self, id: TableId, number: u32) -> Result<Option<IVec>, StateError> {
-        self.get(&id.key(number, 0))
+    pub(super) fn find_block(&self, slot: u32, number: u32) -> Result<Option<IVec>, StateError> {
+        self.get(&layout::block_key(slot, number))
     }
 
     /// A block of a table that is in use.
-    pub(super) fn read_block(&self, id: TableId, number: u32) -> Result<IVec, StateError> {
-        self.find_block(id, number)?.ok_or_else(|| self.damaged("a block of rows is missing"))
+    pub(super) fn read_block(&self, slot: u32, number: u32) -> Result<IVec, StateError> {
+        self.find_block(slot, number)?.ok_or_else(|| self.damaged("a block of rows is missing"))
     }
 
     pub(super) fn decode_row(&self, block: &[u8], start: usize) -> Result<RowAt, StateError> {
         RowAt::decode(block, start).ok_or_else(|| self.damaged("a row does not fit its block"))
-    }
-
-    /// Writes the blocks of a table. No block is ever in the tree without its spacers.
-    pub(super) fn write_table(&self, id: TableId, blocks: &[Vec<u8>]) -> Result<(), StateError> {
-        for (number, _) in (0..).zip(blocks) {
-            (1..=layout::SPACERS)
-                .try_for_each(|slot| self.set(&id.key(number, slot), Some(&[])))?;
-        }
-        (0..).zip(blocks).try_for_each(|(number, block)| self.set(&id.key(number, 0), Some(block)))
-    }
-
-    /// Removes whatever there is of a table.
-    pub(super) fn remove_table(&self, id: TableId) -> Result<(), StateError> {
-        let keys = self.call(|| self.tree.scan_prefix(id.prefix()).keys().collect());
-        let keys: Vec<IVec> = Result::map_err(keys, |error| self.failure(error))?;
-        let (spacers, blocks): (Vec<_>, Vec<_>) =
-            keys.iter().partition(|key| layout::is_spacer(key));
-        // sled merges a nearly empty page into the one before it. From the end, that one has no block.
-        blocks.iter().chain(spacers.iter().rev()).try_for_each(|key| self.set(key, None))
-    }
-
-    /// The first table at or after `id` of which the tree has something.
-    pub(super) fn first_table_from(&self, id: TableId) -> Result<Option<TableId>, StateError> {
-        let first = self.call(|| self.tree.range(id.prefix()..).keys().next()).transpose();
-        let Some(key) = first.map_err(|error| self.failure(error))? else { return Ok(None) };
-        TableId::of_key(&key).map(Some).ok_or_else(|| self.damaged("a key belongs to no table"))
     }
 
     /// The manifest; that of an empty store if none was written.
@@ -138,7 +109,7 @@ impl Engine {
     }
 
     pub(super) fn write_manifest(&self, manifest: &[u8]) -> Result<(), StateError> {
-        self.set(layout::MANIFEST_KEY, Some(manifest))
+        self.set(layout::MANIFEST_KEY, manifest)
     }
 
     /// Makes what is in the tree durable, and then writes the marker of checkpoint `sequence`.

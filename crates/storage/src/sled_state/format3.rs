@@ -9,7 +9,7 @@
 //! | `00` "sum" | sum over all rows of XXH3 of the stored value, seeded with XXH3 of the stored key, `u64` little-endian |
 //! | `01` key | `00` value |
 //! | `01` key | `01`, length `u32`, CRC32C `u32`, chunk id `u64`, all little-endian |
-//! | `01` key | `02`, a reference to a file, as in format 4 |
+//! | `01` key | `02`, a reference to a file, as in format 5 |
 //! | `02` chunk id `u64`, number `u32`, both big-endian | a part of a value |
 
 use twox_hash::XxHash3_64;
@@ -37,7 +37,7 @@ pub(super) fn convert(
     start: impl Fn() -> Result<SledState, StateError>,
 ) -> Result<(SledState, Opened), StateError> {
     let converted = open::attempt(old, FORMAT, |published| {
-        tracing::info!(path = %old.dir.display(), "converting the state to format 4");
+        tracing::info!(path = %old.dir.display(), "converting the state to format 5");
         let (_db, tree) = open::open_engine(old, &CACHE)?;
         let stored = panic_note::noting(&old.note, || read_u64(&tree, b"\x00checkpoint"))?;
         open::check_sequence(stored, published)?;
@@ -65,7 +65,7 @@ pub(super) fn convert(
 
 fn write_failure(error: StateError) -> Refusal {
     if matches!(error, StateError::NoSpace) {
-        Refusal::Discard("the disk has no room to convert it to format 4".to_owned())
+        Refusal::Discard("the disk has no room to convert it to format 5".to_owned())
     } else {
         Refusal::Stop(error)
     }

@@ -10,7 +10,7 @@ use crate::state_store::KEY_BYTES_MAX;
 /// sled splits a page of 17 keys into 9 and 8, whatever their size. It reads and caches whole pages,
 /// rewrites both halves at a split, and never syncs a page of more than 128 KiB ("blob"). With the
 /// spacers written first, pages split while they are empty, and a block goes to the disk once.
-pub(super) const SPACERS: u8 = 9;
+const SPACERS: u8 = 9;
 
 /// Longest value in a block, in bytes; a longer one has a file. Only feature maps are that long.
 const INLINE_BYTES_MAX: usize = 16 << 10;
@@ -21,7 +21,8 @@ pub(super) const MANIFEST_KEY: &[u8] = b"\x00manifest";
 /// Sorts after every key of a row.
 pub(super) const END: &[u8] = &[u8::MAX; KEY_BYTES_MAX + 1];
 
-const BLOCK: u8 = 1;
+const ENTRY: u8 = 1;
+const BLOCK: u8 = 2;
 
 const HEADER_BYTES: usize = 4;
 const FILE_REFERENCE_BYTES: usize = 40;
@@ -29,7 +30,7 @@ const FILE_REFERENCE_BYTES: usize = 40;
 const FILED: u16 = u16::MAX - 1;
 const DELETED: u16 = u16::MAX;
 
-/// Names a table. The order is that of the tables' keys in the tree.
+/// Names a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TableId {
     pub(super) run: u64,
@@ -37,31 +38,58 @@ pub(super) struct TableId {
 }
 
 impl TableId {
-    /// What the keys of all its blocks begin with.
-    pub(super) fn prefix(self) -> [u8; 13] {
-        let mut prefix = [BLOCK; 13];
-        prefix[1..9].copy_from_slice(&self.run.to_be_bytes());
-        prefix[9..].copy_from_slice(&self.number.to_be_bytes());
-        prefix
-    }
-
-    /// The key of a block (`slot` 0) or of one of its spacers.
-    pub(super) fn key(self, block: u32, slot: u8) -> [u8; 18] {
-        let mut key = [slot; 18];
-        key[..13].copy_from_slice(&self.prefix());
-        key[13..17].copy_from_slice(&block.to_be_bytes());
-        key
-    }
-
-    /// The table that a key of the tree belongs to.
-    pub(super) fn of_key(key: &[u8]) -> Option<Self> {
-        let mut rest = key.strip_prefix(&[BLOCK])?;
-        let run = u64::from_be_bytes(take(&mut rest)?);
-        Some(Self { run, number: u32::from_be_bytes(take(&mut rest)?) })
+    pub(super) fn encode(self) -> Vec<u8> {
+        [&self.run.to_le_bytes()[..], &self.number.to_le_bytes()].concat()
     }
 }
 
+/// The directory entry of a slot that holds a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SlotEntry {
+    pub(super) slot: u32,
+    pub(super) id: TableId,
+    pub(super) blocks: u32,
+}
+
+impl SlotEntry {
+    pub(super) fn encode(self) -> Vec<u8> {
+        [&self.id.encode()[..], &self.blocks.to_le_bytes()].concat()
+    }
+
+    pub(super) fn decode(slot: u32, mut stored: &[u8]) -> Option<Self> {
+        let run = u64::from_le_bytes(take(&mut stored)?);
+        let id = TableId { run, number: u32::from_le_bytes(take(&mut stored)?) };
+        let blocks = u32::from_le_bytes(stored.try_into().ok()?);
+        (0 < blocks).then_some(Self { slot, id, blocks })
+    }
+}
+
+/// The key of a slot's directory entry.
+pub(super) fn entry_key(slot: u32) -> [u8; 5] {
+    let mut key = [ENTRY; 5];
+    key[1..].copy_from_slice(&slot.to_be_bytes());
+    key
+}
+
+pub(super) fn block_key(slot: u32, block: u32) -> [u8; 10] {
+    let mut key = [0; 10];
+    key[0] = BLOCK;
+    key[1..5].copy_from_slice(&slot.to_be_bytes());
+    key[5..9].copy_from_slice(&block.to_be_bytes());
+    key
+}
+
+/// The keys that follow a block's.
+pub(super) fn spacer_keys(slot: u32, block: u32) -> impl Iterator<Item = [u8; 10]> {
+    let mut key = block_key(slot, block);
+    (1..=SPACERS).map(move |spacer| {
+        key[9] = spacer;
+        key
+    })
+}
+
 /// Whether a key of the tree is a spacer's.
+#[cfg(test)]
 pub(super) fn is_spacer(key: &[u8]) -> bool {
     matches!(key, [BLOCK, .., 1..=u8::MAX])
 }

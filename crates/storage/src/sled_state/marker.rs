@@ -10,7 +10,7 @@ use crate::fs::{FileSystem as _, RealFs};
 const MAGIC: &[u8; 8] = b"AHSTATE\0";
 
 /// Format of the marker and of the rows in the tree.
-pub(super) const FORMAT: u32 = 4;
+pub(super) const FORMAT: u32 = 5;
 
 const MARKER_BYTES: usize = 24;
 

@@ -10,8 +10,9 @@ use std::time::Duration;
 use super::engine::Engine;
 use super::files::{NamedFiles, Unfit, ValueFiles};
 use super::inventory::{self, Inventory};
-use super::layout::TableId;
+use super::layout::SlotEntry;
 use super::marker::{self, Marker};
+use super::slots::Slots;
 use super::version::Version;
 use super::{CONTENT, FORMAT_3_CONTENT, Opened, SledConfig, panic_note};
 use crate::durable;
@@ -76,7 +77,8 @@ pub(super) struct Opening {
     pub(super) sequence: u64,
     pub(super) version: Version,
     /// Tables that the manifest does not name.
-    pub(super) orphans: Vec<TableId>,
+    pub(super) orphans: Vec<SlotEntry>,
+    pub(super) slots: Slots,
 }
 
 /// Why the engine is not open.
@@ -154,11 +156,11 @@ fn open_existing(
         let manifest = engine.read_manifest().map_err(unreadable)?;
         let sequence = manifest.sequence;
         check_sequence(sequence, published)?;
-        let Inventory { version, named, orphans } =
+        let Inventory { version, named, orphans, slots } =
             inventory::read_all(&engine, &manifest).map_err(unreadable)?;
         let (disk, dir) = (Arc::clone(disk), paths.values.clone());
         let files = ValueFiles::open(disk, dir, &named, sequence + 1).map_err(unfit)?;
-        Ok(Opening { engine, files, sequence, version, orphans })
+        Ok(Opening { engine, files, sequence, version, orphans, slots })
     })
 }
 
@@ -259,7 +261,8 @@ fn create(
     };
     durable().map_err(StateError::Io)?;
     let engine = Engine::new(db, tree, paths.clone()).map_err(StateError::Io)?;
-    Ok(Opening { engine, files, sequence: 0, version: Version::default(), orphans: Vec::new() })
+    let (version, orphans, slots) = Default::default();
+    Ok(Opening { engine, files, sequence: 0, version, orphans, slots })
 }
 
 /// Opens sled. In a build that unwinds a panic is caught here; in one that aborts the note is what

@@ -9,7 +9,8 @@ use twox_hash::XxHash3_64;
 
 use super::bloom::{Bloom, KeyHash};
 use super::engine::Engine;
-use super::layout::{self, RowAt, TableId, Value};
+use super::layout::{self, RowAt, SlotEntry, TableId, Value};
+use super::slots::Slots;
 use crate::state_store::StateError;
 
 /// A fence stands before so many rows of a block: a lookup reads no more.
@@ -17,8 +18,7 @@ const FENCE_ROWS: usize = 8;
 
 /// The index of a table that has at least one row.
 pub(super) struct Table {
-    pub(super) id: TableId,
-    pub(super) blocks: u32,
+    pub(super) entry: SlotEntry,
     fences: Fences,
     pub(super) last_key: Box<[u8]>,
     bloom: Bloom,
@@ -63,17 +63,19 @@ impl Fences {
 }
 
 impl Table {
-    /// Reads a table's blocks, as many as there are, and shows each row. `None` if there are none.
+    /// Reads a table's blocks and shows each row. `None` if a block is missing.
     pub(super) fn load(
         engine: &Engine,
-        id: TableId,
+        entry: SlotEntry,
         mut visit: impl FnMut(&[u8], Value<'_>),
     ) -> Result<Option<Self>, StateError> {
-        let mut index = IndexBuilder::new(id);
-        while let Some(block) = engine.find_block(id, index.blocks)? {
+        let mut index = IndexBuilder::new(entry.id);
+        for number in 0..entry.blocks {
+            let block = engine.find_block(entry.slot, number)?.filter(|block| !block.is_empty());
+            let Some(block) = block else { return Ok(None) };
             index.add(engine, &block, &mut visit)?;
         }
-        Ok(index.finish())
+        Ok(Some(index.finish(entry)))
     }
 
     pub(super) fn first_key(&self) -> &[u8] {
@@ -97,7 +99,7 @@ impl Table {
             return Ok(None);
         }
         let (number, mut start) = self.seek(key);
-        let block = engine.read_block(self.id, number)?;
+        let block = engine.read_block(self.entry.slot, number)?;
         while start < block.len() {
             let row = engine.decode_row(&block, start)?;
             match row.key(&block).cmp(key) {
@@ -116,7 +118,6 @@ pub(super) fn count(number: usize) -> u32 {
 }
 
 struct IndexBuilder {
-    id: TableId,
     blocks: u32,
     fences: Fences,
     last_key: Vec<u8>,
@@ -128,8 +129,8 @@ struct IndexBuilder {
 impl IndexBuilder {
     fn new(id: TableId) -> Self {
         let (fences, last_key, hashes) = Default::default();
-        let checksum = XxHash3_64::oneshot(&id.prefix());
-        Self { id, blocks: 0, fences, last_key, hashes, bytes: 0, checksum }
+        let checksum = XxHash3_64::oneshot(&id.encode());
+        Self { blocks: 0, fences, last_key, hashes, bytes: 0, checksum }
     }
 
     fn add(
@@ -166,12 +167,12 @@ impl IndexBuilder {
         Ok(())
     }
 
-    fn finish(self) -> Option<Table> {
-        let Self { id, blocks, mut fences, last_key, hashes, bytes, checksum } = self;
+    fn finish(self, entry: SlotEntry) -> Table {
+        let Self { blocks: _, mut fences, last_key, hashes, bytes, checksum } = self;
         fences.keys.shrink_to_fit();
         fences.rows.shrink_to_fit();
         let (last_key, bloom) = (last_key.into(), Bloom::new(&hashes));
-        (0 < bytes).then_some(Table { id, blocks, fences, last_key, bloom, bytes, checksum })
+        Table { entry, fences, last_key, bloom, bytes, checksum }
     }
 }
 
@@ -205,10 +206,17 @@ impl TableBuilder {
     }
 
     /// Writes the table; `None` if it has no row.
-    pub(super) fn write(self, engine: &Engine, id: TableId) -> Result<Option<Table>, StateError> {
+    pub(super) fn write(
+        self,
+        engine: &Engine,
+        slots: &mut Slots,
+        id: TableId,
+    ) -> Result<Option<Table>, StateError> {
+        if self.blocks.is_empty() {
+            return Ok(None);
+        }
         let mut index = IndexBuilder::new(id);
         self.blocks.iter().try_for_each(|block| index.add(engine, block, &mut |_, _| {}))?;
-        engine.write_table(id, &self.blocks)?;
-        Ok(index.finish())
+        Ok(Some(index.finish(slots.write(engine, id, &self.blocks)?)))
     }
 }

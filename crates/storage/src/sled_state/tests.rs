@@ -1,5 +1,7 @@
 mod converted;
 mod filed;
+#[cfg(target_os = "linux")]
+mod holes;
 mod model;
 #[cfg(target_os = "linux")]
 mod power;
@@ -30,6 +32,20 @@ fn temp() -> TempDir {
 
 fn open(dir: &Path) -> (SledState, Opened) {
     SledState::open(dir, CONFIG).unwrap()
+}
+
+/// Runs the one test that matches `filter` in a child process. Returns `false` in that child.
+fn ran_in_own_process(filter: &str) -> bool {
+    const IS_CHILD: &str = "ANCHORHOLD_TEST_IS_CHILD";
+    if std::env::var_os(IS_CHILD).is_some() {
+        return false;
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = child.arg(filter).env(IS_CHILD, "1").output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    let status = output.status;
+    assert!(status.success() && report.contains(" 1 passed"), "{status}: {report}");
+    true
 }
 
 /// A closed store with rows in checkpoint 1.
@@ -121,6 +137,12 @@ fn assert_discarded_and_working(dir: &Path, part_of_reason: &str) {
     assert_eq!(store.get(b"again").unwrap().as_deref(), Some(b"works".as_slice()));
     let left = fs::read_dir(dir).unwrap().count();
     assert_eq!(left, 2, "only `lock` and `packed` are left");
+}
+
+/// Values in the tree that are not empty.
+fn stored_values(store: &SledState) -> usize {
+    let values = store.shared.engine.tree.iter().values();
+    values.filter(|value| !value.as_ref().unwrap().is_empty()).count()
 }
 
 fn engine_dir(dir: &Path) -> PathBuf {
@@ -331,12 +353,12 @@ fn an_unknown_format_stops_the_start_and_touches_nothing() {
     let marker = dir.path().join("packed/checkpoint");
     let sound = fs::read(&marker).unwrap();
     let mut newer = sound.clone();
-    newer[8] = 5;
+    newer[8] = 6;
     let crc = crc32c::crc32c(&newer[..20]);
     newer[20..].copy_from_slice(&crc.to_le_bytes());
     fs::write(&marker, newer).unwrap();
     let refused = SledState::open(dir.path(), SledConfig::default());
-    assert!(matches!(refused, Err(StateError::UnknownFormat { found: 5, known: 4 })));
+    assert!(matches!(refused, Err(StateError::UnknownFormat { found: 6, known: 5 })));
     fs::write(&marker, sound).unwrap();
     assert!(rows(&open(dir.path()).0, b"", END) == expected);
 }
@@ -405,8 +427,8 @@ fn a_damaged_row_is_reported_condemns_the_state_and_stops_writes() {
     // Row 0 gets a run of its own: take its block away behind the store's back.
     commit(&open(dir.path()).0, &[(&[0], Some(b"new"))]);
     let (store, _) = open(dir.path());
-    let table = store.shared.version.load().runs[0].tables[0].id;
-    store.shared.engine.tree.remove(table.key(0, 0)).unwrap().unwrap();
+    let table = store.shared.version.load().runs[0].tables[0].entry;
+    store.shared.engine.tree.remove(layout::block_key(table.slot, 0)).unwrap().unwrap();
     let damaged = (0..40u8).filter(|key| store.get(&[*key]).is_err()).count();
     assert_eq!(damaged, 1);
     let refused = store.commit(Batch { rows: vec![(b"a".to_vec(), None)] });
@@ -442,11 +464,7 @@ fn replaced_long_values_leave_nothing_behind() {
     assert_eq!(clear(&store, b""..END), EDGE_LENGTHS.len() as u64);
     store.checkpoint().unwrap();
     store.wait_for_merges();
-    assert_eq!(
-        store.shared.engine.tree.len(),
-        1,
-        "blocks from before the store was reopened go too"
-    );
+    assert_eq!(stored_values(&store), 1, "blocks from before the store was reopened go too");
     assert_eq!(store.stats().file_bytes, 0);
     let blobs = fs::read_dir(engine_dir(dir.path()).join("blobs")).unwrap().count();
     assert_eq!(blobs, 0, "no page became a file of its own");
@@ -668,10 +686,16 @@ fn open_raw(engine: &Path) -> sled::Db {
 #[test]
 fn a_block_that_is_not_as_it_was_written_is_noticed() {
     type Harm = fn(&sled::Tree);
-    fn block(number: u32) -> [u8; 18] {
-        layout::TableId::default().key(number, 0)
+    fn block(number: u32) -> [u8; 10] {
+        layout::block_key(0, number)
     }
-    let harms: [Harm; 4] = [
+    let harms: [Harm; 7] = [
+        |tree| drop(tree.insert(block(1), &[]).unwrap()),
+        |tree| drop(tree.insert(layout::entry_key(0), &[]).unwrap()),
+        |tree| {
+            let entry = tree.get(layout::entry_key(0)).unwrap().unwrap();
+            tree.insert(layout::entry_key(1), entry).unwrap();
+        },
         |tree| drop(tree.remove(block(0)).unwrap().unwrap()),
         |tree| drop(tree.remove(block(1)).unwrap().unwrap()),
         |tree| drop(tree.insert(block(1), tree.get(block(0)).unwrap().unwrap()).unwrap()),

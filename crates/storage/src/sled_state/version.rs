@@ -88,7 +88,7 @@ impl Version {
     pub(super) fn encode(&self, sequence: u64) -> Vec<u8> {
         let mut stored = [sequence.to_le_bytes(), self.live_bytes.to_le_bytes()].concat();
         for run in &self.runs {
-            let first = run.tables[0].id.number;
+            let first = run.tables[0].entry.id.number;
             stored.extend_from_slice(&run.id.to_le_bytes());
             stored.extend_from_slice(&first.to_le_bytes());
             stored.extend_from_slice(&(first + table::count(run.tables.len())).to_le_bytes());

@@ -15,8 +15,9 @@ use std::sync::Arc;
 use super::cursor::MergedRows;
 use super::engine::no_space_or;
 use super::files::{FileName, ValueFiles};
-use super::layout::{self, END, FileRef, TableId, Value};
+use super::layout::{self, END, FileRef, SlotEntry, Value};
 use super::memtable::{self, Memtable, Page};
+use super::slots::Slots;
 use super::table::{Table, TableBuilder};
 use super::version::{self, Run, Version};
 use super::{ROOM_PAUSE, Shared, Sizes, merge_policy};
@@ -36,12 +37,13 @@ const UNSYNCED_FILES_MAX: usize = 16;
 pub(super) struct Writer {
     shared: Arc<Shared>,
     sizes: Sizes,
+    slots: Slots,
     run_id_next: u64,
     flush: Option<Flush>,
     /// Each works on newer runs than those before it.
     merges: Vec<Merge>,
     /// Tables that the manifest does not name; with the index, if a reader may hold that.
-    unused: Vec<(TableId, Option<Arc<Table>>)>,
+    unused: Vec<(SlotEntry, Option<Arc<Table>>)>,
 }
 
 /// A memtable on its way into a run.
@@ -68,12 +70,17 @@ struct Merge {
 }
 
 impl Writer {
-    pub(super) fn new(shared: Arc<Shared>, sizes: Sizes, orphans: Vec<TableId>) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        sizes: Sizes,
+        slots: Slots,
+        orphans: Vec<SlotEntry>,
+    ) -> Self {
         let version = shared.version.load_full();
-        let ids = version.runs.iter().map(|run| run.id).chain(orphans.iter().map(|id| id.run));
+        let ids = version.runs.iter().map(|run| run.id).chain(orphans.iter().map(|it| it.id.run));
         let run_id_next = ids.max().map_or(0, |id| id + 1);
-        let unused = orphans.into_iter().map(|id| (id, None)).collect();
-        Self { shared, sizes, run_id_next, flush: None, merges: Vec::new(), unused }
+        let unused = orphans.into_iter().map(|entry| (entry, None)).collect();
+        Self { shared, sizes, slots, run_id_next, flush: None, merges: Vec::new(), unused }
     }
 
     /// Works until the store is dropped or fails. On a full disk rows stay in their memtables, visible
@@ -137,7 +144,7 @@ impl Writer {
 
     /// Removes some tables that nobody reads. Returns whether there were any.
     fn remove_unused(&mut self) -> Result<bool, StateError> {
-        let is_free = |(_, table): &(TableId, Option<Arc<Table>>)| {
+        let is_free = |(_, table): &(SlotEntry, Option<Arc<Table>>)| {
             table.as_ref().is_none_or(|table| Arc::strong_count(table) == 1)
         };
         let (table_bytes, mut bytes) = (self.sizes.table_bytes as u64, 0);
@@ -145,8 +152,8 @@ impl Writer {
             && let Some(index) = self.unused.iter().position(is_free)
         {
             self.reserve()?;
-            let (id, table) = self.unused.remove(index);
-            self.shared.engine.remove_table(id)?;
+            let (entry, table) = self.unused.remove(index);
+            self.slots.clear(&self.shared.engine, entry)?;
             bytes += table.map_or(table_bytes, |table| table.bytes);
         }
         Ok(0 < bytes)
@@ -190,7 +197,7 @@ impl Writer {
                 table.push(key, value);
             }
         }
-        if let Some(table) = table.write(engine, flush.run.next_table())? {
+        if let Some(table) = table.write(engine, &mut self.slots, flush.run.next_table())? {
             flush.run.push(table);
         }
         match page.next {
@@ -237,7 +244,7 @@ impl Writer {
             }
             read_bytes += rows.advance()?;
         }
-        if let Some(table) = table.write(engine, output.next_table())? {
+        if let Some(table) = table.write(engine, &mut self.slots, output.next_table())? {
             output.push(table);
         }
 
@@ -247,7 +254,7 @@ impl Writer {
             if merge.inputs.contains(&run.id) {
                 let (rest, merged) = run.split(next.unwrap_or(END));
                 runs.extend(output.take().into_iter().chain([rest]).map(Arc::new));
-                self.unused.extend(merged.iter().map(|table| (table.id, Some(Arc::clone(table)))));
+                self.unused.extend(merged.iter().map(|it| (it.entry, Some(Arc::clone(it)))));
             } else {
                 runs.push(Arc::clone(run));
             }

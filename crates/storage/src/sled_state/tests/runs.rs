@@ -87,19 +87,6 @@ fn sled_writes_a_block_about_once() {
     assert!(disk_bytes < row_bytes * 3 / 2, "{disk_bytes} bytes for {row_bytes}");
 }
 
-/// Runs the one test that matches `filter` in a child process. Returns `false` in that child.
-fn ran_in_own_process(filter: &str) -> bool {
-    const IS_CHILD: &str = "ANCHORHOLD_TEST_IS_CHILD";
-    if std::env::var_os(IS_CHILD).is_some() {
-        return false;
-    }
-    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-    let output = child.arg(filter).env(IS_CHILD, "1").output().unwrap();
-    let report = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && report.contains(" 1 passed"), "{report}");
-    true
-}
-
 /// The writer never has a free moment: it merges only what its flushes oblige it to.
 #[test]
 fn runs_memory_and_disk_stay_bounded_under_steady_overwrites_and_deletes() {
@@ -113,7 +100,7 @@ fn runs_memory_and_disk_stay_bounded_under_steady_overwrites_and_deletes() {
     let dir = temp();
     let (mut stepped, _) = Stepped::open(dir.path(), SMALL);
     write(&stepped.store, 0..ROWS, 0);
-    let mut disk_bytes = Vec::new();
+    let (mut disk_bytes, mut keys) = (Vec::new(), Vec::new());
     for round in 0..600_u32 {
         // The oldest rows go, as many new ones come, and others are overwritten.
         let first = round * 50;
@@ -130,8 +117,11 @@ fn runs_memory_and_disk_stay_bounded_under_steady_overwrites_and_deletes() {
             let stored = stored_bytes(&stepped.store);
             assert!(stored < 5 * LIVE_BYTES / 2, "round {round}: {stored} bytes");
             disk_bytes.push(stepped.store.stats().disk_bytes);
+            keys.push(stepped.store.shared.engine.tree.len());
         }
     }
+    assert!(keys.is_sorted(), "a removed key can make sled merge pages: {keys:?}");
+    assert!(keys[59] < keys[20] * 5 / 4, "slots are reused: {keys:?}");
     let (early, late) = disk_bytes.split_at(20);
     assert!(
         late.iter().max() <= early.iter().max().map(|bytes| 2 * bytes).as_ref(),
@@ -140,5 +130,5 @@ fn runs_memory_and_disk_stay_bounded_under_steady_overwrites_and_deletes() {
     assert_eq!(clear_range(&stepped.store, b""..END, &mut || Ok(())).unwrap(), ROWS.into());
     stepped.flush();
     stepped.finish_merges();
-    assert_eq!(stepped.store.shared.engine.tree.len(), 1, "only the manifest is left");
+    assert_eq!(stored_values(&stepped.store), 1, "only the manifest is left");
 }
