@@ -573,7 +573,7 @@ export interface LocalXy {
 
 /** Why an anchor was not recognized. */
 export interface LocalizeMiss {
-  /** The anchor; empty with MISS_REASON_NO_CANDIDATES. */
+  /** The anchor; empty if the miss is about the whole search, as with MISS_REASON_NO_CANDIDATES. */
   anchorId: string;
   /** For programs. */
   reason: MissReason;
@@ -597,17 +597,21 @@ export interface LocalizeRequest {
   read?: ReadOptions;
   /** In the maps of the anchors that share the most of these radio ids: 256 anchors, or as many as have 64 MiB of maps. Only one of anchors, position, radio is set. */
   radio?: RadioIds;
+  /** Ids of anchors that are not searched, at most 256, such as those that are resolved already. They are neither results nor misses. A node of 0.2.0 ignores this field, and refuses it in JSON. */
+  skipIds: string[];
+  /** Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response. A node of 0.2.0 ignores this field, and refuses it in JSON. */
+  omitInliers: boolean;
 }
 
 /** Response of Localize. */
 export interface LocalizeResponse {
   /** The anchors that were recognized, most inliers first. Empty: not found. */
   anchors: LocalizedAnchor[];
-  /** Why other candidates were not recognized, the nearest miss first. Never empty if `anchors` is. Candidates that a first, cheap comparison ruled out are not listed. */
+  /** Why other candidates were not recognized, the nearest miss first. Never empty if `anchors` is. Each anchor that the request names is a result or a miss. By position or radio ids, candidates that a first, cheap comparison ruled out are not listed. */
   misses: LocalizeMiss[];
   /** How many anchors were candidates. */
   candidates: number;
-  /** Whether there were more candidates than were searched. Give a smaller `range_m`, or a filter. */
+  /** Whether candidates were left out that the frame may show: a named anchor was not tried, a shard stopped at 32 results or at the deadline, or there were too many candidates. Send the next frame with the results in `skip_ids`, or give a smaller `range_m` or a filter. */
   truncated: boolean;
   /** Whether every shard with candidates answered and finished in time. If one did not and nothing was found, the call fails. */
   complete: boolean;
@@ -643,6 +647,10 @@ export interface LocalizedAnchor {
   mapShareInView: number;
   /** Whether the pose is safe to show. False if it could be one repeat off on a repeating pattern, such as wallpaper or tiles: try another frame, closer to where the anchor was hosted from. */
   trusted: boolean;
+  /** How many keypoints agree with the pose. 0 from a node of 0.2.0: count `inlier_keypoints`. */
+  inliers: number;
+  /** For people: why the pose is not trusted, and what to do. Empty if it is trusted. May change. */
+  warning: string;
 }
 
 /** Request of Locate. */
@@ -732,7 +740,9 @@ export type MissReason =
   | "MISS_REASON_TOO_FEW_INLIERS"
   | "MISS_REASON_INCONSISTENT"
   | "MISS_REASON_AMBIGUOUS"
-  | "MISS_REASON_IMPRECISE";
+  | "MISS_REASON_IMPRECISE"
+  | "MISS_REASON_NOT_TRIED"
+  | "MISS_REASON_INVALID_FRAME";
 
 /** The nearest anchors to an anchor, which is not among them. Fails with ANCHOR_NOT_FOUND if there is no such anchor; it need not pass the filter. */
 export interface NearAnchor {

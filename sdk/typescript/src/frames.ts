@@ -3,8 +3,9 @@
 // WebXR's world is right-handed with y up, and its cameras have y up and look along -z. The API's cameras
 // have y down and look along +z. Anchors keep WebXR's axes.
 
-import type { Observation, Quaternion, RigidTransform, Vector3 } from "./api.gen.js";
+import type { Camera, Observation, Quaternion, RigidTransform, Vector3 } from "./api.gen.js";
 import { toBase64 } from "./base64.js";
+import { areaAverage, grayFromRgba } from "./pixels.js";
 import type { Init } from "./transport.js";
 
 /** A pose in the session's reference space, in meters. An `XRRigidTransform` is one. */
@@ -13,7 +14,7 @@ export interface XrPose {
   orientation: Quaternion;
 }
 
-/** A pinhole camera in pixels. (0, 0) is the top left corner of the image. */
+/** A camera in pixels. (0, 0) is the top left corner of the image. */
 export interface Intrinsics {
   width: number;
   height: number;
@@ -21,19 +22,43 @@ export interface Intrinsics {
   fy: number;
   cx: number;
   cy: number;
+  /** Lens distortion in OpenCV's order: k1, k2, p1, p2, and optionally k3, or k3 to k6. Unset means none. */
+  distortion?: ArrayLike<number> | undefined;
 }
+
+/** How a phone's screen is turned. In `landscape-left` the phone's top is on the left, and the sensor's image is upright. */
+export type PhoneOrientation = "portrait" | "landscape-left" | "portrait-upside-down" | "landscape-right";
 
 /** One image of a tracked camera. */
 export interface Frame {
-  /** 8-bit gray, row by row from the top, without padding. At most a megapixel; 640 x 480 is enough. */
+  /** 8-bit gray, row by row from the top, without padding. 640 x 480 is enough; above a megapixel it is shrunk. */
   pixels: Uint8Array;
   camera: Intrinsics;
   /** The camera when the image was taken: `XRView.transform`. */
   pose: XrPose;
+  /**
+   * Only if the image is the sensor's while `pose` turns with the screen, as ARCore's `getDisplayOrientedPose`
+   * does. Leave it out in WebXR, where both turn.
+   */
+  screenOrientation?: PhoneOrientation | undefined;
+}
+
+/** What `frameFromView` reads of an `XRView`. */
+export interface XrCameraView {
+  transform: XrPose;
+  projectionMatrix: ArrayLike<number>;
+  camera?: { width: number; height: number } | null | undefined;
 }
 
 const HALF_TURN_ABOUT_X: Quaternion = { x: 1, y: 0, z: 0, w: 0 };
 const DOWN: Quaternion = { x: 0, y: -1, z: 0, w: 0 };
+/** From the display's pose to the sensor's, about the camera's z. */
+const SENSOR_TURNS_DEG = new Map<PhoneOrientation, number>([
+  ["portrait", -90], ["landscape-left", 0], ["portrait-upside-down", 90], ["landscape-right", 180],
+]);
+/** The most that a node accepts. */
+const PIXELS_MAX = 1 << 20;
+const SHRUNK_SIDE_PX = 640;
 
 /** The intrinsics of an image of this size that shows what `XRView.projectionMatrix` does. */
 export function intrinsicsFromProjection(matrix: ArrayLike<number>, width: number, height: number): Intrinsics {
@@ -42,15 +67,32 @@ export function intrinsicsFromProjection(matrix: ArrayLike<number>, width: numbe
   return { width, height, fx, fy, cx: ((1 - at(8)) * width) / 2, cy: ((1 + at(9)) * height) / 2 };
 }
 
-/** The pixels of a frame from RGBA. `gl.readPixels` gives rows bottom-up, and a canvas top-down. */
-export function grayFromRgba(rgba: ArrayLike<number>, width: number, rows: "top-down" | "bottom-up"): Uint8Array {
-  const height = rgba.length / 4 / width;
-  if (!Number.isInteger(height)) throw new RangeError(`${rgba.length} bytes are not RGBA rows of ${width} pixels`);
-  return new Uint8Array(width * height).map((_, index) => {
-    const row = Math.floor(index / width);
-    const at = 4 * ((rows === "top-down" ? row : height - 1 - row) * width + (index % width));
-    return Math.round(0.299 * (rgba[at] ?? 0) + 0.587 * (rgba[at + 1] ?? 0) + 0.114 * (rgba[at + 2] ?? 0));
-  });
+/** A shrunk frame from a view of WebXR, and what `gl.readPixels` reads from the whole of its `getCameraImage`. */
+export function frameFromView(view: XrCameraView, rgba: ArrayLike<number>, longerSidePx = SHRUNK_SIDE_PX): Frame {
+  if (!view.camera) throw new TypeError("the view has no camera: request the feature camera-access");
+  const camera = intrinsicsFromProjection(view.projectionMatrix, view.camera.width, view.camera.height);
+  return shrink({ pixels: grayFromRgba(rgba, camera.width, "bottom-up"), camera, pose: plain(view.transform) }, longerSidePx);
+}
+
+/** The frame with a longer side of at most `longerSidePx`, and the intrinsics of that size. */
+export function shrink(frame: Frame, longerSidePx = SHRUNK_SIDE_PX): Frame {
+  checkSize(frame);
+  if (!Number.isInteger(longerSidePx) || longerSidePx < 1) throw new RangeError(`longerSidePx must be a positive integer, not ${longerSidePx}`);
+  const { camera, pose, screenOrientation } = frame;
+  const longer = Math.max(camera.width, camera.height);
+  if (longer <= longerSidePx) return frame;
+  // One scale for both axes: less than a pixel is cut from the right or the bottom.
+  const scaled = (length: number): number => (length * longerSidePx) / longer;
+  const [width, height] = [Math.floor(scaled(camera.width)), Math.floor(scaled(camera.height))];
+  const [fx, fy, cx, cy] = [scaled(camera.fx), scaled(camera.fy), scaled(camera.cx), scaled(camera.cy)];
+  const pixels = areaAverage(frame.pixels, camera.width, longer / longerSidePx, width, height);
+  return { pixels, camera: { width, height, fx, fy, cx, cy, distortion: camera.distortion }, pose, screenOrientation };
+}
+
+function checkSize({ pixels, camera: { width, height } }: Frame): void {
+  if (pixels.length === width * height) return;
+  const hint = pixels.length === 4 * width * height ? ": convert RGBA with grayFromRgba" : "";
+  throw new RangeError(`a gray frame of ${width} x ${height} has ${width * height} bytes, not ${pixels.length}${hint}`);
 }
 
 function product(a: Quaternion, b: Quaternion): Quaternion {
@@ -71,14 +113,28 @@ export function fromTransform({ position, orientation }: RigidTransform): XrPose
   return { position: position ?? { x: 0, y: 0, z: 0 }, orientation: orientation ?? { x: 0, y: 0, z: 0, w: 1 } };
 }
 
-export function observationOf({ pixels, camera: { width, height, fx, fy, cx, cy }, pose }: Frame): Init<Observation> {
-  if (pixels.length !== width * height) {
-    throw new RangeError(`a gray frame of ${width} x ${height} has ${width * height} bytes, not ${pixels.length}`);
-  }
-  const orientation = product(pose.orientation, HALF_TURN_ABOUT_X);
+function cameraOf({ width, height, fx, fy, cx, cy, distortion }: Intrinsics): Init<Camera> {
+  const terms = Array.from(distortion ?? []);
+  if (![0, 4, 5, 8].includes(terms.length)) throw new RangeError(`distortion must have 4, 5 or 8 numbers, not ${terms.length}`);
+  if (terms.length === 5) terms.push(0, 0, 0);
+  const model = terms.length === 0 ? "PINHOLE" : terms.length === 4 ? "OPENCV" : "FULL_OPENCV";
+  return { model, width, height, params: [fx, fy, cx, cy, ...terms] };
+}
+
+function sensorOrientation({ pose, screenOrientation }: Frame): Quaternion {
+  const degrees = SENSOR_TURNS_DEG.get(screenOrientation ?? "landscape-left");
+  if (degrees === undefined) throw new RangeError(`screenOrientation must be one of ${[...SENSOR_TURNS_DEG.keys()].join(", ")}`);
+  const half = (degrees * Math.PI) / 360;
+  return product(pose.orientation, { x: 0, y: 0, z: Math.sin(half), w: Math.cos(half) });
+}
+
+export function observationOf(frame: Frame): Init<Observation> {
+  checkSize(frame);
+  const { pixels, camera, pose } = frame.pixels.length > PIXELS_MAX ? shrink(frame) : frame;
+  const orientation = product(sensorOrientation(frame), HALF_TURN_ABOUT_X);
   const { x, y, z } = product(product({ ...orientation, w: -orientation.w }, DOWN), orientation);
   return {
-    camera: { model: "PINHOLE", width, height, params: [fx, fy, cx, cy] },
+    camera: cameraOf(camera),
     trackingFromCamera: { position: plain(pose).position, orientation },
     // The product with the negated conjugate has the opposite sign.
     gravity: { x: -x, y: -y, z: -z },

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
-import { Client, fromBase64, grayFromRgba, intrinsicsFromProjection, toBase64 } from "../dist/index.js";
+import { Client, frameFromView, fromBase64, grayFromRgba, intrinsicsFromProjection, shrink, toBase64 } from "../dist/index.js";
 
 const BROKEN = (response) => response.destroy();
 const fail = (reason, retry, outcome) => (response) => {
@@ -29,7 +29,7 @@ async function scripted(t, script, options = {}) {
     const body = JSON.parse(await buffer(request));
     requests.push({ method: request.url.split("/").pop(), headers: request.headers, body });
     const step = script.length > 1 ? script.shift() : script[0];
-    if (typeof step === "function") step(response);
+    if (typeof step === "function") step(response, body);
     else response.end(JSON.stringify(step));
   }).listen(0, "127.0.0.1");
   await once(server, "listening");
@@ -121,10 +121,92 @@ test("a resolver sends keyframes and keeps the best of five trusted results", as
   assert.deepEqual(Object.values(requests[0].body.observation.gravity).map((it) => it + 0), [0, 1, 0]);
 });
 
+const IDS = Array.from({ length: 64 }, (_, index) => `id${index}`);
+
+/** A node that sees all of `IDS`, and answers for the first 32. A node of 0.2.0 answers for 8. */
+const crowd = (isOld) => (response, { anchors, skipIds, omitInliers }) => {
+  if (isOld && (skipIds || omitInliers)) {
+    const message = "the body is not a valid LocalizeRequest: unrecognized field name 'skipIds'";
+    return response.writeHead(400).end(JSON.stringify({ code: "invalid_argument", message, retry: "never", outcome: "not_applied" }));
+  }
+  const asked = (anchors?.ids ?? IDS).map((id) => id.replace("alias:", "").toLowerCase()).filter((id) => !skipIds?.includes(id));
+  const inliers = isOld ? { inlierKeypoints: [1, 2] } : { inliers: 2, inlierKeypoints: [] };
+  const found = asked.slice(0, isOld ? 8 : 32).map((id) => ({ anchor: { id, alias: id }, trusted: true, trackingFromAnchor: ORIGIN, ...inliers }));
+  response.end(JSON.stringify({ anchors: found, misses: [], truncated: isOld ? !anchors : asked.length > 32 }));
+};
+
+test("a resolver asks for the rest at once, and then refreshes in turns", async (t) => {
+  t.mock.method(performance, "now", () => 0);
+  const named = IDS.map((id, index) => (index % 2 ? `alias:${id}` : id.toUpperCase()));
+  for (const [query, asked, first, second] of [
+    [{ anchors: { ids: named } }, (body) => body.anchors.ids, named, named.slice(32)],
+    [{ position: {} }, (body) => body.skipIds ?? [], [], IDS.slice(0, 32)],
+  ]) {
+    const { client, requests } = await scripted(t, [crowd(false)]);
+    const [resolver, counts] = [client.resolver(query), []];
+    for (const x of [0, 0, 0, 1, 1, 2]) counts.push([(await resolver.add(frameAt(x))).length, requests.length]);
+    assert.deepEqual(counts, [[32, 1], [64, 2], [64, 2], [64, 3], [64, 3], [64, 4]]);
+    assert.deepEqual(requests.map((it) => asked(it.body)), [first, second, first, second]);
+    assert.ok(resolver.anchors.every((it) => it.inliers === 2));
+  }
+});
+
+test("an anchor that is out of view does not keep the others from being refreshed", async (t) => {
+  t.mock.method(performance, "now", () => 0);
+  const nothing = { anchors: [], misses: [{ anchorId: "b", reason: "MISS_REASON_NOT_TRIED" }], truncated: true };
+  const found = { ...nothing, anchors: [{ ...ANCHOR, trusted: true, trackingFromAnchor: ORIGIN, inliers: 9 }] };
+  const { client, requests } = await scripted(t, [found, nothing, found]);
+  const resolver = client.resolver({ anchors: { ids: ["a", "b"] } });
+  for (const x of [0, 0, 0, 1, 1]) await resolver.add(frameAt(x));
+  assert.deepEqual(requests.map((it) => it.body.anchors.ids), [["a", "b"], ["b"], ["a", "b"]]);
+});
+
+test("a resolver works with nodes of 0.2.0, also amid newer ones", async (t) => {
+  t.mock.method(performance, "now", () => 0);
+  for (const [script, query, anchors, calls] of [
+    [[crowd(true)], { anchors: { ids: IDS.slice(0, 32) } }, 32, 4],
+    [[crowd(true)], { position: {} }, 8, 2],
+    [[crowd(false), crowd(true)], { position: {} }, 32, 3],
+  ]) {
+    const { client, requests } = await scripted(t, script);
+    const resolver = client.resolver(query);
+    for (let frame = 0; frame < 5; frame++) await resolver.add(frameAt(0));
+    assert.deepEqual([resolver.anchors.length, resolver.anchors[0].inliers, requests.length], [anchors, 2, calls]);
+  }
+});
+
+test("a reset forgets the results and drops the frame in flight", async (t) => {
+  let arrived;
+  const hanging = new Promise((resolve) => (arrived = resolve));
+  const { client, requests } = await scripted(t, [crowd(false), arrived, crowd(false)]);
+  const resolver = client.resolver({ anchors: { ids: IDS } });
+  await resolver.add(frameAt(0));
+  const dropped = resolver.add(frameAt(0));
+  await hanging;
+  resolver.reset();
+  const next = resolver.add(frameAt(0));
+  assert.deepEqual([await dropped, resolver.wants(ORIGIN)], [[], false]);
+  assert.equal((await next).length, 32);
+  assert.deepEqual(requests[2].body.anchors.ids, IDS);
+});
+
+test("shrinking averages areas and scales the intrinsics", () => {
+  const pixels = Uint8Array.of(0, 80, 160, 80, 160, 0, 160, 0, 80, 240, 240, 240);
+  const frame = { pixels, camera: { width: 3, height: 4, fx: 8, fy: 12, cx: 2, cy: 4, distortion: [1, 2, 3, 4] }, pose: ORIGIN };
+  const small = shrink(frame, 3);
+  assert.deepEqual(small.camera, { width: 2, height: 3, fx: 6, fy: 9, cx: 1.5, cy: 3, distortion: [1, 2, 3, 4] });
+  assert.deepEqual([...small.pixels], [40, 110, 110, 60, 210, 190]);
+  assert.equal(shrink(frame), frame);
+});
+
 test("bad arguments are refused before anything is sent", async (t) => {
   const { client, requests } = await scripted(t, [ANCHOR]);
   await assert.rejects(client.createAnchor({ pose: { geo: { latitudeDeg: NaN } } }), /latitudeDeg must be finite/);
   await assert.rejects(client.resolver({}).add({ ...frameAt(0), pixels: new Uint8Array(16) }), /has 4 bytes/);
+  await assert.rejects(client.resolver({}).add({ ...frameAt(0), screenOrientation: 90 }), /must be one of portrait/);
+  await assert.rejects(client.host([{ ...frameAt(0), camera: { ...frameAt(0).camera, distortion: [1] } }], ORIGIN, {}), /4, 5 or 8/);
+  assert.throws(() => frameFromView({ camera: null }, []), /camera-access/);
+  assert.throws(() => shrink(frameAt(0), 0), /positive integer/);
   assert.throws(() => new Client({ endpoints: "ahk_key", token: "k" }), /^TypeError: endpoint 1 must be a URL/);
   assert.deepEqual(requests, []);
 });
