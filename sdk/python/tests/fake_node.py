@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 from google.rpc import error_details_pb2, status_pb2
 
-from anchorhold.v1 import anchor_service_pb2, watch_service_pb2
+from anchorhold.v1 import anchor_service_pb2, localization_service_pb2, watch_service_pb2
 
 HANG = object()
 """A step that answers only when the caller has given up."""
@@ -41,7 +41,10 @@ class Fail:
 
 
 class FakeNode(grpc.GenericRpcHandler):
-    """Each call takes the next step, and the last one repeats. A list of steps is a stream."""
+    """Each call takes the next step, and the last one repeats.
+
+    A list of steps is a stream, and a function makes the step from the request.
+    """
 
     def __init__(self, *script: Any) -> None:
         self.script = list(script)
@@ -57,7 +60,8 @@ class FakeNode(grpc.GenericRpcHandler):
 
     def service(self, details: Any) -> Any:
         method = details.method.rpartition("/")[2]
-        module = watch_service_pb2 if method == "Watch" else anchor_service_pb2
+        modules = {"Watch": watch_service_pb2, "Localize": localization_service_pb2}
+        module = modules.get(method, anchor_service_pb2)
 
         def answer(body: bytes, context: Any) -> Any:
             meant = dict(context.invocation_metadata()).get("anchorhold-cluster-id", self.cluster)
@@ -70,6 +74,7 @@ class FakeNode(grpc.GenericRpcHandler):
             self.requests.append(getattr(module, method + "Request").FromString(body))
             self.credentials.append(dict(context.invocation_metadata())["authorization"])
             steps = self.script.pop(0) if len(self.script) > 1 else self.script[0]
+            steps = steps(self.requests[-1]) if callable(steps) else steps
             for step in steps if isinstance(steps, list) else [steps]:
                 if isinstance(step, Fail):
                     step.abort(context)

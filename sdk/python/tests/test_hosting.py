@@ -13,28 +13,29 @@ import anchorhold as ah
 import cluster
 
 TO_OPENGL = np.diag([1, -1, -1, 1])
+Y_UP = np.array([[1, 0, 0, 0], [0, 0, 1, 0], [0, -1, 0, 0], [0, 0, 0, 1]])
 PLACE = ah.LocalPose(31, 0, 0)
 
 
 def session(name):
-    """The anchor's pose, and the frames with ARKit's camera axes."""
+    """The anchor's pose, and the frames with ARKit's axes."""
     scene = cluster.shared().data_dir / "scene"
     listed = json.loads((scene / "frames.json").read_text())[name]
     frames = [
         ah.Frame(
             ah.Camera(**frame["camera"]),
-            ah.Transform(**frame["tracking_from_camera"]).matrix() @ TO_OPENGL,
+            Y_UP @ ah.Transform(**frame["tracking_from_camera"]).matrix() @ TO_OPENGL,
             (scene / frame["file"]).read_bytes(),
         )
         for frame in listed["frames"]
     ]
-    return ah.Transform(**listed["tracking_from_anchor"]).matrix(), frames
+    return Y_UP @ ah.Transform(**listed["tracking_from_anchor"]).matrix(), frames
 
 
 def with_keypoints(frame):
     image = np.frombuffer(frame.pixels, np.uint8).reshape(frame.camera.height, -1)
     keypoints, descriptors = cv2.SIFT_create(500).detectAndCompute(image, None)
-    gravity = frame.tracking_from_camera[:3, :3].T @ [0, 0, -1]
+    gravity = frame.tracking_from_camera[:3, :3].T @ [0, -1, 0]
     return replace(
         frame, pixels=None, keypoints=keypoints, descriptors=descriptors, gravity=gravity
     )
@@ -51,7 +52,7 @@ class Hosting(unittest.TestCase):
         hosted = self.client.host(self.frames, self.origin, PLACE, axes="opengl", tags=tags)
         self.assertIsNone(hosted.anchor.expire_time)
         # Frames without gravity are taken for a session with y up.
-        self.assertIn("orientation (0.7071, 0.0, 0.0, 0.7071)", hosted.summary.warnings[-1])
+        np.testing.assert_allclose(hosted.summary.gravity, [0, 0, -1], atol=1e-6)
         (match,) = self.client.find_by_radio([*tags, "radio:wifi:3"])
         self.assertEqual((match.anchor.id, match.ids_shared), (hosted.anchor.id, 2))
 
@@ -72,6 +73,18 @@ class Hosting(unittest.TestCase):
         grown = self.client.extend_map(later, pose, hosted.anchor, axes="opengl").summary
         self.assertEqual(grown.landmarks - grown.landmarks_added, hosted.summary.landmarks)
         np.testing.assert_allclose(grown.gravity, [0, 0, -1], atol=0.02)
+
+    def test_only_an_orientation_that_is_left_out_is_set_upright(self):
+        frames, y_up = [with_keypoints(it) for it in self.frames], self.origin @ Y_UP.T
+        hosted = self.client.host(frames, y_up, PLACE, axes="opengl")
+        np.testing.assert_allclose(
+            hosted.anchor.pose.orientation, [0.7071, 0, 0, 0.7071], atol=1e-4
+        )
+        self.assertEqual(hosted.summary.warnings, [])
+        chosen = replace(PLACE, orientation=ah.Quaternion())
+        hosted = self.client.host(frames, y_up, chosen, axes="opengl")
+        self.assertEqual(hosted.anchor.pose, chosen)
+        self.assertIn("orientation (0.7071, 0.0, 0.0, 0.7071)", hosted.summary.warnings[-1])
 
     def test_a_host_that_fails_leaves_no_anchor(self):
         frames, mine = [with_keypoints(it) for it in self.frames], ah.Filter(tags_all=["failed"])
@@ -104,6 +117,7 @@ class Hosting(unittest.TestCase):
             ({"pixels": np.zeros((400, 300), np.uint8)}, "camera's shape"),
             ({"pixels": np.zeros((300, 400))}, "8-bit gray"),
             ({"pixels": None}, "either pixels"),
+            ({"screen_orientation": "upright"}, "one of 'portrait'"),
         ]:
             with self.subTest(words), self.assertRaisesRegex(ValueError, words):
                 self.client.host([frame, replace(frame, **change)], self.origin, PLACE)

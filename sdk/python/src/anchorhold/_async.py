@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import copy
 import functools
 import inspect
 import os
@@ -116,23 +117,34 @@ class AsyncResolver:
 
     def __init__(self, client: "AsyncClient", resolver: Resolver) -> None:
         self._client, self._resolver = client, resolver
-        self._busy = threading.Lock()
+        self._busy, self._publishing = threading.Lock(), threading.Lock()
         self.anchors: dict[str, LocalizedAnchor] = {}
         self.best: LocalizedAnchor | None = None
         self.last_result: Localization | None = None
 
     async def add(self, frame: Frame) -> LocalizedAnchor | None:
         """As `Resolver.add`. A frame that comes while another is localized is dropped."""
-        await self._client._call(functools.partial(self._add, frame))
+        await self._client._call(functools.partial(self._add, self._resolver, self._busy, frame))
         return self.best
 
-    def _add(self, frame: Frame) -> None:
-        if self._busy.acquire(blocking=False):
+    def reset(self) -> None:
+        """As `Resolver.reset`. The next frame does not wait for the one in flight."""
+        with self._publishing:
+            # Earlier frames, also those that wait for a thread, keep the old resolver.
+            self._resolver, self._busy = copy.copy(self._resolver), threading.Lock()
+            self._resolver.reset()
+            self.anchors, self.best, self.last_result = {}, None, None
+
+    def _add(self, resolver: Resolver, busy: threading.Lock, frame: Frame) -> None:
+        if busy.acquire(blocking=False):
             try:
-                self.best = self._resolver.add(frame)
-                self.anchors, self.last_result = self._resolver.anchors, self._resolver.last_result
+                best = resolver.add(frame)
+                with self._publishing:
+                    if resolver is self._resolver:
+                        self.best = best
+                        self.anchors, self.last_result = resolver.anchors, resolver.last_result
             finally:
-                self._busy.release()
+                busy.release()
 
 
 class AsyncWatch(AsyncIterator[Event]):

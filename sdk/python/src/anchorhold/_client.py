@@ -417,6 +417,8 @@ class Client:
         gravity: Array | None = None,
         kind: DescriptorKind | None = None,
         pixel_offset: float | None = None,
+        skip_ids: Iterable[AnchorRef] = (),
+        omit_inliers: bool = False,
     ) -> Localization:
         """Finds a camera's pose from what OpenCV's `detectAndCompute` returns. Needs NumPy.
 
@@ -431,12 +433,15 @@ class Client:
             kind: Needed only for SIFT that is not OpenCV's floats, such as COLMAP's `root_sift`.
             pixel_offset: Added to keypoints, so that the first pixel's center is (0.5, 0.5). The
                 default suits OpenCV; pass 0 for COLMAP's keypoints.
+            skip_ids: Up to 256 anchors that are not searched, such as those found already.
+            omit_inliers: Leaves `inlier_keypoints` and `inlier_landmarks` empty, which are most of
+                a response. A node of 0.2.0 ignores this and `skip_ids`.
         """
         request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
         seen = _localization.observation(
             keypoints, descriptors, camera, kind, pixel_offset, gravity
         )
-        return self._localize(request, seen, filter)
+        return self._localize(request, seen, filter, skip_ids, omit_inliers)
 
     def localize_frame(
         self,
@@ -450,23 +455,31 @@ class Client:
         range_m: float | None = None,
         heights: Heights | None = None,
         filter: Filter | None = None,
+        skip_ids: Iterable[AnchorRef] = (),
+        omit_inliers: bool = False,
     ) -> Localization:
         """As `localize`, for one tracked frame. `Resolver` does this for a whole session.
 
         `axes` is as in `host`. The results' `anchor_from_camera` has OpenCV's axes in any case.
         """
         request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
-        return self._localize(request, _hosting.observation(frame, axes), filter)
+        seen = _hosting.observation(frame, axes)
+        return self._localize(request, seen, filter, skip_ids, omit_inliers)
 
     def _localize(
         self,
         request: localization_service_pb2.LocalizeRequest,
         seen: localization_service_pb2.Observation,
         filter: Filter | None,
+        skip_ids: Iterable[AnchorRef],
+        omit_inliers: bool,
     ) -> Localization:
         request.MergeFrom(
             localization_service_pb2.LocalizeRequest(
-                observation=seen, filter=_wire.anchor_filter(filter)
+                observation=seen,
+                filter=_wire.anchor_filter(filter),
+                skip_ids=[_wire.anchor_id(anchor) for anchor in _check.items("skip_ids", skip_ids)],
+                omit_inliers=_check.instance("omit_inliers", omit_inliers, bool),
             )
         )
         method, reply = "LocalizationService/Localize", localization_service_pb2.LocalizeResponse
@@ -495,8 +508,10 @@ class Client:
 
         Args:
             tracking_from_anchor: Where the user put the anchor: a `Transform` or a 4 x 4 matrix.
-            pose: Roughly where it is in the world. It and the rest are as in `create_anchor`.
+            pose: Roughly where it is in the world. It and the rest are as in `create_anchor`. An
+                orientation that is left out is set upright, if the frames have gravity.
             axes: Of the frames' cameras: `opengl` (y up, z backward) for ARKit, ARCore and WebXR.
+                Their sessions have y up; in any other, give each frame its `gravity`.
         """
         origin = _hosting.transform("tracking_from_anchor", tracking_from_anchor)
         soon = datetime.now().astimezone() + _UNFINISHED_LIFETIME
@@ -504,7 +519,7 @@ class Client:
         built = self._build_map(_hosting.request(frames, origin, axes))
         summary = _hosting.read_summary(built.summary)
         anchor = self.create_anchor(
-            pose,
+            _hosting.upright(pose, summary),
             alias=alias,
             tags=tags,
             properties=properties,
@@ -514,7 +529,7 @@ class Client:
             creator=creator,
         )
         try:
-            summary.warnings.extend(_hosting.tilt_warnings(summary, origin, axes, anchor.pose))
+            summary.warnings.extend(_hosting.tilt_warnings(summary, anchor.pose))
             feature_map = FeatureMap(built.feature_map.format, built.feature_map.content)
             anchor = self.set_feature_map(anchor, feature_map)
             if not is_sooner:

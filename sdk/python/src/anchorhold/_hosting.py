@@ -2,19 +2,34 @@
 
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal, TypeAlias
 
-from anchorhold import _check, _localization, _rigid
+from anchorhold import _check, _localization, _pixels, _rigid
 from anchorhold._localization import Array, Camera, DescriptorKind, Transform
 from anchorhold._rigid import Vector
-from anchorhold._types import Anchor, Pose, Quaternion
+from anchorhold._types import UNSET_ORIENTATION, Anchor, GeoPose, LocalPose, Pose, Quaternion
 from anchorhold.v1 import localization_service_pb2 as pb
 
 Axes: TypeAlias = Literal["opencv", "opengl"]
+ScreenOrientation: TypeAlias = Literal[
+    "portrait", "landscape_left", "portrait_upside_down", "landscape_right"
+]
 
 _IS_OPENGL = {"opencv": False, "opengl": True}
 _TILT_DEG_MAX = 10
+# From the display's pose to the sensor's, about the z of OpenCV's camera axes.
+_SENSOR_TURNS_DEG = {
+    "portrait": 90,
+    "landscape_left": 0,
+    "portrait_upside_down": -90,
+    "landscape_right": 180,
+}
+# The most that a node accepts.
+_PIXELS_MAX = 1 << 20
+_SHRUNK_SIDE_PX = 640
+# Their parameters begin with fx, fy, cx, cy. Those of the others begin with f, cx, cy.
+_MODELS_WITH_TWO_FOCAL_LENGTHS = {"PINHOLE", "OPENCV", "OPENCV_FISHEYE", "FULL_OPENCV"}
 
 
 @dataclass(frozen=True, eq=False)
@@ -22,13 +37,17 @@ class Frame:
     """One camera image of an AR session, as `pixels` or as `keypoints` and `descriptors`.
 
     Attributes:
-        camera: The intrinsics of this image.
+        camera: The intrinsics of this image, with its lens distortion if it has any.
         tracking_from_camera: The camera's pose in the session: a `Transform` or a 4 x 4 matrix.
-        pixels: 8-bit gray, as `bytes` row by row or as a `[height x width]` array; at most a
-            megapixel. They are sent to a node, which extracts the features and keeps no pixel.
+        pixels: 8-bit gray, as `bytes` row by row or as a `[height x width]` array. Above a
+            megapixel they are `shrunk`. A node extracts the features and keeps no pixel.
         keypoints: With `descriptors`, `kind` and `pixel_offset` as in `Client.localize`, the
             strongest first. The image then stays on the device.
-        gravity: The direction in which things fall, in the camera's frame.
+        gravity: The direction in which things fall, along the axes of `tracking_from_camera`. With
+            `axes="opengl"` the default is the session's -y.
+        screen_orientation: Only if the image is the sensor's while the pose turns with the screen,
+            as ARCore's `getDisplayOrientedPose` does. In `landscape_left` the phone's top is on the
+            left, and the two poses are the same.
     """
 
     camera: Camera
@@ -39,6 +58,27 @@ class Frame:
     kind: DescriptorKind | None = field(default=None, kw_only=True)
     pixel_offset: float | None = field(default=None, kw_only=True)
     gravity: Array | None = field(default=None, kw_only=True)
+    screen_orientation: ScreenOrientation | None = field(default=None, kw_only=True)
+
+    def shrunk(self, longer_side_px: int = _SHRUNK_SIDE_PX) -> "Frame":
+        """This frame with a longer side of at most `longer_side_px`, and intrinsics to match."""
+        side = _check.integer("longer_side_px", longer_side_px, 1)
+        camera, pixels = self.camera, _gray_bytes(self)
+        longer = max(camera.width, camera.height)
+        if longer <= side:
+            return self
+        # One scale for both axes: less than a pixel is cut from the right or the bottom.
+        width, height = camera.width * side // longer, camera.height * side // longer
+        if not width * height:
+            raise ValueError(f"longer_side_px {side} leaves no pixel of the shorter side")
+        lengths = 4 if camera.model in _MODELS_WITH_TWO_FOCAL_LENGTHS else 3
+        params = list(camera.params)
+        params[:lengths] = [length * side / longer for length in params[:lengths]]
+        return replace(
+            self,
+            camera=replace(camera, width=width, height=height, params=tuple(params)),
+            pixels=_pixels.area_average(pixels, camera.width, longer / side, width, height),
+        )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -95,7 +135,7 @@ def _wire_transform(value: Transform) -> pb.RigidTransform:
     )
 
 
-def _pixels(frame: Frame) -> bytes:
+def _gray_bytes(frame: Frame) -> bytes:
     size = frame.camera.height, frame.camera.width
     try:
         view = memoryview(frame.pixels)  # type: ignore[arg-type]
@@ -109,14 +149,27 @@ def _pixels(frame: Frame) -> bytes:
     return view.tobytes()
 
 
-def observation(frame: Frame, axes: Axes) -> pb.Observation:
-    _check.instance("frame", frame, Frame)
-    pose, gravity = transform("tracking_from_camera", frame.tracking_from_camera), frame.gravity
+def _sensor(frame: Frame, axes: Axes) -> tuple[Transform, Vector | None]:
+    """The pose that fits the image, and gravity in it, both with OpenCV's camera axes."""
+    pose = transform("tracking_from_camera", frame.tracking_from_camera)
+    screen = "landscape_left" if frame.screen_orientation is None else frame.screen_orientation
+    turn = _rigid.about_z(_check.choice("screen_orientation", screen, _SENSOR_TURNS_DEG))
+    gravity: Vector | None = None
     if is_opengl(axes):
-        pose = Transform(pose.position, _rigid.multiply(pose.orientation, _rigid.HALF_TURN_X))
-        if gravity is not None:
-            x, y, z = _check.vector("gravity", gravity, 3)
-            gravity = x, -y, -z
+        turn = _rigid.multiply(_rigid.HALF_TURN_X, turn)
+        # The tracking frames of ARKit, ARCore and WebXR have y up.
+        gravity = _rigid.rotate(_rigid.inverse(pose.orientation), (0, -1, 0))
+    if frame.gravity is not None:
+        x, y, z = _check.vector("gravity", frame.gravity, 3)
+        gravity = x, y, z
+    return (
+        Transform(pose.position, _rigid.multiply(pose.orientation, turn)),
+        None if gravity is None else _rigid.rotate(_rigid.inverse(turn), gravity),
+    )
+
+
+def observation(frame: Frame, axes: Axes) -> pb.Observation:
+    pose, gravity = _sensor(_check.instance("frame", frame, Frame), axes)
     if (frame.pixels is None) == (frame.keypoints is None):
         raise ValueError("a frame needs either pixels, or keypoints and descriptors")
     if frame.pixels is None:
@@ -130,7 +183,9 @@ def observation(frame: Frame, axes: Axes) -> pb.Observation:
         )
     else:
         seen = _localization.bare_observation(frame.camera, gravity)
-        seen.pixels = _pixels(frame)
+        if seen.camera.width * seen.camera.height > _PIXELS_MAX:
+            return observation(frame.shrunk(), axes)
+        seen.pixels = _gray_bytes(frame)
     seen.tracking_from_camera.CopyFrom(_wire_transform(pose))
     return seen
 
@@ -159,23 +214,33 @@ def read_summary(summary: pb.MapSummary) -> MapSummary:
     )
 
 
-def tilt_warnings(summary: MapSummary, origin: Transform, axes: Axes, pose: Pose) -> list[str]:
-    """Warns if the anchor's orientation does not turn the map's gravity to (0, 0, -1)."""
-    down = summary.gravity
-    if down is None and is_opengl(axes):
-        # The tracking frames of ARKit, ARCore and WebXR have y up.
-        down = _rigid.rotate(_rigid.inverse(origin.orientation), (0, -1, 0))
-    if down is None:
-        return []
-    x, y, z = _rigid.rotate(pose.orientation, down)
+def _leveled(orientation: Quaternion, gravity: Vector) -> tuple[Quaternion, float]:
+    """The nearest orientation that turns `gravity` to (0, 0, -1), and how many degrees away."""
+    x, y, z = _rigid.rotate(orientation, gravity)
     tilt = math.atan2(math.hypot(x, y), -z)
-    if math.degrees(tilt) <= _TILT_DEG_MAX:
-        return []
     heading, sin = math.atan2(x, -y), math.sin(tilt / 2)
     turn = Quaternion(math.cos(heading) * sin, math.sin(heading) * sin, 0.0, math.cos(tilt / 2))
-    level = tuple(round(part, 4) + 0.0 for part in _rigid.multiply(turn, pose.orientation))
+    return _rigid.multiply(turn, orientation), math.degrees(tilt)
+
+
+def upright(pose: Pose, summary: MapSummary) -> Pose:
+    """The pose, turned upright by the map's gravity unless the caller has given an orientation."""
+    is_unset = isinstance(pose, GeoPose | LocalPose) and pose.orientation is UNSET_ORIENTATION
+    if not is_unset or summary.gravity is None:
+        return pose
+    return replace(pose, orientation=_leveled(pose.orientation, summary.gravity)[0])
+
+
+def tilt_warnings(summary: MapSummary, pose: Pose) -> list[str]:
+    """Warns if the anchor's orientation does not turn the map's gravity to (0, 0, -1)."""
+    if summary.gravity is None:
+        return []
+    orientation, tilt_deg = _leveled(pose.orientation, summary.gravity)
+    if tilt_deg <= _TILT_DEG_MAX:
+        return []
+    level = tuple(round(part, 4) + 0.0 for part in orientation)
     return [
-        f"the map's gravity is {math.degrees(tilt):.0f}° from the anchor's down, so camera_pose "
+        f"the map's gravity is {tilt_deg:.0f}° from the anchor's down, so camera_pose "
         f"will be tilted; its heading is unknown in any case. To level it, give the anchor the "
         f"orientation {level}"
     ]

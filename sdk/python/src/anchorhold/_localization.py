@@ -117,6 +117,8 @@ class LocalizedAnchor:
         tracking_from_anchor: Where an app draws the anchor, if the frame was tracked.
         map_share_in_view: The share of the map's landmarks that the pose projects into the image.
         trusted: False if the pose could be one repeat off on a repeating pattern.
+        inliers: How many keypoints agree with the pose, also with `omit_inliers`.
+        warning: Why the pose is not trusted, and what to do. Empty if it is trusted.
     """
 
     anchor: Anchor
@@ -131,11 +133,17 @@ class LocalizedAnchor:
     tracking_from_anchor: Transform | None = None
     map_share_in_view: float = 0.0
     trusted: bool = False
+    inliers: int = 0
+    warning: str = ""
 
 
 @dataclass(frozen=True)
 class Miss:
-    """Why an anchor was not recognized. `reason` is such as `TOO_FEW_MATCHES`."""
+    """Why an anchor was not recognized.
+
+    `reason` is such as `TOO_FEW_MATCHES`, `NOT_TRIED` or `INVALID_FRAME`, and `UNSPECIFIED` if it
+    is newer than this package.
+    """
 
     anchor_id: str | None
     reason: str
@@ -151,7 +159,8 @@ class Localization:
         anchors: The recognized anchors, best first.
         misses: Why others were not, the nearest miss first. Never empty if `anchors` is.
         candidates: How many anchors were searched.
-        truncated: Whether there were more candidates than a call searches.
+        truncated: Whether candidates were left out that the image may show. Ask again with the
+            results in `skip_ids`.
         complete: Whether every shard with candidates answered in time.
     """
 
@@ -295,6 +304,9 @@ def _read_found(found: pb.LocalizedAnchor) -> LocalizedAnchor:
         tracking_from_anchor=_read_transform(found.tracking_from_anchor) if is_tracked else None,
         map_share_in_view=found.map_share_in_view,
         trusted=found.trusted,
+        # A node of 0.2.0 sends no count.
+        inliers=found.inliers or len(found.inlier_keypoints),
+        warning=found.warning,
     )
 
 

@@ -31,6 +31,11 @@ def rotate(turn: Quaternion, vector: Vector) -> Vector:
     return multiply(multiply(turn, Quaternion(*vector, 0.0)), inverse(turn))[:3]
 
 
+def about_z(degrees: float) -> Quaternion:
+    half = math.radians(degrees) / 2
+    return Quaternion(0.0, 0.0, math.sin(half), math.cos(half))
+
+
 def angle_deg(a: Quaternion, b: Quaternion) -> float:
     *axis, w = multiply(inverse(a), b)
     return math.degrees(2 * math.atan2(math.hypot(*axis), abs(w)))

@@ -18,6 +18,10 @@ class Quaternion(NamedTuple):
     w: float = 1.0
 
 
+UNSET_ORIENTATION = Quaternion()
+"""No rotation. `Client.host` tells it by identity from one that the caller has chosen."""
+
+
 @dataclass(frozen=True)
 class GeoPose:
     """A pose on Earth.
@@ -29,7 +33,7 @@ class GeoPose:
     latitude_deg: float
     longitude_deg: float
     height_m: float = 0.0
-    orientation: Quaternion = Quaternion()
+    orientation: Quaternion = UNSET_ORIENTATION
 
 
 @dataclass(frozen=True)
@@ -40,7 +44,7 @@ class LocalPose:
     x_m: float
     y_m: float
     z_m: float = 0.0
-    orientation: Quaternion = Quaternion()
+    orientation: Quaternion = UNSET_ORIENTATION
 
 
 @dataclass(frozen=True)
