@@ -1,8 +1,20 @@
-// Runs the commands of test_cases.py with the TypeScript SDK.
+// Runs the commands of test_cases.py and test_frames.py with the TypeScript SDK.
 
+import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { AnchorholdError, Client } from "anchorhold";
-import { frames, laterFrame, placed } from "./capture.js";
+import { AnchorholdError, Client, shrink } from "anchorhold";
+import { frames, laterFrame, placed, poseOf } from "./capture.js";
+import { readView } from "./webxr.js";
+
+const numbersOf = ({ position: p, orientation: q }) => [p.x, p.y, p.z, q.x, q.y, q.z, q.w];
+
+async function frameOf({ path, camera, pose, screen, distortion, shrinkTo, projection }) {
+  const [pixels, [width, height, fx, fy, cx, cy]] = [readFileSync(path), camera];
+  if (projection) return readView(pixels, camera, projection, poseOf(pose));
+  const screenOrientation = screen?.replaceAll("_", "-");
+  const frame = { pixels, camera: { width, height, fx, fy, cx, cy, distortion }, pose: poseOf(pose), screenOrientation };
+  return shrinkTo ? shrink(frame, shrinkTo) : frame;
+}
 
 let client, watch, events;
 const commands = {
@@ -32,7 +44,19 @@ const commands = {
   host: async ({ space }) => (await client.host(frames, placed, { pose: { local: { space } } })).anchor.id,
   async resolve({ id, count }) {
     const found = await Promise.all(Array.from({ length: count }, () => client.resolver({ anchors: { ids: [id] } }).add(laterFrame)));
-    return found.flat().map(({ pose: { position: p, orientation: q } }) => [p.x, p.y, p.z, q.x, q.y, q.z, q.w]);
+    return found.flat().map(({ pose }) => numbersOf(pose));
+  },
+  async hostFrames({ space, frames, placed }) {
+    return (await client.host(await Promise.all(frames.map(frameOf)), poseOf(placed), { pose: { local: { space } } })).anchor.id;
+  },
+  async resolveFrames({ frames, ids, space, alone }) {
+    const [resolver, poses] = [client.resolver(ids ? { anchors: { ids } } : { position: { local: { space } } }), []];
+    for (const frame of frames) {
+      if (alone) resolver.reset();
+      const found = await resolver.add(await frameOf(frame));
+      poses.push(Object.fromEntries(found.map(({ anchor, pose }) => [anchor.id, numbersOf(pose)])));
+    }
+    return poses;
   },
 };
 

@@ -1,13 +1,14 @@
-"""Runs the commands of test_cases.py with `Client`, or given `asyncio` with `AsyncClient`."""
+"""Runs the commands of the shared tests with `Client`, or given `asyncio` with `AsyncClient`."""
 
 import asyncio
 import inspect
 import json
 import sys
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 
-from capture import frames, later_frame, placed
+from capture import frames, later_frame, placed, pose_of
 
 import anchorhold as ah
 
@@ -19,9 +20,36 @@ async def done(result):
     return await result if inspect.isawaitable(result) else result
 
 
-async def resolve(id):
+def make_resolver(**query):
     make = client.resolver if IS_ASYNC else partial(ah.Resolver, client)
-    add = make(anchors=[id], axes="opengl").add
+    return make(axes="opengl", **query)
+
+
+def numbers_of(pose):
+    return [*pose.position, *pose.orientation]
+
+
+def frame_of(it):
+    width, height, fx, fy, cx, cy = it["camera"]
+    matrix = [[fx, 0, cx - 0.5], [0, fy, cy - 0.5], [0, 0, 1]]
+    camera = ah.Camera.from_opencv(matrix, it.get("distortion"), width=width, height=height)
+    pixels = Path(it["path"]).read_bytes()
+    frame = ah.Frame(camera, pose_of(it["pose"]), pixels, screen_orientation=it.get("screen"))
+    return frame.shrunk(it["shrinkTo"]) if "shrinkTo" in it else frame
+
+
+async def resolve_frames(it):
+    query = {"anchors": it.ids} if "ids" in vars(it) else {"near": ah.LocalXY(it.space, 0, 0)}
+    resolver = make_resolver(**query)
+    for frame in it.frames:
+        if it.alone:
+            resolver.reset()
+        await done(resolver.add(frame_of(frame)))
+        yield {id: numbers_of(one.tracking_from_anchor) for id, one in resolver.anchors.items()}
+
+
+async def resolve(id):
+    add = make_resolver(anchors=[id]).add
     found = await (add(later_frame) if IS_ASYNC else asyncio.to_thread(add, later_frame))
     return found and found.tracking_from_anchor
 
@@ -59,7 +87,12 @@ async def run(it):
             return (await done(client.host(frames, placed, pose, axes="opengl"))).anchor.id
         case "resolve":
             poses = await asyncio.gather(*(resolve(it.id) for _ in range(it.count)))
-            return [[*pose.position, *pose.orientation] for pose in poses if pose]
+            return [numbers_of(pose) for pose in poses if pose]
+        case "hostFrames":
+            given = map(frame_of, it.frames), pose_of(it.placed), ah.LocalPose(it.space, 0, 0)
+            return (await done(client.host(*given, axes="opengl"))).anchor.id
+        case "resolveFrames":
+            return [poses async for poses in resolve_frames(it)]
 
 
 async def main():
