@@ -123,7 +123,7 @@ class Wall(WithDrivers):
         cls.shots = [wall_shot(harness.HOSTING, degrees) for degrees in (-15, 0, 15)]
         cls.later = wall_shot(harness.RESOLVING, 8)
         frames = [frame(cls.drivers[0], shot) for shot in cls.shots]
-        cls.id = cls.host(cls.drivers[0], frames, harness.ANCHOR)
+        cls.id = cls.host(cls.drivers[0], frames, harness.HOSTING @ harness.ANCHOR)
 
     def each(self, case):
         for driver in self.drivers:
@@ -165,7 +165,7 @@ class Wall(WithDrivers):
     def test_frames_above_a_megapixel_host_an_upright_anchor_and_resolve_it(self):
         def case(driver):
             frames = [frame(driver, enlarged(shot, 4)) for shot in self.shots]
-            id = self.host(driver, frames, harness.ANCHOR)
+            id = self.host(driver, frames, harness.HOSTING @ harness.ANCHOR)
             turn = harness.from_numbers([0, 0, 0, *self.client.get_anchor(id).pose.orientation])
             np.testing.assert_allclose(turn[2, :3], harness.ANCHOR[1, :3], atol=0.01)
             (pose,) = self.resolve_each(driver, id, [frame(driver, enlarged(self.later, 4))])
