@@ -23,6 +23,12 @@ DRIVERS = {
     "typescript": ["node", "node/driver.mjs"],
     "csharp": ["dotnet", "dotnet/out/Driver.dll"],
 }
+HAS_MONO = (PROJECTS / "old-handler").exists()
+# Mono with the HTTP handler that Unity has on Windows and with IL2CPP: see dotnet/OldHandler.cs.
+MONO_OLD_HANDLER = ["env", "MONO_PATH=old-handler", "mono"]
+if HAS_MONO:
+    DRIVERS["csharp-mono"] = ["mono", "dotnet/mono/Driver.dll"]
+    DRIVERS["csharp-mono-old"] = [*MONO_OLD_HANDLER, "dotnet/mono/Driver.dll", "old-handler"]
 WIDTH, HEIGHT, FOCAL_PX, CENTER_PX = 320, 240, (280.0, 284.0), (157.0, 123.0)
 
 
@@ -47,10 +53,10 @@ class Refused(Exception):
 
 
 class Driver:
-    def __init__(self, name, **variables):
+    def __init__(self, name, program=None, **variables):
         self.name = name
         self.process = subprocess.Popen(
-            DRIVERS[name],
+            program or DRIVERS[name],
             cwd=PROJECTS,
             env=environment() | variables,
             stdin=subprocess.PIPE,
@@ -67,10 +73,10 @@ class Driver:
             raise Refused(answer["error"])
         return answer["result"]
 
-    def connect(self, tokens=None, endpoints=None, timeout_s=120):
+    def connect(self, tokens=None, endpoints=None, timeout_s=120, **options):
         """The client's token function returns `tokens` in turn, and then the last one."""
         tokens, endpoints = tokens or [demo().api_key], ",".join(endpoints or urls())
-        self("connect", tokens=tokens, endpoints=endpoints, timeoutS=timeout_s)
+        self("connect", tokens=tokens, endpoints=endpoints, timeoutS=timeout_s, **options)
 
     def close(self):
         self.process.kill()
@@ -99,7 +105,7 @@ RESOLVING = rigid((-3.0, -0.4, 0.7), ("y", -110))
 
 def in_axes(name, pose):
     """A pose in the axes of an SDK, or back: Unity's z points the other way."""
-    mirror = np.diag([1, 1, -1 if name == "csharp" else 1, 1])
+    mirror = np.diag([1, 1, -1 if name.startswith("csharp") else 1, 1])
     return mirror @ pose @ mirror
 
 

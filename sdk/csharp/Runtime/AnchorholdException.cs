@@ -70,13 +70,13 @@ namespace Anchorhold
     /// <summary>An error as a node describes it, with its advice.</summary>
     internal sealed class Failure
     {
-        public string Code { get; set; } = "";
-        public string Message { get; set; } = "";
-        public string Reason { get; set; } = "";
-        public string Retry { get; set; } = "";
-        public string Outcome { get; set; } = "";
-        public double RetryAfterMs { get; set; }
-        public Dictionary<string, string> Metadata { get; set; } = new();
-        public Dictionary<string, string> Violations { get; set; } = new();
+        [Preserve] public string Code { get; set; } = "";
+        [Preserve] public string Message { get; set; } = "";
+        [Preserve] public string Reason { get; set; } = "";
+        [Preserve] public string Retry { get; set; } = "";
+        [Preserve] public string Outcome { get; set; } = "";
+        [Preserve] public double RetryAfterMs { get; set; }
+        [Preserve] public Dictionary<string, string> Metadata { get; set; } = new();
+        [Preserve] public Dictionary<string, string> Violations { get; set; } = new();
     }
 }

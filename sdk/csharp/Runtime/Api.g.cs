@@ -25,225 +25,225 @@ namespace Anchorhold.Api
     public sealed class Accuracy
     {
         /// <summary>Horizontal radius in meters, [0, 1,000,000]. Unset means unknown.</summary>
-        [JsonProperty("horizontalM")] public double? HorizontalM { get; set; }
+        [Preserve, JsonProperty("horizontalM")] public double? HorizontalM { get; set; }
         /// <summary>Vertical half-height in meters, [0, 1,000,000]. Unset means unknown.</summary>
-        [JsonProperty("verticalM")] public double? VerticalM { get; set; }
+        [Preserve, JsonProperty("verticalM")] public double? VerticalM { get; set; }
     }
 
     /// <summary>Accepts an anchor if its distance is at most the radius, plus the device's accuracy, plus the anchor's own `accuracy.horizontal_m` (0 if unknown). Reported distances and the order stay the same.</summary>
     public sealed class AccuracyWidening
     {
         /// <summary>Horizontal accuracy of the query's position in meters, [0, 1,000,000].</summary>
-        [JsonProperty("deviceAccuracyM")] public double DeviceAccuracyM { get; set; }
+        [Preserve, JsonProperty("deviceAccuracyM")] public double DeviceAccuracyM { get; set; }
         /// <summary>How much of an anchor's accuracy counts, at most, in meters, [0, 1,000,000]. Unset means 1,000. The search reads the anchors that lie up to this far beyond the radius, so less is faster.</summary>
-        [JsonProperty("anchorAccuracyMMax")] public double? AnchorAccuracyMMax { get; set; }
+        [Preserve, JsonProperty("anchorAccuracyMMax")] public double? AnchorAccuracyMMax { get; set; }
     }
 
     /// <summary>A precise, persistent point of interest in the real world.</summary>
     public sealed class Anchor
     {
         /// <summary>A UUID of version 8 in lower-case text, made by the server at creation. It says where the anchor's home is and never changes. Ignored at creation, but for BatchCreateAnchors with `keep_ids`.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>Where the anchor is. Required. May be refined later, but at most 100 m away from where it was created: farther is another anchor.</summary>
-        [JsonProperty("pose")] public Pose? Pose { get; set; }
+        [Preserve, JsonProperty("pose")] public Pose? Pose { get; set; }
         /// <summary>How well the position is known.</summary>
-        [JsonProperty("accuracy")] public Accuracy? Accuracy { get; set; }
+        [Preserve, JsonProperty("accuracy")] public Accuracy? Accuracy { get; set; }
         /// <summary>The client's own facts. Keys are 1 to 128 bytes long. All keys and values together are at most 4,096 bytes, and at most 64 entries.</summary>
-        [JsonProperty("properties")] public Dictionary<string, string> Properties { get; set; } = new();
+        [Preserve, JsonProperty("properties")] public Dictionary<string, string> Properties { get; set; } = new();
         /// <summary>The client's own labels, a set: at most 32, each 1 to 64 bytes long. Returned in order. Those that begin with `radio:` name a WiFi access point or BLE beacon nearby, and are indexed: see RadioIds.</summary>
-        [JsonProperty("tags")] public List<string> Tags { get; set; } = new();
+        [Preserve, JsonProperty("tags")] public List<string> Tags { get; set; } = new();
         /// <summary>When the anchor stops being visible. Unset means never. Can be changed later. Stored in whole milliseconds: finer digits are dropped.</summary>
-        [JsonProperty("expireTime")] public DateTimeOffset? ExpireTime { get; set; }
+        [Preserve, JsonProperty("expireTime")] public DateTimeOffset? ExpireTime { get; set; }
         /// <summary>When it was created. Output only.</summary>
-        [JsonProperty("createTime")] public DateTimeOffset? CreateTime { get; set; }
+        [Preserve, JsonProperty("createTime")] public DateTimeOffset? CreateTime { get; set; }
         /// <summary>When it was last changed. Output only.</summary>
-        [JsonProperty("updateTime")] public DateTimeOffset? UpdateTime { get; set; }
+        [Preserve, JsonProperty("updateTime")] public DateTimeOffset? UpdateTime { get; set; }
         /// <summary>Who created it: a name of the client's choice, at most 128 bytes. Fixed at creation. A token that changes only its own anchors always gets its subject here.</summary>
-        [JsonProperty("creator")] public string Creator { get; set; } = "";
+        [Preserve, JsonProperty("creator")] public string Creator { get; set; } = "";
         /// <summary>Names this state of the anchor. Given to UpdateAnchor or DeleteAnchor, the call fails with ETAG_MISMATCH if the anchor has changed since. Opaque.</summary>
-        [JsonProperty("etag")] public string Etag { get; set; } = "";
+        [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
         /// <summary>The shard's count of changes at this anchor's last change. Larger is later, within one shard. Output only.</summary>
-        [JsonProperty("revision")] public ulong Revision { get; set; }
+        [Preserve, JsonProperty("revision")] public ulong Revision { get; set; }
         /// <summary>How good the anchor is as a reference, in [0, 1]. Unset means unknown.</summary>
-        [JsonProperty("quality")] public float? Quality { get; set; }
+        [Preserve, JsonProperty("quality")] public float? Quality { get; set; }
         /// <summary>The feature map that it has, without the content: GetFeatureMap gives that. Unset means none. Output only; SetFeatureMap and DeleteFeatureMap change it.</summary>
-        [JsonProperty("featureMap")] public FeatureMapSummary? FeatureMap { get; set; }
+        [Preserve, JsonProperty("featureMap")] public FeatureMapSummary? FeatureMap { get; set; }
         /// <summary>The client's own id for it, unique in the account: 1 to 128 bytes, case-sensitive, without control characters and without white space at either end. Empty means none. Fixed at creation; free again once the anchor is deleted or has expired. Wherever a request names an existing anchor by id, `alias:` followed by the alias names it too.</summary>
-        [JsonProperty("alias")] public string Alias { get; set; } = "";
+        [Preserve, JsonProperty("alias")] public string Alias { get; set; } = "";
     }
 
     /// <summary>Anchors by their ids.</summary>
     public sealed class AnchorIds
     {
         /// <summary>The ids, 1 to 1,000.</summary>
-        [JsonProperty("ids")] public List<string> Ids { get; set; } = new();
+        [Preserve, JsonProperty("ids")] public List<string> Ids { get; set; } = new();
     }
 
     /// <summary>Request of BatchCreateAnchors.</summary>
     public sealed class BatchCreateAnchorsRequest
     {
         /// <summary>The anchors, 1 to 1,000. Output-only fields are ignored.</summary>
-        [JsonProperty("anchors")] public List<Anchor> Anchors { get; set; } = new();
+        [Preserve, JsonProperty("anchors")] public List<Anchor> Anchors { get; set; } = new();
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService. A retry sends the same anchors in the same order.</summary>
-        [JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
         /// <summary>Whether to leave everything but id, etag and revision out of the response.</summary>
-        [JsonProperty("idsOnly")] public bool IdsOnly { get; set; }
+        [Preserve, JsonProperty("idsOnly")] public bool IdsOnly { get; set; }
         /// <summary>Whether the anchors keep the ids that they come with, as when a backup is restored. Each needs one then, of this account and at most 100 m from its pose. Where an anchor has the id already, that item fails with ANCHOR_EXISTS and nothing changes. A kept anchor begins anew: creation time, revision and etag are those of this request.</summary>
-        [JsonProperty("keepIds")] public bool KeepIds { get; set; }
+        [Preserve, JsonProperty("keepIds")] public bool KeepIds { get; set; }
     }
 
     /// <summary>Response of BatchCreateAnchors.</summary>
     public sealed class BatchCreateAnchorsResponse
     {
         /// <summary>One for each anchor of the request, in that order.</summary>
-        [JsonProperty("results")] public List<BatchCreateAnchorsResult> Results { get; set; } = new();
+        [Preserve, JsonProperty("results")] public List<BatchCreateAnchorsResult> Results { get; set; } = new();
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads to see these writes on any replica.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
         /// <summary>Set if the response size that the request named was reached: results from this index on are as with `ids_only`. Their anchors are stored, and BatchGetAnchors gets them.</summary>
-        [JsonProperty("idsOnlyFrom")] public uint? IdsOnlyFrom { get; set; }
+        [Preserve, JsonProperty("idsOnlyFrom")] public uint? IdsOnlyFrom { get; set; }
     }
 
     /// <summary>What became of one anchor.</summary>
     public sealed class BatchCreateAnchorsResult
     {
         /// <summary>The anchor as stored. Only one of anchor, error is set.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Why it is not known to be stored. ANCHOR_DELETED: an earlier try stored it, and it is gone since. Only one of anchor, error is set.</summary>
-        [JsonProperty("error")] public ItemError? Error { get; set; }
+        [Preserve, JsonProperty("error")] public ItemError? Error { get; set; }
     }
 
     /// <summary>An anchor to remove.</summary>
     public sealed class BatchDeleteAnchorsItem
     {
         /// <summary>The anchor's id. Required.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>The anchor's etag, if the item is to fail when it has changed since. Empty deletes any state.</summary>
-        [JsonProperty("etag")] public string Etag { get; set; } = "";
+        [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
     }
 
     /// <summary>Request of BatchDeleteAnchors.</summary>
     public sealed class BatchDeleteAnchorsRequest
     {
         /// <summary>The anchors, 1 to 1,000.</summary>
-        [JsonProperty("items")] public List<BatchDeleteAnchorsItem> Items { get; set; } = new();
+        [Preserve, JsonProperty("items")] public List<BatchDeleteAnchorsItem> Items { get; set; } = new();
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService. A retry sends the same items in the same order.</summary>
-        [JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
     }
 
     /// <summary>Response of BatchDeleteAnchors.</summary>
     public sealed class BatchDeleteAnchorsResponse
     {
         /// <summary>One for each item of the request, in that order.</summary>
-        [JsonProperty("results")] public List<BatchDeleteAnchorsResult> Results { get; set; } = new();
+        [Preserve, JsonProperty("results")] public List<BatchDeleteAnchorsResult> Results { get; set; } = new();
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads to see these writes on any replica.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>What became of one anchor.</summary>
     public sealed class BatchDeleteAnchorsResult
     {
         /// <summary>The id as it was given.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>Why it is not known to be deleted, such as ANCHOR_NOT_FOUND or ETAG_MISMATCH. Unset if this request deleted it.</summary>
-        [JsonProperty("error")] public ItemError? Error { get; set; }
+        [Preserve, JsonProperty("error")] public ItemError? Error { get; set; }
     }
 
     /// <summary>Request of BatchGetAnchors.</summary>
     public sealed class BatchGetAnchorsRequest
     {
         /// <summary>The anchors' ids, 1 to 1,000.</summary>
-        [JsonProperty("ids")] public List<string> Ids { get; set; } = new();
+        [Preserve, JsonProperty("ids")] public List<string> Ids { get; set; } = new();
         /// <summary>How to read.</summary>
-        [JsonProperty("read")] public ReadOptions? Read { get; set; }
+        [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
     }
 
     /// <summary>Response of BatchGetAnchors.</summary>
     public sealed class BatchGetAnchorsResponse
     {
         /// <summary>One for each id of the request, in that order.</summary>
-        [JsonProperty("results")] public List<BatchGetAnchorsResult> Results { get; set; } = new();
+        [Preserve, JsonProperty("results")] public List<BatchGetAnchorsResult> Results { get; set; } = new();
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>What was found under one id.</summary>
     public sealed class BatchGetAnchorsResult
     {
         /// <summary>The id that was asked for.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>The anchor. Only one of anchor, error is set.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Why there is none here: ANCHOR_NOT_FOUND; RESPONSE_TOO_LARGE, so ask for it again; or its shard did not answer. Only one of anchor, error is set.</summary>
-        [JsonProperty("error")] public ItemError? Error { get; set; }
+        [Preserve, JsonProperty("error")] public ItemError? Error { get; set; }
     }
 
     /// <summary>Request of BuildMap. Like every request, it has at most 16 MiB: 54 frames of 640 x 480 pixels.</summary>
     public sealed class BuildMapRequest
     {
         /// <summary>2 to 64 frames with `tracking_from_camera`, all of one descriptor kind; a dozen from an arc around the anchor are enough. At most 64,000 keypoints in all. Put each frame's strongest keypoints first: only its first 4,000 are used. Send the poses as the tracker has them at the end, since it corrects earlier ones. The map gets its gravity from the frames that state theirs.</summary>
-        [JsonProperty("frames")] public List<Observation> Frames { get; set; } = new();
+        [Preserve, JsonProperty("frames")] public List<Observation> Frames { get; set; } = new();
         /// <summary>The anchor in the tracking frame: where the user put it or, with `extend_anchor_id`, where it was resolved. Unset means the origin of the tracking frame.</summary>
-        [JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
+        [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
         /// <summary>An anchor, by id or alias, whose landmark map is to be extended: the response holds its landmarks and the new ones, both cut to a prefix if they exceed 1 MiB. Requires `tracking_from_anchor`, which must come from a trusted result: an error in it enters the map. Empty builds a new map.</summary>
-        [JsonProperty("extendAnchorId")] public string ExtendAnchorId { get; set; } = "";
+        [Preserve, JsonProperty("extendAnchorId")] public string ExtendAnchorId { get; set; } = "";
         /// <summary>How to read the map of `extend_anchor_id`.</summary>
-        [JsonProperty("read")] public ReadOptions? Read { get; set; }
+        [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
     }
 
     /// <summary>Response of BuildMap.</summary>
     public sealed class BuildMapResponse
     {
         /// <summary>The map, in the anchor's frame, as SetFeatureMap takes it.</summary>
-        [JsonProperty("featureMap")] public FeatureMap? FeatureMap { get; set; }
+        [Preserve, JsonProperty("featureMap")] public FeatureMap? FeatureMap { get; set; }
         /// <summary>How good it is, and from where it can be found.</summary>
-        [JsonProperty("summary")] public MapSummary? Summary { get; set; }
+        [Preserve, JsonProperty("summary")] public MapSummary? Summary { get; set; }
         /// <summary>With `extend_anchor_id`: the anchor's etag when its map was read. Give it to SetFeatureMap, so that another device's extension is not overwritten.</summary>
-        [JsonProperty("etag")] public string Etag { get; set; } = "";
+        [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
     }
 
     /// <summary>A camera's intrinsics, as in a line of COLMAP's cameras.txt.</summary>
     public sealed class Camera
     {
         /// <summary>SIMPLE_PINHOLE, PINHOLE, SIMPLE_RADIAL, RADIAL, OPENCV, OPENCV_FISHEYE or FULL_OPENCV. Required.</summary>
-        [JsonProperty("model")] public string Model { get; set; } = "";
+        [Preserve, JsonProperty("model")] public string Model { get; set; } = "";
         /// <summary>Width of the image in pixels, [1, 65,535].</summary>
-        [JsonProperty("width")] public uint Width { get; set; }
+        [Preserve, JsonProperty("width")] public uint Width { get; set; }
         /// <summary>Height of the image in pixels, [1, 65,535].</summary>
-        [JsonProperty("height")] public uint Height { get; set; }
+        [Preserve, JsonProperty("height")] public uint Height { get; set; }
         /// <summary>The model's parameters in COLMAP's order; for PINHOLE fx, fy, cx, cy in pixels.</summary>
-        [JsonProperty("params")] public List<double> Params { get; set; } = new();
+        [Preserve, JsonProperty("params")] public List<double> Params { get; set; } = new();
         /// <summary>Relative standard deviation of the focal length, [0, 1]. 0 means calibrated. Otherwise the focal length is refined with the pose: use 0.05 for one from EXIF, and 0.5 for a mere guess. The principal point is then refined too, with a standard deviation of 1 % of the image's longer side.</summary>
-        [JsonProperty("focalLengthSigma")] public double FocalLengthSigma { get; set; }
+        [Preserve, JsonProperty("focalLengthSigma")] public double FocalLengthSigma { get; set; }
     }
 
     /// <summary>Everything within a horizontal distance of a point on Earth.</summary>
     public sealed class Circle
     {
         /// <summary>The center. Required.</summary>
-        [JsonProperty("center")] public LatLon? Center { get; set; }
+        [Preserve, JsonProperty("center")] public LatLon? Center { get; set; }
         /// <summary>The radius in meters, (0, 1,000,000].</summary>
-        [JsonProperty("radiusM")] public double RadiusM { get; set; }
+        [Preserve, JsonProperty("radiusM")] public double RadiusM { get; set; }
     }
 
     /// <summary>Whether a query saw all that it should have seen.</summary>
     public sealed class Completeness
     {
         /// <summary>True if every shard that could hold an answer did answer.</summary>
-        [JsonProperty("complete")] public bool Complete { get; set; }
+        [Preserve, JsonProperty("complete")] public bool Complete { get; set; }
         /// <summary>Shards that the query had to ask. Shards that could not have improved the answer are not asked.</summary>
-        [JsonProperty("shardsAsked")] public uint ShardsAsked { get; set; }
+        [Preserve, JsonProperty("shardsAsked")] public uint ShardsAsked { get; set; }
         /// <summary>Shards that answered.</summary>
-        [JsonProperty("shardsAnswered")] public uint ShardsAnswered { get; set; }
+        [Preserve, JsonProperty("shardsAnswered")] public uint ShardsAnswered { get; set; }
         /// <summary>S2 cell ids that cover what was asked for, at most 64. Empty in local spaces and for ids.</summary>
-        [JsonProperty("cellsAsked")] public List<ulong> CellsAsked { get; set; } = new();
+        [Preserve, JsonProperty("cellsAsked")] public List<ulong> CellsAsked { get; set; } = new();
         /// <summary>The ranges that did not answer, and why. Empty if complete.</summary>
-        [JsonProperty("unanswered")] public List<UnansweredRange> Unanswered { get; set; } = new();
+        [Preserve, JsonProperty("unanswered")] public List<UnansweredRange> Unanswered { get; set; } = new();
     }
 
     /// <summary>How fresh an answer must be.</summary>
@@ -263,86 +263,86 @@ namespace Anchorhold.Api
     public sealed class CreateAnchorRequest
     {
         /// <summary>The anchor. Output-only fields are ignored. Required.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
-        [JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
     }
 
     /// <summary>Response of CreateAnchor.</summary>
     public sealed class CreateAnchorResponse
     {
         /// <summary>The anchor as stored; always set. For a retry it is the stored anchor as it is now. If it was deleted or has expired since, the retry fails with ANCHOR_DELETED and creates nothing.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads to see this write on any replica.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>Request of CreateToken.</summary>
     public sealed class CreateTokenRequest
     {
         /// <summary>Who uses the token, such as a user's or a device's id: 1 to 255 bytes. Required unless `own_subject` is set. Calls are rate-limited by it, and the audit log shows it.</summary>
-        [JsonProperty("subject")] public string Subject { get; set; } = "";
+        [Preserve, JsonProperty("subject")] public string Subject { get; set; } = "";
         /// <summary>Its role, at most the key's. Unspecified means reader, or contributor with `own_subject`.</summary>
-        [JsonProperty("role")] public AccessRole Role { get; set; }
+        [Preserve, JsonProperty("role")] public AccessRole Role { get; set; }
         /// <summary>How long it is valid, 1 second to 24 hours. Unset means 1 hour.</summary>
-        [JsonProperty("lifetime")] public TimeSpan? Lifetime { get; set; }
+        [Preserve, JsonProperty("lifetime")] public TimeSpan? Lifetime { get; set; }
         /// <summary>Confines it. Unset means the whole account.</summary>
-        [JsonProperty("scope")] public TokenScope? Scope { get; set; }
+        [Preserve, JsonProperty("scope")] public TokenScope? Scope { get; set; }
         /// <summary>In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does. Needs a finalized cluster. A release without this field fails for the missing `subject`, and signs nothing.</summary>
-        [JsonProperty("ownSubject")] public string OwnSubject { get; set; } = "";
+        [Preserve, JsonProperty("ownSubject")] public string OwnSubject { get; set; } = "";
     }
 
     /// <summary>Response of CreateToken.</summary>
     public sealed class CreateTokenResponse
     {
         /// <summary>The token, a JWT. Whoever holds it can read its subject and scope.</summary>
-        [JsonProperty("token")] public string Token { get; set; } = "";
+        [Preserve, JsonProperty("token")] public string Token { get; set; } = "";
         /// <summary>When it expires.</summary>
-        [JsonProperty("expireTime")] public DateTimeOffset? ExpireTime { get; set; }
+        [Preserve, JsonProperty("expireTime")] public DateTimeOffset? ExpireTime { get; set; }
     }
 
     /// <summary>Request of DeleteAnchor.</summary>
     public sealed class DeleteAnchorRequest
     {
         /// <summary>The anchor's id. Required.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>The anchor's etag, if the call is to fail when it has changed since. Empty deletes any state.</summary>
-        [JsonProperty("etag")] public string Etag { get; set; } = "";
+        [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
-        [JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
     }
 
     /// <summary>Response of DeleteAnchor.</summary>
     public sealed class DeleteAnchorResponse
     {
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads to see this write on any replica.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>Request of DeleteFeatureMap.</summary>
     public sealed class DeleteFeatureMapRequest
     {
         /// <summary>The anchor's id. Required.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>The anchor's etag, if the call is to fail when it has changed since. Empty changes any state.</summary>
-        [JsonProperty("etag")] public string Etag { get; set; } = "";
+        [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
-        [JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
     }
 
     /// <summary>Response of DeleteFeatureMap.</summary>
     public sealed class DeleteFeatureMapResponse
     {
         /// <summary>The anchor as stored. For a retry it is the stored anchor as it is now; unset if it is gone since.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads to see this write on any replica.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>How a keypoint or a landmark looks. A photo is compared only with maps of its own kind.</summary>
@@ -365,125 +365,125 @@ namespace Anchorhold.Api
     public sealed class Epoch
     {
         /// <summary>Rises when the shard is re-founded after losing its quorum.</summary>
-        [JsonProperty("incarnation")] public uint Incarnation { get; set; }
+        [Preserve, JsonProperty("incarnation")] public uint Incarnation { get; set; }
         /// <summary>Rises with each split and merge.</summary>
-        [JsonProperty("version")] public uint Version { get; set; }
+        [Preserve, JsonProperty("version")] public uint Version { get; set; }
         /// <summary>Rises with each membership change.</summary>
-        [JsonProperty("confVersion")] public uint ConfVersion { get; set; }
+        [Preserve, JsonProperty("confVersion")] public uint ConfVersion { get; set; }
     }
 
     /// <summary>The sparse point cloud with descriptors by which a camera finds an anchor again. With the format "anchorhold.landmarks/1" its content is a LandmarkMap, which is checked and which Localize uses. The store does not look into other formats.</summary>
     public sealed class FeatureMap
     {
         /// <summary>How to read it: a name of the client's choice, 1 to 64 bytes.</summary>
-        [JsonProperty("format")] public string Format { get; set; } = "";
+        [Preserve, JsonProperty("format")] public string Format { get; set; } = "";
         /// <summary>The map itself, 1 to 1,048,576 bytes.</summary>
-        [JsonProperty("content")] public byte[] Content { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("content")] public byte[] Content { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>What an anchor says of its feature map.</summary>
     public sealed class FeatureMapSummary
     {
         /// <summary>How to read it, as it was given.</summary>
-        [JsonProperty("format")] public string Format { get; set; } = "";
+        [Preserve, JsonProperty("format")] public string Format { get; set; } = "";
         /// <summary>Length of the content in bytes, [1, 1,048,576].</summary>
-        [JsonProperty("sizeBytes")] public uint SizeBytes { get; set; }
+        [Preserve, JsonProperty("sizeBytes")] public uint SizeBytes { get; set; }
         /// <summary>SHA-256 of the content, 32 bytes.</summary>
-        [JsonProperty("sha256")] public byte[] Sha256 { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sha256")] public byte[] Sha256 { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>Which anchors count. Every given condition must hold; an empty filter lets all pass.</summary>
     public sealed class Filter
     {
         /// <summary>Properties that the anchor must have, with exactly these values. At most 16.</summary>
-        [JsonProperty("properties")] public Dictionary<string, string> Properties { get; set; } = new();
+        [Preserve, JsonProperty("properties")] public Dictionary<string, string> Properties { get; set; } = new();
         /// <summary>Tags that the anchor must all have. At most 32.</summary>
-        [JsonProperty("tagsAll")] public List<string> TagsAll { get; set; } = new();
+        [Preserve, JsonProperty("tagsAll")] public List<string> TagsAll { get; set; } = new();
         /// <summary>Tags of which the anchor must have at least one, if any are given. At most 32.</summary>
-        [JsonProperty("tagsAny")] public List<string> TagsAny { get; set; } = new();
+        [Preserve, JsonProperty("tagsAny")] public List<string> TagsAny { get; set; } = new();
     }
 
     /// <summary>A point on Earth, WGS84 (EPSG:4979).</summary>
     public sealed class GeoPoint
     {
         /// <summary>Latitude in degrees, [-90, 90], north positive.</summary>
-        [JsonProperty("latitudeDeg")] public double LatitudeDeg { get; set; }
+        [Preserve, JsonProperty("latitudeDeg")] public double LatitudeDeg { get; set; }
         /// <summary>Longitude in degrees, [-180, 180], east positive.</summary>
-        [JsonProperty("longitudeDeg")] public double LongitudeDeg { get; set; }
+        [Preserve, JsonProperty("longitudeDeg")] public double LongitudeDeg { get; set; }
         /// <summary>Height above the WGS84 ellipsoid in meters, [-11,000, 100,000].</summary>
-        [JsonProperty("heightM")] public double HeightM { get; set; }
+        [Preserve, JsonProperty("heightM")] public double HeightM { get; set; }
     }
 
     /// <summary>A pose on Earth, WGS84 (EPSG:4979), as in OGC GeoPose.</summary>
     public sealed class GeoPose
     {
         /// <summary>Latitude in degrees, [-90, 90], north positive.</summary>
-        [JsonProperty("latitudeDeg")] public double LatitudeDeg { get; set; }
+        [Preserve, JsonProperty("latitudeDeg")] public double LatitudeDeg { get; set; }
         /// <summary>Longitude in degrees, [-180, 180], east positive. 180 is returned as -180.</summary>
-        [JsonProperty("longitudeDeg")] public double LongitudeDeg { get; set; }
+        [Preserve, JsonProperty("longitudeDeg")] public double LongitudeDeg { get; set; }
         /// <summary>Height above the WGS84 ellipsoid in meters, [-11,000, 100,000]. Not above sea level.</summary>
-        [JsonProperty("heightM")] public double HeightM { get; set; }
+        [Preserve, JsonProperty("heightM")] public double HeightM { get; set; }
         /// <summary>From the anchor's frame to east-north-up at the position. Unset means no rotation.</summary>
-        [JsonProperty("orientation")] public Quaternion? Orientation { get; set; }
+        [Preserve, JsonProperty("orientation")] public Quaternion? Orientation { get; set; }
     }
 
     /// <summary>Everything between two parallels and two meridians. The edges belong to it.</summary>
     public sealed class GeoRectangle
     {
         /// <summary>Southern edge in degrees, [-90, 90].</summary>
-        [JsonProperty("southDeg")] public double SouthDeg { get; set; }
+        [Preserve, JsonProperty("southDeg")] public double SouthDeg { get; set; }
         /// <summary>Western edge in degrees, [-180, 180].</summary>
-        [JsonProperty("westDeg")] public double WestDeg { get; set; }
+        [Preserve, JsonProperty("westDeg")] public double WestDeg { get; set; }
         /// <summary>Northern edge in degrees, [south_deg, 90].</summary>
-        [JsonProperty("northDeg")] public double NorthDeg { get; set; }
+        [Preserve, JsonProperty("northDeg")] public double NorthDeg { get; set; }
         /// <summary>Eastern edge in degrees, [-180, 180]. Smaller than `west_deg` if the rectangle crosses the antimeridian. -180 to 180 is all the way around.</summary>
-        [JsonProperty("eastDeg")] public double EastDeg { get; set; }
+        [Preserve, JsonProperty("eastDeg")] public double EastDeg { get; set; }
         /// <summary>Lowest ellipsoidal height in meters. Unset means no bound.</summary>
-        [JsonProperty("heightMMin")] public double? HeightMMin { get; set; }
+        [Preserve, JsonProperty("heightMMin")] public double? HeightMMin { get; set; }
         /// <summary>Highest ellipsoidal height in meters. Unset means no bound.</summary>
-        [JsonProperty("heightMMax")] public double? HeightMMax { get; set; }
+        [Preserve, JsonProperty("heightMMax")] public double? HeightMMax { get; set; }
     }
 
     /// <summary>Request of GetAnchor.</summary>
     public sealed class GetAnchorRequest
     {
         /// <summary>The anchor's id. Required.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>How to read.</summary>
-        [JsonProperty("read")] public ReadOptions? Read { get; set; }
+        [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
     }
 
     /// <summary>Response of GetAnchor.</summary>
     public sealed class GetAnchorResponse
     {
         /// <summary>The anchor.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>Request of GetFeatureMap.</summary>
     public sealed class GetFeatureMapRequest
     {
         /// <summary>The anchor's id. Required.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>How to read.</summary>
-        [JsonProperty("read")] public ReadOptions? Read { get; set; }
+        [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
     }
 
     /// <summary>Response of GetFeatureMap.</summary>
     public sealed class GetFeatureMapResponse
     {
         /// <summary>The feature map.</summary>
-        [JsonProperty("featureMap")] public FeatureMap? FeatureMap { get; set; }
+        [Preserve, JsonProperty("featureMap")] public FeatureMap? FeatureMap { get; set; }
         /// <summary>The anchor's etag at that moment.</summary>
-        [JsonProperty("etag")] public string Etag { get; set; } = "";
+        [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>Request of GetRoutes.</summary>
@@ -495,302 +495,310 @@ namespace Anchorhold.Api
     public sealed class GetRoutesResponse
     {
         /// <summary>The caller's account number.</summary>
-        [JsonProperty("account")] public uint Account { get; set; }
+        [Preserve, JsonProperty("account")] public uint Account { get; set; }
         /// <summary>Routes that cover all keys of the account, ordered by range, without overlap.</summary>
-        [JsonProperty("routes")] public List<Route> Routes { get; set; } = new();
+        [Preserve, JsonProperty("routes")] public List<Route> Routes { get; set; } = new();
         /// <summary>The nodes that the routes name.</summary>
-        [JsonProperty("nodes")] public List<NodeEndpoint> Nodes { get; set; } = new();
+        [Preserve, JsonProperty("nodes")] public List<NodeEndpoint> Nodes { get; set; } = new();
         /// <summary>The node that answered.</summary>
-        [JsonProperty("nodeId")] public ulong NodeId { get; set; }
+        [Preserve, JsonProperty("nodeId")] public ulong NodeId { get; set; }
     }
 
     /// <summary>A range of heights, both ends included: ellipsoidal heights on Earth, z in a local space.</summary>
     public sealed class HeightBand
     {
         /// <summary>Lowest height in meters. Unset means no bound.</summary>
-        [JsonProperty("minM")] public double? MinM { get; set; }
+        [Preserve, JsonProperty("minM")] public double? MinM { get; set; }
         /// <summary>Highest height in meters, not below `min_m`. Unset means no bound.</summary>
-        [JsonProperty("maxM")] public double? MaxM { get; set; }
+        [Preserve, JsonProperty("maxM")] public double? MaxM { get; set; }
     }
 
     /// <summary>A point without a height. Distances from it are horizontal: on Earth the straight line between the projections of both points onto the WGS84 ellipsoid, in a local space the distance in x and y. Use it with a phone's position, whose height is rarely ellipsoidal and often missing.</summary>
     public sealed class HorizontalPoint
     {
         /// <summary>On Earth. Only one of geo, local is set.</summary>
-        [JsonProperty("geo")] public LatLon? Geo { get; set; }
+        [Preserve, JsonProperty("geo")] public LatLon? Geo { get; set; }
         /// <summary>In a local space. Only one of geo, local is set.</summary>
-        [JsonProperty("local")] public LocalXy? Local { get; set; }
+        [Preserve, JsonProperty("local")] public LocalXy? Local { get; set; }
         /// <summary>Only anchors at these heights, such as one floor. Unset means all.</summary>
-        [JsonProperty("heights")] public HeightBand? Heights { get; set; }
+        [Preserve, JsonProperty("heights")] public HeightBand? Heights { get; set; }
         /// <summary>Also accept anchors that may be within the radius, given how well both positions are known. Needs a radius.</summary>
-        [JsonProperty("widening")] public AccuracyWidening? Widening { get; set; }
+        [Preserve, JsonProperty("widening")] public AccuracyWidening? Widening { get; set; }
     }
 
     /// <summary>Why one item of a request failed. The fields mean what they mean in the `google.rpc` details of a request that fails as a whole.</summary>
     public sealed class ItemError
     {
         /// <summary>The gRPC status code, never 0.</summary>
-        [JsonProperty("code")] public int Code { get; set; }
+        [Preserve, JsonProperty("code")] public int Code { get; set; }
         /// <summary>The stable reason, such as ANCHOR_NOT_FOUND. Listed in docs/errors.md.</summary>
-        [JsonProperty("reason")] public string Reason { get; set; } = "";
+        [Preserve, JsonProperty("reason")] public string Reason { get; set; } = "";
         /// <summary>For people. May change.</summary>
-        [JsonProperty("message")] public string Message { get; set; } = "";
+        [Preserve, JsonProperty("message")] public string Message { get; set; } = "";
         /// <summary>Facts for programs, such as `current_etag`. The keys belong to the reason.</summary>
-        [JsonProperty("metadata")] public Dictionary<string, string> Metadata { get; set; } = new();
+        [Preserve, JsonProperty("metadata")] public Dictionary<string, string> Metadata { get; set; } = new();
     }
 
     /// <summary>A half-open range `[start, end)` of keys. A key is an anchor id's 16 bytes, big-endian, or any other 16 bytes between two ids.</summary>
     public sealed class KeyRange
     {
         /// <summary>First key of the range, 16 bytes.</summary>
-        [JsonProperty("start")] public byte[] Start { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("start")] public byte[] Start { get; set; } = Array.Empty<byte>();
         /// <summary>First key after the range, 16 bytes; empty means up to and including the last key.</summary>
-        [JsonProperty("end")] public byte[] End { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("end")] public byte[] End { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>A latitude and a longitude, WGS84 (EPSG:4326).</summary>
     public sealed class LatLon
     {
         /// <summary>Latitude in degrees, [-90, 90], north positive.</summary>
-        [JsonProperty("latitudeDeg")] public double LatitudeDeg { get; set; }
+        [Preserve, JsonProperty("latitudeDeg")] public double LatitudeDeg { get; set; }
         /// <summary>Longitude in degrees, [-180, 180], east positive.</summary>
-        [JsonProperty("longitudeDeg")] public double LongitudeDeg { get; set; }
+        [Preserve, JsonProperty("longitudeDeg")] public double LongitudeDeg { get; set; }
     }
 
     /// <summary>Request of ListAnchors.</summary>
     public sealed class ListAnchorsRequest
     {
         /// <summary>Only this space. Unset means all.</summary>
-        [JsonProperty("space")] public Space? Space { get; set; }
+        [Preserve, JsonProperty("space")] public Space? Space { get; set; }
         /// <summary>Only this region. Unset means everywhere.</summary>
-        [JsonProperty("region")] public Region? Region { get; set; }
+        [Preserve, JsonProperty("region")] public Region? Region { get; set; }
         /// <summary>Only anchors that pass.</summary>
-        [JsonProperty("filter")] public Filter? Filter { get; set; }
+        [Preserve, JsonProperty("filter")] public Filter? Filter { get; set; }
         /// <summary>Anchors per page, at most; fewer may be returned. 0 means 100; more than 1,000 means 1,000.</summary>
-        [JsonProperty("pageSize")] public uint PageSize { get; set; }
+        [Preserve, JsonProperty("pageSize")] public uint PageSize { get; set; }
         /// <summary>From the response before. The other fields, except `page_size` and `read`, must be the same as in the first request. Empty starts at the beginning.</summary>
-        [JsonProperty("pageToken")] public string PageToken { get; set; } = "";
+        [Preserve, JsonProperty("pageToken")] public string PageToken { get; set; } = "";
         /// <summary>How to read.</summary>
-        [JsonProperty("read")] public ReadOptions? Read { get; set; }
+        [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
     }
 
     /// <summary>Response of ListAnchors.</summary>
     public sealed class ListAnchorsResponse
     {
         /// <summary>The anchors, ordered by id.</summary>
-        [JsonProperty("anchors")] public List<Anchor> Anchors { get; set; } = new();
+        [Preserve, JsonProperty("anchors")] public List<Anchor> Anchors { get; set; } = new();
         /// <summary>Gets the next page. Empty means that this was the last one; only that ends a listing, not an empty page.</summary>
-        [JsonProperty("nextPageToken")] public string NextPageToken { get; set; } = "";
+        [Preserve, JsonProperty("nextPageToken")] public string NextPageToken { get; set; } = "";
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>A box along the axes of a local space. Its faces belong to it.</summary>
     public sealed class LocalBox
     {
         /// <summary>The corner with the smallest coordinates. Required.</summary>
-        [JsonProperty("min")] public LocalPoint? Min { get; set; }
+        [Preserve, JsonProperty("min")] public LocalPoint? Min { get; set; }
         /// <summary>The corner with the largest coordinates, in the same space. Required.</summary>
-        [JsonProperty("max")] public LocalPoint? Max { get; set; }
+        [Preserve, JsonProperty("max")] public LocalPoint? Max { get; set; }
     }
 
     /// <summary>A point in a local space's frame.</summary>
     public sealed class LocalPoint
     {
         /// <summary>The space's number within the account, [0, 268,435,455].</summary>
-        [JsonProperty("space")] public uint Space { get; set; }
+        [Preserve, JsonProperty("space")] public uint Space { get; set; }
         /// <summary>x in meters, [-1,000,000, 1,000,000].</summary>
-        [JsonProperty("xM")] public double XM { get; set; }
+        [Preserve, JsonProperty("xM")] public double XM { get; set; }
         /// <summary>y in meters, [-1,000,000, 1,000,000].</summary>
-        [JsonProperty("yM")] public double YM { get; set; }
+        [Preserve, JsonProperty("yM")] public double YM { get; set; }
         /// <summary>z in meters, [-1,000,000, 1,000,000].</summary>
-        [JsonProperty("zM")] public double ZM { get; set; }
+        [Preserve, JsonProperty("zM")] public double ZM { get; set; }
     }
 
     /// <summary>A pose in a local space's frame: right-handed, meters.</summary>
     public sealed class LocalPose
     {
         /// <summary>The space's number within the account, [0, 268,435,455].</summary>
-        [JsonProperty("space")] public uint Space { get; set; }
+        [Preserve, JsonProperty("space")] public uint Space { get; set; }
         /// <summary>x in meters, [-1,000,000, 1,000,000].</summary>
-        [JsonProperty("xM")] public double XM { get; set; }
+        [Preserve, JsonProperty("xM")] public double XM { get; set; }
         /// <summary>y in meters, [-1,000,000, 1,000,000].</summary>
-        [JsonProperty("yM")] public double YM { get; set; }
+        [Preserve, JsonProperty("yM")] public double YM { get; set; }
         /// <summary>z in meters, [-1,000,000, 1,000,000].</summary>
-        [JsonProperty("zM")] public double ZM { get; set; }
+        [Preserve, JsonProperty("zM")] public double ZM { get; set; }
         /// <summary>From the anchor's frame to the space's frame. Unset means no rotation.</summary>
-        [JsonProperty("orientation")] public Quaternion? Orientation { get; set; }
+        [Preserve, JsonProperty("orientation")] public Quaternion? Orientation { get; set; }
     }
 
     /// <summary>A point of a local space's x-y plane.</summary>
     public sealed class LocalXy
     {
         /// <summary>The space's number within the account, [0, 268,435,455].</summary>
-        [JsonProperty("space")] public uint Space { get; set; }
+        [Preserve, JsonProperty("space")] public uint Space { get; set; }
         /// <summary>x in meters, [-1,000,000, 1,000,000].</summary>
-        [JsonProperty("xM")] public double XM { get; set; }
+        [Preserve, JsonProperty("xM")] public double XM { get; set; }
         /// <summary>y in meters, [-1,000,000, 1,000,000].</summary>
-        [JsonProperty("yM")] public double YM { get; set; }
+        [Preserve, JsonProperty("yM")] public double YM { get; set; }
     }
 
     /// <summary>Why an anchor was not recognized.</summary>
     public sealed class LocalizeMiss
     {
-        /// <summary>The anchor; empty with MISS_REASON_NO_CANDIDATES.</summary>
-        [JsonProperty("anchorId")] public string AnchorId { get; set; } = "";
+        /// <summary>The anchor; empty if the miss is about the whole search, as with MISS_REASON_NO_CANDIDATES.</summary>
+        [Preserve, JsonProperty("anchorId")] public string AnchorId { get; set; } = "";
         /// <summary>For programs.</summary>
-        [JsonProperty("reason")] public MissReason Reason { get; set; }
+        [Preserve, JsonProperty("reason")] public MissReason Reason { get; set; }
         /// <summary>For people: the numbers, and what to do. May change.</summary>
-        [JsonProperty("message")] public string Message { get; set; } = "";
+        [Preserve, JsonProperty("message")] public string Message { get; set; } = "";
         /// <summary>How many matches agreed on the pose that was refused; 0 if there was none.</summary>
-        [JsonProperty("inliers")] public uint Inliers { get; set; }
+        [Preserve, JsonProperty("inliers")] public uint Inliers { get; set; }
     }
 
     /// <summary>Request of Localize.</summary>
     public sealed class LocalizeRequest
     {
         /// <summary>What the camera saw. Required.</summary>
-        [JsonProperty("observation")] public Observation? Observation { get; set; }
+        [Preserve, JsonProperty("observation")] public Observation? Observation { get; set; }
         /// <summary>In the maps of these anchors, at most 64. Only one of anchors, position, radio is set.</summary>
-        [JsonProperty("anchors")] public AnchorIds? Anchors { get; set; }
+        [Preserve, JsonProperty("anchors")] public AnchorIds? Anchors { get; set; }
         /// <summary>In the maps of the anchors around a position. Only one of anchors, position, radio is set.</summary>
-        [JsonProperty("position")] public PositionPrior? Position { get; set; }
+        [Preserve, JsonProperty("position")] public PositionPrior? Position { get; set; }
         /// <summary>Only anchors that pass.</summary>
-        [JsonProperty("filter")] public Filter? Filter { get; set; }
+        [Preserve, JsonProperty("filter")] public Filter? Filter { get; set; }
         /// <summary>How to read.</summary>
-        [JsonProperty("read")] public ReadOptions? Read { get; set; }
+        [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
         /// <summary>In the maps of the anchors that share the most of these radio ids: 256 anchors, or as many as have 64 MiB of maps. Only one of anchors, position, radio is set.</summary>
-        [JsonProperty("radio")] public RadioIds? Radio { get; set; }
+        [Preserve, JsonProperty("radio")] public RadioIds? Radio { get; set; }
+        /// <summary>Ids of anchors that are not searched, at most 256, such as those that are resolved already. They are neither results nor misses. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
+        [Preserve, JsonProperty("skipIds")] public List<string> SkipIds { get; set; } = new();
+        /// <summary>Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
+        [Preserve, JsonProperty("omitInliers")] public bool OmitInliers { get; set; }
     }
 
     /// <summary>Response of Localize.</summary>
     public sealed class LocalizeResponse
     {
         /// <summary>The anchors that were recognized, most inliers first. Empty: not found.</summary>
-        [JsonProperty("anchors")] public List<LocalizedAnchor> Anchors { get; set; } = new();
-        /// <summary>Why other candidates were not recognized, the nearest miss first. Never empty if `anchors` is. Candidates that a first, cheap comparison ruled out are not listed.</summary>
-        [JsonProperty("misses")] public List<LocalizeMiss> Misses { get; set; } = new();
+        [Preserve, JsonProperty("anchors")] public List<LocalizedAnchor> Anchors { get; set; } = new();
+        /// <summary>Why other candidates were not recognized, the nearest miss first. Never empty if `anchors` is. Each anchor that the request names is a result or a miss. By position or radio ids, candidates that a first, cheap comparison ruled out are not listed.</summary>
+        [Preserve, JsonProperty("misses")] public List<LocalizeMiss> Misses { get; set; } = new();
         /// <summary>How many anchors were candidates.</summary>
-        [JsonProperty("candidates")] public uint Candidates { get; set; }
-        /// <summary>Whether there were more candidates than were searched. Give a smaller `range_m`, or a filter.</summary>
-        [JsonProperty("truncated")] public bool Truncated { get; set; }
+        [Preserve, JsonProperty("candidates")] public uint Candidates { get; set; }
+        /// <summary>Whether candidates were left out that the frame may show: a named anchor was not tried, a shard stopped at 32 results or at the deadline, or there were too many candidates. Send the next frame with the results in `skip_ids`, or give a smaller `range_m` or a filter.</summary>
+        [Preserve, JsonProperty("truncated")] public bool Truncated { get; set; }
         /// <summary>Whether every shard with candidates answered and finished in time. If one did not and nothing was found, the call fails.</summary>
-        [JsonProperty("complete")] public bool Complete { get; set; }
+        [Preserve, JsonProperty("complete")] public bool Complete { get; set; }
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>The camera's pose relative to one anchor.</summary>
     public sealed class LocalizedAnchor
     {
         /// <summary>The anchor.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>The camera in the anchor's frame.</summary>
-        [JsonProperty("anchorFromCamera")] public RigidTransform? AnchorFromCamera { get; set; }
+        [Preserve, JsonProperty("anchorFromCamera")] public RigidTransform? AnchorFromCamera { get; set; }
         /// <summary>6 x 6, row by row, of (x, y, z, rx, ry, rz) along the anchor's axes: the error of the position in meters, and the rotation vector r in radians with true = exp(r) * estimated. It includes the uncertainty of a guessed camera, but no error that the whole map shares.</summary>
-        [JsonProperty("covariance")] public List<double> Covariance { get; set; } = new();
+        [Preserve, JsonProperty("covariance")] public List<double> Covariance { get; set; } = new();
         /// <summary>The keypoints that agree with the pose, by their index in the request or, with `pixels`, among those that the node extracted.</summary>
-        [JsonProperty("inlierKeypoints")] public List<uint> InlierKeypoints { get; set; } = new();
+        [Preserve, JsonProperty("inlierKeypoints")] public List<uint> InlierKeypoints { get; set; } = new();
         /// <summary>The landmark of each of those, by its index in the map.</summary>
-        [JsonProperty("inlierLandmarks")] public List<uint> InlierLandmarks { get; set; } = new();
+        [Preserve, JsonProperty("inlierLandmarks")] public List<uint> InlierLandmarks { get; set; } = new();
         /// <summary>Root mean square of the inliers' reprojection errors, in pixels.</summary>
-        [JsonProperty("rmsErrorPx")] public double RmsErrorPx { get; set; }
+        [Preserve, JsonProperty("rmsErrorPx")] public double RmsErrorPx { get; set; }
         /// <summary>The focal length in pixels, refined if it was a guess.</summary>
-        [JsonProperty("focalLengthPx")] public double FocalLengthPx { get; set; }
+        [Preserve, JsonProperty("focalLengthPx")] public double FocalLengthPx { get; set; }
         /// <summary>The camera in the anchor's space: a GeoPose if the anchor is on Earth. It is only as accurate as the anchor's own pose. Unset if it lies outside the ranges of a pose.</summary>
-        [JsonProperty("cameraPose")] public Pose? CameraPose { get; set; }
+        [Preserve, JsonProperty("cameraPose")] public Pose? CameraPose { get; set; }
         /// <summary>The principal point in pixels, x then y, refined if the camera was a guess. The pose holds for the camera with this principal point and `focal_length_px`.</summary>
-        [JsonProperty("principalPointPx")] public List<double> PrincipalPointPx { get; set; } = new();
+        [Preserve, JsonProperty("principalPointPx")] public List<double> PrincipalPointPx { get; set; } = new();
         /// <summary>The anchor in the device's tracking frame: where an app draws it. Set if the observation has `tracking_from_camera`.</summary>
-        [JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
+        [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
         /// <summary>The share of the map's landmarks that the pose projects into the image, [0, 1].</summary>
-        [JsonProperty("mapShareInView")] public double MapShareInView { get; set; }
+        [Preserve, JsonProperty("mapShareInView")] public double MapShareInView { get; set; }
         /// <summary>Whether the pose is safe to show. False if it could be one repeat off on a repeating pattern, such as wallpaper or tiles: try another frame, closer to where the anchor was hosted from.</summary>
-        [JsonProperty("trusted")] public bool Trusted { get; set; }
+        [Preserve, JsonProperty("trusted")] public bool Trusted { get; set; }
+        /// <summary>How many keypoints agree with the pose. 0 from a node of 0.2.0: count `inlier_keypoints`.</summary>
+        [Preserve, JsonProperty("inliers")] public uint Inliers { get; set; }
+        /// <summary>For people: why the pose is not trusted, and what to do. Empty if it is trusted. May change.</summary>
+        [Preserve, JsonProperty("warning")] public string Warning { get; set; } = "";
     }
 
     /// <summary>Request of Locate.</summary>
     public sealed class LocateRequest
     {
         /// <summary>These anchors. Only one of ids, nearPoint, region, nearAnchor, radio is set.</summary>
-        [JsonProperty("ids")] public AnchorIds? Ids { get; set; }
+        [Preserve, JsonProperty("ids")] public AnchorIds? Ids { get; set; }
         /// <summary>The nearest ones to a point. Only one of ids, nearPoint, region, nearAnchor, radio is set.</summary>
-        [JsonProperty("nearPoint")] public NearPoint? NearPoint { get; set; }
+        [Preserve, JsonProperty("nearPoint")] public NearPoint? NearPoint { get; set; }
         /// <summary>All in a region. Only one of ids, nearPoint, region, nearAnchor, radio is set.</summary>
-        [JsonProperty("region")] public Region? Region { get; set; }
+        [Preserve, JsonProperty("region")] public Region? Region { get; set; }
         /// <summary>Only anchors that pass; the nearest k are chosen among those.</summary>
-        [JsonProperty("filter")] public Filter? Filter { get; set; }
+        [Preserve, JsonProperty("filter")] public Filter? Filter { get; set; }
         /// <summary>Anchors in the response, at most, for `region` and `radio`: the first in the response's order are returned and `truncated` is set if there are more. 0 means 100; more than 1,000 means 1,000. Not used by the other criteria.</summary>
-        [JsonProperty("limit")] public uint Limit { get; set; }
+        [Preserve, JsonProperty("limit")] public uint Limit { get; set; }
         /// <summary>How to read.</summary>
-        [JsonProperty("read")] public ReadOptions? Read { get; set; }
+        [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
         /// <summary>What to do when a shard does not answer: false returns what the others found and says so in `completeness`; true fails with INCOMPLETE.</summary>
-        [JsonProperty("requireComplete")] public bool RequireComplete { get; set; }
+        [Preserve, JsonProperty("requireComplete")] public bool RequireComplete { get; set; }
         /// <summary>The nearest ones to an anchor. Only one of ids, nearPoint, region, nearAnchor, radio is set.</summary>
-        [JsonProperty("nearAnchor")] public NearAnchor? NearAnchor { get; set; }
+        [Preserve, JsonProperty("nearAnchor")] public NearAnchor? NearAnchor { get; set; }
         /// <summary>The anchors that share the most of these radio ids. Only one of ids, nearPoint, region, nearAnchor, radio is set.</summary>
-        [JsonProperty("radio")] public RadioIds? Radio { get; set; }
+        [Preserve, JsonProperty("radio")] public RadioIds? Radio { get; set; }
     }
 
     /// <summary>Response of Locate.</summary>
     public sealed class LocateResponse
     {
         /// <summary>What was found: nearest first for `near_point` and `near_anchor`, ties by id; in the order of the request for `ids`; by id for `region`; most shared ids first for `radio`, ties by id.</summary>
-        [JsonProperty("anchors")] public List<LocatedAnchor> Anchors { get; set; } = new();
+        [Preserve, JsonProperty("anchors")] public List<LocatedAnchor> Anchors { get; set; } = new();
         /// <summary>Whether all shards that could hold an answer were seen.</summary>
-        [JsonProperty("completeness")] public Completeness? Completeness { get; set; }
+        [Preserve, JsonProperty("completeness")] public Completeness? Completeness { get; set; }
         /// <summary>Whether a region or `radio` has more anchors than `limit`, or a radius more than `k`. ListAnchors with the same region, or with a sphere, pages through all. Never set for the nearest k without a radius.</summary>
-        [JsonProperty("truncated")] public bool Truncated { get; set; }
+        [Preserve, JsonProperty("truncated")] public bool Truncated { get; set; }
         /// <summary>Ids of the request that name no anchor.</summary>
-        [JsonProperty("idsNotFound")] public List<string> IdsNotFound { get; set; } = new();
+        [Preserve, JsonProperty("idsNotFound")] public List<string> IdsNotFound { get; set; } = new();
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
         /// <summary>The anchors that were found and follow `anchors`, but did not fit the response size that the request named. BatchGetAnchors gets them.</summary>
-        [JsonProperty("idsOmitted")] public List<string> IdsOmitted { get; set; } = new();
+        [Preserve, JsonProperty("idsOmitted")] public List<string> IdsOmitted { get; set; } = new();
     }
 
     /// <summary>An anchor and how far away it is.</summary>
     public sealed class LocatedAnchor
     {
         /// <summary>The anchor.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Distance to the query's point in meters, 3-D or horizontal as asked. Unset for `ids`, for `radio`, and for a region without a center.</summary>
-        [JsonProperty("distanceM")] public double? DistanceM { get; set; }
+        [Preserve, JsonProperty("distanceM")] public double? DistanceM { get; set; }
         /// <summary>For `radio`: how many of the request's ids are among the anchor's tags. Otherwise 0.</summary>
-        [JsonProperty("radioIdsShared")] public uint RadioIdsShared { get; set; }
+        [Preserve, JsonProperty("radioIdsShared")] public uint RadioIdsShared { get; set; }
     }
 
     /// <summary>The quality of a built map.</summary>
     public sealed class MapSummary
     {
         /// <summary>Frames in the request.</summary>
-        [JsonProperty("frames")] public uint Frames { get; set; }
+        [Preserve, JsonProperty("frames")] public uint Frames { get; set; }
         /// <summary>Frames that see at least one landmark.</summary>
-        [JsonProperty("framesUsed")] public uint FramesUsed { get; set; }
+        [Preserve, JsonProperty("framesUsed")] public uint FramesUsed { get; set; }
         /// <summary>Landmarks in the map.</summary>
-        [JsonProperty("landmarks")] public uint Landmarks { get; set; }
+        [Preserve, JsonProperty("landmarks")] public uint Landmarks { get; set; }
         /// <summary>Those of them that come from this request's frames: all, unless a map was extended.</summary>
-        [JsonProperty("landmarksAdded")] public uint LandmarksAdded { get; set; }
+        [Preserve, JsonProperty("landmarksAdded")] public uint LandmarksAdded { get; set; }
         /// <summary>Mean distance from a keypoint to its projected landmark, in pixels.</summary>
-        [JsonProperty("reprojectionErrorPx")] public double ReprojectionErrorPx { get; set; }
+        [Preserve, JsonProperty("reprojectionErrorPx")] public double ReprojectionErrorPx { get; set; }
         /// <summary>Median distance from a frame to a landmark that it sees, in meters.</summary>
-        [JsonProperty("viewingDistanceM")] public double ViewingDistanceM { get; set; }
+        [Preserve, JsonProperty("viewingDistanceM")] public double ViewingDistanceM { get; set; }
         /// <summary>The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found reliably from within this arc and up to about 30 degrees outside it.</summary>
-        [JsonProperty("viewArcDeg")] public double ViewArcDeg { get; set; }
+        [Preserve, JsonProperty("viewArcDeg")] public double ViewArcDeg { get; set; }
         /// <summary>Unit vector from the middle of those landmarks towards the middle of that arc, in the anchor's frame.</summary>
-        [JsonProperty("viewDirection")] public Vector3? ViewDirection { get; set; }
+        [Preserve, JsonProperty("viewDirection")] public Vector3? ViewDirection { get; set; }
         /// <summary>The direction in which things fall, in the anchor's frame. Unset if no frame states its gravity. The orientation of the anchor's pose should turn it to (0, 0, -1); otherwise `camera_pose` is tilted.</summary>
-        [JsonProperty("gravity")] public Vector3? Gravity { get; set; }
+        [Preserve, JsonProperty("gravity")] public Vector3? Gravity { get; set; }
         /// <summary>Whether the poses were noisy and were refined before triangulation.</summary>
-        [JsonProperty("posesRefined")] public bool PosesRefined { get; set; }
+        [Preserve, JsonProperty("posesRefined")] public bool PosesRefined { get; set; }
         /// <summary>Sentences for the user about what would make the map better. May change.</summary>
-        [JsonProperty("warnings")] public List<string> Warnings { get; set; } = new();
+        [Preserve, JsonProperty("warnings")] public List<string> Warnings { get; set; } = new();
     }
 
     /// <summary>The kinds of misses. More may be added.</summary>
@@ -816,136 +824,140 @@ namespace Anchorhold.Api
         Ambiguous = 8,
         /// <summary>The matches do not fix the pose well enough.</summary>
         Imprecise = 9,
+        /// <summary>A named anchor was not compared in full: others ranked higher, or its shard did not answer in time. Ask for it again, with the results in `skip_ids`.</summary>
+        NotTried = 10,
+        /// <summary>The intrinsics or the pose of a tracked frame cannot be those of its image. The message names the likely mistake.</summary>
+        InvalidFrame = 11,
     }
 
     /// <summary>The nearest anchors to an anchor, which is not among them. Fails with ANCHOR_NOT_FOUND if there is no such anchor; it need not pass the filter.</summary>
     public sealed class NearAnchor
     {
         /// <summary>The anchor's id. Required.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>How many, [1, 1,000]. 0 means 10.</summary>
-        [JsonProperty("k")] public uint K { get; set; }
+        [Preserve, JsonProperty("k")] public uint K { get; set; }
         /// <summary>Only anchors within this distance in meters, (0, 30,000,000]. Unset means no bound.</summary>
-        [JsonProperty("radiusM")] public double? RadiusM { get; set; }
+        [Preserve, JsonProperty("radiusM")] public double? RadiusM { get; set; }
         /// <summary>Whether distances are horizontal, as from a HorizontalPoint, instead of 3-D.</summary>
-        [JsonProperty("horizontal")] public bool Horizontal { get; set; }
+        [Preserve, JsonProperty("horizontal")] public bool Horizontal { get; set; }
         /// <summary>Only anchors at these heights. Needs `horizontal`.</summary>
-        [JsonProperty("heights")] public HeightBand? Heights { get; set; }
+        [Preserve, JsonProperty("heights")] public HeightBand? Heights { get; set; }
         /// <summary>Widens the radius; the named anchor's own accuracy is added as well. Needs `horizontal` and a radius.</summary>
-        [JsonProperty("widening")] public AccuracyWidening? Widening { get; set; }
+        [Preserve, JsonProperty("widening")] public AccuracyWidening? Widening { get; set; }
     }
 
     /// <summary>The nearest anchors to a point, by straight-line distance in true 3-D meters, or by horizontal distance.</summary>
     public sealed class NearPoint
     {
         /// <summary>On Earth. Only one of geo, local, horizontal is set.</summary>
-        [JsonProperty("geo")] public GeoPoint? Geo { get; set; }
+        [Preserve, JsonProperty("geo")] public GeoPoint? Geo { get; set; }
         /// <summary>In a local space. Only one of geo, local, horizontal is set.</summary>
-        [JsonProperty("local")] public LocalPoint? Local { get; set; }
+        [Preserve, JsonProperty("local")] public LocalPoint? Local { get; set; }
         /// <summary>How many, [1, 1,000]. 0 means 10.</summary>
-        [JsonProperty("k")] public uint K { get; set; }
+        [Preserve, JsonProperty("k")] public uint K { get; set; }
         /// <summary>Only anchors within this distance in meters, (0, 30,000,000]. Unset means no bound.</summary>
-        [JsonProperty("radiusM")] public double? RadiusM { get; set; }
+        [Preserve, JsonProperty("radiusM")] public double? RadiusM { get; set; }
         /// <summary>Without a height: distances are horizontal. Only one of geo, local, horizontal is set.</summary>
-        [JsonProperty("horizontal")] public HorizontalPoint? Horizontal { get; set; }
+        [Preserve, JsonProperty("horizontal")] public HorizontalPoint? Horizontal { get; set; }
     }
 
     /// <summary>Where a node's client port can be reached.</summary>
     public sealed class NodeEndpoint
     {
         /// <summary>The node's id.</summary>
-        [JsonProperty("nodeId")] public ulong NodeId { get; set; }
+        [Preserve, JsonProperty("nodeId")] public ulong NodeId { get; set; }
         /// <summary>`host:port`.</summary>
-        [JsonProperty("address")] public string Address { get; set; } = "";
+        [Preserve, JsonProperty("address")] public string Address { get; set; } = "";
         /// <summary>The region that it stands in.</summary>
-        [JsonProperty("region")] public string Region { get; set; } = "";
+        [Preserve, JsonProperty("region")] public string Region { get; set; } = "";
         /// <summary>The zone within the region.</summary>
-        [JsonProperty("zone")] public string Zone { get; set; } = "";
+        [Preserve, JsonProperty("zone")] public string Zone { get; set; } = "";
     }
 
     /// <summary>What a camera saw in one image: either keypoints with descriptors, which keeps the image on the device, or `pixels`.</summary>
     public sealed class Observation
     {
         /// <summary>The camera of the image. Required.</summary>
-        [JsonProperty("camera")] public Camera? Camera { get; set; }
+        [Preserve, JsonProperty("camera")] public Camera? Camera { get; set; }
         /// <summary>The kind of all descriptors. Required with keypoints; unset or ROOT_SIFT with `pixels`.</summary>
-        [JsonProperty("descriptorKind")] public DescriptorKind DescriptorKind { get; set; }
+        [Preserve, JsonProperty("descriptorKind")] public DescriptorKind DescriptorKind { get; set; }
         /// <summary>x and y of each keypoint in pixels; at most 16,384 keypoints. A few thousand are enough.</summary>
-        [JsonProperty("keypoints")] public List<float> Keypoints { get; set; } = new();
+        [Preserve, JsonProperty("keypoints")] public List<float> Keypoints { get; set; } = new();
         /// <summary>One descriptor for each keypoint, one after the other.</summary>
-        [JsonProperty("descriptors")] public byte[] Descriptors { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("descriptors")] public byte[] Descriptors { get; set; } = Array.Empty<byte>();
         /// <summary>The direction in which things fall, in the camera's frame: (0, 1, 0) if it is upright. Used with maps that state their gravity. Unset means unknown.</summary>
-        [JsonProperty("gravity")] public Vector3? Gravity { get; set; }
+        [Preserve, JsonProperty("gravity")] public Vector3? Gravity { get; set; }
         /// <summary>The camera in the device's tracking frame when the image was taken; each coordinate within 100,000 m. Required by BuildMap. With it, Localize returns `tracking_from_anchor`.</summary>
-        [JsonProperty("trackingFromCamera")] public RigidTransform? TrackingFromCamera { get; set; }
+        [Preserve, JsonProperty("trackingFromCamera")] public RigidTransform? TrackingFromCamera { get; set; }
         /// <summary>The image, in place of `keypoints` and `descriptors`: 8-bit gray, row by row from the top, without padding, so exactly `camera.width` times `camera.height` bytes. At most 1,048,576 pixels, and at least 48 a side; 640 x 480 is enough. The node extracts RootSIFT features and keeps no pixel. Fails with PIXELS_DISABLED on a node that does not accept images.</summary>
-        [JsonProperty("pixels")] public byte[] Pixels { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("pixels")] public byte[] Pixels { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>Where something is and how it is turned. Rigid: there is no scale.</summary>
     public sealed class Pose
     {
         /// <summary>On Earth. Only one of geo, local is set.</summary>
-        [JsonProperty("geo")] public GeoPose? Geo { get; set; }
+        [Preserve, JsonProperty("geo")] public GeoPose? Geo { get; set; }
         /// <summary>In a local map. Only one of geo, local is set.</summary>
-        [JsonProperty("local")] public LocalPose? Local { get; set; }
+        [Preserve, JsonProperty("local")] public LocalPose? Local { get; set; }
     }
 
     /// <summary>Roughly where a camera is. Candidates are the anchors with a LandmarkMap whose horizontal distance is at most `accuracy_m` plus `range_m` plus their own accuracy, of which 50 m count at most. The nearest 256 are searched, or as many as have 64 MiB of maps.</summary>
     public sealed class PositionPrior
     {
         /// <summary>On Earth. Only one of geo, local is set.</summary>
-        [JsonProperty("geo")] public LatLon? Geo { get; set; }
+        [Preserve, JsonProperty("geo")] public LatLon? Geo { get; set; }
         /// <summary>In a local space. Only one of geo, local is set.</summary>
-        [JsonProperty("local")] public LocalXy? Local { get; set; }
+        [Preserve, JsonProperty("local")] public LocalXy? Local { get; set; }
         /// <summary>Horizontal accuracy of that position in meters, [0, 1,000,000].</summary>
-        [JsonProperty("accuracyM")] public double AccuracyM { get; set; }
+        [Preserve, JsonProperty("accuracyM")] public double AccuracyM { get; set; }
         /// <summary>How far the camera may be from an anchor whose map it sees, in meters, (0, 1,000,000]. Unset means 100.</summary>
-        [JsonProperty("rangeM")] public double? RangeM { get; set; }
+        [Preserve, JsonProperty("rangeM")] public double? RangeM { get; set; }
         /// <summary>Only anchors at these heights, such as one floor. Unset means all.</summary>
-        [JsonProperty("heights")] public HeightBand? Heights { get; set; }
+        [Preserve, JsonProperty("heights")] public HeightBand? Heights { get; set; }
     }
 
     /// <summary>A rotation as a unit quaternion (Hamilton). Its norm must be 1 within 0.001; it is normalized when stored. One that is a unit within rounding is stored bit for bit.</summary>
     public sealed class Quaternion
     {
         /// <summary>i component.</summary>
-        [JsonProperty("x")] public double X { get; set; }
+        [Preserve, JsonProperty("x")] public double X { get; set; }
         /// <summary>j component.</summary>
-        [JsonProperty("y")] public double Y { get; set; }
+        [Preserve, JsonProperty("y")] public double Y { get; set; }
         /// <summary>k component.</summary>
-        [JsonProperty("z")] public double Z { get; set; }
+        [Preserve, JsonProperty("z")] public double Z { get; set; }
         /// <summary>Real component.</summary>
-        [JsonProperty("w")] public double W { get; set; }
+        [Preserve, JsonProperty("w")] public double W { get; set; }
     }
 
     /// <summary>The WiFi access points and BLE beacons that a device receives, for devices without a position. An anchor names those around it in tags that begin with `radio:`.</summary>
     public sealed class RadioIds
     {
         /// <summary>1 to 128 ids, each spelled exactly as the tag, such as `radio:wifi:a4:2b:b0:c1:7e:10`: at most 64 bytes, and case matters.</summary>
-        [JsonProperty("ids")] public List<string> Ids { get; set; } = new();
+        [Preserve, JsonProperty("ids")] public List<string> Ids { get; set; } = new();
     }
 
     /// <summary>How a read is to be done.</summary>
     public sealed class ReadOptions
     {
         /// <summary>The level. Unset means LINEARIZABLE.</summary>
-        [JsonProperty("consistency")] public Consistency Consistency { get; set; }
+        [Preserve, JsonProperty("consistency")] public Consistency Consistency { get; set; }
         /// <summary>The oldest acceptable state, for BOUNDED_STALENESS only, where it is required. Greater than 0, at most 1 hour.</summary>
-        [JsonProperty("maxStaleness")] public TimeSpan? MaxStaleness { get; set; }
+        [Preserve, JsonProperty("maxStaleness")] public TimeSpan? MaxStaleness { get; set; }
         /// <summary>What the session has seen: the answer will be at least as new, at every level. Opaque, at most 64 KiB. Empty demands nothing. Two tokens one after the other demand both. A session keeps one token: - Of a read's reply: put it in place of the one that was sent, whose demands it has, too. If another request has changed yours meanwhile, append it. - Of a write's reply: append it. An error that says what was found (no such anchor, another etag) has one to append as well, as hexadecimal digits in its ErrorInfo's metadata: "session_token". - Empty: keep yours. The session has seen more ranges than a token can tell apart, and only LINEARIZABLE reads are sure to see as much as this reply. The tokens of a thousand writes fit one after the other; a read makes one of them.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>A part of a space.</summary>
     public sealed class Region
     {
         /// <summary>Everything within a distance of a point. Only one of sphere, geoRectangle, localBox is set.</summary>
-        [JsonProperty("sphere")] public Sphere? Sphere { get; set; }
+        [Preserve, JsonProperty("sphere")] public Sphere? Sphere { get; set; }
         /// <summary>Everything between two parallels and two meridians. Only one of sphere, geoRectangle, localBox is set.</summary>
-        [JsonProperty("geoRectangle")] public GeoRectangle? GeoRectangle { get; set; }
+        [Preserve, JsonProperty("geoRectangle")] public GeoRectangle? GeoRectangle { get; set; }
         /// <summary>A box along the axes of a local space. Only one of sphere, geoRectangle, localBox is set.</summary>
-        [JsonProperty("localBox")] public LocalBox? LocalBox { get; set; }
+        [Preserve, JsonProperty("localBox")] public LocalBox? LocalBox { get; set; }
     }
 
     /// <summary>What a replica may do in its Raft group.</summary>
@@ -963,179 +975,179 @@ namespace Anchorhold.Api
     public sealed class RigidTransform
     {
         /// <summary>In meters.</summary>
-        [JsonProperty("position")] public Vector3? Position { get; set; }
+        [Preserve, JsonProperty("position")] public Vector3? Position { get; set; }
         /// <summary>The rotation.</summary>
-        [JsonProperty("orientation")] public Quaternion? Orientation { get; set; }
+        [Preserve, JsonProperty("orientation")] public Quaternion? Orientation { get; set; }
     }
 
     /// <summary>One shard.</summary>
     public sealed class Route
     {
         /// <summary>Its keys. All belong to the account: a shard never holds two accounts.</summary>
-        [JsonProperty("range")] public KeyRange? Range { get; set; }
+        [Preserve, JsonProperty("range")] public KeyRange? Range { get; set; }
         /// <summary>Its id.</summary>
-        [JsonProperty("shardId")] public ulong ShardId { get; set; }
+        [Preserve, JsonProperty("shardId")] public ulong ShardId { get; set; }
         /// <summary>The version of its bounds and members.</summary>
-        [JsonProperty("epoch")] public Epoch? Epoch { get; set; }
+        [Preserve, JsonProperty("epoch")] public Epoch? Epoch { get; set; }
         /// <summary>The node that leads it, as far as is known; 0 if unknown.</summary>
-        [JsonProperty("leaderNodeId")] public ulong LeaderNodeId { get; set; }
+        [Preserve, JsonProperty("leaderNodeId")] public ulong LeaderNodeId { get; set; }
         /// <summary>Its replicas.</summary>
-        [JsonProperty("replicas")] public List<RouteReplica> Replicas { get; set; } = new();
+        [Preserve, JsonProperty("replicas")] public List<RouteReplica> Replicas { get; set; } = new();
     }
 
     /// <summary>A shard's copy on a node.</summary>
     public sealed class RouteReplica
     {
         /// <summary>The node.</summary>
-        [JsonProperty("nodeId")] public ulong NodeId { get; set; }
+        [Preserve, JsonProperty("nodeId")] public ulong NodeId { get; set; }
         /// <summary>What the replica may do.</summary>
-        [JsonProperty("role")] public ReplicaRole Role { get; set; }
+        [Preserve, JsonProperty("role")] public ReplicaRole Role { get; set; }
     }
 
     /// <summary>Who served a reply.</summary>
     public sealed class ServingInfo
     {
         /// <summary>The node that took the request.</summary>
-        [JsonProperty("nodeId")] public ulong NodeId { get; set; }
+        [Preserve, JsonProperty("nodeId")] public ulong NodeId { get; set; }
         /// <summary>The zone of that node.</summary>
-        [JsonProperty("zone")] public string Zone { get; set; } = "";
+        [Preserve, JsonProperty("zone")] public string Zone { get; set; } = "";
         /// <summary>The region of that node.</summary>
-        [JsonProperty("region")] public string Region { get; set; } = "";
+        [Preserve, JsonProperty("region")] public string Region { get; set; } = "";
         /// <summary>The shards that contributed, ordered by key range.</summary>
-        [JsonProperty("shards")] public List<ShardServing> Shards { get; set; } = new();
+        [Preserve, JsonProperty("shards")] public List<ShardServing> Shards { get; set; } = new();
     }
 
     /// <summary>Request of SetFeatureMap.</summary>
     public sealed class SetFeatureMapRequest
     {
         /// <summary>The anchor's id. Required.</summary>
-        [JsonProperty("id")] public string Id { get; set; } = "";
+        [Preserve, JsonProperty("id")] public string Id { get; set; } = "";
         /// <summary>Its new feature map. Required.</summary>
-        [JsonProperty("featureMap")] public FeatureMap? FeatureMap { get; set; }
+        [Preserve, JsonProperty("featureMap")] public FeatureMap? FeatureMap { get; set; }
         /// <summary>The anchor's etag, if the call is to fail when it has changed since. Empty changes any state.</summary>
-        [JsonProperty("etag")] public string Etag { get; set; } = "";
+        [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
-        [JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
     }
 
     /// <summary>Response of SetFeatureMap.</summary>
     public sealed class SetFeatureMapResponse
     {
         /// <summary>The anchor as stored. For a retry it is the stored anchor as it is now; unset if it is gone since.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads to see this write on any replica.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>What one shard contributed to a reply.</summary>
     public sealed class ShardServing
     {
         /// <summary>The shard's id.</summary>
-        [JsonProperty("shardId")] public ulong ShardId { get; set; }
+        [Preserve, JsonProperty("shardId")] public ulong ShardId { get; set; }
         /// <summary>The shard's incarnation: rises only when it is re-founded after losing its quorum.</summary>
-        [JsonProperty("incarnation")] public uint Incarnation { get; set; }
+        [Preserve, JsonProperty("incarnation")] public uint Incarnation { get; set; }
         /// <summary>The shard's count of changes at which it was read, or after the write.</summary>
-        [JsonProperty("revision")] public ulong Revision { get; set; }
+        [Preserve, JsonProperty("revision")] public ulong Revision { get; set; }
         /// <summary>How old the state may be at most: zero for LINEARIZABLE; unset if unknown, as for LOCAL.</summary>
-        [JsonProperty("staleness")] public TimeSpan? Staleness { get; set; }
+        [Preserve, JsonProperty("staleness")] public TimeSpan? Staleness { get; set; }
         /// <summary>The level at which this shard was read. LINEARIZABLE for writes.</summary>
-        [JsonProperty("consistency")] public Consistency Consistency { get; set; }
+        [Preserve, JsonProperty("consistency")] public Consistency Consistency { get; set; }
         /// <summary>The node whose replica served.</summary>
-        [JsonProperty("nodeId")] public ulong NodeId { get; set; }
+        [Preserve, JsonProperty("nodeId")] public ulong NodeId { get; set; }
         /// <summary>The role of that replica.</summary>
-        [JsonProperty("role")] public ReplicaRole Role { get; set; }
+        [Preserve, JsonProperty("role")] public ReplicaRole Role { get; set; }
         /// <summary>Whether that replica led its group at that moment.</summary>
-        [JsonProperty("leader")] public bool Leader { get; set; }
+        [Preserve, JsonProperty("leader")] public bool Leader { get; set; }
     }
 
     /// <summary>A frame of reference.</summary>
     public sealed class Space
     {
         /// <summary>WGS84. Only one of earth, local is set.</summary>
-        [JsonProperty("earth")] public EarthSpace? Earth { get; set; }
+        [Preserve, JsonProperty("earth")] public EarthSpace? Earth { get; set; }
         /// <summary>A local metric map, by its number within the account, [0, 268,435,455]. Only one of earth, local is set.</summary>
-        [JsonProperty("local")] public uint? Local { get; set; }
+        [Preserve, JsonProperty("local")] public uint? Local { get; set; }
     }
 
     /// <summary>Everything within a straight-line distance of a point, in true 3-D meters; or within a horizontal distance, which makes it a cylinder.</summary>
     public sealed class Sphere
     {
         /// <summary>On Earth. Only one of geo, local, horizontal is set.</summary>
-        [JsonProperty("geo")] public GeoPoint? Geo { get; set; }
+        [Preserve, JsonProperty("geo")] public GeoPoint? Geo { get; set; }
         /// <summary>In a local space. Only one of geo, local, horizontal is set.</summary>
-        [JsonProperty("local")] public LocalPoint? Local { get; set; }
+        [Preserve, JsonProperty("local")] public LocalPoint? Local { get; set; }
         /// <summary>The radius in meters, (0, 1,000,000]. The surface belongs to the sphere.</summary>
-        [JsonProperty("radiusM")] public double RadiusM { get; set; }
+        [Preserve, JsonProperty("radiusM")] public double RadiusM { get; set; }
         /// <summary>Without a height: distances are horizontal. Only one of geo, local, horizontal is set.</summary>
-        [JsonProperty("horizontal")] public HorizontalPoint? Horizontal { get; set; }
+        [Preserve, JsonProperty("horizontal")] public HorizontalPoint? Horizontal { get; set; }
     }
 
     /// <summary>The only anchors that a token can see and change.</summary>
     public sealed class TokenScope
     {
         /// <summary>Those in an area on Earth, at any height. Only one of area, localSpace is set.</summary>
-        [JsonProperty("area")] public Circle? Area { get; set; }
+        [Preserve, JsonProperty("area")] public Circle? Area { get; set; }
         /// <summary>Those in the local space with this number. Only one of area, localSpace is set.</summary>
-        [JsonProperty("localSpace")] public uint? LocalSpace { get; set; }
+        [Preserve, JsonProperty("localSpace")] public uint? LocalSpace { get; set; }
     }
 
     /// <summary>A part of the key space that a query could not see.</summary>
     public sealed class UnansweredRange
     {
         /// <summary>The keys.</summary>
-        [JsonProperty("range")] public KeyRange? Range { get; set; }
+        [Preserve, JsonProperty("range")] public KeyRange? Range { get; set; }
         /// <summary>The shard that owns them, 0 if unknown.</summary>
-        [JsonProperty("shardId")] public ulong ShardId { get; set; }
+        [Preserve, JsonProperty("shardId")] public ulong ShardId { get; set; }
         /// <summary>S2 cell ids of the query that fall into the range, at most 64. Empty in local spaces and for ids.</summary>
-        [JsonProperty("cells")] public List<ulong> Cells { get; set; } = new();
+        [Preserve, JsonProperty("cells")] public List<ulong> Cells { get; set; } = new();
         /// <summary>Why it did not answer.</summary>
-        [JsonProperty("error")] public ItemError? Error { get; set; }
+        [Preserve, JsonProperty("error")] public ItemError? Error { get; set; }
     }
 
     /// <summary>Request of UpdateAnchor.</summary>
     public sealed class UpdateAnchorRequest
     {
         /// <summary>The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
-        [JsonProperty("updateMask")] public FieldMask? UpdateMask { get; set; }
+        [Preserve, JsonProperty("updateMask")] public FieldMask? UpdateMask { get; set; }
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
-        [JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
     }
 
     /// <summary>Response of UpdateAnchor.</summary>
     public sealed class UpdateAnchorResponse
     {
         /// <summary>The anchor as stored. For a retry it is the stored anchor as it is now; unset if it is gone since.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>Who served.</summary>
-        [JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads to see this write on any replica.</summary>
-        [JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
     /// <summary>Three components along the axes of a frame.</summary>
     public sealed class Vector3
     {
         /// <summary>Along x.</summary>
-        [JsonProperty("x")] public double X { get; set; }
+        [Preserve, JsonProperty("x")] public double X { get; set; }
         /// <summary>Along y.</summary>
-        [JsonProperty("y")] public double Y { get; set; }
+        [Preserve, JsonProperty("y")] public double Y { get; set; }
         /// <summary>Along z.</summary>
-        [JsonProperty("z")] public double Z { get; set; }
+        [Preserve, JsonProperty("z")] public double Z { get; set; }
     }
 
     /// <summary>One change of one anchor.</summary>
     public sealed class WatchEvent
     {
         /// <summary>What happened.</summary>
-        [JsonProperty("type")] public WatchEventType Type { get; set; }
+        [Preserve, JsonProperty("type")] public WatchEventType Type { get; set; }
         /// <summary>The anchor after the change; for DELETED, EXPIRED and LEFT, before it.</summary>
-        [JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>When it happened, by the shard's clock; for EXISTING, when the anchor was last changed.</summary>
-        [JsonProperty("eventTime")] public DateTimeOffset? EventTime { get; set; }
+        [Preserve, JsonProperty("eventTime")] public DateTimeOffset? EventTime { get; set; }
     }
 
     /// <summary>What happened to an anchor. To keep a mirror, store the anchor for EXISTING, CREATED, UPDATED and ENTERED, and remove it, if it is there, for DELETED, EXPIRED and LEFT.</summary>
@@ -1163,26 +1175,26 @@ namespace Anchorhold.Api
     public sealed class WatchRequest
     {
         /// <summary>Only this space. Unset means all.</summary>
-        [JsonProperty("space")] public Space? Space { get; set; }
+        [Preserve, JsonProperty("space")] public Space? Space { get; set; }
         /// <summary>Only this region. Unset means everywhere.</summary>
-        [JsonProperty("region")] public Region? Region { get; set; }
+        [Preserve, JsonProperty("region")] public Region? Region { get; set; }
         /// <summary>Only anchors that pass.</summary>
-        [JsonProperty("filter")] public Filter? Filter { get; set; }
+        [Preserve, JsonProperty("filter")] public Filter? Filter { get; set; }
         /// <summary>Whether to send the anchors that exist already, as EXISTING events. Ignored with `resume_token`.</summary>
-        [JsonProperty("includeExisting")] public bool IncludeExisting { get; set; }
+        [Preserve, JsonProperty("includeExisting")] public bool IncludeExisting { get; set; }
         /// <summary>Continues after the response that had this token. `space`, `region` and `filter` must be the same as in that stream. Empty starts at the present.</summary>
-        [JsonProperty("resumeToken")] public string ResumeToken { get; set; } = "";
+        [Preserve, JsonProperty("resumeToken")] public string ResumeToken { get; set; } = "";
     }
 
     /// <summary>One response of Watch, at most 4 MiB. Without events it is a progress mark, sent after 5 s of silence.</summary>
     public sealed class WatchResponse
     {
         /// <summary>What happened. Events of one anchor are in order; events of different anchors need not be.</summary>
-        [JsonProperty("events")] public List<WatchEvent> Events { get; set; } = new();
+        [Preserve, JsonProperty("events")] public List<WatchEvent> Events { get; set; } = new();
         /// <summary>Continues after these events. Always set. Store it together with their effect.</summary>
-        [JsonProperty("resumeToken")] public string ResumeToken { get; set; } = "";
+        [Preserve, JsonProperty("resumeToken")] public string ResumeToken { get; set; } = "";
         /// <summary>Whether EXISTING events may follow in later responses.</summary>
-        [JsonProperty("existingPending")] public bool ExistingPending { get; set; }
+        [Preserve, JsonProperty("existingPending")] public bool ExistingPending { get; set; }
     }
 
     /// <summary>The unary methods of the data API, for AnchorholdClient.CallAsync.</summary>

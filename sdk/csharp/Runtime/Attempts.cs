@@ -10,6 +10,7 @@ using System.Linq;
 using System.Net;
 using System.Net.Http;
 using System.Net.Http.Headers;
+using System.Security.Authentication;
 using System.Threading;
 using System.Threading.Tasks;
 using Newtonsoft.Json;
@@ -79,7 +80,7 @@ namespace Anchorhold
 
         public async Task<T> RunAsync<T>(Reader<T> read, CancellationToken cancel)
         {
-            // The error to report when time is over: a node's reason says more than a dead connection.
+            // The error to report when time is over: a node's reason or a refused certificate says more than a dead connection.
             AnchorholdException? report = null;
             while (true)
             {
@@ -96,13 +97,15 @@ namespace Anchorhold
                 catch (AnchorholdException error)
                 {
                     mayHaveApplied |= error.Failure.Outcome == "unknown";
-                    if (error.Reason.Length > 0 || string.IsNullOrEmpty(report?.Reason)) report = error;
+                    if (SaysWhy(error) || report == null || !SaysWhy(report)) report = error;
                     var pauseMs = NextAttempt(endpoint, error.Failure, fetching) ?? throw Final(error);
                     if (LeftMs <= pauseMs) throw Final(report!);
                     await Task.Delay(TimeSpan.FromMilliseconds(pauseMs), cancel).ConfigureAwait(false);
                 }
             }
         }
+
+        private static bool SaysWhy(AnchorholdException error) => error.Reason.Length > 0 || error.GetBaseException() is AuthenticationException;
 
         private void ThrowIfEnded(CancellationToken cancel)
         {

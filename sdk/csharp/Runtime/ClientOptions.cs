@@ -2,9 +2,6 @@
 using System;
 using System.Linq;
 using System.Net.Http;
-using System.Net.Security;
-using System.Security.Cryptography.X509Certificates;
-using System.Text.RegularExpressions;
 using System.Threading;
 using System.Threading.Tasks;
 
@@ -13,6 +10,9 @@ namespace Anchorhold
     /// <summary>Where a cluster is, and how to call it.</summary>
     public sealed class ClientOptions
     {
+        // For each endpoint. Mono allows two by default, and each watch keeps one.
+        private const int ConnectionsMax = 64;
+
         /// <summary>URLs of nodes in different zones or of a balancer, separated by commas.</summary>
         public string? Endpoints { get; set; }
 
@@ -65,31 +65,23 @@ namespace Anchorhold
             return new HttpClient(handler, Handler == null) { Timeout = System.Threading.Timeout.InfiniteTimeSpan };
         }
 
-        private HttpClientHandler NewHandler()
+        private HttpMessageHandler NewHandler()
         {
-            // Mono allows two connections by default, and each watch keeps one.
-            var handler = new HttpClientHandler { AllowAutoRedirect = false, MaxConnectionsPerServer = 64 };
-            if (CaPem == null) return handler;
-            var roots = Regex.Matches(CaPem, "-----BEGIN CERTIFICATE-----([^-]+)-----END").Cast<Match>()
-                .Select(match => new X509Certificate2(Convert.FromBase64String(match.Groups[1].Value))).ToArray();
-            if (roots.Length == 0) throw new ArgumentException("CaPem holds no PEM certificate");
-            handler.ServerCertificateCustomValidationCallback = (_, certificate, sent, errors) =>
-                (errors & ~SslPolicyErrors.RemoteCertificateChainErrors) == 0 && IsIssuedBy(roots, certificate, sent);
+            var ca = CaPem == null ? null : new PrivateCa(CaPem);
+            var handler = new HttpClientHandler { AllowAutoRedirect = false };
+            try
+            {
+                handler.MaxConnectionsPerServer = ConnectionsMax;
+            }
+            catch (NotImplementedException)
+            {
+                handler.Dispose();
+                return new WebRequestHandler(ConnectionsMax, ca);
+            }
+            if (ca == null) return handler;
+            handler.ServerCertificateCustomValidationCallback = (request, certificate, sent, errors) =>
+                ca.Accepts(request.RequestUri, certificate, sent, errors);
             return handler;
-        }
-
-        /// <summary>.NET Standard 2.1 has no custom trust store: the chain must have no fault but its unknown root.</summary>
-        private static bool IsIssuedBy(X509Certificate2[] roots, X509Certificate2 certificate, X509Chain sent)
-        {
-            using var chain = new X509Chain();
-            chain.ChainPolicy.RevocationMode = X509RevocationMode.NoCheck;
-            chain.ChainPolicy.ApplicationPolicy.Add(new System.Security.Cryptography.Oid("1.3.6.1.5.5.7.3.1", "serverAuth"));
-            chain.ChainPolicy.ExtraStore.AddRange(roots);
-            foreach (var element in sent.ChainElements) chain.ChainPolicy.ExtraStore.Add(element.Certificate);
-            chain.Build(certificate);
-            var root = chain.ChainElements[chain.ChainElements.Count - 1].Certificate;
-            return chain.ChainStatus.All(it => it.Status is X509ChainStatusFlags.NoError or X509ChainStatusFlags.UntrustedRoot)
-                && roots.Any(it => it.RawData.SequenceEqual(root.RawData));
         }
     }
 }

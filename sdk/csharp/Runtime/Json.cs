@@ -1,15 +1,19 @@
 // Protobuf's JSON mapping for the generated messages.
 #nullable enable
 using System;
+using System.Collections;
 using System.Collections.Generic;
 using System.Globalization;
 using System.IO;
+using System.Reflection;
 using System.Text;
 using System.Text.RegularExpressions;
 using Newtonsoft.Json;
 using Newtonsoft.Json.Linq;
+using Newtonsoft.Json.Serialization;
 
-// Messages are read by reflection. Unity's linker keeps an assembly that has an attribute of this name.
+// Messages are read and written by reflection. Unity's linker honors any attribute of this name. On the assembly it
+// keeps the types and their default constructors, so each serialized property needs one too.
 [assembly: Anchorhold.Preserve]
 
 namespace Anchorhold.Api
@@ -18,7 +22,7 @@ namespace Anchorhold.Api
     public sealed class FieldMask
     {
         /// <summary>Paths as the protos spell them, such as "expire_time" or "properties.floor".</summary>
-        [JsonProperty("paths")] public List<string> Paths { get; set; } = new();
+        [Preserve, JsonProperty("paths")] public List<string> Paths { get; set; } = new();
     }
 
     /// <summary>A unary method of the API. <see cref="Methods"/> has them all.</summary>
@@ -33,7 +37,7 @@ namespace Anchorhold.Api
 
 namespace Anchorhold
 {
-    [AttributeUsage(AttributeTargets.Assembly)]
+    [AttributeUsage(AttributeTargets.Assembly | AttributeTargets.Property)]
     internal sealed class PreserveAttribute : Attribute { }
 
     internal static class Json
@@ -45,6 +49,7 @@ namespace Anchorhold
             // A property's value that looks like a date or a reference stays text.
             DateParseHandling = DateParseHandling.None,
             MetadataPropertyHandling = MetadataPropertyHandling.Ignore,
+            ContractResolver = new OmitDefaults(),
             Converters = { new TextConverter() },
         });
 
@@ -63,6 +68,22 @@ namespace Anchorhold
         {
             using var reader = new JsonTextReader(new StreamReader(new MemoryStream(json), Encoding.UTF8));
             return Serializer.Deserialize<T>(reader) ?? throw new JsonException("the response is empty");
+        }
+
+        /// <summary>Writes only the fields that were changed, because an older node refuses a field that it does not know.</summary>
+        private sealed class OmitDefaults : DefaultContractResolver
+        {
+            protected override JsonProperty CreateProperty(MemberInfo member, MemberSerialization memberSerialization)
+            {
+                var property = base.CreateProperty(member, memberSerialization);
+                var values = property.ValueProvider!;
+                // Null for a field with presence, which is written even if it is zero or empty.
+                var initial = values.GetValue(Activator.CreateInstance(member.DeclaringType, nonPublic: true));
+                property.ShouldSerialize = initial is ICollection
+                    ? message => values.GetValue(message) is ICollection { Count: > 0 }
+                    : message => !Equals(values.GetValue(message), initial);
+                return property;
+            }
         }
 
         /// <summary>Enums, durations and times, which are all strings.</summary>

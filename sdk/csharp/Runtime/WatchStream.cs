@@ -129,7 +129,7 @@ namespace Anchorhold
 
         private sealed class End
         {
-            public Failure? Error { get; set; }
+            [Preserve] public Failure? Error { get; set; }
         }
     }
 }

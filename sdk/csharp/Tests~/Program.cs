@@ -5,6 +5,7 @@ using Anchorhold;
 using Anchorhold.Api;
 using Newtonsoft.Json;
 using Newtonsoft.Json.Linq;
+using static Check;
 using Step = System.Func<System.Net.Http.HttpResponseMessage>;
 
 Step Reply(string json, int status = 200) => () => new((HttpStatusCode)status) { Content = new StringContent(json) };
@@ -91,7 +92,7 @@ var tests = new Dictionary<string, Func<Task>>
             + "'createTime': '2030-01-02T03:04:05.000000600Z'}, 'serving': {'shards': [{'staleness': '0.250s', 'role': 'NEWER'}]}, 'newer': 1}"));
         var read = new ReadOptions { Consistency = Consistency.BoundedStaleness, MaxStaleness = TimeSpan.FromSeconds(1.5) };
         var reply = await node.Client().CallAsync(Methods.GetAnchor, new() { Read = read });
-        Equal(new { consistency = "CONSISTENCY_BOUNDED_STALENESS", maxStaleness = "1.5s", sessionToken = "" }, node.Requests[0].Body["read"]);
+        Equal(new { consistency = "CONSISTENCY_BOUNDED_STALENESS", maxStaleness = "1.5s" }, node.Requests[0].Body["read"]);
         Equal((ulong.MaxValue, properties), (reply.Anchor.Revision, reply.Anchor.Properties));
         Equal(new DateTimeOffset(2030, 1, 2, 3, 4, 5, TimeSpan.Zero).AddTicks(6), reply.Anchor.CreateTime);
         Equal((TimeSpan.FromMilliseconds(250), ReplicaRole.Unspecified), (reply.Serving.Shards[0].Staleness, reply.Serving.Shards[0].Role));
@@ -107,29 +108,32 @@ var tests = new Dictionary<string, Func<Task>>
         Equal(0, node.Requests.Count);
     },
 };
-foreach (var (name, test) in tests)
+foreach (var (name, test) in tests.Concat(FrameTests.All).Concat(ResolverTests.All).Concat(RuntimeTests.All))
 {
     Console.WriteLine(name);
     await test();
 }
 
-static void Equal(object expected, object actual)
+static class Check
 {
-    var (wanted, got) = (JsonConvert.SerializeObject(expected), JsonConvert.SerializeObject(actual));
-    if (wanted != got) throw new InvalidOperationException($"expected {wanted}, got {got}");
-}
+    public static void Equal(object expected, object actual)
+    {
+        var (wanted, got) = (JsonConvert.SerializeObject(expected), JsonConvert.SerializeObject(actual));
+        if (wanted != got) throw new InvalidOperationException($"expected {wanted}, got {got}");
+    }
 
-static async Task<T> Throws<T>(Func<Task> call) where T : Exception
-{
-    try
+    public static async Task<T> Throws<T>(Func<Task> call) where T : Exception
     {
-        await call();
+        try
+        {
+            await call();
+        }
+        catch (T error)
+        {
+            return error;
+        }
+        throw new InvalidOperationException($"no {typeof(T).Name}");
     }
-    catch (T error)
-    {
-        return error;
-    }
-    throw new InvalidOperationException($"no {typeof(T).Name}");
 }
 
 /// <summary>Each request takes the next step, and the last one repeats.</summary>

@@ -10,7 +10,7 @@ static class Capture
     public static UnityPose Placed => PoseOf(Filmed["placed"].ToObject<float[]>());
     public static Frame LaterFrame => FrameOf(Filmed["later"]);
 
-    private static UnityPose PoseOf(float[] p) => new(new(p[0], p[1], p[2]), new(p[3], p[4], p[5], p[6]));
+    public static UnityPose PoseOf(float[] p) => new(new(p[0], p[1], p[2]), new(p[3], p[4], p[5], p[6]));
 
     private static Frame FrameOf(JToken frame)
     {

@@ -1,10 +1,17 @@
-// Runs the commands of test_cases.py with the C# SDK.
+// Runs the commands of the tests in sdk/tests with the C# SDK, under .NET or Mono.
 using Anchorhold;
 using Anchorhold.Api;
 using Newtonsoft.Json;
 
+if (args is ["write-old-handler", var folder])
+{
+    OldHandler.Write(folder);
+    return;
+}
+if (OldHandler.IsActive() != args is ["old-handler"]) throw new InvalidOperationException("the wrong HTTP handler is active");
+
 AnchorholdClient client = null;
-IAsyncEnumerator<WatchResponse> watch = null;
+var watches = new Stack<IAsyncEnumerator<WatchResponse>>();
 var events = new Queue<WatchEvent>();
 var ascii = new JsonSerializerSettings { StringEscapeHandling = StringEscapeHandling.EscapeNonAscii };
 
@@ -29,7 +36,8 @@ async Task<object> Run(Request it)
             var options = ClientOptions.FromEnvironment();
             (options.Endpoints, options.Token, options.Timeout) = (it.Endpoints, null, TimeSpan.FromSeconds(it.TimeoutS));
             options.FetchToken = _ => Task.FromResult(it.Tokens.Count > 1 ? it.Tokens.Dequeue() : it.Tokens.Peek());
-            client?.Dispose();
+            options.CaPem = it.CaPem ?? options.CaPem;
+            if (!it.KeepOpen) client?.Dispose();
             client = new AnchorholdClient(options);
             return null;
         case "create":
@@ -44,12 +52,18 @@ async Task<object> Run(Request it)
         case "nearest":
             return (await client.LocateAsync(new() { NearPoint = new() { Local = new() { Space = it.Space, XM = it.X } } })).Select(one => one.Anchor.Id);
         case "list":
-            return client.ListAnchorsAsync(new() { Space = space, PageSize = it.PageSize }).ToBlockingEnumerable().Select(one => one.Id).ToList();
+            var ids = new List<string>();
+            await foreach (var one in client.ListAnchorsAsync(new() { Space = space, PageSize = it.PageSize })) ids.Add(one.Id);
+            return ids;
         case "watch":
-            watch = client.WatchAsync(new() { Space = space }).GetAsyncEnumerator();
-            return await watch.MoveNextAsync();
+            watches.Push(client.WatchAsync(new() { Space = space }).GetAsyncEnumerator());
+            return await watches.Peek().MoveNextAsync();
+        case "closeWhileWatching":
+            var waiting = watches.Pop().MoveNextAsync().AsTask();
+            client.Dispose();
+            return await waiting.ContinueWith(ended => ended.Exception?.InnerException.GetType().Name, TaskScheduler.Default);
         case "next":
-            while (events.Count == 0 && await watch.MoveNextAsync()) events = new(watch.Current.Events);
+            while (events.Count == 0 && await watches.Peek().MoveNextAsync()) events = new(watches.Peek().Current.Events);
             var next = events.Dequeue();
             return new[] { next.Type.ToString().ToLowerInvariant(), next.Anchor.Id };
         case "host":
@@ -57,15 +71,40 @@ async Task<object> Run(Request it)
         case "resolve":
             var query = new LocalizeRequest { Anchors = new() { Ids = { it.Id } } };
             var found = await Task.WhenAll(Enumerable.Range(0, it.Count).Select(_ => client.CreateResolver(query).AddAsync(Capture.LaterFrame)));
-            return from one in found.SelectMany(all => all)
-                   let p = one.Pose.Position
-                   let q = one.Pose.Rotation
-                   select new[] { p.X, p.Y, p.Z, q.X, q.Y, q.Z, q.W };
+            return found.SelectMany(all => all).Select(NumbersOf);
+        case "hostFrames":
+            return (await client.HostAsync(it.Frames.Select(FrameOf), Capture.PoseOf(it.Placed), anchor)).Anchor.Id;
+        case "resolveFrames":
+            var resolver = client.CreateResolver(
+                it.Ids == null ? new() { Position = new() { Local = new() { Space = it.Space } } } : new() { Anchors = new() { Ids = it.Ids } });
+            var poses = new List<object>();
+            foreach (var frame in it.Frames)
+            {
+                if (it.Alone) resolver.Reset();
+                poses.Add((await resolver.AddAsync(FrameOf(frame))).ToDictionary(one => one.Anchor.Id, NumbersOf));
+            }
+            return poses;
         default:
             throw new ArgumentException(it.Command);
     }
 }
 
-record Request(
-    string Command, string Endpoints, Queue<string> Tokens, double TimeoutS, uint Space, double X, string Id, string Key, string Value,
-    uint PageSize, int Count);
+static float[] NumbersOf(Resolved found)
+{
+    var (p, q) = (found.Pose.Position, found.Pose.Rotation);
+    return [p.X, p.Y, p.Z, q.X, q.Y, q.Z, q.W];
+}
+
+static Frame FrameOf(Shot it)
+{
+    var (c, screen) = (it.Camera, Enum.Parse<UnityScreenOrientation>((it.Screen ?? "landscape_left").Replace("_", ""), ignoreCase: true));
+    var camera = new Intrinsics((int)c[0], (int)c[1], c[2], c[3], c[4], c[5], it.Distortion);
+    var frame = new Frame(File.ReadAllBytes(it.Path), camera, Capture.PoseOf(it.Pose), screen);
+    return it.ShrinkTo is { } side ? frame.Shrink(side) : frame;
+}
+
+record struct Shot(string Path, double[] Camera, float[] Pose, string Screen, double[] Distortion, int? ShrinkTo);
+
+record struct Request(
+    string Command, string Endpoints, Queue<string> Tokens, double TimeoutS, string CaPem, bool KeepOpen, uint Space, double X, string Id,
+    string Key, string Value, uint PageSize, int Count, Shot[] Frames, float[] Placed, List<string> Ids, bool Alone);

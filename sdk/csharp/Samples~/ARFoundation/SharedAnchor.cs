@@ -1,6 +1,8 @@
-// Hosts and resolves an anchor with AR Foundation 5. This sample has not been compiled or run in Unity.
+// Hosts and resolves an anchor with AR Foundation 5 on a phone or tablet. It is tested against stand-ins for Unity's
+// types, and has not been run in Unity.
 //
-// Lock the screen to landscape left: the camera's pose then has the axes of the sensor's image.
+// Do not use it on a headset, where the camera's transform is the head's. There, give each Frame the pose of the
+// camera that took the image, at the time of that image, and no screen orientation.
 using System;
 using System.Collections.Generic;
 using System.Threading;
@@ -14,65 +16,110 @@ using Api = Anchorhold.Api;
 
 public sealed class SharedAnchor : MonoBehaviour
 {
+    private const int ImageWidthMax = 640;
+    private const int ErrorPauseMs = 1000;
+
     public ARCameraManager cameraManager;
     [Tooltip("Where the user put the anchor, and where it is drawn.")] public Transform marker;
     public string endpoints = "https://anchors.example:6480";
     [Tooltip("From your backend. Never ship an API key.")] public string token;
+    [Tooltip("The text of the cluster's ca.crt. Empty for a public CA."), TextArea] public string caPem;
 
     private readonly List<Frame> frames = new();
     private readonly CancellationTokenSource destroyed = new();
     private AnchorholdClient client;
     private Resolver resolver;
+    private Task errorPause = Task.CompletedTask;
 
-    /// <summary>Call it a dozen times while the user walks around the marker.</summary>
+    /// <summary>Whether the marker is at the anchor. Hide it otherwise.</summary>
+    public bool IsResolved { get; private set; }
+
+    private static bool IsTracking => ARSession.state == ARSessionState.SessionTracking;
+
+    // Frames and anchors are in session space, which is in meters with y up however the XR Origin is moved or scaled.
+    // It is the space of the camera's parent.
+    private Transform SessionSpace => cameraManager.transform.parent;
+
+    private UnityPose CameraPose => PoseOf(cameraManager.transform.localPosition, cameraManager.transform.localRotation);
+
+    /// <summary>Call it a dozen times while the user walks around the marker. Frames are dropped when tracking is lost.</summary>
     public void Capture()
     {
-        if (CurrentFrame() is { } frame) frames.Add(frame);
+        if (IsTracking && CurrentFrame() is { } frame) frames.Add(frame);
     }
 
     public async Task<string> HostAsync(double latitude, double longitude)
     {
         var pose = new Api.Pose { Geo = new() { LatitudeDeg = latitude, LongitudeDeg = longitude } };
-        var hosted = await client.HostAsync(frames, PoseOf(marker), new Api.Anchor { Pose = pose }, destroyed.Token);
+        var hosted = await client.HostAsync(frames, MarkerPose(), new Api.Anchor { Pose = pose }, destroyed.Token);
         frames.Clear();
         return hosted.Anchor.Id;
     }
 
-    public void Resolve(string id) => resolver = client.CreateResolver(new() { Anchors = new() { Ids = { id } } });
+    public void Resolve(string id)
+    {
+        resolver?.Reset();
+        resolver = client.CreateResolver(new() { Anchors = new() { Ids = { id } } });
+        IsResolved = false;
+    }
 
-    private void Awake() => client = new AnchorholdClient(new ClientOptions { Endpoints = endpoints, Token = token });
+    private void Awake()
+    {
+        client = new AnchorholdClient(new() { Endpoints = endpoints, Token = token, CaPem = string.IsNullOrWhiteSpace(caPem) ? null : caPem });
+        ARSession.stateChanged += OnSessionStateChanged;
+    }
 
     private async void Update()
     {
-        if (resolver == null || !resolver.Wants(PoseOf(cameraManager.transform)) || CurrentFrame() is not { } frame) return;
+        if (resolver == null || !IsTracking) return;
+        // In every update, because the XR Origin may have moved.
+        foreach (var found in resolver.Anchors) PlaceMarker(found.Pose);
         try
         {
-            foreach (var found in await resolver.AddAsync(frame, destroyed.Token))
+            if (errorPause.IsCompleted && resolver.Wants(CameraPose) && CurrentFrame() is { } frame)
             {
-                var (p, q) = (found.Pose.Position, found.Pose.Rotation);
-                marker.SetPositionAndRotation(new Vector3(p.X, p.Y, p.Z), new Quaternion(q.X, q.Y, q.Z, q.W));
+                await resolver.AddAsync(frame, destroyed.Token);
             }
         }
         catch (OperationCanceledException)
         {
         }
-        catch (AnchorholdException error)
+        catch (Exception error) when (error is AnchorholdException or ArgumentException)
         {
             Debug.LogException(error);
-            resolver = null;
+            errorPause = Task.Delay(ErrorPauseMs);
         }
     }
 
     private void OnDestroy()
     {
+        ARSession.stateChanged -= OnSessionStateChanged;
         destroyed.Cancel();
-        client.Dispose();
+        client?.Dispose();
     }
 
-    private static UnityPose PoseOf(Transform of)
+    // After ARSession.Reset or a loss of tracking, session space may have another origin.
+    private void OnSessionStateChanged(ARSessionStateChangedEventArgs change)
     {
-        var (p, q) = (of.position, of.rotation);
-        return new UnityPose(new(p.x, p.y, p.z), new(q.x, q.y, q.z, q.w));
+        if (change.state == ARSessionState.SessionTracking) return;
+        frames.Clear();
+        resolver?.Reset();
+        IsResolved = false;
+    }
+
+    private static UnityPose PoseOf(Vector3 p, Quaternion q) => new(new(p.x, p.y, p.z), new(q.x, q.y, q.z, q.w));
+
+    private UnityPose MarkerPose() => SessionSpace == null
+        ? PoseOf(marker.position, marker.rotation)
+        : PoseOf(SessionSpace.InverseTransformPoint(marker.position), Quaternion.Inverse(SessionSpace.rotation) * marker.rotation);
+
+    private void PlaceMarker(UnityPose pose)
+    {
+        var (p, q) = (pose.Position, pose.Rotation);
+        var (position, rotation) = (new Vector3(p.X, p.Y, p.Z), new Quaternion(q.X, q.Y, q.Z, q.W));
+        if (SessionSpace != null) (position, rotation) = (SessionSpace.TransformPoint(position), SessionSpace.rotation * rotation);
+        marker.SetPositionAndRotation(position, rotation);
+        IsResolved = true;
     }
 
     private Frame CurrentFrame()
@@ -80,14 +127,15 @@ public sealed class SharedAnchor : MonoBehaviour
         if (!cameraManager.TryGetIntrinsics(out var lens) || !cameraManager.TryAcquireLatestCpuImage(out var image)) return null;
         using (image)
         {
-            var size = new Vector2Int(640, 640 * image.height / image.width);
+            var width = Math.Min(ImageWidthMax, image.width);
+            var size = new Vector2Int(width, width * image.height / image.width);
             var conversion = new XRCpuImage.ConversionParams(image, TextureFormat.R8) { outputDimensions = size };
             using var gray = new NativeArray<byte>(size.x * size.y, Allocator.Temp);
             image.Convert(conversion, gray);
-            var scale = (float)size.x / lens.resolution.x;
-            var (focal, center) = (lens.focalLength * scale, lens.principalPoint * scale);
-            var camera = new Intrinsics(size.x, size.y, focal.x, focal.y, center.x, center.y);
-            return new Frame(gray.ToArray(), camera, PoseOf(cameraManager.transform));
+            var (focal, center) = (lens.focalLength, lens.principalPoint);
+            var camera = new Intrinsics(lens.resolution.x, lens.resolution.y, focal.x, focal.y, center.x, center.y);
+            // The image keeps the sensor's orientation, and the camera's transform turns with the screen.
+            return new Frame(gray.ToArray(), size.x, size.y, camera, CameraPose, (UnityScreenOrientation)Screen.orientation);
         }
     }
 }

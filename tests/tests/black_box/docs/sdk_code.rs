@@ -147,9 +147,8 @@ fn csharp_property(field: &FieldDescriptor) -> String {
     };
     let (text, key) = (csharp_doc(8, &field_comment(field)), field.json_name());
     let name = pascal_case(field.name());
-    format!(
-        "{text}[JsonProperty(\"{key}\")] public {kind}{nullable} {name} {{ get; set; }}{initial}\n"
-    )
+    let attributes = format!("[Preserve, JsonProperty(\"{key}\")]");
+    format!("{text}{attributes} public {kind}{nullable} {name} {{ get; set; }}{initial}\n")
 }
 
 fn csharp_type(kind: &Kind) -> String {
