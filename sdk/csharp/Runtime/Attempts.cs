@@ -142,7 +142,7 @@ namespace Anchorhold
             var attemptMs = (int)Math.Max(1, Math.Min(firstMs * Math.Pow(2, timeouts), LeftMs));
             using var timeout = CancellationTokenSource.CreateLinkedTokenSource(cancel, transport.Closed);
             timeout.CancelAfter(attemptMs);
-            using var request = new HttpRequestMessage(HttpMethod.Post, endpoint + path) { Content = new ByteArrayContent(body) };
+            using var request = new HttpRequestMessage(HttpMethod.Post, endpoint + path) { Content = new PiecewiseContent(body) };
             request.Content.Headers.ContentType = new MediaTypeHeaderValue(IsStream ? "application/connect+json" : "application/json");
             request.Headers.Authorization = new AuthenticationHeaderValue("Bearer", token);
             if (!IsStream) request.Headers.Add("connect-timeout-ms", attemptMs.ToString(CultureInfo.InvariantCulture));

@@ -25,15 +25,14 @@ namespace Anchorhold
 
         protected override async Task<HttpResponseMessage> SendAsync(HttpRequestMessage request, CancellationToken cancellationToken)
         {
-            var body = await request.Content.ReadAsByteArrayAsync().ConfigureAwait(false);
-            var web = NewRequest(request, body.Length);
+            var web = NewRequest(request);
             using var aborting = cancellationToken.Register(web.Abort);
             HttpWebResponse answer;
             try
             {
                 using (var stream = await web.GetRequestStreamAsync().ConfigureAwait(false))
                 {
-                    await stream.WriteAsync(body.AsMemory(), cancellationToken).ConfigureAwait(false);
+                    await request.Content.CopyToAsync(stream).ConfigureAwait(false);
                 }
                 answer = (HttpWebResponse)await web.GetResponseAsync().ConfigureAwait(false);
             }
@@ -55,10 +54,10 @@ namespace Anchorhold
             base.Dispose(disposing);
         }
 
-        private HttpWebRequest NewRequest(HttpRequestMessage request, int length)
+        private HttpWebRequest NewRequest(HttpRequestMessage request)
         {
-            var (url, web) = (request.RequestUri, WebRequest.CreateHttp(request.RequestUri));
-            (web.Method, web.ContentType, web.ContentLength) = (request.Method.Method, request.Content.Headers.ContentType.MediaType, length);
+            var (url, content, web) = (request.RequestUri, request.Content.Headers, WebRequest.CreateHttp(request.RequestUri));
+            (web.Method, web.ContentType, web.ContentLength) = (request.Method.Method, content.ContentType.MediaType, content.ContentLength ?? 0);
             (web.AllowAutoRedirect, web.AllowWriteStreamBuffering) = (false, false);
             (web.Timeout, web.ConnectionGroupName) = (Timeout.Infinite, connectionGroup);
             foreach (var header in request.Headers) web.Headers[header.Key] = header.Value.Single();

@@ -24,6 +24,13 @@ static class RuntimeTests
             var request = new LocalizeRequest { Position = new() { Local = new(), RangeM = 0 } };
             Equal("""{"position":{"local":{},"rangeM":0.0}}""", Encoding.UTF8.GetString(Json.Write(request)));
         }),
+        ["a large request is written in pieces"] = async () =>
+        {
+            var (body, written) = (RandomNumberGenerator.GetBytes(200_000), new Writes());
+            var client = new AnchorholdClient(new() { Endpoints = "http://127.0.0.1", Token = "secret", Handler = new Sink(written) });
+            await client.CallAsync(Methods.Localize, new() { Observation = new() { Pixels = body } });
+            Equal((64 << 10, body), (written.Longest, Json.Read<LocalizeRequest>(written.ToArray()).Observation.Pixels));
+        },
         ["signatures are verified as .NET makes them"] = Sync(() =>
         {
             using var rsa = RSA.Create(2048);
@@ -86,5 +93,25 @@ static class RuntimeTests
         leaf.CertificateExtensions.Add(names.Build());
         using var ca = root.CreateSelfSigned(from, until);
         return (new PrivateCa(ca.ExportCertificatePem()), leaf.Create(ca, from, until, [1]).RawData);
+    }
+
+    private sealed class Writes : MemoryStream
+    {
+        public int Longest;
+
+        public override void Write(byte[] buffer, int offset, int count)
+        {
+            Longest = Math.Max(Longest, count);
+            base.Write(buffer, offset, count);
+        }
+    }
+
+    private sealed class Sink(Stream written) : HttpMessageHandler
+    {
+        protected override async Task<HttpResponseMessage> SendAsync(HttpRequestMessage request, CancellationToken cancel)
+        {
+            await request.Content.CopyToAsync(written, cancel);
+            return new() { Content = new StringContent("{}") };
+        }
     }
 }
