@@ -2,8 +2,8 @@
 //!
 //! The [`PositionIndex`] says which anchors lie nearest to a point, in true 3-D meters.
 //! [`localize()`] takes a photo's features (a [`Query`]) and an anchor's landmarks (a
-//! [`PreparedMap`]) and gives the camera's pose, or the reason why not; [`localize_among`] does so
-//! for many maps. Everything here is derived state: built from records, never replicated, thrown
+//! [`PreparedMap`]) and gives the camera's pose, or the reason why not; a [`Search`] does so
+//! for many maps, and [`Trust`] says whether a pose is safe to show. Everything here is derived state: built from records, never replicated, thrown
 //! away at will.
 //!
 //! Invariants: no clock, no IO, no async, no randomness but from a seed. Equal calls give equal
@@ -30,9 +30,9 @@ pub use features::{
     LANDMARKS_MAX, LandmarkMap,
 };
 pub use localize::{
-    CANDIDATES_MAX, Candidate, Localization, LocalizeConfig, MapSample, Outcomes, PRESELECTED_MIN,
-    Rejection, Votes, localize, localize_among, localize_matches, localize_preselected, preselect,
-    shortlist,
+    CANDIDATES_MAX, Candidate, Depth, Findings, FrameFault, Localization, LocalizeConfig,
+    MapSample, Miss, Outcomes, PRESELECTED_MIN, Rejection, Search, Votes, check_tracked_frame,
+    localize, localize_among, localize_matches, localize_preselected, preselect, shortlist,
 };
 pub use matching::{DescriptorIndex, Match};
 pub use position_index::{
@@ -41,4 +41,4 @@ pub use position_index::{
 };
 pub use prepared_map::PreparedMap;
 pub use query::{Gravity, Query, QueryError};
-pub use trust::Trust;
+pub use trust::{Doubt, Trust};

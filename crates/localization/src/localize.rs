@@ -5,8 +5,12 @@
 
 mod config;
 mod rejection;
+mod miss;
+mod frame;
 mod rivals;
 mod verify;
+mod rank;
+mod search;
 mod among;
 #[cfg(test)]
 mod tests;
@@ -20,12 +24,13 @@ use crate::pose::{GravityPrior, Pair, Problem};
 use crate::prepared_map::PreparedMap;
 use crate::query::{Gravity, Query};
 use crate::random::Random;
-pub use among::{
-    CANDIDATES_MAX, Candidate, MapSample, Outcomes, PRESELECTED_MIN, Votes, localize_among,
-    localize_preselected, preselect, shortlist,
-};
+pub use among::{Outcomes, localize_among, localize_preselected, preselect, shortlist};
 pub use config::LocalizeConfig;
+pub use frame::{FrameFault, check_tracked_frame};
+pub use miss::Miss;
+pub use rank::{CANDIDATES_MAX, Depth, MapSample, PRESELECTED_MIN, Votes};
 pub use rejection::Rejection;
+pub use search::{Candidate, Findings, Search};
 
 /// Where a camera was.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,7 +70,8 @@ pub fn localize(
     config: &LocalizeConfig,
     seed: u64,
 ) -> Result<Localization, Rejection> {
-    Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false }.run()
+    let attempt = Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false };
+    attempt.run().map_err(|miss| miss.rejection)
 }
 
 /// [`localize`] with matches that the caller made: surest first, at most one for each keypoint and
@@ -83,7 +89,8 @@ pub fn localize_matches(
 ) -> Result<Localization, Rejection> {
     let exists = |m: &&Match| m.keypoint < query.features().len() && m.target < map.len();
     let matches: Vec<Match> = matches.iter().filter(exists).copied().collect();
-    Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false }.solve(&matches)
+    let attempt = Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false };
+    attempt.solve(&matches).map_err(|miss| miss.rejection)
 }
 
 /// One query in one map.
@@ -97,14 +104,12 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    fn run(&self) -> Result<Localization, Rejection> {
+    fn run(&self) -> Result<Localization, Miss> {
         let (query, map) = (self.query.features().kind(), self.map.kind());
         if query != map {
-            return Err(Rejection::DescriptorKinds { query, map });
+            return Err(Rejection::DescriptorKinds { query, map }.into());
         }
-        let index = self.map.index();
-        let matches =
-            index.matches_until(self.query.descriptors(), map.ratio_max(), self.should_stop);
+        let matches = self.map.index().matches_for_pose(self.query.index(), self.should_stop);
         let matches = matches.ok_or(Rejection::Stopped)?;
         let found = self.solve(&matches)?;
         if self.query.tracking_from_camera().is_none() {
@@ -113,20 +118,29 @@ impl Attempt<'_> {
         Ok(found)
     }
 
-    fn solve(&self, matches: &[Match]) -> Result<Localization, Rejection> {
+    fn solve(&self, matches: &[Match]) -> Result<Localization, Miss> {
         let needed = self.config.inliers_min;
         if matches.len() < needed {
             let keypoints = self.query.features().len();
-            return Err(Rejection::TooFewMatches { keypoints, matches: matches.len(), needed });
+            let matches = matches.len();
+            return Err(Rejection::TooFewMatches { keypoints, matches, needed }.into());
         }
         let (problem, mut random) = (self.problem(matches), Random::new(self.seed));
-        let found = ransac::search(&problem, self.effort(needed), &mut random)?;
+        let found = ransac::search(&problem, self.effort(needed), &mut random);
+        let found = found.map_err(Rejection::from)?;
         let fit = found.best.map(|pose| refine::polish_with_restarts(&problem, pose));
         let fit = verify::check_support(&problem, fit, found.contrary, needed)?;
         let fit = rivals::best_of_other_matches(self, &problem, fit, &mut random)?;
-        verify::check_view_directions(self.map, matches, &fit)?;
+        let is_tracked = self.query.tracking_from_camera().is_some();
+        let limit_share = if is_tracked { frame::TRACKED_GRAVITY_SHARE } else { 1.0 };
+        frame::check_gravity(&problem, &fit, limit_share)?;
+        verify::check_view_directions(self.map, matches, &fit)
+            .map_err(|rejection| Miss::from_behind(rejection, is_tracked))?;
         let covariance = verify::check_precision(&problem, &fit, self.config)?;
         rivals::check_planar_twin(&problem, &fit)?;
+        if is_tracked {
+            frame::check_focal_length(&problem, &fit)?;
+        }
         verify::check_coverage(self, &problem, &fit)?;
         Ok(describe(&problem, matches, &fit, &covariance))
     }

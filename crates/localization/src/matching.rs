@@ -1,7 +1,8 @@
 //! Pairs keypoints with landmarks, or with the keypoints of another photo, by their descriptors.
 //!
 //! A keypoint is matched to its nearest descriptor if the second nearest is clearly farther
-//! (the ratio test: Lowe, IJCV 60(2), 2004). Each target keeps only its best keypoint.
+//! (the ratio test: Lowe, IJCV 60(2), 2004). Each target keeps only its best keypoint. For a pose, a
+//! RootSIFT match that narrowly fails the test is kept if the two are each other's nearest.
 //!
 //! Invariant: small sets are searched in integers, so every processor gives the same matches.
 
@@ -24,6 +25,8 @@ use scan::{CoarseScan, Scan};
 const EXACT_TARGETS_MAX: usize = 2048;
 /// Above this many the forest is faster than any scan.
 const SCAN_TARGETS_MAX: usize = 32_768;
+/// The ratio up to which mutual nearest RootSIFT descriptors match.
+const MUTUAL_RATIO_MAX: f32 = 0.9;
 /// Comparisons between two looks at the deadline: a few milliseconds.
 const BATCH_PAIRS: usize = 1 << 22;
 
@@ -89,6 +92,65 @@ impl DescriptorIndex {
         ratio_max: f32,
         should_stop: &dyn Fn() -> bool,
     ) -> Option<Vec<Match>> {
+        let mut matches = self.nearest(probes, ratio_max, should_stop)?;
+        self.keep_best_of_each_target(&mut matches);
+        Some(matches)
+    }
+
+    /// The matches from which a pose is searched. `None` if `should_stop` said so.
+    pub(crate) fn matches_for_pose(
+        &self,
+        keypoints: &Self,
+        should_stop: &dyn Fn() -> bool,
+    ) -> Option<Vec<Match>> {
+        let (probes, kind) = (&keypoints.targets, self.targets.kind());
+        if kind != DescriptorKind::RootSift {
+            return self.matches_until(probes, kind.ratio_max(), should_stop);
+        }
+        let all = self.nearest(probes, MUTUAL_RATIO_MAX, should_stop)?;
+        let (mut matches, unsure): (Vec<Match>, Vec<Match>) =
+            all.into_iter().partition(|m| m.ratio < kind.ratio_max());
+        let landmarks = self.targets.select(unsure.iter().map(|m| m.target));
+        let back = keypoints.nearest_two(&landmarks, should_stop)?;
+        let mutual = unsure.iter().zip(back).filter(|(m, two)| two.indexes()[0] == m.keypoint);
+        matches.extend(mutual.map(|(m, _)| *m));
+        self.keep_best_of_each_target(&mut matches);
+        Some(matches)
+    }
+
+    /// For each probe, the indexes of its two nearest targets. Empty if there are fewer than two.
+    pub(crate) fn neighbors(&self, probes: &Descriptors) -> impl Iterator<Item = [usize; 2]> {
+        self.nearest_two(probes, &|| false).into_iter().flatten().map(NearestTwo::indexes)
+    }
+
+    /// Each probe's nearest target, if its ratio is below `ratio_max`.
+    fn nearest(
+        &self,
+        probes: &Descriptors,
+        ratio_max: f32,
+        should_stop: &dyn Fn() -> bool,
+    ) -> Option<Vec<Match>> {
+        let nearest = self.nearest_two(probes, should_stop)?;
+        let all = nearest.iter().enumerate().map(|(keypoint, two)| Match {
+            keypoint,
+            target: two.indexes()[0],
+            ratio: two.ratio(probes.kind()),
+        });
+        Some(all.filter(|m| m.ratio < ratio_max.min(1.0)).collect())
+    }
+
+    /// Also sorts them, the surest first.
+    fn keep_best_of_each_target(&self, matches: &mut Vec<Match>) {
+        matches.sort_by(|a, b| a.ratio.total_cmp(&b.ratio));
+        let mut taken = vec![false; self.targets.len()];
+        matches.retain(|m| !std::mem::replace(&mut taken[m.target], true));
+    }
+
+    fn nearest_two(
+        &self,
+        probes: &Descriptors,
+        should_stop: &dyn Fn() -> bool,
+    ) -> Option<Vec<NearestTwo>> {
         let kind = self.targets.kind();
         if probes.kind() != kind || self.targets.len() < 2 {
             return Some(Vec::new());
@@ -105,16 +167,7 @@ impl DescriptorIndex {
                 Search::Forest(forest) => forest.nearest_two(&self.targets, batch),
             });
         }
-        let all = nearest.iter().enumerate().map(|(keypoint, two)| Match {
-            keypoint,
-            target: two.indexes()[0],
-            ratio: two.ratio(kind),
-        });
-        let mut matches: Vec<Match> = all.filter(|m| m.ratio < ratio_max.min(1.0)).collect();
-        matches.sort_by(|a, b| a.ratio.total_cmp(&b.ratio));
-        let mut taken = vec![false; self.targets.len()];
-        matches.retain(|m| !std::mem::replace(&mut taken[m.target], true));
-        Some(matches)
+        Some(nearest)
     }
 
     pub(crate) fn targets(&self) -> &Descriptors {

@@ -6,7 +6,7 @@ use nalgebra::{Isometry3, Vector3};
 
 use crate::camera::Camera;
 use crate::features::Features;
-use crate::matching::{Cells, Descriptors};
+use crate::matching::{Cells, DescriptorIndex, Descriptors};
 
 /// A keypoint may lie this share of the image's longer side outside it.
 const MARGIN: f64 = 0.05;
@@ -65,7 +65,7 @@ pub struct Query {
     focal_sigma: f64,
     gravity: Option<Gravity>,
     tracking_from_camera: Option<Isometry3<f64>>,
-    descriptors: Descriptors,
+    index: DescriptorIndex,
     /// Built when maps are first ranked.
     cells: OnceLock<Cells>,
 }
@@ -102,17 +102,9 @@ impl Query {
             let pixel = keypoints[index];
             return Err(QueryError::KeypointOutsideImage { index, pixel, width, height });
         }
-        let descriptors = Descriptors::new(features.kind(), features.descriptors());
+        let index = DescriptorIndex::new(&features);
         let (tracking_from_camera, cells) = (None, OnceLock::new());
-        Ok(Self {
-            features,
-            camera,
-            focal_sigma,
-            gravity,
-            tracking_from_camera,
-            descriptors,
-            cells,
-        })
+        Ok(Self { features, camera, focal_sigma, gravity, tracking_from_camera, index, cells })
     }
 
     /// The same query with the camera's pose in a device's tracking frame, if it has one. A tracked
@@ -148,10 +140,14 @@ impl Query {
     }
 
     pub(crate) fn descriptors(&self) -> &Descriptors {
-        &self.descriptors
+        self.index.targets()
+    }
+
+    pub(crate) fn index(&self) -> &DescriptorIndex {
+        &self.index
     }
 
     pub(crate) fn cells(&self) -> &Cells {
-        self.cells.get_or_init(|| Cells::new(&self.descriptors))
+        self.cells.get_or_init(|| Cells::new(self.descriptors()))
     }
 }

@@ -1,22 +1,26 @@
 //! Decides whether an accepted pose is safe to show, or may be one repeat off on a repeating pattern.
 //!
 //! One frame of wallpaper fits every repeat, so the inliers cannot tell. The decision rests on the
-//! user pointing the camera at the place that was mapped: a pose that is one repeat off sees the map
-//! at the edge of the image, and the same pose shifted by a repeat faces it better.
+//! user pointing the camera at the anchor: a pose that is one repeat off puts it outside the image or
+//! at its edge, and the same pose shifted by a repeat faces it better.
 //!
 //! Not here: refusing poses (`localize`). A pose that is not trusted is still returned.
 
+mod image_repeats;
 pub(crate) mod repeats;
 
 use nalgebra::{Isometry3, Translation3, Vector3};
 
 use crate::pose::median;
 use crate::random::scattered;
-use crate::{Camera, Localization, PreparedMap, Query};
+use crate::{Camera, Localization, PreparedMap, Query, check_tracked_frame};
 
-/// The image must hold this share of the map, or else the map must cover this share of the keypoints,
-/// as a map that is larger than one view does.
+/// If the anchor is outside the image, the image must hold this share of the map, with this many
+/// inliers or with the map's middle in this share of its width and height. Or the map is larger than
+/// one view, and covers this share of the keypoints.
 const MAP_SHARE_MIN: f64 = 0.4;
+const STRONG_INLIERS: usize = 150;
+const CENTER_SHARE: f64 = 0.5;
 const KEYPOINT_SHARE_MIN: f64 = 0.75;
 /// Coverage is counted in a grid of this many cells a side.
 const GRID_CELLS: u32 = 8;
@@ -24,14 +28,20 @@ const GRID_CELLS: u32 = 8;
 const SAMPLE_MAX: usize = 1_024;
 /// A landmark is recognized by a similar keypoint within this share of the image's longer side.
 const RADIUS_SHARE: f64 = 0.01;
-/// A shifted pose is a rival if it recognizes this share of what the pose does.
-const RIVAL_SUPPORT_MIN: f64 = 0.45;
-/// The pose must face the middle of the map by this much better than every rival.
+/// A shifted pose is a rival if it recognizes this share of what the pose does, beyond chance.
+const RIVAL_SUPPORT_MIN: f64 = 0.35;
+/// Chance is measured at these multiples of a shift. They miss the repeats of a pattern, but along
+/// straight edges every shift recognizes as much.
+const CONTROL_SHIFTS: [f64; 2] = [0.62, 1.38];
+/// The pose must face the anchor by this much better than every rival, and at half its angle.
 const FACING_MARGIN_DEG: f64 = 10.0;
 /// A pose with fewer inliers may mix the matches of several repeats. It must have no rival at all,
 /// not even one with this lower support.
 const WEAK_INLIERS: usize = 40;
-const WEAK_RIVAL_SUPPORT_MIN: f64 = 0.3;
+const WEAK_RIVAL_SUPPORT_MIN: f64 = 0.25;
+/// An anchor lies in its map if this many landmarks are within this share of the map's radius.
+const NEAR_LANDMARKS_MIN: usize = 3;
+const NEAR_RADIUS_SHARE: f64 = 0.5;
 
 /// How far a pose can be relied on.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -41,6 +51,29 @@ pub struct Trust {
     pub map_share_in_view: f64,
     /// False if the pose could be one repeat off.
     pub trusted: bool,
+    /// Why it is not trusted.
+    pub doubt: Option<Doubt>,
+}
+
+/// Why a pose is not trusted. The texts are for the user of an app.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Doubt {
+    /// The pose puts the anchor outside the image.
+    #[error(
+        "the anchor is outside the image, and on a repeating pattern the pose could be one repeat \
+         off: point the camera at the anchor"
+    )]
+    OutOfView,
+    /// A pose one repeat away fits the image too.
+    #[error(
+        "the pattern repeats, and the pose could be one repeat off: point the camera straight at \
+         the anchor, from closer by or with something unique in view"
+    )]
+    Repeats,
+    /// The frame fails [`check_tracked_frame`].
+    #[error("the frame's intrinsics or pose cannot be those of a tracked camera")]
+    Frame,
 }
 
 impl Trust {
@@ -49,13 +82,36 @@ impl Trust {
     pub fn of(query: &Query, map: &PreparedMap, found: &Localization) -> Self {
         let refined = query.camera().refined(found.focal_length_px, found.principal_point_px);
         let camera = refined.as_ref().unwrap_or(query.camera());
-        let sight = Sight { query, map, camera };
-        let in_view = sight.project(&found.anchor_from_camera, 0..map.len());
+        let (sight, pose) = (Sight { query, map, camera }, &found.anchor_from_camera);
+        let in_view = sight.project(pose, 0..map.len());
         let map_share_in_view = in_view.len() as f64 / map.len() as f64;
-        let is_in_view =
-            MAP_SHARE_MIN <= map_share_in_view || KEYPOINT_SHARE_MIN <= sight.coverage(&in_view);
-        Self { map_share_in_view, trusted: is_in_view && sight.beats_rivals(found) }
+        let sample: Vec<usize> = scattered(map.len()).take(SAMPLE_MAX).collect();
+        let (middle, target) = middle_and_target(map, &sample);
+        let is_in_view = sight.pixel(pose, target).is_some()
+            || if MAP_SHARE_MIN <= map_share_in_view {
+                STRONG_INLIERS <= found.inliers.len() || sight.is_central(pose, middle)
+            } else {
+                KEYPOINT_SHARE_MIN <= sight.coverage(&in_view)
+            };
+        let doubt = if check_tracked_frame(query).is_err() {
+            Some(Doubt::Frame)
+        } else if is_in_view {
+            (!sight.beats_rivals(found, &sample, target)).then_some(Doubt::Repeats)
+        } else {
+            Some(Doubt::OutOfView)
+        };
+        Self { map_share_in_view, trusted: doubt.is_none(), doubt }
     }
+}
+
+/// The middle of the map, and where the user points the camera: at the anchor, or at that middle if
+/// the anchor lies outside the map, as the origin of a capture does.
+fn middle_and_target(map: &PreparedMap, sample: &[usize]) -> (Vector3<f64>, Vector3<f64>) {
+    let positions = || sample.iter().map(|&landmark| map.position(landmark));
+    let middle = Vector3::from_fn(|axis, _| median(positions().map(|at| at[axis]).collect()));
+    let reach = NEAR_RADIUS_SHARE * median(positions().map(|at| (at - middle).norm()).collect());
+    let near = positions().filter(|at| at.norm() < reach).count();
+    (middle, if NEAR_LANDMARKS_MIN <= near { Vector3::zeros() } else { middle })
 }
 
 /// A landmark and the pixel at which it appears.
@@ -73,12 +129,24 @@ impl Sight<'_> {
         pose: &Isometry3<f64>,
         landmarks: impl Iterator<Item = usize>,
     ) -> Vec<Projection> {
-        let project = |landmark| {
-            let point = pose.inverse_transform_point(&self.map.position(landmark).into());
-            let pixel = self.camera.project(&point.coords)?;
-            self.camera.contains(pixel).then_some((landmark, pixel))
-        };
+        let project = |landmark| Some((landmark, self.pixel(pose, self.map.position(landmark))?));
         landmarks.filter_map(project).collect()
+    }
+
+    /// Where a point of the map is in the image, if it is.
+    fn pixel(&self, pose: &Isometry3<f64>, point: Vector3<f64>) -> Option<[f64; 2]> {
+        let pixel = self.camera.project(&pose.inverse_transform_point(&point.into()).coords)?;
+        self.camera.contains(pixel).then_some(pixel)
+    }
+
+    fn is_central(&self, pose: &Isometry3<f64>, point: Vector3<f64>) -> bool {
+        let fits = |at: f64, side: u32| (2.0 * at / f64::from(side) - 1.0).abs() < CENTER_SHARE;
+        let (width, height) = (self.camera.width(), self.camera.height());
+        self.pixel(pose, point).is_some_and(|[x, y]| fits(x, width) && fits(y, height))
+    }
+
+    fn radius_px(&self) -> f64 {
+        RADIUS_SHARE * f64::from(self.camera.width().max(self.camera.height()))
     }
 
     fn keypoints(&self) -> impl Iterator<Item = [f64; 2]> {
@@ -100,40 +168,44 @@ impl Sight<'_> {
         covered as f64 / self.query.features().len() as f64
     }
 
-    /// Whether the pose faces the map clearly better than each shifted pose that fits the image too.
-    fn beats_rivals(&self, found: &Localization) -> bool {
-        let repeats = self.map.repeats();
-        if repeats.is_empty() {
+    /// Whether the pose faces `target` clearly better than each shifted pose that fits the image too.
+    fn beats_rivals(&self, found: &Localization, sample: &[usize], target: Vector3<f64>) -> bool {
+        let pose = &found.anchor_from_camera;
+        let shifted = |shift: Vector3<f64>| Translation3::from(-shift) * pose;
+        let facing_deg = |pose: &Isometry3<f64>| {
+            pose.inverse_transform_point(&target.into()).coords.angle(&Vector3::z()).to_degrees()
+        };
+        let is_weak = found.inliers.len() < WEAK_INLIERS;
+        let beaten_deg = facing_deg(pose) + facing_deg(pose).max(FACING_MARGIN_DEG);
+        let mut shifts =
+            image_repeats::find(self.query, self.map, self.camera, found, self.radius_px());
+        shifts.extend(self.map.repeats().iter().flat_map(|shift| [*shift, -shift]));
+        shifts.retain(|shift| is_weak || facing_deg(&shifted(*shift)) <= beaten_deg);
+        if shifts.is_empty() {
             return true;
         }
-        let sample: Vec<usize> = scattered(self.map.len()).take(SAMPLE_MAX).collect();
         let mut by_x: Vec<_> = self.keypoints().enumerate().collect();
         by_x.sort_by(|a, b| a.1[0].total_cmp(&b.1[0]));
-        let support = |pose: &Isometry3<f64>| {
-            let in_view = self.project(pose, sample.iter().copied());
+        let support = |shift: Vector3<f64>| {
+            let in_view = self.project(&shifted(shift), sample.iter().copied());
             in_view.iter().filter(|seen| self.is_recognized(seen, &by_x)).count() as f64
         };
-        let along = |axis| median(sample.iter().map(|&at| self.map.position(at)[axis]).collect());
-        let middle = Vector3::from_fn(|axis, _| along(axis));
-        let facing_deg = |pose: &Isometry3<f64>| {
-            pose.inverse_transform_point(&middle.into()).coords.angle(&Vector3::z()).to_degrees()
+        let own = support(Vector3::zeros());
+        let share_min = if is_weak { WEAK_RIVAL_SUPPORT_MIN } else { RIVAL_SUPPORT_MIN };
+        let is_rival = |shift: Vector3<f64>| {
+            let rival = support(shift);
+            // Chance is taken to explain at most half of the pose's own support.
+            let exceeds = |chance: f64| share_min * (own - chance).max(own / 2.0) <= rival - chance;
+            exceeds(0.0) && CONTROL_SHIFTS.iter().all(|times| exceeds(support(shift * *times)))
         };
-        let pose = &found.anchor_from_camera;
-        let is_weak = found.inliers.len() < WEAK_INLIERS;
-        let support_min =
-            support(pose) * if is_weak { WEAK_RIVAL_SUPPORT_MIN } else { RIVAL_SUPPORT_MIN };
-        let shifts = repeats.iter().flat_map(|shift| [*shift, -shift]);
-        let shifted = shifts.map(|shift| Translation3::from(shift) * pose);
-        shifted
-            .filter(|rival| support_min <= support(rival))
-            .all(|rival| !is_weak && facing_deg(pose) + FACING_MARGIN_DEG < facing_deg(&rival))
+        !shifts.into_iter().any(is_rival)
     }
 
     /// `by_x` holds the keypoints with their indexes, from left to right.
     fn is_recognized(&self, &(landmark, [x, y]): &Projection, by_x: &[(usize, [f64; 2])]) -> bool {
         /// Bounds the work for keypoints that are piled up in one place.
         const NEIGHBORS_MAX: usize = 512;
-        let radius = RADIUS_SHARE * f64::from(self.camera.width().max(self.camera.height()));
+        let radius = self.radius_px();
         let from = by_x.partition_point(|(_, pixel)| pixel[0] < x - radius);
         let strip = by_x[from..].iter().take_while(|(_, pixel)| pixel[0] < x + radius);
         let (seen, mapped) = (self.query.descriptors(), self.map.index().targets());

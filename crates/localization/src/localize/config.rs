@@ -15,7 +15,7 @@ pub struct LocalizeConfig {
     pub confidence: f64,
     /// Samples of one search, at most.
     pub rounds_max: usize,
-    /// How far a pose may turn the map's gravity from the query's.
+    /// How far a pose may turn the map's gravity from the query's. Half of it for a tracked frame.
     pub gravity_error_deg_max: f64,
     /// The standard deviation of the orientation, at most.
     pub rotation_sigma_deg_max: f64,

@@ -5,7 +5,7 @@ use nalgebra::{Matrix3, Vector3};
 
 use super::{Attempt, Rejection, verify};
 use crate::features::DescriptorKind;
-use crate::matching::Match;
+use crate::matching::{DescriptorIndex, Match};
 use crate::pose::ransac::{self, Effort};
 use crate::pose::refine::{self, Fit};
 use crate::pose::{Pose, Problem};
@@ -42,7 +42,9 @@ pub(super) fn best_of_other_matches(
     let Some(pose) = ransac::search(&rest, effort, random)?.best else { return Ok(fit) };
     let rival = refine::polish(&rest, pose);
     let rival_support = verify::support(&rest, &rival);
-    if rival_support < doubting(support).max(verify::beyond_chance(&rest, &rival)) {
+    if rival_support < doubting(support).max(verify::beyond_chance(&rest, &rival))
+        || !problem.agrees_with_gravity(&rival.pose)
+    {
         return Ok(fit);
     }
     if support < doubting(rival_support) {
@@ -137,8 +139,8 @@ fn mirrored_matches(attempt: &Attempt<'_>, unflipped: usize) -> Result<Vec<Match
     let (keypoints, index) = (attempt.query.descriptors(), attempt.map.index());
     let every = |step: usize| {
         let probes = keypoints.select((0..keypoints.len()).step_by(step)).mirrored();
-        let ratio_max = keypoints.kind().ratio_max();
-        index.matches_until(&probes, ratio_max, attempt.should_stop).ok_or(Rejection::Stopped)
+        let probes = DescriptorIndex::of(probes);
+        index.matches_for_pose(&probes, attempt.should_stop).ok_or(Rejection::Stopped)
     };
     let step = (keypoints.len() / MIRROR_SAMPLE).max(1);
     // Half leaves room for the sampling error.

@@ -5,14 +5,16 @@
 
 use std::f64::consts::PI;
 
-use super::{Attempt, LocalizeConfig, Rejection};
+use super::{Attempt, LocalizeConfig, Miss, Rejection, frame};
 use crate::matching::Match;
-use crate::pose::refine::{Fit, Matrix9};
+use crate::pose::refine::{self, Fit, Matrix9};
 use crate::pose::{Pose, Problem, median, squared_gap};
 use crate::prepared_map::PreparedMap;
 
 /// Poses that chance alone may give in one search, at most.
 const FALSE_ALARMS_MAX: f64 = 1e-3;
+/// A pose that contradicts gravity outweighs one that does not with this many times its inliers.
+const CONTRARY_FACTOR: usize = 3;
 /// Inliers around which the density of keypoints is measured, at most.
 const DENSITY_SAMPLE_MAX: usize = 32;
 /// The density is measured within this many thresholds.
@@ -25,24 +27,24 @@ const GRID: usize = 8;
 const EXPECTED_COSINE_MIN: f64 = 0.5;
 
 /// The fit, if enough separate inliers support it.
+///
+/// `contrary` is the best pose that contradicts gravity. If that has far more inliers, the stated
+/// gravity is wrong, and the fit is an accident of a symmetric pattern.
 pub(super) fn check_support(
     problem: &Problem<'_>,
     fit: Option<Fit>,
     contrary: Option<(usize, Pose)>,
     inliers_min: usize,
-) -> Result<Fit, Rejection> {
+) -> Result<Fit, Miss> {
     let inliers = fit.as_ref().map_or(0, |fit| support(problem, fit));
     let needed = fit.as_ref().map_or(0, |fit| beyond_chance(problem, fit)).max(inliers_min);
-    if let Some(fit) = fit.filter(|_| inliers >= needed) {
-        return Ok(fit);
+    let fit = fit.filter(|_| inliers >= needed);
+    let outweighing = fit.as_ref().map_or(needed, |fit| CONTRARY_FACTOR * fit.inliers.len());
+    if let Some((_, pose)) = contrary.filter(|(inliers, _)| outweighing <= *inliers) {
+        frame::check_gravity(problem, &refine::polish(problem, pose), 1.0)?;
     }
-    Err(match contrary.zip(problem.gravity) {
-        Some(((inliers, pose), gravity)) if inliers >= needed => {
-            let angle_deg = gravity.cosine(&pose).clamp(-1.0, 1.0).acos().to_degrees();
-            Rejection::Gravity { inliers, angle_deg }
-        }
-        _ => Rejection::TooFewInliers { matches: problem.pairs.len(), inliers, needed },
-    })
+    let too_few = Rejection::TooFewInliers { matches: problem.pairs.len(), inliers, needed };
+    Ok(fit.ok_or(too_few)?)
 }
 
 /// The number of inliers at separate places. Detectors report one corner at several scales and

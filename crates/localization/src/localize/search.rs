@@ -1,0 +1,123 @@
+//! Finds every map that a photo shows among many: ranks them, then tries them in that order.
+
+use std::cmp::Reverse;
+
+use super::rank::{CANDIDATES_MAX, Depth, MapSample, PRESELECTED_MIN, Ranking, Votes};
+use super::{Attempt, Localization, LocalizeConfig, Miss, Rejection};
+use crate::prepared_map::PreparedMap;
+use crate::query::{Gravity, Query};
+
+/// Once a map is found, the search ends after as many misses in a row as there are results, and at
+/// the latest after this many.
+const MISSES_IN_A_ROW_MAX: usize = 4;
+
+/// A map in which the photo may have been taken.
+#[derive(Clone, Copy)]
+pub struct Candidate<'a> {
+    /// The map.
+    pub map: &'a PreparedMap,
+    /// In the map's frame, if known.
+    pub gravity: Option<Gravity>,
+}
+
+/// What became of the candidates, each named by its index. One in neither list was not tried.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Findings {
+    /// Most inliers first.
+    pub found: Vec<(usize, Localization)>,
+    /// The nearest miss first.
+    pub misses: Vec<(usize, Miss)>,
+    /// Whether `should_stop` ended the work. What was found until then is valid.
+    pub stopped: bool,
+    /// Whether the search ended at [`Search::RESULTS_MAX`] before it had tried every candidate.
+    pub is_full: bool,
+}
+
+/// The search for one photo. Equal arguments give equal findings.
+pub struct Search<'a> {
+    ranking: Ranking<'a>,
+    config: &'a LocalizeConfig,
+    seed: u64,
+}
+
+impl<'a> Search<'a> {
+    /// Results of one search, at most.
+    pub const RESULTS_MAX: usize = 32;
+
+    /// `should_stop` is asked every few milliseconds.
+    pub fn new(
+        query: &'a Query,
+        config: &'a LocalizeConfig,
+        depth: Depth,
+        seed: u64,
+        should_stop: &'a dyn Fn() -> bool,
+    ) -> Self {
+        Self { ranking: Ranking { query, depth, should_stop }, config, seed }
+    }
+
+    /// The indexes of the [`PRESELECTED_MIN`] maps that rank best by their samples, ascending, each
+    /// with its votes. As many maps of another kind pass too, to be rejected with their reason.
+    ///
+    /// `None` if `should_stop` ended the work.
+    pub fn preselect(&self, samples: &[&MapSample]) -> Option<Vec<(usize, Votes)>> {
+        self.ranking.preselect(samples, PRESELECTED_MIN)
+    }
+
+    /// Tries the candidates, each with its votes from [`Self::preselect`] or the default ones.
+    ///
+    /// Up to [`LocalizeConfig::maps_max`] candidates are all tried. More are ranked, and tried in
+    /// that order for as long as they are found, or until that many have failed.
+    pub fn run(&self, candidates: &[(Candidate<'_>, Votes)]) -> Findings {
+        self.run_up_to(candidates, usize::MAX)
+    }
+
+    pub(super) fn run_up_to(
+        &self,
+        candidates: &[(Candidate<'_>, Votes)],
+        tries_max: usize,
+    ) -> Findings {
+        let Self { ranking: Ranking { query, should_stop, .. }, config, seed } = *self;
+        let maps = candidates.iter().take(CANDIDATES_MAX).map(|(one, votes)| (one.map, *votes));
+        let (maps, kind) = (Vec::from_iter(maps), query.features().kind());
+        let mut findings = Findings::default();
+        for (at, (map, _)) in maps.iter().enumerate().filter(|(_, (map, _))| map.kind() != kind) {
+            let rejection = Rejection::DescriptorKinds { query: kind, map: map.kind() };
+            findings.misses.push((at, rejection.into()));
+        }
+        let is_ranked = maps.len() - findings.misses.len() > config.maps_max;
+        let order = self.ranking.order(&maps, config.maps_max);
+        findings.stopped = order.is_none();
+        let mut misses_in_a_row = 0;
+        for at in order.unwrap_or_default().into_iter().take(tries_max) {
+            let misses_max = match findings.found.len() {
+                0 => config.maps_max,
+                results => results.min(MISSES_IN_A_ROW_MAX),
+            };
+            findings.is_full = findings.found.len() == Self::RESULTS_MAX.max(config.maps_max);
+            if findings.is_full || is_ranked && misses_max <= misses_in_a_row {
+                break;
+            }
+            let Candidate { map, gravity: gravity_in_map } = candidates[at].0;
+            match (Attempt { query, map, gravity_in_map, config, seed, should_stop }).run() {
+                Ok(found) => {
+                    findings.found.push((at, found));
+                    misses_in_a_row = 0;
+                }
+                Err(Miss { rejection: Rejection::Stopped, .. }) => {
+                    findings.stopped = true;
+                    break;
+                }
+                Err(miss) => {
+                    findings.misses.push((at, miss));
+                    misses_in_a_row += 1;
+                }
+            }
+        }
+        findings.found.sort_by_key(|(at, found)| (Reverse(found.inliers.len()), *at));
+        findings.misses.sort_by_key(|(at, miss)| {
+            (Reverse(miss.rejection.inliers()), maps[*at].0.kind() != kind, *at)
+        });
+        findings
+    }
+}
