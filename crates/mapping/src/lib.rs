@@ -18,6 +18,8 @@ mod pairs;
 mod tracks;
 mod landmark;
 mod adjust;
+mod calibration;
+mod jump;
 mod cut;
 mod summary;
 mod triangulate;

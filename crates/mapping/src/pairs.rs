@@ -34,6 +34,7 @@ const TOLERANCE_PX_MAX: f64 = 32.0;
 const EVIDENCE_MIN: usize = 50;
 
 /// The matches by appearance between two photos.
+#[derive(Clone)]
 pub struct Pair {
     /// Ascending.
     pub(crate) photos: [usize; 2],
@@ -209,7 +210,17 @@ fn better_convention(views: &[View], probes: &[Pair]) -> Option<&'static str> {
     fn flip(pose: &Isometry3<f64>) -> Isometry3<f64> {
         pose * UnitQuaternion::new_unchecked(Quaternion::new(0.0, 1.0, 0.0, 0.0))
     }
-    let others: [(&str, Convention); 5] = [
+    fn turn<const DEGREES: i16>(pose: &Isometry3<f64>) -> Isometry3<f64> {
+        pose * Isometry3::rotation(Vector3::z() * f64::from(DEGREES).to_radians())
+    }
+    const QUARTER_TURN: &str = "each camera turned by 90 degrees about its axis, as the screen's \
+        orientation turns it: give the sensor's pose, or tell the SDK the screen's orientation";
+    const HALF_TURN: &str = "each camera turned by 180 degrees about its axis, as the screen's \
+        orientation turns it: give the sensor's pose, or tell the SDK the screen's orientation";
+    let others: [(&str, Convention); 8] = [
+        (QUARTER_TURN, turn::<90>),
+        (QUARTER_TURN, turn::<-90>),
+        (HALF_TURN, turn::<180>),
         ("the cameras' y and z axes negated (OpenGL's axes against OpenCV's)", flip),
         ("each pose inverted (camera from world against world from camera)", Isometry3::inverse),
         // An inverted matrix in a `transforms.json` is read between two changes of axes.

@@ -1,10 +1,12 @@
 //! Turns matched views into a landmark map.
 //!
 //! Matches that agree with the poses are joined into tracks, and tracks are triangulated. Poses that
-//! are measurably noisy, as a phone's tracking is, are first refined within their own frame.
+//! are measurably noisy, as a phone's tracking is, are first refined within their own frame. Mistakes
+//! that refining would hide are looked for before that (`jump`, `calibration`).
 
 use anchorhold_localization::{
-    FeatureError, LANDMARK_COORDINATE_M_MAX, LANDMARKS_MAX, LandmarkMap,
+    FeatureError, LANDMARK_COORDINATE_M_MAX, LANDMARKS_MAX, LandmarkMap, LocalizeConfig,
+    PreparedMap, Trust, localize,
 };
 use nalgebra::Isometry3;
 
@@ -12,7 +14,7 @@ use crate::landmark::{self, Landmark};
 use crate::pairs::{self, Agreement, Pair};
 use crate::summary::{MapSummary, ViewArc};
 use crate::view::View;
-use crate::{adjust, cut, tracks};
+use crate::{adjust, calibration, cut, jump, tracks};
 
 /// With fewer landmarks no pose would be accepted.
 const LANDMARKS_MIN: usize = 20;
@@ -26,6 +28,9 @@ const NOISE_SHARE_LEFT_MAX: f64 = 0.7;
 const ADJUST_ROUNDS: usize = 2;
 /// Landmarks for each photo that poses are refined with.
 const ADJUST_LANDMARKS_PER_PHOTO: usize = 150;
+
+/// Views that are localized in their own map, at most.
+const TRIED_VIEWS_MAX: usize = 3;
 
 /// Why views give no map. The texts are for the user of an app.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -87,12 +92,16 @@ pub fn triangulate(
     progress: &dyn Fn(usize, usize),
 ) -> Result<Triangulated, MapError> {
     views.iter_mut().for_each(|view| view.pose = world_from_anchor.inv_mul(&view.pose));
+    let mut warnings = Vec::from_iter(jump::undo(&mut views, pairs));
+    let shared_error = calibration::check(&views, pairs);
     let given = Agreement::of(&views, pairs);
     if given.contradicts_poses() {
         let Agreement { consistent, matches, .. } = given;
-        return Err(MapError::InconsistentPoses { consistent, matches });
+        let inconsistent = MapError::InconsistentPoses { consistent, matches };
+        return Err(shared_error.map_or(inconsistent, |it| MapError::WrongConvention(it.remedy)));
     }
-    let (mut landmarks, refined) = find_landmarks(&mut views, pairs, given.noise_px, progress);
+    warnings.extend(shared_error.map(|error| error.warning));
+    let (mut landmarks, refined) = refine_and_find(&mut views, pairs, given.noise_px, progress);
     landmarks.retain(|landmark| landmark.position.amax() < f64::from(LANDMARK_COORDINATE_M_MAX));
     if landmarks.len() < LANDMARKS_MIN {
         let few = MapError::TooFewLandmarks(landmarks.len());
@@ -100,23 +109,40 @@ pub fn triangulate(
     }
     let kept = cut::cut(&landmarks, views.len(), landmarks_max.min(LANDMARKS_MAX));
     let map = landmark::to_map(views[0].features.kind(), &views, &kept)?;
-    let summary = MapSummary::new(&views, &landmarks, &kept, &given, refined);
+    let mut summary = MapSummary::new(&views, &landmarks, &kept, &given, refined);
+    summary.warnings.extend(warnings.into_iter().chain(check_trust(&views, &map)));
     Ok(Triangulated { map, summary, arc: ViewArc::new(&views, &kept) })
 }
 
+/// A warning if the map's own views would not resolve it.
+fn check_trust(views: &[View], map: &LandmarkMap) -> Option<String> {
+    let (map, mut why) = (PreparedMap::new(map.clone()), String::new());
+    let step = views.len().div_ceil(TRIED_VIEWS_MAX);
+    for query in views.iter().skip(step / 2).step_by(step).filter_map(View::query) {
+        why = match localize(&query, &map, None, &LocalizeConfig::default(), 0) {
+            Ok(found) => Trust::of(&query, &map, &found).doubt?.to_string(),
+            Err(rejection) => rejection.to_string(),
+        };
+    }
+    Some(format!("even its own frames do not resolve this map, so choose another place; {why}"))
+}
+
+/// The landmarks of the matches that agree with the poses within `tolerance_px`.
+pub(crate) fn find_landmarks(views: &[View], pairs: &[Pair], tolerance_px: f64) -> Vec<Landmark> {
+    let tracks = tracks::join(views, pairs, tolerance_px).into_iter();
+    tracks.flat_map(|track| landmark::triangulate(views, track, tolerance_px)).collect()
+}
+
 /// Returns the landmarks, and whether the poses in `views` were refined for them.
-fn find_landmarks(
+fn refine_and_find(
     views: &mut [View],
     pairs: &[Pair],
     given_noise_px: f64,
     progress: &dyn Fn(usize, usize),
 ) -> (Vec<Landmark>, bool) {
     let report = |done| progress(done, ADJUST_ROUNDS + 1);
-    let landmarks_of = |views: &[View], noise_px| -> Vec<Landmark> {
-        let tolerance_px = pairs::tolerance_px(noise_px);
-        let tracks = tracks::join(views, pairs, tolerance_px).into_iter();
-        tracks.flat_map(|track| landmark::triangulate(views, track, tolerance_px)).collect()
-    };
+    let landmarks_of =
+        |views: &[View], noise_px| find_landmarks(views, pairs, pairs::tolerance_px(noise_px));
     report(0);
     let given: Vec<_> = views.iter().map(|view| view.pose).collect();
     let (mut noise_px, mut refined) = (given_noise_px, false);

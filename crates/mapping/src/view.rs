@@ -1,6 +1,6 @@
 //! A mapping photo as rays in the frame of its pose.
 
-use anchorhold_localization::{Camera, DescriptorKind, FeatureError, Features};
+use anchorhold_localization::{Camera, DescriptorKind, FeatureError, Features, Query};
 use nalgebra::{Isometry3, Vector3};
 
 use crate::sift::SIFT_SIDE_PX;
@@ -64,6 +64,12 @@ impl View {
         let side_px = camera.width().max(camera.height());
         let focal_px = camera.focal_length_px() / stored_px_per_detector_px(all.kind(), side_px);
         Ok(Self { name, camera, pose, features, strongest, bearings, focal_px })
+    }
+
+    /// The view as a tracked frame that is to be localized.
+    pub(crate) fn query(&self) -> Option<Query> {
+        let query = Query::new(self.features.clone(), self.camera.clone(), 0.0, None).ok()?;
+        Some(query.tracked(Some(self.pose)))
     }
 
     pub(crate) fn centre(&self) -> Vector3<f64> {
