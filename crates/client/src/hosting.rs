@@ -2,44 +2,16 @@
 
 use std::time::{Duration, SystemTime};
 
-use nalgebra::{Quaternion, UnitQuaternion, Vector3};
+use nalgebra::{UnitQuaternion, Vector3};
 
-use crate::{Client, ClientError, v1};
+use crate::frame::rotation;
+use crate::{Axes, Client, ClientError, v1};
 
 /// An anchor expires this long after its creation unless `host` finishes. It allows for a device
 /// whose clock is slow.
 const UNFINISHED_LIFETIME: Duration = Duration::from_secs(3_600);
 /// An anchor whose down is further from its map's gravity is tilted.
 const TILT_DEG_MAX: f64 = 10.0;
-
-/// The axes of a frame's camera, in which its `tracking_from_camera` and `gravity` are given.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Axes {
-    /// x right, y down, z forward: OpenCV's, COLMAP's and the API's.
-    OpenCv,
-    /// x right, y up, z backward: ARKit's, ARCore's and WebXR's.
-    OpenGl,
-}
-
-impl Axes {
-    /// A frame with these axes, in the API's.
-    pub fn convert(self, mut frame: v1::Observation) -> v1::Observation {
-        if self == Self::OpenGl {
-            if let Some(pose) = &mut frame.tracking_from_camera {
-                // Not normalized: the node must see a pose that is not rigid.
-                let [x, y, z, w] = (quaternion(pose.orientation)
-                    * Quaternion::new(0.0, 1.0, 0.0, 0.0))
-                .coords
-                .into();
-                pose.orientation = Some(v1::Quaternion { x, y, z, w });
-            }
-            frame.gravity =
-                frame.gravity.map(|v1::Vector3 { x, y, z }| v1::Vector3 { x, y: -y, z: -z });
-        }
-        frame
-    }
-}
 
 /// An anchor with its new map.
 #[derive(Clone, Debug)]
@@ -52,7 +24,8 @@ pub struct Hosted {
 }
 
 impl Client {
-    /// Builds a map from tracked frames, and creates `anchor` with it at `tracking_from_anchor`.
+    /// Builds a map from tracked frames, and creates `anchor` with it at `tracking_from_anchor`. If
+    /// the anchor's pose has no orientation, it gets the one that is upright by the frames' gravity.
     ///
     /// The anchor is created with an expiry of an hour, which is lifted once it has its map. So a call
     /// that fails or is dropped leaves nothing behind: the anchor is deleted if the credential may
@@ -65,16 +38,14 @@ impl Client {
         frames: Vec<v1::Observation>,
         axes: Axes,
         tracking_from_anchor: v1::RigidTransform,
-        anchor: v1::Anchor,
+        mut anchor: v1::Anchor,
     ) -> Result<Hosted, ClientError> {
         let built = self.build_map(build_request(frames, axes, tracking_from_anchor)).await?;
         let mut summary = built.summary.unwrap_or_default();
-        // Without gravity in the frames: the tracking frames of ARKit, ARCore and WebXR have y up.
-        let assumed = (axes == Axes::OpenGl)
-            .then(|| rotation(tracking_from_anchor.orientation).inverse() * -Vector3::y());
-        let down = summary.gravity.map(|it| Vector3::new(it.x, it.y, it.z)).or(assumed);
-        let tilt = down.zip(anchor.pose).and_then(|(down, pose)| tilt_warning(&pose, down.into()));
-        summary.warnings.extend(tilt);
+        if let Some((v1::Vector3 { x, y, z }, pose)) = summary.gravity.zip(anchor.pose.as_mut()) {
+            set_upright(pose, Vector3::new(x, y, z));
+            summary.warnings.extend(tilt_warning(pose, [x, y, z]));
+        }
 
         let (wanted, soon) = (anchor.expire_time, unfinished_expiry());
         let is_sooner = wanted.is_some_and(|wanted| wanted.seconds <= soon.seconds);
@@ -152,7 +123,7 @@ fn build_request(
     tracking_from_anchor: v1::RigidTransform,
 ) -> v1::BuildMapRequest {
     v1::BuildMapRequest {
-        frames: frames.into_iter().map(|frame| axes.convert(frame)).collect(),
+        frames: frames.into_iter().map(|frame| axes.prepare(frame)).collect(),
         tracking_from_anchor: Some(tracking_from_anchor),
         ..Default::default()
     }
@@ -165,11 +136,9 @@ pub fn tilt_warning(pose: &v1::Pose, down: [f64; 3]) -> Option<String> {
         v1::pose::Frame::Geo(pose) => pose.orientation,
         v1::pose::Frame::Local(pose) => pose.orientation,
     };
-    let (orientation, below) = (rotation(orientation), -Vector3::z());
-    let down = orientation * Vector3::from(down);
-    let tilt_deg = down.angle(&below).to_degrees();
-    let half_turn = UnitQuaternion::from_axis_angle(&Vector3::x_axis(), std::f64::consts::PI);
-    let level = UnitQuaternion::rotation_between(&down, &below).unwrap_or(half_turn) * orientation;
+    let orientation = rotation(orientation);
+    let turn = leveling(orientation * Vector3::from(down));
+    let (tilt_deg, level) = (turn.angle().to_degrees(), turn * orientation);
     let [x, y, z, w] = <[f64; 4]>::from(level.coords).map(|it| (it * 1e4).round() / 1e4 + 0.0);
     (TILT_DEG_MAX < tilt_deg).then(|| {
         format!(
@@ -180,10 +149,19 @@ pub fn tilt_warning(pose: &v1::Pose, down: [f64; 3]) -> Option<String> {
     })
 }
 
-fn quaternion(wire: Option<v1::Quaternion>) -> Quaternion<f64> {
-    wire.map_or_else(Quaternion::identity, |q| Quaternion::new(q.w, q.x, q.y, q.z))
+/// Gives a pose without an orientation the one that turns `down` to (0, 0, -1).
+fn set_upright(pose: &mut v1::Pose, down: Vector3<f64>) {
+    let orientation = match &mut pose.frame {
+        Some(v1::pose::Frame::Geo(pose)) => &mut pose.orientation,
+        Some(v1::pose::Frame::Local(pose)) => &mut pose.orientation,
+        None => return,
+    };
+    let [x, y, z, w] = leveling(down).coords.into();
+    orientation.get_or_insert(v1::Quaternion { x, y, z, w });
 }
 
-pub(crate) fn rotation(wire: Option<v1::Quaternion>) -> UnitQuaternion<f64> {
-    UnitQuaternion::new_normalize(quaternion(wire))
+/// The shortest turn of `down` to (0, 0, -1).
+fn leveling(down: Vector3<f64>) -> UnitQuaternion<f64> {
+    let half_turn = UnitQuaternion::from_axis_angle(&Vector3::x_axis(), std::f64::consts::PI);
+    UnitQuaternion::rotation_between(&down, &-Vector3::z()).unwrap_or(half_turn)
 }

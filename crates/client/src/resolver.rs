@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use anchorhold_proto::limits::LOCALIZE_SKIP_IDS_MAX;
 use nalgebra::Vector3;
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::hosting::rotation;
+use crate::frame::rotation;
 use crate::{Axes, Client, ClientError, v1};
 
 /// A frame is sent if the camera has moved or turned this much since the last one, or after this time.
@@ -19,14 +20,17 @@ const RESULTS_KEPT: usize = 5;
 
 /// Finds anchors in a device's tracking frame, and corrects them as its tracking drifts.
 ///
-/// Give it every frame: it sends only keyframes, and drops results that are not trusted. Make a new one
-/// when the tracking session is reset.
+/// Give it every frame: it sends only keyframes, and drops results that are not trusted. If an answer is
+/// truncated, the next frames ask for the other anchors. Call [`Resolver::reset`] when the tracking
+/// session is reset.
 #[derive(Debug)]
 pub struct Resolver {
     client: Client,
     request: v1::LocalizeRequest,
     axes: Axes,
     last_sent: Option<(v1::RigidTransform, Instant)>,
+    /// The results since the last answer that left nothing out. The next frame skips them.
+    answered: Vec<String>,
     results: BTreeMap<String, VecDeque<v1::LocalizedAnchor>>,
     response: v1::LocalizeResponse,
 }
@@ -39,9 +43,15 @@ impl Resolver {
             request: v1::LocalizeRequest { observation: None, ..request },
             axes,
             last_sent: None,
+            answered: Vec::new(),
             results: BTreeMap::new(),
             response: v1::LocalizeResponse::default(),
         }
+    }
+
+    /// Forgets all results, whose poses do not hold in a new tracking frame.
+    pub fn reset(&mut self) {
+        *self = Self::new(&self.client, std::mem::take(&mut self.request), self.axes);
     }
 
     /// Localizes the frame if it is a keyframe, and returns [`Resolver::best`].
@@ -60,8 +70,9 @@ impl Resolver {
             at.elapsed() < KEYFRAME_INTERVAL && is_near(&last, &pose)
         };
         if !self.last_sent.is_some_and(is_repeat) {
-            let observation = Some(self.axes.convert(frame));
-            let request = v1::LocalizeRequest { observation, ..self.request.clone() };
+            let observation = Some(self.axes.prepare(frame));
+            let mut request = v1::LocalizeRequest { observation, ..self.request.clone() };
+            request.skip_ids.extend(self.answered.iter().cloned());
             let response = self.client.localize(request).await?;
             self.last_sent = Some((pose, Instant::now()));
             self.note(response);
@@ -86,13 +97,26 @@ impl Resolver {
     }
 
     fn note(&mut self, response: v1::LocalizeResponse) {
-        for found in response.anchors.iter().filter(|found| found.trusted) {
-            let id = found.anchor.as_ref().map(|anchor| anchor.id.clone());
-            let results = self.results.entry(id.unwrap_or_default()).or_default();
+        let (answered, resolved) = (self.answered.len(), self.results.len());
+        for found in &response.anchors {
+            let id = found.anchor.as_ref().map(|anchor| anchor.id.clone()).unwrap_or_default();
+            if !self.answered.contains(&id) {
+                self.answered.push(id.clone());
+            }
+            if !found.trusted {
+                continue;
+            }
+            let results = self.results.entry(id).or_default();
             if results.len() == RESULTS_KEPT {
                 results.pop_front();
             }
             results.push_back(found.clone());
+        }
+        let has_room = self.request.skip_ids.len() + self.answered.len() <= LOCALIZE_SKIP_IDS_MAX;
+        if !response.truncated || self.answered.len() == answered || !has_room {
+            self.answered.clear();
+        } else if resolved < self.results.len() {
+            self.last_sent = None;
         }
         self.response = response;
     }
@@ -101,7 +125,7 @@ impl Resolver {
 fn most_inliers<'a>(
     results: impl Iterator<Item = &'a v1::LocalizedAnchor>,
 ) -> Option<&'a v1::LocalizedAnchor> {
-    results.max_by_key(|found| found.inlier_keypoints.len())
+    results.max_by_key(|found| found.inlier_keypoints.len().max(found.inliers as usize))
 }
 
 fn is_near(a: &v1::RigidTransform, b: &v1::RigidTransform) -> bool {

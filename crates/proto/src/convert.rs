@@ -36,8 +36,8 @@ pub use horizontal::HorizontalSpec;
 #[cfg(feature = "localization")]
 pub use landmarks::{
     landmark_map_from_wire, landmark_map_to_wire, landmarks_max, localization_to_wire,
-    observation_from_wire, observation_to_wire, rejection_to_wire, transform_from_wire,
-    transform_to_wire, vector_to_wire,
+    miss_to_wire, observation_from_wire, observation_to_wire, rejection_to_wire,
+    transform_from_wire, transform_to_wire, vector_to_wire,
 };
 pub use localize::{LocalizeSpec, Prior, localize_from_wire};
 pub use query::{

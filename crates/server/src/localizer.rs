@@ -17,13 +17,13 @@ use std::sync::Arc;
 
 use anchorhold_consensus::{Offload, Replica};
 use anchorhold_localization::{
-    Camera, Candidate, FeatureError, Features, Localization, LocalizeConfig, Trust, Votes,
-    localize_preselected,
+    Camera, Candidate, Depth, FeatureError, Features, Localization, LocalizeConfig, Search, Trust,
+    Votes,
 };
 use anchorhold_mapping::{GrayImage, root_sift};
 use anchorhold_model::{AccountNumber, Anchor, AnchorId};
 use anchorhold_proto::convert::{
-    BuildMapSpec, localization_to_wire, observation_from_wire, rejection_to_wire,
+    BuildMapSpec, localization_to_wire, miss_to_wire, observation_from_wire,
 };
 use anchorhold_proto::v1;
 use bytes::Bytes;
@@ -44,6 +44,15 @@ const SEED: u64 = 0;
 /// Keypoints of one frame that are extracted or triangulated, at most. It bounds the time of a step.
 const FRAME_KEYPOINTS_MAX: usize = 4_000;
 
+/// Options of a search. They follow the serialized `v1::Observation` as fields that it does not have, so
+/// a node of 0.2.0 skips them.
+#[derive(prost::Message)]
+pub(crate) struct SearchOptions {
+    /// Rank the maps by larger samples.
+    #[prost(bool, tag = "1000")]
+    pub(crate) is_thorough: bool,
+}
+
 /// The node's capacity for localization.
 pub(crate) struct Localizer {
     pool: Pool,
@@ -55,7 +64,7 @@ pub(crate) struct Localizer {
 /// One photo, and anchors of one replica.
 pub(crate) struct Job {
     pub(crate) replica: Arc<Replica>,
-    /// A serialized `v1::Observation`.
+    /// A serialized `v1::Observation`, and perhaps [`SearchOptions`].
     pub(crate) observation: Arc<[u8]>,
     /// Visible at the view that was read.
     pub(crate) anchors: Vec<Arc<Anchor>>,
@@ -149,37 +158,32 @@ impl Job {
         let observation = observation.map_err(|error| misunderstood(error.to_string()))?;
         let query = observation_from_wire(&observation)
             .map_err(|error| misunderstood(error.to_string()))?;
-        let mut response = v1::LocalizeResponse::default();
+        let is_thorough = SearchOptions::decode(&*self.observation).is_ok_and(|it| it.is_thorough);
+        let depth = if is_thorough { Depth::Thorough } else { Depth::Quick };
+        let (config, mut response) = (LocalizeConfig::default(), v1::LocalizeResponse::default());
+        let search = Search::new(&query, &config, depth, SEED, should_stop);
         let misses = &mut response.misses;
         let mut loader = Loader { replica: &self.replica, cache, should_stop, misses };
         let (maps, votes): (Vec<Mapped>, Vec<Votes>) =
-            loader.load_likeliest(&query, &self.anchors)?.into_iter().unzip();
+            loader.load_likeliest(&search, &self.anchors)?.into_iter().unzip();
         let candidates =
             maps.iter().map(|(_, one)| Candidate { map: &one.map, gravity: one.gravity });
-        let candidates: Vec<_> = candidates.zip(votes).collect();
-        let outcomes = localize_preselected(
-            &query,
-            &candidates,
-            &LocalizeConfig::default(),
-            SEED,
-            should_stop,
-        );
-        if outcomes.stopped && outcomes.found.is_empty() {
+        let findings = search.run(&Vec::from_iter(candidates.zip(votes)));
+        if findings.stopped && findings.found.is_empty() {
             return Err(ShardError::TimeUp);
         }
-        response.complete = !outcomes.stopped;
-        let found = outcomes.found.iter();
+        response.complete = !findings.stopped;
+        response.truncated = findings.stopped || findings.is_full;
         let to_wire = |(at, found): &(usize, Localization)| {
-            let Trust { map_share_in_view, trusted, .. } =
+            let Trust { map_share_in_view, trusted, doubt, .. } =
                 Trust::of(&query, &maps[*at].1.map, found);
+            let warning = doubt.map(|doubt| doubt.to_string()).unwrap_or_default();
             let found = localization_to_wire(&maps[*at].0, found);
-            v1::LocalizedAnchor { map_share_in_view, trusted, ..found }
+            v1::LocalizedAnchor { map_share_in_view, trusted, warning, ..found }
         };
-        response.anchors = found.map(to_wire).collect();
-        let rejected = outcomes.rejected.iter();
-        response
-            .misses
-            .splice(..0, rejected.map(|(at, why)| rejection_to_wire(maps[*at].0.id, why)));
+        response.anchors = findings.found.iter().map(to_wire).collect();
+        let misses = findings.misses.iter().map(|(at, why)| miss_to_wire(maps[*at].0.id, why));
+        response.misses.splice(..0, misses);
         Ok(response)
     }
 }

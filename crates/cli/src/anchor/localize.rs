@@ -60,7 +60,8 @@ pub(crate) struct LocalizeArgs {
     /// The camera's pose in an AR session; the result then has the anchor's pose in that session
     #[arg(long, value_name = "X,Y,Z,QX,QY,QZ,QW", value_parser = transform, allow_hyphen_values = true)]
     tracked_pose: Option<v1::RigidTransform>,
-    /// --tracked-pose and --gravity have the camera axes of ARKit, ARCore and WebXR: y up, z backward
+    /// --tracked-pose and --gravity have the camera axes of ARKit, ARCore and WebXR: y up, z backward.
+    /// Without --gravity, it is taken from --tracked-pose
     #[arg(long)]
     opengl_axes: bool,
     /// The kind of features [default: sift, then orb if there are such maps]
@@ -199,6 +200,7 @@ impl LocalizeArgs {
             prior: Some(prior.clone()),
             filter: Some(self.filter.to_wire()),
             read: Some(self.consistency.to_wire()),
+            ..Default::default()
         };
         Ok((query, client.localize(request).await?))
     }

@@ -100,6 +100,7 @@ impl LocalizeArgs {
                 prior: Some(v1::localize_request::Prior::Position(prior)),
                 filter: Some(self.filter()),
                 read: Some(self.consistency.to_wire()),
+                ..Default::default()
             };
             Ok(Trial { request, id: ids.get(&number).cloned().unwrap_or_default() })
         };

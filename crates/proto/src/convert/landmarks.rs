@@ -2,8 +2,8 @@
 
 use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
 use anchorhold_localization::{
-    Camera, CameraError, DescriptorKind, FeatureError, Features, Gravity, LandmarkMap,
-    Localization, Query, QueryError, Rejection,
+    Camera, CameraError, DescriptorKind, FeatureError, Features, FrameFault, Gravity, LandmarkMap,
+    Localization, Miss, Query, QueryError, Rejection,
 };
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose};
 use bytes::Bytes;
@@ -126,6 +126,7 @@ pub fn localization_to_wire(anchor: &Anchor, found: &Localization) -> v1::Locali
         covariance: found.covariance.as_slice().to_vec(),
         inlier_keypoints: found.inliers.iter().map(|(keypoint, _)| index(*keypoint)).collect(),
         inlier_landmarks: found.inliers.iter().map(|(_, landmark)| index(*landmark)).collect(),
+        inliers: index(found.inliers.len()),
         rms_error_px: found.rms_error_px,
         focal_length_px: found.focal_length_px,
         principal_point_px: found.principal_point_px.to_vec(),
@@ -209,6 +210,16 @@ pub fn rejection_to_wire(id: AnchorId, rejection: &Rejection) -> v1::LocalizeMis
         message: rejection.to_string(),
         inliers: u32::try_from(rejection.inliers()).unwrap_or(u32::MAX),
     }
+}
+
+/// [`rejection_to_wire`], with the mistake in the frame that explains it.
+pub fn miss_to_wire(id: AnchorId, miss: &Miss) -> v1::LocalizeMiss {
+    let mut wire =
+        v1::LocalizeMiss { message: miss.to_string(), ..rejection_to_wire(id, &miss.rejection) };
+    if matches!(miss.fault, Some(FrameFault::FocalLength { .. })) {
+        wire.set_reason(v1::MissReason::InvalidFrame);
+    }
+    wire
 }
 
 /// The camera's pose in the anchor's space; `None` outside the ranges of a pose.

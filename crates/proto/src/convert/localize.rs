@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use anchorhold_model::AnchorId;
 
-use super::anchor::anchor_ids_from_wire;
+use super::anchor::{anchor_id_from_wire, anchor_ids_from_wire};
 use super::horizontal::horizontal_from_wire;
 use super::query::{FilterSpec, NearSpec, ReadSpec, read_from_wire};
 use super::radio::radio_from_wire;
 use crate::field::{Within, check_length};
 use crate::limits::{
     ACCURACY_M_MAX, LOCALIZE_ANCHOR_ACCURACY_M_MAX, LOCALIZE_CANDIDATES_MAX, LOCALIZE_IDS_MAX,
-    LOCALIZE_RANGE_M_DEFAULT, REGION_RADIUS_M_MAX,
+    LOCALIZE_RANGE_M_DEFAULT, LOCALIZE_SKIP_IDS_MAX, REGION_RADIUS_M_MAX,
 };
 use crate::{FieldError, v1};
 
@@ -26,6 +26,10 @@ pub struct LocalizeSpec {
     pub filter: FilterSpec,
     /// How to read.
     pub read: ReadSpec,
+    /// Anchors that are no candidates.
+    pub skipped: BTreeSet<AnchorId>,
+    /// Whether results leave out their lists of inliers.
+    pub omit_inliers: bool,
 }
 
 /// Which anchors are candidates.
@@ -65,7 +69,13 @@ pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, 
         }
     };
     let filter = FilterSpec::from_wire(request.filter).within("filter")?;
+    check_length("skip_ids", request.skip_ids.len(), LOCALIZE_SKIP_IDS_MAX, "ids")?;
+    let skipped = request.skip_ids.iter().enumerate();
+    let skipped =
+        skipped.map(|(item, id)| anchor_id_from_wire(id).within(format_args!("skip_ids[{item}]")));
     Ok(LocalizeSpec {
+        skipped: skipped.collect::<Result<_, _>>()?,
+        omit_inliers: request.omit_inliers,
         observation,
         prior,
         filter,

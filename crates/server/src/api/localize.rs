@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anchorhold_localization::{FrameFault, check_tracked_frame};
 use anchorhold_proto::convert::{
     Prior, localize_from_wire, observation_from_wire, transform_from_wire, transform_to_wire,
 };
@@ -17,6 +18,7 @@ use super::service::service;
 use super::{Call, Door, confinement, locate};
 use crate::auth::Audience::Accounts;
 use crate::auth::own;
+use crate::coordinator::Contributions;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::coordinator::localize::Localization;
 use crate::telemetry::name;
@@ -76,16 +78,22 @@ async fn localize(
     let localization = Localization {
         core: &call.core,
         account,
-        observation,
         filter: spec.filter,
+        skipped: spec.skipped,
         read: &spec.read,
         deadline: &call.deadline,
     };
-    let (mut response, mut contributions) = localization.run(spec.prior).await?;
+    let (mut response, mut contributions) = match observation {
+        Ok(observation) => localization.run(spec.prior, observation).await?,
+        Err(fault) => (localization.refuse(&spec.prior, &fault), Contributions::default()),
+    };
     contributions.merge(&replaced.seen);
     response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
-    if let Some(tracking_from_camera) = tracking_from_camera {
-        for found in &mut response.anchors {
+    for found in &mut response.anchors {
+        if spec.omit_inliers {
+            (found.inlier_keypoints, found.inlier_landmarks) = (Vec::new(), Vec::new());
+        }
+        if let Some(tracking_from_camera) = tracking_from_camera {
             let pose = transform_from_wire(found.anchor_from_camera.unwrap_or_default());
             found.tracking_from_anchor =
                 Some(transform_to_wire(&(tracking_from_camera * pose.inverse())));
@@ -100,15 +108,23 @@ async fn localize(
     })
 }
 
-/// Checks an observation and serializes it, with features in place of pixels.
-async fn for_shards(call: &Call, mut observation: v1::Observation) -> Result<Arc<[u8]>, Failure> {
+/// Checks an observation and serializes it, with features in place of pixels. A frame with a fault is
+/// not worth that work.
+async fn for_shards(
+    call: &Call,
+    mut observation: v1::Observation,
+) -> Result<Result<Arc<[u8]>, FrameFault>, Failure> {
     check_pixels(call, &observation)?;
     let (core, mut camera) = (&call.core, Err(FieldError::missing("")));
     // Megabytes are checked and copied: not on a thread that others wait for.
     core.offload.in_place(&mut || {
-        camera = observation_from_wire(&observation).map(|query| query.camera().clone());
+        let query = observation_from_wire(&observation);
+        camera = query.map(|query| check_tracked_frame(&query).map(|()| query.camera().clone()));
     });
-    let camera = camera.map_err(|error| error.within("observation"))?;
+    let camera = match camera.map_err(|error| error.within("observation"))? {
+        Ok(camera) => camera,
+        Err(fault) => return Ok(Err(fault)),
+    };
     if !observation.pixels.is_empty() {
         let done =
             core.localizer.extract(call.account()?, camera, &mut observation, &call.deadline);
@@ -116,7 +132,7 @@ async fn for_shards(call: &Call, mut observation: v1::Observation) -> Result<Arc
     }
     let mut bytes = Arc::default();
     core.offload.in_place(&mut || bytes = Arc::from(observation.encode_to_vec()));
-    Ok(bytes)
+    Ok(Ok(bytes))
 }
 
 /// Refuses an image on a node that accepts none.

@@ -1,31 +1,36 @@
 //! Localizes a photo across shards: finds the candidates, sends the photo to a replica of each of their
 //! shards, and merges the answers. Maps never travel.
+//!
+//! Invariant: every anchor that a request names, and does not skip, is a result or a miss.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anchorhold_localization::FrameFault;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId};
 use anchorhold_proto::convert::{FilterSpec, NearSpec, Prior, ReadSpec};
-use anchorhold_proto::limits::{
-    LANDMARK_MAP_FORMAT, LOCALIZE_CANDIDATES_MAX, LOCALIZE_MAP_BYTES_MAX,
-};
+use anchorhold_proto::limits::{LANDMARK_MAP_FORMAT, LOCALIZE_CANDIDATES_MAX};
 use anchorhold_proto::{Failure, Reason, v1};
+use prost::Message as _;
 
 use super::radio::RadioSearch;
 use super::router::Router;
 use super::{Contributions, Near, Unanswered};
 use crate::core::Core;
 use crate::deadline::Deadline;
+use crate::localizer::{SearchOptions, miss};
 use crate::protocol::LocalizeQuery;
+
+/// A second, thorough search begins only if this many times the first one's time is left.
+const SECOND_SEARCH_TIME_FACTOR: u32 = 4;
 
 /// One call of Localize.
 pub(crate) struct Localization<'a> {
     pub(crate) core: &'a Core,
     pub(crate) account: AccountNumber,
-    /// A serialized `v1::Observation`, checked.
-    pub(crate) observation: Arc<[u8]>,
     pub(crate) filter: FilterSpec,
+    pub(crate) skipped: BTreeSet<AnchorId>,
     pub(crate) read: &'a ReadSpec,
     pub(crate) deadline: &'a Deadline,
 }
@@ -44,46 +49,49 @@ impl Gathered {
     /// Takes in a search for candidates. Returns the first of them, as many as one call may search.
     fn select<'a>(
         &mut self,
-        (anchors, count_max): (impl ExactSizeIterator<Item = &'a Arc<Anchor>>, usize),
+        anchors: impl Iterator<Item = &'a Arc<Anchor>>,
+        skipped: &BTreeSet<AnchorId>,
         contributions: Contributions,
         unanswered: Vec<Unanswered>,
-        if_none: String,
     ) -> Vec<AnchorId> {
-        let (count, mut bytes) = (anchors.len(), 0);
-        let affordable = anchors.take(count_max).take_while(|anchor| {
-            bytes += anchor.feature_map.as_ref().map_or(0, |map| map.bytes as usize);
-            bytes <= LOCALIZE_MAP_BYTES_MAX
-        });
-        let ids: Vec<AnchorId> = affordable.map(|anchor| anchor.id).collect();
-        self.response.truncated = ids.len() < count;
+        let mut ids = anchors.map(|anchor| anchor.id).filter(|id| !skipped.contains(id));
+        let selected = ids.by_ref().take(LOCALIZE_CANDIDATES_MAX).collect();
+        self.response.truncated = ids.next().is_some();
         self.contributions = contributions;
         self.failures.extend(unanswered.into_iter().map(|shard| shard.failure));
-        if ids.is_empty() {
-            let reason = v1::MissReason::NoCandidates.into();
-            let miss = v1::LocalizeMiss { reason, message: if_none, ..v1::LocalizeMiss::default() };
-            self.response.misses.push(miss);
-        }
-        ids
+        selected
+    }
+
+    /// Those of `ids` that are neither a result nor a miss.
+    fn untried(&self, ids: &[AnchorId]) -> Vec<AnchorId> {
+        let found = self.response.anchors.iter().filter_map(|found| found.anchor.as_ref());
+        let missed = self.response.misses.iter().map(|miss| &miss.anchor_id);
+        let tried: BTreeSet<&String> = found.map(|anchor| &anchor.id).chain(missed).collect();
+        ids.iter().copied().filter(|id| !tried.contains(&id.to_string())).collect()
     }
 }
 
 impl Localization<'_> {
-    /// The response without who served it.
+    /// The response without who served it. `observation` is a serialized `v1::Observation`, checked.
     ///
     /// # Errors
-    /// A shard's failure if nothing was found: "not found" is said only when all candidates were tried.
+    /// A shard's failure if nothing was found: "not found" is said only when all shards were asked.
     pub(crate) async fn run(
         &self,
         prior: Prior,
+        observation: Arc<[u8]>,
     ) -> Result<(v1::LocalizeResponse, Contributions), Failure> {
         let mut gathered = Gathered::default();
-        let ids = match prior {
-            Prior::Anchors(ids) => ids,
+        let ids = match &prior {
+            Prior::Anchors(ids) => self.unskipped(ids).collect(),
             Prior::Position(near) => self.candidates(near, &mut gathered).await,
-            Prior::Radio(ids) => self.radio_candidates(&ids, &mut gathered).await,
+            Prior::Radio(ids) => self.radio_candidates(ids, &mut gathered).await,
         };
         gathered.response.candidates = u32::try_from(ids.len()).unwrap_or(u32::MAX);
-        self.ask_shards(&ids, &mut gathered).await;
+        let are_too_many = gathered.response.truncated;
+        self.search(&ids, &observation, &mut gathered).await;
+        let is_named = matches!(prior, Prior::Anchors(_));
+        let untried = if is_named { gathered.untried(&ids) } else { Vec::new() };
         let Gathered { mut response, contributions, failures, is_partial } = gathered;
         response.complete = failures.is_empty() && !is_partial;
         let is_fatal = |failure: &Failure| {
@@ -92,25 +100,77 @@ impl Localization<'_> {
         if let Some(failure) = failures.into_iter().find(is_fatal) {
             return Err(failure);
         }
-        response.anchors.sort_by_key(|found| Reverse(found.inlier_keypoints.len()));
+        for found in &mut response.anchors {
+            // A node of 0.2.0 does not count them.
+            found.inliers = u32::try_from(found.inlier_keypoints.len()).unwrap_or(u32::MAX);
+        }
+        response.anchors.sort_by_key(|found| Reverse(found.inliers));
         // Those that were compared come before those that could not be.
         response.misses.sort_by_key(|miss| Reverse((miss.inliers, miss.reason)));
+        if is_named {
+            response.truncated = !untried.is_empty();
+            let why = "other anchors ranked higher, or its shard did not answer in time: ask again \
+                       without those that were found";
+            let not_tried = |id| miss(id, v1::MissReason::NotTried, why.to_owned());
+            response.misses.extend(untried.into_iter().map(not_tried));
+        }
+        if ids.is_empty() {
+            response.misses.push(general_miss(v1::MissReason::NoCandidates, self.why_none(&prior)));
+        } else if are_too_many && response.anchors.is_empty() {
+            let why = format!(
+                "only the first {LOCALIZE_CANDIDATES_MAX} of more candidates were searched, and the \
+                 photo shows none of them: give a better position, a smaller range, a filter or ids"
+            );
+            response.misses.insert(0, general_miss(v1::MissReason::NotTried, why));
+        }
         Ok((response, contributions))
     }
 
+    /// The response to a frame that can give no right pose.
+    pub(crate) fn refuse(&self, prior: &Prior, fault: &FrameFault) -> v1::LocalizeResponse {
+        let (reason, mut misses) = (v1::MissReason::InvalidFrame, Vec::new());
+        if let Prior::Anchors(ids) = prior {
+            misses.extend(self.unskipped(ids).map(|id| miss(id, reason, fault.to_string())));
+        }
+        let candidates = u32::try_from(misses.len()).unwrap_or(u32::MAX);
+        if misses.is_empty() {
+            misses.push(general_miss(reason, fault.to_string()));
+        }
+        v1::LocalizeResponse { misses, candidates, complete: true, ..Default::default() }
+    }
+
+    fn unskipped(&self, ids: &[AnchorId]) -> impl Iterator<Item = AnchorId> {
+        ids.iter().copied().filter(|id| !self.skipped.contains(id))
+    }
+
+    fn why_none(&self, prior: &Prior) -> String {
+        let other = if self.skipped.is_empty() { "" } else { " other than those of `skip_ids`" };
+        match prior {
+            Prior::Anchors(_) => format!("no anchor{other} is named"),
+            Prior::Position(near) => format!(
+                "no anchor with a landmark map{other} is within {:.0} m of the position: check the \
+                 position, widen the range, or name the anchors",
+                near.horizontal.map_or(0.0, |horizontal| horizontal.radius_m)
+            ),
+            Prior::Radio(_) => {
+                format!("no anchor with a landmark map{other} has one of the radio ids as a tag")
+            }
+        }
+    }
+
+    /// Candidates that are fetched: one more than may be searched shows that there are too many.
+    fn fetched_max(&self) -> usize {
+        LOCALIZE_CANDIDATES_MAX + self.skipped.len() + 1
+    }
+
     /// The nearest anchors that have a landmark map, as many as one call may search.
-    async fn candidates(&self, near: NearSpec, gathered: &mut Gathered) -> Vec<AnchorId> {
-        let NearSpec { place, k, radius, horizontal } = near;
+    async fn candidates(&self, near: &NearSpec, gathered: &mut Gathered) -> Vec<AnchorId> {
+        let NearSpec { place, radius, horizontal, .. } = *near;
         let (account, filter, read) = (self.account, self.mapped(), self.read.clone());
-        let near = Near { account, place, k: k + 1, radius, filter, read, horizontal };
+        let near = Near { account, place, k: self.fetched_max(), radius, filter, read, horizontal };
         let found = self.core.find_near(&near, &self.search_deadline()).await;
-        let radius_m = horizontal.map_or(0.0, |horizontal| horizontal.radius_m);
-        let if_none = format!(
-            "no anchor with a landmark map is within {radius_m:.0} m of the position: check the \
-             position, widen the range, or name the anchors"
-        );
         let anchors = found.anchors.iter().map(|(_, anchor)| anchor);
-        gathered.select((anchors, k), found.contributions, found.unanswered, if_none)
+        gathered.select(anchors, &self.skipped, found.contributions, found.unanswered)
     }
 
     /// The anchors with a landmark map that share the most radio ids.
@@ -119,12 +179,31 @@ impl Localization<'_> {
         ids: &BTreeSet<String>,
         gathered: &mut Gathered,
     ) -> Vec<AnchorId> {
-        let (account, filter, k) = (self.account, &self.mapped(), LOCALIZE_CANDIDATES_MAX);
-        let search = RadioSearch { account, ids, filter, limit: k + 1, read: self.read };
+        let (account, filter, limit) = (self.account, &self.mapped(), self.fetched_max());
+        let search = RadioSearch { account, ids, filter, limit, read: self.read };
         let found = search.run(self.core, &self.search_deadline()).await;
-        let if_none = "no anchor with a landmark map has one of the radio ids as a tag".to_owned();
         let anchors = found.anchors.iter().map(|found| &found.anchor);
-        gathered.select((anchors, k), found.contributions, found.unanswered, if_none)
+        gathered.select(anchors, &self.skipped, found.contributions, found.unanswered)
+    }
+
+    /// Asks the shards. If none finds anything, asks again for the rest, ranked by larger samples.
+    async fn search(&self, ids: &[AnchorId], observation: &Arc<[u8]>, gathered: &mut Gathered) {
+        let at_first = self.deadline.remaining();
+        self.ask_shards(ids, observation, gathered).await;
+        let left = self.deadline.remaining();
+        let has_time = at_first.saturating_sub(left) * SECOND_SEARCH_TIME_FACTOR < left;
+        if !gathered.response.anchors.is_empty() || !gathered.failures.is_empty() {
+            return;
+        }
+        let untried = gathered.untried(ids);
+        if has_time && !untried.is_empty() {
+            let options = SearchOptions { is_thorough: true }.encode_to_vec();
+            let observation = Arc::from([observation, &options[..]].concat());
+            self.ask_shards(&untried, &observation, gathered).await;
+            // The first search has answered, so a busy shard does not fail the call.
+            gathered.response.truncated |= !gathered.failures.is_empty();
+            gathered.failures.retain(|failure| failure.reason == Reason::SessionLost);
+        }
     }
 
     /// The filter of candidates.
@@ -140,15 +219,16 @@ impl Localization<'_> {
         self.core.deadline(self.deadline.remaining() / 2)
     }
 
-    async fn ask_shards(&self, ids: &[AnchorId], gathered: &mut Gathered) {
+    async fn ask_shards(&self, ids: &[AnchorId], observation: &Arc<[u8]>, gathered: &mut Gathered) {
         let router = Router { core: self.core, read: self.read, deadline: self.deadline };
         let query = |ids, read| {
-            let (filter, observation) = (self.filter.clone(), Arc::clone(&self.observation));
+            let (filter, observation) = (self.filter.clone(), Arc::clone(observation));
             LocalizeQuery { ids, filter, observation, read }
         };
         let asked = router.by_shard(ids, AnchorId::key, query, |_, answer| match answer {
             Ok((part, served)) => {
                 gathered.is_partial |= !part.complete;
+                gathered.response.truncated |= part.truncated;
                 gathered.response.anchors.extend(part.anchors);
                 gathered.response.misses.extend(part.misses);
                 gathered.contributions.note(served);
@@ -157,4 +237,9 @@ impl Localization<'_> {
         });
         asked.await;
     }
+}
+
+/// A miss that is about no one anchor.
+fn general_miss(reason: v1::MissReason, message: String) -> v1::LocalizeMiss {
+    v1::LocalizeMiss { reason: reason.into(), message, ..v1::LocalizeMiss::default() }
 }

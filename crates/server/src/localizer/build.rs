@@ -7,7 +7,9 @@
 
 use std::sync::Arc;
 
-use anchorhold_localization::{FeatureError, Gravity, LandmarkMap};
+use anchorhold_localization::{
+    FeatureError, FrameFault, Gravity, LandmarkMap, check_tracked_frame,
+};
 use anchorhold_mapping::{
     MapError, Pair, Triangulated, View, candidate_pairs, choose_pairs, extend_map, triangulate,
 };
@@ -29,6 +31,8 @@ const PROBES_PER_STEP: usize = 16;
 const MOTION_M_MIN: f64 = 0.01;
 /// Directions of gravity that differ by more contradict each other.
 const GRAVITY_ERROR_DEG_MAX: f64 = 10.0;
+/// A place that is seen from further away suggests poses in another unit.
+const VIEWING_DISTANCE_M_MAX: f64 = 40.0;
 
 /// The map that a build extends, and its gravity.
 pub(crate) type StoredMap = (LandmarkMap, Option<Gravity>);
@@ -70,6 +74,8 @@ impl From<FeatureError> for BuildError {
 /// A build that has passed the checks that need no thread.
 pub(super) struct Build {
     spec: BuildMapSpec,
+    /// The index of each frame in the request.
+    numbers: Vec<usize>,
     stored: Option<StoredMap>,
     /// In the anchor's frame.
     gravity: Option<Gravity>,
@@ -77,13 +83,17 @@ pub(super) struct Build {
 }
 
 impl Build {
-    pub(super) fn new(spec: BuildMapSpec, stored: Option<StoredMap>) -> Result<Self, BuildError> {
+    pub(super) fn new(
+        mut spec: BuildMapSpec,
+        stored: Option<StoredMap>,
+    ) -> Result<Self, BuildError> {
+        let mut warnings = Vec::new();
+        let numbers = keep_tracked(&mut spec.frames, &mut warnings)?;
         let place = |frame: &TrackedFrame| frame.tracking_from_camera.translation.vector;
         let first = &spec.frames[0];
         if spec.frames.iter().all(|frame| (place(frame) - place(first)).norm() < MOTION_M_MIN) {
             return Err(MapError::NoBaseline.into());
         }
-        let mut warnings = Vec::new();
         let mut gravity = mean_gravity(&spec, &mut warnings);
         if let Some((map, stored_gravity)) = &stored {
             if map.kind() != first.query.features().kind() {
@@ -99,7 +109,7 @@ impl Build {
             }
             gravity = stored_gravity.or(gravity);
         }
-        Ok(Self { spec, stored, gravity, warnings })
+        Ok(Self { spec, numbers, stored, gravity, warnings })
     }
 
     /// The response, without an etag.
@@ -108,7 +118,7 @@ impl Build {
         let extracted_max = (BUILD_KEYPOINTS_MAX / frames.len()).min(EXTRACTED_KEYPOINTS_MAX);
         let room = landmarks_max(frames[0].query.features().kind());
         let mut views = Vec::new();
-        for (at, frame) in frames.into_iter().enumerate() {
+        for (&at, frame) in self.numbers.iter().zip(frames) {
             views.push(turn.run(move |_| view(at, &frame, extracted_max)).await??);
         }
         let views = Arc::new(views);
@@ -130,12 +140,22 @@ impl Build {
         turn.run(finish).await?
     }
 
-    fn respond(self, built: Triangulated, room: usize) -> Result<v1::BuildMapResponse, BuildError> {
+    fn respond(
+        mut self,
+        built: Triangulated,
+        room: usize,
+    ) -> Result<v1::BuildMapResponse, BuildError> {
         let Triangulated { map, summary, arc } = built;
         let (map, added) = match &self.stored {
             Some((stored, _)) => extend_map(stored, &map, room)?,
             None => (map, summary.landmarks),
         };
+        if VIEWING_DISTANCE_M_MAX < summary.viewing_distance_m {
+            self.warnings.push(format!(
+                "the place is {:.0} m from the camera: if it is not, the poses are not in meters",
+                summary.viewing_distance_m
+            ));
+        }
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let summary = v1::MapSummary {
             frames: count(summary.photos),
@@ -153,6 +173,36 @@ impl Build {
         let feature_map = Some(landmark_map_to_wire(&map, self.gravity));
         Ok(v1::BuildMapResponse { feature_map, summary: Some(summary), etag: String::new() })
     }
+}
+
+/// Drops the frames of a session that did not track yet. Returns the indexes of the others.
+fn keep_tracked(
+    frames: &mut Vec<TrackedFrame>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<usize>, BuildError> {
+    let (count, mut numbers) = (frames.len(), Vec::new());
+    for (at, frame) in std::mem::take(frames).into_iter().enumerate() {
+        match check_tracked_frame(&frame.query) {
+            Ok(()) => {
+                numbers.push(at);
+                frames.push(frame);
+            }
+            Err(FrameFault::NotTracking) => {}
+            Err(fault) => {
+                let error = FieldError::invalid(format!("frames[{at}].camera"), fault);
+                return Err(BuildError::Input(error.into()));
+            }
+        }
+    }
+    if frames.len() < count {
+        let (dropped, why) = (count - frames.len(), FrameFault::NotTracking);
+        let message = format!("{dropped} of {count} frames cannot be used: {why}");
+        if frames.len() < 2 {
+            return Err(BuildError::Input(Failure::new(Reason::PosesInconsistent, message)));
+        }
+        warnings.push(message);
+    }
+    Ok(numbers)
 }
 
 fn view(at: usize, frame: &TrackedFrame, extracted_max: usize) -> Result<View, FeatureError> {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use anchorhold_consensus::Replica;
-use anchorhold_localization::{PRESELECTED_MIN, Query, Votes, preselect};
+use anchorhold_localization::{PRESELECTED_MIN, Search, Votes};
 use anchorhold_model::Anchor;
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::v1;
@@ -30,7 +30,7 @@ impl Loader<'_> {
     /// The maps that are worth comparing, in the order of the anchors, each with its votes so far.
     pub(super) fn load_likeliest(
         &mut self,
-        query: &Query,
+        search: &Search<'_>,
         anchors: &[Arc<Anchor>],
     ) -> Result<Vec<(Mapped, Votes)>, ShardError> {
         let mut maps = Vec::new();
@@ -40,7 +40,7 @@ impl Loader<'_> {
             }
             return Ok(maps);
         }
-        // Each with its map, if that had to be loaded for the sample.
+        // The likeliest keep their map, if that had to be loaded for the sample.
         let (mut sampled, mut samples) = (Vec::new(), Vec::new());
         for anchor in anchors {
             let summary = anchor.feature_map.as_ref().filter(|_| unusable(anchor).is_none());
@@ -51,11 +51,11 @@ impl Loader<'_> {
                 && let Some(summary) = &mapped.0.feature_map
             {
                 samples.push(self.cache.insert_sample(summary, &mapped.1.map));
-                sampled.push((anchor, Some(mapped)));
+                sampled.push((anchor, (sampled.len() < PRESELECTED_MIN).then_some(mapped)));
             }
         }
         let samples = Vec::from_iter(samples.iter().map(Arc::as_ref));
-        for (at, votes) in preselect(query, &samples, self.should_stop).ok_or(ShardError::TimeUp)? {
+        for (at, votes) in search.preselect(&samples).ok_or(ShardError::TimeUp)? {
             let (anchor, loaded) = &mut sampled[at];
             let mapped = if loaded.is_some() { loaded.take() } else { self.load(anchor)? };
             maps.extend(mapped.map(|mapped| (mapped, votes)));

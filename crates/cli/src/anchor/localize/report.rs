@@ -18,7 +18,7 @@ pub(super) struct Localized {
     camera: String,
     keypoints: usize,
     candidates: u32,
-    /// Whether the position had more candidates than were searched.
+    /// Whether candidates were left out.
     truncated: bool,
     /// Whether every shard answered.
     complete: bool,
@@ -34,6 +34,9 @@ struct Recognized {
     tracking_from_anchor: Option<Transform>,
     map_share_in_view: f64,
     trusted: bool,
+    /// Why it is not trusted.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    warning: String,
     /// The root of the sum of the three variances.
     position_sigma_m: f64,
     rotation_sigma_deg: f64,
@@ -93,17 +96,20 @@ impl Localized {
 
     /// What limits the answer.
     pub(super) fn notes(&self) -> Vec<String> {
-        let nearest = counted(self.candidates.into(), "anchor");
         let truncated =
-            format!("only the nearest {nearest} were searched; narrow it with --range-m or --tag");
+            "not every candidate was tried; narrow the search with --range-m, --tag or \
+                         fewer --anchor"
+                .to_owned();
         let incomplete =
             "INCOMPLETE: a shard did not finish; the photo may show more anchors".to_owned();
         let untrusted = self.anchors.iter().filter(|found| !found.trusted).map(|found| {
+            // A node of 0.2.0 gives no reason.
+            let why = Some(found.warning.as_str()).filter(|why| !why.is_empty());
             format!(
-                "warning: the pose relative to {} is not trusted: on a repeating pattern it could be \
-                 one repeat off ({:.0} % of the map is in view); point the camera at the mapped place",
+                "warning: the pose relative to {} is not trusted ({:.0} % of the map is in view): {}",
                 found.id,
-                100.0 * found.map_share_in_view
+                100.0 * found.map_share_in_view,
+                why.unwrap_or("on a repeating pattern it could be one repeat off"),
             )
         });
         [self.truncated.then_some(truncated), (!self.complete).then_some(incomplete)]
@@ -169,6 +175,7 @@ impl From<v1::LocalizedAnchor> for Recognized {
             tracking_from_anchor: found.tracking_from_anchor.map(Transform::from),
             map_share_in_view: found.map_share_in_view,
             trusted: found.trusted,
+            warning: found.warning,
             position_sigma_m: variances().take(3).sum::<f64>().sqrt(),
             rotation_sigma_deg: variances().skip(3).sum::<f64>().sqrt().to_degrees(),
             covariance: found.covariance.chunks(6).map(<[f64]>::to_vec).collect(),
