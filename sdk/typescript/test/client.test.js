@@ -126,7 +126,7 @@ const IDS = Array.from({ length: 64 }, (_, index) => `id${index}`);
 /** A node that sees all of `IDS`, and answers for the first 32. A node of 0.2.0 answers for 8. */
 const crowd = (isOld) => (response, { anchors, skipIds, omitInliers }) => {
   if (isOld && (skipIds || omitInliers)) {
-    const message = "the body is not a valid LocalizeRequest: unrecognized field name 'skipIds'";
+    const message = "request: unrecognized field name 'skipIds' at line 1 column 42";
     return response.writeHead(400).end(JSON.stringify({ code: "invalid_argument", message, retry: "never", outcome: "not_applied" }));
   }
   const asked = (anchors?.ids ?? IDS).map((id) => id.replace("alias:", "").toLowerCase()).filter((id) => !skipIds?.includes(id));
