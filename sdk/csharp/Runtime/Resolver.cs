@@ -89,7 +89,7 @@ namespace Anchorhold
             try
             {
                 request.Observation = Axes.ToApi(frame);
-                request.Observation.Pixels = (byte[])frame.Pixels.Clone();
+                request.Observation.Pixels = (byte[])request.Observation.Pixels.Clone();
                 using var ended = CancellationTokenSource.CreateLinkedTokenSource(cancel, dropped.Token);
                 var response = await LocalizeAsync(request, ended.Token).ConfigureAwait(false);
                 lock (gate)
