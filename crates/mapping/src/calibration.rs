@@ -8,7 +8,7 @@
 use nalgebra::{Isometry3, SMatrix, SVector, Vector3};
 
 use crate::numbers::median;
-use crate::pairs::Pair;
+use crate::pairs::{NOISE_PX_MIN, Pair};
 use crate::view::View;
 
 /// A rotation vector, a translation over the median baseline, and the logarithm of the focal factor.
@@ -19,13 +19,15 @@ const MATCHES_MAX: usize = 1_500;
 const STEPS: usize = 10;
 /// The standard deviations of the unknowns. They hold what the motion leaves open.
 const PRIOR_SIGMAS: [f64; 7] = [0.1, 0.1, 0.1, 0.3, 0.3, 0.3, 0.1];
-/// The fit must leave at most this share of the median error.
+/// The fit must leave at most this share of the median error. With few views it also explains much of
+/// a tracker's noise, so there it must leave half of that, and find twice the error in the focal length.
 const NOISE_SHARE_LEFT_MAX: f64 = 0.4;
-/// Keypoints are this accurate at best, in the detector's pixels.
-const NOISE_PX_MIN: f64 = 0.15;
+const FEW_VIEWS: usize = 4;
 /// Smaller errors are not told from a tracker's drift.
 const ANGLE_DEG_MIN: f64 = 5.0;
-const FOCAL_FACTOR_MIN: f64 = 1.1;
+const FOCAL_ERROR_MIN: f64 = 0.05;
+/// Any matches fit a focal length near zero.
+const FOCAL_FACTOR_MIN: f64 = 0.25;
 
 /// An error that all frames share.
 pub(crate) struct SharedError {
@@ -40,10 +42,11 @@ pub(crate) fn check(views: &[View], pairs: &[Pair]) -> Option<SharedError> {
     let fitted = (0..STEPS).try_fold(Unknowns::zeros(), |at, _| sample.step(&at))?;
     let [given_px, left_px] = [Unknowns::zeros(), fitted].map(|at| noise_px(&sample.errors(&at)));
     let (angle_deg, factor) = (fitted.fixed_rows::<3>(0).norm().to_degrees(), fitted[6].exp());
-    if NOISE_SHARE_LEFT_MAX * given_px < left_px {
+    let caution = if views.len() <= FEW_VIEWS { 2.0 } else { 1.0 };
+    if NOISE_SHARE_LEFT_MAX * given_px < caution * left_px || factor < FOCAL_FACTOR_MIN {
         return None;
     }
-    let (remedy, size) = if FOCAL_FACTOR_MIN < factor.max(1.0 / factor) {
+    let (remedy, size) = if caution * FOCAL_ERROR_MIN < factor.ln().abs() {
         let remedy = "another focal length: check that the intrinsics are scaled with the image";
         (remedy, format!("by a factor of {factor:.2}"))
     } else if ANGLE_DEG_MIN < angle_deg {

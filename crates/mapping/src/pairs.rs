@@ -32,6 +32,10 @@ const TOLERANCE_PX_MIN: f64 = 2.0;
 const TOLERANCE_PX_MAX: f64 = 32.0;
 /// Fewer matches are no evidence of anything.
 const EVIDENCE_MIN: usize = 50;
+/// Keypoints are this accurate at best, by their median error.
+pub(crate) const NOISE_PX_MIN: f64 = 0.05;
+/// Another convention is the right one if the given one leaves this many times its median error.
+const NOISE_FACTOR_MIN: f64 = 5.0;
 
 /// The matches by appearance between two photos.
 #[derive(Clone)]
@@ -237,7 +241,13 @@ fn better_convention(views: &[View], probes: &[Pair]) -> Option<&'static str> {
         fits.map(|fit| 1.0 / (1.0 + (fit.error_px / (2.0 * TOLERANCE_PX_MIN)).powi(2))).sum()
     };
     let to_beat = 2.0 * support(|pose| *pose) + EVIDENCE_MIN as f64;
-    let scored = others.into_iter().map(|(name, convert)| (support(convert), name));
+    let scored = others.into_iter().map(|(name, convert)| (support(convert), name, convert));
     let best = scored.reduce(|best, next| if next.0 > 1.1 * best.0 { next } else { best })?;
-    (best.0 > to_beat).then_some(best.1)
+    // Along a short arc even wrong poses leave errors of a few pixels only.
+    let noise_px = |convert| {
+        let fits = probes.iter().flat_map(|probe| probe.fits_under(views, convert));
+        median(fits.map(|fit| fit.error_px).collect()).unwrap_or(0.0).max(NOISE_PX_MIN)
+    };
+    let is_sharper = || NOISE_FACTOR_MIN * noise_px(best.2) < noise_px(|pose| *pose);
+    (best.0 > to_beat || EVIDENCE_MIN as f64 <= best.0 && is_sharper()).then_some(best.1)
 }

@@ -1,5 +1,7 @@
 //! From rendered frames to a map, and from further frames to trusted poses.
 
+mod mistakes;
+
 use anchorhold_localization::{
     Features, LandmarkMap, LocalizeConfig, PreparedMap, Query, Trust, localize,
 };
@@ -19,10 +21,14 @@ fn view(pose: Isometry3<f64>, features: &Features) -> View {
 }
 
 fn build(views: Vec<View>) -> Result<LandmarkMap, MapError> {
+    Ok(triangulated(views)?.map)
+}
+
+fn triangulated(views: Vec<View>) -> Result<Triangulated, MapError> {
     let probes = Vec::from_iter(candidate_pairs(&views).iter().map(|&it| Pair::probe(&views, it)));
     let pairs =
         Vec::from_iter(choose_pairs(&views, &probes)?.iter().map(|&it| Pair::new(&views, it)));
-    Ok(triangulate(views, &pairs, &Isometry3::identity(), 7_000, &|_, _| ())?.map)
+    triangulate(views, &pairs, &Isometry3::identity(), 7_000, &|_, _| ())
 }
 
 /// The map of a short arc around a point of the wall.

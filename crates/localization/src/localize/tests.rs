@@ -4,6 +4,8 @@ mod accuracy;
 mod refusal;
 mod many_maps;
 mod input;
+mod frames;
+mod trust;
 
 use nalgebra::{Vector3, Vector6};
 

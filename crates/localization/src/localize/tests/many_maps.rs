@@ -19,7 +19,7 @@ fn the_maps_that_a_photo_shows_are_found_among_many() {
         let config = LocalizeConfig::default();
         let outcomes = localize_among(&query, &candidates(&maps), &config, 0, &|| false);
         assert_eq!(outcomes.found.iter().map(|(at, _)| *at).collect::<Vec<_>>(), [41, 17]);
-        assert_eq!((outcomes.rejected.len(), outcomes.stopped), (1, false));
+        assert_eq!((outcomes.rejected.len(), outcomes.stopped), (2, false));
         assert_eq!(outcomes.found[1].1, localize(&query, &maps[17], None, &config, 0).unwrap());
         let blank = Case { keypoints: Vec::new(), seen: Vec::new(), ..case(1, 0, 1) }.query();
         let outcomes = localize_among(&blank, &candidates(&maps), &config, 0, &|| false);
@@ -37,7 +37,7 @@ fn few_maps_are_all_tried_and_each_gets_its_reason() {
     assert!(matches!(outcomes.found[..], [(1, _), (3, _)]));
     assert!(matches!(
         outcomes.rejected[..],
-        [(2, Rejection::TooFewMatches { .. }), (0, Rejection::DescriptorKinds { .. })]
+        [(2, Rejection::TooFewInliers { .. }), (0, Rejection::DescriptorKinds { .. })]
     ));
     assert_eq!(localize_among(&case.query(), &[], &config, 0, &|| false), Outcomes::default());
 }
@@ -63,13 +63,13 @@ fn the_work_ends_at_whichever_check_says_stop() {
 
 #[test]
 fn a_first_round_on_samples_gives_what_one_on_whole_maps_gives() {
-    // Some maps are smaller than a sample.
+    // Some maps are smaller than what the round asks of them.
     let case =
         |seed: u64| Case::new(&room([40, 100, 100][usize::try_from(seed % 3).unwrap()], 0), seed);
     let mut maps: Vec<PreparedMap> = (0..256).map(|seed| case(seed).map()).collect();
     maps.insert(5, Case::new(&Recipe { kind: DescriptorKind::Orb, ..room(50, 0) }, 1).map());
     let samples: Vec<MapSample> = maps.iter().map(MapSample::of).collect();
-    assert!(samples.iter().all(|sample| sample.size_bytes() < 8_300));
+    assert!(samples.iter().all(|sample| sample.size_bytes() < 12_900));
     let (samples, config) = (Vec::from_iter(&samples), LocalizeConfig::default());
     let all = candidates(&maps);
     for (seed, found) in [(199, vec![200]), (1_000, vec![])] {
@@ -87,4 +87,27 @@ fn a_first_round_on_samples_gives_what_one_on_whole_maps_gives() {
     assert_eq!(preselect(&query, &samples[..100], &|| false).unwrap().len(), PRESELECTED_MIN + 1);
     assert_eq!(preselect(&query, &samples[..9], &|| true).unwrap().len(), 9);
     assert_eq!(preselect(&query, &samples, &|| true), None);
+}
+
+#[test]
+fn a_thorough_search_finds_maps_of_which_too_little_matches_for_a_quick_one() {
+    let other = |seed| Case::new(&room(256, 0), seed).map();
+    let mut maps: Vec<PreparedMap> = (100..356).map(other).collect();
+    // Twenty of the last map's landmarks are in the photo, and none of them in a quick sample.
+    let (mut hosted, seen) = (Case::new(&room(256, 0), 1), Case::new(&room(256, 0), 2));
+    let shown = Vec::from_iter(crate::random::scattered(256).skip(100).take(20));
+    for at in (0..256).filter(|at| !shown.contains(at)) {
+        hosted.seen[at * 128..][..128].copy_from_slice(&seen.seen[at * 128..][..128]);
+    }
+    maps[255] = hosted.map();
+    let (query, config) = (hosted.query(), LocalizeConfig::default());
+    let (samples, all) = (Vec::from_iter(maps.iter().map(MapSample::of)), candidates(&maps));
+    let found = |depth| {
+        let search = Search::new(&query, &config, depth, 0, &|| false);
+        let passed = search.preselect(&Vec::from_iter(&samples)).unwrap();
+        let findings =
+            search.run(&Vec::from_iter(passed.iter().map(|(at, votes)| (all[*at], *votes))));
+        Vec::from_iter(findings.found.iter().map(|(at, _)| passed[*at].0))
+    };
+    assert_eq!([Depth::Quick, Depth::Thorough].map(found), [vec![], vec![255]]);
 }

@@ -1,0 +1,72 @@
+//! What is trusted, with maps and images that are laid out by hand on a wall 5 m ahead.
+
+use super::*;
+use crate::synthetic::descriptors;
+use crate::{Doubt, Trust};
+
+/// Points of the wall in meters, each with the number of its descriptor.
+type Points = Vec<([f64; 2], usize)>;
+
+fn scatter(count: usize, [width, height]: [f64; 2]) -> Points {
+    let mut random = Random::new(3);
+    let mut at = |side: f64| side * random.between(-0.5, 0.5);
+    (0..count).map(|number| ([at(width), at(height)], number)).collect()
+}
+
+fn shifted(points: &[([f64; 2], usize)], by_m: f64) -> Points {
+    points.iter().map(|([x, y], number)| ([x + by_m, *y], *number)).collect()
+}
+
+/// The camera faces the wall at `x_m`, and sees 3.2 m to either side. The anchor is the origin.
+fn doubt(mapped: &Points, seen: &Points, x_m: f64) -> (f64, Option<Doubt>) {
+    let (kind, camera) = (DescriptorKind::RootSift, camera(1_000.0));
+    let (in_map, in_image) = descriptors(kind, 1_000, 1_000, 1);
+    let row = |rows: &[u8], number: usize| rows[number * 128..][..128].to_vec();
+    #[expect(clippy::cast_possible_truncation, reason = "maps are single precision")]
+    let narrow = |[x, y]: [f64; 2]| [x as f32, y as f32];
+    let pixel = |[x, y]: [f64; 2]| camera.project(&Vector3::new(x - x_m, y, 5.0)).unwrap();
+    let seen = Vec::from_iter(seen.iter().filter(|(at, _)| camera.contains(pixel(*at))));
+    let case = Case {
+        keypoints: seen.iter().map(|(at, _)| narrow(pixel(*at))).collect(),
+        seen: seen.iter().flat_map(|(_, number)| row(&in_image, *number)).collect(),
+        positions: mapped.iter().map(|(at, _)| narrow(*at)).map(|[x, y]| [x, y, 0.0]).collect(),
+        mapped: mapped.iter().flat_map(|(_, number)| row(&in_map, *number)).collect(),
+        directions: Vec::new(),
+        ..Case::new(&room(1, 0), 1)
+    };
+    let found = case.run().unwrap();
+    let error_m = (found.anchor_from_camera.translation.x - x_m).abs();
+    (error_m.round(), Trust::of(&case.query(), &case.map(), &found).doubt)
+}
+
+#[test]
+fn one_mapped_tile_of_a_wallpaper_is_not_trusted_where_a_better_faced_copy_is_in_view() {
+    let tile = scatter(200, [2.0, 3.0]);
+    // The neighboring tile is seen better than the hosted one, and wins.
+    let seen = [shifted(&tile, 2.0), tile[..120].to_vec()].concat();
+    assert_eq!(doubt(&tile, &seen, 0.0), (2.0, Some(Doubt::Repeats)));
+    let seen = [tile.clone(), shifted(&tile[..120], 2.0)].concat();
+    assert_eq!(doubt(&tile, &seen, 0.0), (0.0, None));
+}
+
+#[test]
+fn half_a_map_at_the_edge_of_the_image_is_not_trusted() {
+    let tile = scatter(140, [3.0, 3.0]);
+    assert_eq!(doubt(&tile, &shifted(&tile, 3.25), 0.0), (3.0, Some(Doubt::OutOfView)));
+}
+
+#[test]
+fn a_quarter_of_a_panned_map_is_trusted_with_the_anchor_in_view() {
+    let mapped = scatter(400, [24.0, 1.5]);
+    let elsewhere = scatter(1_000, [6.0, 4.6]).split_off(400);
+    assert_eq!(doubt(&mapped, &[mapped.clone(), elsewhere].concat(), 0.5), (0.0, None));
+}
+
+#[test]
+fn straight_edges_are_no_repeats() {
+    // Along each of three edges, every point looks like the others.
+    let edges = (0..600_u32)
+        .map(|at| ([f64::from(at / 3) * 0.025 - 2.5, f64::from(at % 3)], 900 + at as usize % 3));
+    let wall = [scatter(150, [5.0, 4.0]), edges.collect()].concat();
+    assert_eq!(doubt(&wall, &wall, 0.0), (0.0, None));
+}
