@@ -62,6 +62,9 @@ namespace Anchorhold
         /// <summary>Why the last frame that was sent showed no other anchor.</summary>
         public IReadOnlyList<LocalizeMiss> Misses { get; private set; } = Array.Empty<LocalizeMiss>();
 
+        /// <summary>By anchor id: why a pose of the last frame was not trusted, and what the user can do.</summary>
+        public IReadOnlyDictionary<string, string> Warnings { get; private set; } = new Dictionary<string, string>();
+
         /// <summary>Whether <see cref="AddAsync"/> would send a frame with this pose. Ask before acquiring the image.</summary>
         public bool Wants(UnityPose pose)
         {
@@ -115,6 +118,7 @@ namespace Anchorhold
             {
                 (dropped, inFlight) = (inFlight, null);
                 (Anchors, Misses) = (Array.Empty<Resolved>(), Array.Empty<LocalizeMiss>());
+                Warnings = new Dictionary<string, string>();
                 results.Clear();
                 round.Clear();
                 sinceSent.Reset();
@@ -165,8 +169,10 @@ namespace Anchorhold
 
         private void Keep(LocalizeResponse response)
         {
+            var warnings = new Dictionary<string, string>();
             foreach (var found in response.Anchors)
             {
+                if (!found.Trusted && found.Anchor != null) warnings[found.Anchor.Id] = found.Warning;
                 if (found.Inliers > 0) usesNewFields = true;
                 if (!found.Trusted || found.Anchor == null || found.TrackingFromAnchor == null) continue;
                 round[found.Anchor.Id] = found.Anchor;
@@ -176,7 +182,7 @@ namespace Anchorhold
                 if (last.Count > ResultsKept) last.Dequeue();
             }
             Anchors = results.Values.Select(last => last.Aggregate((best, next) => next.Inliers >= best.Inliers ? next : best)).ToList();
-            Misses = response.Misses;
+            (Misses, Warnings) = (response.Misses, warnings);
         }
     }
 }

@@ -75,6 +75,13 @@ static class ResolverTests
                 Equal(1, (await resolver.AddAsync(FrameAt(0))).Count);
             }
         },
+        ["a pose that is not trusted gives its warning"] = async () =>
+        {
+            var untrusted = "{'anchors': [{'anchor': {'id': 'a'}, 'warning': 'it repeats'}]}";
+            var resolver = new Node(() => new() { Content = new StringContent(untrusted) }).Client().CreateResolver(ByPosition);
+            Equal(0, (await resolver.AddAsync(FrameAt(0))).Count);
+            Equal("it repeats", resolver.Warnings["a"]);
+        },
         ["a miss of an unknown kind keeps its message"] = async () =>
         {
             var misses = "{'misses': [{'reason': 'MISS_REASON_NEWER', 'message': 'a'}, {'reason': 99, 'message': 'b'}]}";

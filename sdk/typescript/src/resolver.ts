@@ -34,6 +34,8 @@ const SKIP_IDS_MAX = 256;
 export class Resolver {
   /** Why the last frame that was sent showed no other anchor. */
   misses: LocalizeMiss[] = [];
+  /** By anchor id: why a pose of the last frame was not trusted, and what the user can do. */
+  warnings = new Map<string, string>();
   private readonly results = new Map<string, Resolved[]>();
   private lastSent: { pose: XrPose; time: number } | undefined;
   /** The anchors that this round has found, by id. */
@@ -87,6 +89,7 @@ export class Resolver {
   reset(): void {
     this.inFlight?.abort();
     [this.inFlight, this.lastSent, this.misses] = [undefined, undefined, []];
+    this.warnings = new Map();
     this.results.clear();
     this.round.clear();
   }
@@ -115,7 +118,9 @@ export class Resolver {
 
   private keep({ anchors, misses }: LocalizeResponse): void {
     this.misses = misses;
-    for (const { anchor, trackingFromAnchor, trusted, inliers, inlierKeypoints } of anchors) {
+    this.warnings = new Map();
+    for (const { anchor, trackingFromAnchor, trusted, warning, inliers, inlierKeypoints } of anchors) {
+      if (anchor && !trusted) this.warnings.set(anchor.id, warning);
       this.usesNewFields ||= inliers > 0;
       if (!trusted || !anchor || !trackingFromAnchor) continue;
       const result = { anchor, pose: fromTransform(trackingFromAnchor), inliers: inliers || inlierKeypoints.length };

@@ -161,6 +161,13 @@ test("an anchor that is out of view does not keep the others from being refreshe
   assert.deepEqual(requests.map((it) => it.body.anchors.ids), [["a", "b"], ["b"], ["a", "b"]]);
 });
 
+test("a pose that is not trusted gives its warning", async (t) => {
+  const untrusted = { ...ANCHOR, trusted: false, warning: "it repeats", trackingFromAnchor: ORIGIN, inliers: 9 };
+  const { client } = await scripted(t, [{ anchors: [untrusted], misses: [] }]);
+  const resolver = client.resolver({ position: {} });
+  assert.deepEqual([await resolver.add(frameAt(0)), [...resolver.warnings]], [[], [["a", "it repeats"]]]);
+});
+
 test("a resolver works with nodes of 0.2.0, also amid newer ones", async (t) => {
   t.mock.method(performance, "now", () => 0);
   for (const [script, query, anchors, calls] of [
