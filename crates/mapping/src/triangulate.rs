@@ -120,7 +120,8 @@ fn check_trust(views: &[View], map: &LandmarkMap) -> Option<String> {
     let step = views.len().div_ceil(TRIED_VIEWS_MAX);
     for query in views.iter().skip(step / 2).step_by(step).filter_map(View::query) {
         why = match localize(&query, &map, None, &LocalizeConfig::default(), 0) {
-            Ok(found) => Trust::of(&query, &map, &found).doubt?.to_string(),
+            // A cropped photo is no tracked frame.
+            Ok(found) => Trust::of(&query.tracked(None), &map, &found).doubt?.to_string(),
             Err(rejection) => rejection.to_string(),
         };
     }

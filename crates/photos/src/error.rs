@@ -79,7 +79,7 @@ pub enum Error {
     )]
     FarFromOrigin(f64),
     /// The photos fit the poses far better under another convention. Says which.
-    #[error("the poses do not fit the photos, but they do with {0}: convert the model's poses")]
+    #[error("the poses do not fit the photos, but they do with {0}")]
     WrongConvention(&'static str),
     /// The photos match each other, but not where the poses say.
     #[error(

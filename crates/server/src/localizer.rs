@@ -172,8 +172,6 @@ impl Job {
         if findings.stopped && findings.found.is_empty() {
             return Err(ShardError::TimeUp);
         }
-        response.complete = !findings.stopped;
-        response.truncated = findings.stopped || findings.is_full;
         let to_wire = |(at, found): &(usize, Localization)| {
             let Trust { map_share_in_view, trusted, doubt, .. } =
                 Trust::of(&query, &maps[*at].1.map, found);
@@ -181,7 +179,12 @@ impl Job {
             let found = localization_to_wire(&maps[*at].0, found);
             v1::LocalizedAnchor { map_share_in_view, trusted, warning, ..found }
         };
-        response.anchors = findings.found.iter().map(to_wire).collect();
+        // Judging the first pose in a map takes tens of milliseconds.
+        let in_time =
+            findings.found.iter().enumerate().take_while(|(at, _)| *at == 0 || !should_stop());
+        response.anchors = in_time.map(|(_, found)| to_wire(found)).collect();
+        response.complete = !findings.stopped && response.anchors.len() == findings.found.len();
+        response.truncated = !response.complete || findings.is_full;
         let misses = findings.misses.iter().map(|(at, why)| miss_to_wire(maps[*at].0.id, why));
         response.misses.splice(..0, misses);
         Ok(response)

@@ -37,6 +37,7 @@ mod recovery;
 mod regions;
 mod release;
 mod returning;
+mod revisit;
 mod scenario;
 mod split;
 mod upgrade;

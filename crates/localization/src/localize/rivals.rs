@@ -42,9 +42,10 @@ pub(super) fn best_of_other_matches(
     let Some(pose) = ransac::search(&rest, effort, random)?.best else { return Ok(fit) };
     let rival = refine::polish(&rest, pose);
     let rival_support = verify::support(&rest, &rival);
-    if rival_support < doubting(support).max(verify::beyond_chance(&rest, &rival))
-        || !problem.agrees_with_gravity(&rival.pose)
-    {
+    // A far stronger rival against gravity takes the place of the fit, and is refused for that.
+    let is_ruled_out = !problem.agrees_with_gravity(&rival.pose)
+        && rival_support < verify::CONTRARY_FACTOR * support;
+    if is_ruled_out || rival_support < doubting(support).max(verify::beyond_chance(&rest, &rival)) {
         return Ok(fit);
     }
     if support < doubting(rival_support) {

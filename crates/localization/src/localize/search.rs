@@ -109,8 +109,10 @@ impl<'a> Search<'a> {
                     break;
                 }
                 Err(miss) => {
+                    // A map whose pose was refused is in view, and says nothing against the next.
+                    let is_in_view = config.inliers_min <= miss.rejection.inliers();
+                    misses_in_a_row += usize::from(findings.found.is_empty() || !is_in_view);
                     findings.misses.push((at, miss));
-                    misses_in_a_row += 1;
                 }
             }
         }

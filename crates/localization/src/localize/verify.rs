@@ -14,7 +14,7 @@ use crate::prepared_map::PreparedMap;
 /// Poses that chance alone may give in one search, at most.
 const FALSE_ALARMS_MAX: f64 = 1e-3;
 /// A pose that contradicts gravity outweighs one that does not with this many times its inliers.
-const CONTRARY_FACTOR: usize = 3;
+pub(super) const CONTRARY_FACTOR: usize = 3;
 /// Inliers around which the density of keypoints is measured, at most.
 const DENSITY_SAMPLE_MAX: usize = 32;
 /// The density is measured within this many thresholds.

@@ -27,7 +27,7 @@ pub struct LocalizeSpec {
     /// How to read.
     pub read: ReadSpec,
     /// Anchors that are no candidates.
-    pub skipped: BTreeSet<AnchorId>,
+    pub skipped: Vec<AnchorId>,
     /// Whether results leave out their lists of inliers.
     pub omit_inliers: bool,
 }

@@ -60,6 +60,8 @@ async fn localize(
         let field = |item| format!("anchors.ids[{item}]");
         replaced = Replaced::within(account, &mut anchors.ids, field)?;
     }
+    let field = |item| format!("skip_ids[{item}]");
+    let mut skipped_names = Replaced::within(account, &mut request.skip_ids, field)?;
     let mut spec = localize_from_wire(request)?;
     spec.filter.scope = call.caller.scope();
     match &spec.prior {
@@ -75,11 +77,12 @@ async fn localize(
         ids.sort_unstable();
         ids.dedup();
     }
+    skipped_names.resolve(&call, &mut spec.skipped, &spec.read).await?;
     let localization = Localization {
         core: &call.core,
         account,
         filter: spec.filter,
-        skipped: spec.skipped,
+        skipped: spec.skipped.into_iter().collect(),
         read: &spec.read,
         deadline: &call.deadline,
     };
@@ -88,6 +91,7 @@ async fn localize(
         Err(fault) => (localization.refuse(&spec.prior, &fault), Contributions::default()),
     };
     contributions.merge(&replaced.seen);
+    contributions.merge(&skipped_names.seen);
     response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
     for found in &mut response.anchors {
         if spec.omit_inliers {

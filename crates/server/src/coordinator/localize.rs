@@ -196,14 +196,18 @@ impl Localization<'_> {
             return;
         }
         let untried = gathered.untried(ids);
-        if has_time && !untried.is_empty() {
+        if untried.is_empty() {
+            return;
+        }
+        if has_time {
             let options = SearchOptions { is_thorough: true }.encode_to_vec();
             let observation = Arc::from([observation, &options[..]].concat());
             self.ask_shards(&untried, &observation, gathered).await;
-            // The first search has answered, so a busy shard does not fail the call.
-            gathered.response.truncated |= !gathered.failures.is_empty();
-            gathered.failures.retain(|failure| failure.reason == Reason::SessionLost);
         }
+        // The first search has answered, so a busy shard does not fail the call.
+        gathered.is_partial |= !gathered.failures.is_empty();
+        gathered.response.truncated |= !has_time || gathered.is_partial;
+        gathered.failures.retain(|failure| failure.reason == Reason::SessionLost);
     }
 
     /// The filter of candidates.

@@ -213,7 +213,71 @@ const BAD_FRAMES: &[(Spoil, Reason, &str)] = &[
         Reason::PosesInconsistent,
         "inverted",
     ),
+    (
+        |all| all.iter_mut().for_each(hold_upright),
+        Reason::PosesInconsistent,
+        "screen's orientation",
+    ),
+    (|all| all.iter_mut().for_each(keep_large_intrinsics), Reason::FieldInvalid, "principal point"),
+    (|all| all.iter_mut().for_each(lose_tracking), Reason::PosesInconsistent, "does not track yet"),
 ];
+
+/// The pose and gravity of a screen in portrait mode.
+fn hold_upright(frame: &mut v1::Observation) {
+    let turn = Isometry3::rotation(Vector3::z() * std::f64::consts::FRAC_PI_2);
+    *pose(frame) = transform_to_wire(&(transform_from_wire(*pose(frame)) * turn));
+    frame.gravity = frame.gravity.map(|v1::Vector3 { x, y, z }| v1::Vector3 { x: y, y: -x, z });
+}
+
+fn keep_large_intrinsics(frame: &mut v1::Observation) {
+    frame.camera.get_or_insert_default().params.iter_mut().for_each(|param| *param *= 1.5);
+}
+
+fn lose_tracking(frame: &mut v1::Observation) {
+    let orientation = Some(v1::Quaternion { x: 1.0, ..Default::default() });
+    *pose(frame) = v1::RigidTransform { position: None, orientation };
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frame_with_a_mistake_gives_no_pose_and_its_miss_names_the_mistake() {
+    let (mut cluster, key) = start().await;
+    let device = Device(&cluster, &key);
+    let ((id, _), good) = (device.host().await, frames(&session(-7.0), &[5.0]).remove(0));
+    assert!(device.resolve(good.clone(), &id).await.unwrap().anchors[0].trusted);
+    for (spoil, reason, words) in [
+        (hold_upright as fn(&mut _), v1::MissReason::Inconsistent, "screen's orientation"),
+        (keep_large_intrinsics, v1::MissReason::InvalidFrame, "another resolution"),
+        (lose_tracking, v1::MissReason::InvalidFrame, "does not track yet"),
+    ] {
+        let mut frame = good.clone();
+        spoil(&mut frame);
+        let response = device.resolve(frame, &id).await.unwrap();
+        let ([], [miss]) = (&response.anchors[..], &response.misses[..]) else {
+            panic!("{response:?}")
+        };
+        assert!(
+            miss.anchor_id == id && miss.reason() == reason && miss.message.contains(words),
+            "{miss:?}"
+        );
+    }
+
+    let warnings = async |spoil: Spoil| {
+        let mut request = pixel_request();
+        spoil(&mut request.frames);
+        device.build(request).await.unwrap().summary.unwrap().warnings.concat()
+    };
+    assert_eq!(warnings(|_| ()).await, "");
+    assert!(
+        warnings(|all| lose_tracking(&mut all[0])).await.contains("1 of 3 frames cannot be used")
+    );
+    let in_centimeters: Spoil = |all| {
+        for at in all.iter_mut().filter_map(|frame| pose(frame).position.as_mut()) {
+            *at = v1::Vector3 { x: 100.0 * at.x, y: 100.0 * at.y, z: 100.0 * at.z };
+        }
+    };
+    assert!(warnings(in_centimeters).await.contains("not in meters"));
+    cluster.stop_all().await;
+}
 
 /// Changes one part of a frame, often to a value that is extreme but valid.
 fn mutate(frame: &mut v1::Observation, random: &mut StdRng) {

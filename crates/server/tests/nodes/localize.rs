@@ -27,17 +27,17 @@ pub(crate) fn request(scene: &Scene, prior: Prior) -> v1::LocalizeRequest {
     v1::LocalizeRequest { observation, prior: Some(prior), ..Default::default() }
 }
 
-fn named(ids: &[&String]) -> Prior {
+pub(crate) fn named(ids: &[&String]) -> Prior {
     Prior::Anchors(v1::AnchorIds { ids: ids.iter().copied().cloned().collect() })
 }
 
-struct Account {
-    cluster: Cluster,
+pub(crate) struct Account {
+    pub(crate) cluster: Cluster,
     key: String,
 }
 
 impl Account {
-    async fn start(nodes: usize, shards: u32, queue_max: usize) -> Self {
+    pub(crate) async fn start(nodes: usize, shards: u32, queue_max: usize) -> Self {
         let cluster = Cluster::start_with(nodes, move |config: &mut NodeConfig| {
             config.limits.deadline_ms_default = 60_000;
             config.limits.localize_threads = 1;
@@ -50,7 +50,7 @@ impl Account {
         Self { cluster, key }
     }
 
-    async fn create(&self, latitude_deg: f64, map: Option<v1::FeatureMap>) -> String {
+    pub(crate) async fn create(&self, latitude_deg: f64, map: Option<v1::FeatureMap>) -> String {
         let request = v1::CreateAnchorRequest::from(geo(latitude_deg, 8.5, 400.0));
         let created = self.cluster.anchors(0, &self.key).create_anchor(request).await.unwrap();
         let id = created.into_inner().anchor.unwrap().id;
@@ -69,7 +69,7 @@ impl Account {
         self.cluster.anchors(0, &self.key).set_feature_map(request).await.map(drop)
     }
 
-    async fn localize(
+    pub(crate) async fn localize(
         &self,
         node: usize,
         request: v1::LocalizeRequest,
@@ -79,7 +79,7 @@ impl Account {
     }
 }
 
-fn found(response: &v1::LocalizeResponse) -> Vec<&str> {
+pub(crate) fn found(response: &v1::LocalizeResponse) -> Vec<&str> {
     response.anchors.iter().map(|one| one.anchor.as_ref().unwrap().id.as_str()).collect()
 }
 
@@ -105,6 +105,9 @@ async fn a_photo_is_found_in_its_own_map_and_misses_say_why() {
         account.localize(1, request(&scenes[12], named(&[&door, &nobody]))).await.unwrap();
     assert_eq!(response.anchors[0].anchor.as_ref().unwrap().alias, "door");
     assert_eq!(response.misses[0].anchor_id, nobody);
+    let skip_ids = vec![door.clone()];
+    let skipping = v1::LocalizeRequest { skip_ids, ..request(&scenes[12], named(&[&door, &bare])) };
+    assert_eq!(account.localize(1, skipping).await.unwrap().candidates, 1);
     let near = |latitude_deg| Prior::Position(v1::PositionPrior::on_earth(latitude_deg, 8.5, 20.0));
 
     for node in 0..4 {
@@ -160,7 +163,7 @@ async fn among_many_maps_the_answer_is_the_same_whatever_is_cached_and_whichever
     let cluster = Cluster::start_with(3, |config: &mut NodeConfig| {
         config.limits.deadline_ms_default = 60_000;
         // All samples, and a third of the maps.
-        config.limits.map_cache_bytes_max = 1_200_000;
+        config.limits.map_cache_bytes_max = 1_900_000;
     })
     .await;
     let key = cluster.account("one", 1).await;

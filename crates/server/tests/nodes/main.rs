@@ -22,6 +22,7 @@ mod layouts;
 mod anchors;
 mod localize;
 mod locate;
+mod many_anchors;
 mod masks;
 mod merging;
 mod multiplex;

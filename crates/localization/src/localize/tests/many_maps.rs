@@ -111,3 +111,20 @@ fn a_thorough_search_finds_maps_of_which_too_little_matches_for_a_quick_one() {
     };
     assert_eq!([Depth::Quick, Depth::Thorough].map(found), [vec![], vec![255]]);
 }
+
+#[test]
+fn maps_in_view_whose_poses_are_refused_do_not_end_the_search() {
+    let case = Case::new(&room(60, 0), 1);
+    let (maps, query) =
+        ([case.map()], Case { gravity: Some((Vector3::y(), Vector3::y())), ..case });
+    let down = query.truth.rotation * Vector3::y();
+    // Equal maps keep their order. Only the first and the last agree with the photo's gravity.
+    let candidate = |at: usize| {
+        let gravity = Gravity::new(if at.is_multiple_of(11) { down } else { -down }.into()).ok();
+        (Candidate { map: &maps[0], gravity }, Votes::default())
+    };
+    let (query, config) = (query.query(), LocalizeConfig::default());
+    let search = Search::new(&query, &config, Depth::Quick, 0, &|| false);
+    let findings = search.run(&Vec::from_iter((0..12).map(candidate)));
+    assert!(matches!(findings.found[..], [(0, _), (11, _)]));
+}

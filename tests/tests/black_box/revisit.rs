@@ -1,0 +1,120 @@
+//! Hosts anchors from a few real photos, and resolves them in other light and from other sides.
+
+use std::path::{Path, PathBuf};
+
+use anchorhold_client::{Axes, Client, v1};
+use anchorhold_photos::Photo;
+use anchorhold_proto::convert::{transform_from_wire, transform_to_wire, vector_to_wire};
+use anchorhold_tests::cluster::shared;
+use anchorhold_tests::skip::skip;
+use nalgebra::{Isometry3, Matrix3, Rotation3, Vector3};
+use serde_json::Value;
+
+use crate::hosting::connect;
+
+/// Names the folder that holds `roads`, `office` and `buddha`, each with a `visits.json`.
+const REVISIT_VARIABLE: &str = "ANCHORHOLD_REVISIT";
+/// Each scene, the direction in which things fall there, and the anchor that the short tier tries.
+const SCENES: [(&str, Option<[f64; 3]>, &str); 3] = [
+    ("roads", Some([0.0, 1.0, 0.0]), "2701"),
+    ("office", Some([0.0, 0.0, -1.0]), "from 8"),
+    ("buddha", None, ""),
+];
+
+struct Scene {
+    folder: PathBuf,
+    visits: Value,
+    down: Option<[f64; 3]>,
+}
+
+impl Scene {
+    fn read(folder: &Path, down: Option<[f64; 3]>) -> Self {
+        let visits = std::fs::read(folder.join("visits.json")).unwrap();
+        Self { folder: folder.to_owned(), visits: serde_json::from_slice(&visits).unwrap(), down }
+    }
+
+    fn pose(&self, name: &Value) -> Isometry3<f64> {
+        let rows = &self.visits["frames"][name.as_str().unwrap()]["world_from_camera"];
+        let at = |row: usize, column: usize| rows[row][column].as_f64().unwrap();
+        let rotation = Rotation3::from_matrix_unchecked(Matrix3::from_fn(at));
+        Isometry3::from_parts(Vector3::from_fn(|row, _| at(row, 3)).into(), rotation.into())
+    }
+
+    fn frame(&self, name: &Value) -> v1::Observation {
+        let (pose, name) = (self.pose(name), name.as_str().unwrap());
+        let camera = &self.visits["frames"][name]["camera"];
+        let photo = Photo::open(&self.folder.join(name)).unwrap();
+        v1::Observation {
+            camera: Some(v1::Camera {
+                model: camera["model"].as_str().unwrap().to_owned(),
+                width: photo.width(),
+                height: photo.height(),
+                params: serde_json::from_value(camera["params"].clone()).unwrap(),
+                focal_length_sigma: 0.0,
+            }),
+            gravity: self.down.map(|down| vector_to_wire(&(pose.inverse() * Vector3::from(down)))),
+            tracking_from_camera: Some(transform_to_wire(&pose)),
+            pixels: photo.grey().into(),
+            ..Default::default()
+        }
+    }
+
+    /// The frames that show the anchor, and those of them that are right and trusted.
+    async fn revisit(&self, client: &Client, anchor: &Value) -> [usize; 2] {
+        let position: [f64; 3] = serde_json::from_value(anchor["position"].clone()).unwrap();
+        let truth = Isometry3::from(position);
+        let frames = anchor["host"].as_array().unwrap().iter().map(|it| self.frame(it)).collect();
+        let record =
+            v1::Anchor { pose: Some(v1::Pose::in_space(1, [0.0; 3])), ..Default::default() };
+        let hosted = client.host(frames, Axes::OpenCv, transform_to_wire(&truth), record).await;
+        let hosted = hosted.unwrap();
+        assert_eq!(hosted.summary.warnings, [""; 0]);
+        let prior =
+            v1::localize_request::Prior::Anchors(v1::AnchorIds { ids: vec![hosted.anchor.id] });
+        let mut counts = [0, 0];
+        for (group, names) in anchor["queries"].as_object().unwrap() {
+            let (names, mut right) = (names.as_array().unwrap(), 0);
+            for name in names {
+                let (observation, prior) = (Some(self.frame(name)), Some(prior.clone()));
+                let request = v1::LocalizeRequest { observation, prior, ..Default::default() };
+                let found = client.localize(request).await.unwrap().anchors;
+                let Some(found) = found.first().filter(|found| found.trusted) else { continue };
+                let error =
+                    truth.inv_mul(&transform_from_wire(found.tracking_from_anchor.unwrap()));
+                let distance_m = truth.inv_mul(&self.pose(name)).translation.vector.norm();
+                let share = error.translation.vector.norm() / distance_m;
+                let angle_deg = error.rotation.angle().to_degrees();
+                let is_elsewhere = group == "away" && self.folder.ends_with("roads");
+                assert!(share <= 0.2 && angle_deg <= 20.0 && !is_elsewhere, "{name} is wrong");
+                right += usize::from(share <= 0.05 && angle_deg <= 5.0);
+            }
+            println!("{}, {group}: {right} of {}", anchor["name"], names.len());
+            if group != "away" {
+                counts = [counts[0] + names.len(), counts[1] + right];
+            }
+        }
+        counts
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn most_revisits_are_right_and_no_wrong_pose_is_trusted() {
+    let Some(folder) = std::env::var_os(REVISIT_VARIABLE).map(PathBuf::from) else {
+        return skip(&format!("no photos of revisits: {REVISIT_VARIABLE} is not set"));
+    };
+    let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
+    let cluster = shared().await;
+    let client = connect(&cluster).await;
+    let (mut shown, mut right) = (0, 0);
+    for (name, down, short) in SCENES {
+        let scene = Scene::read(&folder.join(name), down);
+        for anchor in scene.visits["anchors"].as_array().unwrap() {
+            if is_long || anchor["name"] == short {
+                let counts = scene.revisit(&client, anchor).await;
+                (shown, right) = (shown + counts[0], right + counts[1]);
+            }
+        }
+    }
+    println!("{right} of {shown} frames that show the anchor are right and trusted");
+    assert!(0 < shown && 60 * shown <= 100 * right);
+}
