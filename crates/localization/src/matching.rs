@@ -118,11 +118,6 @@ impl DescriptorIndex {
         Some(matches)
     }
 
-    /// For each probe, the indexes of its two nearest targets. Empty if there are fewer than two.
-    pub(crate) fn neighbors(&self, probes: &Descriptors) -> impl Iterator<Item = [usize; 2]> {
-        self.nearest_two(probes, &|| false).into_iter().flatten().map(NearestTwo::indexes)
-    }
-
     /// Each probe's nearest target, if its ratio is below `ratio_max`.
     fn nearest(
         &self,

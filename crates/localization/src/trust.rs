@@ -15,13 +15,17 @@ use crate::pose::median;
 use crate::random::scattered;
 use crate::{Camera, Localization, PreparedMap, Query, check_tracked_frame};
 
-/// If the anchor is outside the image, the image must hold this share of the map, with this many
-/// inliers or with the map's middle in this share of its width and height. Or the map is larger than
-/// one view, and covers this share of the keypoints.
-const MAP_SHARE_MIN: f64 = 0.4;
-const STRONG_INLIERS: usize = 150;
+/// The anchor is in view within this share of the image's width and height. Poses that are one repeat
+/// off often put it at the very edge.
+const IN_VIEW_SHARE: f64 = 0.85;
+/// Otherwise the image must hold most of the map; or much of it, with its middle in this share of the
+/// image.
+const MOST_MAP_SHARE: f64 = 0.7;
+const MUCH_MAP_SHARE: f64 = 0.4;
 const CENTER_SHARE: f64 = 0.5;
+/// Or the map covers this share of the keypoints, and is larger than one view or has this many inliers.
 const KEYPOINT_SHARE_MIN: f64 = 0.75;
+const STRONG_INLIERS: usize = 150;
 /// Coverage is counted in a grid of this many cells a side.
 const GRID_CELLS: u32 = 8;
 /// Landmarks with which shifted poses are compared.
@@ -30,6 +34,11 @@ const SAMPLE_MAX: usize = 1_024;
 const RADIUS_SHARE: f64 = 0.01;
 /// A shifted pose is a rival if it recognizes this share of what the pose does, beyond chance.
 const RIVAL_SUPPORT_MIN: f64 = 0.35;
+/// Beyond this share of the anchor's distance a repeat is seen from another angle, so less is asked.
+const FAR_SHIFT_SHARE: f64 = 0.25;
+const FAR_RIVAL_SUPPORT_MIN: f64 = 0.1;
+/// A rival must exceed chance by this many standard deviations of the two counts.
+const CHANCE_SIGMAS: f64 = 2.0;
 /// Chance is measured at these multiples of a shift. They miss the repeats of a pattern, but along
 /// straight edges every shift recognizes as much.
 const CONTROL_SHIFTS: [f64; 2] = [0.62, 1.38];
@@ -59,10 +68,10 @@ pub struct Trust {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Doubt {
-    /// The pose puts the anchor outside the image.
+    /// The pose puts the anchor outside the image, or at its edge.
     #[error(
-        "the anchor is outside the image, and on a repeating pattern the pose could be one repeat \
-         off: point the camera at the anchor"
+        "the anchor is outside the image or at its edge, and on a repeating pattern the pose could be \
+         one repeat off: point the camera at the anchor"
     )]
     OutOfView,
     /// A pose one repeat away fits the image too.
@@ -87,12 +96,12 @@ impl Trust {
         let map_share_in_view = in_view.len() as f64 / map.len() as f64;
         let sample: Vec<usize> = scattered(map.len()).take(SAMPLE_MAX).collect();
         let (middle, target) = middle_and_target(map, &sample);
-        let is_in_view = sight.pixel(pose, target).is_some()
-            || if MAP_SHARE_MIN <= map_share_in_view {
-                STRONG_INLIERS <= found.inliers.len() || sight.is_central(pose, middle)
-            } else {
-                KEYPOINT_SHARE_MIN <= sight.coverage(&in_view)
-            };
+        let is_much = MUCH_MAP_SHARE <= map_share_in_view;
+        let is_in_view = sight.is_within(pose, target, IN_VIEW_SHARE)
+            || MOST_MAP_SHARE <= map_share_in_view
+            || is_much && sight.is_within(pose, middle, CENTER_SHARE)
+            || (!is_much || STRONG_INLIERS <= found.inliers.len())
+                && KEYPOINT_SHARE_MIN <= sight.coverage(&in_view);
         let doubt = if check_tracked_frame(query).is_err() {
             Some(Doubt::Frame)
         } else if is_in_view {
@@ -139,8 +148,9 @@ impl Sight<'_> {
         self.camera.contains(pixel).then_some(pixel)
     }
 
-    fn is_central(&self, pose: &Isometry3<f64>, point: Vector3<f64>) -> bool {
-        let fits = |at: f64, side: u32| (2.0 * at / f64::from(side) - 1.0).abs() < CENTER_SHARE;
+    /// Whether a point of the map is in this share of the image's width and height, around its center.
+    fn is_within(&self, pose: &Isometry3<f64>, point: Vector3<f64>, share: f64) -> bool {
+        let fits = |at: f64, side: u32| (2.0 * at / f64::from(side) - 1.0).abs() < share;
         let (width, height) = (self.camera.width(), self.camera.height());
         self.pixel(pose, point).is_some_and(|[x, y]| fits(x, width) && fits(y, height))
     }
@@ -177,10 +187,13 @@ impl Sight<'_> {
         };
         let is_weak = found.inliers.len() < WEAK_INLIERS;
         let beaten_deg = facing_deg(pose) + facing_deg(pose).max(FACING_MARGIN_DEG);
-        let mut shifts =
-            image_repeats::find(self.query, self.map, self.camera, found, self.radius_px());
-        shifts.extend(self.map.repeats().iter().flat_map(|shift| [*shift, -shift]));
-        shifts.retain(|shift| is_weak || facing_deg(&shifted(*shift)) <= beaten_deg);
+        let Self { query, map, camera } = *self;
+        let mut shifts = image_repeats::find(query, map, camera, found, sample, self.radius_px());
+        shifts.extend(map.repeats());
+        // A pattern that repeats to one side is taken to repeat to the other, where it may be too far
+        // or too oblique to be recognized.
+        let is_faced = |shift: Vector3<f64>| facing_deg(&shifted(shift)) <= beaten_deg;
+        shifts.retain(|shift| is_weak || is_faced(*shift) || is_faced(-shift));
         if shifts.is_empty() {
             return true;
         }
@@ -191,14 +204,24 @@ impl Sight<'_> {
             in_view.iter().filter(|seen| self.is_recognized(seen, &by_x)).count() as f64
         };
         let own = support(Vector3::zeros());
-        let share_min = if is_weak { WEAK_RIVAL_SUPPORT_MIN } else { RIVAL_SUPPORT_MIN };
+        let distance_m = (pose.translation.vector - target).norm();
         let is_rival = |shift: Vector3<f64>| {
+            let share_min = if FAR_SHIFT_SHARE * distance_m < shift.norm() {
+                FAR_RIVAL_SUPPORT_MIN
+            } else if is_weak {
+                WEAK_RIVAL_SUPPORT_MIN
+            } else {
+                RIVAL_SUPPORT_MIN
+            };
             let rival = support(shift);
             // Chance is taken to explain at most half of the pose's own support.
-            let exceeds = |chance: f64| share_min * (own - chance).max(own / 2.0) <= rival - chance;
+            let exceeds = |chance: f64| {
+                let noise = CHANCE_SIGMAS * (rival + chance).sqrt();
+                (share_min * (own - chance).max(own / 2.0)).max(noise) <= rival - chance
+            };
             exceeds(0.0) && CONTROL_SHIFTS.iter().all(|times| exceeds(support(shift * *times)))
         };
-        !shifts.into_iter().any(is_rival)
+        !shifts.into_iter().any(|shift| is_rival(shift) || is_rival(-shift))
     }
 
     /// `by_x` holds the keypoints with their indexes, from left to right.

@@ -1,15 +1,18 @@
 //! Finds the shifts by which the image repeats what a pose has recognized.
 //!
 //! A map that was hosted from close by holds one tile of a wallpaper, so it has no repeats of its
-//! own. But its inliers appear a second time in the image, all moved by one shift in the scene.
+//! own. But its landmarks appear a second time among the keypoints that are no inliers, all moved by
+//! one shift in the scene.
 
 use nalgebra::{Matrix3, Vector3};
 
-use crate::pose::squared_gap;
+use crate::matching::{DescriptorIndex, Match};
 use crate::random::Random;
 use crate::{Camera, Localization, PreparedMap, Query};
 
-const SAMPLE_MAX: usize = 192;
+const RATIO_MAX: f32 = 0.9;
+/// The surest matches vote.
+const VOTES_MAX: usize = 128;
 /// Pairs of votes from which a shift is computed.
 const ROUNDS: usize = 256;
 const VOTES_MIN: usize = 5;
@@ -22,15 +25,17 @@ struct Vote {
     ray: Vector3<f64>,
 }
 
-/// The shifts of the map with the most votes, in meters. Votes agree within `radius_px`.
+/// The shifts of the map with the most votes, in meters. The landmarks of `sample` vote, and agree
+/// within `radius_px`.
 pub(super) fn find(
     query: &Query,
     map: &PreparedMap,
     camera: &Camera,
     found: &Localization,
+    sample: &[usize],
     radius_px: f64,
 ) -> Vec<Vector3<f64>> {
-    let mut votes = votes(query, map, camera, found, radius_px);
+    let mut votes = votes(query, map, camera, found, sample, radius_px);
     let cosine_min = (radius_px / camera.focal_length_px()).cos();
     let agrees = |vote: &Vote, shift: &Vector3<f64>| {
         let to = vote.landmark + shift;
@@ -53,21 +58,24 @@ fn votes(
     map: &PreparedMap,
     camera: &Camera,
     found: &Localization,
+    sample: &[usize],
     radius_px: f64,
 ) -> Vec<Vote> {
-    let (pose, mapped) = (&found.anchor_from_camera, map.index().targets());
-    let sample = || found.inliers.iter().step_by(found.inliers.len().div_ceil(SAMPLE_MAX).max(1));
-    let pixel = |keypoint: usize| query.features().keypoints()[keypoint].map(f64::from);
-    let rows = mapped.select(sample().map(|(_, landmark)| *landmark));
-    let vote = |(&(inlier, landmark), nearest): (&(usize, usize), [usize; 2])| {
-        let is_copy = |other: &usize| {
-            (2.0 * radius_px).powi(2) < squared_gap(pixel(*other), pixel(inlier))
-                && query.descriptors().unlikeness(*other, mapped, landmark) < 1.0
-        };
-        let ray = pose * camera.unproject(pixel(nearest.into_iter().find(is_copy)?))?;
-        Some(Vote { landmark: map.position(landmark) - pose.translation.vector, ray })
+    let (pose, keypoints) = (&found.anchor_from_camera, query.features().keypoints());
+    let mut is_inlier = vec![false; keypoints.len()];
+    found.inliers.iter().for_each(|(keypoint, _)| is_inlier[*keypoint] = true);
+    let others = Vec::from_iter((0..keypoints.len()).filter(|keypoint| !is_inlier[*keypoint]));
+    let index = DescriptorIndex::of(query.descriptors().select(others.iter().copied()));
+    let rows = map.index().targets().select(sample.iter().copied());
+    // Here the landmarks are the probes.
+    let matches = index.matches_until(&rows, RATIO_MAX, &|| false).unwrap_or_default();
+    let cosine_max = (2.0 * radius_px / camera.focal_length_px()).cos();
+    let vote = |m: Match| {
+        let ray = pose * camera.unproject(keypoints[others[m.target]].map(f64::from))?;
+        let landmark = map.position(sample[m.keypoint]) - pose.translation.vector;
+        (landmark.dot(&ray) < cosine_max * landmark.norm()).then_some(Vote { landmark, ray })
     };
-    sample().zip(query.index().neighbors(&rows)).filter_map(vote).collect()
+    matches.into_iter().filter_map(vote).take(VOTES_MAX).collect()
 }
 
 /// The shift that brings the landmarks nearest to their rays.

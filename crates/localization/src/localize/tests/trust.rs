@@ -45,14 +45,21 @@ fn one_mapped_tile_of_a_wallpaper_is_not_trusted_where_a_better_faced_copy_is_in
     // The neighboring tile is seen better than the hosted one, and wins.
     let seen = [shifted(&tile, 2.0), tile[..120].to_vec()].concat();
     assert_eq!(doubt(&tile, &seen, 0.0), (2.0, Some(Doubt::Repeats)));
+    // From far aside, little of the hosted tile is recognized.
+    let seen = [shifted(&tile, 2.0), tile[..30].to_vec()].concat();
+    assert_eq!(doubt(&tile, &seen, 0.0), (2.0, Some(Doubt::Repeats)));
     let seen = [tile.clone(), shifted(&tile[..120], 2.0)].concat();
     assert_eq!(doubt(&tile, &seen, 0.0), (0.0, None));
 }
 
 #[test]
 fn half_a_map_at_the_edge_of_the_image_is_not_trusted() {
-    let tile = scatter(140, [3.0, 3.0]);
-    assert_eq!(doubt(&tile, &shifted(&tile, 3.25), 0.0), (3.0, Some(Doubt::OutOfView)));
+    let tile = scatter(400, [3.0, 3.0]);
+    let elsewhere = scatter(1_000, [6.0, 4.6]).split_off(400);
+    for by_m in [3.0, 3.25] {
+        let seen = [shifted(&tile, by_m), elsewhere.clone()].concat();
+        assert_eq!(doubt(&tile, &seen, 0.0), (3.0, Some(Doubt::OutOfView)));
+    }
 }
 
 #[test]
