@@ -6,7 +6,7 @@ usage: record.py BINARY PROTO_DIR OUT_DIR
 BINARY and PROTO_DIR are the release's; `buf` must be on the PATH. Writes into OUT_DIR:
 
   data.tar.gz       data directories of two paired regions, the account's keys, its export, a
-                    backup, and a rendered photo that its landmark map localizes
+                    continuous backup, and a rendered photo that its landmark map localizes
   descriptor.binpb  the protos, for `buf breaking`
   commands.txt      every command with its flags
   config.toml       every setting with its default
@@ -32,6 +32,7 @@ NODES = ["a0", "b1", "c1", "a1", *SOUTH]
 KEPT = ["a1", "b1", "c1", *SOUTH]
 OTHER_FILES = ["api.key", "reader.key", "anchors.ndjson", "maps", "backups", "query.png"]
 ADMIN_KEY = "aha_" + "0" * 64
+RADIO_TAG = "radio:wifi:a4:2b:b0:11:22:33"
 WAIT_SECONDS_MAX = 120
 
 
@@ -90,15 +91,18 @@ class Cluster:
         process.send_signal(how)
         process.wait()
 
-    def run(self, *arguments: str) -> str:
+    def environment(self) -> dict[str, str]:
         environment = {
             "ANCHORHOLD_ENDPOINTS": ",".join(self.clients[name] for name in self.processes),
             "ANCHORHOLD_ADMIN_KEY": ADMIN_KEY,
         }
         if self.api_key:
             environment["ANCHORHOLD_API_KEY"] = self.api_key
+        return environment
+
+    def run(self, *arguments: str) -> str:
         command = [self.binary, *arguments, "-o", "json"]
-        return subprocess.check_output(command, cwd=self.root, env=environment, text=True)
+        return subprocess.check_output(command, cwd=self.root, env=self.environment(), text=True)
 
     def json(self, *arguments: str) -> Any:
         return json.loads(self.run(*arguments))
@@ -115,6 +119,8 @@ def write_anchors(cluster: Cluster, rng: random.Random, count: int) -> None:
         fields = [f"--property=name=Tür {number}", f"--tag=t{number % 3}", "--creator=phone"]
         if number % 4 == 0:
             fields.append(f"--alias=door/{rng.getrandbits(32):08x}")
+        if number % 6 == 0:
+            fields.append(f"--tag={RADIO_TAG}")
         if number % 2:
             fields += ["--quality=0.75", "--horizontal-accuracy=1.5", "--vertical-accuracy=3"]
             fields += ["--orientation=[0,0.6,0,0.8]", "--expire-time=2120-01-01T00:00:00Z"]
@@ -138,6 +144,19 @@ def write_landmark_map(cluster: Cluster) -> None:
     (cluster.root / "demo/scene/queries/query-1.png").rename(cluster.root / "query.png")
 
 
+def follow_until_increment(cluster: Cluster) -> None:
+    """Adds what was written since the full backup to it."""
+    command = [cluster.binary, "backup", "follow", "backups", "--interval=1s"]
+    with subprocess.Popen(command, cwd=cluster.root, env=cluster.environment()) as follow:
+        try:
+            wait_for(
+                "an increment",
+                lambda: cluster.json("backup", "verify", "backups")["increments"] > 0,
+            )
+        finally:
+            follow.terminate()
+
+
 def record_data(cluster: Cluster) -> None:
     rng = random.Random(1)
     demo = [cluster.binary, "demo", "--once", "--data-dir=demo"]
@@ -157,12 +176,14 @@ def record_data(cluster: Cluster) -> None:
     cluster.run("region", "pair", "local", "south", "--wait")
     reader = cluster.json("account", "key", "create", "app", "--name=kiosk", "--role=reader")
     (cluster.root / "reader.key").write_text(reader["api_key"])
+    cluster.run("account", "quota", "set", "app", "--anchors=5000")
     write_landmark_map(cluster)
     write_anchors(cluster, rng, 150)
+    cluster.run("backup", "create", "backups")
     cluster.stop("c1", signal.SIGKILL)
     write_anchors(cluster, rng, 15)
     cluster.run("export", "anchors.ndjson", "--feature-maps=maps")
-    cluster.run("backup", "create", "backups")
+    follow_until_increment(cluster)
     for name in list(cluster.processes):
         cluster.stop(name, signal.SIGTERM)
 
@@ -170,7 +191,7 @@ def record_data(cluster: Cluster) -> None:
 def commands(binary: str, path: list[str]) -> list[str]:
     """One line per command: its words, then its long flags."""
     text = subprocess.check_output([binary, *path, "-h"], text=True)
-    flags = re.findall(r"^ {2,6}(?:-\w, )?(--[a-z0-9-]+)", text, re.MULTILINE)
+    flags = re.findall(r"^ {2,6}(?:-\w, )?(--[a-z0-9-]+)\s", text, re.MULTILINE)
     lines = [" ".join([*path, *sorted(set(flags))])]
     listed = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
     for name in re.findall(r"^  ([a-z][a-z-]*)", listed, re.MULTILINE):

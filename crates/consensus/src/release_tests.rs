@@ -1,4 +1,5 @@
-//! The peer messages of release 0.1.0 (`5c42b09`), which this build exchanges during an upgrade.
+//! The peer messages of releases 0.1.0 (`5c42b09`) and 0.2.0 (`30087d7`), which this build exchanges
+//! during an upgrade.
 
 #[path = "../../../tests/releases/peer_messages.rs"]
 mod peer_messages;
@@ -10,7 +11,8 @@ use serde::de::DeserializeOwned;
 use self::peer_messages::{Recording, from_hex};
 use crate::format::types::{Vote, log_id};
 use crate::format::wire::{self, AppendMessage, MessageKind};
-use crate::host::{failover, initial_snapshot, membership};
+use crate::health::liveness::Delays;
+use crate::host::{failover, initial_snapshot, membership, recovery};
 use crate::replica::network;
 use crate::transport::call::PeerCall;
 use crate::worker::{fast_failover, health_check, quiescence};
@@ -27,7 +29,10 @@ fn call<C: PeerCall>(recording: &mut Recording) {
 
 #[test]
 fn recorded_peer_messages_keep_their_bytes() {
-    let mut all = Recording::new(include_str!("../../../tests/releases/5c42b09/consensus.tsv"));
+    let mut all = Recording::new(concat!(
+        include_str!("../../../tests/releases/5c42b09/consensus.tsv"),
+        include_str!("../../../tests/releases/30087d7/consensus.tsv")
+    ));
     call::<CatalogCommand>(&mut all);
     call::<health_check::VitalsCall>(&mut all);
     call::<fast_failover::RefusedCall>(&mut all);
@@ -38,6 +43,9 @@ fn recorded_peer_messages_keep_their_bytes() {
     call::<network::SnapshotHeldCall>(&mut all);
     call::<initial_snapshot::Seed>(&mut all);
     call::<failover::FailoverCall>(&mut all);
+    call::<recovery::call::RecoveryCall>(&mut all);
+    call::<fast_failover::LeaderLostCall>(&mut all);
+    message::<Delays>(&mut all, "Delays");
     message::<wire::VoteMessage>(&mut all, "VoteMessage");
     message::<wire::VoteAnswer>(&mut all, "VoteAnswer");
     message::<wire::AppendAnswer>(&mut all, "AppendAnswer");

@@ -3,7 +3,7 @@
 //! The stamp is read before any other file. The stores discard what they cannot decode and rebuild
 //! it, so data of a newer release must never reach them. A directory without a stamp has format 1.
 //!
-//! A start raises the stamp only to the previous release's format, so that this release can be rolled
+//! A start raises the stamp only to the oldest format that this build writes, so that it can be rolled
 //! back. It reaches [`DATA_FORMAT`] in a new cluster, and when an upgrade is finalized. The stamp is
 //! also the oldest protocol version that the node offers: the two are numbered alike.
 //!
@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 use crate::error::DataDirError;
 
 /// The format that this build writes once it is finalized. It reads this one and all earlier ones.
-pub const DATA_FORMAT: u32 = 3;
+pub const DATA_FORMAT: u32 = 4;
 
-/// The format that this build writes until it is finalized.
+/// The oldest format that this build writes. A directory keeps a later one until it is finalized.
 const PREVIOUS_FORMAT: u32 = 2;
 
 const STAMP_FILE: &str = "format";

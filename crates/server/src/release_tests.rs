@@ -1,4 +1,5 @@
-//! The node messages of release 0.1.0 (`5c42b09`), which this build exchanges during an upgrade.
+//! The node messages of releases 0.1.0 (`5c42b09`) and 0.2.0 (`30087d7`), which this build exchanges
+//! during an upgrade.
 
 #[path = "../../../tests/releases/peer_messages.rs"]
 mod peer_messages;
@@ -8,7 +9,10 @@ use crate::protocol::{NodeReply, NodeRequest, decode, encode};
 
 #[test]
 fn recorded_node_messages_keep_their_bytes() {
-    let mut all = Recording::new(include_str!("../../../tests/releases/5c42b09/server.tsv"));
+    let mut all = Recording::new(concat!(
+        include_str!("../../../tests/releases/5c42b09/server.tsv"),
+        include_str!("../../../tests/releases/30087d7/server.tsv")
+    ));
     all.check("NodeRequest", decode::<NodeRequest>, |message| encode(message).unwrap());
     all.check("NodeReply", decode::<NodeReply>, |message| encode(message).unwrap());
     all.check("Outcome", decode::<anchorhold_model::Outcome>, |message| encode(message).unwrap());

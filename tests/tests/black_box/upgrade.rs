@@ -1,5 +1,6 @@
 //! This build against what earlier releases stored and offered, as recorded in `tests/releases`.
 
+mod rolling;
 mod sdk_0_1;
 
 use std::collections::BTreeMap;
@@ -138,10 +139,30 @@ async fn check_account(cluster: &ProcessCluster, directory: &Path) {
     assert!(refused.contains("the role reader"), "{refused}");
 }
 
+/// The recorded quota and radio ids are in force.
+async fn check_format_3(cluster: &ProcessCluster, directory: &Path) {
+    let json = async |line: &str| {
+        let words: Vec<&str> = line.split(' ').chain(["-ojson"]).collect();
+        let run = || async { run_with_key(cluster, directory, "api.key", &words) };
+        serde_json::from_str::<Value>(&until(line, run).await).unwrap()
+    };
+    assert_eq!(json("account quota show app").await["quota"]["anchors"], 5_000);
+    let tag = "radio:wifi:a4:2b:b0:11:22:33";
+    let tagged = fs::read_to_string(directory.join("anchors.ndjson")).unwrap().matches(tag).count();
+    let found = json(&format!("locate --radio {tag} --count 100")).await;
+    assert!(0 < tagged);
+    assert_eq!(found["anchors"].as_array().unwrap().len(), tagged);
+}
+
 /// Starts the recorded nodes, compares each one's own copy with the release's export, writes, and
 /// finalizes the upgrade.
 async fn check_data(directory: &Path) {
     let nodes = topology(directory).nodes();
+    let stamp = |node: &str| {
+        let Ok(stamp) = fs::read(directory.join(node).join("format")) else { return 1 };
+        serde_json::from_slice::<Value>(&stamp).unwrap()["data_format"].as_u64().unwrap()
+    };
+    let recorded = stamp("a1");
     let mut cluster = prepare(directory, topology(directory), "");
     cluster.start_all(|_| {}).await.unwrap();
     check_account(&cluster, directory).await;
@@ -152,16 +173,15 @@ async fn check_data(directory: &Path) {
         until("equal replicas", || async { run(&["shard", "compare", shard]) }).await;
     }
     run(&["anchor", "put", "--lat=47", "--lon=8"]).unwrap();
-    let stamp = |node: &str| {
-        let stamp = fs::read(directory.join(node).join("format")).unwrap();
-        serde_json::from_slice::<Value>(&stamp).unwrap()["data_format"].clone()
-    };
     for node in &nodes {
-        assert_eq!(stamp(&node.name), 2, "{}", node.name);
+        assert_eq!(stamp(&node.name), recorded.max(2), "{}", node.name);
+    }
+    if 3 <= recorded {
+        check_format_3(&cluster, directory).await;
     }
     run(&["cluster", "finalize"]).unwrap();
     for node in &nodes {
-        assert_eq!(stamp(&node.name), 3, "{}", node.name);
+        assert_eq!(stamp(&node.name), 4, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
         assert!(!log.contains("damaged"), "{log}");
     }
@@ -185,9 +205,9 @@ async fn data_of_every_release_opens_whole_from_snapshots_and_log_alone() {
     }
 }
 
-#[tokio::test]
-async fn the_backup_of_release_0_1_restores_whole_into_a_new_cluster() {
-    let release = releases().into_iter().find(|path| path.ends_with("5c42b09")).unwrap();
+/// Restores the backup of a release into a new cluster, and compares that with the release's export.
+async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) {
+    let release = releases().into_iter().find(|path| path.ends_with(commit)).unwrap();
     let directory = unpack(&release);
     let mut cluster = ProcessCluster::prepare(LaunchConfig {
         binary: binary::anchorhold().unwrap(),
@@ -202,6 +222,19 @@ async fn the_backup_of_release_0_1_restores_whole_into_a_new_cluster() {
     cluster.start_all(|_| {}).await.unwrap();
     run_with_key(&cluster, directory.path(), "api.key", &["backup", "restore", "backups"]).unwrap();
     check_account(&cluster, directory.path()).await;
+    (cluster, directory)
+}
+
+#[tokio::test]
+async fn the_continuous_backup_of_release_0_2_restores_whole_into_a_new_cluster() {
+    let (cluster, directory) = restore_backup_of("30087d7").await;
+    check_format_3(&cluster, directory.path()).await;
+    drop(cluster);
+}
+
+#[tokio::test]
+async fn the_backup_of_release_0_1_restores_whole_into_a_new_cluster() {
+    let (cluster, directory) = restore_backup_of("5c42b09").await;
 
     // The location is followed and pruned. The old backup is of another cluster, so it stays.
     let run = |arguments: &[&str]| run_with_key(&cluster, directory.path(), "api.key", arguments);
@@ -211,6 +244,7 @@ async fn the_backup_of_release_0_1_restores_whole_into_a_new_cluster() {
     let pruned = run(&["backup", "prune", "backups", "--keep=1ms", "-ojson"]).unwrap();
     assert!(!pruned.contains(&old), "{pruned}");
     run(&["backup", "verify", "backups", &old]).unwrap();
+    drop(cluster);
 }
 
 /// Runs `backup follow` on the recorded location until its newest backup has an increment.

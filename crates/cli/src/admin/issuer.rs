@@ -122,11 +122,15 @@ fn role_mapping(text: &str) -> Result<admin_v1::RoleMapping, &'static str> {
     Ok(admin_v1::RoleMapping { value: value.to_owned(), role: role.to_wire() })
 }
 
+async fn has_format_3(admin: &AdminClient) -> anyhow::Result<bool> {
+    let status = admin.get_cluster_status(admin_v1::GetClusterStatusRequest::default()).await?;
+    // Release 0.2.0 does not name its format.
+    Ok(status.finalized || 3 <= status.data_format)
+}
+
 async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::Result<()> {
     // A node of release 0.1.0 would store the issuer without its map.
-    if !args.role_map.is_empty()
-        && !admin.get_cluster_status(admin_v1::GetClusterStatusRequest::default()).await?.finalized
-    {
+    if !args.role_map.is_empty() && !has_format_3(admin).await? {
         let next = "upgrade all nodes, and run `anchorhold cluster finalize`";
         return Err(
             Failure::new(Exit::Conflict, "--role-map needs a finalized cluster", next).into()

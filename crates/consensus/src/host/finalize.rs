@@ -68,9 +68,19 @@ impl Host {
 }
 
 impl Protocol<'_> {
-    /// Whether this release's formats may be stored and sent. Once true, it stays true.
+    /// Whether the cluster has the newest format. Features ask [`Self::has_format`] instead.
     pub fn is_finalized(self) -> bool {
-        self.host.peers().stamp.version() == SUPPORTED.max
+        self.has_format(SUPPORTED.max)
+    }
+
+    /// Whether this format may be stored and sent. Once true, it stays true.
+    pub fn has_format(self, format: u32) -> bool {
+        format <= self.format()
+    }
+
+    /// The newest format that may be stored and sent.
+    pub fn format(self) -> u32 {
+        self.host.peers().stamp.version()
     }
 
     /// Runs [`Self::check`], raises this node's stamp and passes it on to the other nodes. On a

@@ -1,7 +1,7 @@
 //! Recovers a cluster from a lost quorum: a failover whose record names nodes and no region.
 //!
 //! ```text
-//! survey (changes nothing) ──▶ finalize the survivors ──▶ the run of a failover, over all shards
+//! survey (changes nothing) ──▶ raise the survivors to format 3 ──▶ the run of a failover, over all shards
 //! ```
 //!
 //! Not here: the run (`failover`), what is forced (`placement::failover::recovery`), whether a
@@ -23,7 +23,7 @@ use futures::future::join_all;
 use self::call::{RecoveryCall, RecoveryReply};
 use super::Host;
 use super::failover::{Inspection, Run, TakeoverError};
-use crate::format::protocol::SUPPORTED;
+use crate::format::protocol::FORMAT_3;
 use crate::seams::BoxFuture;
 
 /// Longest wait for one catalog command.
@@ -47,7 +47,7 @@ pub struct RecoverySurvey {
     pub client_addresses: BTreeMap<NodeId, String>,
     /// Every node that one of them knows.
     pub known: BTreeSet<NodeId>,
-    /// The nodes that run an earlier release. They are asked nothing else.
+    /// The nodes that run a release before 0.2.0. They are asked nothing else.
     pub old: BTreeSet<NodeId>,
     /// The lost nodes that answer, each with a node that it answered.
     pub answering: BTreeMap<NodeId, NodeId>,
@@ -105,7 +105,7 @@ impl<'a> Recovery<'a> {
             let version = self.host.protocol().newest_version(node).await;
             let call = RecoveryCall { probe: lost.clone(), cuts: Vec::new() };
             match version {
-                Some(version) if SUPPORTED.max <= version => {
+                Some(version) if FORMAT_3 <= version => {
                     (node, false, call::ask(self.host, node, call).await.ok())
                 }
                 Some(_) | None => (node, version.is_some(), None),
@@ -132,8 +132,8 @@ impl<'a> Recovery<'a> {
     /// Carries a recovery out, or finishes it. Keys without a usable replica start empty if they lie
     /// within one of `may_empty`. Returns all shards, which have leaders and are in the catalog here.
     ///
-    /// The survivors must run this release: they are finalized, because an earlier one would not
-    /// fence the nodes that joined unseen.
+    /// The survivors must run 0.2.0 or later: they are raised to format 3, because an earlier release
+    /// would not fence the nodes that joined unseen.
     ///
     /// # Errors
     /// [`TakeoverError`].
@@ -145,7 +145,7 @@ impl<'a> Recovery<'a> {
     ) -> Result<Vec<ShardDescriptor>, TakeoverError> {
         let node = self.host.identity().node_id;
         // Every other survivor raises its stamp before it reads this node's next call.
-        let raised = self.host.peers().raise_stamp(SUPPORTED.max);
+        let raised = self.host.peers().raise_stamp(FORMAT_3);
         raised.map_err(|reason| TakeoverError::Node { node, reason })?;
         let shards = Run::new(self.host, record.clone(), may_empty).within(timeout).await?;
         if skips_fence(self.host, &record) {

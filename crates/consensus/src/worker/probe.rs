@@ -3,7 +3,7 @@
 //! A node *watches* the nodes that lead an awake shard which votes here, and those that a forwarded
 //! call waits for. Every message is a sign of life, so a watched node gets a probe only after a tick
 //! without one, and every 250 ms to measure the round trip. At most one probe to a peer is in flight.
-//! In a finalized cluster the round trips to all nodes of the region are measured too.
+//! From format 3 on the round trips to all nodes of the region are measured too.
 //!
 //! Invariant: no read and no acknowledgement depends on a probe.
 //!
@@ -111,7 +111,7 @@ fn watch_leaders(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, no
 fn judge_link(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, timer_lag: Duration) {
     let threshold = Duration::from_millis(registry.parts().config.slow_link_ms);
     // Release 0.1.0 cannot decode a report with this trouble.
-    let is_on = !threshold.is_zero() && registry.peers().stamp.version() == protocol::SUPPORTED.max;
+    let is_on = !threshold.is_zero() && protocol::FORMAT_3 <= registry.peers().stamp.version();
     let catalog = registry.catalog().borrow().clone();
     let region = |node: &NodeId| catalog.nodes.get(node).map(|record| &record.region);
     let own = region(&registry.identity().node_id).filter(|_| is_on);

@@ -79,7 +79,8 @@ async fn a_survivor_without_its_state_recovers_and_fences_a_node_that_it_never_s
     assert!(refused.contains("quorum lost") && refused.contains("cluster recover"), "{refused}");
 
     recover(&cluster, 0, &[1, 2], &[]).await.unwrap();
-    assert!(host.protocol().is_finalized() && kept.iter().all(|id| is_served(&cluster, *id)));
+    assert!(host.protocol().has_format(anchorhold_consensus::FORMAT_3));
+    assert!(!host.protocol().is_finalized() && kept.iter().all(|id| is_served(&cluster, *id)));
     write(&cluster, 50).await;
     cluster.restart(unseen).await;
     cluster.nodes[unseen].host().ask_for_failovers().await;

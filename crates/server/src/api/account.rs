@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_consensus::{Host, ProposeError};
 use anchorhold_model::catalog::{
     AccessChange, AccountRecord, ApiKey, CatalogCommand, CatalogOutcome, CatalogRejection,
@@ -159,7 +160,7 @@ async fn reused_number(
     call: &Call,
     wanted: Option<AccountNumber>,
 ) -> Result<Option<AccountNumber>, Failure> {
-    let Some(number) = wanted.filter(|_| call.core.host.protocol().is_finalized()) else {
+    let Some(number) = wanted.filter(|_| call.core.host.protocol().has_format(FORMAT_3)) else {
         return Ok(None);
     };
     let was_used = |catalog: &CatalogState| catalog.deleted_accounts.contains_key(&number);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anchorhold_consensus::Trouble;
+use anchorhold_consensus::{FORMAT_4, Trouble};
 use anchorhold_model::catalog::{AccessRole, CatalogState, NodeRecord, NodeState, Wish};
 use anchorhold_model::{AccountNumber, Key, KeyRange, NodeId, ShardId};
 use anchorhold_proto::admin_v1 as wire;
@@ -158,6 +158,7 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
     }
     wire::GetClusterStatusResponse {
         finalized,
+        data_format: core.host.protocol().format(),
         cluster_id: uuid_text(identity.cluster_id),
         cluster_epoch: u32::from(survey.catalog.cluster_epoch().max(identity.cluster_epoch)),
         health: health.into(),
@@ -482,12 +483,13 @@ async fn compare_replicas(
 
 fn server_info(call: &Call) -> wire::GetServerInfoResponse {
     let core = &call.core;
+    let has_format_4 = core.host.protocol().has_format(FORMAT_4);
     wire::GetServerInfoResponse {
         node_id: core.place.node.0,
         cluster_id: uuid_text(core.host.identity().cluster_id),
         version: crate::VERSION.to_owned(),
         api_versions: API_VERSIONS.map(str::to_owned).to_vec(),
-        features: Vec::new(),
+        features: has_format_4.then(|| "format-4".to_owned()).into_iter().collect(),
         region: core.place.region.clone(),
         zone: core.place.zone.clone(),
         start_time: Some(time_to_wire(core.started)),

@@ -6,6 +6,7 @@
 //! shard checks again when it applies the write. Guards need format 3: until the cluster is finalized, a
 //! write can reach an anchor that another write moves at the same moment.
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
 use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
@@ -63,7 +64,7 @@ fn guard(call: &Call) -> Option<Guard> {
 
 /// A change as it is proposed: under the caller's guard, once all nodes can apply one.
 pub(super) fn guarded(call: &Call, id: AnchorId, write: Write) -> Write {
-    match guard(call).filter(|_| call.core.host.protocol().is_finalized()) {
+    match guard(call).filter(|_| call.core.host.protocol().has_format(FORMAT_3)) {
         Some(guard) => write.guarded(id, guard),
         None => write,
     }

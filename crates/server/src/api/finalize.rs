@@ -14,12 +14,12 @@ use crate::data_format::DATA_FORMAT;
 pub(super) const NOTICE: &str = "the upgrade is not finalized, so nodes can still be rolled back; \
     once all run the new release, `anchorhold cluster finalize` enables its new features";
 
-/// Refuses a feature that would store or send what the previous release cannot read.
+/// Refuses a feature that would store or send what releases before `format` cannot read.
 ///
 /// # Errors
-/// NOT_FINALIZED, which names `feature`, until the upgrade is finalized.
-pub fn require_finalized(core: &Core, feature: &str) -> Result<(), Failure> {
-    if core.host.protocol().is_finalized() {
+/// NOT_FINALIZED, which names `feature`, until an upgrade to that format is finalized.
+pub fn require_finalized(core: &Core, format: u32, feature: &str) -> Result<(), Failure> {
+    if core.host.protocol().has_format(format) {
         return Ok(());
     }
     let message = format!(

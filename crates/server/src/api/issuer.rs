@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{AccessChange, AccessRole, AccountAccess, CatalogCommand, Issuer};
 use anchorhold_proto::convert::{access_role_from_wire, access_role_to_wire, request_id_from_wire};
@@ -80,9 +81,9 @@ async fn propose(
 /// Refuses an issuer that the previous release cannot read, until the upgrade is finalized.
 pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> {
     if !issuer.role_map.is_empty() {
-        require_finalized(&call.core, "Issuers with --role-map")?;
+        require_finalized(&call.core, FORMAT_3, "Issuers with --role-map")?;
     }
-    if issuer.own { require_finalized(&call.core, "Issuers with --own") } else { Ok(()) }
+    if issuer.own { require_finalized(&call.core, FORMAT_3, "Issuers with --own") } else { Ok(()) }
 }
 
 pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, FieldError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardId, cover};
 use anchorhold_proto::convert::{
     Criterion, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, anchor_into_wire,
@@ -245,7 +246,7 @@ async fn by_region(
 
 /// Refuses a search by radio ids while a node may not understand it.
 pub(super) fn check_radio(call: &Call) -> Result<(), Failure> {
-    require_finalized(&call.core, "a search by radio ids")
+    require_finalized(&call.core, FORMAT_3, "a search by radio ids")
 }
 
 async fn by_radio(

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::catalog::{CatalogCommand, CatalogState, Quota};
 use anchorhold_model::{AccountNumber, Alias, Outcome, ShardId};
 use anchorhold_proto::admin_v1 as wire;
@@ -63,7 +64,7 @@ async fn change(
     limits: Option<Quota>,
 ) -> Result<(), Failure> {
     let request_id = Some(call.request_id(request_id_from_wire(request_id)?));
-    require_finalized(&call.core, "Quotas")?;
+    require_finalized(&call.core, FORMAT_3, "Quotas")?;
     let account = AccountNumber(account);
     propose(call, CatalogCommand::SetQuota { request_id, account, limits }).await?;
     // Not in time is no failure: the change is made, and the other nodes follow.

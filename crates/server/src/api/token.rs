@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::{AccessChange, AccessRole, CatalogCommand};
 use anchorhold_proto::convert::{Scope, access_role_from_wire, time_to_wire};
@@ -71,7 +72,7 @@ async fn create(
             let message = "a token that may delete its own anchors needs a key with the role owner";
             return Err(Failure::new(Reason::PermissionDenied, message));
         }
-        require_finalized(&call.core, "Tokens with --own")?;
+        require_finalized(&call.core, FORMAT_3, "Tokens with --own")?;
     }
     let catalog = call.core.catalog();
     if catalog.token_key(&key.key_id) != Some((account, &key.public_key)) {

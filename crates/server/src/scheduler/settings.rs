@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use futures::future::join_all;
@@ -21,9 +22,9 @@ pub(crate) fn own(core: &Core) -> BTreeMap<String, String> {
     settings.map(|(name, value)| (name.clone(), value.to_string())).collect()
 }
 
-/// A notice for each setting on which the nodes that answer disagree. None before finalization.
+/// A notice for each setting on which the nodes that answer disagree. None before format 3.
 pub(crate) async fn differences(core: &Core) -> Vec<String> {
-    if !core.host.protocol().is_finalized() {
+    if !core.host.protocol().has_format(FORMAT_3) {
         return Vec::new();
     }
     let catalog = core.catalog();

@@ -1,9 +1,12 @@
 //! Finalizing an upgrade.
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_proto::admin_v1::ListChangedShardsRequest;
 use anchorhold_proto::admin_v1::backup_service_client::BackupServiceClient;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
-use anchorhold_proto::admin_v1::{FinalizeClusterRequest, GetClusterStatusRequest};
+use anchorhold_proto::admin_v1::{
+    FinalizeClusterRequest, GetClusterStatusRequest, GetServerInfoRequest,
+};
 use anchorhold_proto::{Reason, reason_of};
 use anchorhold_server::api::require_finalized;
 
@@ -19,14 +22,14 @@ fn stamps(cluster: &Cluster) -> Vec<u64> {
 
 fn gate(cluster: &Cluster, node: usize) -> Option<Reason> {
     let core = cluster.nodes[node].as_ref().unwrap().core();
-    require_finalized(core, "Quotas").err().map(|failure| failure.reason)
+    require_finalized(core, FORMAT_3, "Quotas").err().map(|failure| failure.reason)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
     let mut cluster = Cluster::start(3).await;
-    assert_eq!(stamps(&cluster), [3; 3]);
-    cluster.unfinalize().await;
+    assert_eq!(stamps(&cluster), [4; 3]);
+    cluster.unfinalize(2).await;
     cluster.add(0).await;
     cluster.wait_healthy().await;
     assert_eq!(stamps(&cluster), [2; 4]);
@@ -53,8 +56,8 @@ async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
         let done = admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap().into_inner();
         let names = done.node_ids.iter().map(|id| anchorhold_model::NodeId(*id).to_string());
         assert_eq!(names.collect::<Vec<_>>(), ["n1", "n2", "n3", "n4"]);
-        assert_eq!(done.data_format, 3);
-        assert_eq!(stamps(&cluster), [3; 4]);
+        assert_eq!(done.data_format, 4);
+        assert_eq!(stamps(&cluster), [4; 4]);
     }
     assert_eq!(gate(&cluster, 3), None);
     for node in 0..4 {
@@ -62,4 +65,21 @@ async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
     }
     let status = admin.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
     assert!(status.finalized && status.notices.is_empty(), "{status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_of_format_3_keeps_its_features_and_announces_format_4_once_it_is_finalized() {
+    let mut cluster = Cluster::start(1).await;
+    let key = cluster.account("one", 1).await;
+    cluster.unfinalize(FORMAT_3).await;
+    assert_eq!((stamps(&cluster), gate(&cluster, 0)), (vec![3], None));
+    let mut backups = BackupServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    backups.list_changed_shards(ListChangedShardsRequest::default()).await.unwrap();
+    cluster.locates(0, &key).locate(crate::radio::request(1)).await.unwrap();
+
+    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    let before = admin.get_server_info(GetServerInfoRequest {}).await.unwrap().into_inner();
+    admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap();
+    let after = admin.get_server_info(GetServerInfoRequest {}).await.unwrap().into_inner();
+    assert_eq!((before.features, after.features), (vec![], vec!["format-4".to_owned()]));
 }

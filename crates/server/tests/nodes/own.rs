@@ -98,7 +98,7 @@ async fn the_own_rule_and_role_maps_wait_for_finalization_and_reach_every_node_a
         cluster.accounts(node).set_issuer(request).await.map(drop).map_err(reason)
     };
 
-    cluster.unfinalize().await;
+    cluster.unfinalize(2).await;
     eventually("the key is known", || async { cluster.who(0, &key).await.ok() }).await;
     assert_eq!(cluster.token(&key, own_terms("ann")).await, Err(Reason::NotFinalized));
     assert_eq!(trust(&cluster, 0).await, Err(Reason::NotFinalized));

@@ -339,7 +339,7 @@ async fn unset(cluster: &Cluster, region: &str) -> Result<(), Status> {
 #[tokio::test(flavor = "multi_thread")]
 async fn unset_waits_for_the_upgrade_to_be_finalized() {
     let mut cluster = Cluster::start(1).await;
-    cluster.unfinalize().await;
+    cluster.unfinalize(2).await;
     assert_refused(unset(&cluster, "local").await, Reason::NotFinalized, "region unset");
     cluster.stop_all().await;
 }

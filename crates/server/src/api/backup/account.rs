@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::catalog::{
     AccountAccess, AccountRecord, AccountState, ApiKey, CatalogCommand, CatalogState, ClassRecord,
     NamedKey,
@@ -53,7 +54,7 @@ pub(super) async fn begin(
     let limits = account.quota.map(quota::from_wire).transpose();
     let limits = limits.map_err(|error| error.within("account"))?;
     if limits.is_some() {
-        require_finalized(&call.core, "Quotas")?;
+        require_finalized(&call.core, FORMAT_3, "Quotas")?;
     }
     let state = AccountState::Restoring { backup };
     let (mut record, access) =

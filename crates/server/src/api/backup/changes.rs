@@ -1,5 +1,6 @@
 //! `ListChangedShards`: what an incremental backup has to read.
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::{KeyRange, ShardId};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::convert::{check_batch, range_from_wire, time_to_wire};
@@ -36,7 +37,7 @@ pub(super) async fn list(
 
 /// Nodes of the previous release do not know the requests that these calls send.
 pub(super) fn check_format(call: &Call) -> Result<(), Failure> {
-    require_finalized(&call.core, "Continuous backups")
+    require_finalized(&call.core, FORMAT_3, "Continuous backups")
 }
 
 pub(super) fn position_from_wire(position: wire::ShardPosition) -> ShardPosition {

@@ -1,0 +1,159 @@
+//! The features of the previous release during an upgrade from its real binary, which
+//! `ANCHORHOLD_PREVIOUS_BINARY` names. `.ci/run` runs this beside the scenario `rolling-upgrade`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anchorhold_client::{Client, ClientConfig, Reason};
+use anchorhold_cluster::{LaunchConfig, ProcessCluster, Topology};
+use anchorhold_tests::binary;
+use anchorhold_tests::rpc::geo_anchor;
+use anchorhold_tests::wait::{LIVENESS_MAX, until};
+use tokio::process::{Child, Command};
+
+use crate::regions::terminal::Terminal;
+
+const RADIO_TAG: &str = "radio:wifi:a4:2b:b0:11:22:33";
+
+struct Upgrade {
+    terminal: Terminal,
+    /// An anchor with a radio id, which no token has created.
+    tagged: String,
+    /// The key of an account whose quota allows one anchor.
+    limited_key: String,
+}
+
+/// A client that keeps to these endpoints.
+async fn client(endpoints: Vec<String>, api_key: &str) -> Client {
+    let (api_key, deadline) = (api_key.to_owned(), LIVENESS_MAX);
+    let config = ClientConfig { endpoints, api_key, deadline, direct: false, ..Default::default() };
+    Client::connect(config).await.unwrap()
+}
+
+impl Upgrade {
+    async fn start(previous: &Path) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let settings = ["interval_ms=200", "steady_ms=500", "settle_ms=500"];
+        let mut cluster = ProcessCluster::prepare(LaunchConfig {
+            binary: binary::anchorhold().unwrap(),
+            topology: Topology::three_zones(1),
+            data_dir: directory.path().to_owned(),
+            node_arguments: settings.map(|it| format!("--set=placement.{it}")).to_vec(),
+            node_environment: Vec::new(),
+            ready_timeout: LIVENESS_MAX,
+            is_temporary: false,
+        })
+        .unwrap();
+        for node in cluster.state().unwrap().nodes {
+            cluster.set_binary(&node.name, Some(previous.to_owned()));
+        }
+        cluster.start_all(|_| {}).await.unwrap();
+        std::fs::write(directory.path().join("api.key"), "none").unwrap();
+        let mut terminal = Terminal::new(cluster, directory);
+        terminal.eventually("cluster status --check").await;
+        let text = |line: &str, key: &str| terminal.json(line)[key].as_str().unwrap().to_owned();
+        let limited_key = text("account create limited", "api_key");
+        let api_key = text("account create app --shards 3", "api_key");
+        let put = format!("anchor put --lat 1 --lon 2 --tag {RADIO_TAG} --api-key {api_key}");
+        let tagged = text(&put, "id");
+        terminal.api_key = api_key;
+        terminal.stdout("account quota set limited --anchors 1");
+        Self { terminal, tagged, limited_key }
+    }
+
+    /// Runs the previous release's `backup follow`.
+    fn follow(&self, previous: &Path) -> Child {
+        let mut command = Command::new(previous);
+        command.args(["backup", "follow", "vault", "--interval=500ms"]).env_clear();
+        command.current_dir(self.terminal.cluster().data_dir());
+        command.env("ANCHORHOLD_ENDPOINTS", self.terminal.state().endpoints().join(","));
+        command.env("ANCHORHOLD_ADMIN_KEY_FILE", self.terminal.state().admin_key_file);
+        command.kill_on_drop(true).spawn().unwrap()
+    }
+
+    /// Restarts each node with a binary, by the steps of the manual; `None` is this build.
+    async fn roll(&self, binary: Option<&Path>) {
+        let terminal = &self.terminal;
+        for node in terminal.state().nodes {
+            let name = node.name;
+            terminal.stdout(&format!("node drain {name} --wait"));
+            terminal.cluster().ask_to_stop(&name).unwrap();
+            until("the node has stopped", || async {
+                terminal.cluster().process(&name).unwrap().map_or(Ok(()), Err)
+            })
+            .await;
+            terminal.cluster().set_binary(&name, binary.map(Path::to_owned));
+            terminal.cluster().start_node(&name).unwrap();
+            terminal.stdout(&format!("node resume {name}"));
+            terminal.eventually("cluster status --check").await;
+            self.check_features().await;
+        }
+    }
+
+    /// Each node serves the features of format 3, and the backup goes on.
+    async fn check_features(&self) {
+        let terminal = &self.terminal;
+        for endpoint in terminal.state().endpoints() {
+            let run = |line: &str| terminal.json(&format!("{line} --endpoint {endpoint}"));
+            let found = run(&format!("locate --radio {RADIO_TAG}"));
+            assert!(found["anchors"].to_string().contains(&self.tagged), "{found}");
+
+            let token = run("token create ann --own");
+            let own = client(vec![endpoint.clone()], token["token"].as_str().unwrap()).await;
+            let created = own.create_anchor(geo_anchor(3.0, 4.0, 0.0)).await.unwrap();
+            own.delete_anchor(created.anchor.unwrap().id.as_str()).await.unwrap();
+            let refused = own.delete_anchor(self.tagged.as_str()).await.unwrap_err();
+            assert_eq!(refused.reason(), Some(Reason::PermissionDenied), "{refused}");
+
+            run("account quota set limited --anchors 1");
+            let limited = client(vec![endpoint.clone()], &self.limited_key).await;
+            until("the quota refuses a write", || async {
+                match limited.create_anchor(geo_anchor(3.0, 4.0, 0.0)).await {
+                    Err(error) if error.reason() == Some(Reason::QuotaExceeded) => Ok(()),
+                    other => Err(other),
+                }
+            })
+            .await;
+        }
+        terminal.eventually("backup verify vault").await;
+        let increments = || terminal.json("backup verify vault")["increments"].as_u64().unwrap();
+        let before = increments();
+        until("an increment", || async { (before < increments()).then_some(()).ok_or(before) })
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binary of the previous release"]
+async fn quotas_own_tokens_radio_ids_and_backups_work_through_upgrade_rollback_and_finalization() {
+    let previous = PathBuf::from(std::env::var_os("ANCHORHOLD_PREVIOUS_BINARY").unwrap());
+    let upgrade = Upgrade::start(&previous).await;
+    let terminal = &upgrade.terminal;
+    let mut follow = upgrade.follow(&previous);
+    let writer = client(terminal.state().endpoints(), &terminal.api_key).await;
+    let is_done = Arc::new(AtomicBool::new(false));
+    let must_stop = Arc::clone(&is_done);
+    let writing = tokio::spawn(async move {
+        let mut written = 0_u32;
+        while !must_stop.load(Ordering::Relaxed) {
+            let longitude = f64::from(written % 360) - 180.0;
+            writer.create_anchor(geo_anchor(10.0, longitude, 0.0)).await.unwrap();
+            written += 1;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        written
+    });
+
+    for binary in [None, Some(previous.as_path()), None] {
+        upgrade.roll(binary).await;
+    }
+    assert_eq!(terminal.json("cluster finalize")["data_format"], 4);
+    upgrade.check_features().await;
+
+    is_done.store(true, Ordering::Relaxed);
+    let written = writing.await.unwrap() as usize;
+    assert_eq!(terminal.stdout("export").lines().count(), written + 1);
+    follow.kill().await.unwrap();
+}
