@@ -16,6 +16,8 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
 use tower::Service;
 
+use crate::retry;
+
 /// The cluster that a client keeps to.
 #[derive(Default)]
 pub(crate) struct ClusterChoice(RwLock<State>);
@@ -94,6 +96,9 @@ impl Service<Request<Body>> for Channel {
         let response = self.inner.call(request);
         Box::pin(async move {
             let response = response.await?;
+            if let Some(status) = retry::proxy_failure(&address, &response) {
+                return Ok(status.into_http());
+            }
             if choice.note(&address, response.headers()) {
                 return Ok(response);
             }

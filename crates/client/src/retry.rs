@@ -5,6 +5,7 @@ use std::time::Duration;
 use anchorhold_proto::failure::METADATA_LEADER;
 use anchorhold_proto::{NextMove, Reason, ReceivedFailure};
 use anchorhold_tls::HandshakeError;
+use tonic::codegen::http::{Response, StatusCode};
 use tonic::{Code, ConnectError, Status};
 
 use crate::RetryConfig;
@@ -48,6 +49,16 @@ pub(crate) fn failed(status: &Status) -> (Origin, ReceivedFailure) {
         failure.metadata.insert(METADATA_TLS.to_owned(), error.label().to_owned());
     }
     (Origin::of(status), failure)
+}
+
+/// UNAVAILABLE, if a proxy has answered in the place of a node that it could not reach in time. tonic
+/// would read the proxy's error page as a gRPC message.
+pub(crate) fn proxy_failure<Body>(address: &str, response: &Response<Body>) -> Option<Status> {
+    let status = response.status();
+    let is_transient = status.is_server_error()
+        || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status);
+    (is_transient && !response.headers().contains_key(Status::GRPC_STATUS))
+        .then(|| Status::unavailable(format!("{address}: a proxy answered HTTP {status}")))
 }
 
 /// What to do next.

@@ -4,6 +4,7 @@ mod fake;
 mod hedging;
 mod hosting;
 mod multiplex;
+mod proxy;
 mod regions;
 mod request_ids;
 mod slow_link;
