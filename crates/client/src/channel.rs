@@ -22,6 +22,9 @@ use crate::link::Link;
 use crate::method::Method;
 use crate::{ClientConfig, ClientError, RetryConfig};
 
+/// A fenced node takes a client with tonic's bare user agent for the `export` of release 0.2.0.
+const USER_AGENT: &str = concat!("anchorhold-rust/", env!("CARGO_PKG_VERSION"));
+
 /// A node as this process sees it.
 pub(crate) struct Node {
     /// `host:port`.
@@ -149,6 +152,8 @@ impl Pool {
             return Err(malformed("a port is at most 65535, in digits"));
         }
         let endpoint = endpoint
+            .user_agent(USER_AGENT)
+            .map_err(|error| malformed(&error.to_string()))?
             .connect_timeout(self.config.connect_timeout)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(self.config.keepalive)
@@ -226,6 +231,11 @@ impl Pool {
     /// Whether any node is not suspect. If none is, the client may be at fault, or all are busy.
     pub(crate) fn has_trusted(&self) -> bool {
         self.nodes.read().values().any(|node| !node.is_suspect())
+    }
+
+    /// Whether all known nodes are among these addresses.
+    pub(crate) fn is_within(&self, addresses: &BTreeSet<String>) -> bool {
+        self.nodes.read().keys().all(|address| addresses.contains(address))
     }
 
     /// How many nodes are known.

@@ -89,8 +89,22 @@ impl Client {
     /// # Errors
     /// If the configuration cannot work, no endpoint answers in time, or the key is refused.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
-        let (deadline, is_direct) = (Deadline::of(&config), config.direct);
+        Self::connect_through(Transport::new(config)?).await
+    }
+
+    /// As [`Self::connect`], to read the old data of fenced nodes that run with `--salvage`. They refuse
+    /// every other client with NODE_FENCED. Give only their endpoints.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn connect_for_salvage(config: ClientConfig) -> Result<Self, ClientError> {
         let transport = Transport::new(config)?;
+        transport.ask_for_salvage();
+        Self::connect_through(transport).await
+    }
+
+    async fn connect_through(transport: Arc<Transport>) -> Result<Self, ClientError> {
+        let (deadline, is_direct) = (Deadline::of(transport.config()), transport.config().direct);
         if is_direct {
             transport.refresh(Instant::now()).await?;
         }

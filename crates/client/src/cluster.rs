@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use anchorhold_proto::failure::HEADER_CLUSTER_ID;
+use anchorhold_proto::failure::{HEADER_CLUSTER_ID, HEADER_SALVAGE};
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use tonic::Status;
@@ -29,6 +29,8 @@ struct State {
     endpoints: BTreeSet<String>,
     /// Addresses whose last response came from another cluster.
     foreign: BTreeSet<String>,
+    /// Whether requests ask for the data of fenced nodes.
+    is_salvage: bool,
 }
 
 /// A channel whose requests name the chosen cluster.
@@ -42,6 +44,21 @@ pub(crate) struct Channel {
 impl ClusterChoice {
     pub(crate) fn add_endpoint(&self, address: &str) {
         self.0.write().endpoints.insert(address.to_owned());
+    }
+
+    pub(crate) fn ask_for_salvage(&self) {
+        self.0.write().is_salvage = true;
+    }
+
+    /// Says in a request's headers which cluster it is meant for.
+    fn address(&self, request: &mut HeaderMap) {
+        let state = self.0.read();
+        if let Some(chosen) = state.chosen.clone() {
+            request.insert(HEADER_CLUSTER_ID, chosen);
+        }
+        if state.is_salvage {
+            request.insert(HEADER_SALVAGE, HeaderValue::from_static("true"));
+        }
     }
 
     pub(crate) fn is_made(&self) -> bool {
@@ -89,9 +106,7 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(chosen) = self.choice.0.read().chosen.clone() {
-            request.headers_mut().insert(HEADER_CLUSTER_ID, chosen);
-        }
+        self.choice.address(request.headers_mut());
         let (choice, address) = (Arc::clone(&self.choice), Arc::clone(&self.address));
         let response = self.inner.call(request);
         Box::pin(async move {

@@ -142,7 +142,8 @@ pub(crate) fn judge(
             Reason::NodeStarting
             | Reason::NodeStopping
             | Reason::IssuerUnavailable
-            | Reason::WrongCluster,
+            | Reason::WrongCluster
+            | Reason::NodeFenced,
         ) => again(quick, true, false),
         // A try's time is shorter than the call's.
         Some(Reason::DeadlineExceeded) => again(quick, false, false),
@@ -180,7 +181,8 @@ mod tests {
     fn a_reason_that_no_retry_can_mend_is_returned_at_once() {
         for reason in Reason::ALL {
             let is_given_up = verdict(Failure::new(*reason, ""), FIRST) == Verdict::GiveUp;
-            let is_hopeless = !reason.is_transient() && *reason != Reason::WrongRegion;
+            let is_hopeless = !reason.is_transient()
+                && ![Reason::WrongRegion, Reason::NodeFenced].contains(reason);
             assert_eq!(is_given_up, is_hopeless, "{reason}");
         }
     }

@@ -6,7 +6,7 @@ mod endpoints;
 mod hedge;
 pub(crate) mod stream;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,6 +74,8 @@ struct Progress {
     is_maybe_written: bool,
     /// Nodes at fault, until all are.
     tried: Vec<Arc<Node>>,
+    /// Addresses that have answered NODE_FENCED.
+    fenced: BTreeSet<String>,
     redirect: Option<Arc<Node>>,
     /// Nodes that were asked and have neither answered nor been passed over.
     silent: Vec<Arc<Node>>,
@@ -126,6 +128,11 @@ impl Transport {
     pub(crate) fn set_credential(&self, credential: &str) -> Result<(), ClientError> {
         *self.authorization.write() = authorization(credential)?;
         Ok(())
+    }
+
+    /// Lets all later tries ask for the data of fenced nodes.
+    pub(crate) fn ask_for_salvage(&self) {
+        self.pool.choice.ask_for_salvage();
     }
 
     /// What the client was told.
@@ -250,6 +257,12 @@ impl Transport {
         if is_node_at_fault {
             self.pool.rest(&node);
             progress.tried.push(node.clone());
+        }
+        if failure.reason == Some(Reason::NodeFenced) {
+            progress.fenced.insert(node.address.clone());
+            if self.pool.is_within(&progress.fenced) {
+                return None;
+            }
         }
         self.follow(progress, call.target, self.routes().as_deref(), leader, failure);
         // Through a balancer the nodes' own addresses may lead nowhere, and are never asked for.
@@ -545,6 +558,7 @@ impl Progress {
             timeouts: 0,
             is_maybe_written: false,
             tried: Vec::new(),
+            fenced: BTreeSet::new(),
             redirect: None,
             silent: Vec::new(),
             unanswered_since: None,
@@ -590,7 +604,13 @@ impl Progress {
                 || last.metadata.contains_key(METADATA_FENCED)
                 || last.metadata.contains_key(METADATA_TLS) && origin != Origin::Answered
         });
-        if !(says_little && names_cause) {
+        // A survivor's answer says more than that another node is fenced, and its silence says less.
+        let is_kept = match self.last.as_ref().and_then(|last| last.reason) {
+            Some(Reason::NodeFenced) => origin != Origin::Answered,
+            Some(_) if failure.reason == Some(Reason::NodeFenced) => true,
+            Some(_) | None => says_little && names_cause,
+        };
+        if !is_kept {
             self.last = Some(failure);
         }
     }
@@ -605,7 +625,7 @@ impl Progress {
                 | Code::AlreadyExists
                 | Code::FailedPrecondition
                 | Code::Aborted
-        );
+        ) && failure.reason != Some(Reason::NodeFenced);
         let error = ClientError::of(failure, self.tries.sent);
         match call.request_id {
             Some(request_id) if call.method.writes() && self.is_maybe_written && !tells => {

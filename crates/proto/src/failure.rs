@@ -76,6 +76,8 @@ pub const METADATA_FENCED: &str = "fenced";
 pub const METADATA_CLUSTER_ID: &str = "cluster_id";
 /// The header in which a response names the node's cluster, and a request the cluster that it is meant for.
 pub const HEADER_CLUSTER_ID: &str = "anchorhold-cluster-id";
+/// The header, set to `true`, in which a read accepts the old data of a node that runs for salvage.
+pub const HEADER_SALVAGE: &str = "anchorhold-salvage";
 /// The trailer with an error's reason, for clients that do not decode `google.rpc` details.
 pub const HEADER_REASON: &str = "anchorhold-reason";
 /// The trailer with an error's [`Retry`].

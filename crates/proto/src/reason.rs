@@ -200,8 +200,8 @@ reasons! {
         "The account is pinned to another region, whose nodes alone serve it. `region` names it, and \
          `endpoints` the addresses of its nodes, separated by commas. Nothing was written.";
     NodeFenced = "NODE_FENCED", FailedPrecondition, Change,
-        "A region failover has removed the node from the cluster. It runs with `--salvage` and answers \
-         reads only. Send the request to the surviving region. Nothing was written.";
+        "A region failover or a recovery has removed the node from the cluster. It runs with `--salvage` and \
+         answers only reads for salvage. Send the request to a surviving node. Nothing was written.";
     RegionChangeImpossible = "REGION_CHANGE_IMPOSSIBLE", FailedPrecondition, Change,
         "The regions cannot be pinned, paired, spanned, switched over or failed over as asked: the \
          message says why. Nothing was changed.";

@@ -11,6 +11,7 @@ mod alias_repair;
 mod anchor;
 mod audit_delete;
 mod audit_event;
+mod audit_target;
 pub(crate) mod auth_layer;
 mod authorize;
 mod backup;
@@ -55,7 +56,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_model::{AccountNumber, Rejection, RequestId};
+use anchorhold_model::{AccountNumber, Rejection, RequestId, ShardId};
 use anchorhold_proto::failure::METADATA_CURRENT_ETAG;
 use anchorhold_proto::limits::{PROPERTIES_BYTES_MAX, PROPERTIES_MAX};
 use anchorhold_proto::{Failure, Reason, etag};
@@ -64,13 +65,15 @@ use parking_lot::RwLock;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
+use self::admit::Admitted;
 use self::audit_event::Action;
 use self::authorize::Attempt;
 use self::call_stats::Ended;
 use self::failed_auth::FailedAuth;
 use self::rate_limiter::RateLimiter;
+use self::service::ServiceRequest;
 use crate::audit::AuditLog;
-use crate::auth::{Audience, Caller};
+use crate::auth::Caller;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
 use crate::core::fair_budget::Holder;
@@ -127,13 +130,24 @@ pub struct Call {
 #[derive(Clone, Copy)]
 struct CallOptions {
     /// What the authorization step let through.
-    attempt: Option<Attempt>,
+    attempt: Attempt,
     timeout: Option<Duration>,
     /// The part of the timeout that the upload has taken.
     elapsed: Duration,
     response_bytes_max: Option<usize>,
     /// What the call counts for at admission.
     cost: usize,
+}
+
+/// A call between [`Door::begin`] and [`Door::finish`].
+struct OpenCall<'a> {
+    attempt: Attempt,
+    account: Option<AccountNumber>,
+    begun: Duration,
+    /// Who calls, if there is an audit log.
+    audited: Option<Caller>,
+    /// `None` if it was refused.
+    admitted: Option<Admitted<'a>>,
 }
 
 /// Kept open for the reply to travel before the client gives up, at most.
@@ -165,47 +179,39 @@ impl Door {
     }
 
     /// Takes one call from the wire to the wire.
-    ///
-    /// # Errors
-    /// A status with a typed reason.
-    pub async fn call<Question: 'static, Answer: 'static, Work>(
+    async fn call<Question: ServiceRequest, Work>(
         &self,
-        method: &'static str,
-        audience: Audience,
         request: Request<Question>,
         work: impl FnOnce(Call, Question) -> Work,
-    ) -> Result<Response<Answer>, Status>
+    ) -> Result<Response<Question::Response>, Status>
     where
-        Work: Future<Output = Result<Answer, Failure>>,
+        Work: Future<Output = Result<Question::Response, Failure>>,
     {
-        let caller = caller_of(&request)?;
+        let (caller, attempt) = authorization_of(&request)?;
         let arrival = request.extensions().get::<status_layer::Arrival>();
         let now = self.core.clock.monotonic();
-        let attempt = request.extensions().get::<Attempt>().copied();
         let options = CallOptions {
             attempt,
             timeout: timeout_of(request.metadata()),
             elapsed: arrival.map_or(Duration::ZERO, |arrival| now.saturating_sub(arrival.0)),
             response_bytes_max: response_limit::from_metadata(request.metadata())
-                .map_err(|failure| count_failure(method, failure))?,
+                .map_err(|failure| count_failure(attempt.rule.method, failure))?,
             cost: admit::cost(request.get_ref()),
         };
         let question = request.into_inner();
-        let audited = self.audit.as_deref().zip(attempt).filter(|(_, it)| it.rule.is_audited);
-        let action = audited.map(|(log, attempt)| Action::begin(log, attempt, &caller, &question));
-        let answer =
-            self.answer(method, audience, caller, options, |call| work(call, question)).await;
+        let log = self.audit.as_deref().filter(|_| attempt.rule.is_audited);
+        let action = log.map(|log| Action::begin(log, attempt, &caller, question.target()));
+        let answer = self.answer(caller, options, |call| work(call, question)).await;
         if let Some(action) = action {
-            action.finish(&answer);
+            action.finish(answer.as_ref().map(Question::created));
         }
         answer.map(Response::new)
     }
 
-    /// Admits a call of somebody who was let in, lets it work and counts it.
+    /// Admits a call of somebody who was let in, lets it work and counts it. This is compiled once for
+    /// each method, so all that can be is in [`Self::begin`] and [`Self::finish`].
     async fn answer<Answer, Work>(
         &self,
-        method: &'static str,
-        audience: Audience,
         caller: Caller,
         options: CallOptions,
         work: impl FnOnce(Call) -> Work,
@@ -213,46 +219,63 @@ impl Door {
     where
         Work: Future<Output = Result<Answer, Failure>>,
     {
-        let core = &self.core;
-        let begun = core.clock.monotonic();
-        let CallOptions { timeout, elapsed, response_bytes_max, cost, .. } = options;
-        let (account, time) =
-            (caller.account().ok(), budget(timeout, elapsed, &core.current_limits()));
-        let deadline = core.deadline(time);
-        let allowed = caller.admit(audience).and_then(|()| salvage::check_method(core, method));
-        let audited =
-            options.attempt.filter(|_| self.audit.is_some()).map(|it| (it, caller.clone()));
-        let admitted = match allowed {
-            Ok(()) => {
-                let rule = options.attempt.map(|attempt| attempt.rule);
-                admit::admit(core, account, (cost, rule), time).await
-            }
-            Err(failure) => Err(failure),
-        };
-        let (result, slowest) = match admitted {
-            Ok(admitted) => {
-                let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
-                let core = Arc::clone(core);
-                let audit = self.audit.clone().zip(options.attempt);
-                let call = Call { core, caller, deadline, response_bytes_max, subjects, audit };
+        let (open, call) = self.begin(caller, options).await;
+        let (result, slowest) = match call {
+            Ok(call) => {
                 let mut work = pin!(with_slowest_shard(work(call)));
                 let result = work.as_mut().await;
-                admitted.end(result.as_ref().err());
                 (result, work.take_value().and_then(|slowest| slowest.get()))
             }
             Err(failure) => (Err(failure), None),
         };
-        let now = core.clock.monotonic();
+        self.finish(open, result.as_ref().err(), slowest);
+        result.map_err(|failure| count_failure(options.attempt.rule.method, failure))
+    }
+
+    async fn begin(
+        &self,
+        caller: Caller,
+        options: CallOptions,
+    ) -> (OpenCall<'_>, Result<Call, Failure>) {
+        let core = &self.core;
+        let begun = core.clock.monotonic();
+        let CallOptions { attempt, timeout, elapsed, response_bytes_max, cost } = options;
+        let (account, time) =
+            (caller.account().ok(), budget(timeout, elapsed, &core.current_limits()));
+        let deadline = core.deadline(time);
+        let audited = self.audit.is_some().then(|| caller.clone());
+        let (admitted, call) = match admit::admit(core, account, (cost, attempt.rule), time).await {
+            Ok(admitted) => {
+                let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
+                let (core, audit) = (Arc::clone(core), self.audit.clone().zip(Some(attempt)));
+                let call = Call { core, caller, deadline, response_bytes_max, subjects, audit };
+                (Some(admitted), Ok(call))
+            }
+            Err(failure) => (None, Err(failure)),
+        };
+        (OpenCall { attempt, account, begun, audited, admitted }, call)
+    }
+
+    fn finish(
+        &self,
+        open: OpenCall<'_>,
+        failure: Option<&Failure>,
+        slowest: Option<(Duration, ShardId)>,
+    ) {
+        let OpenCall { attempt, account, begun, audited, admitted } = open;
+        if let Some(admitted) = admitted {
+            admitted.end(failure);
+        }
+        let (method, now) = (attempt.rule.method, self.core.clock.monotonic());
         let took = now.saturating_sub(begun);
         if let Some(account) = account {
-            let failure = result.as_ref().err().map(|failure| failure.reason);
-            Ended { method, account, slowest, took, failure }.note(core, now);
+            let failure = failure.map(|failure| failure.reason);
+            Ended { method, account, slowest, took, failure }.note(&self.core, now);
         }
-        self.count(method, result.is_ok(), took);
-        if let (Err(failure), Some((attempt, caller))) = (&result, audited) {
+        self.count(method, failure.is_none(), took);
+        if let (Some(failure), Some(caller)) = (failure, audited) {
             self.audit_refusal(attempt, failure, || audit_event::caller(&caller));
         }
-        result.map_err(|failure| count_failure(method, failure))
     }
 
     /// Counts a call by handles that are looked up once per method: looking one up by its labels
@@ -276,9 +299,10 @@ fn count_failure(method: &'static str, failure: Failure) -> Status {
 }
 
 /// Whoever came past the gate is known.
-fn caller_of<Question>(request: &Request<Question>) -> Result<Caller, Failure> {
-    let unidentified = || Failure::new(Reason::Internal, "nobody has found out who calls");
-    request.extensions().get::<Caller>().cloned().ok_or_else(unidentified)
+fn authorization_of<Question>(request: &Request<Question>) -> Result<(Caller, Attempt), Failure> {
+    let extensions = request.extensions();
+    let known = extensions.get::<Caller>().cloned().zip(extensions.get::<Attempt>().copied());
+    known.ok_or_else(|| Failure::new(Reason::Internal, "nobody has found out who calls"))
 }
 
 impl Core {

@@ -1332,7 +1332,7 @@ namespace Anchorhold
         public const string SessionLost = "SESSION_LOST";
         /// <summary>The account is pinned to another region, whose nodes alone serve it. `region` names it, and `endpoints` the addresses of its nodes, separated by commas. Nothing was written.</summary>
         public const string WrongRegion = "WRONG_REGION";
-        /// <summary>A region failover has removed the node from the cluster. It runs with `--salvage` and answers reads only. Send the request to the surviving region. Nothing was written.</summary>
+        /// <summary>A region failover or a recovery has removed the node from the cluster. It runs with `--salvage` and answers only reads for salvage. Send the request to a surviving node. Nothing was written.</summary>
         public const string NodeFenced = "NODE_FENCED";
         /// <summary>The regions cannot be pinned, paired, spanned, switched over or failed over as asked: the message says why. Nothing was changed.</summary>
         public const string RegionChangeImpossible = "REGION_CHANGE_IMPOSSIBLE";

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::regions::terminal::Terminal;
 
+const NOT_FOUND: i32 = 4;
 const CONFLICT: i32 = 5;
 const MANUAL: &str = include_str!("../../../docs/troubleshooting.md");
 
@@ -160,6 +161,23 @@ impl Disaster {
         .await
     }
 
+    /// With fenced nodes among the endpoints, commands reach the survivor; with no other, they fail.
+    fn check_beside_salvage(&self, id: &str) {
+        let terminal = &self.terminal;
+        let all = format!("--endpoint {}", terminal.state().endpoints().join(","));
+        let restore = format!("backup restore vault --account my-app --missing-only --id {id}");
+        // Each command begins with a random endpoint.
+        for _ in 0..6 {
+            terminal.stdout(&format!("anchor rm {id} {all}"));
+            terminal.fails(&format!("anchor get {id} {all}"), NOT_FOUND, "ANCHOR_NOT_FOUND");
+            assert_eq!(terminal.json(&format!("{restore} {all}"))["accounts"][0]["restored"], 1);
+        }
+        for command in ["export", "backup create vault", "cluster status --check"] {
+            let line = format!("{command} --endpoint {}", self.node(true).1);
+            terminal.fails(&line, CONFLICT, "NODE_FENCED");
+        }
+    }
+
     fn replace_lost(&self) {
         self.terminal.cluster().kill_nodes(&self.names()).unwrap();
         let nodes = self.terminal.state().nodes.into_iter();
@@ -217,7 +235,17 @@ async fn check_runbook(nodes_per_zone: u32) {
 
     let since = disaster.start_for_salvage().await;
     terminal.eventually(&disaster.filled(export).replace("TIME", &since)).await;
+    if let Some(previous) = std::env::var_os("ANCHORHOLD_PREVIOUS_BINARY") {
+        let line = disaster.filled(export).replace("TIME", &since).replace("lost", "previous");
+        let mut command = std::process::Command::new(previous);
+        command.args(line.split(' ')).current_dir(terminal.cluster().data_dir()).env_clear();
+        assert!(command.env("ANCHORHOLD_API_KEY", &terminal.api_key).status().unwrap().success());
+        assert_eq!(terminal.read("previous.ndjson"), terminal.read("lost.ndjson"));
+    }
     terminal.stdout(&disaster.filled(import));
+    if !has_missing {
+        disaster.check_beside_salvage(&early[0]);
+    }
     disaster.replace_lost();
     terminal.eventually(check).await;
     let client = sdk(terminal).await;

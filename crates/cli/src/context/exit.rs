@@ -134,6 +134,11 @@ pub(crate) fn next_move(error: &anyhow::Error) -> Option<&'static str> {
              endpoints of one",
         );
     }
+    if call.reason() == Some(Reason::NodeFenced) {
+        return Some(
+            "give a surviving node as an endpoint; only `export --changed-since` reads fenced nodes",
+        );
+    }
     if call.metadata().contains_key(METADATA_FENCED) {
         return Some(
             "start all old nodes with --salvage; if they elect no leader, add `--consistency local`",

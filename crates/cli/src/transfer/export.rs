@@ -37,7 +37,8 @@ pub(crate) struct ExportArgs {
     feature_maps: Option<PathBuf>,
     #[command(flatten)]
     filter: FilterArgs,
-    /// Only anchors created or changed at this time or later: RFC 3339, or a duration ago such as 2h
+    /// Only anchors created or changed at this time or later: RFC 3339, or a duration ago such as 2h.
+    /// With it, nodes that run with --salvage are read if no other endpoint answers
     #[arg(long, value_name = "TIME", value_parser = time)]
     changed_since: Option<Timestamp>,
     /// Read consistency: linearizable, bounded:SECONDS or local
@@ -83,7 +84,7 @@ pub(crate) async fn run(args: ExportArgs) -> anyhow::Result<()> {
         })?,
         (None, None) => FileFormat::Ndjson,
     };
-    let client = context.client().await?;
+    let client = connect(&context, &args).await?;
     let maps = args.feature_maps.as_deref().map(MapDir::create).transpose()?;
     let (out, target): (Box<dyn Write + Send>, _) = match path {
         Some(path) => {
@@ -122,6 +123,23 @@ pub(crate) async fn run(args: ExportArgs) -> anyhow::Result<()> {
         feature_maps_left_out: if maps.is_some() { 0 } else { feature_maps },
     };
     output::print(context.output, &exported, String::new)
+}
+
+/// Connects to the cluster. With `--changed-since`, as the runbooks have it, also to fenced nodes if no
+/// other endpoint answers.
+async fn connect(context: &Context, args: &ExportArgs) -> anyhow::Result<Client> {
+    let config = context.client_config(1)?;
+    match Client::connect(config.clone()).await {
+        Err(error)
+            if error.reason() == Some(Reason::NodeFenced) && args.changed_since.is_some() =>
+        {
+            tell(
+                "warning: only fenced nodes answer; exporting what they had when they were fenced",
+            );
+            Ok(Client::connect_for_salvage(config).await?)
+        }
+        connected => Ok(connected?),
+    }
 }
 
 /// Writes the anchors. Returns how many there are, and how many of them have a feature map.

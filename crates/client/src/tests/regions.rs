@@ -241,3 +241,20 @@ async fn a_write_after_a_failover_does_not_hide_that_the_session_is_lost() {
     assert_eq!(error.reason(), Some(Reason::SessionLost));
     session.get_anchor(local_read()).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_client_passes_over_fenced_nodes_and_gives_up_when_all_are() {
+    let nodes = fake::start(3).await;
+    let fence = |node: &Node| *node.always.lock() = Some(fail(Reason::NodeFenced));
+    nodes[..2].iter().for_each(fence);
+    let client = connect(&nodes).await;
+    client.create_anchor(anchor()).await.unwrap();
+    client.get_anchor(local_read()).await.unwrap();
+    assert_eq!(nodes[2].received_count(), 2);
+
+    nodes[2].script([fail(Reason::CommitUnknown)]);
+    fence(&nodes[2]);
+    let error = client.create_anchor(anchor()).await.unwrap_err();
+    assert_eq!(error.reason(), Some(Reason::NodeFenced));
+    assert!(error.unknown_request_id().is_some(), "a fenced node does not know the outcome");
+}

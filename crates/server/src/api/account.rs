@@ -22,9 +22,9 @@ use anchorhold_proto::limits::{ACCOUNT_SHARDS_MAX, page_size};
 use anchorhold_proto::{Failure, FieldError, PageToken, QueryHash, Reason};
 use tonic::{Request, Response, Status};
 
+use super::audit_target::{self, copy};
 use super::service::service;
 use super::{Call, Door, account_deletion, issuer, quota, region};
-use crate::auth::Audience::Operators;
 use crate::auth::{account_digest, account_key, digest, to_hex};
 use crate::core::catalog::catch_up_if_led;
 use crate::core::quorum::QuorumLoss;
@@ -53,34 +53,36 @@ const LED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 service! {
     impl AccountService for Accounts {
         create_account(wire::CreateAccountRequest) -> wire::CreateAccountResponse
-            = "CreateAccount", Operators, create;
-        get_account(wire::GetAccountRequest) -> wire::GetAccountResponse
-            = "GetAccount", Operators, get;
-        list_accounts(wire::ListAccountsRequest) -> wire::ListAccountsResponse
-            = "ListAccounts", Operators, list;
+            = create, target = copy!(name, placement_class), created = audit_target::new_account;
+        get_account(wire::GetAccountRequest) -> wire::GetAccountResponse = get;
+        list_accounts(wire::ListAccountsRequest) -> wire::ListAccountsResponse = list;
         delete_account(wire::DeleteAccountRequest) -> wire::DeleteAccountResponse
-            = "DeleteAccount", Operators, account_deletion::delete;
+            = account_deletion::delete, target = copy!(account, validate_only);
         repair_aliases(wire::RepairAliasesRequest) -> wire::RepairAliasesResponse
-            = "RepairAliases", Operators, super::alias_repair::repair;
+            = super::alias_repair::repair, target = copy!(account);
         create_api_key(wire::CreateApiKeyRequest) -> wire::CreateApiKeyResponse
-            = "CreateApiKey", Operators, create_key;
+            = create_key,
+            target = copy!(account),
+            created = |it| audit_target::new_key(it.key.as_ref());
         create_named_api_key(wire::CreateNamedApiKeyRequest) -> wire::CreateNamedApiKeyResponse
-            = "CreateNamedApiKey", Operators, create_named_key;
-        set_issuer(wire::SetIssuerRequest) -> wire::SetIssuerResponse = set_issuer;
+            = create_named_key,
+            target = audit_target::named_key,
+            created = |it| audit_target::new_key(it.key.as_ref());
+        set_issuer(wire::SetIssuerRequest) -> wire::SetIssuerResponse
+            = raw(set_issuer), target = audit_target::issuer;
         delete_issuer(wire::DeleteIssuerRequest) -> wire::DeleteIssuerResponse
-            = "DeleteIssuer", Operators, issuer::delete;
-        get_quota(wire::GetQuotaRequest) -> wire::GetQuotaResponse
-            = "GetQuota", Operators, quota::get;
+            = issuer::delete, target = copy!(account, url, audience);
+        get_quota(wire::GetQuotaRequest) -> wire::GetQuotaResponse = quota::get;
         set_quota(wire::SetQuotaRequest) -> wire::SetQuotaResponse
-            = "SetQuota", Operators, quota::set;
+            = quota::set, target = audit_target::quota;
         clear_quota(wire::ClearQuotaRequest) -> wire::ClearQuotaResponse
-            = "ClearQuota", Operators, quota::clear;
+            = quota::clear, target = copy!(account);
         rotate_api_key(wire::RotateApiKeyRequest) -> wire::RotateApiKeyResponse
-            = "RotateApiKey", Operators, rotate_key;
+            = rotate_key, target = copy!(account), created = audit_target::rotated_key;
         revoke_api_key(wire::RevokeApiKeyRequest) -> wire::RevokeApiKeyResponse
-            = "RevokeApiKey", Operators, revoke_key;
+            = revoke_key, target = audit_target::revoked_key;
         lay_out_account(wire::LayOutAccountRequest) -> wire::LayOutAccountResponse
-            = "LayOutAccount", Operators, super::presplit::lay_out;
+            = super::presplit::lay_out, target = copy!(account);
     }
 }
 
@@ -89,7 +91,7 @@ async fn set_issuer(
     request: Request<wire::SetIssuerRequest>,
 ) -> Result<Response<wire::SetIssuerResponse>, Status> {
     let work = |call, request| issuer::set(call, request, &server.door.tokens.key_sets);
-    server.door.call("SetIssuer", Operators, request, work).await
+    server.door.call(request, work).await
 }
 
 async fn create(

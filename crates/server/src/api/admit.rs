@@ -2,13 +2,13 @@
 //!
 //! Not here: which calls are admitted (`core::admission`).
 
-use std::any::Any;
 use std::time::Duration;
 
 use anchorhold_model::AccountNumber;
-use anchorhold_proto::{Failure, Reason, v1};
+use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 
+use super::service::ServiceRequest;
 use crate::auth::policy::Rule;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
@@ -39,11 +39,8 @@ impl Admitted<'_> {
 }
 
 /// The cost of a request, at least 1.
-pub(super) fn cost(request: &dyn Any) -> usize {
-    let creates = request.downcast_ref().map(|it: &v1::BatchCreateAnchorsRequest| it.anchors.len());
-    let gets = request.downcast_ref().map(|it: &v1::BatchGetAnchorsRequest| it.ids.len());
-    let deletes = request.downcast_ref().map(|it: &v1::BatchDeleteAnchorsRequest| it.items.len());
-    creates.or(gets).or(deletes).unwrap_or(1).div_ceil(ITEMS_PER_CALL).max(1)
+pub(super) fn cost(request: &impl ServiceRequest) -> usize {
+    request.items().div_ceil(ITEMS_PER_CALL).max(1)
 }
 
 /// Admits a call that may take `time`. Administrators have no account, and a bound of their own.
@@ -53,7 +50,7 @@ pub(super) fn cost(request: &dyn Any) -> usize {
 pub(super) async fn admit(
     core: &Core,
     account: Option<AccountNumber>,
-    (units, rule): (usize, Option<Rule>),
+    (units, rule): (usize, Rule),
     time: Duration,
 ) -> Result<Admitted<'_>, Failure> {
     let Some(account) = account else {
@@ -63,12 +60,11 @@ pub(super) async fn admit(
         })?;
         return Ok(Admitted::Administrator { _slot: slot });
     };
-    let kind = if rule.is_some_and(Rule::is_write) { Kind::Write } else { Kind::Read };
+    let kind = if rule.is_write() { Kind::Write } else { Kind::Read };
     let cost = Cost { units, kind };
     match core.admission.admit(account, cost, time, &core.current_limits()).await {
         Ok(mut permit) => {
-            // It takes seconds on an idle node too, which must not lower the limit.
-            permit.is_measured &= rule.is_none_or(|rule| rule.method != "BuildMap");
+            permit.is_measured &= !rule.is_slow;
             Ok(Admitted::Account(permit))
         }
         Err(Refused { retry_after }) => {
@@ -85,6 +81,8 @@ fn overloaded(label: &'static str, message: &str, retry_after: Duration) -> Fail
 
 #[cfg(test)]
 mod tests {
+    use anchorhold_proto::v1;
+
     use super::*;
 
     #[test]

@@ -20,7 +20,6 @@ use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
 use super::service::service;
 use super::{Call, Door, confinement, feature_map, quota, refused, response_limit};
-use crate::auth::Audience::Accounts;
 use crate::auth::own;
 use crate::coordinator::{Contributions, PageQuery, RoutedWrite, scoped_page};
 
@@ -42,27 +41,21 @@ const ATTEMPTS_MAX: u32 = 4;
 
 service! {
     impl AnchorService for Anchors {
-        create_anchor(v1::CreateAnchorRequest) -> v1::CreateAnchorResponse
-            = "CreateAnchor", Accounts, create;
+        create_anchor(v1::CreateAnchorRequest) -> v1::CreateAnchorResponse = create;
         batch_create_anchors(v1::BatchCreateAnchorsRequest) -> v1::BatchCreateAnchorsResponse
-            = "BatchCreateAnchors", Accounts, batch_create;
-        get_anchor(v1::GetAnchorRequest) -> v1::GetAnchorResponse = "GetAnchor", Accounts, get;
+            = batch_create, items = |it| it.anchors.len();
+        get_anchor(v1::GetAnchorRequest) -> v1::GetAnchorResponse = get;
         batch_get_anchors(v1::BatchGetAnchorsRequest) -> v1::BatchGetAnchorsResponse
-            = "BatchGetAnchors", Accounts, batch_get;
-        update_anchor(v1::UpdateAnchorRequest) -> v1::UpdateAnchorResponse
-            = "UpdateAnchor", Accounts, update;
-        delete_anchor(v1::DeleteAnchorRequest) -> v1::DeleteAnchorResponse
-            = "DeleteAnchor", Accounts, delete;
+            = batch_get, items = |it| it.ids.len();
+        update_anchor(v1::UpdateAnchorRequest) -> v1::UpdateAnchorResponse = update;
+        delete_anchor(v1::DeleteAnchorRequest) -> v1::DeleteAnchorResponse = delete;
         batch_delete_anchors(v1::BatchDeleteAnchorsRequest) -> v1::BatchDeleteAnchorsResponse
-            = "BatchDeleteAnchors", Accounts, batch_delete;
-        set_feature_map(v1::SetFeatureMapRequest) -> v1::SetFeatureMapResponse
-            = "SetFeatureMap", Accounts, feature_map::set;
-        get_feature_map(v1::GetFeatureMapRequest) -> v1::GetFeatureMapResponse
-            = "GetFeatureMap", Accounts, feature_map::get;
+            = batch_delete, items = |it| it.items.len();
+        set_feature_map(v1::SetFeatureMapRequest) -> v1::SetFeatureMapResponse = feature_map::set;
+        get_feature_map(v1::GetFeatureMapRequest) -> v1::GetFeatureMapResponse = feature_map::get;
         delete_feature_map(v1::DeleteFeatureMapRequest) -> v1::DeleteFeatureMapResponse
-            = "DeleteFeatureMap", Accounts, feature_map::delete;
-        list_anchors(v1::ListAnchorsRequest) -> v1::ListAnchorsResponse
-            = "ListAnchors", Accounts, list;
+            = feature_map::delete;
+        list_anchors(v1::ListAnchorsRequest) -> v1::ListAnchorsResponse = list;
     }
 }
 

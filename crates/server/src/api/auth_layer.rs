@@ -27,9 +27,9 @@ use super::authorize::Attempt;
 use super::cluster_check::ClusterId;
 use super::connect::Transcoder;
 use super::request_budget::{Meter, RequestBudget};
-use super::response_guard::{MULTIPLEX, Recipient};
+use super::response_guard::Recipient;
 use crate::api::{Door, count_failure};
-use crate::auth::policy;
+use crate::auth::policy::{self, Shape};
 use crate::core::fair_budget::Holder;
 use crate::core::response_budget::until_sent;
 use crate::telemetry::spans::CallSpan;
@@ -165,7 +165,7 @@ where
                 Meter::new(received.clone(), holder.clone(), rule.method, &door.core.limits);
             let (body, _reservation) = match json {
                 Some(json) => json.request(body, meter),
-                None if rule.method == MULTIPLEX => (body, Default::default()),
+                None if rule.shape == Shape::Multiplexed => (body, Default::default()),
                 None => meter.wrap(body),
             };
             let mut answer = inner.call(Request::from_parts(parts, body)).await?;

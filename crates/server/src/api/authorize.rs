@@ -13,7 +13,7 @@ use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 use tonic::metadata::MetadataMap;
 
-use super::{Door, audit_event, budget, cluster_check, failed_auth, timeout_of};
+use super::{Door, audit_event, budget, cluster_check, failed_auth, salvage, timeout_of};
 use crate::auth::policy::Rule;
 use crate::auth::{self, Audience, Caller};
 use crate::core::fair_budget::Holder;
@@ -31,12 +31,14 @@ impl Door {
     /// Who calls, if they may call the method now.
     ///
     /// # Errors
-    /// As [`Door::let_in`]; RATE_LIMITED; WRONG_REGION.
+    /// As [`Door::let_in`]; NODE_FENCED; RATE_LIMITED; WRONG_REGION.
     pub(crate) async fn authorize(
         &self,
         attempt: Attempt,
         metadata: &MetadataMap,
     ) -> Result<Caller, Failure> {
+        // First, because a fenced node does not know the keys that were made since.
+        salvage::check(&self.core, attempt.rule, metadata)?;
         let caller = self.authenticate(Some(attempt), attempt.remote, metadata).await?;
         self.check_rate(&caller, attempt.rule.cost)?;
         caller.check(attempt.rule.permission).inspect_err(|failure| {
@@ -139,7 +141,7 @@ impl Door {
             let message = "this node has left the cluster: ask another one";
             return Err(Failure::new(Reason::NodeStopping, message));
         }
-        cluster_check::check_place(&self.core.host, attempt.map(|attempt| attempt.rule.method))
+        cluster_check::check_place(&self.core.host, attempt.map(|attempt| attempt.rule))
     }
 
     async fn identify(

@@ -6,20 +6,19 @@ mod account;
 mod changes;
 mod restore;
 
-use std::any::Any;
 use std::sync::Arc;
 
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{AccountNumber, KeyRange};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::backup_service_server::BackupService;
-use anchorhold_proto::convert::{anchor_id_from_wire, key_from_wire, range_from_wire};
+use anchorhold_proto::convert::{anchor_id_from_wire, range_from_wire};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
 use super::account::no_account;
+use super::audit_target::{self, copy};
 use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience::Operators;
 use crate::coordinator::backup;
 use crate::core::regions::check_residency;
 use crate::protocol::ViewRequest;
@@ -41,22 +40,21 @@ impl Backups {
 service! {
     impl BackupService for Backups {
         list_backup_accounts(wire::ListBackupAccountsRequest) -> wire::ListBackupAccountsResponse
-            = "ListBackupAccounts", Operators, account::list;
+            = account::list;
         read_shard(wire::ReadShardRequest) -> wire::ReadShardResponse
-            = "ReadShard", Operators, read_shard;
+            = read_shard, target = audit_target::read_shard;
         list_changed_shards(wire::ListChangedShardsRequest) -> wire::ListChangedShardsResponse
-            = "ListChangedShards", Operators, changes::list;
+            = changes::list;
         read_shard_feature_map(wire::ReadShardFeatureMapRequest)
-            -> wire::ReadShardFeatureMapResponse
-            = "ReadShardFeatureMap", Operators, read_map;
+            -> wire::ReadShardFeatureMapResponse = read_map;
         begin_restore(wire::BeginRestoreRequest) -> wire::BeginRestoreResponse
-            = "BeginRestore", Operators, account::begin;
+            = account::begin, target = audit_target::begin_restore;
         get_stored_anchors(wire::GetStoredAnchorsRequest) -> wire::GetStoredAnchorsResponse
-            = "GetStoredAnchors", Operators, restore::get;
+            = restore::get, target = audit_target::stored_anchors;
         restore_anchors(wire::RestoreAnchorsRequest) -> wire::RestoreAnchorsResponse
-            = "RestoreAnchors", Operators, restore::write;
+            = restore::write, target = audit_target::restore_anchors;
         finish_restore(wire::FinishRestoreRequest) -> wire::FinishRestoreResponse
-            = "FinishRestore", Operators, account::finish;
+            = account::finish, target = copy!(accounts);
     }
 }
 
@@ -104,22 +102,6 @@ async fn read_map(
         return Err(Failure::new(Reason::FeatureMapNotFound, message));
     }
     Ok(response)
-}
-
-/// The account that a request of this service is about, for the audit log.
-pub(super) fn account_of(request: &dyn Any) -> Option<AccountNumber> {
-    if let Some(request) = request.downcast_ref::<wire::ReadShardRequest>() {
-        let from = Cursor::decode(&request.cursor).map(|cursor| cursor.from);
-        return Some(from.or_else(|| key_from_wire(&request.start).ok())?.account());
-    }
-    if let Some(request) = request.downcast_ref::<wire::BeginRestoreRequest>() {
-        return Some(AccountNumber(request.account.as_ref()?.number));
-    }
-    let id = match request.downcast_ref::<wire::RestoreAnchorsRequest>() {
-        Some(request) => &request.anchors.first()?.anchor.as_ref()?.id,
-        None => request.downcast_ref::<wire::GetStoredAnchorsRequest>()?.ids.first()?,
-    };
-    Some(anchor_id_from_wire(id).ok()?.account())
 }
 
 fn cursor_from_wire(cursor: &[u8]) -> Result<Cursor, FieldError> {

@@ -18,9 +18,9 @@ use anchorhold_proto::{Failure, PageToken, QueryHash, Reason, v1};
 use anchorhold_storage::DiskState;
 use futures::future::join;
 
+use super::audit_target::copy;
 use super::service::service;
 use super::{Call, Door, debug, finalize};
-use crate::auth::Audience::{Anyone, Operators};
 use crate::auth::{AdminRole, Caller, Grant};
 use crate::core::regions::nodes_in;
 use crate::protocol::{NoDigest, NodeReply, NodeRequest};
@@ -50,30 +50,28 @@ const API_VERSIONS: [&str; 2] = ["anchorhold.v1", "anchorhold.admin.v1"];
 service! {
     impl ClusterService for Cluster {
         get_cluster_status(wire::GetClusterStatusRequest) -> wire::GetClusterStatusResponse
-            = "GetClusterStatus", Operators, get_cluster_status;
+            = get_cluster_status;
         finalize_cluster(wire::FinalizeClusterRequest) -> wire::FinalizeClusterResponse
-            = "FinalizeCluster", Operators, finalize::finalize;
+            = finalize::finalize;
         recover_cluster(wire::RecoverClusterRequest) -> wire::RecoverClusterResponse
-            = "RecoverCluster", Operators, super::recovery::recover;
-        list_nodes(wire::ListNodesRequest) -> wire::ListNodesResponse
-            = "ListNodes", Operators, list_nodes;
+            = super::recovery::recover, target = copy!(lost_node_ids, apply, allow_missing);
+        list_nodes(wire::ListNodesRequest) -> wire::ListNodesResponse = list_nodes;
         release_ballast(wire::ReleaseBallastRequest) -> wire::ReleaseBallastResponse
-            = "ReleaseBallast", Operators, release_ballast;
+            = release_ballast, target = copy!(node_id);
         get_call_stats(wire::GetCallStatsRequest) -> wire::GetCallStatsResponse
-            = "GetCallStats", Operators, super::call_stats::get;
-        list_zones(wire::ListZonesRequest) -> wire::ListZonesResponse
-            = "ListZones", Operators, list_zones;
+            = super::call_stats::get;
+        list_zones(wire::ListZonesRequest) -> wire::ListZonesResponse = list_zones;
         list_shards(wire::ListShardsRequest) -> wire::ListShardsResponse
-            = "ListShards", Operators, list_shards_with_sync_times;
+            = list_shards_with_sync_times;
         split_shard(wire::SplitShardRequest) -> wire::SplitShardResponse
-            = "SplitShard", Operators, split_shard;
+            = split_shard, target = copy!(shard_id);
         get_replica_digest(wire::GetReplicaDigestRequest) -> wire::GetReplicaDigestResponse
-            = "GetReplicaDigest", Operators, replica_digest;
+            = replica_digest;
         compare_replicas(wire::CompareReplicasRequest) -> wire::CompareReplicasResponse
-            = "CompareReplicas", Operators, compare_replicas;
+            = compare_replicas;
         get_server_info(wire::GetServerInfoRequest) -> wire::GetServerInfoResponse
-            = "GetServerInfo", Anyone, get_server_info;
-        who_am_i(wire::WhoAmIRequest) -> wire::WhoAmIResponse = "WhoAmI", Anyone, who_am_i;
+            = get_server_info;
+        who_am_i(wire::WhoAmIRequest) -> wire::WhoAmIResponse = who_am_i;
     }
 }
 

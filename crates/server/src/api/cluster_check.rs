@@ -9,9 +9,7 @@ use anchorhold_proto::text::uuid_text;
 use anchorhold_proto::{Failure, Reason};
 use axum::http::{HeaderMap, HeaderValue};
 
-/// The one method that a node answers while another cluster looks for a member in its place: it
-/// reports that problem.
-const STATUS_METHOD: &str = "GetClusterStatus";
+use crate::auth::policy::Rule;
 
 /// This node's cluster id as the header has it.
 #[derive(Clone)]
@@ -47,8 +45,8 @@ impl ClusterId {
 }
 
 /// Refuses calls at a node that has created a second cluster in the place of a member of the first.
-pub(super) fn check_place(host: &Host, method: Option<&str>) -> Result<(), Failure> {
-    match host.misplaced().filter(|_| method != Some(STATUS_METHOD)) {
+pub(super) fn check_place(host: &Host, rule: Option<Rule>) -> Result<(), Failure> {
+    match host.misplaced().filter(|_| !rule.is_some_and(|rule| rule.reports_wrong_cluster)) {
         Some(problem) => Err(Failure::new(Reason::WrongCluster, problem)),
         None => Ok(()),
     }

@@ -14,9 +14,9 @@ use anchorhold_proto::{Failure, FieldError, Reason};
 use anchorhold_storage::log_store::{GroupId, GroupLog, LogStore};
 use anchorhold_storage::snapshot::SnapshotError;
 
+use super::audit_target::copy;
 use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience::Operators;
 use crate::core::Core;
 use crate::error::with_causes;
 use crate::maintenance::consistency_check::BUSY_PAUSE;
@@ -52,17 +52,16 @@ impl Debugging {
 service! {
     impl DebugService for Debugging {
         list_log_groups(wire::ListLogGroupsRequest) -> wire::ListLogGroupsResponse
-            = "ListLogGroups", Operators, list_log_groups;
+            = list_log_groups;
         list_log_entries(wire::ListLogEntriesRequest) -> wire::ListLogEntriesResponse
-            = "ListLogEntries", Operators, list_log_entries;
+            = list_log_entries, target = copy!(shard_id);
         verify_log_group(wire::VerifyLogGroupRequest) -> wire::VerifyLogGroupResponse
-            = "VerifyLogGroup", Operators, verify_log_group;
-        verify_replica(wire::VerifyReplicaRequest) -> wire::VerifyReplicaResponse
-            = "VerifyReplica", Operators, verify_replica;
+            = verify_log_group;
+        verify_replica(wire::VerifyReplicaRequest) -> wire::VerifyReplicaResponse = verify_replica;
         list_snapshot_files(wire::ListSnapshotFilesRequest) -> wire::ListSnapshotFilesResponse
-            = "ListSnapshotFiles", Operators, list_snapshot_files;
+            = list_snapshot_files;
         verify_snapshot_file(wire::VerifySnapshotFileRequest) -> wire::VerifySnapshotFileResponse
-            = "VerifySnapshotFile", Operators, verify_snapshot_file;
+            = verify_snapshot_file;
     }
 }
 

@@ -15,7 +15,6 @@ use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
 use super::service::service;
 use super::{Call, Door, confinement, locate};
-use crate::auth::Audience::Accounts;
 use crate::auth::own;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::coordinator::localize::Localization;
@@ -36,8 +35,8 @@ impl Localizations {
 
 service! {
     impl LocalizationService for Localizations {
-        localize(v1::LocalizeRequest) -> v1::LocalizeResponse = "Localize", Accounts, localize;
-        build_map(v1::BuildMapRequest) -> v1::BuildMapResponse = "BuildMap", Accounts, build_map;
+        localize(v1::LocalizeRequest) -> v1::LocalizeResponse = localize;
+        build_map(v1::BuildMapRequest) -> v1::BuildMapResponse = build_map;
     }
 }
 

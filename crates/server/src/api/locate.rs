@@ -18,7 +18,6 @@ use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
 use super::service::service;
 use super::{Call, Door, confinement, require_finalized, response_limit};
-use crate::auth::Audience::Accounts;
 use crate::auth::own;
 use crate::coordinator::radio::RadioSearch;
 use crate::coordinator::{Contributions, Near, PageQuery, Unanswered, find_with_ranges};
@@ -38,7 +37,7 @@ impl Locates {
 
 service! {
     impl LocateService for Locates {
-        locate(v1::LocateRequest) -> v1::LocateResponse = "Locate", Accounts, locate;
+        locate(v1::LocateRequest) -> v1::LocateResponse = locate;
     }
 }
 

@@ -25,10 +25,11 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::authorize::Attempt;
-use super::response_guard::MULTIPLEX;
 use super::service::service;
-use super::{Call, CallOptions, Door, anchor, caller_of, count_failure, locate, response_limit};
-use crate::auth::{Audience, policy};
+use super::{
+    Call, CallOptions, Door, anchor, authorization_of, count_failure, locate, response_limit,
+};
+use crate::auth::policy;
 use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::fair_budget::{FairBudget, Holder};
 use crate::core::response_budget::Share;
@@ -55,15 +56,13 @@ impl Multiplexing {
         &self,
         request: Request<Streaming<MultiplexRequest>>,
     ) -> Result<Response<Answers>, Status> {
-        let caller = caller_of(&request)?;
-        caller.admit(Audience::Accounts)?;
+        let (caller, Attempt { rule, remote }) = authorization_of(&request)?;
         let holder = Holder::of(&caller);
         let place = self.streams.try_take(&holder, 1, STREAMS_MAX).ok_or_else(|| {
             let message = "this caller has as many multiplexed streams open as it may";
             let failure = Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE);
-            count_failure(MULTIPLEX, failure)
+            count_failure(rule.method, failure)
         })?;
-        let remote = request.extensions().get::<Attempt>().and_then(|attempt| attempt.remote);
         let (metadata, _, calls) = request.into_parts();
         let mut stopping = self.stopping.clone();
         let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
@@ -78,7 +77,7 @@ impl Multiplexing {
 
 service! {
     impl MultiplexService for Multiplexing where MultiplexStream = Answers {
-        multiplex(Streaming<MultiplexRequest>) -> Answers = Multiplexing::open;
+        multiplex(Streaming<MultiplexRequest>) -> Answers = raw(Multiplexing::open);
     }
 }
 
@@ -229,15 +228,10 @@ impl Line {
             FieldError::invalid("request", format!("is no request message of {method}"))
         })?;
         let timeout = (call.timeout_ms != 0).then(|| Duration::from_millis(call.timeout_ms.into()));
-        let options = CallOptions {
-            attempt: Some(attempt),
-            timeout,
-            elapsed: Duration::ZERO,
-            response_bytes_max,
-            cost: 1,
-        };
+        let options =
+            CallOptions { attempt, timeout, elapsed: Duration::ZERO, response_bytes_max, cost: 1 };
         let work = |call| work(call, question);
-        let answer = self.door.answer(method, Audience::Accounts, caller, options, work).await?;
+        let answer = self.door.answer(caller, options, work).await?;
         Ok(answer.encode_to_vec().into())
     }
 }

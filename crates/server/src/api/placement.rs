@@ -19,10 +19,10 @@ use anchorhold_proto::convert::{role_to_wire, time_to_wire};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
 use super::account::propose;
+use super::audit_target::{self, copy};
 use super::cluster::node_state;
 use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience::Operators;
 use crate::scheduler::cluster_status::Survey;
 use crate::scheduler::explain::Explainer;
 use crate::scheduler::view::{cluster_view, led_by};
@@ -54,35 +54,29 @@ impl Placement {
 service! {
     impl PlacementService for Placement {
         drain_node(wire::DrainNodeRequest) -> wire::DrainNodeResponse
-            = "DrainNode", Operators, drain_node;
+            = drain_node, target = copy!(node_id);
         resume_node(wire::ResumeNodeRequest) -> wire::ResumeNodeResponse
-            = "ResumeNode", Operators, resume_node;
+            = resume_node, target = copy!(node_id);
         maintain_node(wire::MaintainNodeRequest) -> wire::MaintainNodeResponse
-            = "MaintainNode", Operators, maintain_node;
+            = maintain_node, target = copy!(node_id);
         decommission_node(wire::DecommissionNodeRequest) -> wire::DecommissionNodeResponse
-            = "DecommissionNode", Operators, decommission_node;
-        explain_node(wire::ExplainNodeRequest) -> wire::ExplainNodeResponse
-            = "ExplainNode", Operators, explain_node;
-        explain_shard(wire::ExplainShardRequest) -> wire::ExplainShardResponse
-            = "ExplainShard", Operators, explain_shard;
-        explain_plan(wire::ExplainPlanRequest) -> wire::ExplainPlanResponse
-            = "ExplainPlan", Operators, explain_plan;
-        list_operators(wire::ListOperatorsRequest) -> wire::ListOperatorsResponse
-            = "ListOperators", Operators, list_operators;
+            = decommission_node, target = copy!(node_id, force);
+        explain_node(wire::ExplainNodeRequest) -> wire::ExplainNodeResponse = explain_node;
+        explain_shard(wire::ExplainShardRequest) -> wire::ExplainShardResponse = explain_shard;
+        explain_plan(wire::ExplainPlanRequest) -> wire::ExplainPlanResponse = explain_plan;
+        list_operators(wire::ListOperatorsRequest) -> wire::ListOperatorsResponse = list_operators;
         cancel_operator(wire::CancelOperatorRequest) -> wire::CancelOperatorResponse
-            = "CancelOperator", Operators, cancel_operator;
-        get_scheduler(wire::GetSchedulerRequest) -> wire::GetSchedulerResponse
-            = "GetScheduler", Operators, get_scheduler;
+            = cancel_operator, target = copy!(shard_id);
+        get_scheduler(wire::GetSchedulerRequest) -> wire::GetSchedulerResponse = get_scheduler;
         update_scheduler(wire::UpdateSchedulerRequest) -> wire::UpdateSchedulerResponse
-            = "UpdateScheduler", Operators, update_scheduler;
-        get_headroom(wire::GetHeadroomRequest) -> wire::GetHeadroomResponse
-            = "GetHeadroom", Operators, get_headroom;
+            = update_scheduler, target = audit_target::scheduler;
+        get_headroom(wire::GetHeadroomRequest) -> wire::GetHeadroomResponse = get_headroom;
         transfer_shard(wire::TransferShardRequest) -> wire::TransferShardResponse
-            = "TransferShard", Operators, transfer_shard;
+            = transfer_shard, target = copy!(shard_id, node_id);
         move_shard(wire::MoveShardRequest) -> wire::MoveShardResponse
-            = "MoveShard", Operators, move_shard;
+            = move_shard, target = copy!(shard_id, from_node_id, to_node_id);
         merge_shard(wire::MergeShardRequest) -> wire::MergeShardResponse
-            = "MergeShard", Operators, merge_shard;
+            = merge_shard, target = copy!(shard_id);
     }
 }
 

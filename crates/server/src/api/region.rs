@@ -15,9 +15,9 @@ use anchorhold_proto::admin_v1::region_service_server::RegionService;
 use anchorhold_proto::{Failure, FieldError, Reason};
 
 use super::account::{propose, refused, shown};
+use super::audit_target::copy;
 use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience::Operators;
 
 /// The service.
 #[derive(Clone)]
@@ -34,19 +34,18 @@ impl Regions {
 
 service! {
     impl RegionService for Regions {
-        list_regions(wire::ListRegionsRequest) -> wire::ListRegionsResponse
-            = "ListRegions", Operators, status::list;
-        pin_region(wire::PinRegionRequest) -> wire::PinRegionResponse = "PinRegion", Operators, pin;
+        list_regions(wire::ListRegionsRequest) -> wire::ListRegionsResponse = status::list;
+        pin_region(wire::PinRegionRequest) -> wire::PinRegionResponse = pin, target = copy!(region);
         unset_region(wire::UnsetRegionRequest) -> wire::UnsetRegionResponse
-            = "UnsetRegion", Operators, unset;
+            = unset, target = copy!(region);
         pair_regions(wire::PairRegionsRequest) -> wire::PairRegionsResponse
-            = "PairRegions", Operators, pair;
+            = pair, target = copy!(region, pair);
         span_regions(wire::SpanRegionsRequest) -> wire::SpanRegionsResponse
-            = "SpanRegions", Operators, span;
+            = span, target = copy!(region, others);
         switch_over_region(wire::SwitchOverRegionRequest) -> wire::SwitchOverRegionResponse
-            = "SwitchOverRegion", Operators, switch_over;
+            = switch_over, target = copy!(region, to);
         fail_over_region(wire::FailOverRegionRequest) -> wire::FailOverRegionResponse
-            = "FailOverRegion", Operators, failover::fail_over;
+            = failover::fail_over, target = copy!(region, apply, without_node_ids, allow_missing);
     }
 }
 

@@ -26,6 +26,7 @@ use tonic::metadata::MetadataMap;
 
 use super::Door;
 use super::authorize::Attempt;
+use crate::auth::policy::Shape;
 use crate::core::fair_budget::{Holder, Share};
 use crate::telemetry::name;
 
@@ -35,9 +36,6 @@ const PIECE_BYTES: usize = 16 << 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time to finish a message, or the calls of a multiplexed stream, after the credential has ended.
 const GRACE: Duration = Duration::from_secs(2);
-
-const WATCH: &str = "Watch";
-pub(super) const MULTIPLEX: &str = "Multiplex";
 
 type Next = Option<Result<Frame<Bytes>, Status>>;
 
@@ -82,7 +80,7 @@ impl Recipient {
     }
 
     fn is_stream(&self) -> bool {
-        [WATCH, MULTIPLEX].contains(&self.attempt.rule.method)
+        self.attempt.rule.shape != Shape::Unary
     }
 
     async fn end_with_credential(self, outbox: Arc<Mutex<Outbox>>) {
@@ -107,7 +105,7 @@ impl Recipient {
             return;
         }
         // A multiplexed stream refuses new calls by itself, and may answer those that it has begun.
-        if self.attempt.rule.method == WATCH {
+        if self.attempt.rule.shape == Shape::ServerStream {
             counter!(name::WATCHES_ENDED_TOTAL, "reason" => failure.reason.as_str()).increment(1);
             outbox.lock().stop(failure.clone().into());
         }

@@ -9,7 +9,6 @@ use anchorhold_proto::{Failure, v1};
 
 use super::service::service;
 use super::{Call, Door, salvage};
-use crate::auth::Audience::Accounts;
 
 /// The service.
 #[derive(Clone)]
@@ -26,8 +25,7 @@ impl Routing {
 
 service! {
     impl RoutingService for Routing {
-        get_routes(v1::GetRoutesRequest) -> v1::GetRoutesResponse
-            = "GetRoutes", Accounts, get_routes;
+        get_routes(v1::GetRoutesRequest) -> v1::GetRoutesResponse = get_routes;
     }
 }
 

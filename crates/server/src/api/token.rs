@@ -14,7 +14,6 @@ use tonic::{Request, Response, Status};
 use super::finalize::require_finalized;
 use super::service::service;
 use super::{Call, Door, account};
-use crate::auth::Audience::Accounts;
 use crate::auth::effective_role;
 use crate::token::SUBJECT_BYTES_MAX;
 use crate::token::own::{SigningKey, Terms};
@@ -38,7 +37,7 @@ impl Tokens {
 
 service! {
     impl TokenService for Tokens {
-        create_token(v1::CreateTokenRequest) -> v1::CreateTokenResponse = create_token;
+        create_token(v1::CreateTokenRequest) -> v1::CreateTokenResponse = raw(create_token);
     }
 }
 
@@ -51,7 +50,7 @@ async fn create_token(
         Credential::Admin { .. } => return Err(account::unexpected().into()),
     };
     let work = |call, request| create(call, request, key);
-    server.door.call("CreateToken", Accounts, request, work).await
+    server.door.call(request, work).await
 }
 
 async fn create(

@@ -22,7 +22,6 @@ use tonic::{Request, Response, Status};
 
 use super::service::service;
 use super::{Call, Door, confinement};
-use crate::auth::Audience;
 use crate::coordinator::watch::Watcher;
 use crate::core::fair_budget::{FairBudget, Holder};
 use crate::core::request_limiter::{Full, Slots};
@@ -63,7 +62,7 @@ struct Opening {
 
 service! {
     impl WatchService for Watches where WatchStream = ResponseStream {
-        watch(v1::WatchRequest) -> ResponseStream = Watches::open;
+        watch(v1::WatchRequest) -> ResponseStream = raw(Watches::open);
     }
 }
 
@@ -94,7 +93,7 @@ impl Watches {
             // From here on the gate counts the bytes.
             Ok(all.map(|next| next.map(|(response, _)| response).map_err(Status::from)).boxed())
         };
-        self.door.call("Watch", Audience::Accounts, request, work).await
+        self.door.call(request, work).await
     }
 
     /// Serves one stream to its end.

@@ -1,7 +1,9 @@
-//! What each method requires of its caller. A method that is not listed is not served.
+//! The table of methods: what each requires of its caller, and how a node treats it. A method that is
+//! not listed is not served, and no other file decides by a method's name.
 
 use anchorhold_model::catalog::AccessRole::{self, Contributor, Owner, Reader};
 
+use self::Fenced::{Answers, Exports, Salvages};
 use self::Permission::{Admin, AnyCredential, ApiKey, Role};
 use super::AdminRole;
 
@@ -18,6 +20,30 @@ pub(crate) enum Permission {
     Admin(AdminRole),
 }
 
+/// How a method's messages travel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    /// One request and one response.
+    Unary,
+    /// One request, and responses for as long as the credential is valid.
+    ServerStream,
+    /// A stream of calls, each of which is authorized by its own rule.
+    Multiplexed,
+}
+
+/// To whom a fenced node answers a method. Its data is that of before the failover or recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fenced {
+    /// To nobody.
+    Refuses,
+    /// To a request that asks for salvage.
+    Salvages,
+    /// Also to the `export` of release 0.2.0, which cannot ask.
+    Exports,
+    /// To everybody: the response is about this node alone.
+    Answers,
+}
+
 /// The rule of one method.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rule {
@@ -30,9 +56,19 @@ pub(crate) struct Rule {
     pub(crate) cost: u32,
     /// Whether each call goes into the audit log.
     pub(crate) is_audited: bool,
+    pub(crate) shape: Shape,
+    pub(crate) fenced: Fenced,
+    /// Whether it takes seconds on an idle node too, so that its latency says nothing about load.
+    pub(crate) is_slow: bool,
+    /// Whether a node answers it while another cluster looks for a member in its place.
+    pub(crate) reports_wrong_cluster: bool,
 }
 
 impl Rule {
+    const fn when_fenced(self, fenced: Fenced) -> Self {
+        Self { fenced, ..self }
+    }
+
     /// Whether the method changes anchors.
     pub(crate) fn is_write(self) -> bool {
         self.carries_anchors && !matches!(self.permission, Role(Reader))
@@ -43,7 +79,17 @@ impl Rule {
 const LARGE: u32 = 10;
 
 const fn plain(permission: Permission) -> Rule {
-    Rule { method: "", permission, carries_anchors: false, cost: 1, is_audited: false }
+    Rule {
+        method: "",
+        permission,
+        carries_anchors: false,
+        cost: 1,
+        is_audited: false,
+        shape: Shape::Unary,
+        fenced: Fenced::Refuses,
+        is_slow: false,
+        reports_wrong_cluster: false,
+    }
 }
 
 const fn anchors(role: AccessRole, cost: u32) -> Rule {
@@ -52,7 +98,7 @@ const fn anchors(role: AccessRole, cost: u32) -> Rule {
 
 const ADMIN: Rule = plain(Admin(AdminRole::Admin));
 /// A read that shows no anchor and no hash of a key, and does not load the disks.
-const VIEWER: Rule = plain(Admin(AdminRole::Viewer));
+const VIEWER: Rule = plain(Admin(AdminRole::Viewer)).when_fenced(Salvages);
 /// A read of a backup.
 const BACKUP: Rule = Rule { is_audited: true, ..plain(Admin(AdminRole::Backup)) };
 /// An administrator's call that changes something or reads users' data.
@@ -76,35 +122,34 @@ rules! {
     "v1.AnchorService" {
         CreateAnchor => anchors(Contributor, 1),
         BatchCreateAnchors => anchors(Contributor, LARGE),
-        GetAnchor => anchors(Reader, 1),
-        BatchGetAnchors => anchors(Reader, LARGE),
+        GetAnchor => anchors(Reader, 1).when_fenced(Salvages),
+        BatchGetAnchors => anchors(Reader, LARGE).when_fenced(Salvages),
         UpdateAnchor => anchors(Contributor, 1),
         DeleteAnchor => anchors(Owner, 1),
         BatchDeleteAnchors => anchors(Owner, LARGE),
         SetFeatureMap => anchors(Contributor, LARGE),
-        GetFeatureMap => anchors(Reader, LARGE),
+        GetFeatureMap => anchors(Reader, LARGE).when_fenced(Exports),
         DeleteFeatureMap => anchors(Owner, 1),
-        ListAnchors => anchors(Reader, LARGE),
+        ListAnchors => anchors(Reader, LARGE).when_fenced(Exports),
     }
     "v1.LocateService" {
-        Locate => anchors(Reader, 1),
+        Locate => anchors(Reader, 1).when_fenced(Salvages),
     }
     "v1.LocalizationService" {
-        Localize => anchors(Reader, LARGE),
-        BuildMap => anchors(Contributor, LARGE),
+        Localize => anchors(Reader, LARGE).when_fenced(Salvages),
+        BuildMap => Rule { is_slow: true, ..anchors(Contributor, LARGE) },
     }
     "v1.MultiplexService" {
-        // Each call on the stream is authorized by its own rule.
-        Multiplex => plain(Role(Reader)),
+        Multiplex => Rule { shape: Shape::Multiplexed, fenced: Salvages, ..plain(Role(Reader)) },
     }
     "v1.RoutingService" {
-        GetRoutes => plain(Role(Reader)),
+        GetRoutes => plain(Role(Reader)).when_fenced(Exports),
     }
     "v1.TokenService" {
         CreateToken => plain(ApiKey),
     }
     "v1.WatchService" {
-        Watch => anchors(Reader, LARGE),
+        Watch => Rule { shape: Shape::ServerStream, ..anchors(Reader, LARGE) },
     }
     "admin.v1.AccountService" {
         CreateAccount => AUDITED,
@@ -136,27 +181,27 @@ rules! {
         FinishRestore => AUDITED,
     }
     "admin.v1.ClusterService" {
-        GetClusterStatus => VIEWER,
+        GetClusterStatus => Rule { reports_wrong_cluster: true, ..VIEWER },
         FinalizeCluster => AUDITED,
         RecoverCluster => AUDITED,
         ListNodes => VIEWER,
         ReleaseBallast => AUDITED,
-        GetCallStats => VIEWER,
+        GetCallStats => VIEWER.when_fenced(Answers),
         ListZones => VIEWER,
         ListShards => VIEWER,
         SplitShard => AUDITED,
-        GetReplicaDigest => ADMIN,
+        GetReplicaDigest => ADMIN.when_fenced(Answers),
         CompareReplicas => ADMIN,
-        GetServerInfo => plain(AnyCredential),
-        WhoAmI => plain(AnyCredential),
+        GetServerInfo => plain(AnyCredential).when_fenced(Answers),
+        WhoAmI => plain(AnyCredential).when_fenced(Salvages),
     }
     "admin.v1.DebugService" {
-        ListLogGroups => ADMIN,
-        ListLogEntries => AUDITED,
-        VerifyLogGroup => ADMIN,
-        VerifyReplica => ADMIN,
-        ListSnapshotFiles => ADMIN,
-        VerifySnapshotFile => ADMIN,
+        ListLogGroups => ADMIN.when_fenced(Answers),
+        ListLogEntries => AUDITED.when_fenced(Answers),
+        VerifyLogGroup => ADMIN.when_fenced(Answers),
+        VerifyReplica => ADMIN.when_fenced(Answers),
+        ListSnapshotFiles => ADMIN.when_fenced(Answers),
+        VerifySnapshotFile => ADMIN.when_fenced(Answers),
     }
     "admin.v1.PlacementService" {
         DrainNode => AUDITED,
@@ -203,8 +248,14 @@ mod tests {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let is_public = file.package() != "anchorhold.peer.v1";
                     assert_eq!(rule(&path).is_some(), is_public, "{path}");
+                    if let Some(rule) = rule(&path) {
+                        assert_eq!(rule.shape != Shape::Unary, method.server_streaming(), "{path}");
+                    }
                     let level = method.options.clone().unwrap_or_default().idempotency_level();
                     let is_change = level != IdempotencyLevel::NoSideEffects;
+                    if let Some(rule) = rule(&path).filter(|it| it.shape != Shape::Multiplexed) {
+                        assert!(!is_change || rule.fenced == Fenced::Refuses, "{path}");
+                    }
                     if file.package() == "anchorhold.admin.v1" && is_change {
                         assert!(rule(&path).unwrap().is_audited, "{path}");
                         assert_eq!(rule(&path).unwrap().permission, ADMIN.permission, "{path}");

@@ -2,14 +2,16 @@
 
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::Failover;
-use anchorhold_proto::admin_v1::CreateAccountRequest;
+use anchorhold_proto::admin_v1::backup_service_client::BackupServiceClient;
+use anchorhold_proto::admin_v1::{self, CreateAccountRequest};
+use anchorhold_proto::failure::HEADER_SALVAGE;
 use anchorhold_proto::v1::routing_service_client::RoutingServiceClient;
 use anchorhold_proto::{Reason, reason_of, v1};
 use anchorhold_server::NodeError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, Running, eventually, geo};
+use crate::cluster::{ADMIN_KEY, Cluster, Running, eventually, geo};
 
 const SOUTH: usize = 3;
 
@@ -35,22 +37,65 @@ async fn assert_serves_nothing(node: &Running) {
     .await;
 }
 
+fn for_salvage<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert(HEADER_SALVAGE, "true".parse().unwrap());
+    request
+}
+
+/// Node 0 refuses reads that do not ask for salvage, and those of backups even if they do.
+async fn assert_misleads_nobody(cluster: &Cluster, key: &str, anchor: &v1::Anchor) {
+    let get = || v1::GetAnchorRequest { id: anchor.id.clone(), read: None };
+    let mut list = tonic::Request::new(v1::ListAnchorsRequest::default());
+    list.metadata_mut().insert("authorization", format!("Bearer {key}").parse().unwrap());
+    let address = format!("http://{}", node(cluster, 0).addresses().client);
+    let endpoint = tonic::transport::Endpoint::from_shared(address).unwrap();
+    let channel = endpoint.user_agent("grpc-python/1.70.0").unwrap().connect_lazy();
+    let mut python = v1::anchor_service_client::AnchorServiceClient::new(channel);
+    let mut backups = BackupServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    for refused in [
+        cluster.anchors(0, key).get_anchor(get()).await.unwrap_err(),
+        cluster.anchors(0, "ahk_later_0123456789abcdef").get_anchor(get()).await.unwrap_err(),
+        python.list_anchors(list).await.unwrap_err(),
+        cluster
+            .accounts(0)
+            .list_accounts(admin_v1::ListAccountsRequest::default())
+            .await
+            .unwrap_err(),
+        backups
+            .list_backup_accounts(for_salvage(admin_v1::ListBackupAccountsRequest::default()))
+            .await
+            .unwrap_err(),
+        backups
+            .list_changed_shards(for_salvage(admin_v1::ListChangedShardsRequest::default()))
+            .await
+            .unwrap_err(),
+        backups
+            .get_stored_anchors(for_salvage(admin_v1::GetStoredAnchorsRequest::default()))
+            .await
+            .unwrap_err(),
+    ] {
+        assert_eq!(reason_of(&refused), Some(Reason::NodeFenced), "{refused}");
+    }
+}
+
 /// Node 0 reads through other fenced nodes, leads its clients nowhere else, and writes nothing.
 async fn assert_salvages(cluster: &Cluster, key: &str, anchor: &v1::Anchor) {
+    // As the `export` of 0.2.0: tonic's user agent, and no header.
     let listed = eventually("the old region answers", || async {
         cluster.anchors(0, key).list_anchors(v1::ListAnchorsRequest::default()).await.ok()
     })
     .await;
     assert_eq!(listed.into_inner().anchors, std::slice::from_ref(anchor));
     let mut client = cluster.anchors(0, key);
-    let get = v1::GetAnchorRequest { id: anchor.id.clone(), read: None };
+    let get = for_salvage(v1::GetAnchorRequest { id: anchor.id.clone(), read: None });
     assert_eq!(client.get_anchor(get).await.unwrap().into_inner().anchor.as_ref(), Some(anchor));
 
     let create = v1::CreateAnchorRequest::from(geo(1.0, 2.0, 3.0));
     let delete = v1::DeleteAnchorRequest { id: anchor.id.clone(), ..Default::default() };
     let account = CreateAccountRequest { name: "two".to_owned(), ..Default::default() };
     for refused in [
-        client.create_anchor(create).await.unwrap_err(),
+        client.create_anchor(for_salvage(create)).await.unwrap_err(),
         client.delete_anchor(delete).await.unwrap_err(),
         cluster.accounts(0).create_account(account).await.unwrap_err(),
     ] {
@@ -106,6 +151,7 @@ async fn a_fenced_node_serves_nothing_but_reads_for_salvage() {
     cluster.restart(2).await;
     cluster.try_restart(0, |config| config.salvage = true).await.unwrap();
     assert_salvages(&cluster, &key, &anchor).await;
+    assert_misleads_nobody(&cluster, &key, &anchor).await;
 
     // Without a leader among the fenced nodes, the error names the read that needs none.
     cluster.stop(1).await;
