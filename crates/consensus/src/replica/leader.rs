@@ -34,7 +34,8 @@ pub(crate) struct Led {
     pub(crate) term: u64,
     /// The nodes of the group's voters.
     pub(crate) voters: BTreeSet<NodeId>,
-    vote: Vote,
+    /// The leader's vote.
+    pub(crate) vote: Vote,
 }
 
 /// What a leader remembers that may have lost its quorum.

@@ -207,20 +207,43 @@ impl ReplicaClient {
 
     /// Asks the replica whether it has a log. `false` also if its node refuses the question, as one
     /// without the replica does; `None` if there is no answer.
+    pub(crate) async fn has_log(&self) -> Option<bool> {
+        Some(self.last_log_id().await?.is_some())
+    }
+
+    /// Asks the replica where its log ends. `Some(None)` if it is empty, or if its node refuses the
+    /// question, as it does for a replica that may not vote; `None` if there is no answer.
     ///
     /// The question is a pre-vote, which changes nothing and is answered with the last log id. Its
     /// term is too low to be granted, and its log too long to make the replica campaign.
-    pub(crate) async fn has_log(&self) -> Option<bool> {
+    pub(crate) async fn last_log_id(&self) -> Option<Option<LogId>> {
         let request = VoteRequest::new(Vote::new(0, 0), Some(log_id(u64::MAX, 0)));
         let message = wire::encode(&VoteMessage::new(self.target, &request));
         let question = self.question(MessageKind::PreVote, message, false);
         let answer = self.peer().ok()?.control.ask(question).ok()?;
         let (kind, content) = answer.receive(HELD_TIMEOUT).await.ok()?;
         if kind != MessageKind::Answer {
-            return Some(false);
+            return Some(None);
         }
         let answer: VoteAnswer = wire::decode("a vote's answer", &content).ok()?;
-        Some(VoteResponse::from(answer).last_log_id.is_some())
+        Some(VoteResponse::from(answer).last_log_id)
+    }
+
+    /// Tells the replica to campaign in the place of a leader, once its log reaches `last`.
+    pub(crate) async fn ask_to_take_over(
+        &self,
+        leader: &Vote,
+        last: Option<&LogId>,
+        timeout: Duration,
+    ) -> Rpc<()> {
+        let message = wire::encode(&TransferMessage {
+            to: self.target,
+            from_leader: leader.into(),
+            last: last.map(wire::to_wire_log_id),
+        });
+        let peer = self.peer()?;
+        let question = self.question(MessageKind::TransferLeader, message, false);
+        self.ask(&peer.control, question, timeout).await.map(drop)
     }
 
     /// What carries appends to a peer.
@@ -454,14 +477,7 @@ impl NetTransferLeader<TypeConfig> for ReplicaClient {
         if *req.to_node_id() != self.target {
             return Ok(Ok(()));
         }
-        let message = wire::encode(&TransferMessage {
-            to: self.target,
-            from_leader: req.from_leader().into(),
-            last: req.last_log_id().map(wire::to_wire_log_id),
-        });
-        let peer = self.peer()?;
-        let question = self.question(MessageKind::TransferLeader, message, false);
-        self.ask(&peer.control, question, option.hard_ttl()).await?;
+        self.ask_to_take_over(req.from_leader(), req.last_log_id(), option.hard_ttl()).await?;
         Ok(Ok(()))
     }
 }

@@ -81,7 +81,23 @@ async fn crash(cluster: &mut TestCluster, node: usize) {
 /// Notes in a log that a group may have forgotten a vote, as recovery does where two frames that
 /// follow each other are unreadable.
 fn forget_votes(fs: &MemoryFs, shard: ShardId) {
-    let lost = Lost { to: LogPosition { term: 9, index: 9_000 }, hard_state_known: false };
+    mark_lost(
+        fs,
+        shard,
+        Lost { to: LogPosition { term: 9, index: 9_000 }, hard_state_known: false },
+    );
+}
+
+/// Notes in a log what recovery does where one frame is unreadable: the group may have acknowledged
+/// as many more entries as fit into that frame.
+fn lose_a_frame(fs: &MemoryFs, shard: ShardId) {
+    let log = open_log(&fs.after_kill());
+    let group = log.group(group_of(&log, shard)).unwrap();
+    let (term, index) = (group.hard_state.unwrap().term, group.last.unwrap().index + 1_000);
+    mark_lost(fs, shard, Lost { to: LogPosition { term, index }, hard_state_known: true });
+}
+
+fn mark_lost(fs: &MemoryFs, shard: ShardId, lost: Lost) {
     let log = open_log(fs);
     let (done, waiting) = std::sync::mpsc::channel();
     let note = LogWrite::MarkLost { group: group_of(&log, shard), from: 5, lost };
@@ -271,6 +287,40 @@ async fn a_node_whose_log_is_gone_starts_again_and_again_and_takes_part_in_nothi
 fn replica_on(node: &TestNode, shard: ShardId) -> Option<Arc<Replica>> {
     let host = &node.running.as_ref()?.host;
     if shard == ShardId::CATALOG { Some(host.catalog_replica()) } else { host.replica(shard) }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_that_lost_entries_vote_again_in_the_idle_catalog_and_in_a_quiesced_shard() {
+    let config = ConsensusConfig { quiesce_after_ms: 300, ..ConsensusConfig::default() };
+    let mut cluster = TestCluster::start_on(3, config, || Some(DurableDisk::new())).await;
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    let mut ids = Vec::new();
+    for item in 0..10 {
+        ids.push(cluster.write(shard, item).await);
+    }
+    eventually("the shard is quiesced", || {
+        let is_quiesced = |node| replica_on(node, shard).is_some_and(|it| it.is_quiesced());
+        cluster.nodes.iter().all(is_quiesced).then_some(())
+    })
+    .await;
+    // A leader's crash would start a new term by itself.
+    let leaders = [cluster.leader_of(shard).await, catalog_leader(&cluster).await.0];
+    let node = (0..3).find(|node| !leaders.contains(node)).unwrap();
+    crash(&mut cluster, node).await;
+    for group in [ShardId::CATALOG, shard] {
+        lose_a_frame(&disk(&mut cluster, node).fs, group);
+    }
+    cluster.restart(node).await;
+    for group in [ShardId::CATALOG, shard] {
+        let open = || replica_on(&cluster.nodes[node], group);
+        let replica = eventually("the replica is open", open).await;
+        eventually("the fence is gone", || replica.fence().is_none().then_some(())).await;
+    }
+    // Its votes count: without them there is no quorum.
+    crash(&mut cluster, (node + 1) % 3).await;
+    ids.push(cluster.write(shard, 10).await);
+    cluster.create_account("b", Vec::new()).await;
+    check_everywhere(&cluster, shard, &ids).await;
 }
 
 /// Has a group elect leaders until one leads in a later term.
