@@ -249,6 +249,12 @@ impl Fitness {
         self.median().unwrap_or_else(|| self.clock.wall())
     }
 
+    /// This node's wall clock, or [`Self::common_wall`] while that clock is known to be off.
+    pub(crate) fn corrected_wall(&self) -> Timestamp {
+        let is_off = self.state.lock().is_clock_off;
+        if is_off { self.common_wall() } else { self.clock.wall() }
+    }
+
     fn median(&self) -> Option<Timestamp> {
         let now = self.clock.monotonic();
         let (median, at) = self.state.lock().median?;

@@ -312,6 +312,11 @@ impl Host {
         self.fitness().common_wall()
     }
 
+    /// This node's wall clock, or [`Self::common_wall`] while it has the trouble `ClockOff`.
+    pub fn corrected_wall(&self) -> Timestamp {
+        self.fitness().corrected_wall()
+    }
+
     /// Whether another node has answered within the last seconds.
     pub fn is_heard(&self, node: NodeId) -> bool {
         self.fitness().other(node).is_some()

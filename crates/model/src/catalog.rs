@@ -193,6 +193,7 @@ impl Draft<'_> {
             CatalogCommand::SetNodeState { node_id, from, state } => {
                 self.set_node_state(*node_id, *from, *state)
             }
+            CatalogCommand::ForgetNode { node_id } => self.forget_node(*node_id),
             CatalogCommand::SetNodeWish { node_id, wish, maintenance_until } => {
                 self.set_node_wish(*node_id, *wish, *maintenance_until)
             }

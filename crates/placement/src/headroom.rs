@@ -11,7 +11,7 @@ use crate::survey::{Survey, ratio};
 use crate::{ClusterView, PlacementConfig, ShardStatus, WhyNot};
 
 /// Shards that an answer names, at most. All are counted.
-const NAMED_MAX: usize = 10;
+pub const NAMED_MAX: usize = 10;
 /// Entries that a voter may lack and still count in a quorum: it gets them while a write waits. A follower of
 /// a busy leader lacks a few hundred now and then.
 pub const VOTER_LAG_ENTRIES_MAX: u64 = 1_000;

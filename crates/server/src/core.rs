@@ -101,6 +101,8 @@ pub struct Core {
     pub damage: Mutex<Vec<String>>,
     /// What is wrong with the certificates.
     pub(crate) tls_report: Mutex<TlsReport>,
+    /// Its certificates; unset without TLS.
+    pub(crate) tls: std::sync::OnceLock<anchorhold_tls::NodeTls>,
     pub(crate) catalog_view: CatalogView,
     /// Timers and limits of moving replicas and leaders.
     pub placement: PlacementSettings,
@@ -221,6 +223,7 @@ impl Core {
             disk: parts.disk,
             damage: Mutex::default(),
             tls_report: Mutex::default(),
+            tls: std::sync::OnceLock::new(),
             catalog_view: CatalogView::default(),
             placement: parts.placement,
             load: LoadMeter::default(),

@@ -5,6 +5,7 @@
 //! whether it was failed over, serve. Order at the end:
 //! say NOT_SERVING, let open calls finish, hand leaderships over, checkpoint.
 
+mod admin_key_files;
 mod bootstrap;
 mod console;
 mod cors;
@@ -45,6 +46,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use self::admin_key_files::AdminKeyFiles;
 use self::data_dir::DataDir;
 use self::dial_map::DialMap;
 use self::listen::{Listen, Listening};
@@ -101,6 +103,8 @@ pub struct Node {
     addresses: Addresses,
     /// What it was started with.
     config: Box<NodeConfig>,
+    /// Held while the admin keys are replaced.
+    admin_key_files: Arc<Mutex<AdminKeyFiles>>,
     /// Set once to stop the ports.
     stop: watch::Sender<bool>,
     ports: Mutex<Vec<JoinHandle<()>>>,
@@ -216,6 +220,9 @@ impl Node {
         let scrub = Scrub::new(Arc::clone(&core), Arc::clone(&exit), &config.disk);
         let mut upkeep = start_upkeep(&core, &data_dir, scrub);
         upkeep.extend([peer_port, fencing::log_when_fenced(&core.host, config.salvage)]);
+        let admin_key_files = Arc::new(Mutex::new(AdminKeyFiles::new(config)));
+        let follow = admin_key_files::follow(Arc::clone(&admin_key_files), Arc::clone(&core));
+        upkeep.push(tokio::spawn(follow));
         upkeep.extend(renewable.map(|state| {
             tokio::spawn(Renewal::new(Arc::clone(&core), state, exit, config.disk.clone()).run())
         }));
@@ -232,6 +239,7 @@ impl Node {
             core,
             addresses,
             config: Box::new(config.clone()),
+            admin_key_files,
             stop,
             ports: Mutex::new(ports),
             upkeep: Mutex::new(upkeep),

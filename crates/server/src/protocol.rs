@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, RegionSpec};
 
-use crate::report::{ReportDifference, ReportMark};
+use crate::report::{LinksReport, ReportDifference, ReportMark};
 
 /// Version of this module's encoding.
 pub const FORMAT_VERSION: u8 = 12;
@@ -83,6 +83,8 @@ pub enum NodeRequest {
     ViewChanges(backup::ViewChanges),
     /// How far the node's replicas of these shards have come. Needs format 3.
     ReplicaPositions(Vec<ShardId>),
+    /// Say which nodes you cannot reach, and which certificates you use. Needs format 4.
+    Links,
 }
 
 /// What a backup asks of the node that holds a view.
@@ -145,6 +147,8 @@ pub enum NodeReply {
     PlacementSettings(BTreeMap<String, String>),
     /// One for each replica that is running and has an undamaged log.
     ReplicaPositions(Vec<backup::ReplicaPosition>),
+    /// To `Links`.
+    Links(LinksReport),
 }
 
 /// Where a replica's log ends.

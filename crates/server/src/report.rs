@@ -62,6 +62,17 @@ pub struct TlsReport {
     pub problems: Vec<String>,
 }
 
+/// What a node knows of its connections to the others.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct LinksReport {
+    /// The nodes that have not answered it for some seconds, nor just now.
+    pub unreachable: Vec<NodeId>,
+    /// Its certificate and the intermediates, in DER; empty without TLS.
+    pub chain: Vec<Vec<u8>>,
+    /// The CAs that it trusts, in DER.
+    pub cas: Vec<Vec<u8>>,
+}
+
 /// How one replica is.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaReport {

@@ -15,7 +15,7 @@
 mod observe;
 mod slow_disks;
 mod disk_gauges;
-mod headroom;
+pub(crate) mod headroom;
 mod stuck_operators;
 pub mod executor;
 pub mod view;
@@ -24,6 +24,8 @@ pub(crate) mod explain;
 pub(crate) mod quorum_watch;
 pub(crate) mod last_sync;
 pub(crate) mod changed_shards;
+pub(crate) mod links;
+pub(crate) mod lost_nodes;
 pub(crate) mod round_trip;
 pub(crate) mod settings;
 pub(crate) mod usage;
@@ -150,7 +152,10 @@ impl Scheduler {
 
     /// One look, and what follows from it.
     async fn look(&mut self) {
-        let survey = self.core.survey().await;
+        let survey = match self.headroom.is_due() {
+            true => links::survey(&self.core).await,
+            false => self.core.survey().await,
+        };
         let now = self.observer.now();
         if self.observer.has_slept(now) || self.observer.is_off(now, self.core.host.common_wall()) {
             tracing::info!("the process was paused or the clock jumped; restarting node timers");

@@ -18,6 +18,7 @@ pub mod generate;
 pub mod http;
 mod identity;
 mod node;
+mod peer_trust;
 mod revocable;
 mod verifier;
 mod watched;
@@ -28,6 +29,7 @@ pub use certificate::{Certificate, pem_text};
 pub use connector::{Connector, Protocol};
 pub use error::{HandshakeError, TlsError};
 pub use node::{NodeCertificates, NodeSettings, NodeTls};
+pub use peer_trust::PeerTrust;
 pub use revocable::Revocable;
 
 /// The read buffer to put below a TLS stream: one record. rustls itself reads 4 KiB at a time.

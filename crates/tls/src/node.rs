@@ -27,7 +27,9 @@ use crate::error::NODE_USAGE;
 use crate::identity::{Identity, names};
 use crate::verifier::NodeVerifier;
 use crate::watched::{File, Watched};
-use crate::{Certificate, HandshakeError, Protocol, Revocable, TlsError, channel, provider};
+use crate::{
+    Certificate, HandshakeError, PeerTrust, Protocol, Revocable, TlsError, channel, provider,
+};
 
 /// Where a node's certificates are, and which hosts they must name.
 #[derive(Clone, Debug)]
@@ -84,6 +86,7 @@ struct Cluster {
     peer_connector: TlsConnector,
     client_port: ClientPort,
     ca: Certificate,
+    trust: PeerTrust,
 }
 
 struct ClientPort {
@@ -158,6 +161,11 @@ impl NodeTls {
             ca: cluster.ca.clone(),
             client_port: self.0.client_port.load_full().map(|port| port.certificate.clone()),
         }
+    }
+
+    /// The chain and the CAs in use on the peer port.
+    pub fn peer_trust(&self) -> PeerTrust {
+        self.0.cluster.load().trust.clone()
     }
 
     /// Runs the server's handshake with a client, which needs no certificate. Has no time limit.
@@ -283,7 +291,9 @@ impl Cluster {
         client.alpn_protocols = vec![Protocol::Http2.alpn()];
         client.resumption = Resumption::disabled();
 
+        let owned = |all: &[CertificateDer<'_>]| all.iter().map(|der| der.to_vec()).collect();
         Ok(Self {
+            trust: PeerTrust::new(owned(identity.chain()), owned(&cas.der)),
             ca: issuer(&identity, cert.0, &cas, ca.0)?,
             verifier,
             peer_acceptor: Arc::new(server).into(),

@@ -190,3 +190,6 @@ class Calls(unittest.TestCase):
         ):
             client.create_anchor(ah.LocalPose(9, 0, 0))
         self.assertLess(pause.call_count, 10)
+        # The same client, after the CA was rotated.
+        (other / "ca.crt").write_bytes(Path(self.cluster.ca_file).read_bytes())
+        self.assertEqual(list(client.list_anchors(space=987_654)), [])

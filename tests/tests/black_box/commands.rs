@@ -46,7 +46,7 @@ impl Shell {
         }
     }
 
-    fn command(&self, line: &[&str]) -> Command {
+    pub(crate) fn command(&self, line: &[&str]) -> Command {
         let mut command = Command::new(binary::anchorhold().unwrap());
         command.args(line).args(["-o", "json"]);
         command.env("ANCHORHOLD_ENDPOINTS", &self.endpoints);

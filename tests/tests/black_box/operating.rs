@@ -18,6 +18,7 @@ async fn the_last_of_three_nodes_says_everywhere_that_the_quorum_is_lost() {
     cluster.wait_healthy().await;
     let (shell, survivor) = (Shell::new(&cluster, &account), cluster.nodes()[0].clone());
     cluster.kill(1).unwrap();
+    check_drain_beside_a_dead_node(&shell, &survivor.client_address.to_string());
     cluster.kill(2).unwrap();
     let warnings = || {
         let log = std::fs::read_to_string(&survivor.log_file).unwrap();
@@ -43,6 +44,22 @@ async fn the_last_of_three_nodes_says_everywhere_that_the_quorum_is_lost() {
     if cfg!(target_os = "linux") {
         assert!(metrics.contains("# TYPE process_cpu_seconds_total counter"), "{metrics}");
     }
+}
+
+/// The drain names the shards that would lose their quorum and goes on waiting, unless it is forced.
+fn check_drain_beside_a_dead_node(shell: &Shell, node: &str) {
+    let mut command = shell.command(&["node", "drain", node, "--wait"]);
+    let mut drain = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(drain.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let named = lines.find(|line| line.contains("no quorum without"));
+    assert_eq!(shell.json(&["node", "drain", node, "--wait", "--force"])["complete"], true);
+    let risk = shell.json(&["node", "why-blocked", node])["quorum_risk"]["shards"].clone();
+    let ended = drain.try_wait().unwrap();
+    drain.kill().unwrap();
+    drain.wait().unwrap();
+    assert!(named.is_some_and(|line| line.contains("3 shards (s0, ")) && ended.is_none());
+    assert_eq!(risk, 3);
+    shell.json(&["node", "resume", node]);
 }
 
 fn start() -> Command {

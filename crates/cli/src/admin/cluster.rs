@@ -67,9 +67,13 @@ enum NodeCommand {
     Drain {
         /// The node: its id, an address, or its name in the demo
         node: String,
-        /// Wait until the node leads no shard
+        /// Wait until the node leads no shard, and every shard and the catalog keep a quorum
+        /// without it and the other drained nodes
         #[arg(long)]
         wait: bool,
+        /// Wait only for the leaders to move, also if stopping the node costs a quorum
+        #[arg(long, requires = "wait")]
+        force: bool,
     },
     /// Return a node to normal service
     Resume {
@@ -91,7 +95,8 @@ enum NodeCommand {
         /// Wait until the node holds no replica
         #[arg(long)]
         wait: bool,
-        /// Begin although too few nodes are left for its replicas; it then waits for a new node
+        /// Begin although too few nodes are left for its replicas; it then waits for a new node.
+        /// For a node that `cluster recover` has removed: stop expecting a replacement
         #[arg(long)]
         force: bool,
     },
@@ -123,9 +128,13 @@ enum ZoneCommand {
         /// The zone's region, if several regions have a zone of this name
         #[arg(long)]
         region: Option<String>,
-        /// Wait until the zone's nodes lead no shard
+        /// Wait until the zone's nodes lead no shard, and every shard and the catalog keep a quorum
+        /// without all drained nodes
         #[arg(long)]
         wait: bool,
+        /// Wait only for the leaders to move, also if stopping the zone costs a quorum
+        #[arg(long, requires = "wait")]
+        force: bool,
     },
     /// Return the drained nodes of a zone to normal service
     Resume {
@@ -193,6 +202,8 @@ struct NodeView {
     clock_offset_ms: Option<i64>,
     fsync_p99_ms: Option<f64>,
     start_time: Option<String>,
+    tls_issuer: Option<String>,
+    tls_trusted_cas: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -254,7 +265,9 @@ pub(crate) async fn node(args: NodeArgs) -> anyhow::Result<()> {
     match args.command {
         NodeCommand::List => list_nodes(&context).await,
         NodeCommand::ReleaseBallast { node } => release_ballast(&context, &node).await,
-        NodeCommand::Drain { node, wait } => verbs::drain(&context, &node, wait).await,
+        NodeCommand::Drain { node, wait, force } => {
+            verbs::drain(&context, &node, wait, force).await
+        }
         NodeCommand::Resume { node } => verbs::resume(&context, &node).await,
         NodeCommand::Maintenance { node, duration } => {
             verbs::maintain(&context, &node, duration).await
@@ -323,9 +336,9 @@ async fn release_ballast(context: &Context, node: &str) -> anyhow::Result<()> {
 pub(crate) async fn zone(args: ZoneArgs) -> anyhow::Result<()> {
     match args.command {
         ZoneCommand::List => list_zones(&Context::resolve(&args.client)?).await,
-        ZoneCommand::Drain { zone, region, wait } => {
+        ZoneCommand::Drain { zone, region, wait, force } => {
             let context = Context::resolve(&args.client)?;
-            verbs::drain_zone(&context, &zone, region.as_deref(), wait).await
+            verbs::drain_zone(&context, &zone, region.as_deref(), wait, force).await
         }
         ZoneCommand::Resume { zone, region } => {
             verbs::resume_zone(&Context::resolve(&args.client)?, &zone, region.as_deref()).await
@@ -558,6 +571,8 @@ impl From<admin_v1::Node> for NodeView {
             anchors: node.anchors,
             disk_bytes_used: node.disk_bytes_used,
             start_time: node.start_time.map(|time| time.to_string()),
+            tls_issuer: Some(node.tls_issuer).filter(|issuer| !issuer.is_empty()),
+            tls_trusted_cas: node.tls_trusted_cas,
         }
     }
 }

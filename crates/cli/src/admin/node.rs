@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::placement::{COMPLAIN_INTERVAL, explanation};
 use crate::context::Context;
 use crate::context::exit::{Exit, Failure};
-use crate::context::lookup::{find_node, node_id};
+use crate::context::lookup::{find_node, node_id, parse_node};
 use crate::context::output::{self, tell};
 use crate::context::progress::Progress;
 
@@ -40,6 +40,8 @@ struct DepartureView {
     ready: u64,
     leaders: u64,
     blocked: Vec<BlockedView>,
+    /// The shards that would have no quorum if it were stopped now.
+    quorum_risk: Option<BlockedView>,
 }
 
 #[derive(Serialize)]
@@ -51,19 +53,29 @@ struct BlockedView {
     shard_ids: Vec<u64>,
 }
 
-/// Runs `node drain`; with `wait` until it leads nothing.
+/// Runs `node drain`; with `wait` as [`wait_until_drained`].
 ///
 /// # Errors
 /// As the cluster says.
-pub(crate) async fn drain(context: &Context, node: &str, wait: bool) -> anyhow::Result<()> {
+pub(crate) async fn drain(
+    context: &Context,
+    node: &str,
+    wait: bool,
+    force: bool,
+) -> anyhow::Result<()> {
     let admin = context.admin()?;
     let node_id = node_id(context, node).await?;
     admin.drain_node(admin_v1::DrainNodeRequest { node_id }).await?;
     if wait {
-        let leaders = |departure: &admin_v1::ExplainNodeResponse| departure.leaders;
-        wait_for(&admin, node_id, "leaderships", leaders).await?;
+        wait_until_drained(&admin, node_id, force).await?;
     }
     say(context, NodeWishView::drained(node_id, wait))
+}
+
+/// Waits until a node leads nothing and, without `force`, stopping it costs no quorum.
+async fn wait_until_drained(admin: &AdminClient, node_id: u64, force: bool) -> anyhow::Result<()> {
+    let goal = Goal { what: "leaderships", left: |it| it.leaders, keeps_quorums: !force };
+    wait_for(admin, node_id, goal).await
 }
 
 /// Runs `node resume`.
@@ -105,11 +117,22 @@ pub(crate) async fn decommission(
     force: bool,
 ) -> anyhow::Result<()> {
     let admin = context.admin()?;
-    let node_id = node_id(context, node).await?;
-    admin.decommission_node(admin_v1::DecommissionNodeRequest { node_id, force }).await?;
+    let decommission =
+        |node_id| admin.decommission_node(admin_v1::DecommissionNodeRequest { node_id, force });
+    let node_id = match (node_id(context, node).await, parse_node(node)) {
+        // A node that a recovery has removed is not listed.
+        (Err(error), Ok(node_id)) if force && error.is::<Failure>() => {
+            decommission(node_id).await?;
+            let view =
+                NodeWishView { node_id, wish: "decommissioned", until: None, complete: true };
+            return say(context, view);
+        }
+        (listed, _) => listed?,
+    };
+    decommission(node_id).await?;
     if wait {
-        let replicas = |departure: &admin_v1::ExplainNodeResponse| departure.replicas;
-        wait_for(&admin, node_id, "replicas", replicas).await?;
+        let goal = Goal { what: "replicas", left: |it| it.replicas, keeps_quorums: false };
+        wait_for(&admin, node_id, goal).await?;
     }
     let wish = if wait { "empty, and can be stopped" } else { "leaving" };
     say(context, NodeWishView { node_id, wish, until: None, complete: wait })
@@ -141,27 +164,42 @@ impl NodeWishView {
     }
 }
 
-/// Shows progress until nothing is left, and once a while what is in the way.
-async fn wait_for(
-    admin: &AdminClient,
-    node_id: u64,
-    what: &str,
-    left: impl Fn(&admin_v1::ExplainNodeResponse) -> u64,
-) -> anyhow::Result<()> {
+/// What is waited for.
+struct Goal {
+    /// What `left` counts.
+    what: &'static str,
+    left: fn(&admin_v1::ExplainNodeResponse) -> u64,
+    /// Whether stopping the node must cost no quorum.
+    keeps_quorums: bool,
+}
+
+/// Shows progress until the goal is reached, and once a while what is in the way.
+async fn wait_for(admin: &AdminClient, node_id: u64, goal: Goal) -> anyhow::Result<()> {
+    let Goal { what, left, keeps_quorums } = goal;
     let request = admin_v1::ExplainNodeRequest { node_id };
     let first = admin.explain_node(request).await?;
     let total = left(&first);
     let mut progress = Progress::new(what, total);
     let (mut done, mut complained) = (0, Instant::now());
+    let mut has_named_risk = false;
     loop {
         let departure = admin.explain_node(request).await?;
         let now_done = total.saturating_sub(left(&departure));
         progress.add(now_done.saturating_sub(done));
         done = done.max(now_done);
-        if left(&departure) == 0 {
+        let risk = departure.quorum_risk.clone().filter(|_| keeps_quorums);
+        if left(&departure) == 0 && risk.is_none() {
             return Ok(());
         }
-        if COMPLAIN_INTERVAL <= complained.elapsed() {
+        let is_due = COMPLAIN_INTERVAL <= complained.elapsed();
+        if let Some(risk) = risk.filter(|_| is_due || !has_named_risk) {
+            has_named_risk = true;
+            tell(&format!(
+                "  waiting for {}; --force does not wait",
+                BlockedView::from(risk).text()
+            ));
+        }
+        if is_due {
             complained = Instant::now();
             for blocked in departure.blocked {
                 tell(&format!("  waiting for {}", BlockedView::from(blocked).text()));
@@ -181,6 +219,7 @@ pub(crate) async fn why_blocked(context: &Context, node: &str) -> anyhow::Result
     let departure = admin.explain_node(admin_v1::ExplainNodeRequest { node_id }).await?;
     let goal = if departure.for_drain { "drain" } else { "decommission" };
     let goal_text = match (departure.for_drain, departure.leaders, departure.replicas) {
+        (true, 0, _) if departure.quorum_risk.is_some() => "drain: not safe to stop".to_owned(),
         (true, 0, _) => "drain: complete".to_owned(),
         (true, leaders, _) => format!("drain: {} to move", words::count(leaders, "leader")),
         (false, ..) if !leaving => "none set; the lines below are for a decommission".to_owned(),
@@ -196,6 +235,7 @@ pub(crate) async fn why_blocked(context: &Context, node: &str) -> anyhow::Result
         ready: departure.ready,
         leaders: departure.leaders,
         blocked: departure.blocked.into_iter().map(BlockedView::from).collect(),
+        quorum_risk: departure.quorum_risk.map(BlockedView::from),
     };
     output::print(context.output, &view, || {
         let mut facts = vec![
@@ -207,6 +247,7 @@ pub(crate) async fn why_blocked(context: &Context, node: &str) -> anyhow::Result
             ("next", view.ready.to_string()),
         ];
         facts.extend(view.blocked.iter().map(|one| ("blocked", one.text())));
+        facts.extend(view.quorum_risk.iter().map(|one| ("at risk", one.text())));
         output::facts(&facts)
     })
 }
@@ -226,7 +267,7 @@ impl BlockedView {
     }
 }
 
-/// Runs `zone drain`: drains each node of a zone; with `wait` until none of them leads anything.
+/// Runs `zone drain`: drains each node of a zone; with `wait` as [`wait_until_drained`].
 ///
 /// # Errors
 /// If there is no such zone; as the cluster says.
@@ -235,6 +276,7 @@ pub(crate) async fn drain_zone(
     zone: &str,
     region: Option<&str>,
     wait: bool,
+    force: bool,
 ) -> anyhow::Result<()> {
     let admin = context.admin()?;
     let nodes = staying_nodes(&admin, zone, region).await?;
@@ -242,8 +284,7 @@ pub(crate) async fn drain_zone(
         admin.drain_node(admin_v1::DrainNodeRequest { node_id: *node_id }).await?;
     }
     for node_id in nodes.iter().filter(|_| wait) {
-        let leaders = |departure: &admin_v1::ExplainNodeResponse| departure.leaders;
-        wait_for(&admin, *node_id, "leaderships", leaders).await?;
+        wait_until_drained(&admin, *node_id, force).await?;
     }
     say_all(context, nodes.into_iter().map(|node_id| NodeWishView::drained(node_id, wait)))
 }

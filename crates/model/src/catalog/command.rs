@@ -247,6 +247,12 @@ pub enum CatalogCommand {
         /// As for `CreateAccount`.
         placements: Vec<Vec<NodeId>>,
     },
+    /// Marks a node that a recovery has removed as decommissioned: the cluster does not wait for a
+    /// replacement any more. Changes nothing for a node that is not removed. Needs format 4.
+    ForgetNode {
+        /// The node.
+        node_id: NodeId,
+    },
 }
 
 /// What a command did.
@@ -483,6 +489,7 @@ impl CatalogCommand {
             | Self::RegisterNode { .. }
             | Self::SetNodeState { .. }
             | Self::SetNodeWish { .. }
+            | Self::ForgetNode { .. }
             | Self::StartOperators { .. }
             | Self::FinishOperator { .. }
             | Self::SetScheduler { .. }

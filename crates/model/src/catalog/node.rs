@@ -89,6 +89,19 @@ impl Draft<'_> {
         Ok(CatalogOutcome::NodeWishSet)
     }
 
+    pub(super) fn forget_node(
+        &mut self,
+        node_id: NodeId,
+    ) -> Result<CatalogOutcome, CatalogRejection> {
+        let node =
+            self.state.nodes.get(&node_id).ok_or(CatalogRejection::NodeNotFound { node_id })?;
+        if node.state == NodeState::Removed && node.wish != Wish::Leave {
+            self.changes
+                .push(CatalogChange::Node(NodeRecord { wish: Wish::Leave, ..node.clone() }));
+        }
+        Ok(CatalogOutcome::NodeWishSet)
+    }
+
     pub(super) fn set_node_state(
         &mut self,
         node_id: NodeId,

@@ -152,7 +152,10 @@ impl Door {
         let Some(token) = token_of_metadata(metadata) else {
             return self.core.access.identify(catalog, metadata);
         };
-        self.tokens.verify(catalog, token, self.core.clock.wall()).await.map(Caller::Granted)
+        self.tokens
+            .verify(catalog, token, self.core.host.corrected_wall())
+            .await
+            .map(Caller::Granted)
     }
 
     fn check_rate(&self, caller: &Caller, cost: u32) -> Result<(), Failure> {

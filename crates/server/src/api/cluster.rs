@@ -27,7 +27,7 @@ use crate::protocol::{NoDigest, NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport};
 use crate::scheduler::cluster_status::{Availability, Health, ShardSurvey, Survey};
 use crate::scheduler::last_sync::{self, Copies};
-use crate::scheduler::settings;
+use crate::scheduler::{links, settings};
 
 /// The service.
 #[derive(Clone)]
@@ -79,7 +79,8 @@ async fn get_cluster_status(
     call: Call,
     _: wire::GetClusterStatusRequest,
 ) -> Result<wire::GetClusterStatusResponse, Failure> {
-    let (survey, differences) = join(call.core.survey(), settings::differences(&call.core)).await;
+    let (survey, differences) =
+        join(links::survey(&call.core), settings::differences(&call.core)).await;
     let mut status = status(&call, &survey);
     status.notices.extend(differences);
     Ok(status)
@@ -89,7 +90,7 @@ async fn list_nodes(
     call: Call,
     _: wire::ListNodesRequest,
 ) -> Result<wire::ListNodesResponse, Failure> {
-    let survey = call.core.survey().await;
+    let survey = links::survey(&call.core).await;
     let now = call.core.clock.wall();
     let nodes = survey.nodes().map(|record| node(&survey, record, now));
     Ok(wire::ListNodesResponse { nodes: nodes.collect() })
@@ -99,7 +100,7 @@ async fn list_zones(
     call: Call,
     _: wire::ListZonesRequest,
 ) -> Result<wire::ListZonesResponse, Failure> {
-    Ok(wire::ListZonesResponse { zones: zones(&call.core.survey().await) })
+    Ok(wire::ListZonesResponse { zones: zones(&links::survey(&call.core).await) })
 }
 
 async fn list_shards_with_sync_times(
@@ -198,7 +199,10 @@ fn node(survey: &Survey, record: &NodeRecord, now: anchorhold_model::Timestamp) 
     // That a disk is slow beside the others' only they can tell.
     let is_slow = survey.seen().is_some_and(|seen| seen.slow_disks.contains_key(&record.node_id));
     let slow = is_slow.then_some(wire::NodeTrouble::DiskSlow);
+    let (tls_issuer, tls_trusted_cas) = survey.links.ca_names(record.node_id);
     wire::Node {
+        tls_issuer,
+        tls_trusted_cas,
         node_id: record.node_id.0,
         region: record.region.clone(),
         zone: record.zone.clone(),

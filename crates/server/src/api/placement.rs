@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_4;
 use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogState, Operator, OperatorRecord, Reason as Why,
     SchedulerRecord, Step, Wish,
 };
 use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
-use anchorhold_placement::headroom::{Risk, ZoneHeadroom, headroom, why_blocked, why_leading};
+use anchorhold_placement::headroom::{NAMED_MAX, Risk, ZoneHeadroom, why_blocked, why_leading};
 use anchorhold_placement::standing::{Lead, Standing, whereabouts};
 use anchorhold_placement::{
     ClusterView, PlacementConfig, Refusal, ShardNow, WhyNot, check_target, merge_left, plan,
@@ -22,10 +23,11 @@ use super::account::propose;
 use super::audit_target::{self, copy};
 use super::cluster::node_state;
 use super::service::service;
-use super::{Call, Door};
+use super::{Call, Door, require_finalized};
 use crate::scheduler::cluster_status::Survey;
 use crate::scheduler::explain::Explainer;
 use crate::scheduler::view::{cluster_view, led_by};
+use crate::scheduler::{headroom, links, lost_nodes};
 
 /// Nodes that an answer about a shard names, at most.
 const STANDINGS_MAX: usize = 100;
@@ -130,6 +132,11 @@ async fn decommission_node(
     // Its replacement may just have joined, or another node may just have been told to leave.
     call.core.catch_up_with_catalog(&call.deadline).await?;
     let catalog = call.core.catalog();
+    if request.force && lost_nodes::find(&catalog, &call.core.host.failovers()).contains(&node_id) {
+        require_finalized(&call.core, FORMAT_4, "The decommission of a lost node")?;
+        propose(&call, CatalogCommand::ForgetNode { node_id }).await?;
+        return Ok(wire::DecommissionNodeResponse {});
+    }
     let config = call.core.placement.planning(&catalog.scheduler);
     let obstacle = super::decommission::obstacle(&catalog, &config, node_id);
     if let Some(obstacle) = obstacle.filter(|_| !request.force) {
@@ -181,7 +188,7 @@ async fn explain_node(
     let node = catalog.nodes.get(&node_id);
     let node = node
         .ok_or_else(|| Failure::new(Reason::NodeNotFound, format!("there is no node {node_id}")))?;
-    let survey = call.core.survey().await;
+    let survey = links::survey(&call.core).await;
     let view = view_of(&call, &survey);
     let config = call.core.placement.planning(&catalog.scheduler);
     let explainer = explainer(&call, &survey, &view, &config);
@@ -212,6 +219,21 @@ async fn explain_node(
         leaders: led_by(node_id, &view, &survey),
         blocked: blocked.chain(paused).collect(),
         for_drain,
+        quorum_risk: quorum_risk(&survey, node_id),
+    })
+}
+
+fn quorum_risk(survey: &Survey, node_id: NodeId) -> Option<wire::Blocked> {
+    let shards = survey.at_risk_without(node_id);
+    let others = survey.nodes().filter(|node| node.wish == Wish::Drain && node.node_id != node_id);
+    let stopped: Vec<NodeId> = [node_id].into_iter().chain(others.map(|it| it.node_id)).collect();
+    (!shards.is_empty()).then(|| wire::Blocked {
+        cause: "quorum at risk".to_owned(),
+        detail: format!("no quorum without {}", words::list(&stopped, stopped.len() as u64)),
+        remedy: "`anchorhold cluster status` names the missing voters; resume other drained nodes"
+            .to_owned(),
+        shards: shards.len() as u64,
+        shard_ids: shards.iter().take(NAMED_MAX).map(|shard| shard.0).collect(),
     })
 }
 
@@ -384,9 +406,9 @@ async fn get_headroom(
     call: Call,
     _: wire::GetHeadroomRequest,
 ) -> Result<wire::GetHeadroomResponse, Failure> {
-    let survey = call.core.survey().await;
+    let survey = links::survey(&call.core).await;
     let config = call.core.placement.planning(&call.core.catalog().scheduler);
-    let zones = headroom(&view_of(&call, &survey), &config);
+    let zones = headroom::of_zones(&survey, &view_of(&call, &survey), &config);
     let zones = zones.iter().map(|zone| {
         let mut answer = zone_headroom(zone);
         // The planner knows nothing of the catalog's own group.

@@ -59,7 +59,7 @@ async fn create(
     key: SigningKey,
 ) -> Result<v1::CreateTokenResponse, Failure> {
     let account = call.account()?;
-    let terms = terms(request, call.core.clock.wall())?;
+    let terms = terms(request, call.core.host.corrected_wall())?;
     if call.caller.role() < Some(terms.role) {
         let message =
             format!("a key cannot create a token with the higher role {}", terms.role.as_str());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anchorhold_consensus::Trouble;
+use anchorhold_model::NodeId;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -90,7 +91,34 @@ impl Core {
             let shards = anchorhold_placement::words::count(leaderless as u64, "shard");
             return Some(format!("no leader is known for {shards} on this node"));
         }
+        if let shards @ 1.. = self.replicas_to_take_over() {
+            let shards = anchorhold_placement::words::count(shards as u64, "shard");
+            return Some(format!(
+                "this node replaces another, whose vote in {shards} has yet to move"
+            ));
+        }
         (!self.indexes.ready()).then(|| "position indexes are being built".to_owned())
+    }
+
+    /// In how many shards an earlier node with this one's address still votes. A ready replacement lets
+    /// an orchestrator stop the next node. What waiting cannot repair is left out: a shard without a
+    /// quorum, and everything while the scheduler is paused.
+    fn replicas_to_take_over(&self) -> usize {
+        let (catalog, address) = (self.catalog(), &self.host.registration().peer_address);
+        let is_replaced = |node: NodeId| {
+            let record = catalog.nodes.get(&node);
+            node < self.place.node && record.is_some_and(|it| it.peer_address == *address)
+        };
+        if catalog.scheduler.is_paused {
+            return 0;
+        }
+        let shards = catalog.shards.values().filter(|shard| {
+            let (replaced, others): (Vec<NodeId>, Vec<NodeId>) =
+                shard.voters().map(|voter| voter.node_id).partition(|node| is_replaced(*node));
+            let heard = others.iter().filter(|node| !self.host.is_silent(**node)).count();
+            !replaced.is_empty() && replaced.len() + others.len() < 2 * heard
+        });
+        shards.count() + usize::from(self.host.catalog_voters().into_iter().any(is_replaced))
     }
 
     /// Sets the gauges that are sums over this node.

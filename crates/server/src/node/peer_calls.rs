@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::core::Core;
 use crate::protocol::{self, NodeReply, NodeRequest, ShardError};
-use crate::scheduler::{changed_shards, last_sync, round_trip, settings};
+use crate::scheduler::{changed_shards, last_sync, links, round_trip, settings};
 
 /// Answers other nodes. Made before the core, because the host needs it at its start.
 #[derive(Clone, Default)]
@@ -50,6 +50,7 @@ impl Calls {
             (Some(core), Ok(NodeRequest::PlacementSettings)) => {
                 NodeReply::PlacementSettings(settings::own(&core))
             }
+            (Some(core), Ok(NodeRequest::Links)) => NodeReply::Links(links::report(&core).await),
             (Some(core), Ok(NodeRequest::SyncTimes)) => {
                 NodeReply::SyncTimes(last_sync::report(&core))
             }

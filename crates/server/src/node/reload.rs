@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::Node;
+use super::admin_key_files::AdminKeyFiles;
 use crate::config::{ConfigError, Limits, NodeConfig};
 use crate::telemetry;
 
@@ -16,6 +17,7 @@ impl Node {
     /// [`ConfigError`] if the configuration is not valid; nothing changes then.
     pub fn reload(&self, config: &NodeConfig) -> Result<Vec<String>, ConfigError> {
         config.validate()?;
+        let mut admin_key_files = self.admin_key_files.lock();
         let admin_keys = config.accepted_admin_keys()?;
         let applied = NodeConfig {
             admin_key: config.admin_key.clone(),
@@ -28,6 +30,7 @@ impl Node {
             .map_err(|problem| ConfigError { setting: "log_filter", problem })?;
         let keys = admin_keys.len();
         self.core.access.replace_admin_keys(admin_keys);
+        *admin_key_files = AdminKeyFiles::new(config);
         self.core.set_limits(applied.limits.clone());
         tracing::info!(admin_keys = keys, "reloaded the configuration");
         Ok(differences(&applied, config))

@@ -4,6 +4,8 @@
 //! someone wants to know, not kept.
 
 mod problems;
+#[cfg(test)]
+mod random_faults;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use std::time::Duration;
 
 use anchorhold_consensus::node_of_catalog_replica;
 use anchorhold_model::catalog::{
-    CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState,
+    CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState, Wish,
 };
 use anchorhold_model::{
     ClassId, KeyRange, NodeId, Replica, ReplicaId, ReplicaRole, ShardDescriptor, ShardId,
@@ -23,6 +25,8 @@ use crate::core::Core;
 use crate::core::quorum::QuorumLoss;
 use crate::protocol::{NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport, Seen};
+use crate::scheduler::links::Links;
+use crate::scheduler::lost_nodes::{self, Size};
 
 /// Voters that a shard should have, if there are as many zones.
 const VOTERS: usize = 3;
@@ -39,6 +43,10 @@ pub struct Survey {
     pub reports: BTreeMap<NodeId, NodeReport>,
     /// The nodes that vote in the catalog, as known here. A silent one cannot say so itself.
     pub catalog_voters: BTreeSet<NodeId>,
+    /// The links between the nodes, if they were asked for (`links::survey`).
+    pub(crate) links: Links,
+    /// The nodes that a recovery has removed.
+    pub(crate) lost_nodes: BTreeSet<NodeId>,
 }
 
 /// One shard, put together from its replicas' reports.
@@ -109,6 +117,14 @@ struct Wanted {
     zones: usize,
 }
 
+impl Wanted {
+    /// No less than a region of this size can have.
+    fn at_least(self, size: Size) -> Self {
+        let (voters, zones) = (VOTERS.min(size.nodes), VOTERS.min(size.zones));
+        Self { voters: self.voters.max(voters), zones: self.zones.max(zones) }
+    }
+}
+
 /// How well the cluster is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -143,7 +159,13 @@ impl Core {
         let own = self.report();
         let reports = answers.into_iter().flatten().chain([own]);
         let reports = reports.map(|report| (report.node, report)).collect();
-        Survey { catalog, reports, catalog_voters: self.host.catalog_voters() }
+        Survey {
+            lost_nodes: lost_nodes::find(&catalog, &self.host.failovers()),
+            catalog,
+            reports,
+            catalog_voters: self.host.catalog_voters(),
+            links: Links::default(),
+        }
     }
 
     async fn ask_report(&self, node: NodeId) -> Option<NodeReport> {
@@ -191,6 +213,7 @@ impl Survey {
             voters: VOTERS.min(self.nodes().filter(|node| is_home(&node.region)).count()),
             zones: VOTERS.min(self.zones_in(is_home)),
         };
+        let wanted = wanted.at_least(self.former_size(is_home));
         let mut survey = self.shard(&found, held, wanted);
         let heard = survey.leader.iter().flat_map(|(_, leader)| &leader.matched);
         let mut members: BTreeSet<NodeId> =
@@ -266,6 +289,12 @@ impl Survey {
         }
         let is_home = |region: &str| class.home.as_deref().is_none_or(|home| home == region);
         Wanted { voters: 1, zones: VOTERS.min(self.zones_in(is_home)) }
+            .at_least(self.former_size(is_home))
+    }
+
+    /// The size that some regions had before a recovery; zero if there was none.
+    fn former_size(&self, is_meant: impl Fn(&str) -> bool) -> Size {
+        lost_nodes::former_size(&self.catalog, &self.lost_nodes, is_meant)
     }
 
     /// How many zones have a node in some regions.
@@ -343,11 +372,35 @@ impl Survey {
         self.keeps_quorum(shard, |node| node.region == region)
     }
 
-    fn keeps_quorum(&self, shard: &ShardSurvey<'_>, is_lost: impl Fn(&NodeRecord) -> bool) -> bool {
+    /// The shards, the catalog first, in which a node votes and that would have no quorum if it were
+    /// stopped now. Drained nodes count as stopped too: each may be at any moment.
+    pub(crate) fn at_risk_without(&self, node_id: NodeId) -> Vec<ShardId> {
+        let is_stopped = |node: &NodeRecord| node.node_id == node_id || node.wish == Wish::Drain;
+        let shards = std::iter::once(self.catalog_shard()).chain(self.shards());
+        let at_risk = shards.filter(|shard| {
+            shard.descriptor.voters().any(|voter| voter.node_id == node_id)
+                && !self.keeps_quorum(shard, is_stopped)
+        });
+        at_risk.map(|shard| shard.descriptor.shard_id).collect()
+    }
+
+    /// Whether, without some nodes, a voter would still reach a majority that may vote for it.
+    pub(crate) fn keeps_quorum(
+        &self,
+        shard: &ShardSurvey<'_>,
+        is_lost: impl Fn(&NodeRecord) -> bool,
+    ) -> bool {
         let is_lost = |voter: &Replica| self.catalog.nodes.get(&voter.node_id).is_none_or(&is_lost);
+        let may_vote = |voter: &Replica| {
+            let report = shard.replicas.get(&voter.node_id);
+            report.is_some_and(|it| it.replica == voter.replica_id && it.problem.is_none())
+        };
         let voters = || shard.descriptor.voters();
-        let stay = voters().filter(|voter| !is_lost(voter) && shard.counts(voter)).count();
-        voters().count() / 2 < stay
+        let stay =
+            voters().filter(|voter| !is_lost(voter) && shard.counts(voter) && may_vote(voter));
+        let stay: Vec<NodeId> = stay.map(|voter| voter.node_id).collect();
+        let reached = |from| stay.iter().filter(|to| !self.links.is_cut(from, **to)).count();
+        stay.iter().any(|candidate| voters().count() / 2 < reached(*candidate))
     }
 }
 
@@ -436,6 +489,8 @@ pub(crate) mod tests {
             catalog: Arc::new(catalog),
             reports: reports.collect(),
             catalog_voters: nodes.into(),
+            links: Links::default(),
+            lost_nodes: BTreeSet::new(),
         }
     }
 

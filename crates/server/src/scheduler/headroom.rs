@@ -1,10 +1,12 @@
-//! Publishes, as long as this node leads the catalog, what the loss of each zone would do.
+//! What the loss of each zone would do, and its gauges while this node leads the catalog.
 //!
-//! Not here: what that is (`placement::headroom`).
+//! Not here: the load and the disks of the other zones (`placement::headroom`).
 
 use std::collections::BTreeSet;
 
-use anchorhold_placement::headroom::{Risk, headroom};
+use anchorhold_model::ShardId;
+use anchorhold_model::catalog::NodeRecord;
+use anchorhold_placement::headroom::{NAMED_MAX, Risk, ZoneHeadroom, headroom};
 use anchorhold_placement::{ClusterView, PlacementConfig};
 use metrics::gauge;
 
@@ -35,9 +37,14 @@ struct Loss {
 }
 
 impl HeadroomGauges {
+    /// Whether the next look sets the gauges, and so needs the links.
+    pub(super) fn is_due(&self) -> bool {
+        self.looks.is_multiple_of(LOOKS)
+    }
+
     /// Sets the gauges anew if that is due.
     pub(super) fn look(&mut self, survey: &Survey, view: &ClusterView, config: &PlacementConfig) {
-        let is_due = self.looks.is_multiple_of(LOOKS);
+        let is_due = self.is_due();
         self.looks += 1;
         if !is_due {
             return;
@@ -66,8 +73,33 @@ pub(super) fn set((region, zone): &(String, String), survivable: f64, shards_at_
     gauge!(name::ZONE_SHARDS_AT_RISK, &labels).set(shards_at_risk);
 }
 
+/// The planner's headroom, with the quorums that it does not see at risk: it knows neither cut links nor
+/// replicas that may not vote. The catalog is left out.
+pub(crate) fn of_zones(
+    survey: &Survey,
+    view: &ClusterView,
+    config: &PlacementConfig,
+) -> Vec<ZoneHeadroom> {
+    let (shards, mut zones) = (survey.shards(), headroom(view, config));
+    for zone in &mut zones {
+        let is_lost = |node: &NodeRecord| node.region == zone.region && node.zone == zone.zone;
+        let at_risk = shards.iter().filter(|shard| !survey.keeps_quorum(shard, is_lost));
+        let mut at_risk: Vec<ShardId> = at_risk.map(|shard| shard.descriptor.shard_id).collect();
+        let count = at_risk.len() as u64;
+        let is_known = |risk: &Risk| matches!(risk, Risk::Quorum { shards } if count <= *shards);
+        if 0 < count && !zone.risks.iter().any(is_known) {
+            zone.risks.retain(|risk| !matches!(risk, Risk::Quorum { .. }));
+            zone.risks.insert(0, Risk::Quorum { shards: count });
+            at_risk.sort_unstable();
+            at_risk.truncate(NAMED_MAX);
+            zone.shards_at_risk = at_risk;
+        }
+    }
+    zones
+}
+
 fn losses(survey: &Survey, view: &ClusterView, config: &PlacementConfig) -> Vec<Loss> {
-    let zones = headroom(view, config).into_iter().map(|zone| {
+    let zones = of_zones(survey, view, config).into_iter().map(|zone| {
         let shards = zone.risks.iter().map(|risk| match risk {
             Risk::Quorum { shards } => *shards,
             Risk::Load { .. } | Risk::Disk { .. } => 0,

@@ -453,6 +453,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::LastIndexes(_)
             | NodeReply::SyncTimes(_)
             | NodeReply::View(_)
+            | NodeReply::Links(_)
             | NodeReply::ReplicaPositions(_)
             | NodeReply::PlacementSettings(_)
             | NodeReply::Changes(_)

@@ -37,6 +37,7 @@ mod regions;
 mod renewing;
 mod reports;
 mod scrub;
+mod signals;
 mod slow_disk;
 mod splitting;
 mod stalled_clients;

@@ -35,19 +35,19 @@ impl Files {
         files
     }
 
-    fn issue(&self, ca: &Authority, name: &str) {
+    pub(crate) fn issue(&self, ca: &Authority, name: &str) {
         let (name, hosts) = (name.to_owned(), vec![HOST.to_owned()]);
         let issued = ca.issue(&Request { name, hosts, kind: Kind::Node, days: 365 }).unwrap();
         std::fs::write(self.0.path().join("crt"), issued.certificate_pem).unwrap();
         std::fs::write(self.0.path().join("key"), issued.key_pem).unwrap();
     }
 
-    fn trust(&self, cas: &[&Authority]) {
+    pub(crate) fn trust(&self, cas: &[&Authority]) {
         let bundle: String = cas.iter().map(|ca| ca.certificate_pem()).collect();
         std::fs::write(self.0.path().join("ca"), bundle).unwrap();
     }
 
-    fn config(&self, mode: TlsMode) -> TlsConfig {
+    pub(crate) fn config(&self, mode: TlsMode) -> TlsConfig {
         let [cert_file, key_file, ca_file] =
             ["crt", "key", "ca"].map(|name| Some(self.0.path().join(name)));
         TlsConfig { cert_file, key_file, ca_file, mode, ..TlsConfig::default() }

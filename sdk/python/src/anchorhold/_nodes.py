@@ -1,5 +1,6 @@
 """The connections to the nodes, and which node is asked next."""
 
+import contextlib
 import importlib
 import os
 import random
@@ -43,19 +44,19 @@ def _parse(endpoint: str) -> tuple[str | None, str] | None:
     return (match[1], match[2]) if match and 0 < int(match[3]) < 65_536 else None
 
 
-def _tls(
-    schemes: set[str | None], ca_file: str | os.PathLike[str] | None
-) -> grpc.ChannelCredentials | None:
-    if ca_file is not None:
-        if "http" in schemes:
-            raise ValueError("a CA file is given, but an http:// endpoint does not use TLS")
-        # PEM is ASCII: this drops byte-order marks and the high bytes of UTF-16.
-        pem = bytes(byte for byte in Path(ca_file).read_bytes() if 0 < byte < 128)
-        try:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode())
-        except (ssl.SSLError, ValueError):
-            raise ValueError(f"the CA file {ca_file} holds no PEM certificate") from None
-        return grpc.ssl_channel_credentials(pem)
+def _read_ca(ca_file: str | os.PathLike[str]) -> bytes:
+    # PEM is ASCII: this drops byte-order marks and the high bytes of UTF-16.
+    pem = bytes(byte for byte in Path(ca_file).read_bytes() if 0 < byte < 128)
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode())
+    except (ssl.SSLError, ValueError):
+        raise ValueError(f"the CA file {ca_file} holds no PEM certificate") from None
+    return pem
+
+
+def _tls(schemes: set[str | None], ca_pem: bytes | None) -> grpc.ChannelCredentials | None:
+    if ca_pem is not None:
+        return grpc.ssl_channel_credentials(ca_pem)
     if "https" not in schemes:
         return None
     if schemes != {"https"}:
@@ -84,7 +85,14 @@ class Nodes:
                 raise ValueError(f"endpoint {number} must be HOST:PORT or https://HOST:PORT")
             parsed.append(parts)
         _cooperate_with_gevent()
-        self._tls = _tls({scheme for scheme, _ in parsed}, ca_file)
+        schemes = {scheme for scheme, _ in parsed}
+        if ca_file is not None and "http" in schemes:
+            raise ValueError("a CA file is given, but an http:// endpoint does not use TLS")
+        self._ca_file = ca_file
+        self.ca_pem = None if ca_file is None else _read_ca(ca_file)
+        self._tls = _tls(schemes, self.ca_pem)
+        # Channels with earlier CAs, on which calls may still run.
+        self._retired: list[grpc.Channel] = []
         self._lock = threading.Lock()
         self._known: dict[str, Node] = {}
         self._ring = list(dict.fromkeys(self._node(address) for _, address in parsed))
@@ -94,13 +102,26 @@ class Nodes:
 
     def _node(self, address: str) -> Node:
         if address not in self._known:
-            target = f"dns:///{address}"
-            if self._tls is None:
-                channel = grpc.insecure_channel(target, _OPTIONS)
-            else:
-                channel = grpc.secure_channel(target, self._tls, _OPTIONS)
-            self._known[address] = Node(address, channel)
+            self._known[address] = Node(address, self._channel(address))
         return self._known[address]
+
+    def _channel(self, address: str) -> grpc.Channel:
+        target = f"dns:///{address}"
+        if self._tls is None:
+            return grpc.insecure_channel(target, _OPTIONS)
+        return grpc.secure_channel(target, self._tls, _OPTIONS)
+
+    def reread_ca(self) -> None:
+        """Makes new channels if the CA file has changed. An unusable file changes nothing."""
+        with self._lock, contextlib.suppress(OSError, ValueError):
+            if self._ca_file is None or self.is_closed:
+                return
+            if (pem := _read_ca(self._ca_file)) != self.ca_pem:
+                self._tls = grpc.ssl_channel_credentials(pem)
+                for node in self._known.values():
+                    self._retired.append(node.channel)
+                    node.channel = self._channel(node.address)
+                self.ca_pem = pem
 
     def addresses(self) -> list[str]:
         return [node.address for node in self._ring]
@@ -142,5 +163,5 @@ class Nodes:
     def close(self) -> None:
         with self._lock:
             self.is_closed = True
-        for node in self._known.values():
-            node.channel.close()
+        for channel in [*self._retired, *(node.channel for node in self._known.values())]:
+            channel.close()

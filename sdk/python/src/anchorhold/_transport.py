@@ -93,6 +93,7 @@ class Call:
         self._failures = self._pauses = self._timeouts = self._redirects = 0
         # Addresses at which waiting does not help: TLS fails, or the node is fenced.
         self._unusable: set[str] = set()
+        self._ca_pem = transport.nodes.ca_pem
         self._redirect: Node | None = None
         self._has_compared_clusters = False
         # An earlier call with this id counts as one attempt.
@@ -197,6 +198,12 @@ class Call:
         is_direct = self._transport.is_direct
         self._failures += 1
         self._timeouts += _retry.is_timeout(error)
+        if _retry.is_tls_failure(error):
+            self._nodes.reread_ca()
+            if self._ca_pem != self._nodes.ca_pem:
+                self._ca_pem = self._nodes.ca_pem
+                self._unusable.clear()
+                return 0.0
         if _retry.is_tls_failure(error) or error.reason == "NODE_FENCED":
             self._unusable.add(node.address)
         if error.reason == "WRONG_REGION":

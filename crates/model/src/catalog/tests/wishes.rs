@@ -23,3 +23,14 @@ fn a_node_that_is_to_leave_leaves_however_often_it_is_drained() {
     let node = &state.nodes[&node(2)];
     assert_eq!((node.wish, node.maintenance_until), (Wish::Drain, Some(Timestamp(70))));
 }
+
+#[test]
+fn only_a_removed_node_is_forgotten() {
+    let (mut state, node_id) = (three_zones(), node(2));
+    run(&mut state, CatalogCommand::ForgetNode { node_id });
+    assert_eq!(state.nodes[&node_id].wish, Wish::Serve);
+    let from = state.nodes[&node_id].state;
+    run(&mut state, CatalogCommand::SetNodeState { node_id, from, state: NodeState::Removed });
+    run(&mut state, CatalogCommand::ForgetNode { node_id });
+    assert_eq!(state.nodes[&node_id].wish, Wish::Leave);
+}

@@ -123,6 +123,7 @@ fn commands() -> Vec<CatalogCommand> {
         C::FinishRestore { accounts: vec![account], backup: TIME },
         C::SetQuota { request_id: Some(request_id), account, limits: Some(QUOTA) },
         recreate_account(),
+        C::ForgetNode { node_id },
     ]
 }
 

@@ -17,6 +17,7 @@ use crate::telemetry::name;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(tls: NodeTls, mode: TlsMode, core: Arc<Core>) {
+    core.tls.get_or_init(|| tls.clone());
     let mut failure = None;
     loop {
         let certificates = tls.certificates();

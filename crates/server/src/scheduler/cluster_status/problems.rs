@@ -8,9 +8,10 @@ use anchorhold_model::{NodeId, ShardId};
 use anchorhold_placement::words;
 use anchorhold_proto::convert::time_to_wire;
 
-use super::{Availability, Health, ShardSurvey, Shortfall, Survey};
+use super::{Availability, Health, ShardSurvey, Shortfall, Survey, VOTERS};
 use crate::core::quorum::{QuorumLoss, REMEDY, name_shards};
 use crate::report::{NodeReport, ReplicaReport};
+use crate::scheduler::lost_nodes::Size;
 
 impl Survey {
     /// How well it is, and why not better, worst first.
@@ -19,6 +20,8 @@ impl Survey {
         let all = || std::iter::once(&catalog).chain(&shards);
         let mut problems = self.unavailable(all());
         let mut degraded = self.silent_nodes(&shards);
+        degraded.extend(self.links.problems());
+        degraded.extend(self.unreplaced_nodes());
         degraded.extend(self.missing_copies(&shards));
         degraded.extend(self.under_replicated(all()));
         degraded.extend(self.node_problems());
@@ -57,7 +60,8 @@ impl Survey {
         let warnings = self.reports.iter().flat_map(|(node, report)| {
             report.tls.warnings.iter().map(move |warning| format!("node {node}: {warning}"))
         });
-        self.nodes().filter_map(notice).chain(warnings).take(PROBLEMS_MAX).collect()
+        let notices = self.nodes().filter_map(notice).chain(warnings).chain(self.links.notices());
+        notices.take(PROBLEMS_MAX).collect()
     }
 
     /// The shards that cannot commit writes.
@@ -93,6 +97,29 @@ impl Survey {
         silent
             .map(|node| format!("node {} in zone {} does not answer", node.node_id, node.zone))
             .collect()
+    }
+
+    /// A warning for each region that a recovery has left too small for the replicas that it had.
+    fn unreplaced_nodes(&self) -> Vec<String> {
+        let mut by_region = BTreeMap::<&str, Vec<NodeId>>::new();
+        for node in self.lost_nodes.iter().filter_map(|id| self.catalog.nodes.get(id)) {
+            by_region.entry(&node.region).or_default().push(node.node_id);
+        }
+        let warning = |(region, lost): (&str, Vec<NodeId>)| {
+            let then = self.former_size(|other| other == region);
+            let now = Size::of(self.nodes().filter(|node| node.region == region));
+            let is_short = now.nodes < VOTERS.min(then.nodes) || now.zones < VOTERS.min(then.zones);
+            is_short.then(|| {
+                format!(
+                    "region {region} has {} in {} since `cluster recover` removed {}: add nodes, or \
+                     accept that with `anchorhold node decommission NODE --force` for each of them",
+                    words::count(now.nodes as u64, "node"),
+                    words::count(now.zones as u64, "zone"),
+                    words::list(&lost, lost.len() as u64)
+                )
+            })
+        };
+        by_region.into_iter().filter_map(warning).collect()
     }
 
     /// A warning for each paired region of which some shards have no running replica in the pair.

@@ -114,6 +114,7 @@ impl Cluster {
                 catalog: Arc::new(self.catalog.clone()),
                 reports: reports.collect(),
                 catalog_voters: Default::default(),
+                ..survey(&[])
             },
             inspection: self.inspection.clone(),
             copies: Copies::new(self.times.clone(), &self.catalog, 0),

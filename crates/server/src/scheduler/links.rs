@@ -1,0 +1,159 @@
+//! Finds the links between nodes that are cut, or that TLS would refuse at their next connection.
+//!
+//! The node that surveys the cluster may reach two nodes that do not reach each other, so each node is
+//! asked about its own links. Before format 4 nobody is asked, and all links count as working.
+//!
+//! Not here: what a cut link does to a quorum (`cluster_status`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anchorhold_consensus::FORMAT_4;
+use anchorhold_model::NodeId;
+use anchorhold_model::catalog::NodeState;
+use anchorhold_placement::words;
+use anchorhold_proto::text::to_hex;
+use anchorhold_tls::PeerTrust;
+use futures::future::{join, join_all};
+use sha2::{Digest as _, Sha256};
+
+use crate::core::Core;
+use crate::protocol::{NodeReply, NodeRequest};
+use crate::report::LinksReport;
+use crate::scheduler::cluster_status::Survey;
+
+/// Longest wait for a silent node to answer after all.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Longest wait for a node's report, its probes included.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bytes of a CA's SHA-256 that are shown: CAs may have the same subject.
+const FINGERPRINT_BYTES: usize = 4;
+
+/// The links among the nodes that answer.
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    /// Pairs that do not reach each other, the lower id first.
+    pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
+    /// Of the nodes with TLS.
+    trust: BTreeMap<NodeId, PeerTrust>,
+}
+
+/// A survey of the cluster with its links.
+pub(crate) async fn survey(core: &Core) -> Survey {
+    if !core.host.protocol().has_format(FORMAT_4) {
+        return core.survey().await;
+    }
+    let ask = |node: NodeId| async move {
+        match core.ask_node(node, &NodeRequest::Links, REPORT_TIMEOUT).await {
+            Ok(NodeReply::Links(report)) => Some((node, report)),
+            Ok(_) | Err(_) => None,
+        }
+    };
+    let asked = join(report(core), join_all(others(core).into_iter().map(ask)));
+    let (mut survey, (own, others)) = join(core.survey(), asked).await;
+    for (node, report) in others.into_iter().flatten().chain([(core.place.node, own)]) {
+        for other in report.unreachable {
+            if survey.is_up(node) && survey.is_up(other) {
+                survey.links.cut.insert((node.min(other), node.max(other)));
+            }
+        }
+        if !report.chain.is_empty() {
+            survey.links.trust.insert(node, PeerTrust::new(report.chain, report.cas));
+        }
+    }
+    survey
+}
+
+/// This node's links. Silent nodes are asked once more: one may just have come back.
+pub(crate) async fn report(core: &Core) -> LinksReport {
+    let empty = &NodeRequest::LastIndexes { shards: Vec::new() };
+    let silent = others(core).into_iter().filter(|node| core.host.is_silent(*node));
+    let probes = silent.map(|node| async move {
+        core.ask_node(node, empty, PROBE_TIMEOUT).await.is_err().then_some(node)
+    });
+    let probes: Vec<_> = probes.collect();
+    let unreachable = join_all(probes).await.into_iter().flatten().collect();
+    let trust = core.tls.get().map(|tls| tls.peer_trust()).unwrap_or_default();
+    LinksReport { unreachable, chain: trust.chain, cas: trust.cas }
+}
+
+fn others(core: &Core) -> Vec<NodeId> {
+    let catalog = core.catalog();
+    let nodes = catalog.nodes.values().filter(|node| node.state != NodeState::Removed);
+    nodes.map(|node| node.node_id).filter(|id| *id != core.place.node).collect()
+}
+
+impl Links {
+    /// Whether two nodes that both answer do not reach each other.
+    pub(crate) fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
+        self.cut.contains(&(one.min(other), one.max(other)))
+    }
+
+    /// The cut links, and the certificates that some node would refuse.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let cut = self.cut.iter().map(|(one, other)| {
+            format!(
+                "nodes {one} and {other} cannot reach each other; check the network between them"
+            )
+        });
+        let mut problems: Vec<String> = cut.collect();
+        // Most nodes trust the same CAs, so each set is tried once.
+        for nodes in self.group_by(|trust| &trust.cas).into_values() {
+            let verifier = &self.trust[&nodes[0]];
+            let refused = self.trust.iter().filter(|(_, peer)| verifier.refuses(peer));
+            let refused: Vec<NodeId> = refused.map(|(node, _)| *node).collect();
+            if !refused.is_empty() {
+                let (nodes, refused) = (list(&nodes), list(&refused));
+                problems.push(format!(
+                    "{nodes} would refuse a new connection of {refused}: add the CA that has signed \
+                     their certificates to tls.ca_file on {nodes}"
+                ));
+            }
+        }
+        problems
+    }
+
+    /// Each node's issuer and CAs, unless all nodes have the same issuer and trust only that one.
+    pub(crate) fn notices(&self) -> Vec<String> {
+        let by_cas = self.group_by(|trust| &trust.cas);
+        if by_cas.len() <= 1 && by_cas.keys().all(|cas| cas.len() == 1) {
+            return Vec::new();
+        }
+        let notice = |((issuer, cas), nodes): ((String, Vec<String>), Vec<NodeId>)| {
+            format!("TLS of {}: issued by {issuer}; trusted CAs: {}", list(&nodes), cas.join(", "))
+        };
+        self.group_by(names).into_iter().map(notice).collect()
+    }
+
+    /// The names of a node's issuer and of the CAs that it trusts; empty if they are not known.
+    pub(crate) fn ca_names(&self, node: NodeId) -> (String, Vec<String>) {
+        self.trust.get(&node).map(names).unwrap_or_default()
+    }
+
+    fn group_by<'a, Key: Ord>(
+        &'a self,
+        key: impl Fn(&'a PeerTrust) -> Key,
+    ) -> BTreeMap<Key, Vec<NodeId>> {
+        let mut groups = BTreeMap::<Key, Vec<NodeId>>::new();
+        for (node, trust) in &self.trust {
+            groups.entry(key(trust)).or_default().push(*node);
+        }
+        groups
+    }
+}
+
+fn list(nodes: &[NodeId]) -> String {
+    words::list(nodes, nodes.len() as u64)
+}
+
+fn names(trust: &PeerTrust) -> (String, Vec<String>) {
+    let name = |der: &[u8]| {
+        let subject = PeerTrust::subject(der).unwrap_or_default();
+        format!(
+            "{} ({})",
+            subject.escape_debug(),
+            to_hex(&Sha256::digest(der)[..FINGERPRINT_BYTES])
+        )
+    };
+    (trust.issuer().map(name).unwrap_or_default(), trust.cas.iter().map(|ca| name(ca)).collect())
+}
