@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anchorhold_consensus::Trouble;
+use anchorhold_consensus::{FORMAT_4, Trouble};
 use anchorhold_model::catalog::{AccessRole, CatalogState, NodeRecord, NodeState, Wish};
 use anchorhold_model::{AccountNumber, Key, KeyRange, NodeId, ShardId};
 use anchorhold_proto::admin_v1 as wire;
@@ -18,16 +18,16 @@ use anchorhold_proto::{Failure, PageToken, QueryHash, Reason, v1};
 use anchorhold_storage::DiskState;
 use futures::future::join;
 
+use super::audit_target::copy;
 use super::service::service;
 use super::{Call, Door, debug, finalize};
-use crate::auth::Audience::{Anyone, Operators};
 use crate::auth::{AdminRole, Caller, Grant};
 use crate::core::regions::nodes_in;
 use crate::protocol::{NoDigest, NodeReply, NodeRequest};
 use crate::report::{NodeReport, ReplicaReport};
 use crate::scheduler::cluster_status::{Availability, Health, ShardSurvey, Survey};
 use crate::scheduler::last_sync::{self, Copies};
-use crate::scheduler::settings;
+use crate::scheduler::{links, settings};
 
 /// The service.
 #[derive(Clone)]
@@ -50,30 +50,28 @@ const API_VERSIONS: [&str; 2] = ["anchorhold.v1", "anchorhold.admin.v1"];
 service! {
     impl ClusterService for Cluster {
         get_cluster_status(wire::GetClusterStatusRequest) -> wire::GetClusterStatusResponse
-            = "GetClusterStatus", Operators, get_cluster_status;
+            = get_cluster_status;
         finalize_cluster(wire::FinalizeClusterRequest) -> wire::FinalizeClusterResponse
-            = "FinalizeCluster", Operators, finalize::finalize;
+            = finalize::finalize;
         recover_cluster(wire::RecoverClusterRequest) -> wire::RecoverClusterResponse
-            = "RecoverCluster", Operators, super::recovery::recover;
-        list_nodes(wire::ListNodesRequest) -> wire::ListNodesResponse
-            = "ListNodes", Operators, list_nodes;
+            = super::recovery::recover, target = copy!(lost_node_ids, apply, allow_missing);
+        list_nodes(wire::ListNodesRequest) -> wire::ListNodesResponse = list_nodes;
         release_ballast(wire::ReleaseBallastRequest) -> wire::ReleaseBallastResponse
-            = "ReleaseBallast", Operators, release_ballast;
+            = release_ballast, target = copy!(node_id);
         get_call_stats(wire::GetCallStatsRequest) -> wire::GetCallStatsResponse
-            = "GetCallStats", Operators, super::call_stats::get;
-        list_zones(wire::ListZonesRequest) -> wire::ListZonesResponse
-            = "ListZones", Operators, list_zones;
+            = super::call_stats::get;
+        list_zones(wire::ListZonesRequest) -> wire::ListZonesResponse = list_zones;
         list_shards(wire::ListShardsRequest) -> wire::ListShardsResponse
-            = "ListShards", Operators, list_shards_with_sync_times;
+            = list_shards_with_sync_times;
         split_shard(wire::SplitShardRequest) -> wire::SplitShardResponse
-            = "SplitShard", Operators, split_shard;
+            = split_shard, target = copy!(shard_id);
         get_replica_digest(wire::GetReplicaDigestRequest) -> wire::GetReplicaDigestResponse
-            = "GetReplicaDigest", Operators, replica_digest;
+            = replica_digest;
         compare_replicas(wire::CompareReplicasRequest) -> wire::CompareReplicasResponse
-            = "CompareReplicas", Operators, compare_replicas;
+            = compare_replicas;
         get_server_info(wire::GetServerInfoRequest) -> wire::GetServerInfoResponse
-            = "GetServerInfo", Anyone, get_server_info;
-        who_am_i(wire::WhoAmIRequest) -> wire::WhoAmIResponse = "WhoAmI", Anyone, who_am_i;
+            = get_server_info;
+        who_am_i(wire::WhoAmIRequest) -> wire::WhoAmIResponse = who_am_i;
     }
 }
 
@@ -81,7 +79,8 @@ async fn get_cluster_status(
     call: Call,
     _: wire::GetClusterStatusRequest,
 ) -> Result<wire::GetClusterStatusResponse, Failure> {
-    let (survey, differences) = join(call.core.survey(), settings::differences(&call.core)).await;
+    let (survey, differences) =
+        join(links::survey(&call.core), settings::differences(&call.core)).await;
     let mut status = status(&call, &survey);
     status.notices.extend(differences);
     Ok(status)
@@ -91,7 +90,7 @@ async fn list_nodes(
     call: Call,
     _: wire::ListNodesRequest,
 ) -> Result<wire::ListNodesResponse, Failure> {
-    let survey = call.core.survey().await;
+    let survey = links::survey(&call.core).await;
     let now = call.core.clock.wall();
     let nodes = survey.nodes().map(|record| node(&survey, record, now));
     Ok(wire::ListNodesResponse { nodes: nodes.collect() })
@@ -101,7 +100,7 @@ async fn list_zones(
     call: Call,
     _: wire::ListZonesRequest,
 ) -> Result<wire::ListZonesResponse, Failure> {
-    Ok(wire::ListZonesResponse { zones: zones(&call.core.survey().await) })
+    Ok(wire::ListZonesResponse { zones: zones(&links::survey(&call.core).await) })
 }
 
 async fn list_shards_with_sync_times(
@@ -158,6 +157,7 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
     }
     wire::GetClusterStatusResponse {
         finalized,
+        data_format: core.host.protocol().format(),
         cluster_id: uuid_text(identity.cluster_id),
         cluster_epoch: u32::from(survey.catalog.cluster_epoch().max(identity.cluster_epoch)),
         health: health.into(),
@@ -199,7 +199,10 @@ fn node(survey: &Survey, record: &NodeRecord, now: anchorhold_model::Timestamp) 
     // That a disk is slow beside the others' only they can tell.
     let is_slow = survey.seen().is_some_and(|seen| seen.slow_disks.contains_key(&record.node_id));
     let slow = is_slow.then_some(wire::NodeTrouble::DiskSlow);
+    let (tls_issuer, tls_trusted_cas) = survey.links.ca_names(record.node_id);
     wire::Node {
+        tls_issuer,
+        tls_trusted_cas,
         node_id: record.node_id.0,
         region: record.region.clone(),
         zone: record.zone.clone(),
@@ -482,12 +485,13 @@ async fn compare_replicas(
 
 fn server_info(call: &Call) -> wire::GetServerInfoResponse {
     let core = &call.core;
+    let has_format_4 = core.host.protocol().has_format(FORMAT_4);
     wire::GetServerInfoResponse {
         node_id: core.place.node.0,
         cluster_id: uuid_text(core.host.identity().cluster_id),
         version: crate::VERSION.to_owned(),
         api_versions: API_VERSIONS.map(str::to_owned).to_vec(),
-        features: Vec::new(),
+        features: has_format_4.then(|| "format-4".to_owned()).into_iter().collect(),
         region: core.place.region.clone(),
         zone: core.place.zone.clone(),
         start_time: Some(time_to_wire(core.started)),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardId, cover};
 use anchorhold_proto::convert::{
     Criterion, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, anchor_into_wire,
@@ -17,7 +18,6 @@ use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
 use super::service::service;
 use super::{Call, Door, confinement, require_finalized, response_limit};
-use crate::auth::Audience::Accounts;
 use crate::auth::own;
 use crate::coordinator::radio::RadioSearch;
 use crate::coordinator::{Contributions, Near, PageQuery, Unanswered, find_with_ranges};
@@ -37,7 +37,7 @@ impl Locates {
 
 service! {
     impl LocateService for Locates {
-        locate(v1::LocateRequest) -> v1::LocateResponse = "Locate", Accounts, locate;
+        locate(v1::LocateRequest) -> v1::LocateResponse = locate;
     }
 }
 
@@ -245,7 +245,7 @@ async fn by_region(
 
 /// Refuses a search by radio ids while a node may not understand it.
 pub(super) fn check_radio(call: &Call) -> Result<(), Failure> {
-    require_finalized(&call.core, "a search by radio ids")
+    require_finalized(&call.core, FORMAT_3, "a search by radio ids")
 }
 
 async fn by_radio(

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_4;
 use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogState, Operator, OperatorRecord, Reason as Why,
     SchedulerRecord, Step, Wish,
 };
 use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
-use anchorhold_placement::headroom::{Risk, ZoneHeadroom, headroom, why_blocked, why_leading};
+use anchorhold_placement::headroom::{NAMED_MAX, Risk, ZoneHeadroom, why_blocked, why_leading};
 use anchorhold_placement::standing::{Lead, Standing, whereabouts};
 use anchorhold_placement::{
     ClusterView, PlacementConfig, Refusal, ShardNow, WhyNot, check_target, merge_left, plan,
@@ -19,13 +20,14 @@ use anchorhold_proto::convert::{role_to_wire, time_to_wire};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
 use super::account::propose;
+use super::audit_target::{self, copy};
 use super::cluster::node_state;
 use super::service::service;
-use super::{Call, Door};
-use crate::auth::Audience::Operators;
+use super::{Call, Door, require_finalized};
 use crate::scheduler::cluster_status::Survey;
 use crate::scheduler::explain::Explainer;
 use crate::scheduler::view::{cluster_view, led_by};
+use crate::scheduler::{headroom, links, lost_nodes};
 
 /// Nodes that an answer about a shard names, at most.
 const STANDINGS_MAX: usize = 100;
@@ -54,35 +56,29 @@ impl Placement {
 service! {
     impl PlacementService for Placement {
         drain_node(wire::DrainNodeRequest) -> wire::DrainNodeResponse
-            = "DrainNode", Operators, drain_node;
+            = drain_node, target = copy!(node_id);
         resume_node(wire::ResumeNodeRequest) -> wire::ResumeNodeResponse
-            = "ResumeNode", Operators, resume_node;
+            = resume_node, target = copy!(node_id);
         maintain_node(wire::MaintainNodeRequest) -> wire::MaintainNodeResponse
-            = "MaintainNode", Operators, maintain_node;
+            = maintain_node, target = copy!(node_id);
         decommission_node(wire::DecommissionNodeRequest) -> wire::DecommissionNodeResponse
-            = "DecommissionNode", Operators, decommission_node;
-        explain_node(wire::ExplainNodeRequest) -> wire::ExplainNodeResponse
-            = "ExplainNode", Operators, explain_node;
-        explain_shard(wire::ExplainShardRequest) -> wire::ExplainShardResponse
-            = "ExplainShard", Operators, explain_shard;
-        explain_plan(wire::ExplainPlanRequest) -> wire::ExplainPlanResponse
-            = "ExplainPlan", Operators, explain_plan;
-        list_operators(wire::ListOperatorsRequest) -> wire::ListOperatorsResponse
-            = "ListOperators", Operators, list_operators;
+            = decommission_node, target = copy!(node_id, force);
+        explain_node(wire::ExplainNodeRequest) -> wire::ExplainNodeResponse = explain_node;
+        explain_shard(wire::ExplainShardRequest) -> wire::ExplainShardResponse = explain_shard;
+        explain_plan(wire::ExplainPlanRequest) -> wire::ExplainPlanResponse = explain_plan;
+        list_operators(wire::ListOperatorsRequest) -> wire::ListOperatorsResponse = list_operators;
         cancel_operator(wire::CancelOperatorRequest) -> wire::CancelOperatorResponse
-            = "CancelOperator", Operators, cancel_operator;
-        get_scheduler(wire::GetSchedulerRequest) -> wire::GetSchedulerResponse
-            = "GetScheduler", Operators, get_scheduler;
+            = cancel_operator, target = copy!(shard_id);
+        get_scheduler(wire::GetSchedulerRequest) -> wire::GetSchedulerResponse = get_scheduler;
         update_scheduler(wire::UpdateSchedulerRequest) -> wire::UpdateSchedulerResponse
-            = "UpdateScheduler", Operators, update_scheduler;
-        get_headroom(wire::GetHeadroomRequest) -> wire::GetHeadroomResponse
-            = "GetHeadroom", Operators, get_headroom;
+            = update_scheduler, target = audit_target::scheduler;
+        get_headroom(wire::GetHeadroomRequest) -> wire::GetHeadroomResponse = get_headroom;
         transfer_shard(wire::TransferShardRequest) -> wire::TransferShardResponse
-            = "TransferShard", Operators, transfer_shard;
+            = transfer_shard, target = copy!(shard_id, node_id);
         move_shard(wire::MoveShardRequest) -> wire::MoveShardResponse
-            = "MoveShard", Operators, move_shard;
+            = move_shard, target = copy!(shard_id, from_node_id, to_node_id);
         merge_shard(wire::MergeShardRequest) -> wire::MergeShardResponse
-            = "MergeShard", Operators, merge_shard;
+            = merge_shard, target = copy!(shard_id);
     }
 }
 
@@ -136,6 +132,11 @@ async fn decommission_node(
     // Its replacement may just have joined, or another node may just have been told to leave.
     call.core.catch_up_with_catalog(&call.deadline).await?;
     let catalog = call.core.catalog();
+    if request.force && lost_nodes::find(&catalog, &call.core.host.failovers()).contains(&node_id) {
+        require_finalized(&call.core, FORMAT_4, "The decommission of a lost node")?;
+        propose(&call, CatalogCommand::ForgetNode { node_id }).await?;
+        return Ok(wire::DecommissionNodeResponse {});
+    }
     let config = call.core.placement.planning(&catalog.scheduler);
     let obstacle = super::decommission::obstacle(&catalog, &config, node_id);
     if let Some(obstacle) = obstacle.filter(|_| !request.force) {
@@ -187,7 +188,7 @@ async fn explain_node(
     let node = catalog.nodes.get(&node_id);
     let node = node
         .ok_or_else(|| Failure::new(Reason::NodeNotFound, format!("there is no node {node_id}")))?;
-    let survey = call.core.survey().await;
+    let survey = links::survey(&call.core).await;
     let view = view_of(&call, &survey);
     let config = call.core.placement.planning(&catalog.scheduler);
     let explainer = explainer(&call, &survey, &view, &config);
@@ -218,6 +219,21 @@ async fn explain_node(
         leaders: led_by(node_id, &view, &survey),
         blocked: blocked.chain(paused).collect(),
         for_drain,
+        quorum_risk: quorum_risk(&survey, node_id),
+    })
+}
+
+fn quorum_risk(survey: &Survey, node_id: NodeId) -> Option<wire::Blocked> {
+    let shards = survey.at_risk_without(node_id);
+    let others = survey.nodes().filter(|node| node.wish == Wish::Drain && node.node_id != node_id);
+    let stopped: Vec<NodeId> = [node_id].into_iter().chain(others.map(|it| it.node_id)).collect();
+    (!shards.is_empty()).then(|| wire::Blocked {
+        cause: "quorum at risk".to_owned(),
+        detail: format!("no quorum without {}", words::list(&stopped, stopped.len() as u64)),
+        remedy: "`anchorhold cluster status` names the missing voters; resume other drained nodes"
+            .to_owned(),
+        shards: shards.len() as u64,
+        shard_ids: shards.iter().take(NAMED_MAX).map(|shard| shard.0).collect(),
     })
 }
 
@@ -390,9 +406,9 @@ async fn get_headroom(
     call: Call,
     _: wire::GetHeadroomRequest,
 ) -> Result<wire::GetHeadroomResponse, Failure> {
-    let survey = call.core.survey().await;
+    let survey = links::survey(&call.core).await;
     let config = call.core.placement.planning(&call.core.catalog().scheduler);
-    let zones = headroom(&view_of(&call, &survey), &config);
+    let zones = headroom::of_zones(&survey, &view_of(&call, &survey), &config);
     let zones = zones.iter().map(|zone| {
         let mut answer = zone_headroom(zone);
         // The planner knows nothing of the catalog's own group.

@@ -7,6 +7,7 @@ mod checks;
 mod failover;
 pub(super) mod status;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::Stamp;
 use anchorhold_model::catalog::{self, CatalogCommand, CatalogOutcome, CatalogState, RegionChange};
 use anchorhold_proto::admin_v1 as wire;
@@ -14,9 +15,9 @@ use anchorhold_proto::admin_v1::region_service_server::RegionService;
 use anchorhold_proto::{Failure, FieldError, Reason};
 
 use super::account::{propose, refused, shown};
+use super::audit_target::copy;
 use super::service::service;
 use super::{Call, Door};
-use crate::auth::Audience::Operators;
 
 /// The service.
 #[derive(Clone)]
@@ -33,19 +34,18 @@ impl Regions {
 
 service! {
     impl RegionService for Regions {
-        list_regions(wire::ListRegionsRequest) -> wire::ListRegionsResponse
-            = "ListRegions", Operators, status::list;
-        pin_region(wire::PinRegionRequest) -> wire::PinRegionResponse = "PinRegion", Operators, pin;
+        list_regions(wire::ListRegionsRequest) -> wire::ListRegionsResponse = status::list;
+        pin_region(wire::PinRegionRequest) -> wire::PinRegionResponse = pin, target = copy!(region);
         unset_region(wire::UnsetRegionRequest) -> wire::UnsetRegionResponse
-            = "UnsetRegion", Operators, unset;
+            = unset, target = copy!(region);
         pair_regions(wire::PairRegionsRequest) -> wire::PairRegionsResponse
-            = "PairRegions", Operators, pair;
+            = pair, target = copy!(region, pair);
         span_regions(wire::SpanRegionsRequest) -> wire::SpanRegionsResponse
-            = "SpanRegions", Operators, span;
+            = span, target = copy!(region, others);
         switch_over_region(wire::SwitchOverRegionRequest) -> wire::SwitchOverRegionResponse
-            = "SwitchOverRegion", Operators, switch_over;
+            = switch_over, target = copy!(region, to);
         fail_over_region(wire::FailOverRegionRequest) -> wire::FailOverRegionResponse
-            = "FailOverRegion", Operators, failover::fail_over;
+            = failover::fail_over, target = copy!(region, apply, without_node_ids, allow_missing);
     }
 }
 
@@ -63,7 +63,7 @@ async fn unset(
     request: wire::UnsetRegionRequest,
 ) -> Result<wire::UnsetRegionResponse, Failure> {
     check_names(&call, &[("region", &request.region)]).await?;
-    super::finalize::require_finalized(&call.core, "`region unset`")?;
+    super::finalize::require_finalized(&call.core, FORMAT_3, "`region unset`")?;
     change(&call, &request.region, RegionChange::Unset).await?;
     Ok(wire::UnsetRegionResponse {})
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::{AccessChange, AccessRole, CatalogCommand};
 use anchorhold_proto::convert::{Scope, access_role_from_wire, time_to_wire};
@@ -13,7 +14,6 @@ use tonic::{Request, Response, Status};
 use super::finalize::require_finalized;
 use super::service::service;
 use super::{Call, Door, account};
-use crate::auth::Audience::Accounts;
 use crate::auth::effective_role;
 use crate::token::SUBJECT_BYTES_MAX;
 use crate::token::own::{SigningKey, Terms};
@@ -37,7 +37,7 @@ impl Tokens {
 
 service! {
     impl TokenService for Tokens {
-        create_token(v1::CreateTokenRequest) -> v1::CreateTokenResponse = create_token;
+        create_token(v1::CreateTokenRequest) -> v1::CreateTokenResponse = raw(create_token);
     }
 }
 
@@ -50,7 +50,7 @@ async fn create_token(
         Credential::Admin { .. } => return Err(account::unexpected().into()),
     };
     let work = |call, request| create(call, request, key);
-    server.door.call("CreateToken", Accounts, request, work).await
+    server.door.call(request, work).await
 }
 
 async fn create(
@@ -59,7 +59,7 @@ async fn create(
     key: SigningKey,
 ) -> Result<v1::CreateTokenResponse, Failure> {
     let account = call.account()?;
-    let terms = terms(request, call.core.clock.wall())?;
+    let terms = terms(request, call.core.host.corrected_wall())?;
     if call.caller.role() < Some(terms.role) {
         let message =
             format!("a key cannot create a token with the higher role {}", terms.role.as_str());
@@ -71,7 +71,7 @@ async fn create(
             let message = "a token that may delete its own anchors needs a key with the role owner";
             return Err(Failure::new(Reason::PermissionDenied, message));
         }
-        require_finalized(&call.core, "Tokens with --own")?;
+        require_finalized(&call.core, FORMAT_3, "Tokens with --own")?;
     }
     let catalog = call.core.catalog();
     if catalog.token_key(&key.key_id) != Some((account, &key.public_key)) {
