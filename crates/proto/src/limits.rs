@@ -64,7 +64,7 @@ pub const LOCALIZE_IDS_MAX: usize = 64;
 pub const LOCALIZE_SKIP_IDS_MAX: usize = 256;
 /// Anchors around a position whose maps one request searches, at most.
 pub const LOCALIZE_CANDIDATES_MAX: usize = 1_024;
-/// Bytes of the maps that one search compares in a shard, at most. Of the others it reads a sample.
+/// Bytes of the maps that one request searches until the upgrade from 0.2.0 is finalized, at most.
 pub const LOCALIZE_MAP_BYTES_MAX: usize = LOCALIZE_IDS_MAX * FEATURE_MAP_BYTES_MAX;
 /// How far a camera may be from an anchor whose map it sees if the client does not say, in meters.
 pub const LOCALIZE_RANGE_M_DEFAULT: f64 = 100.0;

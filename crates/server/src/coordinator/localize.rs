@@ -7,10 +7,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_4;
 use anchorhold_localization::FrameFault;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId};
 use anchorhold_proto::convert::{FilterSpec, NearSpec, Prior, ReadSpec};
-use anchorhold_proto::limits::{LANDMARK_MAP_FORMAT, LOCALIZE_CANDIDATES_MAX};
+use anchorhold_proto::limits::{
+    LANDMARK_MAP_FORMAT, LOCALIZE_CANDIDATES_MAX, LOCALIZE_MAP_BYTES_MAX,
+};
 use anchorhold_proto::{Failure, Reason, v1};
 use prost::Message as _;
 
@@ -50,13 +53,19 @@ impl Gathered {
     fn select<'a>(
         &mut self,
         anchors: impl Iterator<Item = &'a Arc<Anchor>>,
-        skipped: &BTreeSet<AnchorId>,
+        call: &Localization<'_>,
         contributions: Contributions,
         unanswered: Vec<Unanswered>,
     ) -> Vec<AnchorId> {
-        let mut ids = anchors.map(|anchor| anchor.id).filter(|id| !skipped.contains(id));
-        let selected = ids.by_ref().take(LOCALIZE_CANDIDATES_MAX).collect();
-        self.response.truncated = ids.next().is_some();
+        let anchors = Vec::from_iter(anchors.filter(|anchor| !call.skipped.contains(&anchor.id)));
+        // A node of 0.2.0 holds the maps of all its candidates in memory.
+        let (is_unbounded, mut bytes) = (call.core.host.protocol().has_format(FORMAT_4), 0);
+        let affordable = anchors.iter().take(LOCALIZE_CANDIDATES_MAX).take_while(|anchor| {
+            bytes += anchor.feature_map.as_ref().map_or(0, |map| map.bytes as usize);
+            is_unbounded || bytes <= LOCALIZE_MAP_BYTES_MAX
+        });
+        let selected: Vec<AnchorId> = affordable.map(|anchor| anchor.id).collect();
+        self.response.truncated = selected.len() < anchors.len();
         self.contributions = contributions;
         self.failures.extend(unanswered.into_iter().map(|shard| shard.failure));
         selected
@@ -118,8 +127,9 @@ impl Localization<'_> {
             response.misses.push(general_miss(v1::MissReason::NoCandidates, self.why_none(&prior)));
         } else if are_too_many && response.anchors.is_empty() {
             let why = format!(
-                "only the first {LOCALIZE_CANDIDATES_MAX} of more candidates were searched, and the \
-                 photo shows none of them: give a better position, a smaller range, a filter or ids"
+                "only the first {} of more candidates were searched, and the photo shows none of \
+                 them: give a better position, a smaller range, a filter or ids",
+                ids.len()
             );
             response.misses.insert(0, general_miss(v1::MissReason::NotTried, why));
         }
@@ -170,7 +180,7 @@ impl Localization<'_> {
         let near = Near { account, place, k: self.fetched_max(), radius, filter, read, horizontal };
         let found = self.core.find_near(&near, &self.search_deadline()).await;
         let anchors = found.anchors.iter().map(|(_, anchor)| anchor);
-        gathered.select(anchors, &self.skipped, found.contributions, found.unanswered)
+        gathered.select(anchors, self, found.contributions, found.unanswered)
     }
 
     /// The anchors with a landmark map that share the most radio ids.
@@ -183,7 +193,7 @@ impl Localization<'_> {
         let search = RadioSearch { account, ids, filter, limit, read: self.read };
         let found = search.run(self.core, &self.search_deadline()).await;
         let anchors = found.anchors.iter().map(|found| &found.anchor);
-        gathered.select(anchors, &self.skipped, found.contributions, found.unanswered)
+        gathered.select(anchors, self, found.contributions, found.unanswered)
     }
 
     /// Asks the shards. If none finds anything, asks again for the rest, ranked by larger samples.
