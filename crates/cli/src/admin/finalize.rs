@@ -2,6 +2,7 @@
 
 use anchorhold_client::admin_v1;
 use anchorhold_model::NodeId;
+use anchorhold_server::data_format::DATA_FORMAT;
 use serde::Serialize;
 use tonic::Code;
 
@@ -25,10 +26,17 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<()> {
     let reply = match admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await {
         Err(error) if error.code() == Code::Unimplemented => {
             let nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes;
-            return Err(asked_an_old_node(&nodes).into());
+            return Err(asked_an_old_node(&nodes, &["0.1."]).into());
         }
         reply => reply?,
     };
+    // A node of 0.2.0 answers for its own format, which is all there is to do only among its like.
+    if reply.data_format < DATA_FORMAT {
+        let nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes;
+        if members(&nodes).any(|node| !node.version.starts_with("0.2.")) {
+            return Err(asked_an_old_node(&nodes, &["0.1.", "0.2."]).into());
+        }
+    }
     let view = FinalizedView {
         finalized: true,
         data_format: reply.data_format,
@@ -47,10 +55,14 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A release without `FinalizeCluster` cannot name the nodes to upgrade, but it lists their versions.
-fn asked_an_old_node(nodes: &[admin_v1::Node]) -> Failure {
-    let members = nodes.iter().filter(|node| node.state() != admin_v1::NodeState::Removed);
-    let old = members.filter(|node| node.version.starts_with("0.1."));
+fn members(nodes: &[admin_v1::Node]) -> impl Iterator<Item = &admin_v1::Node> {
+    nodes.iter().filter(|node| node.state() != admin_v1::NodeState::Removed)
+}
+
+/// An earlier release cannot name the nodes to upgrade, but it lists their versions.
+fn asked_an_old_node(nodes: &[admin_v1::Node], old_versions: &[&str]) -> Failure {
+    let old =
+        members(nodes).filter(|node| old_versions.iter().any(|it| node.version.starts_with(it)));
     let old: Vec<u64> = old.map(|node| node.node_id).collect();
     let who = if old.is_empty() { "the node that was asked".to_owned() } else { names(&old) };
     let problem = format!("the cluster is not finalized: an earlier release runs on {who}");

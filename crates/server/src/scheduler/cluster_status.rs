@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::node_of_catalog_replica;
+use anchorhold_consensus::{FORMAT_4, node_of_catalog_replica};
 use anchorhold_model::catalog::{
     CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState, Wish,
 };
@@ -159,8 +159,13 @@ impl Core {
         let own = self.report();
         let reports = answers.into_iter().flatten().chain([own]);
         let reports = reports.map(|report| (report.node, report)).collect();
+        let mut lost_nodes = lost_nodes::find(&catalog, &self.host.failovers());
+        if !self.host.protocol().has_format(FORMAT_4) {
+            // Their loss cannot be accepted yet, and an upgrade waits for a healthy cluster.
+            lost_nodes.clear();
+        }
         Survey {
-            lost_nodes: lost_nodes::find(&catalog, &self.host.failovers()),
+            lost_nodes,
             catalog,
             reports,
             catalog_voters: self.host.catalog_voters(),

@@ -76,7 +76,12 @@ impl Upgrade {
     /// Restarts each node with a binary, by the steps of the manual; `None` is this build.
     async fn roll(&self, binary: Option<&Path>) {
         let terminal = &self.terminal;
-        for node in terminal.state().nodes {
+        for (done, node) in terminal.state().nodes.into_iter().enumerate() {
+            if 0 < done {
+                for endpoint in terminal.state().endpoints() {
+                    terminal.fails(&format!("cluster finalize --endpoint {endpoint}"), 5, "");
+                }
+            }
             let name = node.name;
             terminal.stdout(&format!("node drain {name} --wait"));
             terminal.cluster().ask_to_stop(&name).unwrap();
