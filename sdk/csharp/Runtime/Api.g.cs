@@ -186,7 +186,7 @@ namespace Anchorhold.Api
     /// <summary>Request of BuildMap. Like every request, it has at most 16 MiB: 54 frames of 640 x 480 pixels.</summary>
     public sealed class BuildMapRequest
     {
-        /// <summary>2 to 64 frames with `tracking_from_camera`, all of one descriptor kind; a dozen from an arc around the anchor are enough. At most 64,000 keypoints in all. Put each frame's strongest keypoints first: only its first 4,000 are used. Send the poses as the tracker has them at the end, since it corrects earlier ones. The map gets its gravity from the frames that state theirs.</summary>
+        /// <summary>2 to 64 frames with `tracking_from_camera`, in the order of time and all of one descriptor kind; a dozen from an arc around the anchor are enough. At most 64,000 keypoints in all. Put each frame's strongest keypoints first: only its first 4,000 are used. Send the poses as the tracker has them at the end, since it corrects earlier ones. The map gets its gravity from the frames that state theirs.</summary>
         [Preserve, JsonProperty("frames")] public List<Observation> Frames { get; set; } = new();
         /// <summary>The anchor in the tracking frame: where the user put it or, with `extend_anchor_id`, where it was resolved. Unset means the origin of the tracking frame.</summary>
         [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
@@ -661,9 +661,9 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("filter")] public Filter? Filter { get; set; }
         /// <summary>How to read.</summary>
         [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
-        /// <summary>In the maps of the anchors that share the most of these radio ids: 256 anchors, or as many as have 64 MiB of maps. Only one of anchors, position, radio is set.</summary>
+        /// <summary>In the maps of the anchors that share the most of these radio ids, at most 1,024. Only one of anchors, position, radio is set.</summary>
         [Preserve, JsonProperty("radio")] public RadioIds? Radio { get; set; }
-        /// <summary>Ids of anchors that are not searched, at most 256, such as those that are resolved already. They are neither results nor misses. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
+        /// <summary>Anchors that are not searched, by id or alias, such as those that are resolved already; at most 256. They are neither results nor misses. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
         [Preserve, JsonProperty("skipIds")] public List<string> SkipIds { get; set; } = new();
         /// <summary>Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
         [Preserve, JsonProperty("omitInliers")] public bool OmitInliers { get; set; }
@@ -680,7 +680,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("candidates")] public uint Candidates { get; set; }
         /// <summary>Whether candidates were left out that the frame may show: a named anchor was not tried, a shard stopped at 32 results or at the deadline, or there were too many candidates. Send the next frame with the results in `skip_ids`, or give a smaller `range_m` or a filter.</summary>
         [Preserve, JsonProperty("truncated")] public bool Truncated { get; set; }
-        /// <summary>Whether every shard with candidates answered and finished in time. If one did not and nothing was found, the call fails.</summary>
+        /// <summary>Whether every shard with candidates answered and finished in time. If nothing was found and one did not finish the first of the two searches, the call fails.</summary>
         [Preserve, JsonProperty("complete")] public bool Complete { get; set; }
         /// <summary>Who served.</summary>
         [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
@@ -713,7 +713,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
         /// <summary>The share of the map's landmarks that the pose projects into the image, [0, 1].</summary>
         [Preserve, JsonProperty("mapShareInView")] public double MapShareInView { get; set; }
-        /// <summary>Whether the pose is safe to show. False if it could be one repeat off on a repeating pattern, such as wallpaper or tiles: try another frame, closer to where the anchor was hosted from.</summary>
+        /// <summary>Whether the pose is safe to show. False if it could be one repeat off on a repeating pattern, such as wallpaper or tiles: try another frame, with the anchor in the middle of the image.</summary>
         [Preserve, JsonProperty("trusted")] public bool Trusted { get; set; }
         /// <summary>How many keypoints agree with the pose. 0 from a node of 0.2.0: count `inlier_keypoints`.</summary>
         [Preserve, JsonProperty("inliers")] public uint Inliers { get; set; }
@@ -789,7 +789,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("reprojectionErrorPx")] public double ReprojectionErrorPx { get; set; }
         /// <summary>Median distance from a frame to a landmark that it sees, in meters.</summary>
         [Preserve, JsonProperty("viewingDistanceM")] public double ViewingDistanceM { get; set; }
-        /// <summary>The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found reliably from within this arc and up to about 30 degrees outside it.</summary>
+        /// <summary>The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found best from within this arc, and less often the further the camera is outside it.</summary>
         [Preserve, JsonProperty("viewArcDeg")] public double ViewArcDeg { get; set; }
         /// <summary>Unit vector from the middle of those landmarks towards the middle of that arc, in the anchor's frame.</summary>
         [Preserve, JsonProperty("viewDirection")] public Vector3? ViewDirection { get; set; }
@@ -806,7 +806,7 @@ namespace Anchorhold.Api
     {
         /// <summary>Never sent.</summary>
         Unspecified = 0,
-        /// <summary>No anchor with a LandmarkMap is near the position, or has one of the radio ids, and passes the filter.</summary>
+        /// <summary>No anchor with a LandmarkMap is near the position, or has one of the radio ids, and passes the filter. Or all candidates are in `skip_ids`.</summary>
         NoCandidates = 1,
         /// <summary>There is no such anchor, or it does not pass the filter.</summary>
         AnchorNotFound = 2,
@@ -818,13 +818,13 @@ namespace Anchorhold.Api
         TooFewMatches = 5,
         /// <summary>Too few matches agree on a pose.</summary>
         TooFewInliers = 6,
-        /// <summary>A pose fits some matches, but contradicts gravity, the view directions or the rest of the image: a look-alike, or a mirrored image.</summary>
+        /// <summary>A pose fits some matches, but contradicts gravity, the view directions or the rest of the image: a look-alike, a mirrored image, or a tracked pose that is not the image's.</summary>
         Inconsistent = 7,
         /// <summary>Two different poses fit about equally well.</summary>
         Ambiguous = 8,
         /// <summary>The matches do not fix the pose well enough.</summary>
         Imprecise = 9,
-        /// <summary>A named anchor was not compared in full: others ranked higher, or its shard did not answer in time. Ask for it again, with the results in `skip_ids`.</summary>
+        /// <summary>A named anchor was not compared in full: others ranked higher, or its shard did not answer in time. Ask for it again, with the results in `skip_ids`. Without an id: there were too many candidates.</summary>
         NotTried = 10,
         /// <summary>The intrinsics or the pose of a tracked frame cannot be those of its image. The message names the likely mistake.</summary>
         InvalidFrame = 11,
@@ -886,9 +886,9 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("keypoints")] public List<float> Keypoints { get; set; } = new();
         /// <summary>One descriptor for each keypoint, one after the other.</summary>
         [Preserve, JsonProperty("descriptors")] public byte[] Descriptors { get; set; } = Array.Empty<byte>();
-        /// <summary>The direction in which things fall, in the camera's frame: (0, 1, 0) if it is upright. Used with maps that state their gravity. Unset means unknown.</summary>
+        /// <summary>The direction in which things fall, in the camera's frame: (0, 1, 0) if it is upright. Used with maps that state their gravity: no pose is returned that contradicts it by more than 10 degrees, or 5 for a tracked frame. Send it, because it reveals a pose that is not the image's. Unset means unknown.</summary>
         [Preserve, JsonProperty("gravity")] public Vector3? Gravity { get; set; }
-        /// <summary>The camera in the device's tracking frame when the image was taken; each coordinate within 100,000 m. Required by BuildMap. With it, Localize returns `tracking_from_anchor`.</summary>
+        /// <summary>The camera in the device's tracking frame when the image was taken; each coordinate within 100,000 m. It is the sensor's pose: not turned with the screen, and not a headset's. Required by BuildMap. With it, Localize returns `tracking_from_anchor`, and the principal point must be within 8 % of the image's longer side from its center.</summary>
         [Preserve, JsonProperty("trackingFromCamera")] public RigidTransform? TrackingFromCamera { get; set; }
         /// <summary>The image, in place of `keypoints` and `descriptors`: 8-bit gray, row by row from the top, without padding, so exactly `camera.width` times `camera.height` bytes. At most 1,048,576 pixels, and at least 48 a side; 640 x 480 is enough. The node extracts RootSIFT features and keeps no pixel. Fails with PIXELS_DISABLED on a node that does not accept images.</summary>
         [Preserve, JsonProperty("pixels")] public byte[] Pixels { get; set; } = Array.Empty<byte>();
@@ -903,7 +903,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("local")] public LocalPose? Local { get; set; }
     }
 
-    /// <summary>Roughly where a camera is. Candidates are the anchors with a LandmarkMap whose horizontal distance is at most `accuracy_m` plus `range_m` plus their own accuracy, of which 50 m count at most. The nearest 256 are searched, or as many as have 64 MiB of maps.</summary>
+    /// <summary>Roughly where a camera is. Candidates are the anchors with a LandmarkMap whose horizontal distance is at most `accuracy_m` plus `range_m` plus their own accuracy, of which 50 m count at most. The nearest 1,024 are searched.</summary>
     public sealed class PositionPrior
     {
         /// <summary>On Earth. Only one of geo, local is set.</summary>

@@ -170,7 +170,7 @@ export interface BatchGetAnchorsResult {
 
 /** Request of BuildMap. Like every request, it has at most 16 MiB: 54 frames of 640 x 480 pixels. */
 export interface BuildMapRequest {
-  /** 2 to 64 frames with `tracking_from_camera`, all of one descriptor kind; a dozen from an arc around the anchor are enough. At most 64,000 keypoints in all. Put each frame's strongest keypoints first: only its first 4,000 are used. Send the poses as the tracker has them at the end, since it corrects earlier ones. The map gets its gravity from the frames that state theirs. */
+  /** 2 to 64 frames with `tracking_from_camera`, in the order of time and all of one descriptor kind; a dozen from an arc around the anchor are enough. At most 64,000 keypoints in all. Put each frame's strongest keypoints first: only its first 4,000 are used. Send the poses as the tracker has them at the end, since it corrects earlier ones. The map gets its gravity from the frames that state theirs. */
   frames: Observation[];
   /** The anchor in the tracking frame: where the user put it or, with `extend_anchor_id`, where it was resolved. Unset means the origin of the tracking frame. */
   trackingFromAnchor?: RigidTransform;
@@ -595,9 +595,9 @@ export interface LocalizeRequest {
   filter?: Filter;
   /** How to read. */
   read?: ReadOptions;
-  /** In the maps of the anchors that share the most of these radio ids: 256 anchors, or as many as have 64 MiB of maps. Only one of anchors, position, radio is set. */
+  /** In the maps of the anchors that share the most of these radio ids, at most 1,024. Only one of anchors, position, radio is set. */
   radio?: RadioIds;
-  /** Ids of anchors that are not searched, at most 256, such as those that are resolved already. They are neither results nor misses. A node of 0.2.0 ignores this field, and refuses it in JSON. */
+  /** Anchors that are not searched, by id or alias, such as those that are resolved already; at most 256. They are neither results nor misses. A node of 0.2.0 ignores this field, and refuses it in JSON. */
   skipIds: string[];
   /** Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response. A node of 0.2.0 ignores this field, and refuses it in JSON. */
   omitInliers: boolean;
@@ -613,7 +613,7 @@ export interface LocalizeResponse {
   candidates: number;
   /** Whether candidates were left out that the frame may show: a named anchor was not tried, a shard stopped at 32 results or at the deadline, or there were too many candidates. Send the next frame with the results in `skip_ids`, or give a smaller `range_m` or a filter. */
   truncated: boolean;
-  /** Whether every shard with candidates answered and finished in time. If one did not and nothing was found, the call fails. */
+  /** Whether every shard with candidates answered and finished in time. If nothing was found and one did not finish the first of the two searches, the call fails. */
   complete: boolean;
   /** Who served. */
   serving?: ServingInfo;
@@ -645,7 +645,7 @@ export interface LocalizedAnchor {
   trackingFromAnchor?: RigidTransform;
   /** The share of the map's landmarks that the pose projects into the image, [0, 1]. */
   mapShareInView: number;
-  /** Whether the pose is safe to show. False if it could be one repeat off on a repeating pattern, such as wallpaper or tiles: try another frame, closer to where the anchor was hosted from. */
+  /** Whether the pose is safe to show. False if it could be one repeat off on a repeating pattern, such as wallpaper or tiles: try another frame, with the anchor in the middle of the image. */
   trusted: boolean;
   /** How many keypoints agree with the pose. 0 from a node of 0.2.0: count `inlier_keypoints`. */
   inliers: number;
@@ -717,7 +717,7 @@ export interface MapSummary {
   reprojectionErrorPx: number;
   /** Median distance from a frame to a landmark that it sees, in meters. */
   viewingDistanceM: number;
-  /** The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found reliably from within this arc and up to about 30 degrees outside it. */
+  /** The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found best from within this arc, and less often the further the camera is outside it. */
   viewArcDeg: number;
   /** Unit vector from the middle of those landmarks towards the middle of that arc, in the anchor's frame. */
   viewDirection?: Vector3;
@@ -796,9 +796,9 @@ export interface Observation {
   keypoints: number[];
   /** One descriptor for each keypoint, one after the other. */
   descriptors: Base64;
-  /** The direction in which things fall, in the camera's frame: (0, 1, 0) if it is upright. Used with maps that state their gravity. Unset means unknown. */
+  /** The direction in which things fall, in the camera's frame: (0, 1, 0) if it is upright. Used with maps that state their gravity: no pose is returned that contradicts it by more than 10 degrees, or 5 for a tracked frame. Send it, because it reveals a pose that is not the image's. Unset means unknown. */
   gravity?: Vector3;
-  /** The camera in the device's tracking frame when the image was taken; each coordinate within 100,000 m. Required by BuildMap. With it, Localize returns `tracking_from_anchor`. */
+  /** The camera in the device's tracking frame when the image was taken; each coordinate within 100,000 m. It is the sensor's pose: not turned with the screen, and not a headset's. Required by BuildMap. With it, Localize returns `tracking_from_anchor`, and the principal point must be within 8 % of the image's longer side from its center. */
   trackingFromCamera?: RigidTransform;
   /** The image, in place of `keypoints` and `descriptors`: 8-bit gray, row by row from the top, without padding, so exactly `camera.width` times `camera.height` bytes. At most 1,048,576 pixels, and at least 48 a side; 640 x 480 is enough. The node extracts RootSIFT features and keeps no pixel. Fails with PIXELS_DISABLED on a node that does not accept images. */
   pixels: Base64;
@@ -812,7 +812,7 @@ export interface Pose {
   local?: LocalPose;
 }
 
-/** Roughly where a camera is. Candidates are the anchors with a LandmarkMap whose horizontal distance is at most `accuracy_m` plus `range_m` plus their own accuracy, of which 50 m count at most. The nearest 256 are searched, or as many as have 64 MiB of maps. */
+/** Roughly where a camera is. Candidates are the anchors with a LandmarkMap whose horizontal distance is at most `accuracy_m` plus `range_m` plus their own accuracy, of which 50 m count at most. The nearest 1,024 are searched. */
 export interface PositionPrior {
   /** On Earth. Only one of geo, local is set. */
   geo?: LatLon;
