@@ -95,6 +95,7 @@ const SERVER: Table = Table {
         ("data_format", &["error"]),
         ("seams", &["config", "error"]),
         ("telemetry", &["config"]),
+        ("limits", &["auth", "telemetry"]),
     ],
     layers: &[
         ("index", &[]),

@@ -35,7 +35,6 @@ mod names;
 mod placement;
 mod presplit;
 mod quota;
-mod rate_limiter;
 mod recovery;
 mod region;
 mod reply;
@@ -69,16 +68,14 @@ use self::admit::Admitted;
 use self::audit_event::Action;
 use self::authorize::Attempt;
 use self::call_stats::Ended;
-use self::failed_auth::FailedAuth;
-use self::rate_limiter::RateLimiter;
 use self::service::ServiceRequest;
 use crate::audit::AuditLog;
 use crate::auth::Caller;
-use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
-use crate::core::fair_budget::Holder;
 use crate::core::slow_calls::with_slowest_shard;
 use crate::deadline::Deadline;
+use crate::limits::fair_budget::Holder;
+use crate::limits::{OVERLOAD_PAUSE, overloaded};
 use crate::telemetry::{MethodMetrics, name};
 use crate::token::Verifier;
 use crate::token::key_sets::KeySets;
@@ -105,8 +102,6 @@ pub struct Door {
     core: Arc<Core>,
     methods: Arc<RwLock<BTreeMap<&'static str, MethodMetrics>>>,
     tokens: Arc<Verifier>,
-    subjects: Arc<RateLimiter>,
-    failed_auth: Arc<FailedAuth>,
     audit: Option<Arc<AuditLog>>,
 }
 
@@ -120,8 +115,6 @@ pub struct Call {
     pub deadline: Deadline,
     /// Bytes of the largest response that the client accepts, if it has said so.
     pub(crate) response_bytes_max: Option<usize>,
-    /// The limiter, if the caller is a token's subject.
-    subjects: Option<Arc<RateLimiter>>,
     /// Where deletes are logged, if there is an audit log.
     audit: Option<(Arc<AuditLog>, Attempt)>,
 }
@@ -157,9 +150,7 @@ impl Door {
     /// The way into a node.
     pub fn new(core: Arc<Core>) -> Self {
         let tokens = Arc::new(Verifier::new(KeySets::new(Arc::clone(&core.clock))));
-        let subjects = Arc::new(RateLimiter::new(core.limits.subject_calls_per_second));
-        let failed_auth = Arc::new(FailedAuth::new(core.limits.auth_failures_per_second));
-        Self { core, methods: Arc::default(), tokens, subjects, failed_auth, audit: None }
+        Self { core, methods: Arc::default(), tokens, audit: None }
     }
 
     /// The same with an audit log in this file, if one is named.
@@ -246,9 +237,8 @@ impl Door {
         let audited = self.audit.is_some().then(|| caller.clone());
         let (admitted, call) = match admit::admit(core, account, (cost, attempt.rule), time).await {
             Ok(admitted) => {
-                let subjects = caller.subject().map(|_| Arc::clone(&self.subjects));
                 let (core, audit) = (Arc::clone(core), self.audit.clone().zip(Some(attempt)));
-                let call = Call { core, caller, deadline, response_bytes_max, subjects, audit };
+                let call = Call { core, caller, deadline, response_bytes_max, audit };
                 (Some(admitted), Ok(call))
             }
             Err(failure) => (None, Err(failure)),
@@ -306,22 +296,14 @@ fn authorization_of<Question>(request: &Request<Question>) -> Result<(Caller, At
 }
 
 impl Core {
-    /// Refuses another answer to an account that has left too many unread; `None` for operators. Many
-    /// requests may wait for the same moment, so a read is checked once more when it can be answered.
-    ///
-    /// # Errors
-    /// OVERLOADED.
-    pub fn check_unread(&self, account: Option<AccountNumber>) -> Result<(), Failure> {
-        self.check_unread_of(&Holder::keys_of(account))
-    }
-
+    /// Refuses another answer to a holder that has left too many unread. Many requests may wait for the
+    /// same moment, so a read is checked once more when it can be answered.
     fn check_unread_of(&self, holder: &Holder) -> Result<(), Failure> {
-        if self.unsent.has_room_for(holder, self.current_limits().unsent_bytes_max) {
+        if self.limiters.unsent.has_room(holder, self.current_limits().unsent_bytes_max) {
             return Ok(());
         }
-        counter!(name::REFUSED_TOTAL, "reason" => "unsent_bytes").increment(1);
         let message = "the account, or the token's subject, has left too many responses unread";
-        Err(Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE))
+        Err(overloaded("unsent_bytes", message, OVERLOAD_PAUSE))
     }
 }
 
@@ -341,9 +323,10 @@ impl Call {
 
     /// Counts further calls in the rate limit of a token's subject, once the size of this one is known.
     fn charge(&self, calls: usize) {
-        if let Some((subjects, subject)) = self.subjects.as_ref().zip(self.caller.subject()) {
-            let calls = u32::try_from(calls).unwrap_or(u32::MAX);
-            subjects.charge(subject, calls, self.core.clock.monotonic());
+        if let Some(subject) = self.caller.subject_key() {
+            let (core, calls) = (&self.core, u32::try_from(calls).unwrap_or(u32::MAX));
+            let rate = core.current_limits().subject_calls_per_second;
+            core.limiters.subject_calls.charge(&subject, rate, calls, core.clock.monotonic());
         }
     }
 

@@ -265,6 +265,11 @@ impl Caller {
         Some((grant.account, grant.subject.as_ref()?))
     }
 
+    /// The same as a key of a map.
+    pub(crate) fn subject_key(&self) -> Option<(AccountNumber, Arc<str>)> {
+        self.subject().map(|(account, subject)| (account, Arc::clone(subject)))
+    }
+
     /// The subject of a token that changes only its own anchors.
     pub(crate) fn own_subject(&self) -> Option<&str> {
         self.grant().filter(|grant| grant.own)?.subject.as_deref()

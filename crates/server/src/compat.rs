@@ -89,12 +89,7 @@ pub mod seams_real {
 }
 
 pub mod serve {
-    pub use crate::core::scan_limiter::ScanRoom;
     pub use crate::shard::*;
-}
-
-pub mod slots {
-    pub use crate::core::request_limiter::*;
 }
 
 /// Had only methods of `Core`, which are in `scheduler::split` now.
@@ -106,7 +101,3 @@ pub mod survey {
 
 /// Had only methods of `Core`, which are in `maintenance::expiry` now.
 pub mod sweep {}
-
-pub mod unsent {
-    pub use crate::core::response_budget::*;
-}

@@ -6,16 +6,12 @@ pub mod catalog;
 pub(crate) mod compaction_claim;
 pub mod disk;
 pub(crate) mod distance_bounds;
-pub(crate) mod fair_budget;
 pub mod load;
 pub mod operator_steps;
 pub(crate) mod quorum;
 pub(crate) mod quota;
 pub(crate) mod regions;
-pub mod request_limiter;
-pub mod response_budget;
 pub mod routes;
-pub mod scan_limiter;
 pub(crate) mod shard_views;
 pub(crate) mod slow_calls;
 mod status;
@@ -36,7 +32,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use self::admission::Admission;
 use self::call_stats::CallStats;
@@ -45,10 +41,7 @@ use self::compaction_claim::Claim;
 use self::disk::Disk;
 use self::load::LoadMeter;
 use self::operator_steps::Steps;
-use self::request_limiter::Slots;
-use self::response_budget::Unsent;
 use self::routes::Routes;
-use self::scan_limiter::ScanRoom;
 use self::slow_calls::SlowCalls;
 use self::suspects::{Lagging, Silence};
 use self::sync_state::SyncState;
@@ -56,6 +49,7 @@ use crate::auth::Access;
 use crate::config::{Limits, PlacementSettings};
 use crate::deadline::Deadline;
 use crate::index::Indexes;
+use crate::limits::Limiters;
 use crate::localizer::Localizer;
 use crate::protocol::{self, NodeReply, NodeRequest};
 use crate::report::{KnownReports, Ledger, Seen, TlsReport};
@@ -63,9 +57,6 @@ use crate::watch::Histories;
 
 // Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
 pub use crate::node::peer_calls::Calls;
-
-/// Feature maps that are read at once, at most.
-const MAPS_MAX: usize = 256;
 
 /// The node as its services see it.
 pub struct Core {
@@ -123,26 +114,14 @@ pub struct Core {
     pub(crate) sync: SyncState,
     /// Whether this node writes its state anew, or is about to.
     pub(crate) renewal_claim: Claim,
-    /// Calls of administrators that are worked on.
-    pub slots: Slots,
+    /// What bounds the callers.
+    pub limiters: Limiters,
     /// Calls of accounts that are worked on, or wait.
     pub(crate) admission: Admission,
     pub(crate) call_stats: CallStats,
     pub(crate) slow_calls: SlowCalls,
-    /// Answers that clients have yet to read.
-    pub unsent: Arc<Unsent>,
     /// Whether the node was ready for traffic at some moment since the start.
     pub(crate) was_ready: AtomicBool,
-    /// Room for one more feature map, of up to a megabyte, that is read here or on its way from another node.
-    pub map_room: Arc<Semaphore>,
-    /// Room for one more read that looks at many records.
-    pub scan_room: ScanRoom,
-    /// Calls of Localize that run or wait for the shards here.
-    pub(crate) localize_slots: Slots,
-    /// Calls of Localize that clients have sent to this node.
-    pub(crate) localize_calls: Slots,
-    /// Calls of BuildMap that run or wait here.
-    pub(crate) build_calls: Slots,
     pub(crate) localizer: Localizer,
     /// What this node has admitted of the accounts that have a quota.
     pub(crate) quotas: quota::Ledgers,
@@ -198,7 +177,6 @@ pub struct CoreParts {
 impl Core {
     /// A node's core; its routes and keys are those of the catalog as applied here.
     pub fn new(mut parts: CoreParts) -> Self {
-        let scan_room = ScanRoom::new(parts.limits.scans_max);
         let localizer = Localizer::new(&parts.limits, Arc::clone(&parts.offload));
         let histories = Arc::new(Histories::new(&parts.limits, Arc::clone(&parts.clock)));
         let core = Self {
@@ -235,14 +213,8 @@ impl Core {
             known_reports: KnownReports::default(),
             sync: SyncState::default(),
             renewal_claim: Claim::default(),
-            slots: Slots::default(),
-            unsent: Arc::default(),
+            limiters: Limiters::default(),
             was_ready: AtomicBool::default(),
-            map_room: Arc::new(Semaphore::new(MAPS_MAX)),
-            scan_room,
-            localize_slots: Slots::default(),
-            localize_calls: Slots::default(),
-            build_calls: Slots::default(),
             localizer,
             quotas: quota::Ledgers::default(),
             views: shard_views::ShardViews::default(),

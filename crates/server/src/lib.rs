@@ -19,6 +19,7 @@ pub mod coordinator;
 pub mod shard;
 pub mod core;
 mod localizer;
+pub mod limits;
 pub mod index;
 mod audit;
 mod token;

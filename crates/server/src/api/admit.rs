@@ -6,15 +6,13 @@ use std::time::Duration;
 
 use anchorhold_model::AccountNumber;
 use anchorhold_proto::{Failure, Reason};
-use metrics::counter;
 
 use super::service::ServiceRequest;
 use crate::auth::policy::Rule;
-use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::core::Core;
 use crate::core::admission::{Cost, Kind, Permit, Refused};
-use crate::core::request_limiter::Slot;
-use crate::telemetry::name;
+use crate::limits::permits::{self, Bounds};
+use crate::limits::{OVERLOAD_PAUSE, overloaded};
 
 /// Items of a batch that cost as much as one call.
 const ITEMS_PER_CALL: usize = 10;
@@ -22,7 +20,7 @@ const ITEMS_PER_CALL: usize = 10;
 /// A call that the node works on, until this is dropped.
 pub(super) enum Admitted<'a> {
     Account(Permit<'a>),
-    Administrator { _slot: Slot<'a> },
+    Administrator { _permit: permits::Permit },
 }
 
 impl Admitted<'_> {
@@ -54,11 +52,12 @@ pub(super) async fn admit(
     time: Duration,
 ) -> Result<Admitted<'_>, Failure> {
     let Some(account) = account else {
-        let slot = core.slots.take(None, core.current_limits().requests_max).map_err(|_| {
+        let bounds = Bounds::three_quarters_of(core.current_limits().requests_max);
+        let permit = core.limiters.admin_calls.try_acquire(None, bounds).map_err(|_| {
             let message = "the node works on as many calls of administrators as it may";
             overloaded("requests_max", message, OVERLOAD_PAUSE)
         })?;
-        return Ok(Admitted::Administrator { _slot: slot });
+        return Ok(Admitted::Administrator { _permit: permit });
     };
     let kind = if rule.is_write() { Kind::Write } else { Kind::Read };
     let cost = Cost { units, kind };
@@ -72,11 +71,6 @@ pub(super) async fn admit(
             Err(overloaded("account_requests", message, retry_after))
         }
     }
-}
-
-fn overloaded(label: &'static str, message: &str, retry_after: Duration) -> Failure {
-    counter!(name::REFUSED_TOTAL, "reason" => label).increment(1);
-    Failure::new(Reason::Overloaded, message).retry_after(retry_after)
 }
 
 #[cfg(test)]

@@ -30,8 +30,8 @@ use super::request_budget::{Meter, RequestBudget};
 use super::response_guard::Recipient;
 use crate::api::{Door, count_failure};
 use crate::auth::policy::{self, Shape};
-use crate::core::fair_budget::Holder;
-use crate::core::response_budget::until_sent;
+use crate::limits::fair_budget::Holder;
+use crate::limits::response_budget::{self, until_sent};
 use crate::telemetry::spans::CallSpan;
 
 /// What only a known key opens; health checks and reflection are for everybody.
@@ -171,8 +171,8 @@ where
             let mut answer = inner.call(Request::from_parts(parts, body)).await?;
             if let Some(json) = json {
                 // Inside the guard, which must count the bytes that are really sent.
-                let (unsent, holder) = (Arc::clone(&door.core.unsent), holder.clone());
-                let hold = move |bytes| unsent.take_for(&holder, bytes);
+                let (unsent, holder) = (Arc::clone(&door.core.limiters.unsent), holder.clone());
+                let hold = move |bytes| response_budget::hold(&unsent, &holder, bytes);
                 answer = answer.map(|body| json.response(body, received, hold));
             }
             Ok(answer.map(|body| Recipient { door, attempt, holder, authorization }.guard(body)))

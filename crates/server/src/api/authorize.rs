@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_model::catalog::CatalogState;
+use anchorhold_model::catalog::{CatalogState, QuotaRecord};
 use anchorhold_proto::credential::token_of_metadata;
 use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
@@ -16,8 +16,9 @@ use tonic::metadata::MetadataMap;
 use super::{Door, audit_event, budget, cluster_check, failed_auth, salvage, timeout_of};
 use crate::auth::policy::Rule;
 use crate::auth::{self, Audience, Caller};
-use crate::core::fair_budget::Holder;
 use crate::core::regions;
+use crate::limits::fair_budget::Holder;
+use crate::limits::rate_limited;
 use crate::telemetry::name;
 
 /// Which method is called, and from where.
@@ -49,7 +50,7 @@ impl Door {
         if attempt.rule.carries_anchors {
             self.check_residency(&caller)?;
         }
-        super::quota::check_rate(&self.core, &caller)?;
+        self.check_account_rate(&caller)?;
         Ok(caller)
     }
 
@@ -111,7 +112,7 @@ impl Door {
             Err(failure) => failure,
         };
         let is_limited = failure.reason == Reason::CredentialInvalid
-            && !Box::pin(self.failed_auth.admit(remote, &*core.clock)).await;
+            && !Box::pin(failed_auth::admit(core, remote)).await;
         if !is_limited && auth::is_matter_of_catalog(&failure, metadata) {
             let deadline =
                 core.deadline(budget(timeout_of(metadata), Duration::ZERO, &core.current_limits()));
@@ -159,17 +160,28 @@ impl Door {
     }
 
     fn check_rate(&self, caller: &Caller, cost: u32) -> Result<(), Failure> {
-        let Some(subject) = caller.subject() else { return Ok(()) };
+        let Some(subject) = caller.subject_key() else { return Ok(()) };
         let now = self.core.clock.monotonic();
         let rate = self.core.current_limits().subject_calls_per_second;
-        self.subjects.set_rate(rate);
-        self.subjects.take(subject, cost, now).map_err(|wait| {
-            counter!(name::REFUSED_TOTAL, "reason" => "subject_rate").increment(1);
+        self.core.limiters.subject_calls.take(subject, rate, cost, now).map_err(|wait| {
             let message = format!(
                 "the token's subject has made more than {rate} calls a second \
                  (limits.subject_calls_per_second)"
             );
-            Failure::new(Reason::RateLimited, message).retry_after(wait)
+            rate_limited("subject_rate", &message, wait)
+        })
+    }
+
+    /// Counts a call in its account's quota of calls.
+    fn check_account_rate(&self, caller: &Caller) -> Result<(), Failure> {
+        let core = &self.core;
+        let quota = caller.account().ok().and_then(|it| core.catalog().quotas.get(&it).copied());
+        let Some(QuotaRecord { account, quota, revision }) = quota else { return Ok(()) };
+        let (rate, now) = (quota.calls_per_second.unwrap_or(0), core.clock.monotonic());
+        core.limiters.account_calls.take((account, revision), rate.into(), 1, now).map_err(|wait| {
+            let message =
+                format!("the account has used its quota of {rate} calls a second on this node");
+            rate_limited("account_rate", &message, wait)
         })
     }
 

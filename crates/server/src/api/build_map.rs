@@ -2,14 +2,13 @@
 
 use anchorhold_proto::convert::{build_map_from_wire, landmark_map_from_wire};
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
-use anchorhold_proto::{Failure, FieldError, Reason, v1};
-use metrics::counter;
+use anchorhold_proto::{Failure, FieldError, v1};
 
 use super::localize::check_pixels;
 use super::{Call, feature_map};
-use crate::coordinator::failure::OVERLOAD_PAUSE;
+use crate::limits::permits::Bounds;
+use crate::limits::{OVERLOAD_PAUSE, overloaded};
 use crate::localizer::{BuildError, StoredMap};
-use crate::telemetry::name;
 
 pub(super) async fn build_map(
     call: Call,
@@ -17,11 +16,10 @@ pub(super) async fn build_map(
 ) -> Result<v1::BuildMapResponse, Failure> {
     let (core, account) = (&call.core, call.account()?);
     request.frames.iter().try_for_each(|frame| check_pixels(&call, frame))?;
-    let calls_max = core.current_limits().localize_queue_max;
-    let _slot = core.build_calls.take(Some(account), calls_max).map_err(|_| {
-        counter!(name::REFUSED_TOTAL, "reason" => "build_map_calls").increment(1);
+    let bounds = Bounds::three_quarters_of(core.current_limits().localize_queue_max);
+    let _permit = core.limiters.build_calls.try_acquire(Some(account), bounds).map_err(|_| {
         let message = "the node has too many calls of BuildMap in flight";
-        Failure::new(Reason::Overloaded, message).retry_after(10 * OVERLOAD_PAUSE)
+        overloaded("build_map_calls", message, 10 * OVERLOAD_PAUSE)
     })?;
     let mut spec = Err(FieldError::missing("frames"));
     core.offload.in_place(&mut || spec = build_map_from_wire(&request));

@@ -5,49 +5,34 @@
 //! one costs, which is a round trip to the catalog's leader.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::Clock;
-use anchorhold_model::AccountNumber;
-use anchorhold_proto::{Failure, Reason};
-use metrics::counter;
+use anchorhold_proto::Failure;
 
-use super::rate_limiter::RateLimiter;
-use crate::telemetry::name;
+use crate::core::Core;
+use crate::limits::rate_limited;
 
 /// How long a failure beyond the limit waits for its turn. That slows down a client that tries one key
 /// after the other, and gives a key that was just created the time to reach this node.
 const PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) struct FailedAuth(RateLimiter);
-
-impl FailedAuth {
-    /// 0 means no limit.
-    pub(super) fn new(failures_per_second: u64) -> Self {
-        Self(RateLimiter::new(failures_per_second))
+/// Counts a failure. Returns whether it is within the limit, at once or after a pause.
+pub(super) async fn admit(core: &Core, remote: Option<SocketAddr>) -> bool {
+    let Some(remote) = remote else { return true };
+    let (client, rate) = (client_of(remote.ip()), core.limits.auth_failures_per_second);
+    let take = || core.limiters.auth_failures.take(client, rate, 1, core.clock.monotonic()).is_ok();
+    if take() {
+        return true;
     }
-
-    /// Counts a failure. Returns whether it is within the limit, at once or after a pause.
-    pub(super) async fn admit(&self, remote: Option<SocketAddr>, clock: &dyn Clock) -> bool {
-        let Some(remote) = remote else { return true };
-        let client: Arc<str> = client_of(remote.ip()).to_string().into();
-        // Addresses belong to no account.
-        let take = || self.0.take((AccountNumber(0), &client), 1, clock.monotonic()).is_ok();
-        if take() {
-            return true;
-        }
-        tokio::time::sleep(PAUSE).await;
-        take()
-    }
+    tokio::time::sleep(PAUSE).await;
+    take()
 }
 
 /// The response to a failure beyond the limit. It may be retried: the catalog's leader was not asked.
 pub(super) fn too_many() -> Failure {
-    counter!(name::REFUSED_TOTAL, "reason" => "auth_failures").increment(1);
     let message = "this node does not know the credential, and too many calls from this address have \
                    failed to authenticate (limits.auth_failures_per_second)";
-    Failure::new(Reason::RateLimited, message).retry_after(Duration::from_secs(1))
+    rate_limited("auth_failures", message, Duration::from_secs(1))
 }
 
 /// One IPv6 client can use a whole /64.

@@ -14,7 +14,7 @@ use super::anchor::{change_one, not_found};
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
 use super::{Call, confinement};
-use crate::coordinator::failure::OVERLOAD_PAUSE;
+use crate::limits::OVERLOAD_PAUSE;
 
 pub(super) async fn set(
     call: Call,
@@ -64,7 +64,7 @@ pub(super) async fn read(
 ) -> Result<v1::GetFeatureMapResponse, Failure> {
     let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
     let (id, asked) = names::resolve_one(call, (field, &request.id), Purpose::Read(&read)).await?;
-    let room = Arc::clone(&call.core.map_room).try_acquire_owned().map_err(|_| {
+    let room = Arc::clone(&call.core.limiters.maps).try_acquire_owned().map_err(|_| {
         let message = "the node reads as many feature maps as it may at once";
         Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE)
     })?;

@@ -18,8 +18,9 @@ use super::service::service;
 use super::{Call, Door, confinement, locate};
 use crate::auth::own;
 use crate::coordinator::Contributions;
-use crate::coordinator::failure::OVERLOAD_PAUSE;
 use crate::coordinator::localize::Localization;
+use crate::limits::permits::Bounds;
+use crate::limits::{OVERLOAD_PAUSE, overloaded};
 use crate::telemetry::name;
 
 /// The service.
@@ -49,10 +50,11 @@ async fn localize(
     let account = call.account()?;
     // Before megabytes are copied. A node also passes on calls for the shards of others.
     let calls_max = call.core.current_limits().localize_queue_max.saturating_mul(4);
-    let _slot = call.core.localize_calls.take(Some(account), calls_max).map_err(|_| {
-        counter!(name::REFUSED_TOTAL, "reason" => "localize_calls").increment(1);
+    let (calls, bounds) =
+        (&call.core.limiters.localize_calls, Bounds::three_quarters_of(calls_max));
+    let _permit = calls.try_acquire(Some(account), bounds).map_err(|_| {
         let message = "the node has too many calls of Localize in flight";
-        Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE)
+        overloaded("localize_calls", message, OVERLOAD_PAUSE)
     })?;
     let mut replaced = Replaced::default();
     if let Some(v1::localize_request::Prior::Anchors(anchors)) = &mut request.prior {

@@ -30,9 +30,9 @@ use super::{
     Call, CallOptions, Door, anchor, authorization_of, count_failure, locate, response_limit,
 };
 use crate::auth::policy;
-use crate::coordinator::failure::OVERLOAD_PAUSE;
-use crate::core::fair_budget::{FairBudget, Holder};
-use crate::core::response_budget::Share;
+use crate::limits::OVERLOAD_PAUSE;
+use crate::limits::fair_budget::{FairBudget, Holder, Share};
+use crate::limits::response_budget;
 use crate::telemetry::spans::CallSpan;
 
 /// Open streams of a node, shared as a [`FairBudget`]: a token's subject may have an eighth.
@@ -97,8 +97,9 @@ impl Answers {
         self.open.is_empty()
             || self.open.len() < core.limits.connection_requests_max
                 && core
+                    .limiters
                     .unsent
-                    .has_room_for(&self.line.holder, core.current_limits().unsent_bytes_max)
+                    .has_room(&self.line.holder, core.current_limits().unsent_bytes_max)
     }
 }
 
@@ -139,7 +140,11 @@ impl Line {
             Err(status) => CallResult::Status(status.into()),
         };
         let answer = MultiplexResponse { call_id, result: Some(result) };
-        let unsent = self.door.core.unsent.take_for(&self.holder, answer.encoded_len());
+        let unsent = response_budget::hold(
+            &self.door.core.limiters.unsent,
+            &self.holder,
+            answer.encoded_len(),
+        );
         (answer, unsent)
     }
 

@@ -128,7 +128,6 @@ async fn reopen(
                 caller: call.caller.clone(),
                 deadline,
                 response_bytes_max: None,
-                subjects: None,
                 audit: None,
             };
             if let Err(failure) = reopen_one(&call, account, shard, voters).await

@@ -7,20 +7,16 @@ use anchorhold_model::catalog::{CatalogCommand, CatalogState, Quota};
 use anchorhold_model::{AccountNumber, Alias, Outcome, ShardId};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::convert::request_id_from_wire;
-use anchorhold_proto::{Failure, FieldError, Reason};
-use metrics::counter;
+use anchorhold_proto::{Failure, FieldError};
 
 use super::Call;
 use super::account::{no_account, propose};
 use super::finalize::require_finalized;
-use crate::auth::Caller;
 use crate::coordinator::alias::Aliases;
 use crate::coordinator::quota::QuotaWriter;
 use crate::coordinator::{Contributions, RoutedWrite};
-use crate::core::Core;
 use crate::report::NodeReport;
 use crate::scheduler::usage::{self, Reported};
-use crate::telemetry::name;
 
 /// How long an answer waits for the other nodes to apply a changed quota.
 const APPLIED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,22 +80,6 @@ async fn applied_everywhere(call: &Call) -> Result<(), Failure> {
         tokio::time::sleep(APPLIED_POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// Counts a call in its account's quota of calls.
-///
-/// # Errors
-/// RATE_LIMITED.
-pub(super) fn check_rate(core: &Core, caller: &Caller) -> Result<(), Failure> {
-    let ledger = caller.account().ok().and_then(|account| core.quotas.of(&core.catalog(), account));
-    let Some(ledger) = ledger else { return Ok(()) };
-    ledger.take_call(core.clock.monotonic()).map_err(|wait| {
-        counter!(name::REFUSED_TOTAL, "reason" => "account_rate").increment(1);
-        let rate = ledger.record.quota.calls_per_second.unwrap_or_default();
-        let message =
-            format!("the account has used its quota of {rate} calls a second on this node");
-        Failure::new(Reason::RateLimited, message).retry_after(wait)
-    })
 }
 
 /// As [`Aliases::write_all`], within the account's quota.

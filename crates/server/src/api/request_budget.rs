@@ -19,7 +19,6 @@ use flate2::read::GzDecoder;
 use futures::StreamExt as _;
 use http_body_util::{BodyDataStream, BodyStream, StreamBody};
 use hyper::body::Frame;
-use metrics::counter;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -27,9 +26,8 @@ use tonic::body::Body;
 
 use super::count_failure;
 use crate::config::Limits;
-use crate::coordinator::failure::OVERLOAD_PAUSE;
-use crate::core::fair_budget::{FairBudget, Holder, Share};
-use crate::telemetry::name;
+use crate::limits::fair_budget::{FairBudget, Holder, Share};
+use crate::limits::{OVERLOAD_PAUSE, overloaded};
 
 /// A message of at most so many bytes is not counted.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
@@ -219,10 +217,9 @@ impl Meter {
             return Ok(());
         }
         let Some(share) = self.budget.bytes.try_take(&self.holder, bytes, self.bytes_max) else {
-            counter!(name::REFUSED_TOTAL, "reason" => "received_bytes").increment(1);
             let message = "the node holds as many bytes of this caller's requests as it may \
                            (limits.received_bytes_max)";
-            let failure = Failure::new(Reason::Overloaded, message).retry_after(OVERLOAD_PAUSE);
+            let failure = overloaded("received_bytes", message, OVERLOAD_PAUSE);
             return Err(count_failure(self.method, failure));
         };
         *self.reservation.0.lock() = Some(share);

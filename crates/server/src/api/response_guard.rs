@@ -27,7 +27,8 @@ use tonic::metadata::MetadataMap;
 use super::Door;
 use super::authorize::Attempt;
 use crate::auth::policy::Shape;
-use crate::core::fair_budget::{Holder, Share};
+use crate::limits::fair_budget::{Holder, Share};
+use crate::limits::response_budget;
 use crate::telemetry::name;
 
 /// Bytes that are handed over at once, at most: the default size of an HTTP/2 frame.
@@ -68,7 +69,7 @@ struct GuardedResponse {
 impl Recipient {
     /// The same response, counted until it is sent, and ended with the credential.
     pub(super) fn guard(self, response: Body) -> Body {
-        let (unsent, holder) = (Arc::clone(&self.door.core.unsent), self.holder.clone());
+        let (unsent, holder) = (Arc::clone(&self.door.core.limiters.unsent), self.holder.clone());
         let source = Some(BodyStream::new(response));
         let outbox = Arc::new(Mutex::new(Outbox { source, rest: None, status: None, waker: None }));
         let mut guarded = GuardedResponse { recipient: self, outbox, task: None };
@@ -76,7 +77,7 @@ impl Recipient {
             guarded.start_checking();
         }
         let frames = stream::poll_fn(move |context| guarded.poll_frame(context));
-        unsent.count_for(holder, Body::new(StreamBody::new(frames)))
+        response_budget::count(unsent, holder, Body::new(StreamBody::new(frames)))
     }
 
     fn is_stream(&self) -> bool {
@@ -170,7 +171,7 @@ impl GuardedResponse {
                 return Poll::Ready(next);
             };
             let Recipient { door, holder, .. } = &self.recipient;
-            let share = door.core.unsent.take_for(holder, large.len());
+            let share = response_budget::hold(&door.core.limiters.unsent, holder, large.len());
             outbox.rest = Some((large, share));
         }
         let piece = outbox.next_piece();

@@ -23,10 +23,10 @@ use tonic::{Request, Response, Status};
 use super::service::service;
 use super::{Call, Door, confinement};
 use crate::coordinator::watch::Watcher;
-use crate::core::fair_budget::{FairBudget, Holder};
-use crate::core::request_limiter::{Full, Slots};
-use crate::core::response_budget::Share;
 use crate::deadline::Deadline;
+use crate::limits::fair_budget::{Holder, Share};
+use crate::limits::permits::{Bounds, Full};
+use crate::limits::{overloaded, response_budget};
 use crate::shard::follow::Polls;
 use crate::telemetry::name;
 
@@ -45,9 +45,6 @@ type Responses = mpsc::Sender<Result<(v1::WatchResponse, Share), Failure>>;
 pub(crate) struct Watches {
     door: Door,
     polls: Arc<Polls>,
-    slots: Arc<Slots>,
-    /// Keeps one subject from taking all of its account's slots.
-    streams: Arc<FairBudget>,
     stopping: watch::Receiver<bool>,
 }
 
@@ -70,7 +67,7 @@ impl Watches {
     /// The service behind a door. Its streams end once `stopping` says so.
     pub(crate) fn new(door: Door, stopping: watch::Receiver<bool>) -> Self {
         let polls = Arc::new(Polls::new(Arc::clone(&door.core)));
-        Self { door, polls, slots: Arc::default(), streams: Arc::default(), stopping }
+        Self { door, polls, stopping }
     }
 
     async fn open(
@@ -100,16 +97,17 @@ impl Watches {
     async fn run(self, opening: Opening, responses: Responses) {
         let core = &self.door.core;
         let watches_max = core.current_limits().watches_max;
-        let slot = match self.slots.take(Some(opening.account), watches_max) {
+        let bounds = Bounds::three_quarters_of(watches_max);
+        let slot = match core.limiters.watches.try_acquire(Some(opening.account), bounds) {
             Ok(slot) => slot,
             Err(full) => return drop(responses.send(Err(no_room(full))).await),
         };
-        let Some(share) =
-            self.streams.try_take(&opening.holder, 1, core.current_limits().watches_max)
+        let Some(share) = core.limiters.subject_watches.try_take(&opening.holder, 1, watches_max)
         else {
             drop(slot);
             let message = "the node serves as many watches of this subject as it may";
-            return drop(responses.send(Err(overloaded("subject_watches", message))).await);
+            let failure = overloaded("subject_watches", message, FULL_PAUSE);
+            return drop(responses.send(Err(failure)).await);
         };
         gauge!(name::WATCHES_OPEN).increment(1);
         let mut stopping = self.stopping.clone();
@@ -140,7 +138,8 @@ impl Watches {
         let mut watcher = Watcher::start(Arc::clone(&self.polls), account, spec, &deadline).await?;
         let mut response = watcher.mark();
         loop {
-            let unread = self.door.core.unsent.take_for(&holder, response.encoded_len());
+            let unsent = &self.door.core.limiters.unsent;
+            let unread = response_budget::hold(unsent, &holder, response.encoded_len());
             let room = match tokio::time::timeout(UNREAD_MAX, responses.reserve()).await {
                 Ok(room) => room,
                 Err(_) => {
@@ -164,10 +163,5 @@ fn no_room(full: Full) -> Failure {
             ("account_watches", "the node serves as many watches of this account as it may")
         }
     };
-    overloaded(reason, message)
-}
-
-fn overloaded(reason: &'static str, message: &str) -> Failure {
-    counter!(name::REFUSED_TOTAL, "reason" => reason).increment(1);
-    Failure::new(Reason::Overloaded, message).retry_after(FULL_PAUSE)
+    overloaded(reason, message, FULL_PAUSE)
 }

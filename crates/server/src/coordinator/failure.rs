@@ -5,15 +5,12 @@ use std::time::Duration;
 use anchorhold_model::{Key, NodeId};
 use anchorhold_proto::failure::{METADATA_FENCED, METADATA_LEADER, METADATA_LEADER_NODE_ID};
 use anchorhold_proto::{Failure, Reason};
-use metrics::counter;
 
 use crate::core::Core;
 use crate::core::quorum::QuorumLoss;
+use crate::limits::{OVERLOAD_PAUSE, overloaded, refusal};
 use crate::protocol::{Level, Read, ShardError};
-use crate::telemetry::name;
 
-/// When a client that was refused for load may come back.
-pub(crate) const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
 /// When a client may try again while a leader is elected.
 const ELECTION_PAUSE: Duration = Duration::from_millis(200);
 /// When a client may try again while a region is down.
@@ -38,20 +35,14 @@ impl Core {
             // Refresh the routes first.
             ShardError::StaleEpoch { .. } => Failure::new(Reason::StaleEpoch, error.to_string()),
             // Try again later.
-            ShardError::Busy => {
-                counter!(name::REFUSED_TOTAL, "reason" => "shard_busy").increment(1);
-                Failure::new(Reason::Overloaded, error.to_string()).retry_after(OVERLOAD_PAUSE)
-            }
+            ShardError::Busy => overloaded("shard_busy", &error.to_string(), OVERLOAD_PAUSE),
             // Try again soon.
             ShardError::Merging | ShardError::NotMerged { .. } => {
                 Failure::new(Reason::ShardUnavailable, error.to_string())
                     .retry_after(OVERLOAD_PAUSE)
             }
             // Delete something, or give the nodes more room.
-            ShardError::DiskFull => {
-                counter!(name::REFUSED_TOTAL, "reason" => "disk_full").increment(1);
-                Failure::new(Reason::DiskFull, error.to_string())
-            }
+            ShardError::DiskFull => refusal(Reason::DiskFull, "disk_full", &error.to_string()),
             // Try again later, or not at all.
             ShardError::NotSplit { is_early: true, .. } => {
                 Failure::new(Reason::ShardUnavailable, error.to_string())

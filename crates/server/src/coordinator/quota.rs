@@ -20,18 +20,16 @@ use anchorhold_model::{
 use anchorhold_proto::convert::read_from_wire;
 use anchorhold_proto::failure::{METADATA_LIMIT, METADATA_RESOURCE, METADATA_USED};
 use anchorhold_proto::{Failure, Reason};
-use metrics::counter;
 use tokio::time::timeout;
 
 use self::growth::growth;
 use super::alias::Aliases;
-use super::failure::OVERLOAD_PAUSE;
 use super::{Contributions, RoutedWrite, fan_out, unexpected};
 use crate::core::Core;
 use crate::core::quota::{Blocked, Cost, Excess, Ledger, Reservation, Usage};
 use crate::deadline::Deadline;
+use crate::limits::{OVERLOAD_PAUSE, refusal};
 use crate::protocol::{Level, Read, ShardError, ShardReply, ShardRequest};
-use crate::telemetry::name;
 
 /// A write refreshes a measurement that is older, to learn what other nodes have added.
 const REFRESH_AGE: Duration = Duration::from_secs(1);
@@ -232,12 +230,11 @@ impl<'a> QuotaWriter<'a> {
 }
 
 fn exceeded(Excess { resource, limit, used }: Excess) -> Failure {
-    counter!(name::REFUSED_TOTAL, "reason" => "quota").increment(1);
     let message = format!(
         "the write would pass the account's quota of {limit} {resource}, of which it uses {used}; \
          delete something, or ask an administrator to raise the quota"
     );
-    Failure::new(Reason::QuotaExceeded, message)
+    refusal(Reason::QuotaExceeded, "quota", &message)
         .with(METADATA_RESOURCE, resource)
         .with(METADATA_LIMIT, limit)
         .with(METADATA_USED, used)

@@ -23,8 +23,6 @@ use tokio::sync::Notify;
 
 /// The shares of all nodes together are the quota divided by this.
 const SHARES_DIVISOR: u64 = 10;
-/// How far an account may run ahead of its rate of calls.
-const BURST: Duration = Duration::from_secs(1);
 
 /// An amount of what quotas limit. Sums and differences saturate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,8 +87,6 @@ struct State {
     ended: Usage,
     /// How many of those reservations ended with an unknown outcome.
     unknown: u64,
-    /// When the calls so far are paid for, by the monotonic clock.
-    calls_paid_at: Duration,
 }
 
 /// The decision about the first writes of a call. Dropping it says that the admitted ones have ended.
@@ -134,22 +130,6 @@ impl Ledger {
     fn new(record: QuotaRecord) -> Self {
         let (state, turn, write_ended) = Default::default();
         Self { record, state, turn, write_ended }
-    }
-
-    /// Counts a call.
-    ///
-    /// # Errors
-    /// How long the account has to wait; nothing is counted then.
-    pub(crate) fn take_call(&self, now: Duration) -> Result<(), Duration> {
-        let Some(rate) = self.record.quota.calls_per_second else { return Ok(()) };
-        let interval = Duration::from_secs(1) / rate.max(1);
-        let mut state = self.state.lock();
-        let ahead = state.calls_paid_at.saturating_sub(now) + interval;
-        if BURST < ahead {
-            return Err(ahead.saturating_sub(BURST));
-        }
-        state.calls_paid_at = now + ahead;
-        Ok(())
     }
 
     /// The part of an amount that the quota limits.
@@ -322,16 +302,6 @@ mod tests {
         assert_eq!(blocked(30, Some(0)), Some(Blocked::Unmeasured));
         assert_eq!([measure(&ledger, 950), measure(&ledger, 950)], [true, false]);
         assert_eq!(blocked(30, None), None);
-    }
-
-    #[test]
-    fn an_account_gets_a_second_of_calls_at_once_and_then_its_rate() {
-        let ledger = ledger(Quota { calls_per_second: Some(10), ..Quota::default() });
-        let take = |now_ms| ledger.take_call(Duration::from_millis(now_ms));
-        let passed = |now_ms| (0..100).filter(|_| take(now_ms).is_ok()).count();
-        assert_eq!([passed(5_000), passed(5_500), passed(60_000)], [10, 5, 10]);
-        assert_eq!(take(60_000), Err(Duration::from_millis(100)));
-        assert_eq!(take(60_100), Ok(()));
     }
 
     proptest! {

@@ -4,17 +4,16 @@
 //! a thread for one step at a time. A lane admits as many calls as there are threads, so a step waits
 //! for about one step of every other busy lane, however many calls those have queued.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::Offload;
 use anchorhold_model::AccountNumber;
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::deadline::Deadline;
+use crate::limits::permits::Lanes;
 use crate::protocol::ShardError;
 
 /// How long a photo waits for a thread before another replica is asked, at most.
@@ -35,8 +34,7 @@ type LaneKey = (Option<AccountNumber>, Work);
 pub(super) struct Pool {
     size: usize,
     threads: Arc<Semaphore>,
-    /// A lane is gone when no call is in it or waits for it.
-    lanes: Mutex<BTreeMap<LaneKey, Weak<Semaphore>>>,
+    lanes: Lanes<LaneKey>,
     offload: Arc<dyn Offload>,
 }
 
@@ -51,7 +49,7 @@ pub(super) struct Turn<'a> {
 
 impl Pool {
     pub(super) fn new(size: usize, offload: Arc<dyn Offload>) -> Self {
-        Self { size, threads: Arc::new(Semaphore::new(size)), lanes: Mutex::default(), offload }
+        Self { size, threads: Arc::new(Semaphore::new(size)), lanes: Lanes::default(), offload }
     }
 
     /// Waits for a place in a lane.
@@ -68,20 +66,9 @@ impl Pool {
             Work::Localize => (enter_by, Some(enter_by)),
             Work::BuildMap => (Instant::now() + deadline.remaining() / 4, None),
         };
-        let place = timeout_at(enter_by, self.lane(key).acquire_owned()).await;
-        let _place = place.ok().and_then(Result::ok).ok_or(ShardError::Busy)?;
+        let place = timeout_at(enter_by, self.lanes.enter(key, self.size)).await;
+        let _place = place.ok().flatten().ok_or(ShardError::Busy)?;
         Ok(Turn { pool: self, deadline, start_by, _place })
-    }
-
-    fn lane(&self, key: LaneKey) -> Arc<Semaphore> {
-        let mut lanes = self.lanes.lock();
-        if let Some(lane) = lanes.get(&key).and_then(Weak::upgrade) {
-            return lane;
-        }
-        lanes.retain(|_, lane| lane.strong_count() != 0);
-        let lane = Arc::new(Semaphore::new(self.size));
-        lanes.insert(key, Arc::downgrade(&lane));
-        lane
     }
 }
 
@@ -120,6 +107,7 @@ mod tests {
     use anchorhold_consensus::seams::BoxFuture;
     use anchorhold_model::Timestamp;
     use futures::future::join_all;
+    use parking_lot::Mutex;
 
     use super::*;
 

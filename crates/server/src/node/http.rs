@@ -134,7 +134,8 @@ impl Core {
         let leaderless = report.replicas.values().filter(|replica| replica.leader.is_none());
         let log = self.log.stats();
         let anchors: u64 = report.replicas.values().map(|replica| replica.anchors).sum();
-        gauge!(name::RPC_OPEN).set((self.slots.taken() + self.admission.open_calls()) as f64);
+        gauge!(name::RPC_OPEN)
+            .set((self.limiters.admin_calls.held() + self.admission.open_calls()) as f64);
         gauge!(name::ADMISSION_LIMIT).set(self.admission.limit() as f64);
         gauge!(name::REPLICAS).set(report.replicas.len() as f64);
         let fenced = report.replicas.values().filter(|replica| replica.problem.is_some());

@@ -9,6 +9,7 @@ use prost::Message as _;
 use super::Routed;
 use crate::core::Core;
 use crate::deadline::Deadline;
+use crate::limits::permits::Bounds;
 use crate::localizer::{Job, miss};
 use crate::protocol::{LocalizeQuery, ShardError, ShardReply};
 
@@ -21,8 +22,9 @@ pub(super) async fn localize(
 ) -> Result<ShardReply, ShardError> {
     let LocalizeQuery { ids, filter, observation, read } = query;
     let account = ids.first().map(|id| id.account());
-    let queue_max = core.current_limits().localize_queue_max;
-    let _slot = core.localize_slots.take(account, queue_max).map_err(|_| ShardError::Busy)?;
+    let bounds = Bounds::three_quarters_of(core.current_limits().localize_queue_max);
+    let _permit =
+        core.limiters.localize_jobs.try_acquire(account, bounds).map_err(|_| ShardError::Busy)?;
     let ShardReply::Got { anchors: stored, served } =
         core.get(replica, &ids, &read, routed, deadline).await?
     else {

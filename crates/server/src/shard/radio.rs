@@ -31,7 +31,7 @@ pub(super) async fn search(
     loop {
         let view = core.view(replica, &query.read, routed, deadline).await?;
         let viewed = core.clock.monotonic();
-        place = place.or_else(|| core.scan_room.try_take(account));
+        place = place.or_else(|| core.try_scan(account));
         if place.is_none() {
             place = Some(core.wait_for_room(account, deadline).await?);
             continue; // The view has aged during the wait.

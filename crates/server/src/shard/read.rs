@@ -11,9 +11,9 @@ use anchorhold_storage::StateError;
 
 use super::{Routed, region};
 use crate::core::Core;
-use crate::core::scan_limiter::ScanPlace;
 use crate::deadline::Deadline;
 use crate::index::{Frame, Indexes, ShardIndex};
+use crate::limits::permits::{Bounds, Permit};
 use crate::protocol::{
     Level, ListQuery, NearestQuery, Read, ShardCall, ShardError, ShardReply, ShardRequest,
 };
@@ -196,7 +196,7 @@ impl Core {
             // A filter may have to look at every record.
             if query.is_selective() && room.is_none() {
                 let account = query.keys.start.account();
-                room = self.scan_room.try_take(account);
+                room = self.try_scan(account);
                 if room.is_none() {
                     room = Some(self.wait_for_room(account, &begin_by).await?);
                     continue; // What was seen before the wait is staler by that.
@@ -247,6 +247,11 @@ impl Core {
         }
     }
 
+    /// A place among the long reads of this node, if there is one at once.
+    pub(super) fn try_scan(&self, account: AccountNumber) -> Option<Permit> {
+        self.limiters.scans.try_acquire(Some(account), Bounds::half_of(self.limits.scans_max)).ok()
+    }
+
     /// Waits for a place among the long reads of this node. Not for all of the time that is left:
     /// another replica may have one.
     ///
@@ -256,8 +261,9 @@ impl Core {
         &self,
         account: AccountNumber,
         deadline: &Deadline,
-    ) -> Result<ScanPlace<'_>, ShardError> {
-        let place = self.scan_room.take(account);
+    ) -> Result<Permit, ShardError> {
+        let place =
+            self.limiters.scans.acquire(Some(account), Bounds::half_of(self.limits.scans_max));
         let waited = tokio::time::timeout(deadline.remaining() / 2, place);
         waited.await.ok().flatten().ok_or(ShardError::Busy)
     }
@@ -278,7 +284,7 @@ impl Core {
             let mut view = self.view(replica, read, routed, deadline).await?;
             let mut taken = None;
             if let Some(account) = account {
-                taken = self.scan_room.try_take(account);
+                taken = self.try_scan(account);
                 if taken.is_none() {
                     taken = Some(self.wait_for_room(account, deadline).await?);
                     // What was seen before the wait is staler by that.

@@ -112,8 +112,7 @@ async fn long_reads_wait_for_each_other_and_short_ones_do_not() {
     let (mut cluster, key, ids) = with_anchors().await;
     let mut client = cluster.anchors(0, &key);
     let core = std::sync::Arc::clone(cluster.nodes[0].as_ref().unwrap().core());
-    let room = u32::try_from(core.limits.scans_max).unwrap();
-    let taken = core.scan_room.places.acquire_many(room).await.unwrap();
+    let taken = crate::cluster::hold_all_scans(&core).await;
     let list = || {
         let mut request = tonic::Request::new(v1::ListAnchorsRequest::default());
         request.set_timeout(std::time::Duration::from_millis(800));

@@ -19,6 +19,8 @@ use anchorhold_proto::v1::anchor_service_client::AnchorServiceClient;
 use anchorhold_proto::v1::localization_service_client::LocalizationServiceClient;
 use anchorhold_proto::v1::locate_service_client::LocateServiceClient;
 use anchorhold_proto::{admin_v1, v1};
+use anchorhold_server::core::Core;
+use anchorhold_server::limits::permits::{Bounds, Permit};
 use anchorhold_server::{
     Addresses, AdminKey, ConfigError, Listen, Listening, Node, NodeConfig, NodeError, NodeSeams,
 };
@@ -459,4 +461,11 @@ pub(crate) fn geo(latitude_deg: f64, longitude_deg: f64, height_m: f64) -> v1::A
 
 pub(crate) fn request_id(number: u128) -> String {
     anchorhold_proto::text::uuid_text(number)
+}
+
+/// Takes every permit for a scan, so that none can begin until they are dropped.
+pub(crate) async fn hold_all_scans(core: &Core) -> Vec<Permit> {
+    let bounds = Bounds::half_of(core.limits.scans_max);
+    let all = (0..core.limits.scans_max).map(|_| core.limiters.scans.acquire(None, bounds));
+    futures::future::join_all(all).await.into_iter().flatten().collect()
 }

@@ -16,8 +16,7 @@ async fn an_account_above_its_share_is_refused_without_effect_while_others_are_s
     let (loud, quiet) = (cluster.account("loud", 1).await, cluster.account("quiet", 1).await);
     // Lists stay open while there is no room for a scan.
     let core = std::sync::Arc::clone(cluster.nodes[0].as_ref().unwrap().core());
-    let room = u32::try_from(core.limits.scans_max).unwrap();
-    let no_room = core.scan_room.places.acquire_many(room).await.unwrap();
+    let no_room = crate::cluster::hold_all_scans(&core).await;
     let list = || {
         let mut client = cluster.anchors(0, &loud);
         async move { client.list_anchors(v1::ListAnchorsRequest::default()).await }

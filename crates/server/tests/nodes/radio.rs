@@ -86,8 +86,7 @@ async fn anchors_are_ranked_by_shared_ids_through_splits_filters_and_scopes() {
     );
 
     // It counts for `limits.scans_max`.
-    let places = u32::try_from(core.limits.scans_max).unwrap();
-    let taken = core.scan_room.places.acquire_many(places).await.unwrap();
+    let taken = crate::cluster::hold_all_scans(&core).await;
     let mut hurried = tonic::Request::new(even);
     hurried.set_timeout(Duration::from_millis(500));
     assert!(cluster.locates(0, &key).locate(hurried).await.is_err());

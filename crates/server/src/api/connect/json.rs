@@ -20,7 +20,7 @@ use tonic::body::Body;
 
 use super::{envelope, split_envelope};
 use crate::api::request_budget::{Meter, RequestBudget, Reservation};
-use crate::core::fair_budget::Share;
+use crate::limits::fair_budget::Share;
 
 /// Nesting of a request, at most. The deepest message has 8 levels.
 const DEPTH_MAX: usize = 32;

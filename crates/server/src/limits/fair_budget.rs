@@ -45,7 +45,7 @@ struct Used {
 }
 
 /// An amount that is in use until this is dropped.
-pub struct Share {
+pub(crate) struct Share {
     budget: Arc<FairBudget>,
     holder: Holder,
     amount: usize,
@@ -62,6 +62,7 @@ impl Holder {
         Self { account: caller.account().ok(), subject }
     }
 
+    #[cfg(test)]
     pub(crate) fn keys_of(account: Option<AccountNumber>) -> Self {
         Self { account, subject: None }
     }

@@ -7,57 +7,28 @@
 
 use std::sync::Arc;
 
-use anchorhold_model::AccountNumber;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use tonic::body::Body;
 
-pub use super::fair_budget::Share;
-use super::fair_budget::{FairBudget, Holder};
+use super::fair_budget::{FairBudget, Holder, Share};
 
 /// What an answer takes beside its bytes, about: a stream and a task.
 const ANSWER_BYTES: usize = 2 << 10;
 
-/// Bytes of answers that clients have yet to read.
-#[derive(Default)]
-pub struct Unsent {
-    budget: Arc<FairBudget>,
+/// Counts an answer of so many bytes.
+pub(crate) fn hold(unsent: &Arc<FairBudget>, holder: &Holder, bytes: usize) -> Share {
+    unsent.take(holder, bytes + ANSWER_BYTES)
 }
 
-impl Unsent {
-    /// Whether there is room for another answer to an account's keys; `None` for operators. `most` is how many
-    /// bytes all may leave unread.
-    pub fn has_room(&self, account: Option<AccountNumber>, most: usize) -> bool {
-        self.has_room_for(&Holder::keys_of(account), most)
-    }
-
-    /// The same answer, counted until it is sent.
-    pub fn count(self: &Arc<Self>, account: Option<AccountNumber>, answer: Body) -> Body {
-        self.count_for(Holder::keys_of(account), answer)
-    }
-
-    /// Counts an answer of so many bytes.
-    pub fn take(self: &Arc<Self>, account: Option<AccountNumber>, bytes: usize) -> Share {
-        self.take_for(&Holder::keys_of(account), bytes)
-    }
-
-    pub(crate) fn has_room_for(&self, holder: &Holder, most: usize) -> bool {
-        self.budget.has_room(holder, most)
-    }
-
-    pub(crate) fn count_for(self: &Arc<Self>, holder: Holder, answer: Body) -> Body {
-        let unsent = Arc::clone(self);
-        until_sent(answer, move |part| unsent.take_for(&holder, part.len()))
-    }
-
-    pub(crate) fn take_for(&self, holder: &Holder, bytes: usize) -> Share {
-        self.budget.take(holder, bytes + ANSWER_BYTES)
-    }
+/// The same answer, counted until it is sent.
+pub(crate) fn count(unsent: Arc<FairBudget>, holder: Holder, answer: Body) -> Body {
+    until_sent(answer, move |part| hold(&unsent, &holder, part.len()))
 }
 
 /// The same answer; what `hold` gives for each part of it is dropped when that part is sent, or nobody waits
 /// for it any more.
-pub fn until_sent<Held: Send + 'static>(
+pub(crate) fn until_sent<Held: Send + 'static>(
     answer: Body,
     mut hold: impl FnMut(&Bytes) -> Held + Send + 'static,
 ) -> Body {
@@ -85,6 +56,8 @@ impl<Held> AsRef<[u8]> for Part<Held> {
 
 #[cfg(test)]
 mod tests {
+    use anchorhold_model::AccountNumber;
+
     use super::*;
 
     const MOST: usize = 1 << 20;
@@ -96,38 +69,45 @@ mod tests {
     #[tokio::test]
     async fn who_reads_nothing_is_told_no_more_and_others_are() {
         let [greedy, modest] = [1, 2].map(|number| Some(AccountNumber(number)));
-        let unsent = Arc::new(Unsent::default());
+        let unsent = Arc::new(FairBudget::default());
         let answer = |account, bytes: usize| {
             let answer = axum::body::Body::from(vec![7_u8; bytes]);
-            unsent.count(account, Body::new(answer))
+            count(Arc::clone(&unsent), Holder::keys_of(account), Body::new(answer))
         };
         let mut large = answer(greedy, MOST);
-        assert!(unsent.has_room(greedy, MOST), "nothing is made yet");
+        assert!(unsent.has_room(&Holder::keys_of(greedy), MOST), "nothing is made yet");
         let part = next(&mut large).await;
         assert_eq!(part.len(), MOST);
-        assert!(!unsent.has_room(greedy, MOST));
+        assert!(!unsent.has_room(&Holder::keys_of(greedy), MOST));
         let mut small = answer(modest, 1);
         let other_part = next(&mut small).await;
-        assert!(unsent.has_room(modest, MOST) && unsent.has_room(None, MOST));
+        assert!(
+            unsent.has_room(&Holder::keys_of(modest), MOST)
+                && unsent.has_room(&Holder::keys_of(None), MOST)
+        );
         // A connection lets go of the answer first, or of what it holds of it.
         drop(large);
         let rest = part.slice(MOST - 1..);
         drop(part);
-        assert!(!unsent.has_room(greedy, MOST));
+        assert!(!unsent.has_room(&Holder::keys_of(greedy), MOST));
         drop(rest);
-        assert!(unsent.has_room(greedy, MOST));
+        assert!(unsent.has_room(&Holder::keys_of(greedy), MOST));
         drop((small, other_part));
-        assert!(unsent.budget.is_unused(), "nothing is kept of accounts that rest");
+        assert!(unsent.is_unused(), "nothing is kept of accounts that rest");
     }
 
     #[tokio::test]
     async fn an_answer_that_was_copied_counts_until_more_is_asked_for() {
         let account = Some(AccountNumber(1));
-        let unsent = Arc::new(Unsent::default());
-        let mut answer = unsent.count(account, Body::new(axum::body::Body::from(vec![7_u8; MOST])));
+        let unsent = Arc::new(FairBudget::default());
+        let mut answer = count(
+            Arc::clone(&unsent),
+            Holder::keys_of(account),
+            Body::new(axum::body::Body::from(vec![7_u8; MOST])),
+        );
         drop(next(&mut answer).await);
-        assert!(!unsent.has_room(account, MOST));
+        assert!(!unsent.has_room(&Holder::keys_of(account), MOST));
         drop(answer);
-        assert!(unsent.has_room(account, MOST));
+        assert!(unsent.has_room(&Holder::keys_of(account), MOST));
     }
 }
