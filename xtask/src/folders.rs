@@ -39,6 +39,9 @@ struct Table {
     upward_exports: &'static [(&'static str, &'static str)],
 }
 
+/// The folders of `api` in the server, lowest first. Each may use those before it, and not `api.rs`.
+const API_FOLDERS: &[&str] = &["middleware", "admin", "data"];
+
 /// A new edge is an architecture change.
 const TABLES: &[Table] = &[CONSENSUS, SERVER, CLI];
 
@@ -165,13 +168,33 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Done> {
     let read = |file: &str| std::fs::read_to_string(root.join(file)).context(file.to_owned());
     let mut wrong = Vec::new();
     for table in TABLES {
-        wrong.extend(table.violations(&scan::scan(table.root_file, &read)?));
+        let scan = scan::scan(table.root_file, &read)?;
+        wrong.extend(table.violations(&scan));
+        if table.root_file == SERVER.root_file {
+            wrong.extend(upward_within("api", API_FOLDERS, &scan));
+        }
     }
     if !wrong.is_empty() {
         let count = wrong.len();
         bail!("{count} violations of xtask/src/folders.rs\n      {}", wrong.join("\n      "));
     }
     Ok(Done::Passed)
+}
+
+/// The paths that lead from a folder of `module` to a later one of `folders`, or to anything else in it.
+fn upward_within(module: &str, folders: &[&str], scan: &Scan) -> Vec<String> {
+    let problem = |reference: &Reference| {
+        let Reference { file, line, .. } = reference;
+        let ([top, from, ..], [other, to, ..]) = (&reference.module[..], &reference.path[..])
+        else {
+            return None;
+        };
+        let rank = |name: &str| folders.iter().position(|folder| *folder == name);
+        let is_allowed = rank(from).zip(rank(to)).is_some_and(|(from, to)| to <= from);
+        (top == module && other == module && !is_allowed)
+            .then(|| format!("{file}:{line}: {module}::{from} -> {module}::{to} runs upward"))
+    };
+    scan.references.iter().filter_map(problem).collect()
 }
 
 impl Table {

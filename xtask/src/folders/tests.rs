@@ -154,3 +154,15 @@ fn a_file_that_cannot_be_followed_is_an_error() {
         assert!(error.to_string().starts_with(problem), "{error}");
     }
 }
+
+#[test]
+fn within_a_module_a_folder_uses_only_those_before_it() {
+    let text = "mod api { struct Root; mod low { use super::high::A; use crate::api::Root; } \
+                mod high { use super::low::B; use self::C; } }";
+    let scan = scan::scan("src/lib.rs", &|_| Ok(text.to_owned())).unwrap();
+    let expected = [
+        "src/lib.rs:1: api::low -> api::high runs upward",
+        "src/lib.rs:1: api::low -> api::Root runs upward",
+    ];
+    assert_eq!(upward_within("api", &["low", "high"], &scan), expected);
+}

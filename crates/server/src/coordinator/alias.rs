@@ -16,7 +16,7 @@
 //! by the time of its anchor's shard. `docs/internals/aliases.md` has the argument.
 //!
 //! Not here: what a step does (`model`), erasing stale claims (`maintenance::alias_sweep`), the `alias:`
-//! prefix in requests (`api::names`), rebuilding claims after a failover (`repair`).
+//! prefix in requests (`api::data::names`), rebuilding claims after a failover (`repair`).
 
 pub(crate) mod repair;
 

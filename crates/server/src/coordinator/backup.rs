@@ -1,6 +1,6 @@
 //! Takes a backup's reads to the node that holds their view, so that a client needs to reach only one.
 //!
-//! Not here: the view (`shard::view`), who may read which account (`api::backup`).
+//! Not here: the view (`shard::view`), who may read which account (`api::admin::backup`).
 
 use anchorhold_model::{KeyRange, NodeId};
 use anchorhold_proto::{Failure, Reason};

@@ -1,10 +1,13 @@
-//! Maps the error of a shard to the failure that a client receives, with its retry delay.
+//! Maps the error or rejection of a shard to the failure that a client receives, with its retry delay.
 
 use std::time::Duration;
 
-use anchorhold_model::{Key, NodeId};
-use anchorhold_proto::failure::{METADATA_FENCED, METADATA_LEADER, METADATA_LEADER_NODE_ID};
-use anchorhold_proto::{Failure, Reason};
+use anchorhold_model::{Key, NodeId, Rejection};
+use anchorhold_proto::failure::{
+    METADATA_CURRENT_ETAG, METADATA_FENCED, METADATA_LEADER, METADATA_LEADER_NODE_ID,
+};
+use anchorhold_proto::limits::{PROPERTIES_BYTES_MAX, PROPERTIES_MAX};
+use anchorhold_proto::{Failure, Reason, etag};
 
 use crate::core::Core;
 use crate::core::quorum::QuorumLoss;
@@ -113,4 +116,108 @@ impl Core {
             None => failure,
         }
     }
+}
+
+/// What a client is told when a shard refused a write.
+pub(crate) fn refused(rejection: &Rejection) -> Failure {
+    match rejection {
+        // Refresh the routes first.
+        Rejection::StaleEpoch { .. } => {
+            Failure::new(Reason::StaleEpoch, "the shard has changed; nothing was written")
+        }
+        // Do not try again.
+        Rejection::AnchorNotFound => {
+            Failure::new(Reason::AnchorNotFound, "there is no anchor with this id")
+        }
+        Rejection::FeatureMapNotFound => {
+            Failure::new(Reason::FeatureMapNotFound, "the anchor has no feature map")
+        }
+        Rejection::AnchorExists => {
+            Failure::new(Reason::AnchorExists, "the id is taken; use a new request id")
+        }
+        // Read again first.
+        Rejection::VersionMismatch { current } => {
+            Failure::new(Reason::EtagMismatch, "the anchor has changed since")
+                .with(METADATA_CURRENT_ETAG, etag::of_version(*current))
+        }
+        // Use a new request id.
+        Rejection::RequestIdReused => Failure::new(
+            Reason::RequestIdReused,
+            "the request id was used for another write; make a new one for each write",
+        ),
+        // Try again later.
+        Rejection::OperationsFull { .. } => {
+            Failure::new(Reason::OperationsFull, "the shard remembers as many requests as it may")
+                .retry_after(Duration::from_secs(30))
+        }
+        // Try again soon.
+        Rejection::Retired => Failure::new(
+            Reason::ShardUnavailable,
+            "the account is being laid out anew; nothing was written",
+        )
+        .retry_after(Duration::from_millis(200)),
+        Rejection::Merging | Rejection::InvalidMerge => {
+            Failure::new(Reason::ShardUnavailable, "the shard is being merged; nothing was written")
+                .retry_after(Duration::from_millis(50))
+        }
+        Rejection::ClaimExpired { .. } => super::alias::busy(),
+        // Use another credential.
+        Rejection::OutsideScope => outside_scope("the anchor or its new position"),
+        Rejection::NotCreator => {
+            let message = "the token may change only anchors whose creator is its subject";
+            Failure::new(Reason::PermissionDenied, message)
+        }
+        // Name another key.
+        Rejection::InvalidSplit => {
+            Failure::new(Reason::SplitImpossible, "the shard cannot be split at this key")
+        }
+        // Import into another account, or without a new layout.
+        Rejection::NotEmpty { anchors, operations: _ } => not_empty(*anchors),
+        // Create a new anchor instead.
+        Rejection::DriftTooFar { distance_m } => Failure::new(
+            Reason::DriftTooFar,
+            format!(
+                "the new pose is {distance_m:.1} m from where the anchor was created, more than \
+                 {} m; create a new anchor",
+                anchorhold_model::cover::DRIFT_M_MAX
+            ),
+        ),
+        Rejection::SpaceChanged => Failure::new(
+            Reason::SpaceChanged,
+            "the new pose lies in another space; create a new anchor",
+        ),
+        // Remove some first.
+        Rejection::PropertiesTooLarge { entries, bytes } => Failure::new(
+            Reason::PropertiesTooLarge,
+            format!(
+                "the anchor would have {entries} properties of {bytes} bytes; at most \
+                 {PROPERTIES_MAX} of {PROPERTIES_BYTES_MAX} bytes are allowed"
+            ),
+        ),
+        // Change the expiry.
+        Rejection::AlreadyExpired => {
+            Failure::new(Reason::AlreadyExpired, "the expiry lies in the past")
+        }
+    }
+}
+
+fn not_empty(anchors: u64) -> Failure {
+    let message = match anchors {
+        0 => format!(
+            "the account was written to within the last {} minutes, and retries of that must be \
+             answered: it can be laid out after that time",
+            anchorhold_model::apply::OPERATION_KEEP_MS / 60_000
+        ),
+        1 => "a shard of the account holds 1 anchor: only an empty one can be laid out".to_owned(),
+        _ => format!(
+            "a shard of the account holds {anchors} anchors: only an empty one can be laid out"
+        ),
+    };
+    Failure::new(Reason::AccountNotEmpty, message)
+}
+
+/// OUTSIDE_SCOPE.
+pub(crate) fn outside_scope(what: &str) -> Failure {
+    let message = format!("{what} lies outside the area or space that the token is confined to");
+    Failure::new(Reason::OutsideScope, message)
 }

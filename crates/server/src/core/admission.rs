@@ -8,7 +8,7 @@
 //! Invariants: a call that is refused has not begun. An account below its share, or without an open
 //! call, is never refused. An account with waiting calls has an open one, whose end lets the next begin.
 //!
-//! Not here: a call's cost, and what a client is told (`api::admit`).
+//! Not here: a call's cost, and what a client is told (`api::middleware::admit`).
 
 mod limit;
 

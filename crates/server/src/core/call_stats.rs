@@ -4,7 +4,7 @@
 //! Recent means the current period of 5 s and the one before, so only accounts and shards that are in
 //! use take memory. A call costs one lock and two lookups.
 //!
-//! Not here: the wire form (`api::call_stats`), the log of slow calls (`slow_calls`).
+//! Not here: the wire form (`api::middleware::call_stats`), the log of slow calls (`slow_calls`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! The log is opened on an overlay that keeps every write in memory, so that what is said here is
 //! what a start would find. The state engine cannot be opened without writing: a copy is. A running
-//! node is never disturbed: its directory is refused, and it is asked instead (`api::debug`).
+//! node is never disturbed: its directory is refused, and it is asked instead (`api::admin::debug`).
 //!
 //! Not here: showing it (`cli`), repairing anything (a node's start does).
 

@@ -1,6 +1,6 @@
 //! Reads again what lies on this node's disk, at a bounded rate, beside everything else.
 //!
-//! Not here: when, and what becomes of damage (`scrub`), what people are told (`api::debug`).
+//! Not here: when, and what becomes of damage (`scrub`), what people are told (`api::admin::debug`).
 
 use std::path::PathBuf;
 use std::sync::Arc;

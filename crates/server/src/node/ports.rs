@@ -29,11 +29,11 @@ use tower::util::option_layer;
 
 use super::health::Health;
 use super::{console, cors};
+use crate::api::middleware::{auth_layer, connect, status_layer};
 use crate::api::{
     Accounts, Anchors, Backups, Cluster, Debugging, Door, Localizations, Locates, Multiplexing,
     Placement, Regions, Routing, Tokens, Watches,
 };
-use crate::api::{auth_layer, connect, status_layer};
 use crate::config::NodeConfig;
 use crate::core::Core;
 use crate::node::listen::{Connection, Listening};

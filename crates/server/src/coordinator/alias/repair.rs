@@ -13,7 +13,7 @@
 //! Invariants: a claim of the repair permits no write; after each step the anchors that were repaired
 //! before are still found, so a pass can go on from any page.
 //!
-//! Not here: when it runs (`maintenance::alias_repair`, `api::alias_repair`).
+//! Not here: when it runs (`maintenance::alias_repair`, `api::admin::alias_repair`).
 
 use std::time::Duration;
 

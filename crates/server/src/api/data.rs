@@ -1,0 +1,24 @@
+//! The services of the package `v1`: what an account's keys and tokens call.
+
+mod anchor;
+mod batch_delete;
+mod build_map;
+mod confinement;
+mod feature_map;
+mod localize;
+mod locate;
+mod multiplex;
+mod names;
+mod quota;
+mod reply;
+mod routing;
+mod token;
+mod watch;
+
+pub use self::anchor::Anchors;
+pub use self::localize::Localizations;
+pub use self::locate::Locates;
+pub use self::multiplex::Multiplexing;
+pub use self::routing::Routing;
+pub use self::token::Tokens;
+pub(crate) use self::watch::Watches;

@@ -1,0 +1,446 @@
+//! `AnchorService`: creating, reading, changing, removing and listing anchors.
+
+use std::sync::Arc;
+
+use anchorhold_model::{
+    AccountNumber, Alias, Anchor, AnchorId, Key, OperationId, Outcome, Rejection, RequestId, Write,
+};
+use anchorhold_proto::convert::{
+    AnchorDraft, ReadSpec, alias_from_wire, anchor_id_from_wire, anchor_into_wire, anchor_to_wire,
+    anchor_update_from_wire, check_batch, drafts_from_wire, list_from_wire, read_from_wire,
+    request_id_from_wire,
+};
+use anchorhold_proto::failure::METADATA_ANCHOR_ID;
+use anchorhold_proto::v1::anchor_service_server::AnchorService;
+use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
+
+use super::batch_delete::batch_delete;
+use super::names::{self, Purpose};
+use super::reply::{serving, session_token, session_token_of_read};
+use super::{confinement, feature_map, quota};
+use crate::api::middleware::audit_delete::Deletes;
+use crate::api::middleware::service::service;
+use crate::api::middleware::{Call, Door, response_limit};
+use crate::auth::own;
+use crate::coordinator::failure::refused;
+use crate::coordinator::{Contributions, PageQuery, RoutedWrite, scoped_page};
+
+/// The service.
+#[derive(Clone)]
+pub struct Anchors {
+    door: Door,
+}
+
+impl Anchors {
+    /// The service behind a door.
+    pub fn new(door: Door) -> Self {
+        Self { door }
+    }
+}
+
+/// Ids that a create tries, at most: each only if another request's anchor has the one before.
+const ATTEMPTS_MAX: u32 = 4;
+
+service! {
+    impl AnchorService for Anchors {
+        create_anchor(v1::CreateAnchorRequest) -> v1::CreateAnchorResponse = create;
+        batch_create_anchors(v1::BatchCreateAnchorsRequest) -> v1::BatchCreateAnchorsResponse
+            = batch_create, items = |it| it.anchors.len();
+        get_anchor(v1::GetAnchorRequest) -> v1::GetAnchorResponse = get;
+        batch_get_anchors(v1::BatchGetAnchorsRequest) -> v1::BatchGetAnchorsResponse
+            = batch_get, items = |it| it.ids.len();
+        update_anchor(v1::UpdateAnchorRequest) -> v1::UpdateAnchorResponse = update;
+        delete_anchor(v1::DeleteAnchorRequest) -> v1::DeleteAnchorResponse = delete;
+        batch_delete_anchors(v1::BatchDeleteAnchorsRequest) -> v1::BatchDeleteAnchorsResponse
+            = batch_delete, items = |it| it.items.len();
+        set_feature_map(v1::SetFeatureMapRequest) -> v1::SetFeatureMapResponse = feature_map::set;
+        get_feature_map(v1::GetFeatureMapRequest) -> v1::GetFeatureMapResponse = feature_map::get;
+        delete_feature_map(v1::DeleteFeatureMapRequest) -> v1::DeleteFeatureMapResponse
+            = feature_map::delete;
+        list_anchors(v1::ListAnchorsRequest) -> v1::ListAnchorsResponse = list;
+    }
+}
+
+pub(super) async fn create(
+    call: Call,
+    request: v1::CreateAnchorRequest,
+) -> Result<v1::CreateAnchorResponse, Failure> {
+    let account = call.account()?;
+    let request_id = call.request_id(request_id_from_wire(&request.request_id)?);
+    let wire = request.anchor.ok_or_else(|| FieldError::missing("anchor"))?;
+    let alias = alias_from_wire(&wire.alias).map_err(|error| error.within("anchor"))?;
+    let draft = AnchorDraft::from_wire(wire).map_err(|error| error.within("anchor"))?;
+    let item = Ok(NewAnchor { draft, id: None, alias });
+    let (mut results, contributions) = create_all(&call, account, request_id, vec![item]).await;
+    let anchor = results.pop().ok_or_else(lost)??;
+    Ok(v1::CreateAnchorResponse {
+        anchor: Some(anchor),
+        serving: Some(serving(&call.core, &contributions)),
+        session_token: session_token(&contributions),
+    })
+}
+
+async fn batch_create(
+    call: Call,
+    request: v1::BatchCreateAnchorsRequest,
+) -> Result<v1::BatchCreateAnchorsResponse, Failure> {
+    use v1::batch_create_anchors_result::Result as Item;
+    let account = call.account()?;
+    let request_id = call.request_id(request_id_from_wire(&request.request_id)?);
+    check_batch("anchors", request.anchors.len())?;
+    call.charge(request.anchors.len());
+    let ids: Vec<Result<Option<AnchorId>, Failure>> = match request.keep_ids {
+        true => request.anchors.iter().enumerate().map(|one| kept_id(account, one)).collect(),
+        false => request.anchors.iter().map(|_| Ok(None)).collect(),
+    };
+    let aliases: Vec<_> = request.anchors.iter().map(|one| alias_from_wire(&one.alias)).collect();
+    let drafts = drafts_from_wire(request.anchors)?.into_iter().zip(ids).zip(aliases);
+    let items = drafts
+        .map(|((draft, id), alias)| Ok(NewAnchor { draft: draft?, id: id?, alias: alias? }))
+        .collect();
+    let (results, contributions) = create_all(&call, account, request_id, items).await;
+    let results = results.into_iter().map(|result| {
+        let item = match result {
+            Ok(anchor) if request.ids_only => Item::Anchor(response_limit::id_only(anchor)),
+            Ok(anchor) => Item::Anchor(anchor),
+            Err(failure) => Item::Error(failure.into()),
+        };
+        v1::BatchCreateAnchorsResult { result: Some(item) }
+    });
+    let mut response = v1::BatchCreateAnchorsResponse {
+        results: results.collect(),
+        serving: Some(serving(&call.core, &contributions)),
+        session_token: session_token(&contributions),
+        ids_only_from: None,
+    };
+    response_limit::fit_created(&mut response, call.response_bytes_max);
+    Ok(response)
+}
+
+/// An anchor that is to be created.
+struct NewAnchor {
+    draft: AnchorDraft,
+    /// The id that it had before and keeps; `None`: it gets one.
+    id: Option<AnchorId>,
+    alias: Option<Alias>,
+}
+
+/// The id that an item of a batch keeps.
+fn kept_id(
+    account: AccountNumber,
+    (item, anchor): (usize, &v1::Anchor),
+) -> Result<Option<AnchorId>, Failure> {
+    let id = anchor_id_from_wire(&anchor.id)
+        .map_err(|error| error.within(format_args!("anchors[{item}].id")))?;
+    own(account, id).map(Some)
+}
+
+/// Creates anchors. The ids that are not given follow from the request id, so a retry meets its first
+/// try. Results are in the order of the items.
+async fn create_all(
+    call: &Call,
+    account: AccountNumber,
+    request_id: RequestId,
+    items: Vec<Result<NewAnchor, Failure>>,
+) -> (Vec<Result<v1::Anchor, Failure>>, Contributions) {
+    let mut all = Contributions::default();
+    let mut results: Vec<Result<v1::Anchor, Failure>> = Vec::with_capacity(items.len());
+    let mut open = Vec::new();
+    for (item, new) in items.into_iter().enumerate() {
+        let allowed = |mut new: NewAnchor| {
+            confinement::check_pose(call, &new.draft.pose)?;
+            new.draft.creator = confinement::creator(call, new.draft.creator, new.id.is_some())?;
+            confinement::check_alias(call, new.alias.as_ref()).map(|()| new)
+        };
+        match new.and_then(allowed) {
+            Ok(new) => {
+                open.push((item, new));
+                results.push(Err(lost()));
+            }
+            Err(failure) => results.push(Err(failure)),
+        }
+    }
+    for attempt in 0..ATTEMPTS_MAX {
+        let writes = open.iter().map(|(item, NewAnchor { draft, id, alias })| {
+            // Batches are at most 1,000 items.
+            let number = u32::try_from(*item).unwrap_or(u32::MAX);
+            let derive = || AnchorId::derive(account, &draft.pose, request_id, number, attempt);
+            let id = id.unwrap_or_else(derive);
+            let anchor = Anchor { alias: alias.clone(), ..draft.clone().into_anchor(id) };
+            let operation = OperationId { request_id, item: number };
+            let write = Write::Create(Box::new(anchor));
+            (RoutedWrite { key: id.key(), operation, write }, alias.clone())
+        });
+        let writes: Vec<_> = writes.collect();
+        let ids: Vec<Key> = writes.iter().map(|(write, _)| write.key).collect();
+        let (outcomes, contributions) = quota::write_all(call, account, writes).await;
+        all.merge(&contributions);
+        let mut taken = Vec::new();
+        for (((item, new), id), outcome) in open.into_iter().zip(ids).zip(outcomes) {
+            if matches!(outcome, Ok(Outcome::Rejected(Rejection::AnchorExists))) {
+                results[item] = Err(refused(&Rejection::AnchorExists));
+                if new.id.is_none() {
+                    taken.push((item, new));
+                }
+            } else {
+                results[item] = created(call, id, outcome);
+            }
+        }
+        open = taken;
+        if open.is_empty() {
+            break;
+        }
+    }
+    (results, all)
+}
+
+/// The anchor that a create left. One that is gone again is an error, which no client takes for an anchor.
+fn created(call: &Call, id: Key, outcome: Result<Outcome, Failure>) -> Result<v1::Anchor, Failure> {
+    match outcome? {
+        // A retry gets the anchor as it is by then.
+        Outcome::Written { anchor: Some(anchor), .. } => {
+            confinement::check_pose(call, &anchor.pose)?;
+            Ok(anchor_into_wire(Arc::unwrap_or_clone(anchor)))
+        }
+        Outcome::Written { anchor: None, .. } => {
+            let message =
+                "an earlier try created the anchor, and it was deleted or has expired since";
+            let id = anchorhold_proto::text::uuid_text(id.0);
+            Err(Failure::new(Reason::AnchorDeleted, message).with(METADATA_ANCHOR_ID, id))
+        }
+        Outcome::Rejected(rejection) => Err(refused(&rejection)),
+        Outcome::Deleted { .. }
+        | Outcome::Ticked
+        | Outcome::Retired { .. }
+        | Outcome::Swept { .. }
+        | Outcome::SplitPrepared
+        | Outcome::Merged(_)
+        | Outcome::Alias(_)
+        | Outcome::Split { .. } => Err(lost()),
+    }
+}
+
+pub(super) async fn get(
+    call: Call,
+    request: v1::GetAnchorRequest,
+) -> Result<v1::GetAnchorResponse, Failure> {
+    let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
+    let (id, asked) = names::resolve_one(&call, ("id", &request.id), Purpose::Read(&read)).await?;
+    let (anchor, mut contributions) = read_one(&call, id, &read).await?;
+    contributions.merge(&asked);
+    Ok(v1::GetAnchorResponse {
+        anchor: Some(anchor_to_wire(&anchor)),
+        serving: Some(serving(&call.core, &contributions)),
+        session_token: session_token_of_read(&read.session, &contributions),
+    })
+}
+
+/// Reads an anchor that must be there.
+pub(super) async fn read_one(
+    call: &Call,
+    id: AnchorId,
+    read: &ReadSpec,
+) -> Result<(Arc<Anchor>, Contributions), Failure> {
+    let (mut results, contributions) = call.core.get_all(&[id], read, &call.deadline).await;
+    let missing = || not_found().having_seen(&session_token(&contributions));
+    let anchor = results.pop().ok_or_else(lost)??.ok_or_else(missing)?;
+    confinement::check_pose(call, &anchor.pose)?;
+    Ok((anchor, contributions))
+}
+
+async fn batch_get(
+    call: Call,
+    request: v1::BatchGetAnchorsRequest,
+) -> Result<v1::BatchGetAnchorsResponse, Failure> {
+    use v1::batch_get_anchors_result::Result as Item;
+    check_batch("ids", request.ids.len())?;
+    let parsed = names::parse(request.ids.iter(), |item| format!("ids[{item}]"))?;
+    let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
+    let (ids, asked) = names::resolve(&call, &parsed, Purpose::Read(&read)).await?;
+    let owned: Vec<_> = ids.iter().flatten().copied().collect();
+    let (results, mut contributions) = call.core.get_all(&owned, &read, &call.deadline).await;
+    contributions.merge(&asked);
+    call.check_unread()?;
+    let mut results = results.into_iter();
+    let items = parsed.iter().zip(ids).map(|(name, id)| {
+        let result = id.and_then(|_| results.next().unwrap_or_else(|| Err(lost())));
+        let item = match result {
+            Ok(Some(anchor)) => match confinement::check_pose(&call, &anchor.pose) {
+                Ok(()) => Item::Anchor(anchor_to_wire(&anchor)),
+                Err(failure) => Item::Error(failure.into()),
+            },
+            Ok(None) => Item::Error(not_found().into()),
+            Err(failure) => Item::Error(failure.into()),
+        };
+        v1::BatchGetAnchorsResult { id: name.to_string(), result: Some(item) }
+    });
+    let mut response = v1::BatchGetAnchorsResponse {
+        results: items.collect(),
+        serving: Some(serving(&call.core, &contributions)),
+        session_token: session_token_of_read(&read.session, &contributions),
+    };
+    response_limit::fit_got(&mut response, call.response_bytes_max);
+    Ok(response)
+}
+
+pub(super) async fn update(
+    call: Call,
+    mut request: v1::UpdateAnchorRequest,
+) -> Result<v1::UpdateAnchorResponse, Failure> {
+    let anchor = request.anchor.as_mut().ok_or_else(|| FieldError::missing("anchor"))?;
+    let name = names::stand_in(call.account()?, "anchor.id", &mut anchor.id)?;
+    let update = anchor_update_from_wire(request)?;
+    let (id, _) = names::resolve_name(&call, name, Purpose::Write(update.request_id)).await?;
+    let (patch, if_version) = (Box::new(update.patch), update.if_version);
+    let write = match update.edits {
+        edits if edits.is_empty() => Write::Update { id, patch, if_version },
+        edits => Write::Edit { id, patch, edits, if_version },
+    };
+    confinement::check_change(&call, id, &write).await?;
+    if update.creator.is_some() || update.alias.is_some() {
+        // They never change, so the check need not be atomic with the write. If the anchor is gone,
+        // the write says so, or repeats its first outcome.
+        let (mut found, _) = call.core.get_all(&[id], &read_from_wire(None)?, &call.deadline).await;
+        if let Some(stored) = found.pop().ok_or_else(lost)?? {
+            let alias = stored.alias.as_ref().map_or("", Alias::as_str);
+            let fixed = [
+                ("anchor.creator", update.creator, stored.creator.as_str()),
+                ("anchor.alias", update.alias, alias),
+            ];
+            for (field, given, stored) in fixed {
+                if given.is_some_and(|given| given != stored) {
+                    return Err(FieldError::invalid(field, "cannot be changed").into());
+                }
+            }
+        }
+    }
+    let (anchor, contributions) = change_one(&call, id, update.request_id, write).await?;
+    Ok(v1::UpdateAnchorResponse {
+        anchor,
+        serving: Some(serving(&call.core, &contributions)),
+        session_token: session_token(&contributions),
+    })
+}
+
+pub(super) async fn delete(
+    call: Call,
+    request: v1::DeleteAnchorRequest,
+) -> Result<v1::DeleteAnchorResponse, Failure> {
+    let request_id = request_id_from_wire(&request.request_id)?;
+    let if_version = etag::to_version(&request.etag)?;
+    let (id, _) =
+        names::resolve_one(&call, ("id", &request.id), Purpose::Write(request_id)).await?;
+    let write = Write::Delete { id, if_version };
+    confinement::check_change(&call, id, &write).await?;
+    let (outcome, contributions) = write_one(&call, id, request_id, write).await?;
+    match outcome {
+        Outcome::Deleted { .. } => Ok(v1::DeleteAnchorResponse {
+            serving: Some(serving(&call.core, &contributions)),
+            session_token: session_token(&contributions),
+        }),
+        Outcome::Rejected(rejection) => {
+            Err(refused(&rejection).having_seen(&session_token(&contributions)))
+        }
+        Outcome::Written { .. }
+        | Outcome::Ticked
+        | Outcome::Retired { .. }
+        | Outcome::Swept { .. }
+        | Outcome::SplitPrepared
+        | Outcome::Merged(_)
+        | Outcome::Alias(_)
+        | Outcome::Split { .. } => Err(lost()),
+    }
+}
+
+/// Changes an anchor; gives it as it is then, unless this is a retry and it is gone since.
+pub(super) async fn change_one(
+    call: &Call,
+    id: AnchorId,
+    request_id: Option<RequestId>,
+    write: Write,
+) -> Result<(Option<v1::Anchor>, Contributions), Failure> {
+    let (outcome, contributions) = write_one(call, id, request_id, write).await?;
+    match outcome {
+        Outcome::Written { anchor, .. } => {
+            Ok((anchor.map(|anchor| anchor_to_wire(&anchor)), contributions))
+        }
+        Outcome::Rejected(rejection) => {
+            Err(refused(&rejection).having_seen(&session_token(&contributions)))
+        }
+        Outcome::Deleted { .. }
+        | Outcome::Ticked
+        | Outcome::Retired { .. }
+        | Outcome::Swept { .. }
+        | Outcome::SplitPrepared
+        | Outcome::Merged(_)
+        | Outcome::Alias(_)
+        | Outcome::Split { .. } => Err(lost()),
+    }
+}
+
+async fn write_one(
+    call: &Call,
+    id: AnchorId,
+    request_id: Option<RequestId>,
+    write: Write,
+) -> Result<(Outcome, Contributions), Failure> {
+    let operation = OperationId { request_id: call.request_id(request_id), item: 0 };
+    let write = confinement::guarded(call, id, write);
+    let routed = RoutedWrite { key: id.key(), operation, write };
+    let audited = Deletes::begin(call, std::slice::from_ref(&routed));
+    let (mut outcomes, contributions) = quota::write_one(call, routed).await;
+    if let Some(deletes) = audited {
+        deletes.finish(&outcomes);
+    }
+    Ok((outcomes.pop().ok_or_else(lost)??, contributions))
+}
+
+async fn list(
+    call: Call,
+    request: v1::ListAnchorsRequest,
+) -> Result<v1::ListAnchorsResponse, Failure> {
+    let account = call.account()?;
+    let mut spec = list_from_wire(account.0, request)?;
+    confinement::check_region(&call, spec.space, spec.region.as_ref())?;
+    spec.filter.scope = call.caller.scope();
+    let mut query = PageQuery {
+        account,
+        space: spec.space,
+        region: spec.region,
+        filter: spec.filter,
+        after: spec.page_token.map(|token| Key(token.after)),
+        limit: spec.page_size,
+        read: spec.read,
+        passes_over: false,
+    };
+    let page = scoped_page(&call.core, &mut query, &call.deadline).await;
+    call.check_unread()?;
+    let next = match (page.next, page.failure) {
+        (next, None) => next,
+        // What was found is a page of its own; the next one meets the failure again, or not.
+        (_, Some(_)) if !page.anchors.is_empty() => {
+            page.anchors.last().map(|anchor| anchor.id.key())
+        }
+        (_, Some((_, failure))) => return Err(failure),
+    };
+    let mut response = v1::ListAnchorsResponse {
+        anchors: page.anchors.iter().map(|anchor| anchor_to_wire(anchor)).collect(),
+        next_page_token: String::new(),
+        serving: Some(serving(&call.core, &page.contributions)),
+        session_token: session_token_of_read(&query.read.session, &page.contributions),
+    };
+    let kept = response_limit::fit_page(&mut response, call.response_bytes_max);
+    let next = if kept < page.anchors.len() { Some(page.anchors[kept - 1].id.key()) } else { next };
+    let token = next.map(|next| PageToken { after: next.0 }.encode(spec.query));
+    response.next_page_token = token.unwrap_or_default();
+    Ok(response)
+}
+
+pub(super) fn not_found() -> Failure {
+    Failure::new(Reason::AnchorNotFound, "there is no anchor with this id")
+}
+
+/// Only a bug gets here: a shard answered something that does not fit.
+pub(super) fn lost() -> Failure {
+    Failure::new(Reason::Internal, "a shard's answer does not fit its question")
+}

@@ -1,0 +1,50 @@
+//! `LocalizationService.BuildMap`: a landmark map from tracked frames. It stores nothing.
+
+use anchorhold_proto::convert::{build_map_from_wire, landmark_map_from_wire};
+use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
+use anchorhold_proto::{Failure, FieldError, v1};
+
+use super::feature_map;
+use super::localize::check_pixels;
+use crate::api::middleware::Call;
+use crate::limits::permits::Bounds;
+use crate::limits::{OVERLOAD_PAUSE, overloaded};
+use crate::localizer::{BuildError, StoredMap};
+
+pub(super) async fn build_map(
+    call: Call,
+    mut request: v1::BuildMapRequest,
+) -> Result<v1::BuildMapResponse, Failure> {
+    let (core, account) = (&call.core, call.account()?);
+    request.frames.iter().try_for_each(|frame| check_pixels(&call, frame))?;
+    let bounds = Bounds::three_quarters_of(core.current_limits().localize_queue_max);
+    let _permit = core.limiters.build_calls.try_acquire(Some(account), bounds).map_err(|_| {
+        let message = "the node has too many calls of BuildMap in flight";
+        overloaded("build_map_calls", message, 10 * OVERLOAD_PAUSE)
+    })?;
+    let mut spec = Err(FieldError::missing("frames"));
+    core.offload.in_place(&mut || spec = build_map_from_wire(&request));
+    request.frames.clear();
+    let spec = spec?;
+    let (mut stored, mut etag) = (None, String::new());
+    if !request.extend_anchor_id.is_empty() {
+        let get = v1::GetFeatureMapRequest { id: request.extend_anchor_id, read: request.read };
+        let got = feature_map::read(&call, "extend_anchor_id", get).await?;
+        stored = Some(decode(&call, &got.feature_map.unwrap_or_default())?);
+        etag = got.etag;
+    }
+    match core.localizer.build_map(account, spec, stored, &call.deadline).await {
+        Ok(response) => call.check_unread().map(|()| v1::BuildMapResponse { etag, ..response }),
+        Err(BuildError::Pool(error)) => Err(core.failure(&error, None)),
+        Err(BuildError::Input(failure)) => Err(failure),
+    }
+}
+
+fn decode(call: &Call, map: &v1::FeatureMap) -> Result<StoredMap, FieldError> {
+    let problem = "the anchor's feature map is not a LandmarkMap, so it cannot be extended";
+    let mut decoded = None;
+    if map.format == LANDMARK_MAP_FORMAT {
+        call.core.offload.in_place(&mut || decoded = landmark_map_from_wire(&map.content).ok());
+    }
+    decoded.ok_or_else(|| FieldError::invalid("extend_anchor_id", problem))
+}

@@ -1,0 +1,151 @@
+//! `LocalizationService`, and its method Localize: a camera's pose from what it sees.
+
+use std::sync::Arc;
+
+use anchorhold_localization::{FrameFault, check_tracked_frame};
+use anchorhold_proto::convert::{
+    Prior, localize_from_wire, observation_from_wire, transform_from_wire, transform_to_wire,
+};
+use anchorhold_proto::v1::localization_service_server::LocalizationService;
+use anchorhold_proto::{Failure, FieldError, Reason, v1};
+use metrics::counter;
+use prost::Message as _;
+
+use super::build_map::build_map;
+use super::names::Replaced;
+use super::reply::{serving, session_token_of_read};
+use super::{confinement, locate};
+use crate::api::middleware::service::service;
+use crate::api::middleware::{Call, Door};
+use crate::auth::own;
+use crate::coordinator::Contributions;
+use crate::coordinator::localize::Localization;
+use crate::limits::permits::Bounds;
+use crate::limits::{OVERLOAD_PAUSE, overloaded};
+use crate::telemetry::name;
+
+/// The service.
+#[derive(Clone)]
+pub struct Localizations {
+    door: Door,
+}
+
+impl Localizations {
+    /// The service behind the node's admission.
+    pub fn new(door: Door) -> Self {
+        Self { door }
+    }
+}
+
+service! {
+    impl LocalizationService for Localizations {
+        localize(v1::LocalizeRequest) -> v1::LocalizeResponse = localize;
+        build_map(v1::BuildMapRequest) -> v1::BuildMapResponse = build_map;
+    }
+}
+
+async fn localize(
+    call: Call,
+    mut request: v1::LocalizeRequest,
+) -> Result<v1::LocalizeResponse, Failure> {
+    let account = call.account()?;
+    // Before megabytes are copied. A node also passes on calls for the shards of others.
+    let calls_max = call.core.current_limits().localize_queue_max.saturating_mul(4);
+    let (calls, bounds) =
+        (&call.core.limiters.localize_calls, Bounds::three_quarters_of(calls_max));
+    let _permit = calls.try_acquire(Some(account), bounds).map_err(|_| {
+        let message = "the node has too many calls of Localize in flight";
+        overloaded("localize_calls", message, OVERLOAD_PAUSE)
+    })?;
+    let mut replaced = Replaced::default();
+    if let Some(v1::localize_request::Prior::Anchors(anchors)) = &mut request.prior {
+        let field = |item| format!("anchors.ids[{item}]");
+        replaced = Replaced::within(account, &mut anchors.ids, field)?;
+    }
+    let field = |item| format!("skip_ids[{item}]");
+    let mut skipped_names = Replaced::within(account, &mut request.skip_ids, field)?;
+    let mut spec = localize_from_wire(request)?;
+    spec.filter.scope = call.caller.scope();
+    match &spec.prior {
+        Prior::Anchors(ids) => ids.iter().try_for_each(|id| own(account, *id).map(drop))?,
+        Prior::Position(near) => confinement::check_near(&call, near)?,
+        Prior::Radio(_) => locate::check_radio(&call)?,
+    }
+    let tracking_from_camera = spec.observation.tracking_from_camera.map(transform_from_wire);
+    let observation = for_shards(&call, spec.observation).await?;
+    if let Prior::Anchors(ids) = &mut spec.prior {
+        replaced.resolve(&call, ids, &spec.read).await?;
+        // An anchor may be named by both its id and its alias.
+        ids.sort_unstable();
+        ids.dedup();
+    }
+    skipped_names.resolve(&call, &mut spec.skipped, &spec.read).await?;
+    let localization = Localization {
+        core: &call.core,
+        account,
+        filter: spec.filter,
+        skipped: spec.skipped.into_iter().collect(),
+        read: &spec.read,
+        deadline: &call.deadline,
+    };
+    let (mut response, mut contributions) = match observation {
+        Ok(observation) => localization.run(spec.prior, observation).await?,
+        Err(fault) => (localization.refuse(&spec.prior, &fault), Contributions::default()),
+    };
+    contributions.merge(&replaced.seen);
+    contributions.merge(&skipped_names.seen);
+    response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
+    for found in &mut response.anchors {
+        if spec.omit_inliers {
+            (found.inlier_keypoints, found.inlier_landmarks) = (Vec::new(), Vec::new());
+        }
+        if let Some(tracking_from_camera) = tracking_from_camera {
+            let pose = transform_from_wire(found.anchor_from_camera.unwrap_or_default());
+            found.tracking_from_anchor =
+                Some(transform_to_wire(&(tracking_from_camera * pose.inverse())));
+        }
+    }
+    let result = if response.anchors.is_empty() { "not_found" } else { "found" };
+    counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(1);
+    Ok(v1::LocalizeResponse {
+        serving: Some(serving(&call.core, &contributions)),
+        session_token: session_token_of_read(&spec.read.session, &contributions),
+        ..response
+    })
+}
+
+/// Checks an observation and serializes it, with features in place of pixels. A frame with a fault is
+/// not worth that work.
+async fn for_shards(
+    call: &Call,
+    mut observation: v1::Observation,
+) -> Result<Result<Arc<[u8]>, FrameFault>, Failure> {
+    check_pixels(call, &observation)?;
+    let (core, mut camera) = (&call.core, Err(FieldError::missing("")));
+    // Megabytes are checked and copied: not on a thread that others wait for.
+    core.offload.in_place(&mut || {
+        let query = observation_from_wire(&observation);
+        camera = query.map(|query| check_tracked_frame(&query).map(|()| query.camera().clone()));
+    });
+    let camera = match camera.map_err(|error| error.within("observation"))? {
+        Ok(camera) => camera,
+        Err(fault) => return Ok(Err(fault)),
+    };
+    if !observation.pixels.is_empty() {
+        let done =
+            core.localizer.extract(call.account()?, camera, &mut observation, &call.deadline);
+        done.await.map_err(|error| core.failure(&error, None))?;
+    }
+    let mut bytes = Arc::default();
+    core.offload.in_place(&mut || bytes = Arc::from(observation.encode_to_vec()));
+    Ok(Ok(bytes))
+}
+
+/// Refuses an image on a node that accepts none.
+pub(super) fn check_pixels(call: &Call, observation: &v1::Observation) -> Result<(), Failure> {
+    if observation.pixels.is_empty() || call.core.current_limits().accept_pixels {
+        return Ok(());
+    }
+    let message = "this node does not accept images: send keypoints and descriptors";
+    Err(Failure::new(Reason::PixelsDisabled, message))
+}

@@ -1,0 +1,168 @@
+//! `WatchService`: admits a stream, and ends it when this node may not go on.
+//!
+//! A stream is a task that is at most two responses ahead of its client; they count as the caller's
+//! unread bytes. A client that does not read holds it up: it lags in the replicas' histories until they end.
+//!
+//! Not here: ending a stream with its credential (`response_guard`).
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anchorhold_model::AccountNumber;
+use anchorhold_proto::convert::{WatchSpec, watch_from_wire};
+use anchorhold_proto::v1::watch_service_server::WatchService;
+use anchorhold_proto::{Failure, Reason, v1};
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use metrics::{counter, gauge};
+use prost::Message as _;
+use tokio::sync::{mpsc, watch};
+use tonic::{Request, Response, Status};
+
+use super::confinement;
+use crate::api::middleware::service::service;
+use crate::api::middleware::{Call, Door};
+use crate::coordinator::watch::Watcher;
+use crate::deadline::Deadline;
+use crate::limits::fair_budget::{Holder, Share};
+use crate::limits::permits::{Bounds, Full};
+use crate::limits::{overloaded, response_budget};
+use crate::shard::follow::Polls;
+use crate::telemetry::name;
+
+/// Time without events after which a progress mark is sent.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// How long a client may leave a response unread before what was fetched for it is dropped.
+const UNREAD_MAX: Duration = Duration::from_secs(1);
+/// When a client that found no room may come back.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
+
+type ResponseStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
+type Responses = mpsc::Sender<Result<(v1::WatchResponse, Share), Failure>>;
+
+/// The service.
+#[derive(Clone)]
+pub(crate) struct Watches {
+    door: Door,
+    polls: Arc<Polls>,
+    stopping: watch::Receiver<bool>,
+}
+
+/// An admitted request.
+struct Opening {
+    account: AccountNumber,
+    spec: WatchSpec,
+    holder: Holder,
+    /// For the first response.
+    deadline: Deadline,
+}
+
+service! {
+    impl WatchService for Watches where WatchStream = ResponseStream {
+        watch(v1::WatchRequest) -> ResponseStream = raw(Watches::open);
+    }
+}
+
+impl Watches {
+    /// The service behind a door. Its streams end once `stopping` says so.
+    pub(crate) fn new(door: Door, stopping: watch::Receiver<bool>) -> Self {
+        let polls = Arc::new(Polls::new(Arc::clone(&door.core)));
+        Self { door, polls, stopping }
+    }
+
+    async fn open(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<ResponseStream>, Status> {
+        let work = |call: Call, request: v1::WatchRequest| async move {
+            let account = call.account()?;
+            let cluster_id = call.core.host.identity().cluster_id;
+            let spec = watch_from_wire(cluster_id, account.0, call.caller.scope(), request)?;
+            confinement::check_region(&call, spec.space, spec.region.as_ref())?;
+            let holder = Holder::of(&call.caller);
+            let opening = Opening { account, spec, holder, deadline: call.deadline };
+            let (sender, mut receiver) = mpsc::channel(1);
+            tokio::spawn(self.clone().run(opening, sender));
+            let broken = || Failure::new(Reason::Internal, "the watch ended without a response");
+            let first = receiver.recv().await.ok_or_else(broken)??;
+            let rest = stream::poll_fn(move |context| receiver.poll_recv(context));
+            let all = stream::iter([Ok(first)]).chain(rest);
+            // From here on the gate counts the bytes.
+            Ok(all.map(|next| next.map(|(response, _)| response).map_err(Status::from)).boxed())
+        };
+        self.door.call(request, work).await
+    }
+
+    /// Serves one stream to its end.
+    async fn run(self, opening: Opening, responses: Responses) {
+        let core = &self.door.core;
+        let watches_max = core.current_limits().watches_max;
+        let bounds = Bounds::three_quarters_of(watches_max);
+        let slot = match core.limiters.watches.try_acquire(Some(opening.account), bounds) {
+            Ok(slot) => slot,
+            Err(full) => return drop(responses.send(Err(no_room(full))).await),
+        };
+        let Some(share) = core.limiters.subject_watches.try_take(&opening.holder, 1, watches_max)
+        else {
+            drop(slot);
+            let message = "the node serves as many watches of this subject as it may";
+            let failure = overloaded("subject_watches", message, FULL_PAUSE);
+            return drop(responses.send(Err(failure)).await);
+        };
+        gauge!(name::WATCHES_OPEN).increment(1);
+        let mut stopping = self.stopping.clone();
+        let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
+        let leave = |why: &str| {
+            let message = format!("this node {why}: resume the watch at another one");
+            Some(Failure::new(Reason::NodeStopping, message))
+        };
+        let failure = tokio::select! {
+            biased;
+            () = responses.closed() => None,
+            () = stopped => leave("stops"),
+            _ = core.host.fenced() => leave("is fenced by a region failover"),
+            Err(failure) = self.stream(opening, &responses) => Some(failure),
+        };
+        if let Some(failure) = failure {
+            counter!(name::WATCHES_ENDED_TOTAL, "reason" => failure.reason.as_str()).increment(1);
+            // A client that has left needs no reason.
+            let _ = responses.send(Err(failure)).await;
+        }
+        drop((share, slot));
+        gauge!(name::WATCHES_OPEN).decrement(1);
+    }
+
+    async fn stream(&self, opening: Opening, responses: &Responses) -> Result<Infallible, Failure> {
+        let Opening { account, spec, holder, deadline } = opening;
+        let events = counter!(name::WATCH_EVENTS_TOTAL);
+        let mut watcher = Watcher::start(Arc::clone(&self.polls), account, spec, &deadline).await?;
+        let mut response = watcher.mark();
+        loop {
+            let unsent = &self.door.core.limiters.unsent;
+            let unread = response_budget::hold(unsent, &holder, response.encoded_len());
+            let room = match tokio::time::timeout(UNREAD_MAX, responses.reserve()).await {
+                Ok(room) => room,
+                Err(_) => {
+                    watcher.pause();
+                    responses.reserve().await
+                }
+            };
+            let room = room.map_err(|_| Failure::new(Reason::Internal, "the client has left"))?;
+            events.increment(response.events.len() as u64);
+            room.send(Ok((response, unread)));
+            self.door.core.check_unread_of(&holder)?;
+            response = watcher.next(SILENCE_MAX).await?;
+        }
+    }
+}
+
+fn no_room(full: Full) -> Failure {
+    let (reason, message) = match full {
+        Full::Node => ("watches_max", "the node serves as many watches as it may"),
+        Full::Account => {
+            ("account_watches", "the node serves as many watches of this account as it may")
+        }
+    };
+    overloaded(reason, message, FULL_PAUSE)
+}

@@ -1,0 +1,91 @@
+//! Notes each call of an account when it ends, and answers `GetCallStats`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anchorhold_model::catalog::CatalogState;
+use anchorhold_model::{AccountNumber, ShardId};
+use anchorhold_proto::convert::duration_to_wire;
+use anchorhold_proto::{Failure, Reason, admin_v1 as wire};
+
+use super::Call;
+use crate::core::Core;
+use crate::core::call_stats::{Counts, LATENCY_BOUNDS_US, Outcome, Snapshot};
+use crate::core::slow_calls::SlowCall;
+
+/// Accounts, and shards, in a response.
+const ROWS_MAX: usize = 1_000;
+
+/// A call of an account that has ended.
+pub(super) struct Ended {
+    pub(super) method: &'static str,
+    pub(super) account: AccountNumber,
+    /// Its longest request to a shard.
+    pub(super) slowest: Option<(Duration, ShardId)>,
+    pub(super) took: Duration,
+    pub(super) failure: Option<Reason>,
+}
+
+impl Ended {
+    /// Counts the call, and logs it if it was slow.
+    pub(super) fn note(self, core: &Core, now: Duration) {
+        let Self { method, account, slowest, took, failure } = self;
+        let outcome = match failure {
+            None => Outcome::Ok,
+            Some(Reason::Overloaded) => Outcome::Overloaded,
+            Some(_) => Outcome::Error,
+        };
+        core.call_stats.note_call(account, outcome, took, now);
+        let slow = Duration::from_millis(core.current_limits().slow_call_ms);
+        if !slow.is_zero() && slow <= took {
+            let catalog = core.catalog();
+            let account_name = name_of(&catalog, account);
+            let call = SlowCall { method, account, account_name, slowest, took, failure };
+            core.slow_calls.log(&call, now);
+        }
+    }
+}
+
+pub(crate) async fn get(
+    Call { core, .. }: Call,
+    _: wire::GetCallStatsRequest,
+) -> Result<wire::GetCallStatsResponse, Failure> {
+    let Snapshot { window, accounts, shards } = core.call_stats.snapshot(core.clock.monotonic());
+    let catalog = core.catalog();
+    let mut total = Counts::default();
+    accounts.values().for_each(|counts| total.add(counts));
+    let accounts = busiest(accounts).map(|(account, counts)| wire::AccountCalls {
+        account: account.0,
+        name: name_of(&catalog, account).to_owned(),
+        counts: Some(counts),
+    });
+    let shards = busiest(shards)
+        .map(|(shard, counts)| wire::ShardCalls { shard_id: shard.0, counts: Some(counts) });
+    Ok(wire::GetCallStatsResponse {
+        node_id: core.place.node.0,
+        window: Some(duration_to_wire(window)),
+        latency_bounds_us: LATENCY_BOUNDS_US.to_vec(),
+        total: Some(to_wire(&total)),
+        accounts: accounts.collect(),
+        shards: shards.collect(),
+        open_calls: core.admission.open_calls() as u64,
+        limit: core.admission.limit() as u64,
+    })
+}
+
+/// Empty for an account that was deleted.
+fn name_of(catalog: &CatalogState, account: AccountNumber) -> &str {
+    catalog.accounts.get(&account).map_or("", |record| &record.name)
+}
+
+fn busiest<Key>(rows: BTreeMap<Key, Counts>) -> impl Iterator<Item = (Key, wire::CallCounts)> {
+    let mut rows: Vec<_> = rows.into_iter().collect();
+    rows.sort_by_key(|(_, counts)| Reverse(counts.calls));
+    rows.into_iter().take(ROWS_MAX).map(|(key, counts)| (key, to_wire(&counts)))
+}
+
+fn to_wire(counts: &Counts) -> wire::CallCounts {
+    let Counts { calls, errors, overloaded, latencies } = *counts;
+    wire::CallCounts { calls, errors, overloaded, latency_counts: latencies.to_vec() }
+}

@@ -1,0 +1,346 @@
+//! Converts messages between protobuf's JSON mapping and its binary form, by the API's descriptors.
+//!
+//! Responses state fields that have their default value, so that a latitude of 0 is there to be read.
+//! A request is scanned before it is parsed, because parsing takes far more memory than the text.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, LazyLock};
+
+use anchorhold_proto::{FILE_DESCRIPTOR_SET, Failure, FieldError, Reason};
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use http_body_util::{BodyStream, StreamBody};
+use hyper::body::Frame;
+use prost::Message as _;
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_types::FileDescriptorSet;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::{envelope, split_envelope};
+use crate::api::middleware::request_budget::{Meter, RequestBudget, Reservation};
+use crate::limits::fair_budget::Share;
+
+/// Nesting of a request, at most. The deepest message has 8 levels.
+const DEPTH_MAX: usize = 32;
+/// Objects and lists of a request, at most. Each takes about 700 bytes; a full batch has 10,000.
+const CONTAINERS_MAX: usize = 32_768;
+/// Values of a request, at most. A full batch has 130,000, and so have the keypoints of `BuildMap`.
+const VALUES_MAX: usize = 262_144;
+/// A longer string is never quoted in an error, which takes six times its bytes.
+const QUOTED_BYTES_MAX: usize = 128 << 10;
+/// Stands for such a string. It is valid as text and as base64, and as nothing else.
+const PLACEHOLDER: &[u8] = b"a_very_long_string";
+/// Characters of a field's path, and of what is wrong with it, at most.
+const ERROR_CHARS_MAX: usize = 200;
+const FIELD_MASK: &str = ".google.protobuf.FieldMask";
+
+/// The methods that have one request message, by path.
+static RPCS: LazyLock<BTreeMap<String, Rpc>> = LazyLock::new(|| {
+    Rpc::all().unwrap_or_else(|error| {
+        tracing::error!(%error, "no JSON API: the descriptors cannot be read");
+        BTreeMap::new()
+    })
+});
+
+/// A method's messages.
+pub(super) struct Rpc {
+    pub(super) is_stream: bool,
+    request: MessageDescriptor,
+    /// The request with its field mask as `{"paths": [...]}`, if it has one. The standard string changes
+    /// the case of paths, so it cannot name a property such as `myKey`.
+    request_with_paths: Option<MessageDescriptor>,
+    response: MessageDescriptor,
+}
+
+/// How a client encodes messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Codec {
+    Json,
+    Proto,
+}
+
+/// Converts the messages of one call.
+#[derive(Clone, Copy)]
+pub(in crate::api) struct Transcoder {
+    pub(super) rpc: &'static Rpc,
+    pub(super) codec: Codec,
+    /// The request's `content-length`.
+    pub(super) length: Option<usize>,
+}
+
+impl Rpc {
+    pub(super) fn at(path: &str) -> Option<&'static Self> {
+        RPCS.get(path)
+    }
+
+    fn all() -> Result<BTreeMap<String, Self>, Box<dyn std::error::Error>> {
+        let mut files = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET)?;
+        files.file.retain(|file| file.package() != "anchorhold.peer.v1");
+        files.file.iter_mut().for_each(|file| file.source_code_info = None);
+        let standard = DescriptorPool::from_file_descriptor_set(files.clone())?;
+        // Under another name a field mask is an ordinary message.
+        let mut masked = Vec::new();
+        for message in files.file.iter_mut().flat_map(|file| &mut file.message_type) {
+            if message.name() == "FieldMask" {
+                message.name = Some("FieldMaskPaths".to_owned());
+            }
+            for field in message.field.iter_mut().filter(|field| field.type_name() == FIELD_MASK) {
+                field.type_name = Some(format!("{FIELD_MASK}Paths"));
+                masked.extend(message.name.clone());
+            }
+        }
+        let plain = DescriptorPool::from_file_descriptor_set(files)?;
+        let mut rpcs = BTreeMap::new();
+        for service in standard.services() {
+            for method in service.methods().filter(|method| !method.is_client_streaming()) {
+                let request = method.input();
+                let has_mask = masked.iter().any(|name| name == request.name());
+                let rpc = Self {
+                    is_stream: method.is_server_streaming(),
+                    request_with_paths: plain
+                        .get_message_by_name(request.full_name())
+                        .filter(|_| has_mask),
+                    request,
+                    response: method.output(),
+                };
+                rpcs.insert(format!("/{}/{}", service.full_name(), method.name()), rpc);
+            }
+        }
+        Ok(rpcs)
+    }
+
+    /// A request's binary form.
+    fn read(&self, json: &[u8]) -> Result<Vec<u8>, Failure> {
+        let long = scan(json)?;
+        if !long.is_empty() {
+            // Finds a long string in a field of another type, without quoting it.
+            self.parse(&with_placeholders(json, &long))?;
+        }
+        Ok(self.parse(json)?.encode_to_vec())
+    }
+
+    fn parse(&self, json: &[u8]) -> Result<DynamicMessage, Failure> {
+        let parsed = parse_as(&self.request, json).or_else(|first| {
+            let Some(with_paths) = &self.request_with_paths else { return Err(first) };
+            // The form that got farther is the one that was meant.
+            let place = |error: &SyntaxError| (error.1.line(), error.1.column());
+            parse_as(with_paths, json).map_err(|second| std::cmp::max_by_key(second, first, place))
+        });
+        parsed.map_err(|(path, error)| {
+            let field = if matches!(path.as_str(), "." | "?") { "request" } else { &path };
+            FieldError::invalid(shortened(field), shortened(&error.to_string())).into()
+        })
+    }
+
+    fn write(&self, message: &[u8]) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+        let mut json = serde_json::Serializer::new(Vec::with_capacity(3 * message.len()));
+        let options = SerializeOptions::new().skip_default_fields(false);
+        let message = DynamicMessage::decode(self.response.clone(), message)?;
+        message.serialize_with_options(&mut json, &options)?;
+        Ok(json.into_inner())
+    }
+}
+
+impl Transcoder {
+    /// The request as gRPC's body. It is received, counted and converted when that body is read.
+    pub(in crate::api) fn request(self, body: Body, meter: Meter) -> (Body, Reservation) {
+        meter.wrap_converted(body, self.length, move |content| {
+            let message = match split_envelope(&content) {
+                _ if !self.rpc.is_stream => &content[..],
+                Some((message, [])) => message,
+                Some(_) | None => {
+                    let problem = "a stream's request is a zero byte, the length of the message in \
+                                   four bytes, big-endian, and the message";
+                    return Err(FieldError::invalid("request", problem).into());
+                }
+            };
+            match self.codec {
+                Codec::Json => Ok(envelope(0, &self.rpc.read(message)?)),
+                Codec::Proto => Ok(envelope(0, message)),
+            }
+        })
+    }
+
+    /// A gRPC response with its messages converted. `hold` counts the bytes that wait for that.
+    pub(in crate::api) fn response(
+        self,
+        body: Body,
+        budget: RequestBudget,
+        hold: impl Fn(usize) -> Share + Send + 'static,
+    ) -> Body {
+        let budget = Arc::new(budget);
+        let frames = BodyStream::new(body).and_then(move |frame| {
+            let (budget, held) = (Arc::clone(&budget), frame.data_ref().map(|it| hold(it.len())));
+            async move {
+                let framed = match frame.into_data() {
+                    Ok(framed) => framed,
+                    Err(trailers) => return Ok(trailers),
+                };
+                let converted = budget.convert(framed.len(), move || self.convert(&framed)).await;
+                drop(held);
+                converted.map(Frame::data)
+            }
+        });
+        Body::new(StreamBody::new(frames))
+    }
+
+    /// tonic hands over whole messages, one or several at a time.
+    fn convert(self, mut framed: &[u8]) -> Result<Bytes, Status> {
+        let internal = |what: String| Status::from(Failure::new(Reason::Internal, what));
+        let mut converted = Vec::new();
+        while !framed.is_empty() {
+            let (message, rest) =
+                split_envelope(framed).ok_or_else(|| internal("a partial response".to_owned()))?;
+            framed = rest;
+            let message = match self.codec {
+                Codec::Json => self.rpc.write(message).map_err(|it| internal(it.to_string()))?,
+                Codec::Proto => message.to_vec(),
+            };
+            if !self.rpc.is_stream {
+                return Ok(message.into());
+            }
+            converted.extend_from_slice(&envelope(0, &message));
+        }
+        Ok(converted.into())
+    }
+}
+
+/// The path of a field, and what is wrong there.
+type SyntaxError = (String, serde_json::Error);
+
+fn parse_as(kind: &MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, SyntaxError> {
+    let (mut text, mut track) =
+        (serde_json::Deserializer::from_slice(json), serde_path_to_error::Track::new());
+    let tracked = serde_path_to_error::Deserializer::new(&mut text, &mut track);
+    let parsed = DynamicMessage::deserialize(kind.clone(), tracked);
+    parsed.and_then(|it| text.end().map(|()| it)).map_err(|it| (track.path().to_string(), it))
+}
+
+/// Refuses a text that would take too much memory. Returns the contents of its long strings.
+fn scan(json: &[u8]) -> Result<Vec<Range<usize>>, Failure> {
+    let (mut depth, mut containers, mut values) = (0_usize, 0, 0);
+    let (mut long, mut at) = (Vec::new(), 0);
+    while let Some(&byte) = json.get(at) {
+        at += 1;
+        match byte {
+            b'"' => {
+                let start = at;
+                while let Some(&byte) = json.get(at).filter(|byte| **byte != b'"') {
+                    at += if byte == b'\\' { 2 } else { 1 };
+                }
+                if QUOTED_BYTES_MAX < at - start {
+                    long.push(start..at.min(json.len()));
+                }
+                at += 1;
+            }
+            b'{' | b'[' => (depth, containers) = (depth + 1, containers + 1),
+            b'}' | b']' => depth = depth.saturating_sub(1),
+            b',' => values += 1,
+            _ => {}
+        }
+        if DEPTH_MAX < depth {
+            let problem = format!("is nested more than {DEPTH_MAX} levels deep");
+            return Err(FieldError::invalid("request", problem).into());
+        }
+        if CONTAINERS_MAX < containers || VALUES_MAX < values {
+            let message = "the request holds more items than any may";
+            return Err(Failure::new(Reason::BatchTooLarge, message));
+        }
+    }
+    Ok(long)
+}
+
+fn with_placeholders(json: &[u8], long: &[Range<usize>]) -> Vec<u8> {
+    let (mut short, mut at) = (Vec::new(), 0);
+    for string in long {
+        short.extend_from_slice(&json[at..string.start]);
+        short.extend_from_slice(PLACEHOLDER);
+        at = string.end;
+    }
+    short.extend_from_slice(&json[at..]);
+    short
+}
+
+/// Keeps both ends: an error's end says what was expected, and where.
+fn shortened(text: &str) -> String {
+    let half = ERROR_CHARS_MAX / 2;
+    let (head, tail) = (text.char_indices().nth(half), text.char_indices().nth_back(half));
+    match head.zip(tail).filter(|(head, tail)| head.0 < tail.0) {
+        Some(((head, _), (tail, _))) => format!("{}...{}", &text[..head], &text[tail..]),
+        None => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_proto::v1;
+
+    use super::*;
+
+    fn read(method: &str, json: &str) -> Result<Vec<u8>, Failure> {
+        Rpc::at(&format!("/anchorhold.v1.AnchorService/{method}")).unwrap().read(json.as_bytes())
+    }
+
+    #[test]
+    fn a_long_string_in_a_field_of_another_type_is_not_quoted() {
+        let long = "\u{7f}".repeat(QUOTED_BYTES_MAX + 1);
+        for (before, after) in [
+            (r#"{"anchor":""#, r#""}"#),
+            (r#"{"anchor":{"tags":""#, r#""}}"#),
+            (r#"{"anchor":{"properties":{"a\"":"b"},""#, r#"":1}}"#),
+            (r#"""#, r#"""#),
+        ] {
+            let refused = read("UpdateAnchor", &format!("{before}{long}{after}")).unwrap_err();
+            assert!(refused.message.contains("a_very_long_string"), "{before}: {refused}");
+        }
+        let shorter = format!(r#"{{"anchor":"{}"}}"#, &long[1..]);
+        let refused = read("UpdateAnchor", &shorter).unwrap_err();
+        assert!(refused.message.len() < 300 && refused.message.contains("expected a map"));
+    }
+
+    #[test]
+    fn a_long_string_in_its_own_field_is_read_whole() {
+        let json = format!(r#"{{"featureMap":{{"content":"{}"}}}}"#, "AQID".repeat(100_000));
+        let request = v1::SetFeatureMapRequest::decode(&*read("SetFeatureMap", &json).unwrap());
+        assert_eq!(request.unwrap().feature_map.unwrap().content, [1, 2, 3].repeat(100_000));
+    }
+
+    #[test]
+    fn deep_or_countless_values_are_refused_before_they_are_parsed() {
+        let reason = |json: String| read("BatchCreateAnchors", &json).unwrap_err().reason;
+        assert_eq!(reason("[".repeat(1 << 20)), Reason::FieldInvalid);
+        let anchors = format!(r#"{{"anchors":[{}{{}}]}}"#, "{},".repeat(CONTAINERS_MAX));
+        assert_eq!(reason(anchors), Reason::BatchTooLarge);
+        let tags = format!(r#"{{"anchors":[{{"tags":[{}""]}}]}}"#, r#""","#.repeat(VALUES_MAX + 1));
+        assert_eq!(reason(tags), Reason::BatchTooLarge);
+        read("GetAnchor", &format!(r#"{{"id":"\\\"{}"}}"#, "[,".repeat(VALUES_MAX))).unwrap();
+    }
+
+    #[test]
+    fn a_field_mask_is_the_standard_string_or_a_list_of_exact_paths() {
+        let paths = |mask: &str| {
+            let request = read("UpdateAnchor", &format!(r#"{{"updateMask":{mask}}}"#))?;
+            Ok::<_, Failure>(
+                v1::UpdateAnchorRequest::decode(&*request).unwrap().update_mask.unwrap().paths,
+            )
+        };
+        assert_eq!(paths(r#""expireTime,tags""#).unwrap(), ["expire_time", "tags"]);
+        assert_eq!(paths(r#"{"paths":["properties.my_Key"]}"#).unwrap(), ["properties.my_Key"]);
+        let refused = paths(r#"{"paths":[]},"anchor":{"colour":1}"#).unwrap_err();
+        assert!(refused.message.contains("'colour'"), "{refused}");
+    }
+
+    #[test]
+    fn coordinates_are_read_bit_for_bit() {
+        for step in 1..2_000 {
+            let latitude_deg = (f64::from(step) / 7.0).sin() * 90.0;
+            let json =
+                format!(r#"{{"anchor":{{"pose":{{"geo":{{"latitudeDeg":{latitude_deg}}}}}}}}}"#);
+            let request = v1::CreateAnchorRequest::decode(&*read("CreateAnchor", &json).unwrap());
+            let pose = request.unwrap().anchor.unwrap().pose;
+            assert_eq!(pose, Some(v1::Pose::on_earth(latitude_deg, 0.0, 0.0)));
+        }
+    }
+}
