@@ -462,6 +462,11 @@ impl ShardIndex {
         self.contents.lock().next_expiry(shard_time)
     }
 
+    /// How many stored anchors have expired by a shard time that it has reached; 0 while it is being built.
+    pub(crate) fn expired(&self, shard_time: Timestamp) -> u64 {
+        self.contents.lock().expired(shard_time) as u64
+    }
+
     /// How far the index has come, and up to `count_max` anchors that have expired by then, after a
     /// time and key and in that order. `None` while it is being built.
     pub(crate) fn expired_after(

@@ -16,6 +16,7 @@ mod localize;
 mod radio;
 mod read;
 mod region;
+mod usage;
 pub(crate) mod view;
 
 pub(crate) use self::read::{LIST_BYTES_MAX, millis, size};
@@ -92,7 +93,9 @@ impl Core {
             ShardRequest::GetClaims { slots, read } => {
                 self.get_claims(replica, &slots, &read, routed, deadline).await
             }
-            ShardRequest::Usage { read } => self.usage(replica, &read, routed, deadline).await,
+            ShardRequest::Usage { read } => {
+                Box::pin(usage::of_shard(self, replica, &read, routed, deadline)).await
+            }
             ShardRequest::List(query) => self.list(replica, &query, routed, deadline).await,
             ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
             ShardRequest::Localize(query) => {

@@ -178,7 +178,9 @@ impl<'a> QuotaWriter<'a> {
             self.flush_logs().await?;
         }
         loop {
-            if let Some(usage) = self.read_usage().await? {
+            if let Some(usage) =
+                read_usage(self.core, self.ledger.record.account, self.deadline).await?
+            {
                 self.ledger.finish_measurement(&measurement, usage);
                 return Ok(());
             }
@@ -197,42 +199,48 @@ impl<'a> QuotaWriter<'a> {
         outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
-    /// `None` if the routes were not current.
-    async fn read_usage(&self) -> Result<Option<Usage>, Failure> {
-        let (core, keys) = (self.core, KeyRange::of_account(self.ledger.record.account));
-        let table = core.routes.table();
-        if !table.gaps(&keys).is_empty() {
-            return Ok(None);
-        }
-        let shards: Vec<_> = table.overlapping(&keys).cloned().collect();
-        let read = Read { level: Level::Linearizable, at_least: None };
-        let asked = shards.into_iter().map(|shard| async move {
-            (shard.range.start, core.ask(&shard, ShardRequest::Usage { read }, self.deadline).await)
-        });
-        let mut usage = Usage::default();
-        for (key, answer) in fan_out(asked, core.limits.fan_out_max).await {
-            match answer {
-                Ok(ShardReply::Usage { anchors, bytes }) => {
-                    usage = usage + Usage { anchors, bytes }
-                }
-                Err(ShardError::StaleEpoch { .. }) => return Ok(None),
-                Err(error) => return Err(core.failure_at(key, &error, Some(read))),
-                Ok(_) => return Err(core.failure(&unexpected(), Some(read))),
-            }
-        }
-        Ok(Some(usage))
-    }
-
     fn shards(&self) -> Vec<Arc<ShardDescriptor>> {
         let keys = KeyRange::of_account(self.ledger.record.account);
         self.core.routes.table().overlapping(&keys).cloned().collect()
     }
 }
 
+/// Reads the usage of all shards linearizably. `None` if the routes were not current.
+pub(crate) async fn read_usage(
+    core: &Core,
+    account: AccountNumber,
+    deadline: &Deadline,
+) -> Result<Option<Usage>, Failure> {
+    let keys = KeyRange::of_account(account);
+    let table = core.routes.table();
+    if !table.gaps(&keys).is_empty() {
+        return Ok(None);
+    }
+    let shards: Vec<_> = table.overlapping(&keys).cloned().collect();
+    let read = Read { level: Level::Linearizable, at_least: None };
+    let asked = shards.into_iter().map(|shard| async move {
+        (shard.range.start, core.ask(&shard, ShardRequest::Usage { read }, deadline).await)
+    });
+    let mut usage = Usage::default();
+    for (key, answer) in fan_out(asked, core.limits.fan_out_max).await {
+        match answer {
+            Ok(ShardReply::Usage { anchors, bytes }) => usage = usage + Usage { anchors, bytes },
+            Err(ShardError::StaleEpoch { .. }) => return Ok(None),
+            Err(error) => return Err(core.failure_at(key, &error, Some(read))),
+            Ok(_) => return Err(core.failure(&unexpected(), Some(read))),
+        }
+    }
+    Ok(Some(usage))
+}
+
 fn exceeded(Excess { resource, limit, used }: Excess) -> Failure {
+    let expired = match resource.ends_with("bytes") {
+        true => ". The bytes of expired anchors count for 24 hours more",
+        false => "",
+    };
     let message = format!(
         "the write would pass the account's quota of {limit} {resource}, of which it uses {used}; \
-         delete something, or ask an administrator to raise the quota"
+         delete something, or ask an administrator to raise the quota{expired}"
     );
     refusal(Reason::QuotaExceeded, "quota", &message)
         .with(METADATA_RESOURCE, resource)

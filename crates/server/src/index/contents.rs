@@ -192,6 +192,8 @@ struct Expiries {
     of: BTreeMap<AnchorId, Timestamp>,
     /// Everything up to here is hidden from the forests already.
     hidden_up_to: Timestamp,
+    /// How many of the queue that are.
+    hidden: usize,
 }
 
 /// A dedup entry in 48 bytes: many are kept.
@@ -386,6 +388,11 @@ impl Contents {
         self.expiries.queue.range(after..).next().map(|(time, _)| *time)
     }
 
+    /// How many stored anchors have expired by a shard time that was absorbed; 0 until the index is built.
+    pub(super) fn expired(&self, shard_time: Timestamp) -> usize {
+        self.expiries.hidden - self.expiries.between(shard_time, self.expiries.hidden_up_to)
+    }
+
     /// The expiries after a time and key, in that order.
     pub(super) fn expiries_after(
         &self,
@@ -546,10 +553,18 @@ impl Expiries {
         };
         if let Some(before) = before {
             self.queue.remove(&(before, id.key()));
+            self.hidden -= usize::from(before <= self.hidden_up_to);
         }
         if let Some(expire_time) = expire_time {
             self.queue.insert((expire_time, id.key()));
+            self.hidden += usize::from(expire_time <= self.hidden_up_to);
         }
+    }
+
+    /// How many expire after one time, up to another.
+    fn between(&self, after: Timestamp, until: Timestamp) -> usize {
+        let later = self.queue.range((Timestamp(after.0.saturating_add(1)), Key::FIRST)..);
+        later.take_while(|(time, _)| *time <= until).count()
     }
 
     /// Anchors whose expiry has passed since the last call.
@@ -560,6 +575,7 @@ impl Expiries {
         // From the last moment itself: hiding twice does no harm.
         let from = (self.hidden_up_to, Key::FIRST);
         let until = (Timestamp(now.0.saturating_add(1)), Key::FIRST);
+        self.hidden += self.between(self.hidden_up_to, now);
         self.hidden_up_to = now;
         self.queue.range(from..until).filter_map(|(_, key)| AnchorId::from_key(*key).ok()).collect()
     }

@@ -103,17 +103,6 @@ impl Core {
         Ok(ShardReply::GotClaims { anchors, served })
     }
 
-    pub(super) async fn usage(
-        &self,
-        replica: &Arc<Replica>,
-        read: &Read,
-        routed: &Routed,
-        deadline: &Deadline,
-    ) -> Result<ShardReply, ShardError> {
-        let shard = self.view(replica, read, routed, deadline).await?.shard;
-        Ok(ShardReply::Usage { anchors: shard.anchors, bytes: shard.bytes })
-    }
-
     pub(super) async fn get_feature_map(
         &self,
         replica: &Arc<Replica>,

@@ -1,6 +1,10 @@
 //! Usage and quotas.
 
+use std::time::Duration;
+
+use anchorhold_model::Timestamp;
 use anchorhold_proto::admin_v1::{self, Quota};
+use anchorhold_proto::convert::time_to_wire;
 use anchorhold_proto::v1::batch_create_anchors_result::Result as Created;
 use anchorhold_proto::{Reason, v1};
 use futures::future::join_all;
@@ -192,5 +196,29 @@ async fn a_quota_of_calls_limits_its_account_only_and_a_wrong_quota_is_refused()
     let answers = join_all((0..30).map(|_| cluster.who(0, &loud.key))).await;
     assert!(answers.iter().any(Result::is_ok) && answers.contains(&Err(Reason::RateLimited)));
     assert!(join_all((0..30).map(|_| cluster.who(0, &quiet.key))).await.iter().all(Result::is_ok));
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_anchors_do_not_hold_the_quota() {
+    let mut cluster = start(1).await;
+    let tenant = Tenant::new(&cluster, "a", 2).await;
+    tenant.limit(Quota { anchors: Some(5), ..Quota::default() }).await.unwrap();
+    let now_ms = cluster.nodes[0].as_ref().unwrap().core().clock.wall().0;
+    let expire_time = Some(time_to_wire(Timestamp(now_ms + 600_000)));
+    let mut anchors = cluster.anchors(0, &tenant.key);
+    for number in 0..4 {
+        let anchor = v1::Anchor { expire_time, ..anchor(number) };
+        anchors.create_anchor(v1::CreateAnchorRequest::from(anchor)).await.unwrap();
+    }
+    tenant.create(0, 4).await.unwrap();
+    assert_eq!(tenant.create(0, 5).await.map_err(reason), Err(Reason::QuotaExceeded));
+
+    cluster.pass(Duration::from_secs(601));
+    for number in 5..9 {
+        tenant.create(0, number).await.unwrap();
+    }
+    assert_eq!(tenant.create(0, 9).await.map_err(reason), Err(Reason::QuotaExceeded));
+    eventually("5 are shown", || async { (tenant.usage().await.anchors == 5).then_some(()) }).await;
     cluster.stop_all().await;
 }

@@ -1,5 +1,7 @@
 //! The methods that read and change quotas.
 
+use std::time::Duration;
+
 use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{CatalogCommand, CatalogState, Quota};
@@ -10,7 +12,11 @@ use anchorhold_proto::{Failure, FieldError};
 use super::catalog::{applied_everywhere, no_account, propose};
 use super::finalize::require_finalized;
 use crate::api::middleware::Call;
+use crate::coordinator::quota::read_usage;
 use crate::scheduler::usage::{self, Reported};
+
+/// How long `GetQuota` waits for the shards before it answers by the nodes' reports.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn get(
     call: Call,
@@ -21,8 +27,16 @@ pub(super) async fn get(
     if !survey.catalog.accounts.contains_key(&account) {
         return Err(no_account());
     }
-    let usage = usage_to_wire(usage::by_account(&survey).get(&account));
-    Ok(wire::GetQuotaResponse { quota: to_wire(&survey.catalog, account), usage: Some(usage) })
+    let mut usage = usage_to_wire(usage::by_account(&survey).get(&account));
+    let quota = to_wire(&survey.catalog, account);
+    if quota.is_some_and(|quota| quota.anchors.is_some()) {
+        // The nodes' reports include expired anchors, and the limit does not.
+        let deadline = call.core.deadline(MEASURE_TIMEOUT.min(call.deadline.remaining() / 2));
+        if let Ok(Some(measured)) = read_usage(&call.core, account, &deadline).await {
+            usage.anchors = measured.anchors;
+        }
+    }
+    Ok(wire::GetQuotaResponse { quota, usage: Some(usage) })
 }
 
 pub(super) async fn set(
