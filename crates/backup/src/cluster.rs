@@ -5,6 +5,7 @@ use std::time::Duration;
 use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
 use anchorhold_model::{Key, Timestamp};
 use anchorhold_proto::convert::{key_from_wire, time_from_wire};
+use anchorhold_proto::limits::{BACKUP_FORMAT_2, FEATURE_FORMAT_4};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tonic::Code;
@@ -21,6 +22,8 @@ pub(crate) struct Cluster {
     pub(crate) id: String,
     /// Before it was read.
     pub(crate) time: Timestamp,
+    /// The backup format that its anchors need.
+    pub(crate) format: u32,
     pub(crate) regions: Vec<admin_v1::BackupRegion>,
     /// By number.
     pub(crate) accounts: Vec<ClusterAccount>,
@@ -37,7 +40,11 @@ pub(crate) struct ClusterAccount {
 
 impl Cluster {
     pub(crate) async fn read(admin: &AdminClient) -> Result<Self, BackupError> {
-        let mut cluster = Self::default();
+        let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await;
+        let features = info.map_err(failed("list the accounts"))?.features;
+        let has_format_4 = features.iter().any(|it| it == FEATURE_FORMAT_4);
+        let format = if has_format_4 { BACKUP_FORMAT_2 } else { crate::manifest::FORMAT_1 };
+        let mut cluster = Self { format, ..Self::default() };
         loop {
             let after_number = cluster.accounts.last().map_or(0, |last| last.account.number);
             let request = admin_v1::ListBackupAccountsRequest { after_number };

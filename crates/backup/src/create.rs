@@ -83,6 +83,7 @@ pub(crate) async fn create_as(
     observer: Observer<'_>,
 ) -> Result<Created, BackupError> {
     let cluster = Cluster::read(admin).await?;
+    let location = &location.with_format(cluster.format);
     let (mut accounts, mut left_out) = choose_accounts(&cluster, options)?;
     let (name, header, mut shards) = begin(creator, location, &cluster, options, observer).await?;
     let numbers: BTreeSet<u32> = accounts.iter().map(|one| one.account.number).collect();

@@ -41,7 +41,7 @@ pub enum BackupError {
     Conflict(String),
     /// A newer release wrote the file.
     #[error(
-        "{path} has backup format {found}; this release reads format {}",
+        "{path} has backup format {found}; this release reads formats up to {}",
         crate::manifest::FORMAT
     )]
     UnknownFormat {

@@ -28,6 +28,8 @@ pub struct Location {
     retries: Retries,
     /// Files that [`Self::read_checked`] finds before those of the store.
     scratch: Option<Scratch>,
+    /// The backup format of what is written through this handle.
+    pub(crate) format: u32,
 }
 
 /// How a location is opened.
@@ -59,7 +61,13 @@ impl Location {
             }
         };
         let (name, retries) = (name.to_owned(), Retries::default());
-        Ok(Self { name, store: store.into(), retries, scratch: None })
+        Ok(Self {
+            name,
+            store: store.into(),
+            retries,
+            scratch: None,
+            format: crate::manifest::FORMAT_1,
+        })
     }
 
     /// The location as it was given.
@@ -70,7 +78,12 @@ impl Location {
     /// The same location, with some temporary files on top.
     pub(crate) fn with_scratch(&self, scratch: Option<Scratch>) -> Self {
         let (name, store) = (self.name.clone(), Arc::clone(&self.store));
-        Self { name, store, retries: self.retries.clone(), scratch }
+        Self { name, store, retries: self.retries.clone(), scratch, format: self.format }
+    }
+
+    /// The same place, for a backup of this format.
+    pub(crate) fn with_format(&self, format: u32) -> Self {
+        Self { format, ..self.with_scratch(None) }
     }
 
     pub(crate) async fn write(&self, path: &str, content: Bytes) -> Result<(), BackupError> {

@@ -18,6 +18,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anchorhold_client::v1;
 use anchorhold_model::{Key, KeyRange};
+use anchorhold_proto::limits::BACKUP_FORMAT_2;
 use anchorhold_proto::text::{array_from_hex, to_hex};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -27,9 +28,11 @@ use sha2::Digest as _;
 
 use crate::{BackupError, Location};
 
-/// The format that is written and read. Raise it when an older release would drop a part of a backup,
-/// such as a new field of an anchor or an account.
-pub const FORMAT: u64 = 1;
+/// The newest format; all earlier ones are read too. Raise it when an older release would drop a part of a
+/// backup, such as a new field of an anchor or an account.
+pub const FORMAT: u64 = BACKUP_FORMAT_2 as u64;
+/// The format of a cluster that can have no restricted anchors, which release 0.2.0 restores.
+pub(crate) const FORMAT_1: u32 = 1;
 
 pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const MAPS: &str = "maps";
@@ -241,7 +244,7 @@ pub(crate) async fn write_json(
     path: &str,
     content: &impl Serialize,
 ) -> Result<(), BackupError> {
-    location.write(path, encode(path, content)?).await
+    location.write(path, encode(location.format, path, content)?).await
 }
 
 /// As [`write_json`], unless the file exists. Returns whether it has this content now.
@@ -250,10 +253,10 @@ pub(crate) async fn write_new_json(
     path: &str,
     content: &impl Serialize,
 ) -> Result<bool, BackupError> {
-    location.write_new(path, encode(path, content)?).await
+    location.write_new(path, encode(location.format, path, content)?).await
 }
 
-fn encode(path: &str, content: &impl Serialize) -> Result<Bytes, BackupError> {
+fn encode(format: u32, path: &str, content: &impl Serialize) -> Result<Bytes, BackupError> {
     let content = serde_json::to_string_pretty(content).map_err(|error| BackupError::Storage {
         action: "encode",
         path: path.to_owned(),
@@ -261,7 +264,7 @@ fn encode(path: &str, content: &impl Serialize) -> Result<Bytes, BackupError> {
     })?;
     let sha256 = String::from(Sha256::of(content.as_bytes()));
     let text =
-        format!("{{\"format\": {FORMAT}, \"sha256\": \"{sha256}\", \"content\": {content}}}\n");
+        format!("{{\"format\": {format}, \"sha256\": \"{sha256}\", \"content\": {content}}}\n");
     Ok(Bytes::from(text))
 }
 
@@ -276,7 +279,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
         BackupError::damaged(path, format!("{how}: {error}"))
     };
     let Envelope { format, sha256, content } = serde_json::from_slice(&text).map_err(unreadable)?;
-    if format != FORMAT {
+    if !(1..=FORMAT).contains(&format) {
         return Err(BackupError::UnknownFormat { path: path.to_owned(), found: format });
     }
     if Sha256::of(content.get().as_bytes()) != sha256 {

@@ -179,6 +179,12 @@ fn lines(record: &AnchorRecord) -> String {
     if !record.tags.is_empty() {
         facts.push(("tags", record.tags.join(", ")));
     }
+    if !record.creator.is_empty() {
+        facts.push(("creator", record.creator.clone()));
+    }
+    if !record.audience.is_empty() {
+        facts.push(("audience", record.audience.join(", ")));
+    }
     let accuracy =
         |name, value: Option<f64>| value.map(|value| (name, format!("{value} m (95 %)")));
     facts.extend(accuracy("horizontal", record.horizontal_accuracy_m));

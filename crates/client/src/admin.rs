@@ -6,6 +6,7 @@ use std::time::Duration;
 use anchorhold_proto::admin_v1 as admin;
 use prost::Message;
 
+use crate::features::{self, Feature};
 use crate::method::{self, Method};
 use crate::routes::Target;
 use crate::transfer::Deadline;
@@ -23,7 +24,7 @@ pub struct AdminClient {
 }
 
 macro_rules! reads {
-    ($($(#[$doc:meta])+ $name:ident($request:ident) -> $reply:ident = $method:ident;)+) => {
+    ($($(#[$doc:meta])+ $name:ident($request:ident) -> $reply:ident = $method:ident $(, uses $uses:expr)?;)+) => {
         $($(#[$doc])+
         ///
         /// # Errors
@@ -32,13 +33,15 @@ macro_rules! reads {
             &self,
             request: admin::$request,
         ) -> Result<admin::$reply, ClientError> {
+            $(let uses: fn(&admin::$request) -> Feature = $uses;
+            features::require(&self.transport, uses(&request), self.deadline).await?;)?
             self.call(method::$method, &request, None).await
         })+
     };
 }
 
 macro_rules! writes {
-    ($($(#[$doc:meta])+ $name:ident($request:ident) -> $reply:ident = $method:ident;)+) => {
+    ($($(#[$doc:meta])+ $name:ident($request:ident) -> $reply:ident = $method:ident $(, uses $uses:expr)?;)+) => {
         $($(#[$doc])+
         ///
         /// # Errors
@@ -47,6 +50,8 @@ macro_rules! writes {
             &self,
             mut request: admin::$request,
         ) -> Result<admin::$reply, ClientError> {
+            $(let uses: fn(&admin::$request) -> Feature = $uses;
+            features::require(&self.transport, uses(&request), self.deadline).await?;)?
             if request.request_id.is_empty() {
                 request.request_id = self.transport.new_request_id();
             }
@@ -82,7 +87,8 @@ impl AdminClient {
         create_named_api_key(CreateNamedApiKeyRequest) -> CreateNamedApiKeyResponse
             = CREATE_NAMED_API_KEY;
         /// Lets an account trust an OIDC issuer.
-        set_issuer(SetIssuerRequest) -> SetIssuerResponse = SET_ISSUER;
+        set_issuer(SetIssuerRequest) -> SetIssuerResponse = SET_ISSUER,
+            uses |it| features::of_issuers(it.issuer.iter().chain(&it.own_issuer));
         /// Ends an account's trust in an OIDC issuer.
         delete_issuer(DeleteIssuerRequest) -> DeleteIssuerResponse = DELETE_ISSUER;
         /// Sets some limits of an account, and keeps the others.
@@ -212,7 +218,8 @@ impl AdminClient {
         read_shard_feature_map(ReadShardFeatureMapRequest) -> ReadShardFeatureMapResponse
             = READ_SHARD_FEATURE_MAP;
         /// Creates an account of a backup.
-        begin_restore(BeginRestoreRequest) -> BeginRestoreResponse = BEGIN_RESTORE;
+        begin_restore(BeginRestoreRequest) -> BeginRestoreResponse = BEGIN_RESTORE,
+            uses features::of_restored_account;
         /// Reads anchors, to compare them with a backup.
         get_stored_anchors(GetStoredAnchorsRequest) -> GetStoredAnchorsResponse
             = GET_STORED_ANCHORS;
@@ -222,7 +229,8 @@ impl AdminClient {
 
     writes! {
         /// Writes anchors of a backup.
-        restore_anchors(RestoreAnchorsRequest) -> RestoreAnchorsResponse = RESTORE_ANCHORS;
+        restore_anchors(RestoreAnchorsRequest) -> RestoreAnchorsResponse = RESTORE_ANCHORS,
+            uses |it| features::of_anchors(it.anchors.iter().flat_map(|it| &it.anchor));
     }
 
     /// Finalizes an upgrade, after which there is no rollback. Needs no request id.

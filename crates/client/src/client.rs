@@ -10,6 +10,7 @@ use anchorhold_proto::{Reason, convert, v1};
 use prost::Message;
 use tokio::time::Instant;
 
+use crate::features::{self, Feature};
 use crate::method::{self, Method};
 use crate::request_ids::{RequestIds, Subject};
 use crate::routes::{self, Target};
@@ -149,6 +150,7 @@ impl Client {
         &self,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, ClientError> {
+        self.require(features::of_token(&request)).await?;
         let call = Call {
             method: method::CREATE_TOKEN,
             target: Target::Any,
@@ -168,6 +170,7 @@ impl Client {
         request: impl Into<v1::CreateAnchorRequest>,
     ) -> Result<v1::CreateAnchorResponse, ClientError> {
         let mut request = request.into();
+        self.require(features::of_anchors(&request.anchor)).await?;
         let is_given = self.name(&mut request.request_id);
         let target = self.target_of_new(request.anchor.as_ref());
         let subject = Subject::Places(request.anchor.as_slice());
@@ -186,6 +189,7 @@ impl Client {
         request: impl Into<v1::BatchCreateAnchorsRequest>,
     ) -> Result<v1::BatchCreateAnchorsResponse, ClientError> {
         let mut request = request.into();
+        self.require(features::of_anchors(&request.anchors)).await?;
         let is_given = self.name(&mut request.request_id);
         let target = self.target_of_new(request.anchors.first());
         let subject = if request.keep_ids {
@@ -241,6 +245,7 @@ impl Client {
         request: impl Into<v1::UpdateAnchorRequest>,
     ) -> Result<v1::UpdateAnchorResponse, ClientError> {
         let mut request = request.into();
+        self.require(features::of_anchors(&request.anchor)).await?;
         let is_given = self.name(&mut request.request_id);
         let key = request.anchor.as_ref().and_then(|anchor| key_of_id(&anchor.id));
         let target = key.map_or(Target::Any, Target::Leader);
@@ -417,6 +422,10 @@ impl Client {
     #[cfg(test)]
     pub(crate) fn transport(&self) -> &Transport {
         &self.transport
+    }
+
+    async fn require(&self, feature: Feature) -> Result<(), ClientError> {
+        features::require(&self.transport, feature, self.deadline).await
     }
 
     /// Gives a write a request id if it has none. Returns whether the caller gave one.

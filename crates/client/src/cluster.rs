@@ -31,6 +31,8 @@ struct State {
     foreign: BTreeSet<String>,
     /// Whether requests ask for the data of fenced nodes.
     is_salvage: bool,
+    /// Whether the chosen cluster is known to have format 4.
+    has_format_4: bool,
 }
 
 /// A channel whose requests name the chosen cluster.
@@ -59,6 +61,14 @@ impl ClusterChoice {
         if state.is_salvage {
             request.insert(HEADER_SALVAGE, HeaderValue::from_static("true"));
         }
+    }
+
+    pub(crate) fn has_format_4(&self) -> bool {
+        self.0.read().has_format_4
+    }
+
+    pub(crate) fn note_format_4(&self) {
+        self.0.write().has_format_4 = true;
     }
 
     pub(crate) fn is_made(&self) -> bool {
@@ -90,7 +100,7 @@ impl ClusterChoice {
         }
         if state.endpoints.is_subset(&state.foreign) {
             tracing::warn!("all endpoints belong to another cluster now, which is used instead");
-            (state.chosen, state.foreign) = (None, BTreeSet::new());
+            (state.chosen, state.foreign, state.has_format_4) = (None, BTreeSet::new(), false);
         }
         is_failure
     }

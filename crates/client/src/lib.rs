@@ -62,6 +62,7 @@ mod connection;
 mod download;
 mod error;
 mod escape;
+mod features;
 mod frame;
 mod hosting;
 mod link;

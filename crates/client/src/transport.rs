@@ -131,6 +131,10 @@ impl Transport {
     }
 
     /// Lets all later tries ask for the data of fenced nodes.
+    pub(crate) fn cluster(&self) -> &crate::cluster::ClusterChoice {
+        &self.pool.choice
+    }
+
     pub(crate) fn ask_for_salvage(&self) {
         self.pool.choice.ask_for_salvage();
     }

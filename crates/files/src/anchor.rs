@@ -219,6 +219,9 @@ impl<'r> Fields<'r, '_> {
             creator: self
                 .optional(Field::Creator, |_, it| values::creator(it.1))?
                 .unwrap_or_default(),
+            audience: self
+                .optional(Field::Audience, |_, it| values::audience(it.1))?
+                .unwrap_or_default(),
             feature_map: self
                 .optional(Field::FeatureMap, |_, it| values::feature_map(it.0, it.1))?,
             ..v1::Anchor::default()

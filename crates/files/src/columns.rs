@@ -210,7 +210,13 @@ impl<'a> Columns<'a> {
         let is_in_feet = self.mapping.height_unit == Some(HeightUnit::Ft);
         let is_alias =
             if shape.is_feature { name == names::FEATURE_ALIAS } else { names::is_alias(name) };
+        // Also in a file that was edited and is no export any more: as a property it would protect nothing.
+        // Where no value is an audience, the name is `misnamed`.
+        let is_property = shape.is_feature && shape.is_export;
+        let is_audience = name == names::FEATURE_AUDIENCE
+            || !is_property && name.eq_ignore_ascii_case(Field::Audience.name());
         let (field, rank) = match names::claim(name) {
+            _ if is_audience => (Field::Audience, Rank::Reserved),
             _ if is_alias && shape.is_export => (Field::Alias, Rank::Reserved),
             _ if is_reserved_only => (names::reserved(name)?, Rank::Reserved),
             None if is_in_feet && names::is_height_in_feet(name) => (Field::Height, Rank::Implied),
@@ -226,7 +232,8 @@ impl<'a> Columns<'a> {
             true
         };
         let is_taken = field != Field::OutputOnly && self.is_given(field);
-        let is_excluded = self.misnamed.contains(name) || matches_any(&self.mapping.drop, name);
+        let is_excluded =
+            self.misnamed.contains(name) || !is_audience && matches_any(&self.mapping.drop, name);
         (is_possible && !is_taken && !is_excluded).then_some((field, rank))
     }
 

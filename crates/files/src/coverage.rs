@@ -50,6 +50,7 @@ impl Coverage {
             tags,
             expire_time: source(Field::ExpireTime).expire_time,
             quality: source(Field::Quality).quality,
+            audience: source(Field::Audience).audience.clone(),
             ..stored.clone()
         }
     }

@@ -23,6 +23,7 @@ pub(crate) enum Field {
     FeatureMap,
     Id,
     Alias,
+    Audience,
     /// Set by the cluster.
     OutputOnly,
 }
@@ -67,8 +68,15 @@ const RESERVED: &[(Field, &[&str])] = &[
     (Field::OutputOnly, &["etag", "revision", "create_time", "update_time"]),
 ];
 
+/// The fields that exports gained later. In an exported feature their names are ordinary properties.
+pub(crate) const UNRESERVED: [(Field, &str); 2] =
+    [(Field::Alias, "alias"), (Field::Audience, "audience")];
+
 /// The name of the alias in an exported GeoJSON feature, where `alias` is an ordinary property.
 pub(crate) const FEATURE_ALIAS: &str = "anchorhold_alias";
+
+/// The name of the audience there.
+pub(crate) const FEATURE_AUDIENCE: &str = "anchorhold_audience";
 
 /// What people put between the words of a heading.
 const WORD_GAPS: [char; 6] = [' ', '-', '(', ')', '[', ']'];
@@ -118,13 +126,15 @@ impl Field {
 
     /// The field that `--column FIELD=` means.
     pub(crate) fn named(name: &str) -> Option<Self> {
-        claim(name).map(|(field, _)| field).or_else(|| is_alias(name).then_some(Self::Alias))
+        let unreserved = || UNRESERVED.iter().find(|it| it.1.eq_ignore_ascii_case(name));
+        claim(name).map(|(field, _)| field).or_else(|| unreserved().map(|(field, _)| *field))
     }
 
     /// Its own name.
     pub(crate) fn name(self) -> &'static str {
         let found = RESERVED.iter().find(|(field, _)| *field == self);
-        found.map_or(if self == Self::Alias { "alias" } else { "geometry" }, |(_, names)| names[0])
+        let unreserved = UNRESERVED.iter().find(|(field, _)| *field == self);
+        found.map_or(unreserved.map_or("geometry", |(_, name)| name), |(_, names)| names[0])
     }
 }
 

@@ -38,6 +38,8 @@ pub struct AnchorRecord {
     pub quality: Option<f32>,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub creator: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub audience: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub create_time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -94,6 +96,7 @@ impl From<v1::Anchor> for AnchorRecord {
             properties: anchor.properties.into_iter().collect(),
             quality: anchor.quality,
             creator: anchor.creator,
+            audience: anchor.audience,
             create_time: time(anchor.create_time),
             update_time: time(anchor.update_time),
             expire_time: time(anchor.expire_time),

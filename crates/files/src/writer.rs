@@ -9,7 +9,7 @@ use crate::options::FileFormat;
 use crate::record::AnchorRecord;
 
 /// Columns of an exported CSV file.
-pub(crate) const COLUMNS: [&str; 22] = [
+pub(crate) const COLUMNS: [&str; 23] = [
     "id",
     "latitude",
     "longitude",
@@ -32,6 +32,7 @@ pub(crate) const COLUMNS: [&str; 22] = [
     "etag",
     "revision",
     "alias",
+    "audience",
 ];
 
 /// Stands before the creator and the alias if a spreadsheet would take either for a formula, and then
@@ -152,13 +153,17 @@ fn feature(record: &AnchorRecord) -> serde_json::Result<Value> {
     for name in ["id", "latitude", "longitude", "height_m", "properties"] {
         properties.remove(name);
     }
-    if let Some(alias) = properties.remove("alias") {
-        properties.insert(names::FEATURE_ALIAS.to_owned(), alias);
+    let renamed = [("alias", names::FEATURE_ALIAS), ("audience", names::FEATURE_AUDIENCE)];
+    for (name, in_feature) in renamed {
+        if let Some(value) = properties.remove(name) {
+            properties.insert(in_feature.to_owned(), value);
+        }
     }
     let mut reserved = Map::new();
     for (name, value) in &record.properties {
-        let is_reserved =
-            value.is_empty() || names::reserved(name).is_some() || name == names::FEATURE_ALIAS;
+        let is_reserved = value.is_empty()
+            || names::reserved(name).is_some()
+            || renamed.iter().any(|(_, it)| it == name);
         let target = if is_reserved { &mut reserved } else { &mut properties };
         target.insert(name.clone(), Value::String(value.clone()));
     }

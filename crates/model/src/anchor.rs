@@ -86,6 +86,8 @@ pub struct Anchor {
     pub feature_map: Option<FeatureMapSummary>,
     /// The client's own id for it. Only a [`crate::Write::Claimed`] may set one.
     pub alias: Option<Alias>,
+    /// Who may see it beside its creator; empty for everybody. See [`crate::audience`]. Needs format 4.
+    pub audience: BTreeSet<String>,
 }
 
 /// What an update changes: `None` keeps, `Some` replaces.

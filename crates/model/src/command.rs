@@ -162,8 +162,10 @@ impl Write {
     pub fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 160;
         match self {
-            Self::Claimed { write, .. } | Self::Guarded { write, .. } => {
-                FIXED + write.estimated_bytes()
+            Self::Claimed { write, .. } => FIXED + write.estimated_bytes(),
+            Self::Guarded { guard, write, .. } => {
+                let groups = guard.viewer.groups.iter().map(|group| group.len() + 1);
+                FIXED + guard.viewer.subject.len() + groups.sum::<usize>() + write.estimated_bytes()
             }
             Self::Create(anchor) => {
                 let properties =
@@ -171,6 +173,7 @@ impl Write {
                 FIXED
                     + properties.sum::<usize>()
                     + anchor.tags.iter().map(|tag| tag.len() + 1).sum::<usize>()
+                    + anchor.audience.iter().map(|entry| entry.len() + 1).sum::<usize>()
                     + anchor.creator.len()
             }
             Self::Update { patch, .. } => {
@@ -379,4 +382,6 @@ pub enum Rejection {
     OutsideScope,
     /// The anchor's creator is not the guard's.
     NotCreator,
+    /// The write changes the audience of an anchor that the guard's viewer has not created.
+    AudienceOfOther,
 }

@@ -4,6 +4,8 @@
 //! keeps its neighbors, so it is resolved against the stored anchor in `apply`: two clients that set
 //! different properties at once both succeed.
 
+use std::collections::BTreeSet;
+
 use anchorhold_geometry::{GeoPoint, Orientation};
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +41,16 @@ pub enum FieldEdit {
         /// Whether `from` names the local space; if not, any local space fits.
         names_space: bool,
     },
+    /// Replace the audience. Needs format 4.
+    Audience(BTreeSet<String>),
+}
+
+/// The audience that edits give an anchor, which no patch has.
+pub fn audience(edits: &[FieldEdit]) -> Option<&BTreeSet<String>> {
+    edits.iter().rev().find_map(|edit| {
+        let FieldEdit::Audience(audience) = edit else { return None };
+        Some(audience)
+    })
 }
 
 /// The patch that does to `old` what `patch` and then `edits` do.
@@ -63,6 +75,7 @@ pub(crate) fn resolve(
             FieldEdit::VerticalAccuracy(meters) => {
                 patch.accuracy.get_or_insert(old.accuracy).vertical_m = *meters;
             }
+            FieldEdit::Audience(_) => {}
             FieldEdit::Pose { from, axes, orientation, names_space } => {
                 let base = patch.pose.unwrap_or(old.pose);
                 let fits = !names_space || from.space() == base.space();

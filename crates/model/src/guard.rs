@@ -5,13 +5,15 @@
 //!
 //! Not here: which credential has which guard (`server`).
 
-use anchorhold_geometry::{GeoPoint, Meters};
-use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 
-use crate::{Anchor, AnchorId, Pose, Rejection, Space, Write, edit};
+use anchorhold_geometry::{GeoPoint, Meters};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::{Anchor, AnchorId, Pose, Rejection, Space, Viewer, Write, edit};
 
 /// What an anchor must be like before and after a change. `None` allows anything.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Guard {
     /// Its space.
     pub space: Option<Space>,
@@ -19,17 +21,61 @@ pub struct Guard {
     pub circle: Option<(GeoPoint, Meters)>,
     /// Its creator.
     pub creator: Option<String>,
+    /// Who must see it. Anyone but the default, who sees no restricted anchor, needs format 4.
+    pub viewer: Viewer,
+}
+
+/// The last position of an encoded [`Guard`]. The first two variants have the bytes of an `Option`.
+#[derive(Serialize, Deserialize)]
+enum Tail<'a> {
+    AnyCreator,
+    Creator(Cow<'a, str>),
+    Viewed(Cow<'a, Option<String>>, Cow<'a, Viewer>),
+}
+
+impl Serialize for Guard {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { space, circle, creator, viewer } = self;
+        let tail = match creator {
+            _ if !viewer.is_nobody() => Tail::Viewed(Cow::Borrowed(creator), Cow::Borrowed(viewer)),
+            None => Tail::AnyCreator,
+            Some(creator) => Tail::Creator(Cow::Borrowed(creator)),
+        };
+        (space, circle, tail).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Guard {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (space, circle, tail) = Deserialize::deserialize(deserializer)?;
+        let (creator, viewer) = match tail {
+            Tail::AnyCreator => (None, Viewer::default()),
+            Tail::Creator(creator) => (Some(creator.into_owned()), Viewer::default()),
+            Tail::Viewed(creator, viewer) => (creator.into_owned(), viewer.into_owned()),
+        };
+        Ok(Self { space, circle, creator, viewer })
+    }
 }
 
 impl Guard {
     /// Decides whether `write` may change `stored`.
     ///
     /// # Errors
-    /// [`Rejection::OutsideScope`] or [`Rejection::NotCreator`].
+    /// [`Rejection::AnchorNotFound`] for a hidden anchor, before any other: [`Rejection::OutsideScope`],
+    /// [`Rejection::NotCreator`] or [`Rejection::AudienceOfOther`].
     pub fn check(&self, stored: &Anchor, write: &Write) -> Result<(), Rejection> {
+        if !self.viewer.sees(stored) {
+            return Err(Rejection::AnchorNotFound);
+        }
         self.check_pose(&stored.pose)?;
         if self.creator.as_ref().is_some_and(|creator| *creator != stored.creator) {
             return Err(Rejection::NotCreator);
+        }
+        if let Write::Edit { edits, .. } = write
+            && edit::audience(edits).is_some_and(|audience| *audience != stored.audience)
+            && !self.viewer.has_created(stored)
+        {
+            return Err(Rejection::AudienceOfOther);
         }
         new_pose(stored, write).map_or(Ok(()), |pose| self.check_pose(&pose))
     }

@@ -10,6 +10,7 @@
 pub mod alias;
 pub mod anchor;
 pub mod apply;
+pub mod audience;
 pub mod catalog;
 mod cell;
 pub mod command;
@@ -29,6 +30,7 @@ mod testing;
 pub use alias::{Alias, AliasClaim, AliasOutcome, AliasStep};
 pub use anchor::{Accuracy, Anchor, AnchorPatch, LocalPosition, Pose, Space, Version};
 pub use apply::{AnchorChange, Changes, OperationRecord, Records, RowTotals, apply};
+pub use audience::Viewer;
 pub use cell::SPACE_NUMBER_MAX;
 pub use command::{
     Command, Entry, Frozen, MergeStep, Merged, OperationId, Outcome, Rejection, RequestId, Stamp,

@@ -43,7 +43,7 @@ impl Restore {
     pub fn content_bytes(&self) -> usize {
         let anchor = &self.anchor;
         let properties = anchor.properties.iter().map(|(key, value)| key.len() + value.len());
-        properties.chain(anchor.tags.iter().map(String::len)).sum::<usize>()
+        properties.chain(anchor.tags.iter().chain(&anchor.audience).map(String::len)).sum::<usize>()
             + anchor.creator.len()
             + self.map.as_ref().map_or(0, |map| map.content().len())
     }

@@ -275,6 +275,7 @@ pub(crate) fn anchor(number: u32) -> Anchor {
         created_by: None,
         feature_map: None,
         alias: None,
+        audience: [].into(),
     }
 }
 

@@ -8,9 +8,11 @@
 mod access;
 mod alias;
 mod anchor;
+mod audience;
 #[cfg(feature = "localization")]
 mod build_map;
 mod feature_map;
+mod filter;
 mod horizontal;
 #[cfg(feature = "localization")]
 mod landmarks;
@@ -30,8 +32,10 @@ pub use anchor::{
     pose_from_wire, pose_to_wire, request_id_from_wire, time_from_wire, time_to_wire,
 };
 #[cfg(feature = "localization")]
+pub use audience::{audience_from_wire, groups_from_wire, is_group_name};
 pub use build_map::{BuildMapSpec, TrackedFrame, build_map_from_wire};
 pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
+pub use filter::FilterSpec;
 pub use horizontal::HorizontalSpec;
 #[cfg(feature = "localization")]
 pub use landmarks::{
@@ -41,8 +45,8 @@ pub use landmarks::{
 };
 pub use localize::{LocalizeSpec, Prior, localize_from_wire};
 pub use query::{
-    Criterion, FilterSpec, ListSpec, LocateSpec, NearAnchorSpec, NearSpec, Place, ReadLevel,
-    ReadSpec, duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,
+    Criterion, ListSpec, LocateSpec, NearAnchorSpec, NearSpec, Place, ReadLevel, ReadSpec,
+    duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,
 };
 pub use region::{RegionSpec, region_from_wire, space_from_wire, space_to_wire};
 pub use shard::{

@@ -97,6 +97,19 @@ pub const ACCOUNT_SHARDS_MAX: u32 = 4_096;
 /// Keys in a sample for a layout, at most.
 pub const LAYOUT_SAMPLE_MAX: usize = 100_000;
 
+/// Entries of an anchor's audience, at most.
+pub const AUDIENCE_MAX: usize = 16;
+/// Groups of one of the cluster's own tokens, at most.
+pub const GROUPS_MAX: usize = 100;
+/// Bytes of a group's name, at most.
+pub const GROUP_BYTES_MAX: usize = 64;
+
+/// What `GetServerInfo` lists once the cluster knows audiences and the filter by creator. An earlier
+/// release ignores such fields over gRPC.
+pub const FEATURE_FORMAT_4: &str = "format-4";
+/// The first backup format that may hold restricted anchors.
+pub const BACKUP_FORMAT_2: u32 = 2;
+
 /// Bytes of one request or response message, at most. A batch of the largest anchors fits.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1_024 * 1_024;
 

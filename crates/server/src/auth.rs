@@ -13,10 +13,11 @@
 mod admin;
 pub(crate) mod policy;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anchorhold_model::catalog::{AccessRole, AccountState, CatalogState};
-use anchorhold_model::{AccountNumber, AnchorId, Timestamp};
+use anchorhold_model::{AccountNumber, Anchor, AnchorId, Timestamp, Viewer};
 use anchorhold_proto::convert::Scope;
 use anchorhold_proto::credential::token_of_metadata;
 use anchorhold_proto::text::array_from_hex;
@@ -70,6 +71,10 @@ pub struct Grant {
     pub scope: Option<Scope>,
     /// Whether a token changes only the anchors whose creator is its subject.
     pub own: bool,
+    /// Whether a token reaches only the anchors whose ids it knows.
+    pub known_ids: bool,
+    /// A token's subject and groups, which decide the restricted anchors that it sees.
+    pub viewer: Option<Arc<Viewer>>,
 }
 
 /// The role that the calls of a credential are checked against: a contributor that changes only its own
@@ -90,7 +95,15 @@ impl Grant {
             expire_time: None,
             scope: None,
             own: false,
+            known_ids: false,
+            viewer: None,
         }
+    }
+
+    /// The same for the subject of a token.
+    pub(crate) fn held_by(self, subject: Arc<str>, groups: BTreeSet<String>) -> Self {
+        let viewer = Arc::new(Viewer { subject: subject.to_string(), groups });
+        Self { subject: Some(subject), viewer: Some(viewer), ..self }
     }
 }
 
@@ -273,6 +286,30 @@ impl Caller {
     /// The subject of a token that changes only its own anchors.
     pub(crate) fn own_subject(&self) -> Option<&str> {
         self.grant().filter(|grant| grant.own)?.subject.as_deref()
+    }
+
+    /// The holder of the caller's token; `None` for a key, which sees every anchor.
+    pub(crate) fn viewer(&self) -> Option<&Arc<Viewer>> {
+        self.grant()?.viewer.as_ref()
+    }
+
+    /// Whether an anchor exists for the caller.
+    pub(crate) fn sees(&self, anchor: &Anchor) -> bool {
+        self.viewer().is_none_or(|viewer| viewer.sees(anchor))
+    }
+
+    /// Whether the caller's token reaches only the anchors whose ids it knows.
+    pub(crate) fn is_for_known_ids(&self) -> bool {
+        self.grant().is_some_and(|grant| grant.known_ids)
+    }
+
+    /// Refuses a token for known ids, which cannot use `what`.
+    pub(crate) fn check_may_discover(&self, what: &str) -> Result<(), Failure> {
+        if !self.is_for_known_ids() {
+            return Ok(());
+        }
+        let message = format!("a token for known ids cannot use {what}");
+        Err(Failure::new(Reason::PermissionDenied, message))
     }
 
     /// What the caller's token is confined to.

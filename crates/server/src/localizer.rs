@@ -23,7 +23,7 @@ use anchorhold_localization::{
 use anchorhold_mapping::{GrayImage, root_sift};
 use anchorhold_model::{AccountNumber, Anchor, AnchorId};
 use anchorhold_proto::convert::{
-    BuildMapSpec, localization_to_wire, miss_to_wire, observation_from_wire,
+    BuildMapSpec, FilterSpec, localization_to_wire, miss_to_wire, observation_from_wire,
 };
 use anchorhold_proto::v1;
 use bytes::Bytes;
@@ -68,6 +68,8 @@ pub(crate) struct Job {
     pub(crate) observation: Arc<[u8]>,
     /// Visible at the view that was read.
     pub(crate) anchors: Vec<Arc<Anchor>>,
+    /// What they have passed, and a newer row must pass too.
+    pub(crate) filter: FilterSpec,
     pub(crate) deadline: Deadline,
 }
 
@@ -163,7 +165,8 @@ impl Job {
         let (config, mut response) = (LocalizeConfig::default(), v1::LocalizeResponse::default());
         let search = Search::new(&query, &config, depth, SEED, should_stop);
         let misses = &mut response.misses;
-        let mut loader = Loader { replica: &self.replica, cache, should_stop, misses };
+        let (replica, filter) = (&*self.replica, &self.filter);
+        let mut loader = Loader { replica, filter, cache, should_stop, misses };
         let (maps, votes): (Vec<Mapped>, Vec<Votes>) =
             loader.load_likeliest(&search, &self.anchors)?.into_iter().unzip();
         let candidates =

@@ -615,6 +615,24 @@ impl ShardRequest {
         }
     }
 
+    /// Which anchors count, if it says so.
+    pub(crate) fn filter_mut(&mut self) -> Option<&mut FilterSpec> {
+        match self {
+            Self::List(ListQuery { filter, .. })
+            | Self::Nearest(NearestQuery { filter, .. })
+            | Self::Radio(radio::RadioQuery { filter, .. })
+            | Self::Localize(LocalizeQuery { filter, .. }) => Some(filter),
+            Self::Write { .. }
+            | Self::Tick { .. }
+            | Self::Split { .. }
+            | Self::Merge(_)
+            | Self::Get { .. }
+            | Self::GetFeatureMap { .. }
+            | Self::GetClaims { .. }
+            | Self::Usage { .. } => None,
+        }
+    }
+
     /// A word for metrics.
     pub fn kind(&self) -> &'static str {
         match self {

@@ -99,9 +99,9 @@ impl Copier<'_> {
         after: Option<admin_v1::ShardPosition>,
         tally: &mut Tally,
     ) -> Result<Layer, BackupError> {
-        let (wire, cursor) = (range_to_wire(&range), Bytes::new());
+        let (wire, cursor, format) = (range_to_wire(&range), Bytes::new(), self.location.format);
         let mut request =
-            admin_v1::ReadShardRequest { start: wire.start, end: wire.end, cursor, after };
+            admin_v1::ReadShardRequest { start: wire.start, end: wire.end, cursor, after, format };
         let mut page = self.read(&request, range).await?;
         let (mut shard, only_changes) = (shard_of(range, &page)?, page.only_changes);
         loop {

@@ -71,7 +71,7 @@ impl Writer {
         scope: &CreateOptions,
         observer: &(dyn Fn(FollowEvent) + Sync),
     ) -> Result<(), BackupError> {
-        let began = Instant::now();
+        let (began, location) = (Instant::now(), &location.with_format(cluster.format));
         // Without accounts the round still records that they were deleted.
         let accounts = choose_accounts(cluster, scope).map(|it| it.0).unwrap_or_default();
         let (tasks, mut failures, asked_ms) = self.changed(admin, &accounts).await?;

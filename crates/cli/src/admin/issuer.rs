@@ -51,6 +51,9 @@ pub(super) struct SetArgs {
     /// a role then, not even reader, contributor or owner
     #[arg(long, value_name = "VALUE=ROLE", requires = "role_claim", value_parser = role_mapping)]
     role_map: Vec<admin_v1::RoleMapping>,
+    /// The claim that holds a token's groups, as a text or a list of texts
+    #[arg(long, value_name = "CLAIM")]
+    groups_claim: Option<String>,
     /// Role of a token that names no role [default: the token is rejected]
     #[arg(long, value_enum, value_name = "ROLE", group = "roles")]
     default_role: Option<Role>,
@@ -72,6 +75,7 @@ struct IssuerView {
     audience: String,
     role_claim: Option<String>,
     role_map: BTreeMap<String, Role>,
+    groups_claim: Option<String>,
     default_role: Option<Role>,
     jwks_url: Option<String>,
     has_own_ca: bool,
@@ -148,6 +152,7 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
         role_claim: args.role_claim.unwrap_or_default(),
         default_role: args.default_role.map(Role::to_wire).unwrap_or_default(),
         role_map: args.role_map,
+        groups_claim: args.groups_claim.unwrap_or_default(),
     };
     let account = account::number(admin, &args.id.account).await?;
     let request = admin_v1::SetIssuerRequest {
@@ -185,9 +190,12 @@ fn table(issuers: &[IssuerView]) -> String {
             issuer.default_role.map(Role::name).unwrap_or_default().to_owned(),
             if issuer.own { "own anchors" } else { "any anchor" }.to_owned(),
             role_map.collect::<Vec<_>>().join(", "),
+            issuer.groups_claim.clone().unwrap_or_default(),
         ]
     });
-    output::table(["ISSUER", "AUDIENCE", "ROLE CLAIM", "DEFAULT ROLE", "CHANGES", "ROLE MAP"], rows)
+    let header =
+        ["ISSUER", "AUDIENCE", "ROLE CLAIM", "DEFAULT ROLE", "CHANGES", "ROLE MAP", "GROUPS CLAIM"];
+    output::table(header, rows)
 }
 
 fn given(text: String) -> Option<String> {
@@ -202,6 +210,7 @@ impl IssuerView {
             audience: issuer.audience,
             role_claim: given(issuer.role_claim),
             role_map: issuer.role_map.into_iter().filter_map(mapping).collect(),
+            groups_claim: given(issuer.groups_claim),
             default_role: Role::from_wire(issuer.default_role),
             jwks_url: given(issuer.jwks_url),
             has_own_ca: !issuer.ca_pem.is_empty(),

@@ -60,6 +60,13 @@ struct CreateArgs {
     /// Restrict the token to this local space
     #[arg(long, value_name = "NUMBER", conflicts_with = "near")]
     space: Option<u32>,
+    /// Restrict the token to the anchors whose ids it knows: it cannot list, search, watch, download maps
+    /// or use aliases
+    #[arg(long, conflicts_with_all = ["near", "space"])]
+    known_ids: bool,
+    /// It sees the restricted anchors of this group; may be given several times
+    #[arg(long, value_name = "NAME")]
+    group: Vec<String>,
 }
 
 /// What a key or token may do.
@@ -117,6 +124,8 @@ struct Identity {
     area: Option<Area>,
     space: Option<u32>,
     own: bool,
+    known_ids: bool,
+    groups: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -147,11 +156,13 @@ async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
         v1::token_scope::Kind::Area(v1::Circle { center: Some(center), radius_m })
     });
     let kind = area.or(args.space.map(v1::token_scope::Kind::LocalSpace));
+    let kind = kind.or(args.known_ids.then_some(v1::token_scope::Kind::KnownIds(true)));
     let (subject, own_subject) =
         if args.own { (String::new(), args.subject) } else { (args.subject, String::new()) };
     let request = v1::CreateTokenRequest {
         subject,
         own_subject,
+        groups: args.group,
         role: args.role.to_wire(),
         lifetime: Some(duration_to_wire(args.lifetime)),
         scope: kind.map(|kind| v1::TokenScope { kind: Some(kind) }),
@@ -178,13 +189,14 @@ fn lat_lon(text: &str) -> Result<v1::LatLon, String> {
 impl From<admin_v1::WhoAmIResponse> for Identity {
     fn from(reply: admin_v1::WhoAmIResponse) -> Self {
         let given = |text: String| Some(text).filter(|text| !text.is_empty());
-        let (area, space) = match reply.scope.and_then(|scope| scope.kind) {
+        let kind = reply.scope.and_then(|scope| scope.kind);
+        let (area, space) = match kind {
             Some(v1::token_scope::Kind::Area(v1::Circle { center, radius_m })) => {
                 let v1::LatLon { latitude_deg, longitude_deg } = center.unwrap_or_default();
                 (Some(Area { latitude_deg, longitude_deg, radius_m }), None)
             }
             Some(v1::token_scope::Kind::LocalSpace(number)) => (None, Some(number)),
-            None => (None, None),
+            Some(v1::token_scope::Kind::KnownIds(_)) | None => (None, None),
         };
         Self {
             admin: reply.admin,
@@ -200,6 +212,8 @@ impl From<admin_v1::WhoAmIResponse> for Identity {
             area,
             space,
             own: reply.own,
+            known_ids: kind == Some(v1::token_scope::Kind::KnownIds(true)),
+            groups: reply.groups,
         }
     }
 }
@@ -221,6 +235,8 @@ impl Identity {
             ("subject", self.subject.clone()),
             ("expires", self.expire_time.clone()),
             ("confined to", area.or(self.space.map(|number| format!("local space {number}")))),
+            ("reaches", self.known_ids.then(|| "only anchors whose ids it knows".to_owned())),
+            ("groups", (!self.groups.is_empty()).then(|| self.groups.join(", "))),
             ("changes", self.own.then(|| "only its own anchors".to_owned())),
         ];
         let facts = facts.into_iter().filter_map(|(name, value)| Some((name, value?)));

@@ -2,6 +2,7 @@
 
 use anchorhold_client::v1::pose::Frame;
 use anchorhold_client::{Client, v1};
+use anchorhold_proto::convert::audience_from_wire;
 use anchorhold_proto::limits::TIME_MS_MAX;
 use anyhow::Context as _;
 use clap::Args;
@@ -43,6 +44,9 @@ pub(super) struct UpdateArgs {
     /// Remove all tags
     #[arg(long, conflicts_with = "tag")]
     clear_tags: bool,
+    /// Remove the audience, so that every token sees the anchor
+    #[arg(long, conflicts_with = "audience")]
+    clear_audience: bool,
     /// Remove the expiry time
     #[arg(long, conflicts_with = "expire_time")]
     clear_expire_time: bool,
@@ -97,6 +101,10 @@ struct FieldArgs {
     /// A tag; may be given several times
     #[arg(long)]
     tag: Vec<String>,
+    /// Hide the anchor from all tokens but its creator's and these: `creator`, or `group:NAME`; may be
+    /// given several times
+    #[arg(long, value_name = "ENTRY", value_parser = audience_entry)]
+    audience: Vec<String>,
     /// A property; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     property: Vec<(String, String)>,
@@ -119,6 +127,11 @@ type Expiry = Option<Moment>;
 
 fn expiry(text: &str) -> Result<Expiry, String> {
     Some(text.trim()).filter(|text| !text.is_empty()).map(Moment::parse).transpose()
+}
+
+fn audience_entry(text: &str) -> Result<String, &'static str> {
+    let checked = audience_from_wire(&[text.to_owned()]);
+    checked.map(|_| text.to_owned()).map_err(|_| "use creator, or group:NAME with 1 to 64 bytes")
 }
 
 /// Creates an anchor.
@@ -188,6 +201,7 @@ impl UpdateArgs {
             ("tags", !given.tags.is_empty() || self.clear_tags),
             ("expire_time", given.expire_time.is_some() || self.clear_expire_time),
             ("quality", given.quality.is_some()),
+            ("audience", !given.audience.is_empty() || self.clear_audience),
         ];
         let parts = parts.into_iter().filter(|(_, is_given)| *is_given);
         let properties = given.properties.keys().chain(&self.remove_property);
@@ -260,7 +274,11 @@ impl FieldArgs {
             ..Mapping::default()
         };
         let anchor = mapping.anchor(fields).map_err(usage)?;
-        Ok(v1::Anchor { expire_time: self.expire_time()?, ..anchor })
+        Ok(v1::Anchor {
+            expire_time: self.expire_time()?,
+            audience: self.audience.clone(),
+            ..anchor
+        })
     }
 
     fn expire_time(&self) -> Result<Option<Timestamp>, Failure> {

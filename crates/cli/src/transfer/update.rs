@@ -143,7 +143,9 @@ impl Updater<'_> {
             if !differs && map.is_none() {
                 return Ok(Outcome::Unchanged);
             }
-            let update_mask = Some(prost_types::FieldMask { paths: vec!["*".to_owned()] });
+            let mut paths = vec!["*".to_owned()];
+            paths.extend((new.audience != old.audience).then(|| "audience".to_owned()));
+            let update_mask = Some(prost_types::FieldMask { paths });
             let request =
                 v1::UpdateAnchorRequest { anchor: Some(new), update_mask, ..Default::default() };
             if writes

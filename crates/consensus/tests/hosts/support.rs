@@ -603,6 +603,7 @@ pub(crate) fn anchor(item: u64) -> Anchor {
         created_by: None,
         feature_map: None,
         alias: None,
+        audience: [].into(),
     }
 }
 

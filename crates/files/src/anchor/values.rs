@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use anchorhold_model::audience::{CREATOR_ENTRY, GROUP_PREFIX};
 use anchorhold_model::{Alias, AnchorId};
+use anchorhold_proto::convert::audience_from_wire;
 use anchorhold_proto::{limits, v1};
 use prost_types::Timestamp;
 
@@ -37,6 +39,9 @@ pub(super) fn is_meant_as(field: Field, value: &Value<'_>) -> Option<bool> {
             value.object().is_some()
         }
         Field::Tags => true,
+        Field::Audience => {
+            entries(value).iter().any(|it| it == CREATOR_ENTRY || it.starts_with(GROUP_PREFIX))
+        }
         Field::Latitude
         | Field::Longitude
         | Field::Geometry
@@ -126,14 +131,25 @@ pub(super) fn creator(value: &Value<'_>) -> Result<String, Fault> {
     Ok(creator)
 }
 
-/// Tags come as a list, as the JSON text of one, or as text with `;` between them.
+/// The entries of a list, of the JSON text of one, or of a text with `;` between them.
+fn entries(value: &Value<'_>) -> Vec<String> {
+    let mut entries: Vec<String> = match value.list() {
+        Some(list) => list.iter().map(Value::to_text).collect(),
+        None => value.as_str().split(';').map(|entry| entry.trim().to_owned()).collect(),
+    };
+    entries.retain(|entry| !entry.is_empty());
+    entries
+}
+
+pub(super) fn audience(value: &Value<'_>) -> Result<Vec<String>, Fault> {
+    let audience = audience_from_wire(&entries(value));
+    audience.map(Vec::from_iter).map_err(|error| Fault::row(error.to_string()))
+}
+
+/// Tags come as [`entries`].
 pub(super) fn tags(value: Option<&Value<'_>>, more: &[String]) -> Result<Vec<String>, Fault> {
     let mut tags = more.to_vec();
-    match value.map(|value| (value.list(), value.as_str())) {
-        Some((Some(list), _)) => tags.extend(list.iter().map(Value::to_text)),
-        Some((None, text)) => tags.extend(text.split(';').map(|tag| tag.trim().to_owned())),
-        None => {}
-    }
+    tags.extend(value.into_iter().flat_map(entries));
     tags.retain(|tag| !tag.is_empty());
     tags.sort();
     tags.dedup();

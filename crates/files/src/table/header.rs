@@ -102,10 +102,11 @@ impl Header {
         }
     }
 
-    /// Whether it has every column that `export` writes. Those of release c85054f have no alias.
+    /// Whether it has every column that `export` writes. Those of earlier releases lack the last ones.
     pub(super) fn is_export(&self) -> bool {
         let has = |name: &str| self.names.iter().any(|it| it.eq_ignore_ascii_case(name));
-        crate::writer::COLUMNS.iter().all(|name| *name == "alias" || has(name))
+        let is_later = |name: &str| crate::names::UNRESERVED.iter().any(|it| it.1 == name);
+        crate::writer::COLUMNS.iter().all(|name| is_later(name) || has(name))
     }
 
     /// Whether some of its names are numbers or points, as in a row.

@@ -139,3 +139,13 @@ fn the_digest_is_that_of_release_c85054f_until_a_later_option_is_set() {
     assert_ne!(digest(file(text.as_bytes()).mapping(|it| it.swaps_lat_lon = true)), expected);
     assert_ne!(digest(file(b"Y,lon\n1,3\n")), expected);
 }
+
+#[test]
+fn an_audience_is_a_field_if_a_value_is_one() {
+    csv("lat,lon,height,audience\n1,2,3,creator;group:a\n1,2,3,\n1,2,3,adults\n").gives(&[
+        "2: 1 2 3 for:creator+group:a",
+        "3: 1 2 3",
+        "4! audience",
+    ]);
+    csv("lat,lon,height,audience\n1,2,3,adults\n").gives(&["2: 1 2 3 audience=adults"]);
+}

@@ -118,6 +118,7 @@ fn render(row: Row) -> String {
         record.horizontal_accuracy_m.map(|it| format!("±{it}")),
         record.quality.map(|it| format!("quality:{it}")),
         record.expire_time,
+        Some(format!("for:{}", record.audience.join("+"))).filter(|_| !record.audience.is_empty()),
         Some(format!("alias:{}", record.alias)).filter(|_| !record.alias.is_empty()),
         Some(format!("by:{}", record.creator)).filter(|_| !record.creator.is_empty()),
     ];

@@ -21,6 +21,7 @@ const PIECES: &[&str] = &[
     "Height (m)", "height_m", "altitude", "elevation_ft", "X", "Y", "x", "space", "tags", "properties",
     "quality", "type", "Feature", "FeatureCollection", "features", "geometry", "coordinates", "crs",
     "position", "expireTime", "createTime", "feature.id", "alias", "anchorhold_alias",
+    "audience", "anchorhold_audience", "creator", "group:",
 ];
 
 fn text(rng: &mut StdRng) -> String {
@@ -72,8 +73,12 @@ fn anchor(rng: &mut StdRng) -> v1::Anchor {
         v1::FeatureMapSummary { format: text(rng), size_bytes: 9, sha256: vec![7; 32].into() };
     let alias = Some(format!("{}{id}", text(rng)));
     let alias = alias.filter(|alias| convert::alias_from_wire(alias).is_ok() && rng.random());
+    let entries = ["creator".to_owned(), format!("group:{}", text(rng))];
+    let entries = Vec::from_iter(entries.into_iter().filter(|_| rng.random()));
+    let audience = convert::audience_from_wire(&entries).map(Vec::from_iter).unwrap_or_default();
     v1::Anchor {
         id,
+        audience,
         alias: alias.unwrap_or_default(),
         pose,
         accuracy: Some(accuracy).filter(|_| rng.random()),

@@ -1,10 +1,11 @@
 //! The postcard encoding of an [`Anchor`].
 //!
-//! The alias shares the last position with the feature map. That position is an enum whose first two
-//! variants have the bytes of an `Option`, so an anchor without an alias keeps the bytes of earlier
-//! releases, and the alias travels wherever an anchor does: in rows, entries and peer messages.
+//! The alias and the audience share the last position with the feature map. That position is an enum whose first two
+//! variants have the bytes of an `Option`, so an anchor without them keeps the bytes of earlier
+//! releases, and they travel wherever an anchor does: in rows, entries and peer messages.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -15,11 +16,21 @@ enum Tail<'a> {
     Plain,
     Mapped(Cow<'a, FeatureMapSummary>),
     Aliased(Cow<'a, Alias>, Cow<'a, Option<FeatureMapSummary>>),
+    Restricted(
+        Cow<'a, BTreeSet<String>>,
+        Cow<'a, Option<Alias>>,
+        Cow<'a, Option<FeatureMapSummary>>,
+    ),
 }
 
 impl Serialize for Anchor {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let tail = match (&self.alias, &self.feature_map) {
+            (alias, map) if !self.audience.is_empty() => Tail::Restricted(
+                Cow::Borrowed(&self.audience),
+                Cow::Borrowed(alias),
+                Cow::Borrowed(map),
+            ),
             (None, None) => Tail::Plain,
             (None, Some(map)) => Tail::Mapped(Cow::Borrowed(map)),
             (Some(alias), map) => Tail::Aliased(Cow::Borrowed(alias), Cow::Borrowed(map)),
@@ -39,10 +50,15 @@ impl<'de> Deserialize<'de> for Anchor {
             (creator, quality, version, created_by),
             tail,
         ) = Deserialize::deserialize(deserializer)?;
+        let mut audience = BTreeSet::new();
         let (alias, feature_map) = match tail {
             Tail::Plain => (None, None),
             Tail::Mapped(map) => (None, Some(map.into_owned())),
             Tail::Aliased(alias, map) => (Some(alias.into_owned()), map.into_owned()),
+            Tail::Restricted(entries, alias, map) => {
+                audience = entries.into_owned();
+                (alias.into_owned(), map.into_owned())
+            }
         };
         Ok(Self {
             id,
@@ -59,6 +75,7 @@ impl<'de> Deserialize<'de> for Anchor {
             created_by,
             feature_map,
             alias,
+            audience,
         })
     }
 }

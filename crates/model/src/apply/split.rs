@@ -69,7 +69,7 @@ impl<R: Records> Overlay<'_, R> {
 }
 
 /// Where to cut a range so that of these keys, which are in order and may repeat, at least a quarter
-/// lies on each side: at the median, or at the border of its home cell, so that a place stays in one
+/// lies on each side: just before the median, or at the border of its home cell, so that a place stays in one
 /// shard. `None` if there is no such place: there are fewer than two, or most are the same.
 pub fn split_key(keys: &[Key]) -> Option<Key> {
     let middle = *keys.get(keys.len() / 2)?;
@@ -81,5 +81,18 @@ pub fn split_key(keys: &[Key]) -> Option<Key> {
         let left = keys.partition_point(|key| key < at);
         keys.len() <= 4 * left && keys.len() <= 4 * (keys.len() - left)
     };
-    [Some(cell(middle)), next_cell, Some(middle), next].into_iter().flatten().find(is_fair)
+    // Routes and session tokens show the key to every token, so it is no anchor's id: it is the shortest
+    // key after its predecessor.
+    let shortened = |at: Key| {
+        let before = keys[..keys.partition_point(|key| *key < at)].last();
+        match before.filter(|_| at != cell(at)) {
+            Some(before) => Key(at.0 & (u128::MAX << (before.0 ^ at.0).ilog2())),
+            None => at,
+        }
+    };
+    [Some(cell(middle)), next_cell, Some(middle), next]
+        .into_iter()
+        .flatten()
+        .find(is_fair)
+        .map(shortened)
 }

@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::overlay::Overlay;
@@ -71,7 +72,9 @@ impl<R: Records> Overlay<'_, R> {
         }
         let effect = match &command.write {
             Write::Create(anchor) => self.create(stored, command.operation, anchor),
-            Write::Update { patch, if_version, .. } => self.update(stored, patch, *if_version),
+            Write::Update { patch, if_version, .. } => {
+                self.update(stored, patch, None, *if_version)
+            }
             Write::Edit { patch, edits, if_version, .. } => {
                 self.edit(stored, patch, edits, *if_version)
             }
@@ -199,6 +202,7 @@ impl<R: Records> Overlay<'_, R> {
         &mut self,
         stored: Option<Arc<Anchor>>,
         patch: &AnchorPatch,
+        audience: Option<&BTreeSet<String>>,
         if_version: Option<Version>,
     ) -> Effect {
         let old = self.visible(stored).ok_or(Rejection::AnchorNotFound)?;
@@ -207,7 +211,7 @@ impl<R: Records> Overlay<'_, R> {
         check_expiry(patch.expire_time.flatten(), self.shard().shard_time)?;
         self.keep_creation(&old);
         let version = self.next_version();
-        let mut anchor = patched(&old, patch);
+        let mut anchor = patched(&old, patch, audience);
         anchor.update_time = self.shard().shard_time;
         anchor.version = version;
         anchor.created_by = None;
@@ -224,7 +228,7 @@ impl<R: Records> Overlay<'_, R> {
         let old = self.visible(stored).ok_or(Rejection::AnchorNotFound)?;
         check_version(&old, if_version)?;
         let patch = edit::resolve(&old, patch, edits)?;
-        self.update(Some(old), &patch, None)
+        self.update(Some(old), &patch, edit::audience(edits), None)
     }
 
     fn set_feature_map(
@@ -396,7 +400,7 @@ pub(super) fn check_expiry(
     }
 }
 
-fn patched(old: &Anchor, patch: &AnchorPatch) -> Anchor {
+fn patched(old: &Anchor, patch: &AnchorPatch, audience: Option<&BTreeSet<String>>) -> Anchor {
     Anchor {
         pose: patch.pose.unwrap_or(old.pose),
         accuracy: patch.accuracy.unwrap_or(old.accuracy),
@@ -407,6 +411,7 @@ fn patched(old: &Anchor, patch: &AnchorPatch) -> Anchor {
         creator: old.creator.clone(),
         feature_map: old.feature_map.clone(),
         alias: old.alias.clone(),
+        audience: audience.unwrap_or(&old.audience).clone(),
         ..*old
     }
 }

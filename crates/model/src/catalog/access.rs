@@ -75,23 +75,38 @@ pub struct Issuer {
     pub own: bool,
     /// The role that each value of the role claim gives; empty for the roles' own names. Needs format 3.
     pub role_map: BTreeMap<String, AccessRole>,
+    /// The claim that names a token's groups. Needs format 4.
+    pub groups_claim: Option<String>,
 }
 
 /// The last position of an encoded [`Issuer`]. The first two variants have the bytes of the `Option` that
-/// stood there, so `own` and `role_map` travel wherever an issuer does: in rows, entries and peer messages.
+/// stood there, so the later fields travel wherever an issuer does: in rows, entries and peer messages.
 #[derive(Serialize, Deserialize)]
 enum IssuerTail {
     NoDefaultRole,
     DefaultRole(AccessRole),
     Own(Option<AccessRole>),
     Mapped { own: bool, default_role: Option<AccessRole>, role_map: BTreeMap<String, AccessRole> },
+    Grouped(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
 }
 
 impl Serialize for Issuer {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { url, audience, jwks_url, ca_pem, role_claim, default_role, own, role_map } =
-            self;
+        let Self {
+            url,
+            audience,
+            jwks_url,
+            ca_pem,
+            role_claim,
+            default_role,
+            own,
+            role_map,
+            groups_claim,
+        } = self;
         let tail = match (*own, *default_role) {
+            (own, default_role) if groups_claim.is_some() => {
+                IssuerTail::Grouped(own, default_role, role_map.clone(), groups_claim.clone())
+            }
             (own, default_role) if !role_map.is_empty() => {
                 IssuerTail::Mapped { own, default_role, role_map: role_map.clone() }
             }
@@ -107,13 +122,28 @@ impl<'de> Deserialize<'de> for Issuer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (url, audience, jwks_url, ca_pem, role_claim, tail) =
             Deserialize::deserialize(deserializer)?;
+        let mut groups_claim = None;
         let (own, default_role, role_map) = match tail {
             IssuerTail::NoDefaultRole => (false, None, BTreeMap::new()),
             IssuerTail::DefaultRole(role) => (false, Some(role), BTreeMap::new()),
             IssuerTail::Own(role) => (true, role, BTreeMap::new()),
             IssuerTail::Mapped { own, default_role, role_map } => (own, default_role, role_map),
+            IssuerTail::Grouped(own, default_role, role_map, claim) => {
+                groups_claim = claim;
+                (own, default_role, role_map)
+            }
         };
-        Ok(Self { url, audience, jwks_url, ca_pem, role_claim, default_role, own, role_map })
+        Ok(Self {
+            url,
+            audience,
+            jwks_url,
+            ca_pem,
+            role_claim,
+            default_role,
+            own,
+            role_map,
+            groups_claim,
+        })
     }
 }
 

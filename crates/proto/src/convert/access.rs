@@ -37,7 +37,14 @@ impl Scope {
     /// [`FieldError`] with a path within the scope.
     pub fn from_wire(scope: v1::TokenScope) -> Result<Self, FieldError> {
         match scope.kind {
-            None => Err(FieldError::invalid("", "must be set, either `area` or `local_space`")),
+            None => Err(FieldError::invalid(
+                "",
+                "must be set, one of `area`, `local_space`, `known_ids`",
+            )),
+            // A scope of known ids is no place, and its caller takes it out first.
+            Some(v1::token_scope::Kind::KnownIds(_)) => {
+                Err(FieldError::invalid("known_ids", "must be true if it is set"))
+            }
             Some(v1::token_scope::Kind::Area(area)) => Self::of_area(area).within("area"),
             Some(v1::token_scope::Kind::LocalSpace(number)) => space_number(number)
                 .map(Self::LocalSpace)

@@ -9,6 +9,7 @@ use anchorhold_model::{
 };
 
 use super::alias::alias_from_wire;
+use super::audience::audience_from_wire;
 use super::feature_map::{summary_from_wire, summary_to_wire};
 use super::mask::Mask;
 use crate::field::{Within, check_length};
@@ -35,6 +36,8 @@ pub struct AnchorDraft {
     pub creator: String,
     /// How good it is as a reference.
     pub quality: Option<f32>,
+    /// Who may see it beside its creator; empty for everybody.
+    pub audience: BTreeSet<String>,
 }
 
 /// What a client wants changed.
@@ -77,6 +80,7 @@ impl AnchorDraft {
                 .within("expire_time")?,
             creator: anchor.creator,
             quality: quality_from_wire(anchor.quality)?,
+            audience: audience_from_wire(&anchor.audience)?,
         })
     }
 
@@ -97,6 +101,7 @@ impl AnchorDraft {
             created_by: None,
             feature_map: None,
             alias: None,
+            audience: self.audience,
         }
     }
 }
@@ -141,6 +146,7 @@ pub fn anchor_into_wire(anchor: Anchor) -> v1::Anchor {
         quality: anchor.quality,
         feature_map: anchor.feature_map.map(summary_to_wire),
         alias: anchor.alias.map(|alias| alias.to_string()).unwrap_or_default(),
+        audience: anchor.audience.into_iter().collect(),
     }
 }
 
@@ -208,6 +214,9 @@ fn edits_from_wire(mask: &Mask, anchor: &v1::Anchor) -> Result<Vec<FieldEdit>, F
         }
         let (axes, orientation, names_space) = (fields.axes, fields.orientation, fields.space);
         edits.push(FieldEdit::Pose { from, axes, orientation, names_space });
+    }
+    if mask.audience {
+        edits.push(FieldEdit::Audience(audience_from_wire(&anchor.audience)?));
     }
     Ok(edits)
 }

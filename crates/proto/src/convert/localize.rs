@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use anchorhold_model::AnchorId;
 
 use super::anchor::{anchor_id_from_wire, anchor_ids_from_wire};
+use super::filter::FilterSpec;
 use super::horizontal::horizontal_from_wire;
-use super::query::{FilterSpec, NearSpec, ReadSpec, read_from_wire};
+use super::query::{NearSpec, ReadSpec, read_from_wire};
 use super::radio::radio_from_wire;
 use crate::field::{Within, check_length};
 use crate::limits::{

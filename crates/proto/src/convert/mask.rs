@@ -18,6 +18,8 @@ pub(super) struct Mask {
     pub(super) tags: bool,
     pub(super) expire_time: bool,
     pub(super) quality: bool,
+    /// Not a part of `*`: a program that knows no audience would clear it.
+    pub(super) audience: bool,
     /// It cannot change, so it must be what is stored.
     pub(super) creator: bool,
     /// As `creator`.
@@ -65,6 +67,7 @@ impl Mask {
             "tags" => self.tags = true,
             "expire_time" => self.expire_time = true,
             "quality" => self.quality = true,
+            "audience" => self.audience = true,
             "creator" => self.creator = true,
             "alias" => self.alias = true,
             "*" => {
@@ -117,13 +120,14 @@ impl Mask {
             tags: !anchor.tags.is_empty(),
             expire_time: anchor.expire_time.is_some(),
             quality: anchor.quality.is_some(),
+            audience: !anchor.audience.is_empty(),
             ..Self::default()
         }
     }
 }
 
 const UNKNOWN: &str = "is no field of an anchor; use pose, accuracy or one of their fields, \
-                       properties, properties.KEY, tags, expire_time, quality or *";
+                       properties, properties.KEY, tags, expire_time, quality, audience or *";
 
 /// A key of `properties`: as it is, or in backticks with each backtick inside doubled.
 fn map_key(text: &str) -> Result<String, &'static str> {

@@ -1,23 +1,22 @@
 //! Queries: read levels, filters, places, listings and locate criteria.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anchorhold_geometry::{Ecef, GeoPoint, Meters};
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space};
 use serde::{Deserialize, Serialize};
 
-use super::access::Scope;
 use super::anchor::{
-    anchor_id_from_wire, anchor_ids_from_wire, check_tags, geo_point, local_position, space_number,
+    anchor_id_from_wire, anchor_ids_from_wire, geo_point, local_position, space_number,
 };
+use super::filter::FilterSpec;
 use super::horizontal::{HorizontalSpec, horizontal_from_wire};
 use super::radio::radio_from_wire;
 use super::region::{RegionSpec, region_from_wire, space_from_wire};
-use crate::field::{Within, check_length};
+use crate::field::Within;
 use crate::limits::{
-    self, FILTER_PROPERTIES_MAX, FILTER_TAGS_MAX, NEIGHBOUR_RADIUS_M_MAX, NEIGHBOURS_DEFAULT,
-    NEIGHBOURS_MAX, PROPERTIES_BYTES_MAX, STALENESS_MAX,
+    self, NEIGHBOUR_RADIUS_M_MAX, NEIGHBOURS_DEFAULT, NEIGHBOURS_MAX, STALENESS_MAX,
 };
 use crate::{FieldError, PageToken, QueryHash, SessionToken, v1};
 
@@ -53,21 +52,6 @@ pub enum Place {
         /// The position in its frame.
         position: LocalPosition,
     },
-}
-
-/// Which anchors count.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FilterSpec {
-    /// Properties that must have these values.
-    pub properties: BTreeMap<String, String>,
-    /// Tags that must all be there.
-    pub tags_all: Vec<String>,
-    /// Tags of which one must be there, unless empty.
-    pub tags_any: Vec<String>,
-    /// The format that its feature map must have. Set by the server, never by a client.
-    pub feature_map_format: Option<String>,
-    /// Where it must lie. Set by the server from the caller's token.
-    pub scope: Option<Scope>,
 }
 
 /// What is looked for.
@@ -192,41 +176,6 @@ impl Place {
             Self::Geo(point) => point.to_ecef(),
             Self::Local { position, .. } => Ecef::new(position.xyz_m()),
         }
-    }
-}
-
-impl FilterSpec {
-    pub(super) fn from_wire(filter: Option<v1::Filter>) -> Result<Self, FieldError> {
-        let v1::Filter { properties, tags_all, tags_any } = filter.unwrap_or_default();
-        check_length("properties", properties.len(), FILTER_PROPERTIES_MAX, "conditions")?;
-        // No anchor has more. It is sent to every shard.
-        let bytes = properties.iter().map(|(key, value)| key.len() + value.len()).sum();
-        check_length("properties", bytes, PROPERTIES_BYTES_MAX, "bytes")?;
-        for (field, tags) in [("tags_all", &tags_all), ("tags_any", &tags_any)] {
-            check_length(field, tags.len(), FILTER_TAGS_MAX, "tags")?;
-            check_tags(field, tags)?;
-        }
-        Ok(Self { properties, tags_all, tags_any, feature_map_format: None, scope: None })
-    }
-
-    /// Whether it lets every anchor pass.
-    pub fn is_empty(&self) -> bool {
-        self.properties.is_empty()
-            && self.tags_all.is_empty()
-            && self.tags_any.is_empty()
-            && self.feature_map_format.is_none()
-            && self.scope.is_none()
-    }
-
-    /// Whether it lets an anchor pass.
-    pub fn passes(&self, anchor: &Anchor) -> bool {
-        let format = anchor.feature_map.as_ref().map(|map| &map.format);
-        self.feature_map_format.as_ref().is_none_or(|wanted| format == Some(wanted))
-            && self.scope.is_none_or(|scope| scope.contains(&anchor.pose))
-            && self.properties.iter().all(|(key, value)| anchor.properties.get(key) == Some(value))
-            && self.tags_all.iter().all(|tag| anchor.tags.contains(tag))
-            && (self.tags_any.is_empty()
-                || self.tags_any.iter().any(|tag| anchor.tags.contains(tag)))
     }
 }
 

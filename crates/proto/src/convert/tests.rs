@@ -58,6 +58,7 @@ prop_compose! {
             create_time: Timestamp(u64::from(times.0)),
             update_time: Timestamp(u64::from(times.1)),
             creator: "a device".to_owned(),
+            audience: ["creator", "group:a"].map(str::to_owned).into_iter().take(account as usize % 3).collect(),
             quality,
             version: Version { incarnation, revision },
             created_by: None,
@@ -429,11 +430,10 @@ fn a_filter_asks_for_all_of_its_conditions() {
     wire.properties = BTreeMap::from([("floor".into(), "2".into())]);
     let anchor = AnchorDraft::from_wire(wire).unwrap().into_anchor(id);
     let filter = |floor: &str, tags_all: &[&str], tags_any: &[&str]| FilterSpec {
-        feature_map_format: None,
-        scope: None,
         properties: BTreeMap::from([("floor".to_owned(), floor.to_owned())]),
         tags_all: tags_all.iter().map(|tag| (*tag).to_owned()).collect(),
         tags_any: tags_any.iter().map(|tag| (*tag).to_owned()).collect(),
+        ..FilterSpec::default()
     };
     assert!(FilterSpec::default().passes(&anchor));
     assert!(filter("2", &["a", "b"], &["x", "b"]).passes(&anchor));

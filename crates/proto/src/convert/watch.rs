@@ -1,10 +1,13 @@
 //! Requests to watch.
 
-use anchorhold_model::Space;
+use std::sync::Arc;
+
+use anchorhold_model::{Space, Viewer};
 use prost::Message;
 
 use super::Scope;
-use super::query::{FilterSpec, list_from_wire};
+use super::filter::FilterSpec;
+use super::query::list_from_wire;
 use super::region::RegionSpec;
 use crate::{FieldError, QueryHash, ResumeToken, v1};
 
@@ -34,6 +37,7 @@ pub fn watch_from_wire(
     cluster_id: u128,
     account: u32,
     scope: Option<Scope>,
+    viewer: Option<Arc<Viewer>>,
     request: v1::WatchRequest,
 ) -> Result<WatchSpec, FieldError> {
     let v1::WatchRequest { space, region, filter, include_existing, resume_token } = request;
@@ -48,12 +52,17 @@ pub fn watch_from_wire(
     let mut conditions = list.encode_to_vec();
     conditions.extend(cluster_id.to_be_bytes());
     conditions.extend(confined.into_iter().flat_map(f64::to_be_bytes));
+    // Other groups see other anchors, so a watch that went on would miss some and keep others.
+    for group in viewer.iter().flat_map(|viewer| &viewer.groups) {
+        conditions.extend((group.len() as u64).to_be_bytes());
+        conditions.extend(group.as_bytes());
+    }
     let query = QueryHash::of("Watch", account, &conditions);
     let list = list_from_wire(account, list)?;
     Ok(WatchSpec {
         space: list.space,
         region: list.region,
-        filter: FilterSpec { scope, ..list.filter },
+        filter: FilterSpec { scope, viewer, ..list.filter },
         include_existing,
         resume_token: ResumeToken::decode(&resume_token, query)?,
         query,

@@ -13,6 +13,7 @@ mod quota;
 mod reply;
 mod routing;
 mod token;
+mod visibility;
 mod watch;
 
 pub use self::anchor::Anchors;

@@ -52,6 +52,8 @@ pub(crate) struct Rule {
     pub(crate) permission: Permission,
     /// Whether it carries anchors: a pinned account may then call it only in its own region.
     pub(crate) carries_anchors: bool,
+    /// Whether it finds anchors without their ids, or hands out a map: a token for known ids is refused.
+    pub(crate) discovers: bool,
     /// How many calls it counts for in a subject's rate limit.
     pub(crate) cost: u32,
     /// Whether each call goes into the audit log.
@@ -83,6 +85,7 @@ const fn plain(permission: Permission) -> Rule {
         method: "",
         permission,
         carries_anchors: false,
+        discovers: false,
         cost: 1,
         is_audited: false,
         shape: Shape::Unary,
@@ -94,6 +97,10 @@ const fn plain(permission: Permission) -> Rule {
 
 const fn anchors(role: AccessRole, cost: u32) -> Rule {
     Rule { carries_anchors: true, cost, ..plain(Role(role)) }
+}
+
+const fn discovery(cost: u32) -> Rule {
+    Rule { discovers: true, ..anchors(Reader, cost) }
 }
 
 const ADMIN: Rule = plain(Admin(AdminRole::Admin));
@@ -128,12 +135,12 @@ rules! {
         DeleteAnchor => anchors(Owner, 1),
         BatchDeleteAnchors => anchors(Owner, LARGE),
         SetFeatureMap => anchors(Contributor, LARGE),
-        GetFeatureMap => anchors(Reader, LARGE).when_fenced(Exports),
+        GetFeatureMap => discovery(LARGE).when_fenced(Exports),
         DeleteFeatureMap => anchors(Owner, 1),
-        ListAnchors => anchors(Reader, LARGE).when_fenced(Exports),
+        ListAnchors => discovery(LARGE).when_fenced(Exports),
     }
     "v1.LocateService" {
-        Locate => anchors(Reader, 1).when_fenced(Salvages),
+        Locate => discovery(1).when_fenced(Salvages),
     }
     "v1.LocalizationService" {
         Localize => anchors(Reader, LARGE).when_fenced(Salvages),
@@ -149,7 +156,7 @@ rules! {
         CreateToken => plain(ApiKey),
     }
     "v1.WatchService" {
-        Watch => Rule { shape: Shape::ServerStream, ..anchors(Reader, LARGE) },
+        Watch => Rule { shape: Shape::ServerStream, ..discovery(LARGE) },
     }
     "admin.v1.AccountService" {
         CreateAccount => AUDITED,

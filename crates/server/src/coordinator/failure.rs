@@ -167,6 +167,9 @@ pub(crate) fn refused(rejection: &Rejection) -> Failure {
             let message = "the token may change only anchors whose creator is its subject";
             Failure::new(Reason::PermissionDenied, message)
         }
+        Rejection::AudienceOfOther => {
+            Failure::new(Reason::PermissionDenied, "only the creator may change the audience")
+        }
         // Name another key.
         Rejection::InvalidSplit => {
             Failure::new(Reason::SplitImpossible, "the shard cannot be split at this key")

@@ -420,6 +420,7 @@ mod tests {
                 expire_time: None,
                 creator: String::new(),
                 quality: None,
+                audience: [].into(),
             }
             .into_anchor(id),
         )

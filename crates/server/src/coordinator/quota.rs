@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use self::growth::growth;
 use super::alias::Aliases;
 use super::{Contributions, RoutedWrite, fan_out, unexpected};
+use crate::auth::Caller;
 use crate::core::Core;
 use crate::core::quota::{Blocked, Cost, Excess, Ledger, Reservation, Usage};
 use crate::deadline::Deadline;
@@ -47,6 +48,7 @@ type Item = (RoutedWrite, Option<Alias>);
 pub(crate) struct QuotaWriter<'a> {
     core: &'a Core,
     deadline: &'a Deadline,
+    caller: &'a Caller,
     ledger: Arc<Ledger>,
     /// Nodes that may admit writes of the account.
     nodes: u64,
@@ -56,16 +58,12 @@ pub(crate) struct QuotaWriter<'a> {
 
 impl<'a> QuotaWriter<'a> {
     /// `None` if the account has no quota.
-    pub(crate) fn of(
-        core: &'a Core,
-        account: AccountNumber,
-        deadline: &'a Deadline,
-    ) -> Option<Self> {
+    pub(crate) fn of(core: &'a Core, caller: &'a Caller, deadline: &'a Deadline) -> Option<Self> {
         let catalog = core.catalog();
-        let ledger = core.quotas.of(&catalog, account)?;
+        let ledger = core.quotas.of(&catalog, caller.account().ok()?)?;
         let nodes = catalog.nodes.values().filter(|node| node.state != NodeState::Removed).count();
         let (arrived_after, _) = ledger.last_begun();
-        Some(Self { core, deadline, ledger, nodes: nodes as u64, arrived_after })
+        Some(Self { core, deadline, caller, ledger, nodes: nodes as u64, arrived_after })
     }
 
     /// As [`Aliases::write_all`]. A write that would pass the quota fails with QUOTA_EXCEEDED.
@@ -152,7 +150,9 @@ impl<'a> QuotaWriter<'a> {
             ids.map_err(|_| Failure::new(Reason::Internal, "a write's key is no anchor id"))?;
         let (stored, _) = self.core.get_all(&ids, &read_from_wire(None)?, self.deadline).await;
         for ((cost, (routed, _)), stored) in costs.iter_mut().zip(items).zip(stored) {
-            cost.growth = growth(&routed.write, stored?.as_deref());
+            // Otherwise the verdict would tell that a hidden anchor exists, and how large it is.
+            let stored = stored?.filter(|anchor| self.caller.sees(anchor));
+            cost.growth = growth(&routed.write, stored.as_deref());
         }
         Ok(())
     }

@@ -81,6 +81,7 @@ fn anchor(item: u32, latitude_deg: f64, expire_time: Option<u64>) -> Arc<Anchor>
         expire_time: expire_time.map(Timestamp),
         creator: String::new(),
         quality: None,
+        audience: [].into(),
     };
     Arc::new(draft.into_anchor(id))
 }

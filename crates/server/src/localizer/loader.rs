@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anchorhold_consensus::Replica;
 use anchorhold_localization::{PRESELECTED_MIN, Search, Votes};
 use anchorhold_model::Anchor;
+use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::v1;
 
@@ -20,6 +21,7 @@ pub(super) type Mapped = (Arc<Anchor>, Arc<CachedMap>);
 
 pub(super) struct Loader<'a> {
     pub(super) replica: &'a Replica,
+    pub(super) filter: &'a FilterSpec,
     pub(super) cache: &'a MapCache,
     pub(super) should_stop: &'a dyn Fn() -> bool,
     /// Gets one for each anchor without a usable map.
@@ -82,6 +84,7 @@ impl Loader<'_> {
         }
         let stored = self.replica.anchor_with_map(anchor.id);
         let stored = stored.map_err(|error| ShardError::Failed { reason: error.to_string() })?;
+        let stored = stored.filter(|(anchor, _)| self.filter.passes(anchor));
         let Some((anchor, Some(map))) = stored else {
             return Ok(Err("the anchor's feature map has just been deleted".to_owned()));
         };

@@ -301,11 +301,16 @@ impl Dispatch<'_> {
         // What the other node says in the last moment is still to arrive.
         let budget = timeout.saturating_sub(ANSWER_TIME_MAX.min(timeout / 10));
         let (budget_ms, range) = (millis(budget), shard.range);
-        let call = ShardCall { shard: shard_id, epoch, range, budget_ms, request };
+        let mut call = ShardCall { shard: shard_id, epoch, range, budget_ms, request };
         if is_here {
             return core.serve(call, &core.deadline(timeout)).await;
         }
         counter!(name::FORWARDED_TOTAL, "kind" => kind).increment(1);
+        if let Some(filter) = call.request.filter_mut()
+            && !core.host.protocol().has_format(anchorhold_consensus::FORMAT_4)
+        {
+            filter.lower_to_format_3();
+        }
         let content = protocol::encode(&NodeRequest::Shard(Box::new(call)))?;
         // The other node's time begins when it has all of this.
         let bytes = content.len() + answer_bytes;

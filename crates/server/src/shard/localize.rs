@@ -32,7 +32,7 @@ pub(super) async fn localize(
     };
     let (mut anchors, mut absent) = (Vec::new(), Vec::new());
     for (id, anchor) in ids.into_iter().zip(stored) {
-        let why = match anchor {
+        let why = match anchor.filter(|anchor| filter.sees(anchor)) {
             Some(anchor) if filter.passes(&anchor) => {
                 anchors.push(anchor);
                 continue;
@@ -44,8 +44,8 @@ pub(super) async fn localize(
         };
         absent.push(miss(id, v1::MissReason::AnchorNotFound, why.to_owned()));
     }
-    let job =
-        Job { replica: Arc::clone(replica), observation, anchors, deadline: deadline.clone() };
+    let (job_replica, deadline) = (Arc::clone(replica), deadline.clone());
+    let job = Job { replica: job_replica, observation, anchors, filter, deadline };
     let mut response = core.localizer.run(job).await?;
     response.misses.extend(absent);
     // A map may be newer than the view: the revision says no less than what was seen.

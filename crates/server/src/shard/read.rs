@@ -1,6 +1,5 @@
 //! Reads of one replica: wait for the view, then look.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +11,14 @@ use anchorhold_storage::StateError;
 use super::{Routed, region};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::index::{Frame, Indexes, ShardIndex};
 use crate::limits::permits::{Bounds, Permit};
-use crate::protocol::{
-    Level, ListQuery, NearestQuery, Read, ShardCall, ShardError, ShardReply, ShardRequest,
-};
+use crate::protocol::{Level, ListQuery, Read, ShardCall, ShardError, ShardReply, ShardRequest};
 use crate::shard::dispatch;
 
 /// How far a leader's clock may be ahead of the common one: an expiry that is that near is shown to the leader.
 const CLOCK_SKEW_MS_MAX: u64 = 500;
 /// Ticks that one read asks for, at most. One is enough unless expiries fall due meanwhile.
 pub(super) const TICKS_MAX: usize = 2;
-/// How long a search waits for an index that is being built before it tries another replica.
-const INDEX_BUILD_WAIT: Duration = Duration::from_millis(50);
-/// Searches of one query, at most: the index is searched again when a record it named has changed.
-const SEARCHES_MAX: usize = 4;
 /// Records that are read on an async thread, at most: each may have to come from the disk.
 const RECORDS_IN_PASSING_MAX: usize = 16;
 /// Rows that one listing looks at, at most; the rest is for the next call.
@@ -36,7 +28,7 @@ pub(crate) const LIST_BYTES_MAX: usize = 3 << 20;
 
 /// Judges which anchors a view shows, and notes the expiries that a tick could make due.
 pub(super) struct Sight {
-    shard_time: Timestamp,
+    pub(super) shard_time: Timestamp,
     /// Expiries up to here may have passed; `None` if the read does not care.
     due_until: Option<Timestamp>,
     /// The earliest of them. A later one may be due in a moment only, and a tick for that is none for
@@ -156,79 +148,8 @@ impl Core {
         Ok(ShardReply::Listed { anchors, next, served })
     }
 
-    pub(super) async fn nearest(
-        &self,
-        replica: &Arc<Replica>,
-        query: &NearestQuery,
-        routed: &Routed,
-        deadline: &Deadline,
-    ) -> Result<ShardReply, ShardError> {
-        let (mut searches, mut room, mut wanted) = (0, None, query.k);
-        loop {
-            // A search by a filter may take all of the time, but must begin soon: what keeps it
-            // waiting here may be well elsewhere.
-            let begin_by = if query.is_selective() {
-                self.deadline(dispatch::share(deadline.remaining()))
-            } else {
-                deadline.clone()
-            };
-            let view = self.view(replica, &query.read, routed, &begin_by).await?;
-            let viewed = self.clock.monotonic();
-            let index = self.indexes.shard(replica.shard_id()).ok_or(ShardError::Behind)?;
-            searches += 1;
-            if !reach(&self.indexes, &index, &view.shard, query, &begin_by).await {
-                if index.has_ended() && searches < SEARCHES_MAX {
-                    continue; // The next one is there already.
-                }
-                return Err(ShardError::Behind);
-            }
-            // A filter may have to look at every record.
-            if query.is_selective() && room.is_none() {
-                let account = query.keys.start.account();
-                room = self.try_scan(account);
-                if room.is_none() {
-                    room = Some(self.wait_for_room(account, &begin_by).await?);
-                    continue; // What was seen before the wait is staler by that.
-                }
-            }
-            // Who waited for the index is staler by that.
-            let waited = self.clock.monotonic().saturating_sub(viewed);
-            let staleness = view.staleness.map(|staleness| staleness + waited);
-            if !is_fresh(query.read.level, staleness) {
-                if searches < SEARCHES_MAX {
-                    continue;
-                }
-                return Err(ShardError::Behind);
-            }
-            let mut sight = self.sight(&view.shard, query.read.level);
-            let reads_few = !query.is_selective() && !index.is_inheriting();
-            let mut found = Err(ShardError::Behind);
-            self.read_records(if reads_few { wanted } else { usize::MAX }, &mut || {
-                found = search(replica, &index, query, wanted, &mut sight, deadline);
-            });
-            let found = found?;
-            if searches < SEARCHES_MAX
-                && let Some(due) = sight.due
-            {
-                self.ask_for_tick(replica, due, deadline).await?;
-                continue;
-            }
-            let Some(anchors) = found else {
-                if searches < SEARCHES_MAX {
-                    // With some to spare for those that move while they are looked for.
-                    wanted = query.k.saturating_mul(2);
-                    continue;
-                }
-                return Err(ShardError::Behind);
-            };
-            let level = query.read.level;
-            let served = self.served(replica, &replica.state(), staleness, level);
-            return Ok(ShardReply::Found { anchors, served });
-        }
-    }
-
     /// Does work that reads up to so many records.
-    fn read_records(&self, count: usize, work: &mut dyn FnMut()) {
+    pub(super) fn read_records(&self, count: usize, work: &mut dyn FnMut()) {
         if count <= RECORDS_IN_PASSING_MAX {
             work();
         } else {
@@ -362,20 +283,6 @@ impl Core {
     }
 }
 
-/// Waits until an index has seen a state and can serve a query. Only briefly for one that is being built.
-async fn reach(
-    indexes: &Indexes,
-    index: &Arc<ShardIndex>,
-    state: &ShardState,
-    query: &NearestQuery,
-    deadline: &Deadline,
-) -> bool {
-    let build_wait = || deadline.remaining().min(INDEX_BUILD_WAIT);
-    let wait = if index.is_ready() { deadline.remaining() } else { build_wait() };
-    index.reach(state.revision, state.shard_time, wait).await
-        && (query.horizontal.is_none() || indexes.reach_projections(index, build_wait()).await)
-}
-
 /// Whether a state that may be so stale will do.
 pub(super) fn is_fresh(level: Level, staleness: Option<Duration>) -> bool {
     match level {
@@ -395,120 +302,14 @@ pub(super) fn failed(error: StateError) -> ShardError {
     ShardError::Failed { reason: error.to_string() }
 }
 
-/// Anchors with their distances in meters, nearest first, ties by id.
-type Ranked = Vec<(f64, Arc<Anchor>)>;
-
-/// Looks for the nearest anchors: `wanted` of them by the index. `None` if it is to be done again,
-/// because records have changed since the index was searched.
-///
-/// With as many as the query asks for, the answer is of one moment: none of them may have moved. The
-/// next index knows where they are. But some move all the time, and so a search with some to spare
-/// takes them where it meets them, if nobody who was left out was nearer when the index was searched.
-fn search(
-    replica: &Replica,
-    index: &ShardIndex,
-    query: &NearestQuery,
-    wanted: usize,
-    sight: &mut Sight,
-    deadline: &Deadline,
-) -> Result<Option<Ranked>, ShardError> {
-    let frame = Frame { account: query.keys.start.account(), space: query.space };
-    let mut loaded = BTreeMap::new();
-    let mut failure = None;
-    // The index that a split's sides share for a moment does not hide what expires meanwhile.
-    let looks_at_all = index.is_inheriting();
-    let shard_time = sight.shard_time;
-    let view = index.view(frame);
-    if query.horizontal.is_some() && !view.has_projections() {
-        return Ok(None); // It was built just now, without them.
-    }
-    let neighbors = view
-        .search(
-            query.position,
-            query.horizontal.as_ref(),
-            wanted,
-            query.distance_m_max,
-            &mut |id, may_be_in_band| {
-                if !query.keys.contains_id(id) {
-                    return false;
-                }
-                if !query.is_selective() && !looks_at_all {
-                    return true;
-                }
-                if failure.is_some() || deadline.remaining().is_zero() {
-                    // Nobody waits for the rest.
-                    failure.get_or_insert(ShardError::TimeUp);
-                    return false;
-                }
-                if !may_be_in_band() {
-                    return false;
-                }
-                let found = passing(replica, id, query);
-                match found.map(|found| found.filter(|anchor| anchor.is_visible(shard_time))) {
-                    Ok(Some(anchor)) => loaded.insert(id, anchor).is_none(),
-                    Ok(None) => false,
-                    Err(error) => {
-                        failure = Some(failed(error));
-                        false
-                    }
-                }
-            },
-        )
-        .map_err(|error| ShardError::Misunderstood { reason: error.to_string() })?;
-    if let Some(error) = failure {
-        return Err(error);
-    }
-    // Who was left out is no nearer than the last of them, if it was left out for being far away.
-    let horizon_m = neighbors.last().filter(|_| wanted <= neighbors.len());
-    let horizon_m = horizon_m.map(|last| last.distance_m);
-    let (mut found, mut has_moved) = (Vec::with_capacity(neighbors.len()), false);
-    for neighbor in neighbors {
-        let record = match loaded.remove(&neighbor.item) {
-            Some(record) => Some(record),
-            None => replica.anchor(neighbor.item).map_err(failed)?,
-        };
-        let Some(anchor) = record.filter(|anchor| sight.sees(anchor)) else {
-            has_moved = true;
-            continue;
-        };
-        let distance_m = query.distance_m(&anchor);
-        // The same arithmetic, so another distance means another position.
-        has_moved |= ROUNDING_M < (distance_m - neighbor.distance_m).abs();
-        if distance_m <= query.distance_m_max + ROUNDING_M {
-            found.push((distance_m, anchor));
-        }
-    }
-    if has_moved && wanted <= query.k {
-        return Ok(None);
-    }
-    Ok(rank(found, query.k, horizon_m))
-}
-
-/// How far two ways to compute one distance may differ, in meters.
-const ROUNDING_M: f64 = 1e-6;
-
-/// The `k` nearest of what was found. `None` if they reach farther than the index was searched:
-/// someone behind its horizon may be nearer. Without a horizon there was nobody else.
-fn rank(mut found: Ranked, k: usize, horizon_m: Option<f64>) -> Option<Ranked> {
-    found.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.id.cmp(&b.1.id)));
-    found.truncate(k);
-    let is_in_reach = |horizon_m: f64| {
-        let farthest = found.last().filter(|_| found.len() == k);
-        farthest.is_some_and(|(distance_m, _)| *distance_m <= horizon_m + ROUNDING_M)
-    };
-    horizon_m.is_none_or(is_in_reach).then_some(found)
-}
-
-fn passing(
-    replica: &Replica,
-    id: AnchorId,
-    query: &NearestQuery,
-) -> Result<Option<Arc<Anchor>>, StateError> {
-    Ok(replica.anchor(id)?.filter(|anchor| query.accepts(anchor)))
-}
-
 /// Anchors in id order, and where the next page begins.
 pub(super) type Listed = (Vec<Arc<Anchor>>, Option<anchorhold_model::Key>);
+
+/// Whether a full page may end before an anchor. For a token only before one that is meant: hidden anchors
+/// decide whether a region is scanned or picked from the index, and both must give the same pages.
+pub(super) fn may_stop_at(query: &ListQuery, is_meant: bool) -> bool {
+    is_meant || query.filter.viewer.as_ref().is_none_or(|viewer| viewer.is_nobody())
+}
 
 fn scan(
     replica: &Replica,
@@ -521,14 +322,21 @@ fn scan(
     for range in &query.ranges {
         let mut next = None;
         replica.scan_anchors(range.intersect(&owned), &mut |anchor| {
-            if query.limit <= anchors.len() || LIST_ROWS_MAX <= rows || LIST_BYTES_MAX <= bytes {
+            // A page token tells where the scan has stopped, so that is never at a hidden anchor.
+            if !query.filter.sees(&anchor) {
+                return ControlFlow::Continue(());
+            }
+            let is_meant = query.space.is_none_or(|space| space == anchor.pose.space())
+                && query.region.is_none_or(|region| region.holds(&anchor))
+                && query.filter.passes(&anchor);
+            let is_full = query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes;
+            if LIST_ROWS_MAX <= rows
+                || is_full && may_stop_at(query, is_meant && sight.sees(&anchor))
+            {
                 next = Some(anchor.id.key());
                 return ControlFlow::Break(());
             }
             rows += 1;
-            let is_meant = query.space.is_none_or(|space| space == anchor.pose.space())
-                && query.region.is_none_or(|region| region.holds(&anchor))
-                && query.filter.passes(&anchor);
             if is_meant && sight.sees(&anchor) {
                 bytes += size(&anchor);
                 anchors.push(anchor);
@@ -547,50 +355,6 @@ pub(crate) fn size(anchor: &Anchor) -> usize {
     const FIXED: usize = 256;
     let properties: usize =
         anchor.properties.iter().map(|(key, value)| key.len() + value.len() + 8).sum();
-    let tags: usize = anchor.tags.iter().map(|tag| tag.len() + 4).sum();
+    let tags: usize = anchor.tags.iter().chain(&anchor.audience).map(|tag| tag.len() + 4).sum();
     FIXED + properties + tags
-}
-
-#[cfg(test)]
-mod tests {
-    use anchorhold_geometry::{GeoPoint, Orientation};
-    use anchorhold_model::{Accuracy, Pose, RequestId};
-    use anchorhold_proto::convert::AnchorDraft;
-
-    use super::*;
-
-    fn anchor(item: u32) -> Arc<Anchor> {
-        let point = GeoPoint::new(1.0, 2.0, 3.0).unwrap();
-        let pose = Pose::Geo { point, orientation: Orientation::IDENTITY };
-        let id = AnchorId::derive(AccountNumber(1), &pose, RequestId(1), item, 0);
-        let draft = AnchorDraft {
-            pose,
-            accuracy: Accuracy::default(),
-            properties: BTreeMap::new(),
-            tags: std::collections::BTreeSet::new(),
-            expire_time: None,
-            creator: String::new(),
-            quality: None,
-        };
-        Arc::new(draft.into_anchor(id))
-    }
-
-    /// How far away those of the answer are, of anchors that are as far away by now.
-    fn ranked(now_m: &[f64], k: usize, horizon_m: Option<f64>) -> Option<Vec<f64>> {
-        let found = (0..).zip(now_m).map(|(item, distance_m)| (*distance_m, anchor(item)));
-        let ranked = rank(found.collect(), k, horizon_m)?;
-        Some(ranked.into_iter().map(|(distance_m, _)| distance_m).collect())
-    }
-
-    #[test]
-    fn anchors_that_move_during_a_search_are_found_as_long_as_nobody_else_can_be_nearer() {
-        // Each has moved; behind the last one of the index there is nobody nearer than 30 m.
-        assert_eq!(ranked(&[12.0, 9.0, 29.0], 3, Some(30.0)), Some(vec![9.0, 12.0, 29.0]));
-        // One has moved away, or out of the radius: a fourth one may be nearer, if there is one.
-        assert_eq!(ranked(&[12.0, 9.0, 31.0], 3, Some(30.0)), None);
-        assert_eq!(ranked(&[12.0, 9.0], 3, Some(30.0)), None);
-        assert_eq!(ranked(&[12.0, 9.0], 3, None), Some(vec![9.0, 12.0]));
-        // The next search has some to spare.
-        assert_eq!(ranked(&[12.0, 9.0, 31.0], 2, Some(30.0)), Some(vec![9.0, 12.0]));
-    }
 }

@@ -11,7 +11,7 @@ use anchorhold_geometry::{Ecef, GeoPoint};
 use anchorhold_model::AnchorId;
 use anchorhold_proto::convert::{HorizontalSpec, RegionSpec};
 
-use super::read::{LIST_BYTES_MAX, Listed, Sight, failed, size};
+use super::read::{LIST_BYTES_MAX, Listed, Sight, failed, may_stop_at, size};
 use crate::index::{Frame, Indexes, ShardIndex};
 use crate::protocol::{ListQuery, ShardError};
 
@@ -41,11 +41,13 @@ pub(super) fn pick(
     ids.sort_unstable();
     let (mut anchors, mut bytes) = (Vec::new(), 0);
     for id in ids {
-        if query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes {
+        let anchor = replica.anchor(id).map_err(failed)?;
+        let Some(anchor) = anchor.filter(|anchor| query.filter.sees(anchor)) else { continue };
+        let is_meant = region.holds(&anchor) && query.filter.passes(&anchor);
+        let is_full = query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes;
+        if is_full && may_stop_at(query, is_meant && sight.sees(&anchor)) {
             return Ok(Some((anchors, Some(id.key()))));
         }
-        let Some(anchor) = replica.anchor(id).map_err(failed)? else { continue };
-        let is_meant = region.holds(&anchor) && query.filter.passes(&anchor);
         if is_meant && sight.sees(&anchor) {
             bytes += size(&anchor);
             anchors.push(anchor);

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::key_sets::{KeySets, Keys};
-use super::roles::role;
+use super::roles::{groups, role};
 use super::{SUBJECT_BYTES_MAX, Signer, Verified, decode, invalid};
 use crate::auth::Grant;
 
@@ -92,10 +92,9 @@ pub(super) async fn verify(
     })?;
     let grant = Grant {
         issuer: Some(issuer.url.clone()),
-        subject: Some(subject(&claims.sub)?),
         expire_time: Some(timestamp(claims.exp)?),
         own: issuer.own,
-        ..Grant::of_key(account, "", role)
+        ..Grant::of_key(account, "", role).held_by(subject(&claims.sub)?, groups(issuer, &decoded))
     };
     let not_before = timestamp(claims.nbf.unwrap_or(0.0))?.0.saturating_sub(NOT_BEFORE_LEEWAY_MS);
     let signer = Signer::Issuer { set, version: keys.version };

@@ -4,6 +4,7 @@
 //! backend presents, so it exists only during that call. The catalog holds the public key: neither a
 //! disk nor a backup is enough to sign a token.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anchorhold_model::Timestamp;
@@ -15,6 +16,7 @@ use ring::hkdf;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde::{Deserialize, Serialize};
 
+use super::oidc::subject;
 use super::{Signer, Verified, decode, invalid, provider};
 use crate::auth::{Grant, effective_role};
 
@@ -41,6 +43,10 @@ struct Claims {
     /// Whether it changes only the anchors whose creator is `sub`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     own: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    known_ids: bool,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    groups: BTreeSet<String>,
 }
 
 /// What a new token is to allow.
@@ -49,6 +55,8 @@ pub(crate) struct Terms {
     pub(crate) role: AccessRole,
     pub(crate) scope: Option<Scope>,
     pub(crate) own: bool,
+    pub(crate) known_ids: bool,
+    pub(crate) groups: BTreeSet<String>,
     /// Seconds since 1970.
     pub(crate) expire_time_s: u64,
 }
@@ -93,6 +101,8 @@ impl SigningKey {
             area,
             space,
             own: terms.own,
+            known_ids: terms.known_ids,
+            groups: terms.groups,
         };
         let header = Header { kid: Some(self.key_id.clone()), ..Header::new(Algorithm::EdDSA) };
         let key = EncodingKey::from_ed_der(&self.seed);
@@ -129,11 +139,11 @@ pub(super) fn verify(
     };
     let scope = kind.map(|kind| Scope::from_wire(v1::TokenScope { kind: Some(kind) }));
     let grant = Grant {
-        subject: Some(super::oidc::subject(&claims.sub)?),
         expire_time: Some(Timestamp(claims.exp.saturating_mul(1_000))),
         scope: scope.transpose().map_err(|_| malformed())?,
         own: claims.own,
-        ..Grant::of_key(account, key_id, role)
+        known_ids: claims.known_ids,
+        ..Grant::of_key(account, key_id, role).held_by(subject(&claims.sub)?, claims.groups)
     };
     let signer = Signer::Key(*public_key);
     Ok(Verified { grant: Arc::new(grant), not_before: Timestamp(0), signer })

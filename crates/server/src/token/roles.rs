@@ -1,6 +1,9 @@
-//! The role that the claims of an issuer's token give.
+//! The role and the groups that the claims of an issuer's token give.
+
+use std::collections::BTreeSet;
 
 use anchorhold_model::catalog::{AccessRole, Issuer};
+use anchorhold_proto::convert::is_group_name;
 use serde_json::Value;
 
 /// The claims whose text is a list of words (RFC 6749 section 3.3).
@@ -24,6 +27,18 @@ pub(super) fn role(issuer: &Issuer, claims: &Value) -> Option<AccessRole> {
         }
     });
     named.or(issuer.default_role)
+}
+
+/// The names in the groups claim, which is a text or a list of texts. No audience can have the others.
+pub(super) fn groups(issuer: &Issuer, claims: &Value) -> BTreeSet<String> {
+    let path = issuer.groups_claim.as_deref();
+    let Some(claim) = path.and_then(|path| claims.get(path).or_else(|| member(claims, path)))
+    else {
+        return BTreeSet::new();
+    };
+    let values = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+    let names = values.iter().filter_map(Value::as_str).filter(|name| is_group_name(name));
+    names.map(str::to_owned).collect()
 }
 
 /// The value at a path. Any dot may separate two names, or be part of one.

@@ -100,6 +100,7 @@ fn issuer(claim: &str) -> Issuer {
         default_role: None,
         own: false,
         role_map: [].into(),
+        groups_claim: None,
     }
 }
 
@@ -171,4 +172,17 @@ fn keys_are_fetched_over_https_or_from_loopback_only() {
     for url in refused {
         assert!(check_url(url).is_err(), "{url}");
     }
+}
+
+#[test]
+fn groups_are_a_text_or_a_list_of_texts_in_the_named_claim() {
+    let groups = |claim: Option<&str>, claims| {
+        let issuer = Issuer { groups_claim: claim.map(str::to_owned), ..issuer("role") };
+        Vec::from_iter(roles::groups(&issuer, &claims))
+    };
+    assert_eq!(groups(Some("teams"), json!({"teams": "red team"})), ["red team"]);
+    let mixed = json!({"org": {"teams": ["b", 7, "", "a", "x".repeat(65), ["c"]]}});
+    assert_eq!(groups(Some("org.teams"), mixed), ["a", "b"]);
+    assert!(groups(Some("teams"), json!({"groups": ["a"]})).is_empty());
+    assert!(groups(None, json!({"groups": ["a"]})).is_empty());
 }

@@ -223,7 +223,8 @@ async fn never_leaves_a_gap_without_an_error(cluster: &Cluster) {
 
     let id: anchorhold_model::AnchorId = ids[0].parse().unwrap();
     let cluster_id = core(cluster, 0).host.identity().cluster_id;
-    let spec = watch_from_wire(cluster_id, id.account().0, None, resuming(&again.token)).unwrap();
+    let spec =
+        watch_from_wire(cluster_id, id.account().0, None, None, resuming(&again.token)).unwrap();
     let mut token = spec.resume_token.unwrap();
     let (range, position) = token.spans()[0];
     token.set(range, Some(WatchPosition { incarnation: 0, ..position }));

@@ -11,7 +11,7 @@ const EAST_DEG: f64 = 0.000_58;
 
 fn within_50_m() -> Guard {
     let circle = (GeoPoint::new(51.5, 0.0, 0.0).unwrap(), Meters::new(50.0).unwrap());
-    Guard { space: Some(Space::Earth), circle: Some(circle), creator: None }
+    Guard { space: Some(Space::Earth), circle: Some(circle), ..Guard::default() }
 }
 
 fn move_along(axis: usize) -> Write {

@@ -111,6 +111,12 @@ fn a_split_leaves_keys_on_both_sides_and_no_retired_shard() {
     assert_eq!(rejection(outcome), Rejection::Retired);
 }
 
+/// The place among `keys` of a key that is none of them.
+#[track_caller]
+fn gap(keys: &[Key], at: Option<Key>) -> usize {
+    keys.binary_search(&at.unwrap()).unwrap_err()
+}
+
 #[test]
 fn the_middle_is_a_cells_border_where_that_is_fair() {
     let mut sorted: Vec<Key> = (0..8).map(|number| anchor(2 * number * 40).id.key()).collect();
@@ -119,10 +125,10 @@ fn the_middle_is_a_cells_border_where_that_is_fair() {
     let left = sorted.iter().filter(|key| **key < at).count();
     assert!((2..=6).contains(&left), "{left}");
     assert!(!sorted.contains(&at), "no border");
-    // All in one cell: at an anchor.
+    // All in one cell: between two anchors, so that the key does not tell an id.
     let one_cell = keys_of_one_cell(9);
-    assert_eq!(split_key(&one_cell), Some(one_cell[4]));
-    assert_eq!(split_key(&one_cell[..2]), Some(one_cell[1]));
+    assert_eq!(gap(&one_cell, split_key(&one_cell)), 4);
+    assert_eq!(gap(&one_cell, split_key(&one_cell[..2])), 1);
     assert_eq!(split_key(&one_cell[..1]), None);
     assert_eq!(split_key(&[]), None);
 }
@@ -134,8 +140,8 @@ fn keys_that_repeat_are_cut_apart_where_that_halves_them() {
         let each = keys.iter().zip(times);
         each.flat_map(|(key, times)| std::iter::repeat_n(*key, times)).collect()
     };
-    assert_eq!(split_key(&repeated([4, 4, 2])), Some(keys[1]));
-    assert_eq!(split_key(&repeated([1, 5, 4])), Some(keys[2]), "behind the median");
+    assert_eq!(gap(&keys, split_key(&repeated([4, 4, 2]))), 1);
+    assert_eq!(gap(&keys, split_key(&repeated([1, 5, 4]))), 2, "behind the median");
     assert_eq!(split_key(&repeated([1, 8, 1])), None, "one key has most");
     assert_eq!(split_key(&repeated([0, 0, 9])), None);
 }

@@ -43,6 +43,7 @@ fn issuer(audience: &str) -> AccessChange {
         default_role: Some(AccessRole::Reader),
         own: false,
         role_map: [].into(),
+        groups_claim: None,
     })
 }
 

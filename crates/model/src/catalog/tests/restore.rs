@@ -27,6 +27,7 @@ fn rows(number: u32, name: &str) -> (AccountRecord, AccountAccess) {
             default_role: Some(AccessRole::Reader),
             own: false,
             role_map: [].into(),
+            groups_claim: None,
         }],
     };
     (record, access)

@@ -44,6 +44,7 @@ fn issuer() -> Issuer {
         default_role: Some(AccessRole::Owner),
         own: false,
         role_map: [].into(),
+        groups_claim: None,
     }
 }
 
@@ -376,5 +377,8 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     let issuers = vec![Issuer { own: true, role_map, ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+role_map", &CatalogChange::Access(access));
+    let issuers = vec![Issuer { groups_claim: Some(text("teams")), ..issuer() }];
+    let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
+    golden.record("Access+groups_claim", &CatalogChange::Access(access));
     expect_file!["catalog.txt"].assert_eq(&golden.0);
 }

@@ -58,6 +58,7 @@ fn anchor() -> Anchor {
         created_by: Some(testing::operation(9)),
         feature_map: Some(testing::feature_map(7, 3).summary()),
         alias: None,
+        audience: [].into(),
     }
 }
 
@@ -104,7 +105,7 @@ fn writes() -> Vec<Write> {
         Write::Merge(MergeStep::Forgo { merge: MERGE }),
         Write::SetFeatureMap { id, map: Some(testing::feature_map(7, 3)), if_version },
         Write::Incarnate { incarnation: 2 },
-        Write::Edit { id, patch: Box::default(), edits: edits(), if_version },
+        Write::Edit { id, patch: Box::default(), edits: edits()[..4].to_vec(), if_version },
         Write::Alias(AliasStep::Pin { slot: id }),
         Write::Claimed { id, write_before: Timestamp(26), write: Box::new(Write::Tick) },
         Write::Restore(Box::new(crate::Restore {
@@ -122,6 +123,7 @@ fn guard() -> crate::Guard {
         space: Some(crate::Space::Local(3)),
         circle: Some((center, anchorhold_geometry::Meters::new(50.0).unwrap())),
         creator: Some("phone".to_owned()),
+        viewer: crate::Viewer::default(),
     }
 }
 
@@ -133,6 +135,7 @@ fn edits() -> Vec<crate::FieldEdit> {
         FieldEdit::HorizontalAccuracy(Some(1.5)),
         FieldEdit::VerticalAccuracy(None),
         FieldEdit::Pose { from, axes: [true, false, true], orientation: false, names_space: true },
+        FieldEdit::Audience(["creator".to_owned()].into()),
     ]
 }
 
@@ -173,6 +176,7 @@ fn rejections() -> Vec<Rejection> {
         Rejection::ClaimExpired { shard_time: Timestamp(1) },
         Rejection::OutsideScope,
         Rejection::NotCreator,
+        Rejection::AudienceOfOther,
     ]
 }
 
@@ -225,5 +229,11 @@ fn stored_bytes_of_a_shard_do_not_change() {
         RestoreMode::Replace(VERSION),
     ]);
     golden.variants(&[crate::Space::Earth, crate::Space::Local(3)]);
+    let audience = ["group:red".to_owned()].into();
+    golden.record("Anchor+audience", &Anchor { alias: Some(alias()), audience, ..anchor() });
+    let viewer = crate::Viewer { subject: "bob".to_owned(), groups: ["red".to_owned()].into() };
+    let write = Write::Tick.guarded(anchor().id, crate::Guard { viewer, ..guard() });
+    let commands = vec![Command { operation: testing::operation(9), epoch: EPOCH, write }];
+    golden.record("Entry+viewer", &Entry { stamp: Stamp { time: Timestamp(4) }, commands });
     expect_file!["shard.txt"].assert_eq(&golden.0);
 }

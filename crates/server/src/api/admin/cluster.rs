@@ -12,8 +12,10 @@ use anchorhold_proto::convert::{
     Scope, access_role_to_wire, duration_to_wire, epoch_to_wire, key_from_wire, range_to_wire,
     role_to_wire, time_to_wire,
 };
+use anchorhold_proto::limits::FEATURE_FORMAT_4;
 use anchorhold_proto::limits::page_size;
 use anchorhold_proto::text::uuid_text;
+use anchorhold_proto::v1::{TokenScope, token_scope};
 use anchorhold_proto::{Failure, PageToken, QueryHash, Reason, v1};
 use anchorhold_storage::DiskState;
 use futures::future::join;
@@ -492,7 +494,7 @@ fn server_info(call: &Call) -> wire::GetServerInfoResponse {
         cluster_id: uuid_text(core.host.identity().cluster_id),
         version: crate::VERSION.to_owned(),
         api_versions: API_VERSIONS.map(str::to_owned).to_vec(),
-        features: has_format_4.then(|| "format-4".to_owned()).into_iter().collect(),
+        features: has_format_4.then(|| FEATURE_FORMAT_4.to_owned()).into_iter().collect(),
         region: core.place.region.clone(),
         zone: core.place.zone.clone(),
         start_time: Some(time_to_wire(core.started)),
@@ -508,6 +510,7 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
     };
     let catalog = call.core.catalog();
     let account = catalog.accounts.get(&grant.account);
+    let known_ids = TokenScope { kind: Some(token_scope::Kind::KnownIds(true)) };
     wire::WhoAmIResponse {
         admin: false,
         account: grant.account.0,
@@ -516,7 +519,8 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
         role: access_role_to_wire(grant.role).into(),
         subject: grant.subject.as_deref().unwrap_or_default().to_owned(),
         expire_time: grant.expire_time.map(time_to_wire),
-        scope: grant.scope.map(Scope::to_wire),
+        scope: grant.scope.map(Scope::to_wire).or(grant.known_ids.then_some(known_ids)),
+        groups: grant.viewer.iter().flat_map(|viewer| viewer.groups.clone()).collect(),
         issuer: grant.issuer.unwrap_or_default(),
         own: grant.own,
         ..Default::default()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anchorhold_consensus::FORMAT_3;
+use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{AccessChange, AccessRole, AccountAccess, CatalogCommand, Issuer};
 use anchorhold_proto::convert::{access_role_from_wire, access_role_to_wire, request_id_from_wire};
@@ -81,6 +81,9 @@ async fn propose(
 
 /// Refuses an issuer that the previous release cannot read, until the upgrade is finalized.
 pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> {
+    if issuer.groups_claim.is_some() {
+        require_finalized(&call.core, FORMAT_4, "Issuers with --groups-claim")?;
+    }
     if !issuer.role_map.is_empty() {
         require_finalized(&call.core, FORMAT_3, "Issuers with --role-map")?;
     }
@@ -88,13 +91,22 @@ pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> 
 }
 
 pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, FieldError> {
-    let wire::Issuer { url, audience, jwks_url, ca_pem, role_claim, default_role, role_map } =
-        issuer;
+    let wire::Issuer {
+        url,
+        audience,
+        jwks_url,
+        ca_pem,
+        role_claim,
+        default_role,
+        role_map,
+        groups_claim,
+    } = issuer;
     for (field, text) in [
         ("url", &url),
         ("audience", &audience),
         ("jwks_url", &jwks_url),
         ("role_claim", &role_claim),
+        ("groups_claim", &groups_claim),
     ] {
         check_length(field, text, TEXT_BYTES_MAX)?;
     }
@@ -122,7 +134,18 @@ pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, Field
         return Err(FieldError::invalid("role_claim", "must be set if `role_map` is"));
     }
     let role_map = role_map_from_wire(role_map)?;
-    Ok(Issuer { url, audience, jwks_url, ca_pem, role_claim, default_role, own, role_map })
+    let groups_claim = given(groups_claim);
+    Ok(Issuer {
+        url,
+        audience,
+        jwks_url,
+        ca_pem,
+        role_claim,
+        default_role,
+        own,
+        role_map,
+        groups_claim,
+    })
 }
 
 fn role_map_from_wire(
@@ -155,8 +178,17 @@ pub(super) fn listed(access: &AccountAccess, own: bool) -> Vec<wire::Issuer> {
 }
 
 fn to_wire(issuer: &Issuer) -> wire::Issuer {
-    let Issuer { url, audience, jwks_url, ca_pem, role_claim, default_role, own: _, role_map } =
-        issuer.clone();
+    let Issuer {
+        url,
+        audience,
+        jwks_url,
+        ca_pem,
+        role_claim,
+        default_role,
+        own: _,
+        role_map,
+        groups_claim,
+    } = issuer.clone();
     let mapping =
         |(value, role)| wire::RoleMapping { value, role: access_role_to_wire(role).into() };
     wire::Issuer {
@@ -167,6 +199,7 @@ fn to_wire(issuer: &Issuer) -> wire::Issuer {
         role_claim: role_claim.unwrap_or_default(),
         default_role: default_role.map(access_role_to_wire).unwrap_or_default().into(),
         role_map: role_map.into_iter().map(mapping).collect(),
+        groups_claim: groups_claim.unwrap_or_default(),
     }
 }
 

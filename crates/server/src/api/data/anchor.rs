@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anchorhold_model::{
     AccountNumber, Alias, Anchor, AnchorId, Key, OperationId, Outcome, Rejection, RequestId, Write,
+    edit,
 };
 use anchorhold_proto::convert::{
     AnchorDraft, ReadSpec, alias_from_wire, anchor_id_from_wire, anchor_into_wire, anchor_to_wire,
@@ -17,7 +18,7 @@ use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
 use super::batch_delete::batch_delete;
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
-use super::{confinement, feature_map, quota};
+use super::{confinement, feature_map, quota, visibility};
 use crate::api::middleware::audit_delete::Deletes;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door, response_limit};
@@ -149,7 +150,10 @@ async fn create_all(
     for (item, new) in items.into_iter().enumerate() {
         let allowed = |mut new: NewAnchor| {
             confinement::check_pose(call, &new.draft.pose)?;
-            new.draft.creator = confinement::creator(call, new.draft.creator, new.id.is_some())?;
+            new.draft.creator = confinement::creator(call, &new.draft, new.id.is_some())?;
+            if !new.draft.audience.is_empty() {
+                visibility::check_format(call)?;
+            }
             confinement::check_alias(call, new.alias.as_ref()).map(|()| new)
         };
         match new.and_then(allowed) {
@@ -173,7 +177,14 @@ async fn create_all(
         });
         let writes: Vec<_> = writes.collect();
         let ids: Vec<Key> = writes.iter().map(|(write, _)| write.key).collect();
-        let (outcomes, contributions) = quota::write_all(call, account, writes).await;
+        let slots =
+            writes.iter().filter_map(|(_, alias)| Some(alias.as_ref()?.slot(account).key()));
+        let mut keys: Vec<Key> = slots.collect();
+        let (outcomes, mut contributions) = quota::write_all(call, writes).await;
+        if !keys.is_empty() && call.caller.viewer().is_some() {
+            keys.extend(&ids);
+            contributions = visibility::of_shards_with(&keys, &contributions);
+        }
         all.merge(&contributions);
         let mut taken = Vec::new();
         for (((item, new), id), outcome) in open.into_iter().zip(ids).zip(outcomes) {
@@ -191,6 +202,7 @@ async fn create_all(
             break;
         }
     }
+    visibility::conceal_holders(call, &mut results).await;
     (results, all)
 }
 
@@ -198,11 +210,11 @@ async fn create_all(
 fn created(call: &Call, id: Key, outcome: Result<Outcome, Failure>) -> Result<v1::Anchor, Failure> {
     match outcome? {
         // A retry gets the anchor as it is by then.
-        Outcome::Written { anchor: Some(anchor), .. } => {
+        Outcome::Written { anchor: Some(anchor), .. } if call.caller.sees(&anchor) => {
             confinement::check_pose(call, &anchor.pose)?;
             Ok(anchor_into_wire(Arc::unwrap_or_clone(anchor)))
         }
-        Outcome::Written { anchor: None, .. } => {
+        Outcome::Written { .. } => {
             let message =
                 "an earlier try created the anchor, and it was deleted or has expired since";
             let id = anchorhold_proto::text::uuid_text(id.0);
@@ -241,7 +253,7 @@ pub(super) async fn read_one(
     id: AnchorId,
     read: &ReadSpec,
 ) -> Result<(Arc<Anchor>, Contributions), Failure> {
-    let (mut results, contributions) = call.core.get_all(&[id], read, &call.deadline).await;
+    let (mut results, contributions) = call.get_all(&[id], read).await;
     let missing = || not_found().having_seen(&session_token(&contributions));
     let anchor = results.pop().ok_or_else(lost)??.ok_or_else(missing)?;
     confinement::check_pose(call, &anchor.pose)?;
@@ -258,9 +270,10 @@ async fn batch_get(
     let read = read_from_wire(request.read).map_err(|error| error.within("read"))?;
     let (ids, asked) = names::resolve(&call, &parsed, Purpose::Read(&read)).await?;
     let owned: Vec<_> = ids.iter().flatten().copied().collect();
-    let (results, mut contributions) = call.core.get_all(&owned, &read, &call.deadline).await;
+    let (results, mut contributions) = call.get_all(&owned, &read).await;
     contributions.merge(&asked);
     call.check_unread()?;
+    call.charge_not_found(results.iter().filter(|result| matches!(result, Ok(None))).count());
     let mut results = results.into_iter();
     let items = parsed.iter().zip(ids).map(|(name, id)| {
         let result = id.and_then(|_| results.next().unwrap_or_else(|| Err(lost())));
@@ -290,6 +303,9 @@ pub(super) async fn update(
     let anchor = request.anchor.as_mut().ok_or_else(|| FieldError::missing("anchor"))?;
     let name = names::stand_in(call.account()?, "anchor.id", &mut anchor.id)?;
     let update = anchor_update_from_wire(request)?;
+    if edit::audience(&update.edits).is_some() {
+        visibility::check_format(&call)?;
+    }
     let (id, _) = names::resolve_name(&call, name, Purpose::Write(update.request_id)).await?;
     let (patch, if_version) = (Box::new(update.patch), update.if_version);
     let write = match update.edits {
@@ -300,7 +316,7 @@ pub(super) async fn update(
     if update.creator.is_some() || update.alias.is_some() {
         // They never change, so the check need not be atomic with the write. If the anchor is gone,
         // the write says so, or repeats its first outcome.
-        let (mut found, _) = call.core.get_all(&[id], &read_from_wire(None)?, &call.deadline).await;
+        let (mut found, _) = call.get_all(&[id], &read_from_wire(None)?).await;
         if let Some(stored) = found.pop().ok_or_else(lost)?? {
             let alias = stored.alias.as_ref().map_or("", Alias::as_str);
             let fixed = [
@@ -362,6 +378,8 @@ pub(super) async fn change_one(
     let (outcome, contributions) = write_one(call, id, request_id, write).await?;
     match outcome {
         Outcome::Written { anchor, .. } => {
+            // A retry passes no guard, and gets the anchor as it is by then.
+            let anchor = anchor.filter(|anchor| call.caller.sees(anchor));
             Ok((anchor.map(|anchor| anchor_to_wire(&anchor)), contributions))
         }
         Outcome::Rejected(rejection) => {
@@ -402,7 +420,7 @@ async fn list(
     let account = call.account()?;
     let mut spec = list_from_wire(account.0, request)?;
     confinement::check_region(&call, spec.space, spec.region.as_ref())?;
-    spec.filter.scope = call.caller.scope();
+    call.confine(&mut spec.filter);
     let mut query = PageQuery {
         account,
         space: spec.space,

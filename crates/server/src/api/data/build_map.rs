@@ -16,6 +16,9 @@ pub(super) async fn build_map(
     mut request: v1::BuildMapRequest,
 ) -> Result<v1::BuildMapResponse, Failure> {
     let (core, account) = (&call.core, call.account()?);
+    if !request.extend_anchor_id.is_empty() {
+        call.caller.check_may_discover("`extend_anchor_id`")?;
+    }
     request.frames.iter().try_for_each(|frame| check_pixels(&call, frame))?;
     let bounds = Bounds::three_quarters_of(core.current_limits().localize_queue_max);
     let _permit = core.limiters.build_calls.try_acquire(Some(account), bounds).map_err(|_| {

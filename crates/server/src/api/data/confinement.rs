@@ -6,12 +6,12 @@
 //! shard checks again when it applies the write. Guards need format 3: until the cluster is finalized, a
 //! write can reach an anchor that another write moves at the same moment.
 
-use anchorhold_consensus::FORMAT_3;
+use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
 use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
-use anchorhold_model::{Alias, AnchorId, Guard, Pose, Space, Write};
-use anchorhold_proto::convert::{NearSpec, Place, RegionSpec, Scope, read_from_wire};
+use anchorhold_model::{Alias, AnchorId, Guard, Pose, Space, Viewer, Write};
+use anchorhold_proto::convert::{AnchorDraft, NearSpec, Place, RegionSpec, Scope, read_from_wire};
 use anchorhold_proto::limits::CREATOR_BYTES_MAX;
 use anchorhold_proto::{Failure, Reason};
 
@@ -30,17 +30,25 @@ pub(super) fn check_pose(call: &Call, pose: &Pose) -> Result<(), Failure> {
 /// Refuses a new alias to a caller with a scope. Aliases are unique in the whole account, so the answer
 /// would tell of anchors outside it.
 pub(super) fn check_alias(call: &Call, alias: Option<&Alias>) -> Result<(), Failure> {
-    if alias.is_none() || call.caller.scope().is_none() {
+    if alias.is_none() {
         return Ok(());
+    }
+    if call.caller.scope().is_none() {
+        return call.caller.check_may_discover("aliases");
     }
     let message = "a token that is confined to an area or a space cannot give an anchor an alias";
     Err(Failure::new(Reason::PermissionDenied, message))
 }
 
-/// The creator of a new anchor: the subject of a token that changes only its own, else as `given`.
-pub(super) fn creator(call: &Call, given: String, keeps_id: bool) -> Result<String, Failure> {
-    let Some(subject) = call.caller.own_subject() else { return Ok(given) };
-    let message = if keeps_id {
+/// The creator of a new anchor: the subject of a token that changes only its own, or that restricts the
+/// anchor; else as given.
+pub(super) fn creator(call: &Call, draft: &AnchorDraft, keeps_id: bool) -> Result<String, Failure> {
+    let own = call.caller.own_subject();
+    let restricting = call.caller.viewer().filter(|_| !draft.audience.is_empty());
+    let Some(subject) = own.or(restricting.map(|viewer| viewer.subject.as_str())) else {
+        return Ok(draft.creator.clone());
+    };
+    let message = if keeps_id && own.is_some() {
         // It could take the place of another creator's deleted anchor.
         "a token that changes only its own anchors cannot choose their ids"
     } else if CREATOR_BYTES_MAX < subject.len() {
@@ -51,23 +59,34 @@ pub(super) fn creator(call: &Call, given: String, keeps_id: bool) -> Result<Stri
     Err(Failure::new(Reason::PermissionDenied, message))
 }
 
-/// What the caller's changes are restricted to; `None` for the whole account.
+/// What the changes of a token are restricted to; `None` for a key.
 fn guard(call: &Call) -> Option<Guard> {
+    let viewer = Viewer::clone(call.caller.viewer()?);
     let scope = call.caller.scope();
     let circle = scope.and_then(|scope| match scope {
         Scope::Area { center, radius } => Some((center, radius)),
         Scope::LocalSpace(_) => None,
     });
     let creator = call.caller.own_subject().map(str::to_owned);
-    let guard = Guard { space: scope.map(|scope| scope.space()), circle, creator };
-    (guard != Guard::default()).then_some(guard)
+    Some(Guard { space: scope.map(|scope| scope.space()), circle, creator, viewer })
 }
 
-/// A change as it is proposed: under the caller's guard, once all nodes can apply one.
+/// The guard of a token with a scope or the rule `own`, which is checked here too. That of another token
+/// only hides anchors, and none is restricted before the shards check guards.
+fn confining_guard(call: &Call) -> Option<Guard> {
+    let is_confined = call.caller.scope().is_some() || call.caller.own_subject().is_some();
+    if is_confined { guard(call) } else { None }
+}
+
+/// A change as it is proposed: under the caller's guard, as far as all nodes can apply one.
 pub(super) fn guarded(call: &Call, id: AnchorId, write: Write) -> Write {
-    match guard(call).filter(|_| call.core.host.protocol().has_format(FORMAT_3)) {
-        Some(guard) => write.guarded(id, guard),
-        None => write,
+    let protocol = call.core.host.protocol();
+    match guard(call) {
+        Some(guard) if protocol.has_format(FORMAT_4) => write.guarded(id, guard),
+        Some(guard) if protocol.has_format(FORMAT_3) => {
+            write.guarded(id, Guard { viewer: Viewer::default(), ..guard })
+        }
+        Some(_) | None => write,
     }
 }
 
@@ -76,9 +95,9 @@ pub(super) async fn check_deletes(
     call: &Call,
     ids: &mut [Result<AnchorId, Failure>],
 ) -> Result<(), Failure> {
-    let Some(guard) = guard(call) else { return Ok(()) };
+    let Some(guard) = confining_guard(call) else { return Ok(()) };
     let named: Vec<_> = ids.iter().flatten().copied().collect();
-    let (found, _) = call.core.get_all(&named, &read_from_wire(None)?, &call.deadline).await;
+    let (found, _) = call.get_all(&named, &read_from_wire(None)?).await;
     for (id, found) in ids.iter_mut().filter(|id| id.is_ok()).zip(found) {
         let allowed = found.and_then(|found| {
             let Some(stored) = found else { return Ok(()) };
@@ -100,14 +119,16 @@ pub(super) async fn check_change(call: &Call, id: AnchorId, write: &Write) -> Re
         expiry =
             patch.expire_time.flatten().filter(|_| call.caller.role() != Some(AccessRole::Owner));
     }
-    let guard = guard(call);
+    let guard = confining_guard(call);
     if guard.is_none() && expiry.is_none() {
         return Ok(());
     }
-    let (mut found, _) = call.core.get_all(&[id], &read_from_wire(None)?, &call.deadline).await;
+    let (mut found, _) = call.get_all(&[id], &read_from_wire(None)?).await;
     // If it is gone, the shard says so, or repeats a retry's first outcome.
     let Some(stored) = found.pop().ok_or_else(lost)?? else { return Ok(()) };
-    guard.unwrap_or_default().check(&stored, write).map_err(|rejection| refused(&rejection))?;
+    if let Some(guard) = guard {
+        guard.check(&stored, write).map_err(|rejection| refused(&rejection))?;
+    }
     if expiry.is_some_and(|new| stored.expire_time.is_none_or(|old| new < old)) {
         let message = "bringing an anchor's expiry forward deletes it, which needs the role owner";
         return Err(Failure::new(Reason::PermissionDenied, message));

@@ -73,6 +73,7 @@ pub(super) async fn read(
     contributions.merge(&asked);
     call.check_unread()?;
     let seen = session_token(&contributions);
+    let found = found.filter(|(anchor, _)| call.caller.sees(anchor));
     let (anchor, map) = found.ok_or_else(|| not_found().having_seen(&seen))?;
     confinement::check_pose(call, &anchor.pose)?;
     let missing = || {

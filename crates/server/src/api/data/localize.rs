@@ -65,7 +65,10 @@ async fn localize(
     let field = |item| format!("skip_ids[{item}]");
     let mut skipped_names = Replaced::within(account, &mut request.skip_ids, field)?;
     let mut spec = localize_from_wire(request)?;
-    spec.filter.scope = call.caller.scope();
+    call.confine(&mut spec.filter);
+    if !matches!(spec.prior, Prior::Anchors(_)) {
+        call.caller.check_may_discover("Localize by position or radio ids")?;
+    }
     match &spec.prior {
         Prior::Anchors(ids) => ids.iter().try_for_each(|id| own(account, *id).map(drop))?,
         Prior::Position(near) => confinement::check_near(&call, near)?,
@@ -94,6 +97,8 @@ async fn localize(
     };
     contributions.merge(&replaced.seen);
     contributions.merge(&skipped_names.seen);
+    let is_not_found = |miss: &&v1::LocalizeMiss| miss.reason() == v1::MissReason::AnchorNotFound;
+    call.charge_not_found(response.misses.iter().filter(is_not_found).count());
     response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
     for found in &mut response.anchors {
         if spec.omit_inliers {

@@ -73,7 +73,7 @@ pub(super) async fn locate(
         Criterion::Near(_) | Criterion::Region(_) | Criterion::Radio(_) => &mut [],
     };
     replaced.resolve(&call, named, &spec.read).await?;
-    spec.filter.scope = call.caller.scope();
+    call.confine(&mut spec.filter);
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());
     let mut located = match spec.criterion.clone() {
         Criterion::Ids(ids) => by_ids(&call, account, ids, &spec).await?,
@@ -177,7 +177,7 @@ async fn by_ids(
     spec: &LocateSpec,
 ) -> Result<Located, Failure> {
     let ids = ids.into_iter().map(|id| own(account, id)).collect::<Result<Vec<_>, _>>()?;
-    let (results, contributions) = call.core.get_all(&ids, &spec.read, &call.deadline).await;
+    let (results, contributions) = call.get_all(&ids, &spec.read).await;
     let mut located = Located { contributions, ..Located::default() };
     for (id, result) in ids.into_iter().zip(results) {
         if let Ok(Some(anchor)) = &result {

@@ -7,14 +7,14 @@
 //! Resolving waits for shards, so a method validates its whole request first. Meanwhile an alias is
 //! represented by its slot, an id that no anchor has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_model::{AccountNumber, Alias, Anchor, AnchorId, OperationId, RequestId};
 use anchorhold_proto::convert::{ALIAS_PREFIX, AnchorRef, ReadSpec, check_batch, read_from_wire};
 use anchorhold_proto::{Failure, Reason};
 
-use super::confinement;
 use super::reply::session_token;
+use super::{confinement, visibility};
 use crate::api::middleware::Call;
 use crate::auth::own;
 use crate::coordinator::Contributions;
@@ -97,6 +97,7 @@ pub(super) async fn resolve(
     if wanted.is_empty() {
         return Ok((ids, Contributions::default()));
     }
+    call.caller.check_may_discover("aliases")?;
     let latest = read_from_wire(None)?;
     let read = if let Purpose::Read(read) = purpose { read } else { &latest };
     let aliases = Aliases::new(&call.core, &call.deadline);
@@ -116,11 +117,15 @@ pub(super) async fn resolve(
         }
     }
     let named: Vec<_> = claimed.iter().map(|(_, _, id)| *id).collect();
+    // Not `Call::get_all`: a retry goes on to an anchor that is gone, but never to a hidden one.
     let (anchors, read_from) = call.core.get_all(&named, read, &call.deadline).await;
-    // A confined caller does not learn in which shard an anchor is, or was.
+    // A confined caller does not learn in which shard an anchor is, or was; nobody does of a hidden one.
     let is_confined = call.caller.scope().is_some();
     if !is_confined {
-        seen.merge(&read_from);
+        let hidden = anchors.iter().flatten().flatten().filter(|anchor| !call.caller.sees(anchor));
+        let hidden: BTreeSet<_> = hidden.map(|anchor| anchor.id).collect();
+        let shown = named.iter().filter(|id| !hidden.contains(id)).map(|id| id.key());
+        seen.merge(&visibility::of_shards_with(&Vec::from_iter(shown), &read_from));
     }
     let may_be_retry = !is_confined && matches!(purpose, Purpose::Write(Some(_)));
     for ((item, alias, id), anchor) in claimed.into_iter().zip(anchors) {
@@ -136,7 +141,9 @@ pub(super) async fn resolve(
 }
 
 fn answers_to(call: &Call, anchor: &Anchor, alias: &Alias) -> bool {
-    anchor.alias.as_ref() == Some(alias) && confinement::check_pose(call, &anchor.pose).is_ok()
+    anchor.alias.as_ref() == Some(alias)
+        && call.caller.sees(anchor)
+        && confinement::check_pose(call, &anchor.pose).is_ok()
 }
 
 /// The operation of an item of a batch, which has at most 1,000.

@@ -1,6 +1,6 @@
 //! Takes a call's writes through its account's quota.
 
-use anchorhold_model::{AccountNumber, Alias, Outcome};
+use anchorhold_model::{Alias, Outcome};
 use anchorhold_proto::Failure;
 
 use crate::api::middleware::Call;
@@ -11,10 +11,9 @@ use crate::coordinator::{Contributions, RoutedWrite};
 /// As [`Aliases::write_all`], within the account's quota.
 pub(super) async fn write_all(
     call: &Call,
-    account: AccountNumber,
     writes: Vec<(RoutedWrite, Option<Alias>)>,
 ) -> (Vec<Result<Outcome, Failure>>, Contributions) {
-    match QuotaWriter::of(&call.core, account, &call.deadline) {
+    match QuotaWriter::of(&call.core, &call.caller, &call.deadline) {
         // Boxed, so that the calls of accounts without a quota do not grow.
         Some(writer) => Box::pin(writer.write_all(writes)).await,
         None => Aliases::new(&call.core, &call.deadline).write_all(writes).await,
@@ -26,7 +25,7 @@ pub(super) async fn write_one(
     call: &Call,
     routed: RoutedWrite,
 ) -> (Vec<Result<Outcome, Failure>>, Contributions) {
-    match QuotaWriter::of(&call.core, routed.key.account(), &call.deadline) {
+    match QuotaWriter::of(&call.core, &call.caller, &call.deadline) {
         Some(writer) => Box::pin(writer.write_all(vec![(routed, None)])).await,
         None => call.core.write_all(vec![routed], &call.deadline).await,
     }

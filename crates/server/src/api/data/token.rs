@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_3;
+use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::{AccessChange, AccessRole, CatalogCommand};
-use anchorhold_proto::convert::{Scope, access_role_from_wire, time_to_wire};
+use anchorhold_proto::convert::{Scope, access_role_from_wire, groups_from_wire, time_to_wire};
+use anchorhold_proto::credential::check_token_length;
 use anchorhold_proto::limits::CREATOR_BYTES_MAX;
 use anchorhold_proto::v1::token_service_server::TokenService;
 use anchorhold_proto::{Credential, Failure, FieldError, Reason, v1};
@@ -74,6 +75,9 @@ async fn create(
         }
         require_finalized(&call.core, FORMAT_3, "Tokens with --own")?;
     }
+    if terms.known_ids || !terms.groups.is_empty() {
+        require_finalized(&call.core, FORMAT_4, "Tokens with --group or --known-ids")?;
+    }
     let catalog = call.core.catalog();
     if catalog.token_key(&key.key_id) != Some((account, &key.public_key)) {
         // Once for each API key.
@@ -84,7 +88,11 @@ async fn create(
         catalog::shown(&call, |catalog| catalog.token_key(&key.key_id).is_some()).await;
     }
     let expire_time = Some(time_to_wire(Timestamp(terms.expire_time_s.saturating_mul(1_000))));
-    Ok(v1::CreateTokenResponse { token: key.sign(&catalog, terms)?, expire_time })
+    let token = key.sign(&catalog, terms)?;
+    // JSON takes six bytes for a control character.
+    let too_long = |_| FieldError::invalid("groups", "make the token longer than nodes accept");
+    check_token_length(&token).map_err(too_long)?;
+    Ok(v1::CreateTokenResponse { token, expire_time })
 }
 
 fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, FieldError> {
@@ -107,12 +115,16 @@ fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, Field
     let lifetime = lifetime
         .filter(|lifetime| (LIFETIME_MIN..=LIFETIME_MAX).contains(lifetime))
         .ok_or_else(|| FieldError::invalid("lifetime", "must be from 1 second to 24 hours"))?;
-    let scope = request.scope.map(Scope::from_wire).transpose();
+    let known_ids =
+        request.scope.and_then(|it| it.kind) == Some(v1::token_scope::Kind::KnownIds(true));
+    let scope = request.scope.filter(|_| !known_ids).map(Scope::from_wire).transpose();
     Ok(Terms {
         role: access_role_from_wire("role", request.role)?.unwrap_or(default_role),
         scope: scope.map_err(|error| error.within("scope"))?,
         subject,
         own,
+        known_ids,
+        groups: groups_from_wire(request.groups)?,
         expire_time_s: now.0.div_ceil(1_000) + lifetime.as_secs(),
     })
 }

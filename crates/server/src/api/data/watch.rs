@@ -78,7 +78,8 @@ impl Watches {
         let work = |call: Call, request: v1::WatchRequest| async move {
             let account = call.account()?;
             let cluster_id = call.core.host.identity().cluster_id;
-            let spec = watch_from_wire(cluster_id, account.0, call.caller.scope(), request)?;
+            let (scope, viewer) = (call.caller.scope(), call.caller.viewer().cloned());
+            let spec = watch_from_wire(cluster_id, account.0, scope, viewer, request)?;
             confinement::check_region(&call, spec.space, spec.region.as_ref())?;
             let holder = Holder::of(&call.caller);
             let opening = Opening { account, spec, holder, deadline: call.deadline };

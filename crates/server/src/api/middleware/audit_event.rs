@@ -107,6 +107,7 @@ pub(crate) fn caller(caller: &Caller) -> Fields {
             subject: grant.subject.as_deref(),
             issuer: grant.issuer.as_deref(),
             own: grant.own.then_some(true),
+            known_ids: grant.known_ids.then_some(true),
         },
     }
 }

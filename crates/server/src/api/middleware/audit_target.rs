@@ -60,6 +60,7 @@ pub(crate) fn issuer(request: &wire::SetIssuerRequest) -> Fields {
         audience: issuer.audience.as_str(),
         jwks_url: url(&issuer.jwks_url),
         role_claim: issuer.role_claim.as_str(),
+        groups_claim: issuer.groups_claim.as_str(),
         default_role: role(issuer.default_role),
         own: request.own_issuer.is_some().then_some(true),
     }

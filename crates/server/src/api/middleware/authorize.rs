@@ -29,6 +29,12 @@ pub(crate) struct Attempt {
     pub(crate) remote: Option<SocketAddr>,
 }
 
+/// Decides whether a method's rule lets a caller in.
+fn check_rule(caller: &Caller, rule: Rule) -> Result<(), Failure> {
+    caller.check(rule.permission)?;
+    if rule.discovers { caller.check_may_discover(rule.method) } else { Ok(()) }
+}
+
 impl Door {
     /// Who calls, if they may call the method now.
     ///
@@ -43,7 +49,7 @@ impl Door {
         salvage::check(&self.core, attempt.rule, metadata)?;
         let caller = self.authenticate(Some(attempt), attempt.remote, metadata).await?;
         self.check_rate(&caller, attempt.rule.cost)?;
-        caller.check(attempt.rule.permission).inspect_err(|failure| {
+        check_rule(&caller, attempt.rule).inspect_err(|failure| {
             counter!(name::REFUSED_TOTAL, "reason" => "permission").increment(1);
             self.audit_refusal(attempt, failure, || audit_event::caller(&caller));
         })?;
@@ -69,7 +75,7 @@ impl Door {
                 audit_event::claimed_caller(&catalog, metadata)
             });
         })?;
-        caller.check(attempt.rule.permission)?;
+        check_rule(&caller, attempt.rule)?;
         if attempt.rule.carries_anchors { self.check_residency(&caller) } else { Ok(()) }
     }
 

@@ -3,7 +3,7 @@
 //! Not counted: the record of a request id, which goes after 15 minutes, and the few bytes of an
 //! accuracy, a quality or an expiry that an update sets. A measurement includes both.
 
-use anchorhold_model::{Anchor, AnchorPatch, FeatureMapSummary, FieldEdit, Write, row};
+use anchorhold_model::{Anchor, AnchorPatch, FeatureMapSummary, FieldEdit, Write, edit, row};
 
 use crate::core::quota::Usage;
 
@@ -53,7 +53,7 @@ fn map_bytes(summary: &FeatureMapSummary) -> u64 {
     row::feature_map_row_bytes(summary) + summary.format.len() as u64 + APPLIED_BYTES
 }
 
-/// Bytes of an anchor's properties and tags after an update, and before it.
+/// Bytes of an anchor's properties, tags and audience after an update, and before it.
 fn replaced_text(patch: &AnchorPatch, edits: &[FieldEdit], stored: Option<&Anchor>) -> (u64, u64) {
     let (properties, tags) = (stored.map(|it| &it.properties), stored.map(|it| &it.tags));
     let old_properties = properties.into_iter().flatten().flat_map(|(key, value)| [key, value]);
@@ -68,7 +68,11 @@ fn replaced_text(patch: &AnchorPatch, edits: &[FieldEdit], stored: Option<&Ancho
         }
     }
     let new_properties = properties.iter().flat_map(|(key, value)| [key, value]);
-    (text_bytes(new_properties.chain(patch.tags.as_ref().or(tags).into_iter().flatten())), old)
+    let new = text_bytes(new_properties.chain(patch.tags.as_ref().or(tags).into_iter().flatten()));
+    let audience = stored.map(|it| &it.audience);
+    let [new_audience, old_audience] = [edit::audience(edits).or(audience), audience]
+        .map(|it| text_bytes(it.into_iter().flatten()));
+    (new + new_audience, old + old_audience)
 }
 
 fn text_bytes<'a>(texts: impl Iterator<Item = &'a String>) -> u64 {

@@ -1,5 +1,6 @@
 //! Anchors of a backup on their way back into their shards.
 
+use anchorhold_consensus::FORMAT_4;
 use anchorhold_model::catalog::{AccountState, CatalogState};
 use anchorhold_model::restore::revision_floor;
 use anchorhold_model::{
@@ -16,6 +17,7 @@ use anchorhold_proto::{Failure, FieldError, Reason, SessionToken, etag, v1};
 
 use super::account::required_time;
 use super::catalog_serving;
+use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
 use crate::coordinator::RoutedWrite;
 use crate::coordinator::alias::Aliases;
@@ -54,6 +56,9 @@ pub(super) async fn write(
     });
     let restores = restores?;
     let account = one_account("anchors", restores.iter().map(|restore| restore.anchor.id))?;
+    if restores.iter().any(|restore| !restore.anchor.audience.is_empty()) {
+        require_finalized(&call.core, FORMAT_4, "Audiences")?;
+    }
     check_state(&call, account, backup).await?;
     let writes = (0..).zip(restores).map(|(item, restore)| {
         let (key, alias) = (restore.anchor.id.key(), restore.anchor.alias.clone());

@@ -1,0 +1,60 @@
+//! Keeps a request from a cluster that would ignore a part of it.
+//!
+//! Over gRPC, release 0.2.0 skips the fields that it does not know: it would store a private anchor as
+//! public. So such a request is sent only after a node has listed the feature `format-4`.
+
+use anchorhold_proto::limits::FEATURE_FORMAT_4;
+use anchorhold_proto::{Failure, Reason, admin_v1, v1};
+
+use crate::routes::Target;
+use crate::transfer::Deadline;
+use crate::transport::{Call, Transport};
+use crate::{ClientError, method};
+
+/// What a request uses of format 4, for people; `None` if nothing.
+pub(crate) type Feature = Option<&'static str>;
+
+pub(crate) fn of_anchors<'a>(anchors: impl IntoIterator<Item = &'a v1::Anchor>) -> Feature {
+    anchors.into_iter().any(|anchor| !anchor.audience.is_empty()).then_some("an audience")
+}
+
+pub(crate) fn of_issuers<'a>(issuers: impl IntoIterator<Item = &'a admin_v1::Issuer>) -> Feature {
+    issuers.into_iter().any(|issuer| !issuer.groups_claim.is_empty()).then_some("a groups claim")
+}
+
+pub(crate) fn of_token(request: &v1::CreateTokenRequest) -> Feature {
+    let kind = request.scope.and_then(|scope| scope.kind);
+    let is_new =
+        !request.groups.is_empty() || matches!(kind, Some(v1::token_scope::Kind::KnownIds(_)));
+    is_new.then_some("a token with groups or for known ids")
+}
+
+pub(crate) fn of_restored_account(request: &admin_v1::BeginRestoreRequest) -> Feature {
+    let account = request.account.as_ref()?;
+    of_issuers(account.issuers.iter().chain(&account.own_issuers))
+}
+
+/// Returns once the cluster is known to have the feature. It asks a node until one has said so.
+///
+/// # Errors
+/// NOT_FINALIZED, or why no node answers. Nothing was sent.
+pub(crate) async fn require(
+    transport: &std::sync::Arc<Transport>,
+    feature: Feature,
+    deadline: Deadline,
+) -> Result<(), ClientError> {
+    let Some(feature) = feature.filter(|_| !transport.cluster().has_format_4()) else {
+        return Ok(());
+    };
+    let (method, body) = (method::GET_SERVER_INFO, bytes::Bytes::new());
+    let call = Call { method, target: Target::Any, body, request_id: None, deadline };
+    let info: admin_v1::GetServerInfoResponse = Box::pin(transport.call(call)).await?;
+    if info.features.iter().any(|it| it == FEATURE_FORMAT_4) {
+        transport.cluster().note_format_4();
+        return Ok(());
+    }
+    let message = format!(
+        "{feature} needs release 0.3.0: upgrade all nodes, then run `anchorhold cluster finalize`"
+    );
+    Err(ClientError::refused(Failure::new(Reason::NotFinalized, message)))
+}
