@@ -8,6 +8,7 @@ pub(crate) mod query;
 pub(crate) mod record;
 mod remove;
 mod selection;
+pub(crate) mod subject;
 mod watch;
 mod write;
 

@@ -81,6 +81,8 @@ enum Command {
     Account(account::AccountArgs),
     /// Create short-lived tokens, and show what a key or token allows
     Token(token::TokenArgs),
+    /// Block, unblock or erase one user of an app
+    Subject(anchor::subject::SubjectArgs),
     /// Create, show, list, update and delete anchors
     Anchor(anchor::AnchorArgs),
     /// Find anchors by position
@@ -172,6 +174,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Scheduler(args) => placement::scheduler(args).await,
         Command::Account(args) => account::run(args).await,
         Command::Token(args) => token::run(args).await,
+        Command::Subject(args) => anchor::subject::run(args).await,
         Command::Anchor(args) => anchor::run(args).await,
         Command::Locate(args) => locate::run(args).await,
         Command::Localize(args) => localize::run(*args).await,

@@ -92,7 +92,8 @@ impl AdminClient {
         /// Ends an account's trust in an OIDC issuer.
         delete_issuer(DeleteIssuerRequest) -> DeleteIssuerResponse = DELETE_ISSUER;
         /// Sets some limits of an account, and keeps the others.
-        set_quota(SetQuotaRequest) -> SetQuotaResponse = SET_QUOTA;
+        set_quota(SetQuotaRequest) -> SetQuotaResponse = SET_QUOTA,
+            uses |it| features::of_quota(it.quota);
         /// Removes all limits of an account.
         clear_quota(ClearQuotaRequest) -> ClearQuotaResponse = CLEAR_QUOTA;
         /// Makes an API key in place of the older of two.

@@ -161,6 +161,21 @@ impl Client {
         self.transport.call(call).await
     }
 
+    /// Refuses a subject's tokens for a time, or lifts its block. Needs an owner's API key.
+    ///
+    /// # Errors
+    /// As [`Client`] says. The block may be in force after an error; sending it again is safe.
+    pub async fn block_subject(
+        &self,
+        request: v1::BlockSubjectRequest,
+    ) -> Result<v1::BlockSubjectResponse, ClientError> {
+        self.require(Some("blocking a subject")).await?;
+        let (method, body) = (method::BLOCK_SUBJECT, request.encode_to_vec().into());
+        let call =
+            Call { method, target: Target::Any, body, request_id: None, deadline: self.deadline };
+        self.transport.call(call).await
+    }
+
     /// Creates an anchor.
     ///
     /// # Errors
@@ -341,6 +356,7 @@ impl Client {
         &self,
         mut request: v1::ListAnchorsRequest,
     ) -> Result<v1::ListAnchorsResponse, ClientError> {
+        self.require(features::of_filter(request.filter.as_ref())).await?;
         self.demand(&mut request.read)?;
         self.read(method::LIST_ANCHORS, read_target(None, request.read.as_ref()), &request).await
     }
@@ -364,6 +380,7 @@ impl Client {
         request: impl Into<v1::LocateRequest>,
     ) -> Result<v1::LocateResponse, ClientError> {
         let mut request = request.into();
+        self.require(features::of_filter(request.filter.as_ref())).await?;
         self.demand(&mut request.read)?;
         let key = self.key_of_criterion(request.criterion.as_ref());
         let target = read_target(key, request.read.as_ref());
@@ -380,6 +397,7 @@ impl Client {
         &self,
         mut request: v1::LocalizeRequest,
     ) -> Result<v1::LocalizeResponse, ClientError> {
+        self.require(features::of_filter(request.filter.as_ref())).await?;
         self.demand(&mut request.read)?;
         let key = match &request.prior {
             None | Some(v1::localize_request::Prior::Radio(_)) => None,

@@ -1,7 +1,8 @@
 //! Keeps a request from a cluster that would ignore a part of it.
 //!
 //! Over gRPC, release 0.2.0 skips the fields that it does not know: it would store a private anchor as
-//! public. So such a request is sent only after a node has listed the feature `format-4`.
+//! public, or list every anchor for a filter by creator. So such a request is sent only after
+//! a node has listed the feature `format-4`.
 
 use anchorhold_proto::limits::FEATURE_FORMAT_4;
 use anchorhold_proto::{Failure, Reason, admin_v1, v1};
@@ -22,6 +23,15 @@ pub(crate) fn of_issuers<'a>(issuers: impl IntoIterator<Item = &'a admin_v1::Iss
     issuers.into_iter().any(|issuer| !issuer.groups_claim.is_empty()).then_some("a groups claim")
 }
 
+pub(crate) fn of_filter(filter: Option<&v1::Filter>) -> Feature {
+    filter.is_some_and(|filter| !filter.creator.is_empty()).then_some("the filter by creator")
+}
+
+pub(crate) fn of_quota(quota: Option<admin_v1::Quota>) -> Feature {
+    let is_new = quota.is_some_and(|it| it.creator_anchors.is_some() || it.creator_bytes.is_some());
+    is_new.then_some("a limit for each creator")
+}
+
 pub(crate) fn of_token(request: &v1::CreateTokenRequest) -> Feature {
     let kind = request.scope.and_then(|scope| scope.kind);
     let is_new =
@@ -31,7 +41,7 @@ pub(crate) fn of_token(request: &v1::CreateTokenRequest) -> Feature {
 
 pub(crate) fn of_restored_account(request: &admin_v1::BeginRestoreRequest) -> Feature {
     let account = request.account.as_ref()?;
-    of_issuers(account.issuers.iter().chain(&account.own_issuers))
+    of_issuers(account.issuers.iter().chain(&account.own_issuers)).or(of_quota(account.quota))
 }
 
 /// Returns once the cluster is known to have the feature. It asks a node until one has said so.

@@ -12,6 +12,7 @@
 
 mod access;
 mod account;
+mod block;
 mod change;
 mod command;
 mod deletion;
@@ -27,6 +28,7 @@ mod state;
 pub use access::{
     AccessChange, AccessRole, AccountAccess, ISSUERS_MAX, Issuer, NAMED_KEYS_MAX, NamedKey,
 };
+pub use block::{BLOCKS_MAX, SubjectHash};
 pub use change::CatalogChange;
 pub use command::{CatalogCommand, CatalogEntry, CatalogOutcome, CatalogRejection};
 pub use deletion::DeletedAccount;

@@ -274,8 +274,9 @@ reasons! {
          from this address had an invalid credential. The `RetryInfo` detail says when to come back. Nothing \
          was written.";
     QuotaExceeded = "QUOTA_EXCEEDED", ResourceExhausted, Change,
-        "The write would take the account past its quota. `resource` is `anchors` or `bytes`, `limit` the \
-         quota and `used` the usage. Reads and deletes still work. Nothing was written.";
+        "The write would take the account past its quota. `resource` is `anchors`, `bytes`, \
+         `creator_anchors` or `creator_bytes`, `limit` the quota and `used` the usage. Reads and deletes \
+         still work. Nothing was written. Of BlockSubject: the account blocks as many subjects as it may.";
     OperationsFull = "OPERATIONS_FULL", ResourceExhausted, Retry,
         "The shard, or the catalog, remembers as many request ids as it may. It forgets them after 15 \
          minutes. Nothing was written.";
@@ -296,6 +297,8 @@ reasons! {
     Internal = "INTERNAL", Internal, Change,
         "A bug, or nodes of versions that do not fit. A write may have been done: read before you decide \
          again. The node's log says more; report it.";
+    SubjectBlocked = "SUBJECT_BLOCKED", PermissionDenied, Change,
+        "The account has blocked the token's subject. A new token for it does not help. Nothing was written.";
 }
 
 impl Reason {

@@ -16,7 +16,7 @@ pub(crate) mod policy;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anchorhold_model::catalog::{AccessRole, AccountState, CatalogState};
+use anchorhold_model::catalog::{AccessRole, AccountState, CatalogState, SubjectHash};
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, Timestamp, Viewer};
 use anchorhold_proto::convert::Scope;
 use anchorhold_proto::credential::token_of_metadata;
@@ -191,6 +191,25 @@ pub(crate) fn check_active(catalog: &CatalogState, account: AccountNumber) -> Re
     }
 }
 
+/// What the catalog keeps of a blocked subject.
+pub(crate) fn subject_hash(subject: &str) -> SubjectHash {
+    let digest = digest(subject.as_bytes());
+    std::array::from_fn(|at| digest[at])
+}
+
+/// Refuses a subject that its account has blocked.
+pub(crate) fn check_unblocked(
+    catalog: &CatalogState,
+    (account, subject): (AccountNumber, &str),
+    now: Timestamp,
+) -> Result<(), Failure> {
+    let end = || catalog.blocks.get(&(account, subject_hash(subject)));
+    if catalog.blocks.is_empty() || end().is_none_or(|end| *end <= now) {
+        return Ok(());
+    }
+    Err(Failure::new(Reason::SubjectBlocked, "the account has blocked the token's subject"))
+}
+
 /// Whether a newer catalog could decide otherwise than the one that led to this refusal.
 pub fn is_matter_of_catalog(failure: &Failure, metadata: &MetadataMap) -> bool {
     let is_account_key =
@@ -239,9 +258,10 @@ impl Caller {
                     grant.role.as_str()
                 ))
             }
-            (Permission::ApiKey, Some(grant)) if grant.subject.is_some() => {
+            (Permission::ApiKey | Permission::OwnerKey, Some(grant)) if grant.subject.is_some() => {
                 denied("this needs an API key, not a token".to_owned())
             }
+            (Permission::OwnerKey, _) => self.check(Permission::Role(AccessRole::Owner)),
             (Permission::Role(_) | Permission::ApiKey, _) => self.admit(Audience::Accounts),
         }
     }
@@ -278,7 +298,17 @@ impl Caller {
         Some((grant.account, grant.subject.as_ref()?))
     }
 
-    /// The same as a key of a map.
+    /// Refuses a token whose subject was blocked since its call was authorized.
+    pub(crate) fn check_unblocked(
+        &self,
+        catalog: &CatalogState,
+        now: Timestamp,
+    ) -> Result<(), Failure> {
+        self.subject()
+            .map_or(Ok(()), |(account, subject)| check_unblocked(catalog, (account, subject), now))
+    }
+
+    /// The account and the subject as a key of a map.
     pub(crate) fn subject_key(&self) -> Option<(AccountNumber, Arc<str>)> {
         self.subject().map(|(account, subject)| (account, Arc::clone(subject)))
     }

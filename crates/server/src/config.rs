@@ -187,6 +187,9 @@ pub struct Limits {
     /// Photos that are localized or wait for a thread, at most, and three quarters of it for one account;
     /// beyond it RESOURCE_EXHAUSTED. As many calls of BuildMap.
     pub localize_queue_max: usize,
+    /// Calls of Localize that the subject of a token runs at once, and as many of BuildMap. Further ones
+    /// wait for up to 2 s; 0 for no limit.
+    pub subject_localize_max: usize,
     /// Whether Localize and BuildMap take gray images in place of keypoints. If false, such a request
     /// still reaches the node, and fails with PIXELS_DISABLED.
     pub accept_pixels: bool,
@@ -282,6 +285,7 @@ impl Default for Limits {
             scans_max: 16,
             localize_threads: 0,
             localize_queue_max: 32,
+            subject_localize_max: 2,
             accept_pixels: true,
             map_cache_bytes_max: 256 << 20,
             watches_max: 8_192,

@@ -433,10 +433,21 @@ impl ShardIndex {
     }
 
     /// Appends the keys of a range whose anchors may have a radio tag, ascending. The index must be
-    /// built. It is locked for a batch at a time, so that a common tag does not hold up writes.
-    pub(crate) fn radio_keys(&self, tag: &str, mut range: KeyRange, keys: &mut Vec<Key>) {
+    /// built.
+    pub(crate) fn radio_keys(&self, tag: &str, range: KeyRange, keys: &mut Vec<Key>) {
+        self.keys_of(radio::hash(tag), range, keys);
+    }
+
+    /// The same for the anchors that may have a creator.
+    pub(crate) fn creator_keys(&self, creator: &str, range: KeyRange) -> Vec<Key> {
+        let mut keys = Vec::new();
+        self.keys_of(radio::hash_creator(creator), range, &mut keys);
+        keys
+    }
+
+    /// The index is locked for a batch at a time, so that a common tag does not hold up writes.
+    fn keys_of(&self, tag: u64, mut range: KeyRange, keys: &mut Vec<Key>) {
         const BATCH: usize = 4_096;
-        let tag = radio::hash(tag);
         loop {
             let before = keys.len();
             keys.extend(self.contents.lock().radio.keys(tag, range).take(BATCH));

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 
 use self::fair_budget::FairBudget;
 use self::gcra::Gcra;
-use self::permits::Permits;
+use self::permits::{Lanes, Permits};
 use crate::telemetry::name;
 
 /// When a client that was refused for load may come back.
@@ -45,6 +45,8 @@ pub struct Limiters {
     pub(crate) localize_jobs: Permits,
     /// Calls of BuildMap that run or wait here.
     pub(crate) build_calls: Permits,
+    /// Each subject's calls of a method that takes turns, by the method's name.
+    pub(crate) subject_turns: Lanes<(Subject, &'static str)>,
     pub(crate) watches: Permits,
     /// Keeps one subject from taking all of its account's watches.
     pub(crate) subject_watches: Arc<FairBudget>,
@@ -67,6 +69,7 @@ impl Default for Limiters {
             localize_calls: Permits::default(),
             localize_jobs: Permits::default(),
             build_calls: Permits::default(),
+            subject_turns: Lanes::default(),
             watches: Permits::default(),
             subject_watches: Arc::default(),
             unsent: Arc::default(),

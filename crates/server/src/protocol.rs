@@ -294,6 +294,15 @@ pub enum ShardRequest {
     },
     /// The anchors that share the most radio ids. Needs format 3.
     Radio(radio::RadioQuery),
+    /// How much the shard holds of one creator. Needs format 4.
+    CreatorUsage {
+        /// The account's keys.
+        keys: KeyRange,
+        /// The creator.
+        creator: String,
+        /// How to read.
+        read: Read,
+    },
 }
 
 /// A photo, and the anchors of one shard and account in whose maps to look for it.
@@ -588,6 +597,7 @@ impl ShardRequest {
             | Self::GetFeatureMap { .. }
             | Self::GetClaims { .. }
             | Self::Usage { .. }
+            | Self::CreatorUsage { .. }
             | Self::List(_)
             | Self::Nearest(_)
             | Self::Radio(_)
@@ -607,6 +617,7 @@ impl ShardRequest {
             Self::Get { read, .. }
             | Self::GetFeatureMap { read, .. }
             | Self::Usage { read }
+            | Self::CreatorUsage { read, .. }
             | Self::GetClaims { read, .. } => Some(read),
             Self::List(query) => Some(&query.read),
             Self::Nearest(query) => Some(&query.read),
@@ -629,6 +640,7 @@ impl ShardRequest {
             | Self::Get { .. }
             | Self::GetFeatureMap { .. }
             | Self::GetClaims { .. }
+            | Self::CreatorUsage { .. }
             | Self::Usage { .. } => None,
         }
     }
@@ -641,7 +653,7 @@ impl ShardRequest {
             Self::Get { .. } => "get",
             Self::GetFeatureMap { .. } => "get_feature_map",
             Self::GetClaims { .. } => "get_aliases",
-            Self::Usage { .. } => "usage",
+            Self::Usage { .. } | Self::CreatorUsage { .. } => "usage",
             Self::List(_) => "list",
             Self::Nearest(_) => "nearest",
             Self::Radio(_) => "radio",

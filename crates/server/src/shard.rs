@@ -97,6 +97,17 @@ impl Core {
             ShardRequest::Usage { read } => {
                 Box::pin(usage::of_shard(self, replica, &read, routed, deadline)).await
             }
+            ShardRequest::CreatorUsage { keys, creator, read } => {
+                Box::pin(usage::of_creator(
+                    self,
+                    replica,
+                    (keys, &creator),
+                    &read,
+                    routed,
+                    deadline,
+                ))
+                .await
+            }
             ShardRequest::List(query) => self.list(replica, &query, routed, deadline).await,
             ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
             ShardRequest::Localize(query) => {

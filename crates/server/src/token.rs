@@ -66,8 +66,8 @@ impl Verifier {
     /// What a token allows at `now`. Waits only if it is an issuer's and its signing key is not cached.
     ///
     /// # Errors
-    /// CREDENTIAL_INVALID, CREDENTIAL_EXPIRED, PERMISSION_DENIED or ISSUER_UNAVAILABLE. No message
-    /// repeats a part of the token.
+    /// CREDENTIAL_INVALID, CREDENTIAL_EXPIRED, PERMISSION_DENIED, SUBJECT_BLOCKED or ISSUER_UNAVAILABLE.
+    /// No message repeats a part of the token.
     pub(crate) async fn verify(
         &self,
         catalog: &CatalogState,
@@ -96,6 +96,8 @@ impl Verifier {
             return Err(invalid("the token is not valid yet"));
         }
         auth::check_active(catalog, verified.grant.account)?;
+        let subject = verified.grant.subject.as_deref().unwrap_or_default();
+        auth::check_unblocked(catalog, (verified.grant.account, subject), now)?;
         Ok(Arc::clone(&verified.grant))
     }
 

@@ -51,6 +51,12 @@ pub(super) struct SetArgs {
     /// Calls a second that it may make on each node
     #[arg(long, value_name = "N", group = "limits", value_parser = clap::value_parser!(u32).range(1..))]
     calls_per_second: Option<u32>,
+    /// Anchors that each subject of a token with --own may store
+    #[arg(long, value_name = "N", group = "limits")]
+    creator_anchors: Option<u64>,
+    /// Bytes that each such subject may store
+    #[arg(long, value_name = "SIZE", group = "limits", value_parser = size)]
+    creator_bytes: Option<u64>,
 }
 
 /// An account's limits; `None` means no limit.
@@ -59,6 +65,8 @@ pub(super) struct Limits {
     pub(super) anchors: Option<u64>,
     pub(super) bytes: Option<u64>,
     calls_per_second: Option<u32>,
+    creator_anchors: Option<u64>,
+    creator_bytes: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -80,8 +88,21 @@ pub(super) async fn run(
     | QuotaCommand::Clear { account }) = &command;
     let account = account::number(admin, account).await?;
     match command {
-        QuotaCommand::Set(SetArgs { anchors, bytes, calls_per_second, .. }) => {
-            let quota = Some(admin_v1::Quota { anchors, bytes, calls_per_second });
+        QuotaCommand::Set(SetArgs {
+            anchors,
+            bytes,
+            calls_per_second,
+            creator_anchors,
+            creator_bytes,
+            ..
+        }) => {
+            let quota = Some(admin_v1::Quota {
+                anchors,
+                bytes,
+                calls_per_second,
+                creator_anchors,
+                creator_bytes,
+            });
             admin
                 .set_quota(admin_v1::SetQuotaRequest { account, quota, ..Default::default() })
                 .await?;
@@ -112,14 +133,20 @@ pub(super) fn warn_of_missing_shards(shards: u32) {
 
 impl QuotaView {
     fn table(&self) -> String {
-        let Limits { anchors, bytes, calls_per_second } = self.quota;
+        let Limits { anchors, bytes, calls_per_second, creator_anchors, creator_bytes } =
+            self.quota;
         let rate = calls_per_second.map(|rate| format!("{rate} on each node"));
         let rows = [
             ("anchors", output::thousands(self.anchors), anchors.map(output::thousands)),
             ("bytes", output::bytes(self.bytes), bytes.map(output::bytes)),
             ("calls per second", "-".to_owned(), rate),
         ];
-        let rows = rows.into_iter().map(|(resource, used, limit)| {
+        let of_creators = [
+            ("anchors of each creator", "-".to_owned(), creator_anchors.map(output::thousands)),
+            ("bytes of each creator", "-".to_owned(), creator_bytes.map(output::bytes)),
+        ];
+        let of_creators = of_creators.into_iter().filter(|(_, _, limit)| limit.is_some());
+        let rows = rows.into_iter().chain(of_creators).map(|(resource, used, limit)| {
             [resource.to_owned(), used, limit.unwrap_or_else(|| "none".to_owned())]
         });
         output::table(["RESOURCE", "USED", "LIMIT"], rows)
@@ -128,8 +155,9 @@ impl QuotaView {
 
 impl From<Option<admin_v1::Quota>> for Limits {
     fn from(quota: Option<admin_v1::Quota>) -> Self {
-        let admin_v1::Quota { anchors, bytes, calls_per_second } = quota.unwrap_or_default();
-        Self { anchors, bytes, calls_per_second }
+        let admin_v1::Quota { anchors, bytes, calls_per_second, creator_anchors, creator_bytes } =
+            quota.unwrap_or_default();
+        Self { anchors, bytes, calls_per_second, creator_anchors, creator_bytes }
     }
 }
 

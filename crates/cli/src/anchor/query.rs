@@ -19,6 +19,9 @@ pub(crate) struct FilterArgs {
     /// Only anchors with exactly this property
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     property: Vec<(String, String)>,
+    /// Only anchors with this creator
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    creator: Option<String>,
 }
 
 impl FilterArgs {
@@ -28,6 +31,7 @@ impl FilterArgs {
             properties: self.property.iter().cloned().collect(),
             tags_all: self.tag.clone(),
             tags_any: self.any_tag.clone(),
+            creator: self.creator.clone().unwrap_or_default(),
         }
     }
 }

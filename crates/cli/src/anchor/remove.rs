@@ -23,7 +23,7 @@ use crate::context::output::{self, Format, counted, tell};
 use crate::context::progress::Progress;
 
 /// How long the items of a batch are retried: through elections and a busy disk.
-const BATCH_DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const BATCH_DEADLINE: Duration = Duration::from_secs(60);
 /// Between two tries of a batch, unless the node names a pause.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -56,16 +56,16 @@ struct Removed {
 
 /// The result of `anchor rm` with a filter.
 #[derive(Default, Serialize)]
-struct Filtered {
-    dry_run: bool,
+pub(super) struct Filtered {
+    pub(super) dry_run: bool,
     /// Anchors that passed the filter when they were counted.
-    matched: u64,
-    anchors_removed: u64,
+    pub(super) matched: u64,
+    pub(super) anchors_removed: u64,
     /// Anchors that stay because they changed after they were listed.
     anchors_changed: u64,
     /// Only in a dry run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    first_anchors: Vec<AnchorRecord>,
+    pub(super) first_anchors: Vec<AnchorRecord>,
 }
 
 /// Runs `anchor rm`.
@@ -107,7 +107,7 @@ pub(super) async fn run(context: &Context, args: RemoveArgs) -> anyhow::Result<(
     Ok(())
 }
 
-async fn by_filter(
+pub(super) async fn by_filter(
     client: &Client,
     request: v1::ListAnchorsRequest,
     result: &mut Filtered,

@@ -199,6 +199,13 @@ pub enum AccessChange {
         /// Its audience.
         audience: String,
     },
+    /// Refuse a subject's tokens, in place of an earlier block. Needs format 4.
+    Block {
+        /// Whose.
+        subject: super::SubjectHash,
+        /// For how long; 0 lifts the block.
+        duration_ms: u64,
+    },
 }
 
 impl Draft<'_> {
@@ -222,6 +229,9 @@ impl Draft<'_> {
                     return Err(CatalogRejection::KeyNotFound);
                 }
                 access.token_keys.insert(key_id.clone(), *public_key);
+            }
+            AccessChange::Block { subject, duration_ms } => {
+                return self.block(account, *subject, *duration_ms);
             }
             AccessChange::SetIssuer(issuer) => self.set_issuer(&mut access, issuer)?,
             AccessChange::DeleteIssuer { url, audience } => {

@@ -51,6 +51,8 @@ pub enum CatalogChange {
     AccountDeleted(DeletedAccount),
     /// An account's quota.
     Quota(QuotaRecord),
+    /// When the block of an account's subject ends; `None` removes it. Needs format 4.
+    Block(AccountNumber, super::SubjectHash, Option<Timestamp>),
 }
 
 impl CatalogChange {
@@ -65,7 +67,9 @@ impl CatalogChange {
             Self::Scheduler(scheduler) if *scheduler == SchedulerRecord::default() => None,
             Self::Access(access) if access.is_empty() => None,
             Self::Quota(record) if record.quota.is_empty() => None,
+            Self::Block(_, _, None) => None,
             Self::Cluster(_)
+            | Self::Block(..)
             | Self::Access(_)
             | Self::Quota(_)
             | Self::Counters(_)
@@ -124,6 +128,9 @@ impl CatalogChange {
             Self::NodeSuspect(node_id, _) => with(11, &node_id.0.to_be_bytes()),
             Self::Access(access) => with(12, &access.account.0.to_be_bytes()),
             Self::Quota(record) => with(21, &record.account.0.to_be_bytes()),
+            Self::Block(account, subject, _) => {
+                with(22, &[&account.0.to_be_bytes()[..], subject].concat())
+            }
         }
     }
 }

@@ -468,6 +468,9 @@ pub enum CatalogRejection {
     /// The account trusts as many issuers as it may.
     #[error("the account trusts {} issuers already", super::ISSUERS_MAX)]
     TooManyIssuers,
+    /// The account blocks as many subjects as it may.
+    #[error("the account blocks {} subjects already: lift a block first", super::BLOCKS_MAX)]
+    TooManyBlocks,
 }
 
 impl CatalogCommand {

@@ -53,6 +53,9 @@ impl Draft<'_> {
         let next_shard = ShardId::new(cluster_epoch, self.counters.next_shard);
         self.changes.push(CatalogChange::Access(AccountAccess::empty(account)));
         self.set_quota(account, None)?;
+        let blocked = state.blocks_of(account);
+        self.changes
+            .extend(blocked.map(|(subject, _)| CatalogChange::Block(account, subject, None)));
         self.changes.push(CatalogChange::AccountRemoved(account));
         let deleted = DeletedAccount { account, name, next_shard };
         self.changes.push(CatalogChange::AccountDeleted(deleted));

@@ -1,12 +1,13 @@
 //! An account's quota. The catalog only keeps it; the nodes enforce it.
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{CatalogChange, CatalogOutcome, CatalogRejection, Draft};
 use crate::AccountNumber;
 
 /// The limits of an account. `None` means no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
     /// Anchors stored.
     pub anchors: Option<u64>,
@@ -14,6 +15,46 @@ pub struct Quota {
     pub bytes: Option<u64>,
     /// Calls a second on each node.
     pub calls_per_second: Option<u32>,
+    /// Anchors of each creator whose token changes only its own. Needs format 4.
+    pub creator_anchors: Option<u64>,
+    /// Bytes of each such creator. Needs format 4.
+    pub creator_bytes: Option<u64>,
+}
+
+/// The last position of an encoded [`Quota`]. The first two variants have the bytes of an `Option`.
+#[derive(Serialize, Deserialize)]
+enum Tail {
+    AnyRate,
+    Rate(u32),
+    Creators(Option<u32>, Option<u64>, Option<u64>),
+}
+
+impl Serialize for Quota {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { anchors, bytes, calls_per_second, creator_anchors, creator_bytes } = *self;
+        let mut fields = serializer.serialize_struct("Quota", 3)?;
+        fields.serialize_field("anchors", &anchors)?;
+        fields.serialize_field("bytes", &bytes)?;
+        if self.limits_creators() {
+            let tail = Tail::Creators(calls_per_second, creator_anchors, creator_bytes);
+            fields.serialize_field("calls_per_second", &tail)?;
+        } else {
+            fields.serialize_field("calls_per_second", &calls_per_second)?;
+        }
+        fields.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for Quota {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (anchors, bytes, tail) = Deserialize::deserialize(deserializer)?;
+        let (calls_per_second, creator_anchors, creator_bytes) = match tail {
+            Tail::AnyRate => (None, None, None),
+            Tail::Rate(rate) => (Some(rate), None, None),
+            Tail::Creators(rate, anchors, bytes) => (rate, anchors, bytes),
+        };
+        Ok(Self { anchors, bytes, calls_per_second, creator_anchors, creator_bytes })
+    }
 }
 
 /// The catalog's row of an account's quota. An account without a limit has no row.
@@ -33,11 +74,18 @@ impl Quota {
         *self == Self::default()
     }
 
+    /// Whether it has a limit for each creator.
+    pub fn limits_creators(&self) -> bool {
+        self.creator_anchors.is_some() || self.creator_bytes.is_some()
+    }
+
     fn or(self, other: Self) -> Self {
         Self {
             anchors: self.anchors.or(other.anchors),
             bytes: self.bytes.or(other.bytes),
             calls_per_second: self.calls_per_second.or(other.calls_per_second),
+            creator_anchors: self.creator_anchors.or(other.creator_anchors),
+            creator_bytes: self.creator_bytes.or(other.creator_bytes),
         }
     }
 }

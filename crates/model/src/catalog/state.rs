@@ -36,6 +36,8 @@ pub struct CatalogState {
     pub access: Arc<BTreeMap<AccountNumber, AccountAccess>>,
     /// Quotas of the accounts that have one.
     pub quotas: Arc<BTreeMap<AccountNumber, QuotaRecord>>,
+    /// When the blocks of subjects end.
+    pub blocks: Arc<BTreeMap<(AccountNumber, super::SubjectHash), Timestamp>>,
     /// Tombstones of deleted accounts.
     pub deleted_accounts: Arc<BTreeMap<AccountNumber, DeletedAccount>>,
     /// Shards.
@@ -100,6 +102,9 @@ impl CatalogState {
         let tail = tail.chain(self.access.values().cloned().map(Change::Access));
         let tail = tail.chain(self.deleted_accounts.values().cloned().map(Change::AccountDeleted));
         let tail = tail.chain(self.quotas.values().copied().map(Change::Quota));
+        let blocks = self.blocks.iter();
+        let tail =
+            tail.chain(blocks.map(|((of, subject), end)| Change::Block(*of, *subject, Some(*end))));
         head.map(|change| change.row()).chain(shards).chain(tail.map(|change| change.row()))
     }
 
@@ -128,6 +133,12 @@ impl CatalogState {
             }
             CatalogChange::Quota(record) => {
                 Arc::make_mut(&mut self.quotas).insert(record.account, *record);
+            }
+            CatalogChange::Block(account, subject, Some(end)) => {
+                Arc::make_mut(&mut self.blocks).insert((*account, *subject), *end);
+            }
+            CatalogChange::Block(account, subject, None) => {
+                Arc::make_mut(&mut self.blocks).remove(&(*account, *subject));
             }
             CatalogChange::AccountRemoved(account) => self.forget_account(*account),
             CatalogChange::AccountDeleted(deleted) => {

@@ -9,7 +9,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::access::Scope;
 use super::anchor::check_tags;
 use crate::field::check_length;
-use crate::limits::{FILTER_PROPERTIES_MAX, FILTER_TAGS_MAX, PROPERTIES_BYTES_MAX};
+use crate::limits::{
+    CREATOR_BYTES_MAX, FILTER_PROPERTIES_MAX, FILTER_TAGS_MAX, PROPERTIES_BYTES_MAX,
+};
 use crate::{FieldError, v1};
 
 /// Which anchors count.
@@ -21,6 +23,8 @@ pub struct FilterSpec {
     pub tags_all: Vec<String>,
     /// Tags of which one must be there, unless empty.
     pub tags_any: Vec<String>,
+    /// The creator that it must have. Needs format 4.
+    pub creator: Option<String>,
     /// The format that its feature map must have. Set by the server, never by a client.
     pub feature_map_format: Option<String>,
     /// Where it must lie. Set by the server from the caller's token.
@@ -31,7 +35,9 @@ pub struct FilterSpec {
 
 impl FilterSpec {
     pub(super) fn from_wire(filter: Option<v1::Filter>) -> Result<Self, FieldError> {
-        let v1::Filter { properties, tags_all, tags_any } = filter.unwrap_or_default();
+        let v1::Filter { properties, tags_all, tags_any, creator } = filter.unwrap_or_default();
+        check_length("creator", creator.len(), CREATOR_BYTES_MAX, "bytes")?;
+        let creator = Some(creator).filter(|creator| !creator.is_empty());
         check_length("properties", properties.len(), FILTER_PROPERTIES_MAX, "conditions")?;
         // No anchor has more. It is sent to every shard.
         let bytes = properties.iter().map(|(key, value)| key.len() + value.len()).sum();
@@ -40,7 +46,7 @@ impl FilterSpec {
             check_length(field, tags.len(), FILTER_TAGS_MAX, "tags")?;
             check_tags(field, tags)?;
         }
-        Ok(Self { properties, tags_all, tags_any, ..Self::default() })
+        Ok(Self { properties, tags_all, tags_any, creator, ..Self::default() })
     }
 
     /// Whether it has no condition beside its viewer.
@@ -49,6 +55,7 @@ impl FilterSpec {
             && self.tags_all.is_empty()
             && self.tags_any.is_empty()
             && self.feature_map_format.is_none()
+            && self.creator.is_none()
             && self.scope.is_none()
     }
 
@@ -68,6 +75,7 @@ impl FilterSpec {
         let format = anchor.feature_map.as_ref().map(|map| &map.format);
         self.sees(anchor)
             && self.feature_map_format.as_ref().is_none_or(|wanted| format == Some(wanted))
+            && self.creator.as_ref().is_none_or(|creator| *creator == anchor.creator)
             && self.scope.is_none_or(|scope| scope.contains(&anchor.pose))
             && self.properties.iter().all(|(key, value)| anchor.properties.get(key) == Some(value))
             && self.tags_all.iter().all(|tag| anchor.tags.contains(tag))
@@ -82,15 +90,20 @@ impl FilterSpec {
 enum Tail {
     Unscoped,
     Scoped(Scope),
-    Viewed { scope: Option<Scope>, viewer: Option<Arc<Viewer>> },
+    Viewed { scope: Option<Scope>, viewer: Option<Arc<Viewer>>, creator: Option<String> },
 }
 
 impl Serialize for FilterSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { properties, tags_all, tags_any, feature_map_format, scope, viewer } = self;
+        let Self { properties, tags_all, tags_any, feature_map_format, scope, viewer, creator } =
+            self;
         let tail = match viewer {
-            Some(viewer) if viewer.is_nobody() => scope.map_or(Tail::Unscoped, Tail::Scoped),
-            Some(_) | None => Tail::Viewed { scope: *scope, viewer: viewer.clone() },
+            Some(viewer) if viewer.is_nobody() && creator.is_none() => {
+                scope.map_or(Tail::Unscoped, Tail::Scoped)
+            }
+            Some(_) | None => {
+                Tail::Viewed { scope: *scope, viewer: viewer.clone(), creator: creator.clone() }
+            }
         };
         (properties, tags_all, tags_any, feature_map_format, tail).serialize(serializer)
     }
@@ -100,11 +113,11 @@ impl<'de> Deserialize<'de> for FilterSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (properties, tags_all, tags_any, feature_map_format, tail) =
             Deserialize::deserialize(deserializer)?;
-        let (scope, viewer) = match tail {
-            Tail::Unscoped => (None, Some(Arc::default())),
-            Tail::Scoped(scope) => (Some(scope), Some(Arc::default())),
-            Tail::Viewed { scope, viewer } => (scope, viewer),
+        let (scope, viewer, creator) = match tail {
+            Tail::Unscoped => (None, Some(Arc::default()), None),
+            Tail::Scoped(scope) => (Some(scope), Some(Arc::default()), None),
+            Tail::Viewed { scope, viewer, creator } => (scope, viewer, creator),
         };
-        Ok(Self { properties, tags_all, tags_any, feature_map_format, scope, viewer })
+        Ok(Self { properties, tags_all, tags_any, feature_map_format, scope, viewer, creator })
     }
 }

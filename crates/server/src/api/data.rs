@@ -2,6 +2,7 @@
 
 mod anchor;
 mod batch_delete;
+mod block;
 mod build_map;
 mod confinement;
 mod feature_map;

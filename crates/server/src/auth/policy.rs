@@ -4,7 +4,7 @@
 use anchorhold_model::catalog::AccessRole::{self, Contributor, Owner, Reader};
 
 use self::Fenced::{Answers, Exports, Salvages};
-use self::Permission::{Admin, AnyCredential, ApiKey, Role};
+use self::Permission::{Admin, AnyCredential, ApiKey, OwnerKey, Role};
 use super::AdminRole;
 
 /// Who may call a method.
@@ -16,6 +16,8 @@ pub(crate) enum Permission {
     Role(AccessRole),
     /// A key of an account, not a token.
     ApiKey,
+    /// The same with the role owner.
+    OwnerKey,
     /// An admin key with at least this role.
     Admin(AdminRole),
 }
@@ -62,6 +64,8 @@ pub(crate) struct Rule {
     pub(crate) fenced: Fenced,
     /// Whether it takes seconds on an idle node too, so that its latency says nothing about load.
     pub(crate) is_slow: bool,
+    /// Whether it keeps the localizer busy, so that a subject runs only a few at once.
+    pub(crate) takes_turns: bool,
     /// Whether a node answers it while another cluster looks for a member in its place.
     pub(crate) reports_wrong_cluster: bool,
 }
@@ -91,6 +95,7 @@ const fn plain(permission: Permission) -> Rule {
         shape: Shape::Unary,
         fenced: Fenced::Refuses,
         is_slow: false,
+        takes_turns: false,
         reports_wrong_cluster: false,
     }
 }
@@ -143,8 +148,8 @@ rules! {
         Locate => discovery(1).when_fenced(Salvages),
     }
     "v1.LocalizationService" {
-        Localize => anchors(Reader, LARGE).when_fenced(Salvages),
-        BuildMap => Rule { is_slow: true, ..anchors(Contributor, LARGE) },
+        Localize => Rule { takes_turns: true, fenced: Salvages, ..anchors(Reader, LARGE) },
+        BuildMap => Rule { is_slow: true, takes_turns: true, ..anchors(Contributor, LARGE) },
     }
     "v1.MultiplexService" {
         Multiplex => Rule { shape: Shape::Multiplexed, fenced: Salvages, ..plain(Role(Reader)) },
@@ -154,6 +159,7 @@ rules! {
     }
     "v1.TokenService" {
         CreateToken => plain(ApiKey),
+        BlockSubject => Rule { is_audited: true, ..plain(OwnerKey) },
     }
     "v1.WatchService" {
         Watch => Rule { shape: Shape::ServerStream, ..discovery(LARGE) },

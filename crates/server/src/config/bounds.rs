@@ -93,6 +93,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("limits.scans_max", 1, COUNT_MAX),
     ("limits.localize_threads", 0, 256),
     ("limits.localize_queue_max", 1, COUNT_MAX),
+    ("limits.subject_localize_max", 0, COUNT_MAX),
     ("limits.map_cache_bytes_max", 0, BYTES_MAX),
     ("limits.watches_max", 0, COUNT_MAX),
     ("limits.watch_history_bytes_max", 1, BYTES_MAX),

@@ -5,6 +5,8 @@
 //! A write is refused only by a measurement that began after its call arrived, and only if it adds to
 //! the anchor as it is stored, so that the retry of a write that has succeeded is not refused.
 //!
+//! A token that changes only its own anchors passes its creator's ledger first, and then the account's.
+//!
 //! Not here: the ledger and the bound that it keeps (`core::quota`).
 
 mod growth;
@@ -20,6 +22,7 @@ use anchorhold_model::{
 use anchorhold_proto::convert::read_from_wire;
 use anchorhold_proto::failure::{METADATA_LIMIT, METADATA_RESOURCE, METADATA_USED};
 use anchorhold_proto::{Failure, Reason};
+use futures::future::BoxFuture;
 use tokio::time::timeout;
 
 use self::growth::growth;
@@ -54,28 +57,57 @@ pub(crate) struct QuotaWriter<'a> {
     nodes: u64,
     /// The last measurement that had begun when the call arrived.
     arrived_after: u64,
+    /// The account's writer, if this is a creator's.
+    next: Option<Box<Self>>,
 }
 
 impl<'a> QuotaWriter<'a> {
     /// `None` if the account has no quota.
     pub(crate) fn of(core: &'a Core, caller: &'a Caller, deadline: &'a Deadline) -> Option<Self> {
         let catalog = core.catalog();
-        let ledger = core.quotas.of(&catalog, caller.account().ok()?)?;
+        let account = caller.account().ok()?;
+        let ledger = core.quotas.of(&catalog, account)?;
         let nodes = catalog.nodes.values().filter(|node| node.state != NodeState::Removed).count();
-        let (arrived_after, _) = ledger.last_begun();
-        Some(Self { core, deadline, caller, ledger, nodes: nodes as u64, arrived_after })
+        let writer = |ledger: Arc<Ledger>, next| {
+            let (arrived_after, _) = ledger.last_begun();
+            Self { core, deadline, caller, ledger, nodes: nodes as u64, arrived_after, next }
+        };
+        let of_account = writer(ledger, None);
+        match caller.own_subject().and_then(|it| core.quotas.of_creator(&catalog, account, it)) {
+            Some(ledger) => Some(writer(ledger, Some(Box::new(of_account)))),
+            None => Some(of_account),
+        }
+    }
+
+    /// Does writes that this ledger has admitted.
+    fn send(
+        &self,
+        items: Vec<Item>,
+    ) -> BoxFuture<'_, (Vec<Result<Outcome, Failure>>, Contributions)> {
+        // They may have waited for long.
+        let now = self.core.host.corrected_wall();
+        if let Err(failure) = self.caller.check_unblocked(&self.core.catalog(), now) {
+            let failed = (vec![Err(failure); items.len()], Contributions::default());
+            return Box::pin(std::future::ready(failed));
+        }
+        match &self.next {
+            Some(next) => Box::pin(next.write_all(items)),
+            None => Box::pin(Aliases::new(self.core, self.deadline).write_all(items)),
+        }
     }
 
     /// As [`Aliases::write_all`]. A write that would pass the quota fails with QUOTA_EXCEEDED.
     pub(crate) async fn write_all(
-        self,
+        &self,
         mut rest: Vec<Item>,
     ) -> (Vec<Result<Outcome, Failure>>, Contributions) {
-        let aliases = || Aliases::new(self.core, self.deadline);
         if self.costs(&rest).iter().all(|cost| cost.charge == Usage::default()) {
-            return aliases().write_all(rest).await;
+            return self.send(rest).await;
         }
-        self.refresh().await;
+        // With many creators, refreshes would keep every shard awake.
+        if self.ledger.creator.is_none() {
+            self.refresh().await;
+        }
         let (mut results, mut contributions) = (Vec::new(), Contributions::default());
         while !rest.is_empty() {
             let mut reservation = match timeout(self.deadline.remaining(), self.admit(&rest)).await
@@ -93,7 +125,7 @@ impl<'a> QuotaWriter<'a> {
             let wave = rest.drain(..reservation.verdicts.len()).zip(&reservation.verdicts);
             let admitted = wave.filter(|(_, verdict)| verdict.is_ok()).map(|(item, _)| item);
             let admitted: Vec<Item> = admitted.collect();
-            let (outcomes, served) = aliases().write_all(admitted).await;
+            let (outcomes, served) = self.send(admitted).await;
             contributions.merge(&served);
             reservation.is_settled = outcomes.iter().all(|outcome| {
                 !outcome.as_ref().is_err_and(|failure| failure.reason == Reason::CommitUnknown)
@@ -178,8 +210,13 @@ impl<'a> QuotaWriter<'a> {
             self.flush_logs().await?;
         }
         loop {
-            if let Some(usage) =
-                read_usage(self.core, self.ledger.record.account, self.deadline).await?
+            if let Some(usage) = read_usage(
+                self.core,
+                self.ledger.record.account,
+                self.ledger.creator.as_deref(),
+                self.deadline,
+            )
+            .await?
             {
                 self.ledger.finish_measurement(&measurement, usage);
                 return Ok(());
@@ -205,10 +242,11 @@ impl<'a> QuotaWriter<'a> {
     }
 }
 
-/// Reads the usage of all shards linearizably. `None` if the routes were not current.
+/// Reads the usage of an account, or of one creator, at all shards. `None` if the routes were not current.
 pub(crate) async fn read_usage(
     core: &Core,
     account: AccountNumber,
+    creator: Option<&str>,
     deadline: &Deadline,
 ) -> Result<Option<Usage>, Failure> {
     let keys = KeyRange::of_account(account);
@@ -219,7 +257,11 @@ pub(crate) async fn read_usage(
     let shards: Vec<_> = table.overlapping(&keys).cloned().collect();
     let read = Read { level: Level::Linearizable, at_least: None };
     let asked = shards.into_iter().map(|shard| async move {
-        (shard.range.start, core.ask(&shard, ShardRequest::Usage { read }, deadline).await)
+        let request = match creator {
+            Some(creator) => ShardRequest::CreatorUsage { keys, creator: creator.to_owned(), read },
+            None => ShardRequest::Usage { read },
+        };
+        (shard.range.start, core.ask(&shard, request, deadline).await)
     });
     let mut usage = Usage::default();
     for (key, answer) in fan_out(asked, core.limits.fan_out_max).await {
@@ -238,8 +280,12 @@ fn exceeded(Excess { resource, limit, used }: Excess) -> Failure {
         true => ". The bytes of expired anchors count for 24 hours more",
         false => "",
     };
+    let (whose, unit) = match resource.strip_prefix("creator_") {
+        Some(unit) => ("creator", unit),
+        None => ("account", resource),
+    };
     let message = format!(
-        "the write would pass the account's quota of {limit} {resource}, of which it uses {used}; \
+        "the write would pass the {whose}'s quota of {limit} {unit}, of which it uses {used}; \
          delete something, or ask an administrator to raise the quota{expired}"
     );
     refusal(Reason::QuotaExceeded, "quota", &message)

@@ -1,8 +1,8 @@
-//! Counts a node's recent calls by account and by shard, for `anchorhold top`, and all its calls by
-//! account, for the metrics.
+//! Counts a node's recent calls by account, subject, method and shard, for `anchorhold top`, and all its
+//! calls by account, for the metrics.
 //!
 //! Recent means the current period of 5 s and the one before, so only accounts and shards that are in
-//! use take memory. A call costs one lock and two lookups.
+//! use take memory. A call costs two locks and four lookups.
 //!
 //! Not here: the wire form (`api::middleware::call_stats`), the log of slow calls (`slow_calls`).
 
@@ -13,11 +13,14 @@ use anchorhold_model::{AccountNumber, ShardId};
 use metrics::{Counter, counter};
 use parking_lot::Mutex;
 
+use crate::limits::Subject;
 use crate::telemetry::name;
 
 const PERIOD: Duration = Duration::from_secs(5);
 /// Accounts with series of their own. Those that first call later share the label `other`.
 const LABELED_ACCOUNTS_MAX: usize = 100;
+/// Subjects that are counted in one period, at most. A busy one is among the first.
+const SUBJECTS_MAX: usize = 10_000;
 
 /// Upper bounds of the latency buckets in microseconds, ten for each power of ten, from 0.1 ms to 80 s.
 /// The last bucket also holds what took longer.
@@ -43,6 +46,7 @@ pub(crate) enum Outcome {
 pub(crate) struct CallStats {
     accounts: Mutex<(Recent<AccountNumber>, AccountSeries)>,
     shards: Mutex<Recent<ShardId>>,
+    origins: Mutex<(Recent<&'static str>, Recent<Subject>)>,
 }
 
 /// Some calls.
@@ -62,6 +66,8 @@ pub(crate) struct Snapshot {
     pub(crate) window: Duration,
     pub(crate) accounts: BTreeMap<AccountNumber, Counts>,
     pub(crate) shards: BTreeMap<ShardId, Counts>,
+    pub(crate) subjects: BTreeMap<Subject, Counts>,
+    pub(crate) methods: BTreeMap<&'static str, Counts>,
 }
 
 struct Recent<Key> {
@@ -78,7 +84,8 @@ struct AccountSeries(BTreeMap<Option<AccountNumber>, [Counter; 3]>);
 impl CallStats {
     pub(crate) fn new(now: Duration) -> Self {
         let accounts = Mutex::new((Recent::new(now), AccountSeries::default()));
-        Self { accounts, shards: Mutex::new(Recent::new(now)) }
+        let origins = Mutex::new((Recent::new(now), Recent::new(now)));
+        Self { accounts, origins, shards: Mutex::new(Recent::new(now)) }
     }
 
     /// Counts a client's call that has just ended.
@@ -94,6 +101,26 @@ impl CallStats {
         series.of(account)[outcome as usize].increment(1);
     }
 
+    /// Counts the same call by its method, and by the subject of its token.
+    pub(crate) fn note_origin(
+        &self,
+        method: &'static str,
+        subject: Option<Subject>,
+        outcome: Outcome,
+        took: Duration,
+        now: Duration,
+    ) {
+        let (methods, subjects) = &mut *self.origins.lock();
+        methods.note(method, outcome, took, now);
+        subjects.advance(now);
+        let known = &subjects.current;
+        if let Some(subject) =
+            subject.filter(|it| known.len() < SUBJECTS_MAX || known.contains_key(it))
+        {
+            subjects.note(subject, outcome, took, now);
+        }
+    }
+
     /// Counts a request that this node has made of a shard, here or elsewhere.
     pub(crate) fn note_request(
         &self,
@@ -107,11 +134,19 @@ impl CallStats {
 
     pub(crate) fn snapshot(&self, now: Duration) -> Snapshot {
         let (window, accounts) = self.accounts.lock().0.sum(now);
-        Snapshot { window, accounts, shards: self.shards.lock().sum(now).1 }
+        let shards = self.shards.lock().sum(now).1;
+        let (methods, subjects) = &mut *self.origins.lock();
+        Snapshot {
+            window,
+            accounts,
+            shards,
+            subjects: subjects.sum(now).1,
+            methods: methods.sum(now).1,
+        }
     }
 }
 
-impl<Key: Copy + Ord> Recent<Key> {
+impl<Key: Clone + Ord> Recent<Key> {
     fn new(now: Duration) -> Self {
         Self { begun: [now; 2], previous: BTreeMap::new(), current: BTreeMap::new() }
     }
@@ -139,7 +174,9 @@ impl<Key: Copy + Ord> Recent<Key> {
     fn sum(&mut self, now: Duration) -> (Duration, BTreeMap<Key, Counts>) {
         self.advance(now);
         let mut all = self.previous.clone();
-        self.current.iter().for_each(|(key, counts)| all.entry(*key).or_default().add(counts));
+        self.current
+            .iter()
+            .for_each(|(key, counts)| all.entry(key.clone()).or_default().add(counts));
         (now.saturating_sub(self.begun[0]), all)
     }
 }

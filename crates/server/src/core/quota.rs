@@ -1,4 +1,4 @@
-//! What this node has admitted of each account that has a quota.
+//! What this node has admitted of each account that has a quota, and of its recent creators.
 //!
 //! A [`Ledger`] holds the account's usage as last measured, and the *pending* charges: those of writes
 //! that this node has admitted and that the measurement may lack. A write is admitted while measured
@@ -18,11 +18,14 @@ use std::time::Duration;
 
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{CatalogState, Quota, QuotaRecord};
+use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The shares of all nodes together are the quota divided by this.
 const SHARES_DIVISOR: u64 = 10;
+/// Creators that have a ledger, at most. One that lost it is measured again at its next write.
+const CREATORS_MAX: usize = 65_536;
 
 /// An amount of what quotas limit. Sums and differences saturate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,12 +63,22 @@ pub(crate) enum Blocked {
 }
 
 /// The ledgers of one node.
-#[derive(Default)]
-pub(crate) struct Ledgers(Mutex<BTreeMap<AccountNumber, Arc<Ledger>>>);
+pub(crate) struct Ledgers {
+    accounts: Mutex<BTreeMap<AccountNumber, Arc<Ledger>>>,
+    creators: Mutex<LruCache<(AccountNumber, String), Arc<Ledger>>>,
+}
 
-/// One account on one node.
+impl Default for Ledgers {
+    fn default() -> Self {
+        Self { accounts: Mutex::default(), creators: Mutex::new(LruCache::unbounded()) }
+    }
+}
+
+/// One account, or one of its creators, on one node.
 pub(crate) struct Ledger {
+    /// In a creator's ledger, `anchors` and `bytes` are the limits for each creator.
     pub(crate) record: QuotaRecord,
+    pub(crate) creator: Option<String>,
     state: Mutex<State>,
     /// Held by the one call that measures or waits for room; the others queue for it.
     pub(crate) turn: tokio::sync::Mutex<()>,
@@ -110,7 +123,7 @@ impl Ledgers {
     /// The ledger of an account, if it has a quota. A changed quota begins a new ledger.
     pub(crate) fn of(&self, catalog: &CatalogState, account: AccountNumber) -> Option<Arc<Ledger>> {
         let record = catalog.quotas.get(&account)?;
-        let mut ledgers = self.0.lock();
+        let mut ledgers = self.accounts.lock();
         let held = ledgers.get(&account).filter(|held| record.revision <= held.record.revision);
         if let Some(held) = held {
             return Some(Arc::clone(held));
@@ -124,12 +137,36 @@ impl Ledgers {
         ledgers.insert(account, Arc::clone(&ledger));
         Some(ledger)
     }
+
+    /// The ledger of a creator, if the account limits creators.
+    pub(crate) fn of_creator(
+        &self,
+        catalog: &CatalogState,
+        account: AccountNumber,
+        creator: &str,
+    ) -> Option<Arc<Ledger>> {
+        let record =
+            catalog.quotas.get(&account).filter(|record| record.quota.limits_creators())?;
+        let (key, mut ledgers) = ((account, creator.to_owned()), self.creators.lock());
+        if let Some(held) = ledgers.get(&key).filter(|held| record.revision <= held.record.revision)
+        {
+            return Some(Arc::clone(held));
+        }
+        let Quota { creator_anchors: anchors, creator_bytes: bytes, .. } = record.quota;
+        let record = QuotaRecord { quota: Quota { anchors, bytes, ..Quota::default() }, ..*record };
+        let ledger = Arc::new(Ledger { creator: Some(creator.to_owned()), ..Ledger::new(record) });
+        ledgers.put(key, Arc::clone(&ledger));
+        if CREATORS_MAX < ledgers.len() {
+            ledgers.pop_lru();
+        }
+        Some(ledger)
+    }
 }
 
 impl Ledger {
     fn new(record: QuotaRecord) -> Self {
         let (state, turn, write_ended) = Default::default();
-        Self { record, state, turn, write_ended }
+        Self { record, creator: None, state, turn, write_ended }
     }
 
     /// The part of an amount that the quota limits.
@@ -188,8 +225,12 @@ impl Ledger {
             }
             Some(_) | None => Ok(()),
         };
-        check("anchors", self.record.quota.anchors, used.anchors, growth.anchors)?;
-        check("bytes", self.record.quota.bytes, used.bytes, growth.bytes)
+        let [anchors, bytes] = match self.creator {
+            Some(_) => ["creator_anchors", "creator_bytes"],
+            None => ["anchors", "bytes"],
+        };
+        check(anchors, self.record.quota.anchors, used.anchors, growth.anchors)?;
+        check(bytes, self.record.quota.bytes, used.bytes, growth.bytes)
     }
 
     fn is_below_share(&self, pending: Usage, nodes: u64) -> bool {

@@ -1,4 +1,4 @@
-//! An inverted index from radio tags to the anchors that have them.
+//! An inverted index from radio tags, and from creators, to the anchors that have them.
 //!
 //! Tags are kept as 64-bit hashes. A collision can only add a candidate, so a search checks each
 //! against its record.
@@ -9,14 +9,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use anchorhold_model::{Anchor, Key, KeyRange};
 use anchorhold_proto::limits::RADIO_TAG_PREFIX;
 
-/// The hashes of one anchor's radio tags.
+/// The hashes of one anchor's radio tags and creator.
 pub(super) type RadioTags = Box<[u64]>;
 
 #[derive(Default)]
 pub(super) struct RadioIndex {
     /// A tag's hash and an anchor's key, as bytes: aligned, it would take a third more.
     postings: BTreeSet<(u64, [u8; 16])>,
-    /// Only anchors that have radio tags.
+    /// Only anchors that have radio tags or a creator.
     of: BTreeMap<Key, RadioTags>,
 }
 
@@ -28,7 +28,13 @@ pub(super) fn hash(tag: &str) -> u64 {
 
 pub(super) fn tags_of(anchor: &Anchor) -> RadioTags {
     let tags = anchor.tags.iter().filter(|tag| tag.starts_with(RADIO_TAG_PREFIX));
-    tags.map(|tag| hash(tag)).collect()
+    let creator = Some(&anchor.creator).filter(|creator| !creator.is_empty());
+    tags.map(|tag| hash(tag)).chain(creator.map(|creator| hash_creator(creator))).collect()
+}
+
+/// Under a prefix that no radio tag has.
+pub(super) fn hash_creator(creator: &str) -> u64 {
+    hash(&format!("creator:{creator}"))
 }
 
 impl RadioIndex {

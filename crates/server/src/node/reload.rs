@@ -47,6 +47,7 @@ fn reloaded(started: &Limits, new: &Limits) -> Limits {
         unsent_bytes_max: new.unsent_bytes_max,
         subject_calls_per_second: new.subject_calls_per_second,
         localize_queue_max: new.localize_queue_max,
+        subject_localize_max: new.subject_localize_max,
         accept_pixels: new.accept_pixels,
         watches_max: new.watches_max,
         deadline_ms_default: new.deadline_ms_default.min(started.deadline_ms_max),

@@ -415,6 +415,7 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         | ShardRequest::GetFeatureMap { .. }
         | ShardRequest::GetClaims { .. }
         | ShardRequest::Usage { .. }
+        | ShardRequest::CreatorUsage { .. }
         | ShardRequest::List(_)
         | ShardRequest::Radio(_)
         | ShardRequest::Nearest(_) => share(left),

@@ -86,7 +86,9 @@ async fn an_import_stops_at_the_quota_and_goes_on_once_that_is_cleared() {
     shell.fails(&["account", "quota", "set", &name, "--bytes=much"], USAGE, "MiB");
     shell.json(&["account", "quota", "set", &name, "--bytes=20MiB"]);
     let set = shell.json(&["account", "quota", "set", &name, "--anchors=20"]);
-    assert_eq!(set["quota"], json!({"anchors": 20, "bytes": 20 << 20, "calls_per_second": null}));
+    let quota = json!({"anchors": 20, "bytes": 20 << 20, "calls_per_second": null,
+        "creator_anchors": null, "creator_bytes": null});
+    assert_eq!(set["quota"], quota);
     shell.fails(&["import", &file], UNAVAILABLE, "quota of 20 anchors, of which it uses 20");
     let accounts = shell.json(&["account", "list"]);
     let listed = list(&accounts).iter().find(|it| it["number"] == account.number).unwrap();

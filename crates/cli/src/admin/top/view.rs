@@ -16,6 +16,8 @@ pub(super) struct TopView {
     nodes: Vec<NodeRow>,
     accounts: Vec<AccountRow>,
     shards: Vec<ShardRow>,
+    subjects: Vec<SubjectRow>,
+    methods: Vec<MethodRow>,
 }
 
 #[derive(Serialize)]
@@ -35,6 +37,21 @@ struct NodeRow {
 struct AccountRow {
     number: u32,
     name: String,
+    #[serde(flatten)]
+    figures: Figures,
+}
+
+#[derive(Serialize)]
+struct SubjectRow {
+    account: u32,
+    subject: String,
+    #[serde(flatten)]
+    figures: Figures,
+}
+
+#[derive(Serialize)]
+struct MethodRow {
+    method: String,
     #[serde(flatten)]
     figures: Figures,
 }
@@ -71,6 +88,8 @@ impl TopView {
         let (mut total, mut nodes) = (Rates::default(), Vec::new());
         let mut accounts = BTreeMap::<u32, (String, Rates)>::new();
         let mut shards = BTreeMap::<u64, Rates>::new();
+        let mut subjects = BTreeMap::<(u32, String), Rates>::new();
+        let mut methods = BTreeMap::<String, Rates>::new();
         for (node, answer) in answers {
             nodes.push(NodeRow::of(node, &answer));
             let Ok(stats) = &answer else { continue };
@@ -82,26 +101,36 @@ impl TopView {
                 }
                 rates.add(stats, row.counts.as_ref());
             }
+            for row in &stats.subjects {
+                let rates = subjects.entry((row.account, row.subject.clone())).or_default();
+                rates.add(stats, row.counts.as_ref());
+            }
+            for row in &stats.methods {
+                methods.entry(row.method.clone()).or_default().add(stats, row.counts.as_ref());
+            }
             for row in &stats.shards {
                 shards.entry(row.shard_id).or_default().add(stats, row.counts.as_ref());
             }
         }
         let mut accounts: Vec<_> = accounts.into_iter().collect();
         accounts.sort_by(|(_, (_, one)), (_, (_, other))| other.calls.total_cmp(&one.calls));
-        let mut shards: Vec<_> = shards.into_iter().collect();
-        shards.sort_by(|(_, one), (_, other)| other.calls.total_cmp(&one.calls));
         let account = |(number, (name, rates)): (u32, (String, Rates))| AccountRow {
             number,
             name,
             figures: rates.figures(),
         };
-        let shard =
-            |(shard_id, rates): (u64, Rates)| ShardRow { shard_id, figures: rates.figures() };
+        let subject = |((account, subject), figures)| SubjectRow { account, subject, figures };
         Self {
             total: total.figures(),
             nodes,
             accounts: accounts.into_iter().map(account).collect(),
-            shards: shards.into_iter().map(shard).collect(),
+            shards: busiest(shards)
+                .map(|(shard_id, figures)| ShardRow { shard_id, figures })
+                .collect(),
+            subjects: busiest(subjects).map(subject).collect(),
+            methods: busiest(methods)
+                .map(|(method, figures)| MethodRow { method, figures })
+                .collect(),
         }
     }
 
@@ -109,7 +138,7 @@ impl TopView {
         self.nodes.iter().all(|node| node.error.is_some())
     }
 
-    /// The tables, with at most `rows` accounts and shards.
+    /// The tables, with at most `rows` of each kind but nodes.
     pub(super) fn text(&self, rows: usize) -> String {
         let header = |kind| [kind, "CALLS/S", "ERRORS/S", "OVERLOADED/S", "P50 MS", "P99 MS"];
         let nodes = self.nodes.iter().map(|node| {
@@ -126,6 +155,20 @@ impl TopView {
         if !self.accounts.is_empty() {
             parts.push(output::table(header("ACCOUNT"), accounts));
         }
+        if !self.subjects.is_empty() {
+            let subjects = self.subjects.iter().take(rows).map(|row| {
+                let account =
+                    self.accounts.iter().find(|it| it.number == row.account && !it.name.is_empty());
+                let account = account.map_or(row.account.to_string(), |it| it.name.clone());
+                cells(format!("{account}/{}", row.subject), Some(row.figures))
+            });
+            parts.push(output::table(header("SUBJECT"), subjects));
+        }
+        if !self.methods.is_empty() {
+            let methods = self.methods.iter().take(rows);
+            let methods = methods.map(|row| cells(row.method.clone(), Some(row.figures)));
+            parts.push(output::table(header("METHOD"), methods));
+        }
         if !self.shards.is_empty() {
             parts.push(output::table(header("SHARD"), shards));
         }
@@ -135,6 +178,12 @@ impl TopView {
         }));
         parts.join("\n\n")
     }
+}
+
+fn busiest<Key>(rows: BTreeMap<Key, Rates>) -> impl Iterator<Item = (Key, Figures)> {
+    let mut rows: Vec<_> = rows.into_iter().collect();
+    rows.sort_by(|(_, one), (_, other)| other.calls.total_cmp(&one.calls));
+    rows.into_iter().map(|(key, rates)| (key, rates.figures()))
 }
 
 fn cells(name: String, figures: Option<Figures>) -> [String; 6] {

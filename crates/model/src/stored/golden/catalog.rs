@@ -54,6 +54,7 @@ fn access_changes() -> Vec<AccessChange> {
         AccessChange::SetTokenKey { key_id: text("key"), public_key: [8; 32] },
         AccessChange::SetIssuer(issuer()),
         AccessChange::DeleteIssuer { url: text("url"), audience: text("audience") },
+        AccessChange::Block { subject: [9; 16], duration_ms: 5 },
     ]
 }
 
@@ -140,8 +141,13 @@ fn recreate_account() -> CatalogCommand {
     }
 }
 
-const QUOTA: crate::catalog::Quota =
-    crate::catalog::Quota { anchors: Some(1), bytes: Some(2), calls_per_second: Some(3) };
+const QUOTA: crate::catalog::Quota = crate::catalog::Quota {
+    anchors: Some(1),
+    bytes: Some(2),
+    calls_per_second: Some(3),
+    creator_anchors: None,
+    creator_bytes: None,
+};
 
 fn begin_restore() -> CatalogCommand {
     CatalogCommand::BeginRestore {
@@ -215,6 +221,7 @@ fn rejections() -> Vec<CatalogRejection> {
         R::IssuerNotFound,
         R::AudienceTaken { account: ACCOUNT },
         R::TooManyIssuers,
+        R::TooManyBlocks,
     ]
 }
 
@@ -292,6 +299,7 @@ fn changes() -> Vec<CatalogChange> {
             next_shard: SHARD,
         }),
         C::Quota(crate::catalog::QuotaRecord { account: ACCOUNT, quota: QUOTA, revision: 4 }),
+        C::Block(ACCOUNT, [9; 16], Some(time)),
     ]
 }
 
@@ -380,5 +388,8 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     let issuers = vec![Issuer { groups_claim: Some(text("teams")), ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+groups_claim", &CatalogChange::Access(access));
+    let quota = crate::catalog::Quota { creator_anchors: Some(5), creator_bytes: Some(6), ..QUOTA };
+    let record = crate::catalog::QuotaRecord { account: ACCOUNT, quota, revision: 4 };
+    golden.record("Quota+creators", &CatalogChange::Quota(record));
     expect_file!["catalog.txt"].assert_eq(&golden.0);
 }

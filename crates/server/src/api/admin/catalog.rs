@@ -67,6 +67,7 @@ pub(super) fn refused(rejection: &CatalogRejection) -> Failure {
         CatalogRejection::RegionNotFound { .. } => Reason::RegionNotFound,
         CatalogRejection::RegionChangeImpossible { .. } => Reason::RegionChangeImpossible,
         CatalogRejection::TooManyKeys { .. } => Reason::ApiKeysFull,
+        CatalogRejection::TooManyBlocks => Reason::QuotaExceeded,
         CatalogRejection::KeyNotFound => Reason::ApiKeyNotFound,
         CatalogRejection::IssuerNotFound => Reason::IssuerNotFound,
         CatalogRejection::AudienceTaken { .. } | CatalogRejection::TooManyIssuers => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_3;
+use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{CatalogCommand, CatalogState, Quota};
 use anchorhold_proto::admin_v1 as wire;
@@ -32,7 +32,7 @@ pub(super) async fn get(
     if quota.is_some_and(|quota| quota.anchors.is_some()) {
         // The nodes' reports include expired anchors, and the limit does not.
         let deadline = call.core.deadline(MEASURE_TIMEOUT.min(call.deadline.remaining() / 2));
-        if let Ok(Some(measured)) = read_usage(&call.core, account, &deadline).await {
+        if let Ok(Some(measured)) = read_usage(&call.core, account, None, &deadline).await {
             usage.anchors = measured.anchors;
         }
     }
@@ -63,16 +63,24 @@ async fn change(
     limits: Option<Quota>,
 ) -> Result<(), Failure> {
     let request_id = Some(call.request_id(request_id_from_wire(request_id)?));
-    require_finalized(&call.core, FORMAT_3, "Quotas")?;
+    check_format(call, &limits.unwrap_or_default())?;
     let account = AccountNumber(account);
     propose(call, CatalogCommand::SetQuota { request_id, account, limits }).await?;
     applied_everywhere(call).await;
     Ok(())
 }
 
+/// Refuses a quota that a node may not know, until the upgrade is finalized.
+pub(super) fn check_format(call: &Call, quota: &Quota) -> Result<(), Failure> {
+    match quota.limits_creators() {
+        true => require_finalized(&call.core, FORMAT_4, "Limits for each creator"),
+        false => require_finalized(&call.core, FORMAT_3, "Quotas"),
+    }
+}
+
 pub(super) fn from_wire(quota: wire::Quota) -> Result<Quota, FieldError> {
-    let wire::Quota { anchors, bytes, calls_per_second } = quota;
-    let quota = Quota { anchors, bytes, calls_per_second };
+    let wire::Quota { anchors, bytes, calls_per_second, creator_anchors, creator_bytes } = quota;
+    let quota = Quota { anchors, bytes, calls_per_second, creator_anchors, creator_bytes };
     if quota.is_empty() {
         return Err(FieldError::invalid("quota", "must name at least one limit"));
     }
@@ -83,8 +91,9 @@ pub(super) fn from_wire(quota: wire::Quota) -> Result<Quota, FieldError> {
 }
 
 pub(super) fn to_wire(catalog: &CatalogState, account: AccountNumber) -> Option<wire::Quota> {
-    let Quota { anchors, bytes, calls_per_second } = catalog.quotas.get(&account)?.quota;
-    Some(wire::Quota { anchors, bytes, calls_per_second })
+    let Quota { anchors, bytes, calls_per_second, creator_anchors, creator_bytes } =
+        catalog.quotas.get(&account)?.quota;
+    Some(wire::Quota { anchors, bytes, calls_per_second, creator_anchors, creator_bytes })
 }
 
 pub(super) fn usage_to_wire(reported: Option<&Reported>) -> wire::Usage {

@@ -420,7 +420,7 @@ async fn list(
     let account = call.account()?;
     let mut spec = list_from_wire(account.0, request)?;
     confinement::check_region(&call, spec.space, spec.region.as_ref())?;
-    call.confine(&mut spec.filter);
+    call.confine(&mut spec.filter)?;
     let mut query = PageQuery {
         account,
         space: spec.space,

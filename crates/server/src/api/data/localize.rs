@@ -65,7 +65,7 @@ async fn localize(
     let field = |item| format!("skip_ids[{item}]");
     let mut skipped_names = Replaced::within(account, &mut request.skip_ids, field)?;
     let mut spec = localize_from_wire(request)?;
-    call.confine(&mut spec.filter);
+    call.confine(&mut spec.filter)?;
     if !matches!(spec.prior, Prior::Anchors(_)) {
         call.caller.check_may_discover("Localize by position or radio ids")?;
     }

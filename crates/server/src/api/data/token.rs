@@ -1,4 +1,4 @@
-//! `TokenService`: exchanges an API key for a short-lived token.
+//! `TokenService`: exchanges an API key for a short-lived token, and blocks subjects.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::api::admin::catalog;
 use crate::api::admin::finalize::require_finalized;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
-use crate::auth::effective_role;
+use crate::auth::{check_unblocked, effective_role};
 use crate::token::SUBJECT_BYTES_MAX;
 use crate::token::own::{SigningKey, Terms};
 
@@ -40,6 +40,8 @@ impl Tokens {
 service! {
     impl TokenService for Tokens {
         create_token(v1::CreateTokenRequest) -> v1::CreateTokenResponse = raw(create_token);
+        block_subject(v1::BlockSubjectRequest) -> v1::BlockSubjectResponse
+            = super::block::block, target = crate::api::middleware::audit_target::block;
     }
 }
 
@@ -79,6 +81,7 @@ async fn create(
         require_finalized(&call.core, FORMAT_4, "Tokens with --group or --known-ids")?;
     }
     let catalog = call.core.catalog();
+    check_unblocked(&catalog, (account, &terms.subject), call.core.host.corrected_wall())?;
     if catalog.token_key(&key.key_id) != Some((account, &key.public_key)) {
         // Once for each API key.
         let change =

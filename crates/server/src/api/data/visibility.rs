@@ -32,8 +32,15 @@ impl Call {
     }
 
     /// Limits a client's filter to the scope of the caller's token, and to the anchors that it sees.
-    pub(super) fn confine(&self, filter: &mut FilterSpec) {
+    ///
+    /// # Errors
+    /// NOT_FINALIZED if a node may not know one of its conditions.
+    pub(super) fn confine(&self, filter: &mut FilterSpec) -> Result<(), Failure> {
+        if filter.creator.is_some() {
+            require_finalized(&self.core, FORMAT_4, "The filter by creator")?;
+        }
         (filter.scope, filter.viewer) = (self.caller.scope(), self.caller.viewer().cloned());
+        Ok(())
     }
 
     /// Makes guessing ids slow for a token for known ids: each that is not found counts as a call.

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use anchorhold_model::AccountNumber;
 use anchorhold_proto::{Failure, Reason};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::service::ServiceRequest;
+use crate::auth::Caller;
 use crate::auth::policy::Rule;
 use crate::core::Core;
 use crate::core::admission::{Cost, Kind, Permit, Refused};
@@ -16,6 +18,8 @@ use crate::limits::{OVERLOAD_PAUSE, overloaded};
 
 /// Items of a batch that cost as much as one call.
 const ITEMS_PER_CALL: usize = 10;
+/// How long a call waits for its subject's turn, at most.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A call that the node works on, until this is dropped.
 pub(super) enum Admitted<'a> {
@@ -39,6 +43,30 @@ impl Admitted<'_> {
 /// The cost of a request, at least 1.
 pub(super) fn cost(request: &impl ServiceRequest) -> usize {
     request.items().div_ceil(ITEMS_PER_CALL).max(1)
+}
+
+/// Waits until the subject of a token runs few enough calls of a method that takes turns. This comes
+/// before admission, so that the calls that wait take nothing from the account's other subjects.
+///
+/// # Errors
+/// OVERLOADED.
+pub(super) async fn take_turn(
+    core: &Core,
+    caller: &Caller,
+    rule: Rule,
+    time: Duration,
+) -> Result<Option<OwnedSemaphorePermit>, Failure> {
+    let Some(subject) = caller.subject_key() else { return Ok(None) };
+    let calls_max = core.current_limits().subject_localize_max;
+    if calls_max == 0 {
+        return Ok(None);
+    }
+    let turn = core.limiters.subject_turns.enter((subject, rule.method), calls_max);
+    tokio::time::timeout(TURN_WAIT_MAX.min(time / 2), turn).await.map_err(|_| {
+        let message =
+            "the token's subject runs as many such calls as it may (limits.subject_localize_max)";
+        overloaded("subject_localize", message, OVERLOAD_PAUSE)
+    })
 }
 
 /// Admits a call that may take `time`. Administrators have no account, and a bound of their own.

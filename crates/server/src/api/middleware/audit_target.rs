@@ -29,13 +29,20 @@ pub(crate) fn named_key(request: &wire::CreateNamedApiKeyRequest) -> Fields {
 }
 
 pub(crate) fn quota(request: &wire::SetQuotaRequest) -> Fields {
-    let wire::Quota { anchors, bytes, calls_per_second } = request.quota.unwrap_or_default();
+    let wire::Quota { anchors, bytes, calls_per_second, creator_anchors, creator_bytes } =
+        request.quota.unwrap_or_default();
     fields! {
         account: request.account,
         anchors: anchors,
         bytes: bytes,
         calls_per_second: calls_per_second,
+        creator_anchors: creator_anchors,
+        creator_bytes: creator_bytes,
     }
+}
+
+pub(crate) fn block(request: &anchorhold_proto::v1::BlockSubjectRequest) -> Fields {
+    fields!(subject: request.subject.as_str(), duration_s: request.duration.map(|it| it.seconds))
 }
 
 pub(crate) fn revoked_key(request: &wire::RevokeApiKeyRequest) -> Fields {

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::catalog::CatalogState;
@@ -10,17 +11,19 @@ use anchorhold_proto::convert::duration_to_wire;
 use anchorhold_proto::{Failure, Reason, admin_v1 as wire};
 
 use super::Call;
+use crate::auth::AdminRole;
 use crate::core::Core;
 use crate::core::call_stats::{Counts, LATENCY_BOUNDS_US, Outcome, Snapshot};
 use crate::core::slow_calls::SlowCall;
 
-/// Accounts, and shards, in a response.
+/// Rows of each kind in a response.
 const ROWS_MAX: usize = 1_000;
 
 /// A call of an account that has ended.
 pub(super) struct Ended {
     pub(super) method: &'static str,
     pub(super) account: AccountNumber,
+    pub(super) subject: Option<Arc<str>>,
     /// Its longest request to a shard.
     pub(super) slowest: Option<(Duration, ShardId)>,
     pub(super) took: Duration,
@@ -30,13 +33,14 @@ pub(super) struct Ended {
 impl Ended {
     /// Counts the call, and logs it if it was slow.
     pub(super) fn note(self, core: &Core, now: Duration) {
-        let Self { method, account, slowest, took, failure } = self;
+        let Self { method, account, subject, slowest, took, failure } = self;
         let outcome = match failure {
             None => Outcome::Ok,
             Some(Reason::Overloaded) => Outcome::Overloaded,
             Some(_) => Outcome::Error,
         };
         core.call_stats.note_call(account, outcome, took, now);
+        core.call_stats.note_origin(method, subject.map(|it| (account, it)), outcome, took, now);
         let slow = Duration::from_millis(core.current_limits().slow_call_ms);
         if !slow.is_zero() && slow <= took {
             let catalog = core.catalog();
@@ -48,10 +52,11 @@ impl Ended {
 }
 
 pub(crate) async fn get(
-    Call { core, .. }: Call,
+    Call { core, caller, .. }: Call,
     _: wire::GetCallStatsRequest,
 ) -> Result<wire::GetCallStatsResponse, Failure> {
-    let Snapshot { window, accounts, shards } = core.call_stats.snapshot(core.clock.monotonic());
+    let Snapshot { window, accounts, shards, subjects, methods } =
+        core.call_stats.snapshot(core.clock.monotonic());
     let catalog = core.catalog();
     let mut total = Counts::default();
     accounts.values().for_each(|counts| total.add(counts));
@@ -62,7 +67,20 @@ pub(crate) async fn get(
     });
     let shards = busiest(shards)
         .map(|(shard, counts)| wire::ShardCalls { shard_id: shard.0, counts: Some(counts) });
+    // Subjects name users.
+    let subjects = busiest(subjects).filter(|_| caller.admin_role() == Some(AdminRole::Admin));
+    let subjects = subjects.map(|((account, subject), counts)| wire::SubjectCalls {
+        account: account.0,
+        subject: subject.to_string(),
+        counts: Some(counts),
+    });
+    let methods = busiest(methods).map(|(method, counts)| wire::MethodCalls {
+        method: method.to_owned(),
+        counts: Some(counts),
+    });
     Ok(wire::GetCallStatsResponse {
+        subjects: subjects.collect(),
+        methods: methods.collect(),
         node_id: core.place.node.0,
         window: Some(duration_to_wire(window)),
         latency_bounds_us: LATENCY_BOUNDS_US.to_vec(),

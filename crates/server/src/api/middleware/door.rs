@@ -12,6 +12,7 @@ use anchorhold_model::{AccountNumber, RequestId, ShardId};
 use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 use parking_lot::RwLock;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Request, Response, Status};
 
 use super::admit::Admitted;
@@ -77,6 +78,9 @@ struct OpenCall<'a> {
     audited: Option<Caller>,
     /// `None` if it was refused.
     admitted: Option<Admitted<'a>>,
+    subject: Option<Arc<str>>,
+    /// The subject's turn, if the method takes turns.
+    turn: Option<OwnedSemaphorePermit>,
 }
 
 impl Door {
@@ -168,7 +172,17 @@ impl Door {
             (caller.account().ok(), budget(timeout, elapsed, &core.current_limits()));
         let deadline = core.deadline(time);
         let audited = self.audit.is_some().then(|| caller.clone());
-        let (admitted, call) = match admit::admit(core, account, (cost, attempt.rule), time).await {
+        let subject = caller.subject().map(|(_, subject)| Arc::clone(subject));
+        let mut turn = None;
+        let admission = async {
+            let mut time = time;
+            if attempt.rule.takes_turns {
+                turn = Box::pin(admit::take_turn(core, &caller, attempt.rule, time)).await?;
+                time = deadline.remaining();
+            }
+            admit::admit(core, account, (cost, attempt.rule), time).await
+        };
+        let (admitted, call) = match admission.await {
             Ok(admitted) => {
                 let (core, audit) = (Arc::clone(core), self.audit.clone().zip(Some(attempt)));
                 let call = Call { core, caller, deadline, response_bytes_max, audit };
@@ -176,7 +190,7 @@ impl Door {
             }
             Err(failure) => (None, Err(failure)),
         };
-        (OpenCall { attempt, account, begun, audited, admitted }, call)
+        (OpenCall { attempt, account, begun, audited, admitted, subject, turn }, call)
     }
 
     fn finish(
@@ -185,7 +199,8 @@ impl Door {
         failure: Option<&Failure>,
         slowest: Option<(Duration, ShardId)>,
     ) {
-        let OpenCall { attempt, account, begun, audited, admitted } = open;
+        let OpenCall { attempt, account, begun, audited, admitted, subject, turn } = open;
+        drop(turn);
         if let Some(admitted) = admitted {
             admitted.end(failure);
         }
@@ -193,7 +208,7 @@ impl Door {
         let took = now.saturating_sub(begun);
         if let Some(account) = account {
             let failure = failure.map(|failure| failure.reason);
-            Ended { method, account, slowest, took, failure }.note(&self.core, now);
+            Ended { method, account, subject, slowest, took, failure }.note(&self.core, now);
         }
         self.count(method, failure.is_none(), took);
         if let (Some(failure), Some(caller)) = (failure, audited) {

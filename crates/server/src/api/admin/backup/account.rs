@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::catalog::{
     AccountAccess, AccountRecord, AccountState, ApiKey, CatalogCommand, CatalogState, ClassRecord,
     NamedKey,
@@ -18,7 +17,6 @@ use bytes::Bytes;
 
 use crate::api::admin::account::{catalog_with_class, class_of, led, placements};
 use crate::api::admin::catalog::{propose, shown};
-use crate::api::admin::finalize::require_finalized;
 use crate::api::admin::presplit::cuts_of;
 use crate::api::admin::region::status::policy;
 use crate::api::admin::{issuer, quota};
@@ -55,9 +53,7 @@ pub(super) async fn begin(
     let region = account.region.clone().unwrap_or_default().name;
     let limits = account.quota.map(quota::from_wire).transpose();
     let limits = limits.map_err(|error| error.within("account"))?;
-    if limits.is_some() {
-        require_finalized(&call.core, FORMAT_3, "Quotas")?;
-    }
+    limits.iter().try_for_each(|limits| quota::check_format(&call, limits))?;
     let state = AccountState::Restoring { backup };
     let (mut record, access) =
         account_from_wire(account, state).map_err(|error| error.within("account"))?;
