@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 
 use anchorhold_geometry::{GeoPoint, Meters};
+use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{Anchor, AnchorId, Pose, Rejection, Space, Viewer, Write, edit};
@@ -36,12 +37,16 @@ enum Tail<'a> {
 impl Serialize for Guard {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { space, circle, creator, viewer } = self;
-        let tail = match creator {
-            _ if !viewer.is_nobody() => Tail::Viewed(Cow::Borrowed(creator), Cow::Borrowed(viewer)),
-            None => Tail::AnyCreator,
-            Some(creator) => Tail::Creator(Cow::Borrowed(creator)),
-        };
-        (space, circle, tail).serialize(serializer)
+        let mut fields = serializer.serialize_struct("Guard", 3)?;
+        fields.serialize_field("space", space)?;
+        fields.serialize_field("circle", circle)?;
+        if viewer.is_nobody() {
+            fields.serialize_field("creator", creator)?;
+        } else {
+            let tail = Tail::Viewed(Cow::Borrowed(creator), Cow::Borrowed(viewer));
+            fields.serialize_field("creator", &tail)?;
+        }
+        fields.end()
     }
 }
 

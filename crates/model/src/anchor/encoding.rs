@@ -1,7 +1,7 @@
 //! The postcard encoding of an [`Anchor`].
 //!
-//! The alias and the audience share the last position with the feature map. That position is an enum whose first two
-//! variants have the bytes of an `Option`, so an anchor without them keeps the bytes of earlier
+//! The alias and the audience share the last position with the feature map. That position is an enum whose
+//! first two variants have the bytes of an `Option`, so an anchor without them keeps the bytes of earlier
 //! releases, and they travel wherever an anchor does: in rows, entries and peer messages.
 
 use std::borrow::Cow;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anchorhold_model::{Anchor, Viewer};
+use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::access::Scope;
@@ -97,15 +98,18 @@ impl Serialize for FilterSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { properties, tags_all, tags_any, feature_map_format, scope, viewer, creator } =
             self;
-        let tail = match viewer {
-            Some(viewer) if viewer.is_nobody() && creator.is_none() => {
-                scope.map_or(Tail::Unscoped, Tail::Scoped)
-            }
-            Some(_) | None => {
-                Tail::Viewed { scope: *scope, viewer: viewer.clone(), creator: creator.clone() }
-            }
-        };
-        (properties, tags_all, tags_any, feature_map_format, tail).serialize(serializer)
+        let mut fields = serializer.serialize_struct("FilterSpec", 5)?;
+        fields.serialize_field("properties", properties)?;
+        fields.serialize_field("tags_all", tags_all)?;
+        fields.serialize_field("tags_any", tags_any)?;
+        fields.serialize_field("feature_map_format", feature_map_format)?;
+        if viewer.as_ref().is_some_and(|viewer| viewer.is_nobody()) && creator.is_none() {
+            fields.serialize_field("scope", scope)?;
+        } else {
+            let (scope, viewer, creator) = (*scope, viewer.clone(), creator.clone());
+            fields.serialize_field("scope", &Tail::Viewed { scope, viewer, creator })?;
+        }
+        fields.end()
     }
 }
 
