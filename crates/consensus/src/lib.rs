@@ -72,3 +72,4 @@ pub use seams::{Clock, Dial, Exit, FailoverStore, Offload, Seams, StoredFailover
 pub use seams::{FormatStore, StoredFormat};
 pub use state_machine::digest::{DigestError, ReplicaDigest};
 pub use state_machine::pending_splits::is_newborns_log;
+pub use worker::log_compaction::purge_applied;

@@ -116,6 +116,9 @@ pub struct DiskConfig {
     pub scrub_pause_s: u64,
     /// Seconds between two looks at whether the state takes far more room than its rows need.
     pub renew_interval_s: u64,
+    /// Seconds between two purges, which rewrite log, snapshots and state without what was deleted; 0 for
+    /// never.
+    pub purge_interval_s: u64,
     /// Bytes of the state's files from which on it is looked at.
     pub renew_bytes_min: u64,
     /// Bytes of files for each byte of rows beyond which the state is compacted. At least 4: a
@@ -259,6 +262,7 @@ impl Default for DiskConfig {
             scrub_bytes_per_second: 4 << 20,
             scrub_pause_s: 6 * 60 * 60,
             renew_interval_s: 10 * 60,
+            purge_interval_s: 7 * 24 * 60 * 60,
             renew_bytes_min: 256 << 20,
             // Freshly loaded, sled takes about twice what is in it.
             renew_factor: 6,

@@ -25,7 +25,7 @@ pub const DATA_FORMAT: u32 = 4;
 /// The oldest format that this build writes. A directory keeps a later one until it is finalized.
 const PREVIOUS_FORMAT: u32 = 2;
 
-const STAMP_FILE: &str = "format";
+pub(crate) const STAMP_FILE: &str = "format";
 
 #[derive(Serialize, Deserialize)]
 struct Stamp {

@@ -58,6 +58,7 @@ use crate::core::disk::Disk;
 use crate::core::{Core, CoreParts, Place};
 use crate::data_format::{self, DATA_FORMAT};
 use crate::maintenance::compaction::Renewal;
+use crate::maintenance::purge::Purge;
 use crate::maintenance::scrub::Scrub;
 use crate::scheduler::quorum_watch;
 
@@ -223,9 +224,9 @@ impl Node {
         let admin_key_files = Arc::new(Mutex::new(AdminKeyFiles::new(config)));
         let follow = admin_key_files::follow(Arc::clone(&admin_key_files), Arc::clone(&core));
         upkeep.push(tokio::spawn(follow));
-        upkeep.extend(renewable.map(|state| {
-            tokio::spawn(Renewal::new(Arc::clone(&core), state, exit, config.disk.clone()).run())
-        }));
+        let renewal =
+            renewable.map(|it| Renewal::new(Arc::clone(&core), it, exit, config.disk.clone()));
+        upkeep.extend(renewal.into_iter().flat_map(|it| start_compaction(&core, it, config)));
         if !core.host.is_fenced() {
             tracing::info!(
                 node = %core.place.node,
@@ -337,6 +338,18 @@ async fn bind(config: &NodeConfig, listen: &dyn Listen) -> Result<Bound, NodeErr
             None => None,
         },
     })
+}
+
+/// Starts the jobs that rewrite the state: when it is bloated, and to purge what was deleted.
+fn start_compaction(
+    core: &Arc<Core>,
+    renewal: Renewal,
+    config: &NodeConfig,
+) -> [JoinHandle<()>; 2] {
+    let (core, data_dir) = (Arc::clone(core), config.data_dir.clone());
+    let interval = Duration::from_secs(config.disk.purge_interval_s);
+    let purge = Purge { core, renewal: renewal.clone(), data_dir, interval };
+    [tokio::spawn(renewal.run()), tokio::spawn(purge.run())]
 }
 
 /// Starts what runs in the background.

@@ -234,6 +234,8 @@ pub mod name {
     pub const SCRUB_DAMAGE_TOTAL: &str = "anchorhold_scrub_damage_total";
     /// Counter.
     pub const STATE_RENEWALS_TOTAL: &str = "anchorhold_state_renewals_total";
+    /// Gauge: when the last complete purge began.
+    pub const PURGED_BEFORE: &str = "anchorhold_purged_before_timestamp_seconds";
     /// Comparisons of a shard's replicas at one index, by result.
     pub const REPLICA_COMPARISONS_TOTAL: &str = "anchorhold_replica_comparisons_total";
     /// Counter by reason and result.
@@ -377,6 +379,10 @@ fn describe_conventional() {
     counter!(name::LOG_FSYNC_SECONDS_TOTAL, "Time spent in fsyncs of the shared log");
     gauge!(name::LOG_FSYNC_P99_SECONDS, "99th percentile of the shared log's last thousand fsyncs");
     gauge!(name::CLOCK_OFFSET_SECONDS, "This node's clock minus the median of all");
+    gauge!(
+        name::PURGED_BEFORE,
+        "What this node deleted before this time is in none of its files; 0 before the first purge"
+    );
     counter!(name::PROCESS_CPU, "User and system CPU time of the process; Linux only");
     gauge!(name::PROCESS_RESIDENT, "Resident memory of the process; Linux only");
     gauge!(name::PROCESS_VIRTUAL, "Virtual memory of the process; Linux only");

@@ -411,6 +411,19 @@ impl LogStore for SegmentedLog {
         self.shared.state.lock().room.spare_bytes_max = bytes_max;
     }
 
+    fn rewrite_files(&self) {
+        let mut state = self.shared.state.lock();
+        state.room.rewrites_asked += 1;
+        state.is_pressing = true;
+        drop(state);
+        self.shared.work.notify_all();
+    }
+
+    fn is_rewriting(&self) -> bool {
+        let room = self.shared.state.lock().room;
+        room.rewrites_done < room.rewrites_asked
+    }
+
     fn group_bytes(&self, group: GroupId) -> u64 {
         self.shared.state.lock().index.bytes_of(group)
     }
@@ -608,8 +621,7 @@ fn build(
         recent_fsyncs: RecentFsyncs::default(),
         damaged: BTreeMap::new(),
     };
-    let (work, room) = (Condvar::new(), Condvar::new());
-    let queued_bytes_max = config.queued_bytes_max;
+    let (work, room, queued_bytes_max) = (Condvar::new(), Condvar::new(), config.queued_bytes_max);
     Ok(Writer {
         shared: Arc::new(Shared { state: Mutex::new(state), work, room, queued_bytes_max }),
         fs,
@@ -631,6 +643,7 @@ fn build(
         marked: false,
         short_of_space: false,
         must_turn: false,
+        rewrite: writer::Rewrite::default(),
         notes_left: 0,
         copying: writer::Cursor::default(),
         frame: frame::FrameWriter::default(),

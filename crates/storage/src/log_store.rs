@@ -236,6 +236,14 @@ pub trait LogStore: Send + Sync + 'static {
     /// one such file it may always keep.
     fn limit_spare_bytes(&self, bytes_max: u64);
 
+    /// Begins to replace every file that exists now by new ones, which get the live entries alone. After
+    /// that no file holds an entry that is purged, truncated or dropped by now. A restart ends the attempt.
+    fn rewrite_files(&self);
+
+    /// Whether [`Self::rewrite_files`] has yet to finish. An entry that is too large to be copied holds it
+    /// up until its group purges it.
+    fn is_rewriting(&self) -> bool;
+
     /// Bytes of a group's live entries: whom to ask for a snapshot.
     fn group_bytes(&self, group: GroupId) -> u64;
 
@@ -309,6 +317,14 @@ impl<L: LogLayer> LogStore for L {
 
     fn limit_spare_bytes(&self, bytes_max: u64) {
         self.inner().limit_spare_bytes(bytes_max);
+    }
+
+    fn rewrite_files(&self) {
+        self.inner().rewrite_files();
+    }
+
+    fn is_rewriting(&self) -> bool {
+        self.inner().is_rewriting()
     }
 
     fn group_bytes(&self, group: GroupId) -> u64 {

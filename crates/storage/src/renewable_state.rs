@@ -259,16 +259,23 @@ impl RenewableState {
         Ok(true)
     }
 
+    /// Whether a store from before the last renewal is still on disk, because it was still being read.
+    pub fn has_older_store(&self) -> bool {
+        let place = self.place.lock();
+        *place != self.dir && self.older(&place).next().is_some()
+    }
+
+    fn older(&self, place: &Path) -> impl Iterator<Item = PathBuf> {
+        let numbers = 1..number_of(place).unwrap_or(0);
+        let copies = numbers.map(|number| self.dir.join(format!("renewed-{number}")));
+        let all = std::iter::once(self.dir.clone()).chain(copies);
+        all.filter(|old| old.join(sled_state::CONTENT).exists())
+    }
+
     /// Removes the stores that came before the one in use: the last one, and what earlier renewals had to
     /// leave. A start does what is left.
     fn remove_older(&self, place: &Path) {
-        let numbers = 1..number_of(place).unwrap_or(0);
-        let copies = numbers.map(|number| self.dir.join(format!("renewed-{number}")));
-        for old in std::iter::once(self.dir.clone()).chain(copies) {
-            if old.join(sled_state::CONTENT).exists() {
-                self.remove(&old);
-            }
-        }
+        self.older(place).for_each(|old| self.remove(&old));
     }
 
     /// Waits until nobody reads an old store any more, and removes it. The disk may be short of room for as

@@ -25,6 +25,8 @@ const SCARCE_BYTES: u64 = 1 << 20;
 
 /// Entries that one who follows closely may lack: openraft does not purge what is being sent.
 const ON_THEIR_WAY: u64 = 256;
+/// Time between two steps of [`purge_applied`].
+const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Makes a checkpoint of the state now and then, and starts snapshots of the groups whose logs have
 /// grown; a few at a time, whatever the number of groups.
@@ -64,6 +66,38 @@ pub(crate) async fn keep(host: Host) {
         });
         let (damaged, bounds) = (log.damaged_groups(), Bounds::now(&config, &**log));
         Round { host: &host, disk, damaged, bounds }.shrink_all(replicas).await;
+    }
+}
+
+/// Snapshots each shard on this node and purges its log, one shard at a time. Returns once no log or
+/// snapshot holds a row that was deleted here before the call, but for dead entries in the log's files.
+///
+/// It waits for as long as that takes: for a split's child or a merge's target to have a snapshot of its
+/// own, for room on the disk, or for a replica to be opened.
+pub async fn purge_applied(host: &Host) {
+    let log = &host.parts().seams.log;
+    let replica_of =
+        |group: GroupId| host.replica(ShardId(group.shard)).filter(|it| it.group() == group);
+    // Only shards hold anchors.
+    let groups = log.groups().into_iter().filter(|group| group.shard != ShardId::CATALOG.0);
+    let applied = groups.filter_map(|group| match replica_of(group) {
+        Some(replica) => {
+            Some((group, replica.raft().metrics().borrow_watched().last_applied?.index))
+        }
+        None => Some((group, log.group(group)?.last?.index)),
+    });
+    for (group, applied) in applied.collect::<Vec<_>>() {
+        while log.group(group).is_some_and(|held| held.purged.map_or(0, |at| at.index) < applied) {
+            if let Some(replica) = replica_of(group) {
+                let may_build = host.fitness_report().disk == DiskState::Normal
+                    && !host.births().is_parent(replica.shard_id())
+                    && replica.loads().is_multiple_of(2)
+                    && !is_under_way(&replica.shared().builds.subscribe());
+                let wish = Wish { entries: 1, is_large: true, kept: 0, may_purge: true, may_build };
+                shrink(host, &replica, wish, || false).await;
+            }
+            tokio::time::sleep(PURGE_POLL_INTERVAL).await;
+        }
     }
 }
 

@@ -49,6 +49,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("disk.scrub_bytes_per_second", 1, BYTES_MAX),
     ("disk.scrub_pause_s", 1, SECONDS_MAX),
     ("disk.renew_interval_s", 1, SECONDS_MAX),
+    ("disk.purge_interval_s", 0, SECONDS_MAX),
     ("disk.renew_bytes_min", 0, BYTES_MAX),
     ("disk.renew_factor", 4, FACTOR_MAX),
     ("disk.renew_bytes_per_second", 1, BYTES_MAX),

@@ -116,6 +116,7 @@ impl Size {
 }
 
 /// Looks after the size of a running node's state.
+#[derive(Clone)]
 pub struct Renewal {
     core: Arc<Core>,
     state: Arc<RenewableState>,
@@ -188,6 +189,29 @@ impl Renewal {
         }
     }
 
+    /// Compacts the state whatever its size, when no other node compacts. Returns whether all files of the
+    /// old state are gone.
+    pub(super) async fn compact(&self) -> bool {
+        let _turn = loop {
+            let turn = self.core.renewal_claim.make();
+            if compaction_turn::other_claimant(&self.core).await.is_none() {
+                break turn;
+            }
+            drop(turn);
+            tokio::time::sleep(self.retry_pause()).await;
+        };
+        let (stats, row_bytes) = (self.state.stats(), self.row_bytes());
+        let rules = BloatRules::while_running(&self.config, self.core.host.fitness_report().disk);
+        let has_room =
+            rules.needed_bytes(&Size::new(stats, row_bytes)) <= self.core.disk.free_bytes();
+        if !has_room || !self.renew(stats.disk_bytes, row_bytes, rules.spare_bytes).await {
+            return false;
+        }
+        let mut has_older = true;
+        self.core.offload.in_place(&mut || has_older = self.state.has_older_store());
+        !has_older
+    }
+
     /// Random, so that two nodes that stood back for each other do not meet again.
     fn retry_pause(&self) -> Duration {
         let ms_max = self.config.renew_interval_s.saturating_mul(1_000).min(TURN_RETRY_MS_MAX);
@@ -201,7 +225,8 @@ impl Renewal {
         replicas.iter().chain([&catalog]).map(|replica| replica.state().bytes).sum()
     }
 
-    async fn renew(&self, disk_bytes: u64, row_bytes: u64, spare_bytes: u64) {
+    /// Returns whether the copy has taken over.
+    async fn renew(&self, disk_bytes: u64, row_bytes: u64, spare_bytes: u64) -> bool {
         tracing::info!(disk_bytes, row_bytes, "compacting the state");
         let begun = self.core.clock.monotonic();
         let stop = Stop(Arc::default());
@@ -220,7 +245,9 @@ impl Renewal {
             drop(done.send(state.renew(&mut |bytes| pace.go_on(bytes))));
         };
         self.core.offload.spawn(Box::new(work)).await;
-        match result.await {
+        let result = result.await;
+        let is_renewed = matches!(result, Ok(Ok(Some(_))));
+        match result {
             Ok(Ok(Some(Renewed { row_bytes, disk_bytes_before, disk_bytes }))) => {
                 counter!(name::STATE_RENEWALS_TOTAL).increment(1);
                 let seconds = (self.core.clock.monotonic() - begun).as_secs_f64();
@@ -244,6 +271,7 @@ impl Renewal {
             Err(_) => {}
         }
         drop(stop);
+        is_renewed
     }
 }
 

@@ -200,6 +200,12 @@ impl LogStore for MemoryLog {
 
     fn limit_spare_bytes(&self, _bytes_max: u64) {}
 
+    fn rewrite_files(&self) {}
+
+    fn is_rewriting(&self) -> bool {
+        false
+    }
+
     fn group_bytes(&self, group: GroupId) -> u64 {
         let state = self.shared.state.lock();
         let slots = state.visible.get(&group).into_iter().flat_map(|group| &group.slots);

@@ -85,6 +85,9 @@ pub(super) struct Room {
     pub(super) failures: u64,
     /// Bytes of spare files that the disk can afford.
     pub(super) spare_bytes_max: u64,
+    /// How often a rewrite of the files was asked for, and how many of those are done.
+    pub(super) rewrites_asked: u64,
+    pub(super) rewrites_done: u64,
 }
 
 impl Room {

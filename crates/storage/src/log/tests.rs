@@ -14,6 +14,7 @@ mod model;
 mod older;
 mod power;
 mod recycled;
+mod rewritten;
 mod stress;
 mod watched;
 

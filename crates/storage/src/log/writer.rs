@@ -6,6 +6,7 @@
 //! first failed write or fsync is the last: nothing is written or acknowledged after it.
 
 mod aside;
+mod rewrite;
 mod upkeep;
 
 use std::collections::VecDeque;
@@ -16,6 +17,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use self::aside::Aside;
+pub(super) use self::rewrite::Rewrite;
 pub(super) use self::upkeep::Cursor;
 use super::LogConfig;
 use super::frame::{ECHO_BYTES, Echo, FramePlace, FrameWriter, SEAL_BYTES};
@@ -107,6 +109,7 @@ pub(super) struct Writer {
     /// The current segment is damaged: the next one's opening is to say again what there is,
     /// before an older one is removed.
     pub(super) must_turn: bool,
+    pub(super) rewrite: Rewrite,
     /// Notes of losses that are not on disk yet. Until they are, the damaged entries seem live to
     /// a recovery, and no segment may go.
     pub(super) notes_left: usize,

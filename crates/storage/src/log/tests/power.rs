@@ -13,11 +13,16 @@ struct AcknowledgesEarly(SegmentedLog);
 
 trait Subject {
     fn send(&self, change: LogWrite, done: Completion);
+    fn rewrite(&self);
 }
 
 impl Subject for SegmentedLog {
     fn send(&self, change: LogWrite, done: Completion) {
         self.submit(change, done);
+    }
+
+    fn rewrite(&self) {
+        self.rewrite_files();
     }
 }
 
@@ -25,6 +30,10 @@ impl Subject for AcknowledgesEarly {
     fn send(&self, change: LogWrite, done: Completion) {
         self.0.submit(change, Box::new(|_| ()));
         done(Ok(()));
+    }
+
+    fn rewrite(&self) {
+        self.0.rewrite_files();
     }
 }
 
@@ -62,7 +71,10 @@ impl Random {
 /// its fsync when the power goes was never promised.
 fn run(log: &impl Subject, random: &mut Random, term: u64, promises: &mut [Promise]) {
     let mut next: Vec<u64> = promises.iter().map(|promise| promise.end).collect();
-    for _ in 0..6 {
+    for step in 0..6 {
+        if step == 2 && term.is_multiple_of(3) {
+            log.rewrite();
+        }
         let mut due = Vec::new();
         for number in 0..GROUPS {
             let at_group = usize::try_from(number).unwrap();

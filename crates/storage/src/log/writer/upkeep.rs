@@ -91,7 +91,7 @@ impl Writer {
     }
 
     /// Whether live entries keep the log above its target, and copying them would help: it would
-    /// not if most of what copies can fill were live.
+    /// not if most of what copies can fill were live. Or whether they hold up a rewrite.
     fn copy_is_due(&self) -> bool {
         let uses = &self.written.uses;
         let Some(oldest) = uses.oldest() else { return false };
@@ -100,11 +100,10 @@ impl Writer {
         // A turn for the sake of copies leaves so much empty. If that counted, a log of nothing but
         // copies would never be live enough, and be copied again and again.
         let unfilled_bytes = (self.copy_room() + self.reserve()) * uses.len() as u64;
-        1 < uses.len()
-            && !exhausted
-            && oldest.live_entries != 0
-            && self.config.disk_bytes_target < disk_bytes
-            && uses.live_bytes() < disk_bytes.saturating_sub(unfilled_bytes) / 4 * 3
+        let is_oversized = self.config.disk_bytes_target < disk_bytes
+            && uses.live_bytes() < disk_bytes.saturating_sub(unfilled_bytes) / 4 * 3;
+        let is_rewritten = oldest.segment.number < self.rewrite.below;
+        1 < uses.len() && !exhausted && oldest.live_entries != 0 && (is_oversized || is_rewritten)
     }
 
     /// Takes room in the current segment for upkeep, unless the callers need it.
@@ -279,6 +278,7 @@ impl Writer {
     /// Prepares the next segment in good time, or makes it larger for a change that needs it.
     pub(in super::super) fn prepare_ahead(&mut self) -> io::Result<()> {
         let room = self.shared.state.lock().room;
+        self.advance_rewrite(&room)?;
         let is_awaited = self.must_turn || self.free(&room) < room.wanted;
         let made = match self.take_in(is_awaited) {
             Err(error) if !is_awaited || !is_no_space(&error) => Err(error),
@@ -369,7 +369,7 @@ impl Writer {
     }
 
     /// Takes in what came of the errand under way, if it is done or somebody waits for it.
-    fn take_in(&mut self, is_awaited: bool) -> io::Result<()> {
+    pub(super) fn take_in(&mut self, is_awaited: bool) -> io::Result<()> {
         match self.aside.as_mut().and_then(|aside| aside.outcome(is_awaited)) {
             Some(outcome) => self.note_done(outcome),
             None => Ok(()),
