@@ -4,6 +4,7 @@ mod anchors;
 mod housekeeping;
 mod backup;
 mod localize;
+mod privacy;
 mod search;
 mod tokens;
 

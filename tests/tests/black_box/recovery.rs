@@ -55,13 +55,14 @@ fn map_of(id: &str) -> v1::FeatureMap {
     v1::FeatureMap { format: "test/1".to_owned(), content: id.repeat(100).into() }
 }
 
-/// Creates anchors all over the world, each with an alias and a map.
+/// Creates anchors all over the world, each with an alias, an audience and a map.
 async fn create(client: &Client, name: &str) -> Vec<String> {
     let mut ids = Vec::new();
     for latitude in [-70.0, 0.0, 70.0] {
         for longitude in [-170.0, -80.0, 10.0, 100.0] {
             let alias = format!("{name}{latitude}{longitude}");
-            let anchor = v1::Anchor { alias, ..geo_anchor(latitude, longitude, 0.0) };
+            let audience = vec!["creator".to_owned()];
+            let anchor = v1::Anchor { alias, audience, ..geo_anchor(latitude, longitude, 0.0) };
             let made = client.create_anchor(anchor).await;
             let id = made.unwrap().anchor.unwrap().id;
             let feature_map = Some(map_of(&id));
@@ -75,7 +76,11 @@ async fn create(client: &Client, name: &str) -> Vec<String> {
 }
 
 fn stored(terminal: &Terminal) -> BTreeSet<String> {
-    let id = |line| serde_json::from_str::<Value>(line).unwrap()["id"].as_str().unwrap().to_owned();
+    let id = |line| {
+        let anchor: Value = serde_json::from_str(line).unwrap();
+        assert!(anchor["alias"].is_null() || anchor["audience"][0] == "creator", "{anchor}");
+        anchor["id"].as_str().unwrap().to_owned()
+    };
     terminal.stdout("export").lines().map(id).collect()
 }
 

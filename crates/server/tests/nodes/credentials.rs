@@ -21,6 +21,10 @@ pub(crate) fn own_terms(subject: &str) -> v1::CreateTokenRequest {
     v1::CreateTokenRequest { own_subject: subject.to_owned(), ..Default::default() }
 }
 
+pub(crate) fn known_ids() -> Option<v1::TokenScope> {
+    Some(v1::TokenScope { kind: Some(v1::token_scope::Kind::KnownIds(true)) })
+}
+
 pub(crate) fn area(latitude_deg: f64, longitude_deg: f64, radius_m: f64) -> Option<v1::TokenScope> {
     let center = Some(v1::LatLon { latitude_deg, longitude_deg });
     Some(v1::TokenScope {

@@ -27,6 +27,10 @@ pub(crate) fn request(scene: &Scene, prior: Prior) -> v1::LocalizeRequest {
     v1::LocalizeRequest { observation, prior: Some(prior), ..Default::default() }
 }
 
+pub(crate) fn map_of(scene: &Scene) -> v1::FeatureMap {
+    landmark_map_to_wire(&scene.map, None)
+}
+
 pub(crate) fn named(ids: &[&String]) -> Prior {
     Prior::Anchors(v1::AnchorIds { ids: ids.iter().copied().cloned().collect() })
 }

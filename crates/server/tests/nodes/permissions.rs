@@ -33,7 +33,7 @@ const HERE: (f64, f64) = (47.0, 8.5);
 enum Needs {
     Anything,
     Role(AccessRole),
-    Key,
+    Key(AccessRole),
     Admin(AdminRole),
 }
 
@@ -92,7 +92,11 @@ const ANCHOR_METHODS: &[Row] = &[
     ("BuildMap", Role(Contributor), Not, |_| crate::hosting::keypoint_request().encode_to_vec()),
     ("Multiplex", Role(Reader), Not, |_| Vec::new()),
     ("GetRoutes", Role(Reader), Not, |_| Vec::new()),
-    ("CreateToken", Key, Not, |_| terms("phone", Reader).encode_to_vec()),
+    ("CreateToken", Key(Reader), Not, |_| terms("phone", Reader).encode_to_vec()),
+    ("BlockSubject", Key(Owner), Not, |_| {
+        let (subject, duration) = ("nobody".to_owned(), Some(prost_types::Duration::default()));
+        v1::BlockSubjectRequest { subject, duration, ..Default::default() }.encode_to_vec()
+    }),
     ("GetServerInfo", Anything, Not, |_| Vec::new()),
     ("WhoAmI", Anything, Not, |_| Vec::new()),
 ];
@@ -167,9 +171,11 @@ fn expected(kind: Kind, needs: Needs, reach: Reach) -> Result<(), Reason> {
         (_, Anything, _) => Ok(()),
         (Kind::Administrator(role), Admin(needed), _) if needed <= role => Ok(()),
         (Kind::Administrator(_), ..) | (_, Admin(_), _) => denied,
-        (Kind::Token(_) | Kind::Own { .. } | Kind::ConfinedElsewhere, Key, _) => denied,
+        (Kind::Token(_) | Kind::Own { .. } | Kind::ConfinedElsewhere, Key(_), _) => denied,
         (Kind::Own { is_creator: false }, Role(Contributor | Owner), ById) => denied,
-        (Kind::Key(role) | Kind::Token(role), Role(needed), _) if role < needed => denied,
+        (Kind::Key(role) | Kind::Token(role), Role(needed) | Key(needed), _) if role < needed => {
+            denied
+        }
         (Kind::OtherAccount, _, ById) => Err(Reason::WrongAccount),
         (Kind::ConfinedElsewhere, _, ById | ByPlace) => Err(Reason::OutsideScope),
         _ => Ok(()),
@@ -217,7 +223,12 @@ async fn credentials(cluster: &Cluster, primary: &str) -> Vec<(Kind, String)> {
 }
 
 /// Sends one message to any method. Returns the first part of the response.
-async fn call(channel: Channel, path: &str, key: &str, message: Vec<u8>) -> Result<Bytes, Status> {
+pub(crate) async fn call(
+    channel: Channel,
+    path: &str,
+    key: &str,
+    message: Vec<u8>,
+) -> Result<Bytes, Status> {
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     let body = Full::new(Bytes::from([&[0][..], &length, &message].concat()));
     let mut request = http::Request::post(path).header("content-type", "application/grpc");
@@ -257,7 +268,7 @@ fn outcome(result: &Result<Bytes, Reason>) -> Result<(), Reason> {
 }
 
 /// Every public method's path and name.
-fn methods() -> Vec<(String, String)> {
+pub(crate) fn methods() -> Vec<(String, String)> {
     let files = prost_types::FileDescriptorSet::decode(anchorhold_proto::FILE_DESCRIPTOR_SET);
     let mut methods = Vec::new();
     for file in files.unwrap().file.iter().filter(|file| file.package() != "anchorhold.peer.v1") {
@@ -278,7 +289,7 @@ fn table() -> Vec<Row> {
     ANCHOR_METHODS.iter().copied().chain(admin).collect()
 }
 
-fn multiplexed(name: &str) -> Option<MultiplexedMethod> {
+pub(crate) fn multiplexed(name: &str) -> Option<MultiplexedMethod> {
     let all = (1..).map_while(|number| MultiplexedMethod::try_from(number).ok());
     all.into_iter().find(|method| format!("{method:?}") == name)
 }

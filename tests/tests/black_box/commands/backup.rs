@@ -53,6 +53,7 @@ fn sample(number: u32) -> v1::Anchor {
         alias: if number.is_multiple_of(25) { format!("door-{number}") } else { String::new() },
         properties: [("número".to_owned(), "x".repeat(number as usize % 200))].into(),
         tags: vec![format!("tag-{}", number % 4)],
+        audience: Vec::from_iter((number % 3 == 1).then(|| "group:staff".to_owned())),
         quality: Some(0.1),
         expire_time: (number % 7 == 3)
             .then_some(prost_types::Timestamp { seconds: 9_000_000_000, nanos: 1_000_000 }),

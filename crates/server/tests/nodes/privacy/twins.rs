@@ -1,0 +1,390 @@
+//! One seeded history on two clusters, of which the first also holds anchors that a token may not see.
+//! Every call of that token must have the same answer on both.
+
+use anchorhold_model::{AccountNumber, AnchorId, RequestId};
+use anchorhold_proto::convert::pose_from_wire;
+use anchorhold_proto::v1::locate_request::Criterion;
+use bytes::Bytes;
+use prost::Message;
+use prost_reflect::DynamicMessage;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{Rng as _, SeedableRng as _};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::credentials::area;
+use crate::multiplex::Line;
+use crate::{json, permissions};
+
+/// In different shards. The first is crowded with hidden anchors.
+const PLACES: [(f64, f64); 2] = [(47.0, 8.5), (-33.9, -70.7)];
+/// The anchors that calls name. The odd ones are hidden.
+const SLOTS: u32 = 24;
+const RADIO: &str = "radio:wifi:a4:2b:b0:c1:7e:10";
+/// What differs between any two clusters, and what `docs/privacy.md` lists as remaining: ids, times and
+/// revisions.
+const UNEQUAL: &str = "etag revision current_etag sessionToken session_token resumeToken createTime \
+                       updateTime eventTime expireTime startTime keyId clusterId address";
+
+struct Twin {
+    cluster: Cluster,
+    key: String,
+    /// Of the subject `bob` in the group `red`, one of each kind.
+    tokens: Vec<String>,
+}
+
+struct History {
+    random: StdRng,
+    scene: anchorhold_localization::synthetic::Scene,
+    /// The last page token that a listing gave, with its request.
+    listing: v1::ListAnchorsRequest,
+}
+
+fn is_hidden(slot: u32) -> bool {
+    slot % 2 == 1
+}
+
+fn anchor_of(slot: u32) -> v1::Anchor {
+    let (latitude, longitude) = PLACES[slot as usize / 2 % 2];
+    let (creator, audience) = match slot % 8 {
+        1 | 5 => ("ann", &["creator"][..]),
+        3 | 7 => ("ann", &["group:blue", "group:Red"][..]),
+        0 => ("bob", &["creator"][..]),
+        2 => ("ann", &["group:red"][..]),
+        _ => ("ann", &[][..]),
+    };
+    v1::Anchor {
+        alias: if slot < SLOTS / 2 { format!("a{slot}") } else { String::new() },
+        tags: texts(&[RADIO, if slot.is_multiple_of(3) { "x" } else { "y" }]),
+        creator: creator.to_owned(),
+        audience: texts(audience),
+        ..geo(latitude + f64::from(slot) * 2e-5, longitude, 0.0)
+    }
+}
+
+fn id_of(slot: u32) -> String {
+    let pose = pose_from_wire(anchor_of(slot).pose).unwrap();
+    AnchorId::derive(AccountNumber(1), &pose, RequestId(1 + u128::from(slot)), 0, 0).to_string()
+}
+
+fn without_unequal(value: &mut Value) {
+    match value {
+        Value::Object(members) => {
+            members.retain(|name, _| !UNEQUAL.split_whitespace().any(|it| it == name));
+            members.values_mut().for_each(without_unequal);
+        }
+        Value::Array(items) => items.iter_mut().for_each(without_unequal),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+fn comparable(path: &str, response: &[u8]) -> Value {
+    let message = DynamicMessage::decode(json::method(path).output(), response).unwrap();
+    let mut value = serde_json::to_value(message).unwrap();
+    without_unequal(&mut value);
+    value
+}
+
+impl Twin {
+    async fn start() -> Self {
+        let cluster = start(1).await;
+        let key = cluster.account("app", 2).await;
+        let plain = member("bob", &["red"]);
+        let kinds = [
+            v1::CreateTokenRequest { groups: texts(&["red"]), ..own_terms("bob") },
+            v1::CreateTokenRequest { scope: area(PLACES[0].0, PLACES[0].1, 30.0), ..plain.clone() },
+            v1::CreateTokenRequest { scope: known_ids(), ..plain.clone() },
+        ];
+        let mut tokens = vec![cluster.token(&key, plain).await.unwrap(); 3];
+        for terms in kinds {
+            tokens.push(cluster.token(&key, terms).await.unwrap());
+        }
+        Self { cluster, key, tokens }
+    }
+
+    /// Creates a slot's anchor, most with a map.
+    async fn fill(&self, slot: u32, map: &v1::FeatureMap) {
+        let mut anchors = self.cluster.anchors(0, &self.key);
+        let request_id = request_id(1 + u128::from(slot));
+        let create = v1::CreateAnchorRequest { request_id, ..anchor_of(slot).into() };
+        let id = anchors.create_anchor(create).await.unwrap().into_inner().anchor.unwrap().id;
+        assert_eq!(id, id_of(slot));
+        if slot % 3 != 2 {
+            let feature_map = Some(map.clone());
+            let set = v1::SetFeatureMapRequest { id, feature_map, ..Default::default() };
+            anchors.set_feature_map(set).await.unwrap();
+        }
+    }
+
+    /// Sends a request by gRPC, as JSON, or on a shared stream.
+    async fn ask(&self, path: &str, (token, wire): (usize, u8), request: Vec<u8>) -> Value {
+        let (channel, token) = (self.cluster.channel(0), &self.tokens[token]);
+        let multiplexed = permissions::multiplexed(path.rsplit('/').next().unwrap());
+        let answer: Result<Bytes, (Reason, String)> = match (wire, multiplexed) {
+            (1, _) if !path.ends_with("/Multiplex") => {
+                json::call(channel, path, token, &request).await
+            }
+            (2, Some(method)) => {
+                let answer = Line::open(channel, token).await.call(method, request).await;
+                answer.map_err(|reason| (reason, String::new()))
+            }
+            _ => match permissions::call(channel, path, token, request).await {
+                Ok(framed) => Ok(framed.slice(framed.len().min(5)..)),
+                Err(status) => Err((reason(status.clone()), status.message().to_owned())),
+            },
+        };
+        match answer {
+            Ok(response) => comparable(path, &response),
+            Err((reason, message)) => json!({"failed": reason.as_str(), "message": message}),
+        }
+    }
+
+    async fn watch(&self) -> tonic::Streaming<v1::WatchResponse> {
+        let mut watches = WatchServiceClient::new(self.cluster.authorized(0, &self.tokens[0]));
+        let request = v1::WatchRequest { include_existing: true, ..Default::default() };
+        watches.watch(request).await.unwrap().into_inner()
+    }
+}
+
+/// The events until the existing anchors and so many with the tag `last` are in, by anchor and in order.
+async fn events(watch: &mut tonic::Streaming<v1::WatchResponse>, last: usize) -> Value {
+    let mut events: Vec<v1::WatchEvent> = Vec::new();
+    loop {
+        let response = watch.message().await.unwrap().unwrap();
+        events.extend(response.events);
+        let anchors = events.iter().flat_map(|event| &event.anchor);
+        if !response.existing_pending && anchors.filter(|it| it.tags == ["last"]).count() == last {
+            events.sort_by_key(|event| event.anchor.as_ref().unwrap().id.clone());
+            let all = v1::WatchResponse { events, ..Default::default() };
+            return comparable("/anchorhold.v1.WatchService/Watch", &all.encode_to_vec());
+        }
+    }
+}
+
+impl History {
+    fn name(&mut self) -> String {
+        let slot = self.random.random_range(0..SLOTS);
+        if self.random.random_ratio(1, 4) { format!("alias:a{slot}") } else { id_of(slot) }
+    }
+
+    fn names(&mut self) -> Vec<String> {
+        (0..self.random.random_range(1..12)).map(|_| self.name()).collect()
+    }
+
+    /// Deletes leave most visible anchors for later calls.
+    fn doomed(&mut self) -> String {
+        let slot = self.random.random_range(0..SLOTS);
+        id_of(if self.random.random_ratio(1, 8) { slot } else { slot | 1 })
+    }
+
+    fn etag(&mut self) -> String {
+        let stale = anchorhold_model::Version { incarnation: 9, revision: 9 };
+        let stale = anchorhold_proto::etag::of_version(stale);
+        if self.random.random_ratio(1, 3) { stale } else { String::new() }
+    }
+
+    fn request_id(&mut self) -> String {
+        request_id(self.random.random())
+    }
+
+    fn place(&mut self) -> (f64, f64) {
+        let (latitude, longitude) = *PLACES.choose(&mut self.random).unwrap();
+        (latitude + self.random.random_range(0.0..5e-4), longitude)
+    }
+
+    fn anchor(&mut self) -> v1::Anchor {
+        let (latitude, longitude) = self.place();
+        let audience = *[&[][..], &["creator"], &["group:blue"]].choose(&mut self.random).unwrap();
+        v1::Anchor { audience: texts(audience), ..geo(latitude, longitude, 0.0) }
+    }
+
+    fn filter(&mut self) -> Option<v1::Filter> {
+        let tagged = v1::Filter { tags_all: texts(&["x"]), ..Default::default() };
+        let of_ann = v1::Filter { creator: "ann".to_owned(), ..Default::default() };
+        [None, None, Some(tagged), Some(of_ann)].choose(&mut self.random).unwrap().clone()
+    }
+
+    fn region(&mut self) -> v1::Region {
+        let (south_deg, west_deg) = self.place();
+        let (north_deg, east_deg) = (south_deg + 3e-4, west_deg + 1e-4);
+        let west_deg = west_deg - 1e-4;
+        let edges =
+            v1::GeoRectangle { south_deg, west_deg, north_deg, east_deg, ..Default::default() };
+        v1::Region { shape: Some(v1::region::Shape::GeoRectangle(edges)) }
+    }
+
+    fn list(&mut self) -> v1::ListAnchorsRequest {
+        if self.listing.page_token.is_empty() {
+            let region = self.random.random::<bool>().then(|| self.region());
+            let (filter, page_size) = (self.filter(), self.random.random_range(1..9));
+            self.listing =
+                v1::ListAnchorsRequest { region, filter, page_size, ..Default::default() };
+        }
+        self.listing.clone()
+    }
+
+    fn locate(&mut self) -> v1::LocateRequest {
+        let ((latitude, longitude), k) = (self.place(), self.random.random_range(1..6));
+        let radius_m = self.random.random::<bool>().then_some(20.0);
+        let near =
+            v1::NearPoint { radius_m, ..v1::NearPoint::on_earth(latitude, longitude, 0.0, k) };
+        let criterion = Some(match self.random.random_range(0..6) {
+            0 => Criterion::Ids(v1::AnchorIds { ids: self.names() }),
+            1 => Criterion::NearAnchor(v1::NearAnchor { id: self.name(), k, ..Default::default() }),
+            2 => Criterion::Region(self.region()),
+            3 => Criterion::Radio(v1::RadioIds { ids: texts(&[RADIO]) }),
+            _ => Criterion::NearPoint(near),
+        });
+        v1::LocateRequest { criterion, filter: self.filter(), limit: k, ..Default::default() }
+    }
+
+    fn localize(&mut self) -> v1::LocalizeRequest {
+        let (latitude, longitude) = self.place();
+        let prior = match self.random.random_range(0..4) {
+            0 => Prior::Position(v1::PositionPrior::on_earth(latitude, longitude, 20.0)),
+            1 => Prior::Radio(v1::RadioIds { ids: texts(&[RADIO]) }),
+            _ => Prior::Anchors(v1::AnchorIds { ids: self.names() }),
+        };
+        let (filter, skip_ids) = (self.filter(), vec![self.doomed()]);
+        v1::LocalizeRequest { filter, skip_ids, ..localize::request(&self.scene, prior) }
+    }
+
+    /// A request to a method. A new method of the data API needs its row here.
+    fn request(&mut self, path: &str) -> Vec<u8> {
+        let (id, etag, request_id) = (self.name(), self.etag(), self.request_id());
+        match path.rsplit('/').next().unwrap() {
+            "CreateAnchor" => {
+                v1::CreateAnchorRequest { request_id, ..self.anchor().into() }.encode_to_vec()
+            }
+            "BatchCreateAnchors" => {
+                let anchors = vec![self.anchor(), self.anchor()];
+                v1::BatchCreateAnchorsRequest { request_id, ..anchors.into() }.encode_to_vec()
+            }
+            "GetAnchor" => v1::GetAnchorRequest::from(id.as_str()).encode_to_vec(),
+            "BatchGetAnchors" => v1::BatchGetAnchorsRequest::from(self.names()).encode_to_vec(),
+            "UpdateAnchor" => {
+                let path = *["quality", "creator", "audience"].choose(&mut self.random).unwrap();
+                let update_mask = Some(prost_types::FieldMask { paths: texts(&[path]) });
+                let anchor =
+                    Some(v1::Anchor { id, etag, quality: Some(0.5), ..Default::default() });
+                v1::UpdateAnchorRequest { anchor, update_mask, request_id }.encode_to_vec()
+            }
+            "DeleteAnchor" => {
+                v1::DeleteAnchorRequest { id: self.doomed(), etag, request_id }.encode_to_vec()
+            }
+            "BatchDeleteAnchors" => {
+                v1::BatchDeleteAnchorsRequest::from(vec![self.doomed(), self.doomed()])
+                    .encode_to_vec()
+            }
+            "SetFeatureMap" => {
+                let feature_map = Some(localize::map_of(&self.scene));
+                v1::SetFeatureMapRequest { id, feature_map, etag, request_id }.encode_to_vec()
+            }
+            "GetFeatureMap" => v1::GetFeatureMapRequest::from(id.as_str()).encode_to_vec(),
+            "DeleteFeatureMap" => {
+                v1::DeleteFeatureMapRequest { id: self.doomed(), etag, request_id }.encode_to_vec()
+            }
+            "ListAnchors" => self.list().encode_to_vec(),
+            "Locate" => self.locate().encode_to_vec(),
+            "Localize" => self.localize().encode_to_vec(),
+            "BuildMap" => v1::BuildMapRequest {
+                extend_anchor_id: self.doomed(),
+                ..hosting::keypoint_request()
+            }
+            .encode_to_vec(),
+            // Their events and calls are compared by themselves.
+            "Watch" | "Multiplex" => Vec::new(),
+            // They name no anchor.
+            "GetRoutes" | "CreateToken" | "BlockSubject" => Vec::new(),
+            _ if path.starts_with("/anchorhold.admin.") => Vec::new(),
+            _ => panic!("{path} is not in this test"),
+        }
+    }
+
+    /// Changes a hidden anchor. One with an alias stays: that it was taken is not hidden.
+    async fn change_hidden(&mut self, twin: &Twin) {
+        let (slot, key) = (self.random.random_range(0..SLOTS) | 1, &twin.key);
+        if SLOTS / 2 <= slot && self.random.random_ratio(1, 6) {
+            let delete = v1::DeleteAnchorRequest::from(id_of(slot).as_str());
+            drop(twin.cluster.anchors(0, key).delete_anchor(delete).await);
+        } else {
+            let changed = v1::Anchor { id: id_of(slot), quality: Some(0.25), ..anchor_of(slot) };
+            let changed = twin.cluster.change(key, changed, "*").await;
+            assert!(matches!(changed, Ok(_) | Err(Reason::AnchorNotFound)), "{changed:?}");
+        }
+    }
+}
+
+async fn run(seed: u64, rounds: usize) {
+    let (mut with, mut without) = tokio::join!(Twin::start(), Twin::start());
+    let (random, scene) = (StdRng::seed_from_u64(seed), localize::recipe().scene(1).unwrap());
+    let mut history = History { random, scene, listing: v1::ListAnchorsRequest::default() };
+    let mut watches = [with.watch().await, without.watch().await];
+    for watch in &mut watches {
+        events(watch, 0).await;
+    }
+    let map = localize::map_of(&history.scene);
+    for slot in 0..SLOTS {
+        with.fill(slot, &map).await;
+        if !is_hidden(slot) {
+            without.fill(slot, &map).await;
+        }
+    }
+    // So many that the index does not serve a region, and a search must judge every candidate.
+    for _ in 0..3 {
+        let crowd = (0..1_000).map(|at| v1::Anchor {
+            audience: texts(&["creator"]),
+            ..geo(PLACES[0].0 + f64::from(at) * 5e-7, PLACES[0].1, 0.0)
+        });
+        let crowd = v1::BatchCreateAnchorsRequest::from(Vec::from_iter(crowd));
+        with.cluster.anchors(0, &with.key).batch_create_anchors(crowd).await.unwrap();
+    }
+    let mut answered = 0;
+    for round in 0..rounds {
+        let mut paths = Vec::from_iter(permissions::methods().into_iter().map(|it| it.0));
+        paths.retain(|path| round == 0 || !path.contains(".admin."));
+        let searches =
+            paths.iter().filter(|it| it.ends_with("/Locate") || it.ends_with("/ListAnchors"));
+        paths.extend(Vec::from_iter(searches.cycle().take(8).cloned()));
+        paths.shuffle(&mut history.random);
+        history.change_hidden(&with).await;
+        for path in paths {
+            let request = history.request(&path);
+            let how = (
+                history.random.random_range(0..with.tokens.len()),
+                history.random.random_range(0..3),
+            );
+            let (one, other) = tokio::join!(
+                with.ask(&path, how, request.clone()),
+                without.ask(&path, how, request)
+            );
+            assert_eq!(one, other, "seed {seed}, round {round}, {path}, token and wire {how:?}");
+            answered += usize::from(one.get("failed").is_none());
+            if path.ends_with("/ListAnchors") {
+                history.listing.page_token = one["nextPageToken"].as_str().unwrap_or("").to_owned();
+            }
+        }
+    }
+    assert!(10 * rounds < answered, "seed {seed}: only {answered} calls were answered");
+    let mut seen = Vec::new();
+    for (twin, watch) in [&with, &without].into_iter().zip(&mut watches) {
+        for (number, (latitude, longitude)) in (1_000..).zip(PLACES) {
+            let last = v1::Anchor { tags: texts(&["last"]), ..geo(latitude, longitude, 0.0) };
+            let last = v1::CreateAnchorRequest { request_id: request_id(number), ..last.into() };
+            twin.cluster.anchors(0, &twin.key).create_anchor(last).await.unwrap();
+        }
+        seen.push([events(watch, 2).await, events(&mut twin.watch().await, 2).await]);
+    }
+    assert_eq!(seen[0], seen[1], "seed {seed}, Watch");
+    drop(watches);
+    tokio::join!(with.cluster.stop_all(), without.cluster.stop_all());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_answer_to_a_token_depends_on_anchors_that_it_may_not_see() {
+    let seeds = if std::env::var_os("ANCHORHOLD_LONG").is_some() { 20 } else { 1 };
+    for seed in 0..seeds {
+        run(seed, 16).await;
+    }
+}

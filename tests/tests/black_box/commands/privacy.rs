@@ -1,0 +1,47 @@
+//! Restricted anchors and subjects on the command line.
+
+use serde_json::json;
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_anchor_stays_restricted_through_files_until_its_creator_is_erased() {
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let account = cluster.account(2).await.unwrap();
+    let shell = Shell::new(&cluster, &account);
+    let run = |line: &str| shell.json(&Vec::from_iter(line.split(' ')));
+    let fails = |line: &str, code, why| shell.fails(&Vec::from_iter(line.split(' ')), code, why);
+    let token = |flags: &str| {
+        format!("--api-key {}", text(&run(&format!("token create --own {flags}"))["token"]))
+    };
+    let (ann, bob, cyd) = (token("ann --known-ids"), token("bob --group kin"), token("cyd"));
+    let shown = run(&format!("token show {bob}"));
+    assert_eq!(json!([shown["groups"], shown["known_ids"]]), json!([["kin"], false]));
+    fails(&format!("locate --near 1,2 {ann}"), 1, "PERMISSION_DENIED");
+
+    let note = run(&format!("anchor create --lat=1 --lon=2 --audience group:kin {ann}"));
+    let id = text(&note["id"]);
+    let is_restricted = || {
+        assert_eq!(run(&format!("anchor get {id} {bob}"))["audience"], json!(["group:kin"]));
+        fails(&format!("anchor get {id} {cyd}"), NOT_FOUND, id);
+    };
+    is_restricted();
+    for name in ["ann.csv", "ann.ndjson", "ann.geojson"] {
+        let file = directory.path().join(name).display().to_string();
+        assert_eq!(run(&format!("export {file} --creator ann"))["anchors"], 1);
+        run(&format!("anchor rm {id}"));
+        run(&format!("import {file} --keep-ids"));
+        is_restricted();
+    }
+    run(&format!("anchor update {id} --clear-audience {ann}"));
+    run(&format!("anchor get {id} {cyd}"));
+
+    let other = run(&format!("anchor create --lat=1 --lon=2 {cyd}"));
+    assert_eq!(run("subject erase ann --dry-run")["matched"], 1);
+    assert_eq!(run("subject erase ann --yes")["anchors_removed"], 1);
+    fails(&format!("anchor get {id}"), NOT_FOUND, id);
+    let get_other = format!("anchor get {} {ann}", text(&other["id"]));
+    fails(&get_other, 1, "SUBJECT_BLOCKED");
+    run("subject unblock ann");
+    assert_eq!(run(&get_other), other);
+}
