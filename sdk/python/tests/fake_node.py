@@ -9,6 +9,7 @@ from typing import Any
 import grpc
 from google.rpc import error_details_pb2, status_pb2
 
+from anchorhold.admin.v1 import cluster_service_pb2
 from anchorhold.v1 import anchor_service_pb2, localization_service_pb2, watch_service_pb2
 
 HANG = object()
@@ -61,6 +62,7 @@ class FakeNode(grpc.GenericRpcHandler):
     def service(self, details: Any) -> Any:
         method = details.method.rpartition("/")[2]
         modules = {"Watch": watch_service_pb2, "Localize": localization_service_pb2}
+        modules["GetServerInfo"] = cluster_service_pb2
         module = modules.get(method, anchor_service_pb2)
 
         def answer(body: bytes, context: Any) -> Any:

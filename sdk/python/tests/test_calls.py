@@ -144,6 +144,25 @@ class Calls(unittest.TestCase):
         device.delete_anchor(mine)
         self.assertEqual([anchor.id for anchor in device.list_anchors(space=12)], [other.id])
 
+    def test_a_restricted_anchor_is_seen_by_its_audience_only(self) -> None:
+        def device(subject: str, **options) -> ah.Client:
+            token = self.client.create_token(subject, own=True, **options)
+            return self.enterContext(self.cluster.client(token=token))
+
+        ann, bob = device("ann", known_ids=True), device("bob")
+        note = ann.create_anchor(ah.LocalPose(56, 0, 0), audience=["creator"])
+        self.assertEqual(note.audience, ("creator",))
+        self.assertRaises(ah.PermissionDenied, ann.nearest, ah.LocalXY(56, 0, 0))
+        self.assertRaises(ah.AnchorNotFound, bob.get_anchor, note)
+        note = ann.update_anchor(note, audience=["creator", "group:family"])
+        self.assertEqual(device("cat", groups=["family"]).get_anchor(note), note)
+        self.assertEqual(list(self.client.list_anchors(filter=ah.Filter(creator="ann"))), [note])
+        self.client.block_subject("dan")
+        with self.assertRaises(ah.PermissionDenied) as blocked:
+            device("dan")
+        self.assertEqual(blocked.exception.reason, "SUBJECT_BLOCKED")
+        self.client.unblock_subject("dan")
+
     def test_a_watch_has_the_existing_anchors_and_continues_from_its_token(self):
         anchor = self.client.create_anchor(ah.LocalPose(8, 0, 0))
         with self.client.watch(space=8, include_existing=True) as watch:

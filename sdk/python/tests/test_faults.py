@@ -12,6 +12,7 @@ from unittest import mock
 from fake_node import HANG, Fail, FakeNode
 
 import anchorhold as ah
+from anchorhold.admin.v1 import cluster_service_pb2 as cluster_pb
 from anchorhold.v1 import anchor_service_pb2 as pb
 from anchorhold.v1 import watch_service_pb2 as watch_pb
 
@@ -63,6 +64,22 @@ class Scripted(unittest.TestCase):
         with self.assertRaises(kind) as caught:
             call(*arguments, **options)
         return caught.exception
+
+
+class Features(Scripted):
+    def test_nothing_is_sent_that_the_cluster_might_ignore(self):
+        node = self.node(cluster_pb.GetServerInfoResponse())
+        client, of_ann = self.client(node), ah.Filter(creator="ann")
+        for call in [
+            lambda: client.create_anchor(POSE, audience=["creator"]),
+            lambda: client.create_anchors([ah.NewAnchor(POSE, audience=["creator"])]),
+            lambda: client.update_anchor("a", audience=["creator"]),
+            lambda: list(client.list_anchors(filter=of_ann)),
+            lambda: client.watch(filter=of_ann),
+            lambda: client.create_token("ann", known_ids=True),
+        ]:
+            self.assertEqual(self.raised(ah.AnchorholdError, call).reason, "NOT_FINALIZED")
+        self.assertEqual({type(it) for it in node.requests}, {cluster_pb.GetServerInfoRequest})
 
 
 class Retries(Scripted):

@@ -295,6 +295,8 @@ class AsyncClient:
     extend_map = _awaitable(Client.extend_map)
     resolver = _resolving(Resolver)
     create_token = _awaitable(Client.create_token)
+    block_subject = _awaitable(Client.block_subject)
+    unblock_subject = _awaitable(Client.unblock_subject)
 
 
 class AsyncSession(AsyncClient):

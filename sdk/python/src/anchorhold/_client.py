@@ -138,9 +138,13 @@ class Client:
         quality: float | None = None,
         expire_time: datetime | None = None,
         creator: str | None = None,
+        audience: Sequence[str] = (),
         request_id: RequestId = None,
     ) -> Anchor:
-        """Creates an anchor. `alias` is your own unique name for it; `quality` is in [0, 1]."""
+        """Creates an anchor. `alias` is your own unique name for it; `quality` is in [0, 1].
+
+        With an `audience` of `creator` and `group:NAME` entries, only those tokens see it.
+        """
         new = NewAnchor(
             pose,
             alias=alias,
@@ -150,6 +154,7 @@ class Client:
             quality=quality,
             expire_time=expire_time,
             creator=creator,
+            audience=audience,
         )
         request = pb.CreateAnchorRequest(
             anchor=_wire.new_anchor(new), request_id=_check.request_id(request_id)
@@ -218,6 +223,7 @@ class Client:
         accuracy: Accuracy | None | Keep = Keep.KEEP,
         quality: float | None | Keep = Keep.KEEP,
         expire_time: datetime | None | Keep = Keep.KEEP,
+        audience: Sequence[str] | Keep = Keep.KEEP,
         etag: str | None = None,
         request_id: RequestId = None,
     ) -> Anchor:
@@ -227,7 +233,7 @@ class Client:
         `etag`, the call raises `EtagMismatch` if the anchor has changed since.
         """
         change, paths = _wire.update(
-            pose, tags, properties, merge_properties, accuracy, quality, expire_time
+            pose, tags, properties, merge_properties, accuracy, quality, expire_time, audience
         )
         change.id, change.etag = _wire.anchor_id(anchor), _check.etag(etag)
         request = pb.UpdateAnchorRequest(
@@ -499,6 +505,7 @@ class Client:
         quality: float | None = None,
         expire_time: datetime | None = None,
         creator: str | None = None,
+        audience: Sequence[str] = (),
     ) -> Hosted:
         """Builds a map from 2 to 64 tracked frames, and creates an anchor with it.
 
@@ -527,6 +534,7 @@ class Client:
             quality=quality,
             expire_time=expire_time if is_sooner else soon,
             creator=creator,
+            audience=audience,
         )
         try:
             summary.warnings.extend(_hosting.tilt_warnings(summary, anchor.pose))
@@ -575,13 +583,16 @@ class Client:
         lifetime: float | timedelta = 3_600,
         scope: Circle | int | None = None,
         own: bool = False,
+        groups: Sequence[str] = (),
+        known_ids: bool = False,
     ) -> Token:
         """Signs a token for a user or device, valid for `lifetime` seconds. Needs an API key.
 
         `scope` confines it to a circle on Earth, or to the local space with that number.
         With `own` its anchors get `subject` as their creator, and it may update and delete those
         and no others; that needs an owner's key. `role` is reader by default, or contributor with
-        `own`.
+        `own`. It sees the anchors that are restricted to one of `groups`. With `known_ids`, in
+        place of a scope, it cannot list or search, and reaches only anchors whose ids it knows.
         """
         subject = _check.text("subject", subject)
         if role is None:
@@ -590,13 +601,31 @@ class Client:
             subject="" if own else subject,
             own_subject=subject if own else "",
             role=_check.choice("role", role, _ROLES),
-            scope=_wire.scope(scope),
+            scope=_wire.scope(scope, known_ids),
+            groups=_check.texts("groups", groups),
         )
         request.lifetime.FromTimedelta(_check.duration("lifetime", lifetime))
         reply = Call(self._calls.transport).unary(
             "TokenService/CreateToken", request, token_service_pb2.CreateTokenResponse
         )
         return Token(reply.token, _wire.read_time(reply.expire_time))
+
+    def block_subject(self, subject: str, duration: float | timedelta = 86_400) -> None:
+        """Refuses a subject's tokens for `duration` seconds. Needs an owner's API key."""
+        self._block(subject, _check.duration("duration", duration))
+
+    def unblock_subject(self, subject: str) -> None:
+        """Lifts a subject's block, if it has one."""
+        self._block(subject, timedelta())
+
+    def _block(self, subject: str, duration: timedelta) -> None:
+        request = token_service_pb2.BlockSubjectRequest(
+            subject=_check.text("subject", subject), request_id=_check.request_id(None)
+        )
+        request.duration.FromTimedelta(duration)
+        Call(self._calls.transport, request.request_id).unary(
+            "TokenService/BlockSubject", request, token_service_pb2.BlockSubjectResponse
+        )
 
 
 class Session(Client):

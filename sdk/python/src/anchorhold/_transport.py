@@ -17,11 +17,12 @@ from typing import TypeAlias, TypeVar
 import grpc
 from google.protobuf.message import Message
 
-from anchorhold import _retry
+from anchorhold import _features, _retry
 from anchorhold._cluster import ClusterChoice
 from anchorhold._credential import Credential
-from anchorhold._errors import AnchorholdError, Unavailable, from_rpc, outcome_unknown
+from anchorhold._errors import AnchorholdError, Unavailable, from_rpc, make_error, outcome_unknown
 from anchorhold._nodes import Node, Nodes
+from anchorhold.admin.v1 import cluster_service_pb2 as cluster_pb
 
 T = TypeVar("T")
 Reply = TypeVar("Reply", bound=Message)
@@ -99,11 +100,33 @@ class Call:
         # An earlier call with this id counts as one attempt.
         self.unknown_attempts = int(request_id in transport.unknown_ids)
 
-    def unary(self, method: str, request: Message, reply: type[Reply]) -> Reply:
+    def require_features(self, request: Message) -> None:
+        """Raises NOT_FINALIZED if the cluster might ignore a part of `request`."""
+        feature = _features.used_by(request)
+        if feature is None or self._transport.cluster.has_format_4:
+            return
+        # A call of its own: its failures say nothing about the outcome of a write.
+        call = Call(self._transport)
+        call._deadline, call._wall_deadline = self._deadline, self._wall_deadline
+        method, asking = "ClusterService/GetServerInfo", cluster_pb.GetServerInfoRequest()
+        try:
+            info = call.unary(method, asking, cluster_pb.GetServerInfoResponse, "admin.v1")
+        except AnchorholdError as error:
+            raise self._final(error) from error.__cause__
+        if _features.FORMAT_4 not in info.features:
+            advice = "upgrade all nodes, then run `anchorhold cluster finalize`"
+            message = f"{feature} needs release 0.3.0: {advice}"
+            raise make_error("FAILED_PRECONDITION", "NOT_FINALIZED", message)
+        self._transport.cluster.has_format_4 = True
+
+    def unary(
+        self, method: str, request: Message, reply: type[Reply], package: str = "v1"
+    ) -> Reply:
         """Calls `method`, which is `Service/Method`."""
         # A canceled `host` must still delete its anchor.
         if _is_canceled() and not method.endswith("/DeleteAnchor"):
             raise Unavailable("the call was canceled", code="CANCELLED")
+        self.require_features(request)
         body = request.SerializeToString(deterministic=True)
         is_slow = method.partition("/")[2].startswith(_SLOW_METHODS)
         first_s = (_SLOW_ATTEMPT_S if is_slow else _ATTEMPT_S) + len(body) / _BYTES_PER_S_MIN
@@ -114,7 +137,7 @@ class Call:
         def send(node: Node, metadata: Metadata, timeout_s: float) -> Reply:
             try:
                 stub: grpc.UnaryUnaryMultiCallable[bytes, Reply] = node.channel.unary_unary(
-                    f"/anchorhold.v1.{method}", response_deserializer=reply.FromString
+                    f"/anchorhold.{package}.{method}", response_deserializer=reply.FromString
                 )
                 response, call = stub.with_call(body, timeout=timeout_s, metadata=metadata)
             except ValueError:

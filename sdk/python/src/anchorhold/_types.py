@@ -112,11 +112,15 @@ Region: TypeAlias = Circle | Sphere | Rectangle | Box
 
 @dataclass(frozen=True, kw_only=True)
 class Filter:
-    """Anchors that have all of `properties`, all of `tags_all` and at least one of `tags_any`."""
+    """Anchors that have all of `properties`, all of `tags_all` and at least one of `tags_any`.
+
+    With `creator`, only those of that creator.
+    """
 
     properties: Mapping[str, str] | None = None
     tags_all: Sequence[str] = ()
     tags_any: Sequence[str] = ()
+    creator: str | None = None
 
 
 @dataclass(frozen=True)
@@ -140,6 +144,7 @@ class NewAnchor:
     quality: float | None = None
     expire_time: datetime | None = None
     creator: str | None = None
+    audience: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
@@ -172,6 +177,7 @@ class Anchor:
     quality: float | None
     expire_time: datetime | None
     creator: str | None
+    audience: tuple[str, ...] = ()
     feature_map: FeatureMapSummary | None
     create_time: datetime
     update_time: datetime

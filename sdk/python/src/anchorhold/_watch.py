@@ -115,6 +115,7 @@ class Watch(Iterator[Event]):
         self._stream: _Stream | None = None
         self._last_break: tuple[float, str] | None = None
         self._is_closed = False
+        Call(transport).require_features(request)
         self._open()
 
     @property

@@ -139,10 +139,13 @@ def anchor_filter(value: Filter | None) -> pb.Filter | None:
     if value is None:
         return None
     _check.instance("filter", value, Filter)
+    if value.creator == "":
+        raise ValueError("a filter's creator must not be empty: it would match every anchor")
     return pb.Filter(
         properties=_check.properties(value.properties),
         tags_all=_check.texts("tags_all", value.tags_all),
         tags_any=_check.texts("tags_any", value.tags_any),
+        creator=_check.optional_text("creator", value.creator),
     )
 
 
@@ -174,7 +177,11 @@ def nearest(
     )
 
 
-def scope(value: Circle | int | None) -> token_pb.TokenScope | None:
+def scope(value: Circle | int | None, known_ids: bool) -> token_pb.TokenScope | None:
+    if _check.instance("known_ids", known_ids, bool):
+        if value is not None:
+            raise ValueError("pass scope or known_ids, not both")
+        return token_pb.TokenScope(known_ids=True)
     if value is None:
         return None
     if isinstance(value, int):
@@ -218,6 +225,7 @@ def new_anchor(value: NewAnchor) -> pb.Anchor:
         quality=optional_number("quality", value.quality),
         expire_time=_expire_time(value.expire_time),
         creator=_check.optional_text("creator", value.creator),
+        audience=_check.texts("audience", value.audience),
     )
 
 
@@ -229,6 +237,7 @@ def update(
     accuracy: Accuracy | None | Keep,
     quality: float | None | Keep,
     expire_time: datetime | None | Keep,
+    audience: Iterable[str] | Keep,
 ) -> tuple[pb.Anchor, list[str]]:
     """The new values, and the paths of the update mask."""
     fields: dict[str, Any] = {}
@@ -244,6 +253,8 @@ def update(
         fields["quality"] = optional_number("quality", quality)
     if not isinstance(expire_time, Keep):
         fields["expire_time"] = _expire_time(expire_time)
+    if not isinstance(audience, Keep):
+        fields["audience"] = _check.texts("audience", audience)
     paths = list(fields)
     if merge_properties is not None:
         if "properties" in fields:
@@ -295,6 +306,7 @@ def read_anchor(message: pb.Anchor) -> Anchor:
         quality=message.quality if has("quality") else None,
         expire_time=read_time(message.expire_time) if has("expire_time") else None,
         creator=message.creator or None,
+        audience=tuple(message.audience),
         feature_map=feature_map if has("feature_map") else None,
         create_time=read_time(message.create_time),
         update_time=read_time(message.update_time),
