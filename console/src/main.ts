@@ -46,6 +46,7 @@ function showIdentity({ account, admin }: Session): void {
     who && `${who.accountName} (${words(AccessRole[who.role])}${who.subject ? ` token of ${who.subject}` : ""})`,
     scope?.case === "area" && `within ${distance(scope.value.radiusM)}`,
     scope?.case === "localSpace" && `space ${scope.value}`,
+    scope?.case === "knownIds" && "known ids only",
     admin && "admin",
   ];
   byId("identity").textContent = parts.filter(Boolean).join(" · ");

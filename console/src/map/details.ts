@@ -37,6 +37,7 @@ export function details(anchor: Anchor, { shard, landmarks, isGone, onZoom }: Ex
       ["Feature map", featureMap && `${featureMap.format}, ${bytes(featureMap.sizeBytes)}`],
       ["Landmarks", landmarks],
       ["Creator", anchor.creator || undefined],
+      ["Audience", anchor.audience.join(", ") || undefined],
       ["Created", createTime && utc(createTime)],
       ["Updated", updateTime && createTime && utc(updateTime) !== utc(createTime) && utc(updateTime)],
       ["Expires", expireTime && utc(expireTime)],

@@ -62,6 +62,11 @@ export function parseQuery(text: string): Query {
     if (!/^space:\s*\d{1,9}$/.test(text)) throw new Error("write a local space by its number, such as space:7");
     return { kind: "space", space: Number(text.slice("space:".length)) };
   }
+  if (text.startsWith("creator:")) {
+    const creator = text.slice("creator:".length).trim();
+    if (creator === "") throw new Error("write a creator's name, such as creator:phone-17");
+    return { kind: "filter", filter: { creator }, text: `creator:${creator}` };
+  }
   const [, name, value] = (text.startsWith("tag:") ? null : /^([^=]+)=(.*)$/.exec(text)) ?? [];
   if (name) return { kind: "filter", filter: { properties: { [name.trim()]: value?.trim() ?? "" } }, text };
   return text.startsWith("tag:") ? withTag(text.replace(/^tag:\s*/, "")) : { kind: "word", text };
