@@ -70,6 +70,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("featureMap")] public FeatureMapSummary? FeatureMap { get; set; }
         /// <summary>The client's own id for it, unique in the account: 1 to 128 bytes, case-sensitive, without control characters and without white space at either end. Empty means none. Fixed at creation; free again once the anchor is deleted or has expired. Wherever a request names an existing anchor by id, `alias:` followed by the alias names it too.</summary>
         [Preserve, JsonProperty("alias")] public string Alias { get; set; } = "";
+        /// <summary>Who may see it: at most 16 entries, each `creator` or `group:NAME` with a name of 1 to 64 bytes. Empty means everybody. Otherwise a token sees it only if its subject is the creator or it has one of the groups; API keys see every anchor. A token that creates it gets its subject as `creator`. Only the creator or an API key changes it. Returned sorted. Release 0.2.0 ignores this field over gRPC and stores a public anchor: first check that GetServerInfo lists the feature `format-4`.</summary>
+        [Preserve, JsonProperty("audience")] public List<string> Audience { get; set; } = new();
     }
 
     /// <summary>Anchors by their ids.</summary>
@@ -183,6 +185,24 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("error")] public ItemError? Error { get; set; }
     }
 
+    /// <summary>Request of BlockSubject.</summary>
+    public sealed class BlockSubjectRequest
+    {
+        /// <summary>The subject, 1 to 255 bytes. Required.</summary>
+        [Preserve, JsonProperty("subject")] public string Subject { get; set; } = "";
+        /// <summary>For how long from now, at most 365 days; it replaces an earlier block. Unset means 24 hours, which no token of the cluster outlives. Zero lifts the block.</summary>
+        [Preserve, JsonProperty("duration")] public TimeSpan? Duration { get; set; }
+        /// <summary>A UUID that makes a retry have no second effect. Optional: without it, a retry starts the time anew.</summary>
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+    }
+
+    /// <summary>Response of BlockSubject.</summary>
+    public sealed class BlockSubjectResponse
+    {
+        /// <summary>When the block ends. Unset if the subject is not blocked.</summary>
+        [Preserve, JsonProperty("expireTime")] public DateTimeOffset? ExpireTime { get; set; }
+    }
+
     /// <summary>Request of BuildMap. Like every request, it has at most 16 MiB: 54 frames of 640 x 480 pixels.</summary>
     public sealed class BuildMapRequest
     {
@@ -292,12 +312,14 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("scope")] public TokenScope? Scope { get; set; }
         /// <summary>In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does. Needs a finalized cluster. A release without this field fails for the missing `subject`, and signs nothing.</summary>
         [Preserve, JsonProperty("ownSubject")] public string OwnSubject { get; set; } = "";
+        /// <summary>The groups whose restricted anchors it sees: at most 100 names of 1 to 64 bytes. Needs a finalized cluster.</summary>
+        [Preserve, JsonProperty("groups")] public List<string> Groups { get; set; } = new();
     }
 
     /// <summary>Response of CreateToken.</summary>
     public sealed class CreateTokenResponse
     {
-        /// <summary>The token, a JWT. Whoever holds it can read its subject and scope.</summary>
+        /// <summary>The token, a JWT. Whoever holds it can read its subject, scope and groups.</summary>
         [Preserve, JsonProperty("token")] public string Token { get; set; } = "";
         /// <summary>When it expires.</summary>
         [Preserve, JsonProperty("expireTime")] public DateTimeOffset? ExpireTime { get; set; }
@@ -401,6 +423,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("tagsAll")] public List<string> TagsAll { get; set; } = new();
         /// <summary>Tags of which the anchor must have at least one, if any are given. At most 32.</summary>
         [Preserve, JsonProperty("tagsAny")] public List<string> TagsAny { get; set; } = new();
+        /// <summary>The creator that the anchor must have, at most 128 bytes. Empty means any. Release 0.2.0 ignores this field over gRPC: first check that GetServerInfo lists the feature `format-4`.</summary>
+        [Preserve, JsonProperty("creator")] public string Creator { get; set; } = "";
     }
 
     /// <summary>A point on Earth, WGS84 (EPSG:4979).</summary>
@@ -1087,10 +1111,12 @@ namespace Anchorhold.Api
     /// <summary>The only anchors that a token can see and change.</summary>
     public sealed class TokenScope
     {
-        /// <summary>Those in an area on Earth, at any height. Only one of area, localSpace is set.</summary>
+        /// <summary>Those in an area on Earth, at any height. Only one of area, localSpace, knownIds is set.</summary>
         [Preserve, JsonProperty("area")] public Circle? Area { get; set; }
-        /// <summary>Those in the local space with this number. Only one of area, localSpace is set.</summary>
+        /// <summary>Those in the local space with this number. Only one of area, localSpace, knownIds is set.</summary>
         [Preserve, JsonProperty("localSpace")] public uint? LocalSpace { get; set; }
+        /// <summary>Those whose ids it knows: it cannot list, search, watch, download feature maps or use aliases. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds is set.</summary>
+        [Preserve, JsonProperty("knownIds")] public bool? KnownIds { get; set; }
     }
 
     /// <summary>A part of the key space that a query could not see.</summary>
@@ -1111,7 +1137,7 @@ namespace Anchorhold.Api
     {
         /// <summary>The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required.</summary>
         [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
-        /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
+        /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` is a part too, but `*` does not include it. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
         [Preserve, JsonProperty("updateMask")] public FieldMask? UpdateMask { get; set; }
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
@@ -1230,6 +1256,8 @@ namespace Anchorhold.Api
         public static readonly Method<LocateRequest, LocateResponse> Locate = new("/anchorhold.v1.LocateService/Locate", false);
         /// <summary>Returns the shards that hold the caller's account, as this node knows them now.</summary>
         public static readonly Method<GetRoutesRequest, GetRoutesResponse> GetRoutes = new("/anchorhold.v1.RoutingService/GetRoutes", false);
+        /// <summary>Refuses a subject's tokens for a time, those of issuers too, and ends its watches. Its calls fail with SUBJECT_BLOCKED, and so does CreateToken for it. Needs an API key with the role owner, and a finalized cluster. An account blocks at most 10,000 subjects at once.</summary>
+        public static readonly Method<BlockSubjectRequest, BlockSubjectResponse> BlockSubject = new("/anchorhold.v1.TokenService/BlockSubject", true);
         /// <summary>Signs a token. Needs an API key: a token cannot create another. The token is sent like a key, as metadata `authorization: Bearer &lt;token&gt;`, and ends when it expires or its key is revoked. The cluster keeps no record of it.</summary>
         public static readonly Method<CreateTokenRequest, CreateTokenResponse> CreateToken = new("/anchorhold.v1.TokenService/CreateToken", false);
     }
@@ -1396,7 +1424,7 @@ namespace Anchorhold
         public const string Overloaded = "OVERLOADED";
         /// <summary>The token's subject, or an account with a quota of calls, has made too many calls; or too many calls from this address had an invalid credential. The `RetryInfo` detail says when to come back. Nothing was written.</summary>
         public const string RateLimited = "RATE_LIMITED";
-        /// <summary>The write would take the account past its quota. `resource` is `anchors` or `bytes`, `limit` the quota and `used` the usage. Reads and deletes still work. Nothing was written.</summary>
+        /// <summary>The write would take the account past its quota. `resource` is `anchors`, `bytes`, `creator_anchors` or `creator_bytes`, `limit` the quota and `used` the usage. Reads and deletes still work. Nothing was written. Of BlockSubject: the account blocks as many subjects as it may.</summary>
         public const string QuotaExceeded = "QUOTA_EXCEEDED";
         /// <summary>The shard, or the catalog, remembers as many request ids as it may. It forgets them after 15 minutes. Nothing was written.</summary>
         public const string OperationsFull = "OPERATIONS_FULL";
@@ -1412,5 +1440,7 @@ namespace Anchorhold
         public const string ReplicaDamaged = "REPLICA_DAMAGED";
         /// <summary>A bug, or nodes of versions that do not fit. A write may have been done: read before you decide again. The node's log says more; report it.</summary>
         public const string Internal = "INTERNAL";
+        /// <summary>The account has blocked the token's subject. A new token for it does not help. Nothing was written.</summary>
+        public const string SubjectBlocked = "SUBJECT_BLOCKED";
     }
 }

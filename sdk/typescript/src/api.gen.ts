@@ -66,6 +66,8 @@ export interface Anchor {
   featureMap?: FeatureMapSummary;
   /** The client's own id for it, unique in the account: 1 to 128 bytes, case-sensitive, without control characters and without white space at either end. Empty means none. Fixed at creation; free again once the anchor is deleted or has expired. Wherever a request names an existing anchor by id, `alias:` followed by the alias names it too. */
   alias: string;
+  /** Who may see it: at most 16 entries, each `creator` or `group:NAME` with a name of 1 to 64 bytes. Empty means everybody. Otherwise a token sees it only if its subject is the creator or it has one of the groups; API keys see every anchor. A token that creates it gets its subject as `creator`. Only the creator or an API key changes it. Returned sorted. Release 0.2.0 ignores this field over gRPC and stores a public anchor: first check that GetServerInfo lists the feature `format-4`. */
+  audience: string[];
 }
 
 /** Anchors by their ids. */
@@ -168,6 +170,22 @@ export interface BatchGetAnchorsResult {
   error?: ItemError;
 }
 
+/** Request of BlockSubject. */
+export interface BlockSubjectRequest {
+  /** The subject, 1 to 255 bytes. Required. */
+  subject: string;
+  /** For how long from now, at most 365 days; it replaces an earlier block. Unset means 24 hours, which no token of the cluster outlives. Zero lifts the block. */
+  duration?: Duration;
+  /** A UUID that makes a retry have no second effect. Optional: without it, a retry starts the time anew. */
+  requestId: string;
+}
+
+/** Response of BlockSubject. */
+export interface BlockSubjectResponse {
+  /** When the block ends. Unset if the subject is not blocked. */
+  expireTime?: Timestamp;
+}
+
 /** Request of BuildMap. Like every request, it has at most 16 MiB: 54 frames of 640 x 480 pixels. */
 export interface BuildMapRequest {
   /** 2 to 64 frames with `tracking_from_camera`, in the order of time and all of one descriptor kind; a dozen from an arc around the anchor are enough. At most 64,000 keypoints in all. Put each frame's strongest keypoints first: only its first 4,000 are used. Send the poses as the tracker has them at the end, since it corrects earlier ones. The map gets its gravity from the frames that state theirs. */
@@ -263,11 +281,13 @@ export interface CreateTokenRequest {
   scope?: TokenScope;
   /** In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does. Needs a finalized cluster. A release without this field fails for the missing `subject`, and signs nothing. */
   ownSubject: string;
+  /** The groups whose restricted anchors it sees: at most 100 names of 1 to 64 bytes. Needs a finalized cluster. */
+  groups: string[];
 }
 
 /** Response of CreateToken. */
 export interface CreateTokenResponse {
-  /** The token, a JWT. Whoever holds it can read its subject and scope. */
+  /** The token, a JWT. Whoever holds it can read its subject, scope and groups. */
   token: string;
   /** When it expires. */
   expireTime?: Timestamp;
@@ -357,6 +377,8 @@ export interface Filter {
   tagsAll: string[];
   /** Tags of which the anchor must have at least one, if any are given. At most 32. */
   tagsAny: string[];
+  /** The creator that the anchor must have, at most 128 bytes. Empty means any. Release 0.2.0 ignores this field over gRPC: first check that GetServerInfo lists the feature `format-4`. */
+  creator: string;
 }
 
 /** A point on Earth, WGS84 (EPSG:4979). */
@@ -976,10 +998,12 @@ export interface Sphere {
 
 /** The only anchors that a token can see and change. */
 export interface TokenScope {
-  /** Those in an area on Earth, at any height. Only one of area, localSpace is set. */
+  /** Those in an area on Earth, at any height. Only one of area, localSpace, knownIds is set. */
   area?: Circle;
-  /** Those in the local space with this number. Only one of area, localSpace is set. */
+  /** Those in the local space with this number. Only one of area, localSpace, knownIds is set. */
   localSpace?: number;
+  /** Those whose ids it knows: it cannot list, search, watch, download feature maps or use aliases. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds is set. */
+  knownIds?: boolean;
 }
 
 /** A part of the key space that a query could not see. */
@@ -998,7 +1022,7 @@ export interface UnansweredRange {
 export interface UpdateAnchorRequest {
   /** The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required. */
   anchor?: Anchor;
-  /** Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths. */
+  /** Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` is a part too, but `*` does not include it. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths. */
   updateMask?: FieldMask;
   /** Names the request, a UUID as text. Empty: see AnchorService. */
   requestId: string;
@@ -1150,6 +1174,7 @@ export interface Methods {
   Localize: [LocalizeRequest, LocalizeResponse];
   Locate: [LocateRequest, LocateResponse];
   GetRoutes: [GetRoutesRequest, GetRoutesResponse];
+  BlockSubject: [BlockSubjectRequest, BlockSubjectResponse];
   CreateToken: [CreateTokenRequest, CreateTokenResponse];
   Watch: [WatchRequest, WatchResponse];
 }
@@ -1235,6 +1260,7 @@ export const METHODS = {
   Localize: ["/anchorhold.v1.LocalizationService/Localize", "read"],
   Locate: ["/anchorhold.v1.LocateService/Locate", "read"],
   GetRoutes: ["/anchorhold.v1.RoutingService/GetRoutes", "read"],
+  BlockSubject: ["/anchorhold.v1.TokenService/BlockSubject", "write"],
   CreateToken: ["/anchorhold.v1.TokenService/CreateToken", "read"],
   Watch: ["/anchorhold.v1.WatchService/Watch", "read"],
 } as const;
@@ -1326,4 +1352,5 @@ export type Reason =
   | "DISK_FULL"
   | "DEADLINE_EXCEEDED"
   | "REPLICA_DAMAGED"
-  | "INTERNAL";
+  | "INTERNAL"
+  | "SUBJECT_BLOCKED";

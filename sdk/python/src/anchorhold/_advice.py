@@ -90,4 +90,5 @@ ADVICE = {
     "DEADLINE_EXCEEDED": ("any_node", "not_applied"),
     "REPLICA_DAMAGED": ("never", "not_applied"),
     "INTERNAL": ("never", "unknown"),
+    "SUBJECT_BLOCKED": ("never", "not_applied"),
 }
