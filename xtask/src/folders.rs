@@ -108,7 +108,7 @@ const SERVER: Table = Table {
         ("watch", &[]),
         ("core", &["index", "localizer", "watch"]),
         ("shard", &["index", "localizer", "watch", "core"]),
-        ("coordinator", &["core", "shard"]),
+        ("coordinator", &["localizer", "core", "shard"]),
         ("scheduler", &["core", "shard", "coordinator"]),
         ("maintenance", &["index", "core", "shard", "coordinator", "scheduler"]),
         (
