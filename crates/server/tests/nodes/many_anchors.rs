@@ -77,7 +77,7 @@ async fn a_thousand_candidates_are_searched_and_a_miss_says_when_there_are_more(
     let map = |seed| Some(landmark_map_to_wire(&small().scene(seed).unwrap().map, None));
     let (decoy, scene) = (map(1), small().scene(0).unwrap());
     for _ in 0..16 {
-        futures::future::join_all([(); 64].map(|()| account.create(47.0, decoy.clone()))).await;
+        futures::future::join_all((0..64).map(|_| account.create(47.0, decoy.clone()))).await;
     }
     let farthest = account.create(47.0001, map(0)).await;
     let response = account.localize(0, request(&scene, near())).await.unwrap();
