@@ -167,12 +167,13 @@ impl Client {
     /// As [`Client`] says. The block may be in force after an error; sending it again is safe.
     pub async fn block_subject(
         &self,
-        request: v1::BlockSubjectRequest,
+        mut request: v1::BlockSubjectRequest,
     ) -> Result<v1::BlockSubjectResponse, ClientError> {
         self.require(Some("blocking a subject")).await?;
+        self.name(&mut request.request_id);
         let (method, body) = (method::BLOCK_SUBJECT, request.encode_to_vec().into());
-        let call =
-            Call { method, target: Target::Any, body, request_id: None, deadline: self.deadline };
+        let request_id = Some(request.request_id.as_str());
+        let call = Call { method, target: Target::Any, body, request_id, deadline: self.deadline };
         self.transport.call(call).await
     }
 

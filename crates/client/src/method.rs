@@ -98,8 +98,7 @@ methods! {
     WATCH = Read "/anchorhold.v1.WatchService/Watch";
     GET_ROUTES = Read "/anchorhold.v1.RoutingService/GetRoutes";
     CREATE_TOKEN = Read "/anchorhold.v1.TokenService/CreateToken";
-    // Needs no request id: twice is as good as once.
-    BLOCK_SUBJECT = Read "/anchorhold.v1.TokenService/BlockSubject";
+    BLOCK_SUBJECT = Write "/anchorhold.v1.TokenService/BlockSubject";
     CREATE_ACCOUNT = MakeSecret "/anchorhold.admin.v1.AccountService/CreateAccount";
     GET_ACCOUNT = Read "/anchorhold.admin.v1.AccountService/GetAccount";
     LIST_ACCOUNTS = Read "/anchorhold.admin.v1.AccountService/ListAccounts";
