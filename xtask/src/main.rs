@@ -106,6 +106,10 @@ fn verify(root: &Path, builds_docs: bool) -> Report {
     if !builds_docs {
         return report;
     }
+    report.run("the SDK by itself", || {
+        // In the workspace, other crates turn on features of its dependencies.
+        command(root, "cargo", &["check", "--package", "anchorhold-client", "--locked"], &[])
+    });
     report.run("documentation", || {
         let arguments = ["doc", "--workspace", "--no-deps", "--locked", "--keep-going"];
         command(root, "cargo", &arguments, &[("RUSTDOCFLAGS", "-D warnings")])

@@ -171,7 +171,8 @@ impl<'r> Fields<'r, '_> {
                 && !self.findings.is_meant(name)
                 && let Some(is_meant) = values::is_meant_as(field, value)
             {
-                self.findings.note_meaning(name, field, is_meant || self.is_export, value);
+                let is_ours = self.is_export || *name == *crate::names::FEATURE_AUDIENCE;
+                self.findings.note_meaning(name, field, is_meant || is_ours, value);
             }
         }
         for ((name, value), role) in cells {

@@ -31,8 +31,8 @@ pub use anchor::{
     anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,
     pose_from_wire, pose_to_wire, request_id_from_wire, time_from_wire, time_to_wire,
 };
-#[cfg(feature = "localization")]
 pub use audience::{audience_from_wire, groups_from_wire, is_group_name};
+#[cfg(feature = "localization")]
 pub use build_map::{BuildMapSpec, TrackedFrame, build_map_from_wire};
 pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
 pub use filter::FilterSpec;

@@ -45,7 +45,7 @@ pub struct Limiters {
     pub(crate) localize_jobs: Permits,
     /// Calls of BuildMap that run or wait here.
     pub(crate) build_calls: Permits,
-    /// Each subject's calls of a method that takes turns, by the method's name.
+    /// Each subject's calls of a method that takes turns, by the method's name, and its work in shards.
     pub(crate) subject_turns: Lanes<(Subject, &'static str)>,
     pub(crate) watches: Permits,
     /// Keeps one subject from taking all of its account's watches.

@@ -190,7 +190,7 @@ namespace Anchorhold.Api
     {
         /// <summary>The subject, 1 to 255 bytes. Required.</summary>
         [Preserve, JsonProperty("subject")] public string Subject { get; set; } = "";
-        /// <summary>For how long from now, at most 365 days; it replaces an earlier block. Unset means 24 hours, which no token of the cluster outlives. Zero lifts the block.</summary>
+        /// <summary>For how long from now, at most 365 days; it replaces an earlier block. Unset means 24 hours, which no token of the cluster outlives, or what is left of a longer block. Zero lifts the block.</summary>
         [Preserve, JsonProperty("duration")] public TimeSpan? Duration { get; set; }
         /// <summary>A UUID that makes a retry have no second effect. Optional: without it, a retry starts the time anew.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";

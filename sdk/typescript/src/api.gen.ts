@@ -174,7 +174,7 @@ export interface BatchGetAnchorsResult {
 export interface BlockSubjectRequest {
   /** The subject, 1 to 255 bytes. Required. */
   subject: string;
-  /** For how long from now, at most 365 days; it replaces an earlier block. Unset means 24 hours, which no token of the cluster outlives. Zero lifts the block. */
+  /** For how long from now, at most 365 days; it replaces an earlier block. Unset means 24 hours, which no token of the cluster outlives, or what is left of a longer block. Zero lifts the block. */
   duration?: Duration;
   /** A UUID that makes a retry have no second effect. Optional: without it, a retry starts the time anew. */
   requestId: string;

@@ -1,5 +1,6 @@
 //! Regions as an administrator and two kinds of clients see them.
 
+mod privacy;
 pub(crate) mod terminal;
 
 use std::collections::BTreeMap;

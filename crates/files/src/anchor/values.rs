@@ -40,7 +40,13 @@ pub(super) fn is_meant_as(field: Field, value: &Value<'_>) -> Option<bool> {
         }
         Field::Tags => true,
         Field::Audience => {
-            entries(value).iter().any(|it| it == CREATOR_ENTRY || it.starts_with(GROUP_PREFIX))
+            // A mistyped entry must fail its row, and not leave the anchor public.
+            let resembles = |entry: &str| {
+                let word = entry.split([':', ' ', '=']).next().unwrap_or_default();
+                let is_group = word.eq_ignore_ascii_case(GROUP_PREFIX.trim_end_matches(':'));
+                entry.eq_ignore_ascii_case(CREATOR_ENTRY) || is_group && word.len() < entry.len()
+            };
+            entries(value).iter().any(|it| resembles(it))
         }
         Field::Latitude
         | Field::Longitude

@@ -148,4 +148,7 @@ fn an_audience_is_a_field_if_a_value_is_one() {
         "4! audience",
     ]);
     csv("lat,lon,height,audience\n1,2,3,adults\n").gives(&["2: 1 2 3 audience=adults"]);
+    for mistyped in ["Creator", "Group:kin", "group kin"] {
+        csv(format!("lat,lon,height,audience\n1,2,3,{mistyped}\n")).gives(&["2! audience"]);
+    }
 }

@@ -6,7 +6,7 @@ use anchorhold_consensus::Replica;
 use anchorhold_proto::v1;
 use prost::Message as _;
 
-use super::Routed;
+use super::{Routed, turn};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::limits::permits::Bounds;
@@ -22,6 +22,8 @@ pub(super) async fn localize(
 ) -> Result<ShardReply, ShardError> {
     let LocalizeQuery { ids, filter, observation, read } = query;
     let account = ids.first().map(|id| id.account());
+    let work = ("localize in a shard", core.current_limits().subject_localize_max);
+    let _turn = turn::wait(core, (account, &filter), work, deadline).await?;
     let bounds = Bounds::three_quarters_of(core.current_limits().localize_queue_max);
     let _permit =
         core.limiters.localize_jobs.try_acquire(account, bounds).map_err(|_| ShardError::Busy)?;

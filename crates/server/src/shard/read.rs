@@ -15,6 +15,10 @@ use crate::limits::permits::{Bounds, Permit};
 use crate::protocol::{Level, ListQuery, Read, ShardCall, ShardError, ShardReply, ShardRequest};
 use crate::shard::dispatch;
 
+/// Listings of one subject that scan at once. A scan passes over all the anchors that are hidden from it.
+const SUBJECT_LISTS_MAX: usize = 2;
+/// Hidden rows between two looks at the deadline.
+const HIDDEN_ROWS_PER_CHECK: usize = 1_024;
 /// How far a leader's clock may be ahead of the common one: an expiry that is that near is shown to the leader.
 const CLOCK_SKEW_MS_MAX: u64 = 500;
 /// Ticks that one read asks for, at most. One is enough unless expiries fall due meanwhile.
@@ -123,6 +127,8 @@ impl Core {
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
         let account = query.ranges.first().map(|range| range.start.account());
+        let work = ("list in a shard", SUBJECT_LISTS_MAX);
+        let _turn = super::turn::wait(self, (account, &query.filter), work, deadline).await?;
         let ((anchors, next), view) = self
             .read(replica, &query.read, routed, deadline, account, &mut |view, sight| {
                 let range = view.shard.descriptor.range;
@@ -137,7 +143,7 @@ impl Core {
                     };
                     result = match picked {
                         Ok(Some(page)) => Ok(page),
-                        Ok(None) => scan(replica, range, query, sight).map_err(failed),
+                        Ok(None) => scan(replica, range, query, sight, deadline),
                         Err(error) => Err(error),
                     };
                 });
@@ -316,33 +322,45 @@ fn scan(
     owned: KeyRange,
     query: &ListQuery,
     sight: &mut Sight,
-) -> Result<Listed, StateError> {
+    deadline: &Deadline,
+) -> Result<Listed, ShardError> {
     let mut anchors = Vec::new();
-    let (mut rows, mut bytes) = (0, 0);
+    let (mut rows, mut bytes, mut hidden, mut is_late) = (0, 0, 0_usize, false);
     for range in &query.ranges {
         let mut next = None;
-        replica.scan_anchors(range.intersect(&owned), &mut |anchor| {
-            // A page token tells where the scan has stopped, so that is never at a hidden anchor.
-            if !query.filter.sees(&anchor) {
-                return ControlFlow::Continue(());
-            }
-            let is_meant = query.space.is_none_or(|space| space == anchor.pose.space())
-                && query.region.is_none_or(|region| region.holds(&anchor))
-                && query.filter.passes(&anchor);
-            let is_full = query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes;
-            if LIST_ROWS_MAX <= rows
-                || is_full && may_stop_at(query, is_meant && sight.sees(&anchor))
-            {
-                next = Some(anchor.id.key());
-                return ControlFlow::Break(());
-            }
-            rows += 1;
-            if is_meant && sight.sees(&anchor) {
-                bytes += size(&anchor);
-                anchors.push(anchor);
-            }
-            ControlFlow::Continue(())
-        })?;
+        replica
+            .scan_anchors(range.intersect(&owned), &mut |anchor| {
+                // A page token tells where the scan has stopped, so that is never at a hidden anchor.
+                if !query.filter.sees(&anchor) {
+                    hidden += 1;
+                    is_late = hidden.is_multiple_of(HIDDEN_ROWS_PER_CHECK) && deadline.has_passed();
+                    return if is_late {
+                        ControlFlow::Break(())
+                    } else {
+                        ControlFlow::Continue(())
+                    };
+                }
+                let is_meant = query.space.is_none_or(|space| space == anchor.pose.space())
+                    && query.region.is_none_or(|region| region.holds(&anchor))
+                    && query.filter.passes(&anchor);
+                let is_full = query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes;
+                if LIST_ROWS_MAX <= rows
+                    || is_full && may_stop_at(query, is_meant && sight.sees(&anchor))
+                {
+                    next = Some(anchor.id.key());
+                    return ControlFlow::Break(());
+                }
+                rows += 1;
+                if is_meant && sight.sees(&anchor) {
+                    bytes += size(&anchor);
+                    anchors.push(anchor);
+                }
+                ControlFlow::Continue(())
+            })
+            .map_err(failed)?;
+        if is_late {
+            return Err(ShardError::TimeUp);
+        }
         if next.is_some() {
             return Ok((anchors, next));
         }

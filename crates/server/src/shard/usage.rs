@@ -41,6 +41,10 @@ pub(super) async fn of_creator(
 ) -> Result<ShardReply, ShardError> {
     let shard = current(core, replica, read, routed, deadline).await?;
     let index = built_index(core, &shard, deadline).await;
+    let _permit = match index {
+        Some(_) => None,
+        None => Some(core.wait_for_room(keys.start.account(), deadline).await?),
+    };
     let keys = keys.intersect(&shard.descriptor.range);
     let (mut anchors, mut bytes) = (0, 0);
     let mut add = |anchor: Arc<Anchor>| {

@@ -56,7 +56,7 @@ async fn beside_a_subject_that_floods_maps_and_frames_no_call_of_another_fails()
         add_named_keys(config);
     })
     .await;
-    let key = cluster.account("app", 1).await;
+    let key = cluster.account("app", 8).await;
     let (bytes, creator_bytes) = (Some(8 << 20), Some(2 << 20));
     limit(&cluster, &key, admin_v1::Quota { bytes, creator_bytes, ..Default::default() }).await;
     let loud = cluster.token(&key, own_terms("loud")).await.unwrap();
@@ -71,10 +71,23 @@ async fn beside_a_subject_that_floods_maps_and_frames_no_call_of_another_fails()
     let refused = Vec::from_iter(stored.iter().filter_map(|it| it.as_ref().err()));
     assert_eq!(refused.len(), 10);
     assert_eq!(ReceivedFailure::of_status(refused[0]).metadata["resource"], "creator_bytes");
+    // One call has work in each shard of the anchors that it names.
+    let mut ids = Vec::new();
+    for at in 0..8 {
+        let place = geo(f64::from(at % 3) * 60.0 - 60.0, f64::from(at) * 45.0 - 170.0, 0.0);
+        let id = cluster.put(&key, place).await.unwrap().id;
+        let set = v1::SetFeatureMapRequest {
+            id: id.clone(),
+            feature_map: Some(map.clone()),
+            ..Default::default()
+        };
+        cluster.anchors(0, &key).set_feature_map(set).await.unwrap();
+        ids.push(id);
+    }
+    let wide = localize::request(&scene, Prior::Anchors(v1::AnchorIds { ids }));
     let flood = join_all((0..26).map(|_| async {
         let mut frames = cluster.localizations(0, &loud);
-        while frames.localize(frame.clone()).await.map_err(reason).err() != Some(Reason::Internal) {
-        }
+        while frames.localize(wide.clone()).await.map_err(reason).err() != Some(Reason::Internal) {}
     }));
     let others = async {
         for _ in 0..5 {
@@ -162,6 +175,12 @@ async fn a_block_refuses_one_subject_of_one_account_until_it_ends_or_is_lifted()
     assert_eq!(block(&cluster, &key, "ann", Some(0)).await, Ok(false));
     cluster.who(0, &ann).await.unwrap();
     assert_eq!(block(&cluster, &key, "ann", Some(600)).await, Ok(true));
+    assert_eq!(block(&cluster, &key, "bob", Some(30 * 86_400)).await, Ok(true));
+    let again = v1::BlockSubjectRequest { subject: "bob".to_owned(), ..Default::default() };
+    let kept = TokenServiceClient::new(cluster.authorized(0, &key)).block_subject(again).await;
+    let now_s = cluster.nodes[0].as_ref().unwrap().core().host.common_wall().0 / 1_000;
+    let end_s = kept.unwrap().into_inner().expire_time.unwrap().seconds.unsigned_abs();
+    assert!(now_s + 29 * 86_400 < end_s, "{now_s} {end_s}");
     cluster.pass(Duration::from_secs(601));
     eventually("the block ends", || async { cluster.who(0, &ann).await.ok() }).await;
     cluster.stop_all().await;

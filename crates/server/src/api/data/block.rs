@@ -38,7 +38,14 @@ pub(super) async fn block(
     let request_id =
         request_id.filter(|_| call.core.catalog().operations.len() < OPERATIONS_MAX / 2);
     let subject = subject_hash(&request.subject);
-    let change = AccessChange::Block { subject, duration_ms: millis(duration) };
+    let mut duration_ms = millis(duration);
+    if request.duration.is_none() {
+        // Erasing a subject must not shorten its block.
+        call.core.catch_up_with_catalog(&call.deadline).await?;
+        let end = call.core.catalog().blocks.get(&(account, subject)).map_or(0, |end| end.0);
+        duration_ms = duration_ms.max(end.saturating_sub(call.core.host.common_wall().0));
+    }
+    let change = AccessChange::Block { subject, duration_ms };
     propose(&call, CatalogCommand::ChangeAccess { request_id, account, change }).await?;
     call.core.catch_up_with_catalog(&call.deadline).await?;
     applied_everywhere(&call).await;
