@@ -206,6 +206,16 @@ async fn small_disks_run_full_and_nothing_is_lost_and_service_comes_back_by_itse
     write_one(&cluster, &account, &mut kept).await;
     wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
 
+    // A disk is normal before it has room for its ballast, which the next start needs.
+    until("the ballasts are back", || async {
+        let admin = cluster.admin(0);
+        let nodes = admin.clusters().list_nodes(admin.request(Default::default())).await;
+        let nodes = nodes.map_err(|status| status.to_string())?.into_inner().nodes;
+        let are_back = nodes.iter().all(|node| node.ballast_bytes == 16 << 20);
+        if are_back { Ok(()) } else { Err(format!("{nodes:?}")) }
+    })
+    .await;
+
     // Full again, and again once the ballasts are gone: now the starts wait for room, and go on by
     // themselves.
     for _ in 0..2 {
