@@ -32,6 +32,10 @@ pub use rank::{CANDIDATES_MAX, Depth, MapSample, PRESELECTED_MIN, Votes};
 pub use rejection::Rejection;
 pub use search::{Candidate, Findings, Search};
 
+/// Any map gives a hundred matches that are only mutual, and ruling out a pose among them would take all
+/// rounds. So only those that pass the ratio test add rounds, beyond this many for each needed inlier.
+const MATCHES_COUNTED_FACTOR: usize = 5;
+
 /// Where a camera was.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Localization {
@@ -90,7 +94,7 @@ pub fn localize_matches(
     let exists = |m: &&Match| m.keypoint < query.features().len() && m.target < map.len();
     let matches: Vec<Match> = matches.iter().filter(exists).copied().collect();
     let attempt = Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false };
-    attempt.solve(&matches).map_err(|miss| miss.rejection)
+    attempt.solve(&matches, usize::MAX).map_err(|miss| miss.rejection)
 }
 
 /// One query in one map.
@@ -111,14 +115,17 @@ impl Attempt<'_> {
         }
         let matches = self.map.index().matches_for_pose(self.query.index(), self.should_stop);
         let matches = matches.ok_or(Rejection::Stopped)?;
-        let found = self.solve(&matches)?;
+        let sure = matches.iter().filter(|m| m.ratio < map.ratio_max()).count();
+        let counted =
+            sure.max(MATCHES_COUNTED_FACTOR.saturating_mul(self.config.inliers_min.max(4)));
+        let found = self.solve(&matches, counted)?;
         if self.query.tracking_from_camera().is_none() {
             rivals::check_mirror_image(self, &matches, found.inliers.len())?;
         }
         Ok(found)
     }
 
-    fn solve(&self, matches: &[Match]) -> Result<Localization, Miss> {
+    fn solve(&self, matches: &[Match], pairs_counted_max: usize) -> Result<Localization, Miss> {
         let needed = self.config.inliers_min;
         if matches.len() < needed {
             let keypoints = self.query.features().len();
@@ -126,7 +133,11 @@ impl Attempt<'_> {
             return Err(Rejection::TooFewMatches { keypoints, matches, needed }.into());
         }
         let (problem, mut random) = (self.problem(matches), Random::new(self.seed));
-        let found = ransac::search(&problem, self.effort(needed), &mut random);
+        let found = ransac::search(
+            &problem,
+            Effort { pairs_counted_max, ..self.effort(needed) },
+            &mut random,
+        );
         let found = found.map_err(Rejection::from)?;
         let fit = found.best.map(|pose| refine::polish_with_restarts(&problem, pose));
         let fit = verify::check_support(&problem, fit, found.contrary, needed)?;
@@ -167,7 +178,13 @@ impl Attempt<'_> {
 
     fn effort(&self, inliers_min: usize) -> Effort<'_> {
         let &LocalizeConfig { confidence, rounds_max, .. } = self.config;
-        Effort { inliers_min, confidence, rounds_max, should_stop: self.should_stop }
+        Effort {
+            inliers_min,
+            pairs_counted_max: usize::MAX,
+            confidence,
+            rounds_max,
+            should_stop: self.should_stop,
+        }
     }
 }
 

@@ -38,6 +38,8 @@ const ROUNDS_PER_STOP_CHECK: usize = 256;
 pub(crate) struct Effort<'a> {
     /// A pose with fewer inliers is of no use, so no rounds are spent on finding one.
     pub(crate) inliers_min: usize,
+    /// The search takes at most as many rounds as it would among this many pairs.
+    pub(crate) pairs_counted_max: usize,
     pub(crate) confidence: f64,
     pub(crate) rounds_max: usize,
     pub(crate) should_stop: &'a dyn Fn() -> bool,
@@ -65,8 +67,10 @@ pub(crate) fn search(
     let points = Points::new(problem);
     let mut views: Vec<View> = focal_scales(problem).map(|s| View::new(problem, s)).collect();
     let turns = views.len();
+    let at_most =
+        rounds(effort.inliers_min, count.min(effort.pairs_counted_max), effort.confidence);
     let rounds_for = |inliers: usize| {
-        let rounds = rounds(inliers.max(effort.inliers_min), count, effort.confidence);
+        let rounds = rounds(inliers.max(effort.inliers_min), count, effort.confidence).min(at_most);
         rounds.max(ROUNDS_MIN).saturating_mul(turns).min(effort.rounds_max)
     };
     let (mut needed, mut best_score, mut poses) = (rounds_for(0), 0.0, Vec::new());
