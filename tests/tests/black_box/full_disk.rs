@@ -121,6 +121,18 @@ async fn wait_for_disks_of(cluster: &TestCluster, count: usize, expected: admin_
     .await;
 }
 
+/// A disk is normal before it has room for its ballast, which the next start on a full disk needs.
+async fn wait_for_ballasts(cluster: &TestCluster) {
+    until("the ballasts are back", || async {
+        let admin = cluster.admin(0);
+        let nodes = admin.clusters().list_nodes(admin.request(Default::default())).await;
+        let nodes = nodes.map_err(|status| status.to_string())?.into_inner().nodes;
+        let are_back = nodes.iter().all(|node| node.ballast_bytes == 16 << 20);
+        if are_back { Ok(()) } else { Err(format!("{nodes:?}")) }
+    })
+    .await;
+}
+
 async fn restart_all(cluster: &mut TestCluster) {
     for index in 0..3 {
         // One whose engine met the full disk has ended by itself, as a supervisor would see.
@@ -205,16 +217,7 @@ async fn small_disks_run_full_and_nothing_is_lost_and_service_comes_back_by_itse
     }
     write_one(&cluster, &account, &mut kept).await;
     wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
-
-    // A disk is normal before it has room for its ballast, which the next start needs.
-    until("the ballasts are back", || async {
-        let admin = cluster.admin(0);
-        let nodes = admin.clusters().list_nodes(admin.request(Default::default())).await;
-        let nodes = nodes.map_err(|status| status.to_string())?.into_inner().nodes;
-        let are_back = nodes.iter().all(|node| node.ballast_bytes == 16 << 20);
-        if are_back { Ok(()) } else { Err(format!("{nodes:?}")) }
-    })
-    .await;
+    wait_for_ballasts(&cluster).await;
 
     // Full again, and again once the ballasts are gone: now the starts wait for room, and go on by
     // themselves.

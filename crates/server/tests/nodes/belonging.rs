@@ -68,6 +68,12 @@ async fn two_empty_nodes_that_formed_a_cluster_acknowledge_nothing_once_the_thir
     cluster.restart(0).await;
     let join = vec![cluster.nodes[0].as_ref().unwrap().addresses().peer.to_string()];
     cluster.try_restart(1, |config| config.join.clone_from(&join)).await.unwrap();
+    // Until the second node has the catalog, it cannot tell that its cluster is new.
+    let joined = cluster.nodes[1].as_ref().unwrap().core();
+    eventually("the cluster has formed", || async {
+        (joined.catalog().nodes.len() == 2).then_some(())
+    })
+    .await;
     cluster.restart(2).await;
     for node in 0..2 {
         let core = cluster.nodes[node].as_ref().unwrap().core();
