@@ -1,7 +1,7 @@
 //! The limiters of one node, and what a caller is told when one refuses it.
 //!
-//! There are three kinds: [`Permits`] count what runs at once, a [`FairBudget`] shares an amount, and a
-//! [`Gcra`] bounds a rate. A bound is an argument of each call, so a reload needs no notification.
+//! There are three kinds: [`Permits`] count what runs at once, a `FairBudget` shares an amount, and a
+//! `Gcra` bounds a rate. A bound is an argument of each call, so a reload needs no notification.
 //!
 //! Not here: the bounds (`config`), the adaptive limit of accounts' calls (`core::admission`), quotas of
 //! storage (`core::quota`).
