@@ -5,6 +5,7 @@ Everything listens on loopback, lives in a temporary directory and is ended here
 """
 
 import argparse
+import json
 import pathlib
 import random
 import time
@@ -84,6 +85,12 @@ def crowd(options: argparse.Namespace) -> None:
             bench(cluster, f"crowd {flags}", cluster.account(f"crowd-{number}"))
 
 
+def watch(options: argparse.Namespace) -> None:
+    with demo(options.binary) as cluster:
+        report = cluster.run("bench", "watch", "--settle", "5", key=cluster.account("watch"))
+        print(f"bench watch: {json.dumps(report)}", flush=True)
+
+
 def maps(options: argparse.Namespace) -> None:
     with demo(options.binary) as cluster:
         bench(cluster, "localize --clients 1 --warm-up 15", cluster.account("maps"))
@@ -101,6 +108,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], None]] = {
     "search": searches_and_backup,
     "accounts": accounts,
     "crowd": crowd,
+    "watch": watch,
     "maps": maps,
     "tls": tls,
 }

@@ -34,19 +34,36 @@ const INPUTS: [&str; 4] = [
     "ANCHORHOLD_TEST_WEIGHTS",
 ];
 
-/// The commands of the part `figures`.
-const FIGURES: [&str; 11] = [
+/// The commands of the part `figures`. A word that starts with `$` begins with one of [`INPUTS`].
+const FIGURES: [&str; 15] = [
     "cargo build --release --locked --manifest-path benches/etcd-writes/Cargo.toml",
+    "cargo build --release --locked --examples \
+     -p anchorhold-localization -p anchorhold-mapping -p anchorhold-photos",
     "benches/write_peers.py --binary target/release/anchorhold --seconds 2",
     "benches/locate_peers.py --binary target/release/anchorhold --seconds 2 --clients 8",
     "benches/scale.py --binary target/release/anchorhold",
     "benches/node_recovery.py --binary target/release/anchorhold",
     "benches/node_recovery.py --binary target/release/anchorhold --anchors 10000000 --shards 64",
-    "cargo build --release --locked -p anchorhold-mapping --example resolve_frames",
-    "benches/resolve_peers.py",
+    "benches/resolve_peers.py --rounds 3",
+    "target/release/examples/forest_throughput",
+    "target/release/examples/localize_speed",
+    "target/release/examples/scenes $ANCHORHOLD_SCENES/herz-jesu $ANCHORHOLD_SCENES/lund",
+    "target/release/examples/aliked_speed $ANCHORHOLD_TEST_WEIGHTS",
+    "target/release/anchorhold plan simulate --nodes 90 --shards 90000 \
+     --event kill-zone,return-zone,fail-rack,add-nodes",
     ".ci/check-clients phone_cost",
-    "target/release/anchorhold chaos idle",
     "cargo test --workspace --locked --test black_box -- --nocapture real_photos arkit revisit",
+];
+
+/// The scenarios of the part `figures`, with their rounds.
+const MEASURED_SCENARIOS: [(&str, &str); 7] = [
+    ("leader-loss", "3"),
+    ("zone-heal", "3"),
+    ("zone-loss-overload", "1"),
+    ("failback-under-load", "3"),
+    ("region-loss", "3"),
+    ("region-loss-200", "1"),
+    ("region-heal", "3"),
 ];
 
 /// The flags.
@@ -102,14 +119,13 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
         let environment =
             [("ANCHORHOLD_BINARY", &*binary.to_string_lossy()), ("ANCHORHOLD_LONG", "1")];
         for line in FIGURES {
-            let words: Vec<&str> = line.split(' ').collect();
+            let words: Vec<String> = line.split(' ').map(expand).collect();
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
             report.run(line, || command(root, words[0], &words[1..], &environment));
         }
-        let flags = ["--rounds", "5", "--system"];
-        for (system, name) in [("anchorhold", "failover"), ("etcd", "failover-etcd")] {
-            report.run(name, || {
-                runs.one(RELEASE, "leader-loss", name, &[&flags[..], &[system]].concat())
-            });
+        for (scenario, rounds) in MEASURED_SCENARIOS {
+            let name = format!("{scenario}-figures");
+            report.run(&name, || runs.measure(scenario, &name, rounds));
         }
     }
     if options.includes("scenarios") {
@@ -123,6 +139,29 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
         report.run("long tier", || command(root, ".ci/run", &[], &[("ANCHORHOLD_LONG", "1")]));
     }
     Ok(report)
+}
+
+/// Replaces `$NAME` at the start of a path by that environment variable.
+fn expand(word: &str) -> String {
+    let Some(path) = word.strip_prefix('$') else { return word.to_owned() };
+    let (name, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
+    std::env::var(name).unwrap_or_default() + rest
+}
+
+/// The notes of a run's `report.json`, and the median and the maximum of each recovery measure.
+fn figure_lines(report: &Value) -> Vec<String> {
+    let notes = report["notes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let mut lines: Vec<String> = notes.map(str::to_owned).collect();
+    for row in report["recovery"].as_array().into_iter().flatten() {
+        let fault = row["fault"].as_str().unwrap_or_default();
+        for measure in row["measures"].as_array().into_iter().flatten() {
+            let (median, max) = (measure[1]["p50"].as_f64(), measure[1]["max"].as_f64());
+            if let (Some(name), Some(median), Some(max)) = (measure[0].as_str(), median, max) {
+                lines.push(format!("{fault}: {name}: median {median:.0}, maximum {max:.0}"));
+            }
+        }
+    }
+    lines
 }
 
 /// Where fault scenarios are run and kept.
@@ -143,6 +182,15 @@ impl Runs<'_> {
         let out = format!("{}/{name}", self.directory);
         let line = ["chaos", "run", scenario, "--seed", &self.seed, "--out", &out];
         command(self.root, binary, &[&line[..], flags].concat(), &[])
+    }
+
+    /// Runs a scenario on the release build, and prints its figures even if it fails.
+    fn measure(&self, scenario: &str, name: &str, rounds: &str) -> anyhow::Result<Done> {
+        let outcome = self.one(RELEASE, scenario, name, &["--rounds", rounds]);
+        let path = self.root.join(&self.directory).join(name).join("report.json");
+        let report = std::fs::read(&path).with_context(|| format!("no {}", path.display()))?;
+        println!("{}", figure_lines(&serde_json::from_slice(&report)?).join("\n"));
+        outcome
     }
 
     /// As `chaos run --all --rounds 1`, but with the release build wherever no hooks are needed.
@@ -183,6 +231,24 @@ mod tests {
         let named = parse("soak --seed 7").unwrap();
         assert_eq!((named.seed, named.includes("soak"), named.includes("long")), (7, true, false));
         assert!(parse("soke").is_err() && parse("--seed soon").is_err());
+    }
+
+    #[test]
+    fn the_figures_name_only_inputs_that_are_checked_first() {
+        let words = FIGURES.iter().flat_map(|line| line.split(' '));
+        for name in words.filter_map(|word| word.strip_prefix('$')?.split('/').next()) {
+            assert!(INPUTS.contains(&name), "{name}");
+        }
+        assert_eq!(expand("$CARGO_PKG_NAME/lund"), "xtask/lund");
+        assert_eq!(expand("a/b"), "a/b");
+    }
+
+    #[test]
+    fn recovery_times_that_were_not_measured_are_left_out() {
+        let measures = serde_json::json!([["gap_ms", {"p50": 45.4, "max": 90.0}], ["moved", null]]);
+        let recovery = serde_json::json!([{"fault": "kill", "measures": measures}]);
+        let report = serde_json::json!({"notes": ["a flood"], "recovery": recovery});
+        assert_eq!(figure_lines(&report), ["a flood", "kill: gap_ms: median 45, maximum 90"]);
     }
 
     #[test]
