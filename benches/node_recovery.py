@@ -29,6 +29,7 @@ import urllib.request
 from common import add_binary_option
 
 ZONES = ["a", "b", "c"]
+READY_S_MAX = 600
 
 
 class Cluster:
@@ -149,6 +150,16 @@ def report_disk(cluster, live, sent):
               f"resident {memory / 1e6:.0f} MB, at most {peak / 1e6:.0f} MB")
 
 
+def is_ready(cluster: Cluster, zone: str) -> bool:
+    nodes = json.loads((cluster.data / "cluster.json").read_text())["nodes"]
+    address = next(node["http_address"] for node in nodes if node["name"] == f"{zone}1")
+    try:
+        with urllib.request.urlopen(f"http://{address}/readyz", timeout=5):
+            return True
+    except OSError:
+        return False
+
+
 def restart(cluster, zone, spoil=None):
     """Kills a zone's node, spoils its directory, starts it; seconds until it is ready."""
     directory = cluster.nodes()[zone][1]
@@ -156,7 +167,12 @@ def restart(cluster, zone, spoil=None):
     if spoil:
         spoil(directory)
     started = time.monotonic()
-    cluster.run("zone", "start", zone)
+    # The command waits a minute at most, and rebuilding a large state takes longer.
+    _, errors = cluster.start("zone", "start", zone).communicate()
+    while not is_ready(cluster, zone):
+        if zone not in cluster.nodes() or READY_S_MAX < time.monotonic() - started:
+            sys.exit(errors)
+        time.sleep(0.5)
     return time.monotonic() - started
 
 
@@ -188,7 +204,7 @@ def main():
             seconds = restart(cluster, "a")
             print(f"\nready {seconds:.1f} s after the start that followed SIGKILL")
 
-            duration = max(20, options.anchors // 250_000)
+            duration = max(20, options.anchors // 100_000)
             reader = cluster.start("bench", "read", "--clients", "16", "--warm-up", "0.5",
                                    "--duration", str(duration), ANCHORHOLD_API_KEY=key)
             time.sleep(2)
