@@ -5,7 +5,6 @@ Everything listens on loopback, lives in a temporary directory and is ended here
 """
 
 import argparse
-import json
 import pathlib
 import random
 import time
@@ -88,7 +87,15 @@ def crowd(options: argparse.Namespace) -> None:
 def watch(options: argparse.Namespace) -> None:
     with demo(options.binary) as cluster:
         report = cluster.run("bench", "watch", "--settle", "5", key=cluster.account("watch"))
-        print(f"bench watch: {json.dumps(report)}", flush=True)
+        without, watched = report["idle_without_watchers"], report["idle_with_watchers"]
+        print(
+            f"bench watch: {without['cpu_percent'] / 100:.2f} cores idle, "
+            f"{watched['cpu_percent'] / 100:.2f} with {report['watchers']:,} watches; "
+            f"replicas awake {without['replicas_awake']} and {watched['replicas_awake']}; "
+            f"from acknowledgement to event p50 {report['delay_ms_p50']:.1f} ms, "
+            f"{report['missing']} missing, errors {report['errors'] or 'none'}",
+            flush=True,
+        )
 
 
 def maps(options: argparse.Namespace) -> None:

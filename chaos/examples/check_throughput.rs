@@ -1,6 +1,7 @@
 //! How fast the checkers are: operations per second on one core, of a correct history on disk.
 //!
-//! `cargo run --release -p anchorhold-chaos --example check_throughput -- [OPERATIONS] [KEYS]`
+//! `cargo run --profile chaos -p anchorhold-chaos --example check_throughput --
+//! [OPERATIONS] [KEYS]`
 
 use std::collections::BTreeMap;
 use std::path::Path;
