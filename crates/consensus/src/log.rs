@@ -225,6 +225,25 @@ impl GroupLogStorage {
         Ok(entries)
     }
 
+    /// The entries of a range, with at most [`READ_AHEAD_BYTES_MAX`] of commands.
+    async fn read_to_apply(&self, mut start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let (mut entries, mut room) = (Vec::new(), READ_AHEAD_BYTES_MAX);
+        while start < end {
+            // The first read ends with the room, so what is kept pins no larger buffer.
+            let bytes_max = if entries.is_empty() { room } else { READ_BYTES_MAX };
+            let mut read = self.read_some(start, end, bytes_max)?;
+            let Some(last) = read.last() else { break };
+            start = last.log_id.index + 1;
+            read.iter_mut().for_each(|entry| fit_payload(entry, &mut room));
+            entries.extend(read);
+            if start < end {
+                room = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(entries)
+    }
+
     /// What there is of a range, up to `bytes_max`. Indexes that are purged, or that a log
     /// which begins later never had, are left out, as openraft expects.
     fn read_some(&self, mut start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -259,12 +278,18 @@ fn into_entry(entry: LogEntry) -> Result<Entry, io::Error> {
     wire::entry_from_content(entry.position, entry.content).map_err(io::Error::other)
 }
 
-/// Stands for a committed entry that is not read yet. A real payload has at least its kind byte.
-fn placeholder(index: u64) -> Entry {
-    Entry { log_id: log_id(0, index), payload: EntryPayload::Normal(Payload(Bytes::new())) }
+/// Drops an entry's commands unless they fit into `room`, which shrinks by what is kept. The log id
+/// and a membership always stay: openraft builds the proposer's response from them.
+fn fit_payload(entry: &mut Entry, room: &mut usize) {
+    let EntryPayload::Normal(Payload(bytes)) = &mut entry.payload else { return };
+    match room.checked_sub(bytes.len()) {
+        Some(left) => *room = left,
+        None => (*bytes, *room) = (Bytes::new(), 0),
+    }
 }
 
-/// Reads the entry that a placeholder stands for. Any other entry is returned as it is.
+/// Reads an entry again whose commands were dropped: a real payload has at least its kind byte. Any
+/// other entry is returned as it is.
 pub(crate) fn resolve(log: &dyn LogStore, group: GroupId, entry: Entry) -> io::Result<Entry> {
     if !matches!(&entry.payload, EntryPayload::Normal(Payload(bytes)) if bytes.is_empty()) {
         return Ok(entry);
@@ -286,7 +311,7 @@ impl RaftLogReader<TypeConfig> for GroupLogStorage {
     }
 
     /// What is to be applied. openraft collects all of it in memory, and it may be a shard's whole log,
-    /// so entries beyond [`READ_AHEAD_BYTES_MAX`] are placeholders for [`resolve`].
+    /// so commands beyond [`READ_AHEAD_BYTES_MAX`] are left for [`resolve`] to read.
     ///
     /// What a failed log did not take is an error here: openraft would take a range that ends early
     /// for applied as a whole. (Other gaps are the state machine's to find.)
@@ -301,20 +326,11 @@ impl RaftLogReader<TypeConfig> for GroupLogStorage {
         let log_end = last.map_or(0, |last| last.index + 1);
         let (start, end) = bounds(&range, log_end);
         let failure = if log_end < end { self.failing.check().err() } else { None };
-        let end = end.min(log_end);
-        let (read, failure) = match self.read_some(start, end, READ_AHEAD_BYTES_MAX) {
+        let (read, failure) = match self.read_to_apply(start, end.min(log_end)).await {
             Ok(read) => (read, failure),
             Err(error) => (Vec::new(), Some(error)),
         };
-        let unread = read.last().map_or(end, |last| last.log_id.index + 1)..end;
-        // A read returns its first entry however large that is.
-        let read = read.into_iter().map(|entry| match &entry.payload {
-            EntryPayload::Normal(Payload(bytes)) if READ_AHEAD_BYTES_MAX < bytes.len() => {
-                placeholder(entry.log_id.index)
-            }
-            EntryPayload::Normal(_) | EntryPayload::Blank | EntryPayload::Membership(_) => entry,
-        });
-        stream::iter(read.chain(unread.map(placeholder)).map(Ok).chain(failure.map(Err)))
+        stream::iter(read.into_iter().map(Ok).chain(failure.map(Err)))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -415,6 +431,7 @@ mod tests {
     use futures::StreamExt as _;
 
     use super::*;
+    use crate::format::types::Membership;
     use crate::seams::{BoxFuture, Offload};
 
     /// Longest wait for anything in these tests.
@@ -495,10 +512,15 @@ mod tests {
         let mut written: Vec<Entry> = (0..500).map(entry).collect();
         let large = vec![wire::KIND_NORMAL; 2 * READ_AHEAD_BYTES_MAX];
         written[0].payload = EntryPayload::Normal(Payload(large.into()));
+        let members = Membership::new_with_defaults(vec![[1].into()], []);
+        written[400].payload = EntryPayload::Membership(members);
         log.append(written.clone(), IOFlushed::noop()).await.unwrap();
         for start in [0_u8, 1] {
             let stream = log.entries_stream(u64::from(start)..500).await;
             let held: Vec<Entry> = stream.map(Result::unwrap).collect().await;
+            let ids = written[start.into()..].iter().map(|one| one.log_id);
+            assert!(held.iter().map(|one| one.log_id).eq(ids), "every log id is the real one");
+            assert!(held.contains(&written[400]), "the membership entry is whole");
             let bytes: usize = held.iter().map(|one| wire::entry_content(&one.payload).len()).sum();
             assert!(bytes <= READ_AHEAD_BYTES_MAX, "{bytes} bytes from entry {start} on");
             let applied = held.into_iter().map(|one| resolve(&*log.log, group, one).unwrap());

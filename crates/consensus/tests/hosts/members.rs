@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use anchorhold_consensus::{ConsensusConfig, MemberChange, MemberError, ReadLevel, Replica};
 use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome};
-use anchorhold_model::{AccountNumber, Epoch, Key, NodeId, ReplicaId, RequestId, ShardId};
+use anchorhold_model::{
+    AccountNumber, Command, Epoch, FeatureMap, Key, NodeId, OperationId, ReplicaId, RequestId,
+    ShardId, Write,
+};
 use anchorhold_storage::{GroupId, LogStore as _};
 
 use crate::seeding::create_empty;
@@ -312,6 +315,43 @@ pub(crate) fn no_elections() -> ConsensusConfig {
         log_stall_ms: 60_000,
         ..ConsensusConfig::default()
     }
+}
+
+/// Has a map of 100 kB and the removal of a learner commit at once: the only other voter is down until
+/// the leader's log holds both.
+async fn remove_learner_behind_a_map(
+    mut cluster: TestCluster,
+) -> Result<Result<Epoch, MemberError>, tokio::task::JoinError> {
+    let shard = cluster.create_account("one", Vec::new()).await[0];
+    let id = cluster.write(shard, 0).await;
+    let leader = cluster.leader_of(shard).await;
+    let (voter, learner) = ((leader + 1) % 3, node(&cluster, (leader + 2) % 3));
+    let demote = MemberChange::ChangeVoters { add: Vec::new(), remove: vec![learner] };
+    change(&cluster, shard, &demote).await;
+    let (host, expected) = (cluster.nodes[leader].host().clone(), epoch(&cluster, leader, shard));
+    let leading = host.replica(shard).unwrap();
+    let last = leading.status().last_index.unwrap();
+    let has_appended = |count| (leading.status().last_index == Some(last + count)).then_some(());
+    cluster.nodes[voter].crash(false).await;
+
+    let map = Some(FeatureMap::new("test".to_owned(), &vec![7; 100_000]));
+    let operation = OperationId { request_id: RequestId(1_000), item: 0 };
+    let write = Write::SetFeatureMap { id, map, if_version: None };
+    let (proposer, command) = (leading.clone(), Command { operation, epoch: expected, write });
+    tokio::spawn(async move { proposer.propose(vec![command], PATIENCE).await });
+    eventually("the map is in the log", || has_appended(1)).await;
+    let remove = MemberChange::RemoveLearner { node: learner };
+    let removed = tokio::spawn(async move { host.change_members(shard, expected, &remove).await });
+    eventually("the change is in the log", || has_appended(2)).await;
+    cluster.restart(voter).await;
+    removed.await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_membership_change_may_commit_together_with_a_large_write() {
+    let config = ConsensusConfig { quiesce_after_ms: 0, ..no_elections() };
+    let removed = remove_learner_behind_a_map(TestCluster::start_with(3, config).await).await;
+    assert!(matches!(removed, Ok(Ok(_))), "{removed:?}");
 }
 
 /// Writes an item and waits until the heir has it, and the leader knows that it may lead.
