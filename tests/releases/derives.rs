@@ -106,6 +106,7 @@ implement! {
     admin_v1::MaintainNodeResponse: Clone, Copy, Eq, Hash, PartialEq;
     admin_v1::MergeShardRequest: Clone, Copy, Eq, Hash, PartialEq;
     admin_v1::MergeShardResponse: Clone, Copy, Eq, Hash, PartialEq;
+    admin_v1::MethodCalls: Clone, Eq, Hash, PartialEq;
     admin_v1::MoveShardRequest: Clone, Copy, Eq, Hash, PartialEq;
     admin_v1::MoveShardResponse: Clone, Copy, Eq, Hash, PartialEq;
     admin_v1::NamedApiKey: Clone, Eq, Hash, PartialEq;
@@ -157,6 +158,7 @@ implement! {
     admin_v1::SplitShardRequest: Clone, Eq, Hash, PartialEq;
     admin_v1::SplitShardResponse: Clone, Eq, Hash, PartialEq;
     admin_v1::Standing: Clone, Eq, Hash, PartialEq;
+    admin_v1::SubjectCalls: Clone, Eq, Hash, PartialEq;
     admin_v1::SwitchOverRegionRequest: Clone, Eq, Hash, PartialEq;
     admin_v1::SwitchOverRegionResponse: Clone, Copy, Eq, Hash, PartialEq;
     admin_v1::TransferShardRequest: Clone, Copy, Eq, Hash, PartialEq;
@@ -193,6 +195,8 @@ implement! {
     v1::BatchGetAnchorsRequest: Clone, Eq, Hash, PartialEq;
     v1::BatchGetAnchorsResponse: Clone, PartialEq;
     v1::BatchGetAnchorsResult: Clone, PartialEq;
+    v1::BlockSubjectRequest: Clone, Eq, Hash, PartialEq;
+    v1::BlockSubjectResponse: Clone, Copy, Eq, Hash, PartialEq;
     v1::BuildMapRequest: Clone, PartialEq;
     v1::BuildMapResponse: Clone, PartialEq;
     v1::CallStatus: Clone, Eq, Hash, PartialEq;
@@ -225,10 +229,14 @@ implement! {
     v1::GetRoutesResponse: Clone, PartialEq;
     v1::HeightBand: Clone, Copy, PartialEq;
     v1::HorizontalPoint: Clone, Copy, PartialEq;
+    v1::HostAnchorRequest: Clone, PartialEq;
+    v1::HostAnchorResponse: Clone, PartialEq;
     v1::ItemError: Clone, PartialEq;
     v1::KeyRange: Clone, Eq, Hash, PartialEq;
     v1::LandmarkMap: Clone, PartialEq;
     v1::LatLon: Clone, Copy, PartialEq;
+    v1::Link: Clone, PartialEq;
+    v1::LinkedAnchor: Clone, PartialEq;
     v1::ListAnchorsRequest: Clone, PartialEq;
     v1::ListAnchorsResponse: Clone, PartialEq;
     v1::LocalBox: Clone, Copy, PartialEq;

@@ -3,15 +3,17 @@
 
 usage: record.py BINARY PROTO_DIR OUT_DIR
 
-BINARY and PROTO_DIR are the release's; `buf` must be on the PATH. Writes into OUT_DIR:
+BINARY and PROTO_DIR are the release's; `buf` must be on the PATH, and ANCHORHOLD_ALIKED_WEIGHTS
+must name the weights. Writes into OUT_DIR:
 
   data.tar.gz       data directories of two paired regions, the account's keys, its export, a
-                    continuous backup, and a rendered photo that its landmark map localizes
+                    continuous backup, and a rendered photo that its landmark maps localize
   descriptor.binpb  the protos, for `buf breaking`
   commands.txt      every command with its flags
   config.toml       every setting with its default
 """
 
+import base64
 import json
 import random
 import re
@@ -22,6 +24,7 @@ import sys
 import tarfile
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -107,6 +110,14 @@ class Cluster:
     def json(self, *arguments: str) -> Any:
         return json.loads(self.run(*arguments))
 
+    def call(self, method: str, request: dict[str, Any]) -> Any:
+        """Calls the JSON API, for what the commands do not offer."""
+        url = f"http://{self.clients['b1']}/anchorhold.v1.{method}"
+        headers = {"authorization": f"Bearer {self.api_key}", "content-type": "application/json"}
+        post = urllib.request.Request(url, json.dumps(request).encode(), headers)
+        with urllib.request.urlopen(post, timeout=WAIT_SECONDS_MAX) as response:
+            return json.load(response)
+
 
 def write_anchors(cluster: Cluster, rng: random.Random, count: int) -> None:
     """Creates anchors one by one; updates some, deletes some and gives some a feature map."""
@@ -144,6 +155,39 @@ def write_landmark_map(cluster: Cluster) -> None:
     (cluster.root / "demo/scene/queries/query-1.png").rename(cluster.root / "query.png")
 
 
+def transform(described: dict[str, list[float]]) -> dict[str, dict[str, float]]:
+    return {key: dict(zip("xyzw", values, strict=False)) for key, values in described.items()}
+
+
+def write_private_anchors(cluster: Cluster) -> None:
+    """Hosts `alias:hall` with a map of two parts, links two notes to it, and blocks a subject."""
+    scene = cluster.root / "demo/scene"
+    session = json.loads((scene / "frames.json").read_text())["host"]
+    frames = [
+        {
+            "camera": frame["camera"],
+            "trackingFromCamera": transform(frame["tracking_from_camera"]),
+            "pixels": base64.b64encode((scene / frame["file"]).read_bytes()).decode(),
+        }
+        # Two frames keep the map, and so the recording, small.
+        for frame in session["frames"][2:5:2]
+    ]
+    pose = {"geo": {"latitudeDeg": 46, "longitudeDeg": 7}}
+    request = {
+        "anchor": {"alias": "hall", "pose": pose},
+        "frames": frames,
+        "trackingFromAnchor": transform(session["tracking_from_anchor"]),
+    }
+    hosted = cluster.call("LocalizationService/HostAnchor", request)
+    if len(hosted["summary"]["descriptorKinds"]) != 2:
+        sys.exit("the map has no second part: set ANCHORHOLD_ALIKED_WEIGHTS")
+    links = [{"anchorId": hosted["anchor"]["id"], "xM": 1.5}]
+    for alias, audience in [("diary", ["creator"]), ("menu", ["creator", "group:family"])]:
+        note = {"alias": alias, "pose": pose, "creator": "ann", "audience": audience}
+        cluster.call("AnchorService/CreateAnchor", {"anchor": {**note, "links": links}})
+    cluster.run("subject", "block", "mallory", "--for=365d")
+
+
 def follow_until_increment(cluster: Cluster) -> None:
     """Adds what was written since the full backup to it."""
     command = [cluster.binary, "backup", "follow", "backups", "--interval=1s"]
@@ -178,6 +222,7 @@ def record_data(cluster: Cluster) -> None:
     (cluster.root / "reader.key").write_text(reader["api_key"])
     cluster.run("account", "quota", "set", "app", "--anchors=5000")
     write_landmark_map(cluster)
+    write_private_anchors(cluster)
     write_anchors(cluster, rng, 150)
     cluster.run("backup", "create", "backups")
     cluster.stop("c1", signal.SIGKILL)

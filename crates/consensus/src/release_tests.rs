@@ -1,5 +1,4 @@
-//! The peer messages of releases 0.1.0 (`5c42b09`) and 0.2.0 (`30087d7`), which this build exchanges
-//! during an upgrade.
+//! The peer messages of earlier releases, which this build exchanges during an upgrade.
 
 #[path = "../../../tests/releases/peer_messages.rs"]
 mod peer_messages;
@@ -31,7 +30,8 @@ fn call<C: PeerCall>(recording: &mut Recording) {
 fn recorded_peer_messages_keep_their_bytes() {
     let mut all = Recording::new(concat!(
         include_str!("../../../tests/releases/5c42b09/consensus.tsv"),
-        include_str!("../../../tests/releases/30087d7/consensus.tsv")
+        include_str!("../../../tests/releases/30087d7/consensus.tsv"),
+        include_str!("../../../tests/releases/187d487/consensus.tsv")
     ));
     call::<CatalogCommand>(&mut all);
     call::<health_check::VitalsCall>(&mut all);

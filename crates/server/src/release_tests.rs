@@ -1,5 +1,4 @@
-//! The node messages of releases 0.1.0 (`5c42b09`) and 0.2.0 (`30087d7`), which this build exchanges
-//! during an upgrade.
+//! The node messages of earlier releases, which this build exchanges during an upgrade.
 
 #[path = "../../../tests/releases/peer_messages.rs"]
 mod peer_messages;
@@ -11,7 +10,8 @@ use crate::protocol::{NodeReply, NodeRequest, decode, encode};
 fn recorded_node_messages_keep_their_bytes() {
     let mut all = Recording::new(concat!(
         include_str!("../../../tests/releases/5c42b09/server.tsv"),
-        include_str!("../../../tests/releases/30087d7/server.tsv")
+        include_str!("../../../tests/releases/30087d7/server.tsv"),
+        include_str!("../../../tests/releases/187d487/server.tsv")
     ));
     all.check("NodeRequest", decode::<NodeRequest>, |message| encode(message).unwrap());
     all.check("NodeReply", decode::<NodeReply>, |message| encode(message).unwrap());

@@ -76,7 +76,8 @@ impl Shell {
 fn without_ids(export: &str) -> Vec<String> {
     let lines = export.lines().map(|line| {
         let mut anchor: Value = serde_json::from_str(line).unwrap();
-        for set in ["id", "create_time", "update_time", "etag", "revision"] {
+        // Links name ids, so only `--keep-ids` imports them.
+        for set in ["id", "create_time", "update_time", "etag", "revision", "links"] {
             anchor.as_object_mut().unwrap().remove(set);
         }
         anchor.to_string()

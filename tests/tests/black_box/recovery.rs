@@ -245,9 +245,7 @@ async fn check_runbook(nodes_per_zone: u32) {
         let mut command = std::process::Command::new(previous);
         command.args(line.split(' ')).current_dir(terminal.cluster().data_dir()).env_clear();
         assert!(command.env("ANCHORHOLD_API_KEY", &terminal.api_key).status().unwrap().success());
-        // 0.2.0 knows no audiences.
-        let expected = terminal.read("lost.ndjson").replace(r#""audience":["creator"],"#, "");
-        assert_eq!(terminal.read("previous.ndjson"), expected);
+        assert_eq!(terminal.read("previous.ndjson"), terminal.read("lost.ndjson"));
     }
     terminal.stdout(&disaster.filled(import));
     if !has_missing {

@@ -156,6 +156,39 @@ async fn check_format_3(cluster: &ProcessCluster, directory: &Path) {
     assert_eq!(found["anchors"].as_array().unwrap().len(), tagged);
 }
 
+/// The recorded audiences and links are in force, and the hosted map has both parts.
+fn check_format_4(cluster: &ProcessCluster, directory: &Path) {
+    let run = |key_file: &str, line: &str| {
+        run_with_key(cluster, directory, key_file, &line.split(' ').collect::<Vec<_>>())
+    };
+    let hall = run("api.key", "anchor get alias:hall").unwrap();
+    assert!(hall.to_lowercase().contains("aliked"), "{hall}");
+    let hall = run("api.key", "anchor get alias:hall -ojson").unwrap();
+    let hall = serde_json::from_str::<Value>(&hall).unwrap()["id"].as_str().unwrap().to_owned();
+    for (subject, expected) in
+        [("ann", [true, true]), ("bob --group=family", [false, true]), ("eve", [false, false])]
+    {
+        let token = run("api.key", &format!("token create {subject}")).unwrap();
+        fs::write(directory.join("token"), token.trim()).unwrap();
+        let linked = run("token", &format!("anchor list --linked-to={hall} -ojson")).unwrap();
+        assert_eq!(["diary", "menu"].map(|alias| linked.contains(alias)), expected, "{subject}");
+    }
+}
+
+/// The recorded block is in force until its year is over.
+fn check_block(cluster: &ProcessCluster, directory: &Path) {
+    let recorded = fs::metadata(directory.join("api.key")).unwrap().modified().unwrap();
+    if recorded.elapsed().is_ok_and(|age| 364 * 86_400 < age.as_secs()) {
+        return;
+    }
+    let run = |key_file, words: &[&str]| run_with_key(cluster, directory, key_file, words);
+    let refused = run("api.key", &["token", "create", "mallory"]).and_then(|token| {
+        fs::write(directory.join("token"), token.trim()).unwrap();
+        run("token", &["anchor", "get", "alias:hall"])
+    });
+    assert!(refused.as_ref().is_err_and(|error| error.contains("blocked")), "{refused:?}");
+}
+
 /// Starts the recorded nodes, compares each one's own copy with the release's export, writes, and
 /// finalizes the upgrade.
 async fn check_data(directory: &Path) {
@@ -181,9 +214,13 @@ async fn check_data(directory: &Path) {
     if 3 <= recorded {
         check_format_3(&cluster, directory).await;
     }
+    if 4 <= recorded {
+        check_format_4(&cluster, directory);
+        check_block(&cluster, directory);
+    }
     run(&["cluster", "finalize"]).unwrap();
     for node in &nodes {
-        assert_eq!(stamp(&node.name), 4, "{}", node.name);
+        assert_eq!(stamp(&node.name), 5, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
         assert!(!log.contains("damaged"), "{log}");
     }
@@ -225,6 +262,13 @@ async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) 
     run_with_key(&cluster, directory.path(), "api.key", &["backup", "restore", "backups"]).unwrap();
     check_account(&cluster, directory.path()).await;
     (cluster, directory)
+}
+
+#[tokio::test]
+async fn the_continuous_backup_of_release_0_3_restores_whole_into_a_new_cluster() {
+    let (cluster, directory) = restore_backup_of("187d487").await;
+    check_format_4(&cluster, directory.path());
+    drop(cluster);
 }
 
 #[tokio::test]

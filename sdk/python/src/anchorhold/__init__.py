@@ -63,7 +63,7 @@ from anchorhold._types import (
 )
 from anchorhold._watch import Event, Watch
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "Accuracy",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_client::{Client, ClientConfig, Reason};
+use anchorhold_client::{Client, ClientConfig, Reason, v1};
 use anchorhold_cluster::{LaunchConfig, ProcessCluster, Topology};
 use anchorhold_tests::binary;
 use anchorhold_tests::rpc::geo_anchor;
@@ -60,6 +60,8 @@ impl Upgrade {
         let tagged = text(&put, "id");
         terminal.api_key = api_key;
         terminal.stdout("account quota set limited --anchors 1");
+        // The changelog's step for 0.3.0.
+        terminal.stdout("scheduler pause");
         Self { terminal, tagged, limited_key }
     }
 
@@ -97,7 +99,7 @@ impl Upgrade {
         }
     }
 
-    /// Each node serves the features of format 3, and the backup goes on.
+    /// Each node serves the features of formats 3 and 4, and the backup goes on.
     async fn check_features(&self) {
         let terminal = &self.terminal;
         for endpoint in terminal.state().endpoints() {
@@ -111,6 +113,8 @@ impl Upgrade {
             own.delete_anchor(created.anchor.unwrap().id.as_str()).await.unwrap();
             let refused = own.delete_anchor(self.tagged.as_str()).await.unwrap_err();
             assert_eq!(refused.reason(), Some(Reason::PermissionDenied), "{refused}");
+
+            self.check_private_note(&endpoint, &own).await;
 
             run("account quota set limited --anchors 1");
             let limited = client(vec![endpoint.clone()], &self.limited_key).await;
@@ -128,11 +132,31 @@ impl Upgrade {
         until("an increment", || async { (before < increments()).then_some(()).ok_or(before) })
             .await;
     }
+
+    /// A note with a link is found by its group, and does not exist for others.
+    async fn check_private_note(&self, endpoint: &str, author: &Client) {
+        let link = v1::Link { anchor_id: self.tagged.clone(), x_m: 1.5, ..Default::default() };
+        let (audience, links) = (vec!["group:family".to_owned()], vec![link]);
+        let note = v1::Anchor { audience, links, ..geo_anchor(1.0, 2.0, 0.0) };
+        let id = author.create_anchor(note).await.unwrap().anchor.unwrap().id;
+        for (subject, is_seen) in [("bob --group family", true), ("eve", false)] {
+            let line = format!("token create {subject} --endpoint {endpoint}");
+            let token = self.terminal.json(&line);
+            let user = client(vec![endpoint.to_owned()], token["token"].as_str().unwrap()).await;
+            let got = user.get_anchor(id.as_str()).await.map(drop).map_err(|error| error.reason());
+            assert_eq!(got, if is_seen { Ok(()) } else { Err(Some(Reason::AnchorNotFound)) });
+            let filter = Some(v1::Filter { linked_to: self.tagged.clone(), ..Default::default() });
+            let request = v1::ListAnchorsRequest { filter, ..Default::default() };
+            let linked = user.list_anchors(request).await.unwrap().anchors;
+            assert_eq!(linked.iter().any(|anchor| anchor.id == id), is_seen, "{subject}");
+        }
+        author.delete_anchor(id.as_str()).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binary of the previous release"]
-async fn quotas_own_tokens_radio_ids_and_backups_work_through_upgrade_rollback_and_finalization() {
+async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_and_finalization() {
     let previous = PathBuf::from(std::env::var_os("ANCHORHOLD_PREVIOUS_BINARY").unwrap());
     let upgrade = Upgrade::start(&previous).await;
     let terminal = &upgrade.terminal;
@@ -144,7 +168,14 @@ async fn quotas_own_tokens_radio_ids_and_backups_work_through_upgrade_rollback_a
         let mut written = 0_u32;
         while !must_stop.load(Ordering::Relaxed) {
             let longitude = f64::from(written % 360) - 180.0;
-            writer.create_anchor(geo_anchor(10.0, longitude, 0.0)).await.unwrap();
+            let created = writer.create_anchor(geo_anchor(10.0, longitude, 0.0)).await.unwrap();
+            if written.is_multiple_of(50) {
+                let (format, content) = ("test/1".to_owned(), vec![7; 500_000].into());
+                let (id, feature_map) =
+                    (created.anchor.unwrap().id, Some(v1::FeatureMap { format, content }));
+                let request = v1::SetFeatureMapRequest { id, feature_map, ..Default::default() };
+                writer.set_feature_map(request).await.unwrap();
+            }
             written += 1;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -154,7 +185,8 @@ async fn quotas_own_tokens_radio_ids_and_backups_work_through_upgrade_rollback_a
     for binary in [None, Some(previous.as_path()), None] {
         upgrade.roll(binary).await;
     }
-    assert_eq!(terminal.json("cluster finalize")["data_format"], 4);
+    terminal.stdout("scheduler resume");
+    assert_eq!(terminal.json("cluster finalize")["data_format"], 5);
     upgrade.check_features().await;
 
     is_done.store(true, Ordering::Relaxed);

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anchorhold_client::v1::DescriptorKind::{AlikedT16, RootSift, Unspecified};
+use anchorhold_client::v1::DescriptorKind::{AlikedT16, RootSift};
 use anchorhold_client::{Client, ClientConfig, Reason, v1};
 use anchorhold_cluster::{LaunchConfig, ProcessCluster, Topology};
 use anchorhold_mapping::Aliked;
@@ -34,7 +34,7 @@ async fn restart(terminal: &Terminal, binary: Option<&Path>) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binary of the previous release"]
-async fn the_previous_release_resolves_a_map_of_two_parts_by_sift_after_a_rollback() {
+async fn both_releases_search_the_second_part_of_a_map_from_format_4_on() {
     let previous = PathBuf::from(std::env::var_os("ANCHORHOLD_PREVIOUS_BINARY").unwrap());
     let Some([weights, folder]) = inputs() else { return };
     let (road, directory) = (Road::new(&folder), tempfile::tempdir().unwrap());
@@ -43,7 +43,6 @@ async fn the_previous_release_resolves_a_map_of_two_parts_by_sift_after_a_rollba
         topology: Topology::three_zones(1),
         data_dir: directory.path().to_owned(),
         node_arguments: Vec::new(),
-        // The previous release ignores the variable, and would refuse the setting.
         node_environment: vec![(
             "ANCHORHOLD_ALIKED_WEIGHTS".to_owned(),
             weights.display().to_string(),
@@ -61,11 +60,16 @@ async fn the_previous_release_resolves_a_map_of_two_parts_by_sift_after_a_rollba
     terminal.eventually("cluster status --check").await;
     terminal.api_key = terminal.json("account create app")["api_key"].as_str().unwrap().to_owned();
 
+    // As an upgrade from 0.2.0 leaves them.
+    for node in terminal.state().nodes {
+        let stamp = terminal.cluster().data_dir().join(node.name).join("format");
+        std::fs::write(stamp, r#"{"data_format":3,"written_by":"0.2.0"}"#).unwrap();
+    }
     let client = restart(&terminal, None).await;
     let built = client.build_map(road.request()).await.unwrap();
     let id = create(&client, built.feature_map.clone()).await;
     assert_eq!(road.resolve(&client, &id, road.day()).await, Some(RootSift));
-    // Until the upgrade is finalized, no ALIKED features go to another node.
+    // Before format 4, no ALIKED features go to another node.
     assert_eq!(road.resolve(&client, &id, road.night()).await, None);
     let network = Aliked::new(&std::fs::read(weights).unwrap()).unwrap();
     let observation = Some(with_keypoints(&network, &road.night()));
@@ -75,16 +79,14 @@ async fn the_previous_release_resolves_a_map_of_two_parts_by_sift_after_a_rollba
     assert_eq!(refused.unwrap_err().reason(), Some(Reason::NotFinalized));
 
     let client = restart(&terminal, Some(&previous)).await;
-    let stored_by_previous = create(&client, built.feature_map.clone()).await;
-    for id in [&id, &stored_by_previous] {
-        assert_eq!(road.resolve(&client, id, road.day()).await, Some(Unspecified));
-    }
-    let extension = v1::BuildMapRequest { extend_anchor_id: id.clone(), ..road.request() };
-    assert_eq!(parts(&client.build_map(extension).await.unwrap()).aliked, None);
+    terminal.stdout("cluster finalize");
+    assert_eq!(road.resolve(&client, &id, road.night()).await, Some(AlikedT16));
+    let rebuilt = client.build_map(road.request()).await.unwrap();
+    assert!(parts(&rebuilt).aliked.is_some());
+    let built_by_previous = create(&client, rebuilt.feature_map).await;
 
     let client = restart(&terminal, None).await;
-    terminal.stdout("cluster finalize");
-    for id in [&id, &stored_by_previous] {
+    for id in [&id, &built_by_previous] {
         assert_eq!(road.resolve(&client, id, road.night()).await, Some(AlikedT16));
     }
 }
