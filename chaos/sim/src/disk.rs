@@ -223,7 +223,8 @@ impl LogLayer for SimLog {
             | LogWrite::Truncate { .. }
             | LogWrite::Purge { .. }
             | LogWrite::Drop { .. }
-            | LogWrite::MarkLost { .. } => None,
+            | LogWrite::MarkLost { .. }
+            | LogWrite::ClearLost { .. } => None,
         };
         let (world, node, lives) = (Arc::clone(&self.world), self.node, Arc::clone(&self.lives));
         let done: Completion = Box::new(move |result| {

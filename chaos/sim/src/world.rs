@@ -188,6 +188,9 @@ impl World {
             LogWrite::MarkLost { group, from, .. } => {
                 self.note(format_args!("n{name} g{:x} lost from {from}", group.shard));
             }
+            LogWrite::ClearLost { group } => {
+                self.note(format_args!("n{name} g{:x} caught up", group.shard));
+            }
             LogWrite::Drop { group } => self.note(format_args!("n{name} g{:x} drop", group.shard)),
         }
     }

@@ -106,6 +106,8 @@ pub struct Replica {
     stopped: ArcSwap<String>,
     /// Whether the log had lost something of it when it was opened and has not got it back yet.
     fenced: AtomicBool,
+    /// Whether it has all entries again that it may have acknowledged, whatever its log has noted.
+    caught_up: AtomicBool,
     /// A leader that no quorum has acknowledged for so long leads nobody any more.
     leader_lease: Duration,
     quiescence: Quiescence,
@@ -304,6 +306,7 @@ impl Replica {
             log_full: AtomicBool::new(false),
             stopped: ArcSwap::default(),
             fenced: AtomicBool::new(fence.is_some()),
+            caught_up: AtomicBool::new(false),
             leader_lease: Duration::from_millis(parts.config.election_timeout_ms_max),
             quiescence: Quiescence::new(rests, stalled),
             silence: Mutex::default(),
@@ -350,7 +353,18 @@ impl Replica {
         if !self.fenced.load(Ordering::Acquire) {
             return None;
         }
-        fence::of(&*self.seams.log, self.group)
+        let fence = fence::of(&*self.seams.log, self.group);
+        fence.filter(|fence| fence.is_final() || !self.has_caught_up())
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.caught_up.load(Ordering::Acquire)
+    }
+
+    /// Ends [`Fence::CatchingUp`]: the log has reached a leader's last entry.
+    pub(crate) fn set_caught_up(&self) {
+        self.caught_up.store(true, Ordering::Release);
+        self.lift_fence();
     }
 
     /// Whether it may be asked for its vote, or to lead.

@@ -14,7 +14,7 @@ use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
 use crate::transport::MESSAGE_BYTES_MAX;
 use crate::worker::{
-    catalog_voters, fast_failover, health_check, log_compaction, new_term, probe, quiescence,
+    catalog_voters, fast_failover, health_check, lift_fence, log_compaction, probe, quiescence,
     replica_repair, shard_report,
 };
 
@@ -91,7 +91,7 @@ impl Host {
         host.spawn(|host| fast_failover::replace_gone(Arc::clone(host.registry())));
         host.spawn(|host| quiescence::keep(Arc::clone(host.registry())));
         host.spawn_until_fenced(replica_repair::keep);
-        host.spawn_until_fenced(new_term::run);
+        host.spawn_until_fenced(lift_fence::run);
         host.spawn(|host| host.open_forever());
         host.spawn_until_fenced(shard_report::keep);
         host.spawn_until_fenced(move |host| host.found_and_announce(found));

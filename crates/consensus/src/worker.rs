@@ -7,8 +7,8 @@
 pub(crate) mod catalog_voters;
 pub(crate) mod fast_failover;
 pub(crate) mod health_check;
+pub(crate) mod lift_fence;
 pub(crate) mod log_compaction;
-pub(crate) mod new_term;
 pub(crate) mod probe;
 pub(crate) mod quiescence;
 pub(crate) mod replica_repair;

@@ -52,6 +52,7 @@
 //! | 10 | marker | none: proves that the frame before it was complete |
 //! | 11 | echo | count v, then per group that was dropped or voted in the frame before: group, hard state (flags 4 alone: dropped) |
 //! | 12 | lost | group, from v, flags (1 something left, 2 hard state known), last position left, position up to which something is lost |
+//! | 13 | cleared | group: its lost entries are there again. Written from data format 5 on |
 //!
 //! A group is shard v, incarnation v; a position is term v, index v. The first frame of a segment
 //! starts with an opening, which repeats what every group has (so only entries keep old segments

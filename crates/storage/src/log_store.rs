@@ -61,6 +61,9 @@ pub enum LogWrite {
     /// Note that entries that were acknowledged once, or the hard state, may be lost: remove all
     /// entries at and above an index, and keep the note until it is made good.
     MarkLost { group: GroupId, from: u64, lost: Lost },
+    /// Remove that note, because the log holds again all that was acknowledged. The note of a hard
+    /// state that may be lost stays. Release 0.3.0 cannot read a log with this change.
+    ClearLost { group: GroupId },
 }
 
 /// What a damaged disk has cost a group.

@@ -39,7 +39,10 @@ impl HookedLog {
                     done(result);
                 })
             }
-            LogWrite::Append { .. } | LogWrite::Truncate { .. } | LogWrite::Purge { .. } => done,
+            LogWrite::Append { .. }
+            | LogWrite::Truncate { .. }
+            | LogWrite::Purge { .. }
+            | LogWrite::ClearLost { .. } => done,
         }
     }
 }
@@ -58,7 +61,8 @@ impl LogLayer for HookedLog {
             | LogWrite::Truncate { .. }
             | LogWrite::Purge { .. }
             | LogWrite::Drop { .. }
-            | LogWrite::MarkLost { .. } => None,
+            | LogWrite::MarkLost { .. }
+            | LogWrite::ClearLost { .. } => None,
         };
         if is_append {
             self.hooks.reach("log.append");

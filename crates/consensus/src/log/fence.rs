@@ -1,9 +1,10 @@
 //! What a replica may do whose log has lost something.
 //!
 //! Entries lost, hard state known: it follows, and neither votes nor campaigns until its log has
-//! come as far again as it ever was ([`Lost::to`]). A hard state that may be lost: it takes part
-//! in nothing, because it may have promised a later leader not to follow an earlier one. Nothing
-//! lost here, but what was committed is lost at the others: it takes part in nothing either.
+//! come as far again as it ever was ([`Lost::to`]), or as far as a leader's. A hard state that may
+//! be lost: it takes part in nothing, because it may have promised a later leader not to follow an
+//! earlier one. Nothing lost here, but what was committed is lost at the others: it takes part
+//! in nothing either.
 //!
 //! Not here: finding out what is lost (`anchorhold_storage::log`), replacing replicas.
 
@@ -49,7 +50,7 @@ impl fmt::Display for Fence {
             Self::CatchingUp { index } => write!(
                 formatter,
                 "the disk lost entries of its log: it has no vote until its peers have sent them \
-                 again (up to {index}, or anything of a later leader)"
+                 again (up to {index}, or to the end of a leader's log)"
             ),
             Self::Closed => formatter.write_str(
                 "the disk may have lost its vote: it takes part in nothing until it is replaced",

@@ -196,15 +196,15 @@ impl ReplicaClient {
     /// Asks the replica whether it has a log. `false` also if its node refuses the question, as one
     /// without the replica does; `None` if there is no answer.
     pub(crate) async fn has_log(&self) -> Option<bool> {
-        Some(self.last_log_id().await?.is_some())
+        Some(self.query_log().await?.is_some_and(|response| response.last_log_id.is_some()))
     }
 
-    /// Asks the replica where its log ends. `Some(None)` if it is empty, or if its node refuses the
+    /// Asks the replica for its vote and where its log ends. `Some(None)` if its node refuses the
     /// question, as it does for a replica that may not vote; `None` if there is no answer.
     ///
     /// The question is a pre-vote, which changes nothing and is answered with the last log id. Its
     /// term is too low to be granted, and its log too long to make the replica campaign.
-    pub(crate) async fn last_log_id(&self) -> Option<Option<LogId>> {
+    pub(crate) async fn query_log(&self) -> Option<Option<VoteResponse>> {
         let request = VoteRequest::new(Vote::new(0, 0), Some(log_id(u64::MAX, 0)));
         let message = wire::encode(&VoteMessage::new(self.target, &request));
         let question = self.question(MessageKind::PreVote, message, false);
@@ -214,11 +214,11 @@ impl ReplicaClient {
             return Some(None);
         }
         let answer: VoteAnswer = wire::decode("a vote's answer", &content).ok()?;
-        Some(VoteResponse::from(answer).last_log_id)
+        Some(Some(answer.into()))
     }
 
     /// Tells the replica to campaign in the place of a leader, once its log reaches `last`.
-    pub(crate) async fn ask_to_take_over(
+    async fn ask_to_take_over(
         &self,
         leader: &Vote,
         last: Option<&LogId>,

@@ -32,6 +32,6 @@ impl Replica {
         let log = self.seams.log.group(self.group)?;
         let bound =
             log.last.map(|last| last.index).max(status.last_index).max(status.applied_index);
-        bound.filter(|_| log.lost.is_none() && !self.is_stopped())
+        bound.filter(|_| status.fence.is_none() && !self.is_stopped())
     }
 }

@@ -5,11 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{ConsensusConfig, Fence, ReadLevel, Replica};
+use anchorhold_consensus::{ConsensusConfig, Fence, MemberChange, ReadLevel, Replica};
 use anchorhold_model::{AnchorId, Key, ShardId};
 use anchorhold_storage::fs::{FileSystem, MemoryFs};
 use anchorhold_storage::{GroupId, LogPosition, LogStore, LogWrite, Lost, SegmentedLog};
 
+use crate::members::change;
 use crate::support::{DurableDisk, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor, eventually};
 
 /// Where a node's log lies on its disk.
@@ -321,6 +322,67 @@ async fn replicas_that_lost_entries_vote_again_in_the_idle_catalog_and_in_a_quie
     ids.push(cluster.write(shard, 10).await);
     cluster.create_account("b", Vec::new()).await;
     check_everywhere(&cluster, shard, &ids).await;
+}
+
+/// Two nodes: both vote in the shard, and in the catalog the second is a learner beside one voter. The
+/// second comes back from a crash with an unreadable frame, and catches up.
+async fn two_nodes_after_a_lost_frame(is_finalized: bool) -> (TestCluster, ShardId, usize) {
+    let config = ConsensusConfig { quiesce_after_ms: 300, ..ConsensusConfig::default() };
+    let mut cluster = TestCluster::start_on(2, config, || Some(DurableDisk::new())).await;
+    if is_finalized {
+        cluster.nodes[0].host().protocol().finalize().await.unwrap();
+    }
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    for item in 0..10 {
+        cluster.write(shard, item).await;
+    }
+    let (leader, node) = (cluster.nodes[0].identity.node_id, 1);
+    change(&cluster, shard, &MemberChange::TransferLeader { node: leader }).await;
+    eventually("the follower has everything", || {
+        (replica_on(&cluster.nodes[node], shard)?.state().anchors == 10).then_some(())
+    })
+    .await;
+    // It makes a checkpoint.
+    cluster.nodes[node].host().shutdown().await;
+    crash(&mut cluster, node).await;
+    for group in [ShardId::CATALOG, shard] {
+        lose_a_frame(&disk(&mut cluster, node).fs, group);
+    }
+    cluster.restart(node).await;
+    for group in [ShardId::CATALOG, shard] {
+        let open = || replica_on(&cluster.nodes[node], group);
+        let replica = eventually("the replica is open", open).await;
+        eventually("the fence is gone", || replica.fence().is_none().then_some(())).await;
+    }
+    (cluster, shard, node)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_two_voters_and_a_learner_beside_one_voter_get_rid_of_their_fences() {
+    let (mut cluster, shard, _) = two_nodes_after_a_lost_frame(false).await;
+    // No leader is elected without the vote of the replica that was fenced.
+    crash(&mut cluster, 0).await;
+    cluster.restart(0).await;
+    let id = cluster.write(shard, 10).await;
+    check_everywhere(&cluster, shard, &[anchor(0).id, anchor(9).id, id]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lifted_fence_outlives_a_restart_only_in_a_finalized_cluster() {
+    for is_finalized in [true, false] {
+        let (mut cluster, shard, node) = two_nodes_after_a_lost_frame(is_finalized).await;
+        let fs = disk(&mut cluster, node).fs.clone();
+        let is_noted = || {
+            let log = open_log(&fs.after_kill());
+            log.group(group_of(&log, shard)).unwrap().lost.is_some()
+        };
+        eventually("the log is as the format allows", || {
+            (is_noted() != is_finalized).then_some(())
+        })
+        .await;
+        cluster.nodes[node].crash(false).await;
+        assert_ne!(is_noted(), is_finalized);
+    }
 }
 
 /// Has a group elect leaders until one leads in a later term.

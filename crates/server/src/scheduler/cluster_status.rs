@@ -332,10 +332,14 @@ impl Survey {
     }
 
     /// Adds a shard to `loss` if no majority of its voters is available. A replica that its node has
-    /// yet to create, as after a split, counts as available.
+    /// yet to create, as after a split, counts as available. One without a vote acknowledges a leader's
+    /// entries, but cannot help to elect one.
     fn add_quorum_loss(&self, shard: &ShardSurvey<'_>, loss: &mut QuorumLoss) {
         let is_missing = |node| {
-            !self.is_up(node) || shard.replicas.get(&node).is_some_and(|replica| replica.stopped)
+            let replica = shard.replicas.get(&node);
+            !self.is_up(node)
+                || replica
+                    .is_some_and(|it| it.stopped || it.problem.is_some() && shard.leader.is_none())
         };
         let voters = shard.descriptor.voters().map(|voter| voter.node_id);
         loss.add(shard.descriptor.shard_id, voters, is_missing);
@@ -670,6 +674,17 @@ pub(crate) mod tests {
         let (health, problems) = survey.health();
         assert_eq!(health, Health::Degraded);
         assert_eq!(problems, ["node n2, replica of shard s1: it has no vote"]);
+    }
+
+    #[test]
+    fn a_shard_without_a_leader_has_no_quorum_if_it_needs_a_fenced_voter() {
+        let mut found = survey(&[1, 2]);
+        change_replicas(&mut found, |node, replica| {
+            replica.problem = (node == NodeId(2)).then(|| "it has no vote".to_owned());
+        });
+        assert_eq!(found.availability(&found.shards()[0]), Availability::Led(NodeId(1)));
+        change_replicas(&mut found, |_, replica| replica.leads = false);
+        assert_eq!(found.availability(&found.shards()[0]), Availability::QuorumLost);
     }
 
     #[test]

@@ -261,6 +261,10 @@ impl FrameWriter {
         self.position(lost.to);
     }
 
+    pub(super) fn clear_lost(&mut self, group: GroupId) {
+        self.head(Kind::Cleared, group);
+    }
+
     pub(super) fn drop_group(&mut self, group: GroupId) {
         self.head(Kind::Drop, group);
     }
@@ -336,6 +340,7 @@ enum Kind {
     Marker = 10,
     Echo = 11,
     Lost = 12,
+    Cleared = 13,
 }
 
 /// One record as read. Entries and opened groups follow their head and are read one by one.
@@ -353,6 +358,7 @@ pub(super) enum Record {
     Marker,
     Echo { count: u64 },
     Lost { group: GroupId, from: u64, last: Option<LogPosition>, lost: Lost },
+    Cleared { group: GroupId },
 }
 
 /// One entry as read; `at` counts from the start of the payload.
@@ -553,6 +559,7 @@ impl<'a> RecordReader<'a> {
                 let lost = Lost { to: self.position()?, hard_state_known: flags & 2 != 0 };
                 Record::Lost { group, from, last, lost }
             }
+            13 => Record::Cleared { group: self.group()? },
             0 if self.payload[self.at..].iter().all(|byte| *byte == Kind::Padding as u8) => {
                 self.at = self.payload.len();
                 return Ok(None);
@@ -616,7 +623,8 @@ impl<'a> RecordReader<'a> {
             | Record::Seal { .. }
             | Record::Oldest { .. }
             | Record::Marker
-            | Record::Lost { .. } => {}
+            | Record::Lost { .. }
+            | Record::Cleared { .. } => {}
         }
         Ok(intact)
     }

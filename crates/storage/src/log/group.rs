@@ -120,6 +120,11 @@ impl<S> GroupState<S> {
         self.truncate(from, last)
     }
 
+    /// Removes the note of a loss, unless the hard state may be lost.
+    pub(crate) fn clear_lost(&mut self) {
+        self.lost.take_if(|lost| lost.hard_state_known);
+    }
+
     /// Whether a truncation would remove anything.
     pub(crate) fn reaches(&self, from: u64) -> bool {
         !self.slots.is_empty() && from < self.first + self.slots.len() as u64

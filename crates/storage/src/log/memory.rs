@@ -253,7 +253,10 @@ fn check(groups: &Groups, write: &LogWrite) -> Result<(), LogError> {
             (*group, groups.get(group).and_then(|state| state.refuses_truncate(*from)))
         }
         LogWrite::Purge { group, up_to } => (*group, refuses_purge(*up_to)),
-        LogWrite::SaveHardState { .. } | LogWrite::Drop { .. } | LogWrite::MarkLost { .. } => {
+        LogWrite::SaveHardState { .. }
+        | LogWrite::Drop { .. }
+        | LogWrite::MarkLost { .. }
+        | LogWrite::ClearLost { .. } => {
             return Ok(());
         }
     };
@@ -298,6 +301,9 @@ fn apply(groups: &mut Groups, write: LogWrite) {
             let before = before.map(|entry| entry.position).or(state.purged);
             let last = if state.reaches(from) { before } else { state.last };
             state.mark_lost(from, last, lost);
+        }
+        LogWrite::ClearLost { group } => {
+            groups.entry(group).and_modify(GroupState::clear_lost);
         }
     }
 }

@@ -56,6 +56,9 @@ pub(super) enum Change {
         last: Option<LogPosition>,
         lost: Lost,
     },
+    ClearLost {
+        group: GroupId,
+    },
     /// Nothing; the outcome is known, but waits its turn.
     Nothing(Result<(), LogError>),
 }
@@ -112,7 +115,8 @@ impl Room {
             LogWrite::Truncate { .. }
             | LogWrite::Purge { .. }
             | LogWrite::Drop { .. }
-            | LogWrite::MarkLost { .. } => 0,
+            | LogWrite::MarkLost { .. }
+            | LogWrite::ClearLost { .. } => 0,
         }
     }
 }
@@ -180,7 +184,8 @@ impl Shared {
             | Change::SaveHardState { .. }
             | Change::Purge { .. }
             | Change::Drop { .. }
-            | Change::MarkLost { .. } => bytes,
+            | Change::MarkLost { .. }
+            | Change::ClearLost { .. } => bytes,
         };
         if state.closed {
             drop(state);
@@ -308,6 +313,10 @@ impl State {
                 let last = self.index.mark_lost(group, from, lost);
                 Change::MarkLost { group, from, last, lost }
             }
+            LogWrite::ClearLost { .. } => {
+                self.index.groups.entry(group).and_modify(GroupState::clear_lost);
+                return Ok(Change::ClearLost { group });
+            }
         };
         if is_new {
             self.room.groups += 1;
@@ -324,9 +333,10 @@ impl State {
             },
             LogWrite::Truncate { from, .. } => known?.refuses_truncate(*from),
             LogWrite::Purge { up_to, .. } => refuses_purge(*up_to),
-            LogWrite::SaveHardState { .. } | LogWrite::Drop { .. } | LogWrite::MarkLost { .. } => {
-                None
-            }
+            LogWrite::SaveHardState { .. }
+            | LogWrite::Drop { .. }
+            | LogWrite::MarkLost { .. }
+            | LogWrite::ClearLost { .. } => None,
         }
     }
 }
@@ -338,7 +348,8 @@ fn group_of(write: &LogWrite) -> GroupId {
         | LogWrite::SaveHardState { group, .. }
         | LogWrite::Purge { group, .. }
         | LogWrite::Drop { group }
-        | LogWrite::MarkLost { group, .. } => *group,
+        | LogWrite::MarkLost { group, .. }
+        | LogWrite::ClearLost { group } => *group,
     }
 }
 
@@ -354,7 +365,8 @@ fn bytes_bound(write: &LogWrite) -> u64 {
         | LogWrite::SaveHardState { .. }
         | LogWrite::Purge { .. }
         | LogWrite::Drop { .. }
-        | LogWrite::MarkLost { .. } => SMALL_RECORD_BYTES,
+        | LogWrite::MarkLost { .. }
+        | LogWrite::ClearLost { .. } => SMALL_RECORD_BYTES,
     };
     FRAME_OVERHEAD_BYTES + records
 }

@@ -224,7 +224,8 @@ fn oldest_recorded(newest: &Image, log_id: u64, numbers: &[u64]) -> Result<u64, 
                 | Record::Seal { .. }
                 | Record::Marker
                 | Record::Echo { .. }
-                | Record::Lost { .. } => {}
+                | Record::Lost { .. }
+                | Record::Cleared { .. } => {}
             }
             records.skip(&record).map_err(damaged)?;
         }

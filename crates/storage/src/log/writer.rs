@@ -288,7 +288,8 @@ impl Writer {
                 | Change::SaveHardState { .. }
                 | Change::Purge { .. }
                 | Change::Drop { .. }
-                | Change::MarkLost { .. } => Ok(()),
+                | Change::MarkLost { .. }
+                | Change::ClearLost { .. } => Ok(()),
             };
             (queued.done)(outcome);
         }
@@ -366,6 +367,7 @@ impl Writer {
                 Change::MarkLost { group, from, last, lost } => {
                     self.frame.lost(*group, *from, *last, *lost);
                 }
+                Change::ClearLost { group } => self.frame.clear_lost(*group),
                 Change::Nothing(_) => {}
             }
         }
@@ -444,6 +446,9 @@ impl Writer {
                     state.mark_lost(*from, *last, *lost).for_each(|home| uses.lose(home));
                     self.notes_left = self.notes_left.saturating_sub(1);
                 }
+                Change::ClearLost { group } => {
+                    groups.entry(*group).and_modify(|state| state.clear_lost());
+                }
                 Change::Nothing(_) => {}
             }
         }
@@ -494,6 +499,7 @@ fn echoes(queue: &VecDeque<Queued>, batch: &Batch) -> Vec<Echo> {
         | Change::Truncate { .. }
         | Change::Purge { .. }
         | Change::MarkLost { .. }
+        | Change::ClearLost { .. }
         | Change::Nothing(_) => None,
     });
     said.collect()

@@ -187,7 +187,8 @@ pub(super) fn groups_near(image: &Image, at: usize) -> Vec<GroupId> {
             | Record::HardState { group, .. }
             | Record::Purge { group, .. }
             | Record::Drop { group }
-            | Record::Lost { group, .. } => groups.push(group),
+            | Record::Lost { group, .. }
+            | Record::Cleared { group } => groups.push(group),
             Record::Opening { .. }
             | Record::Seal { .. }
             | Record::Oldest { .. }

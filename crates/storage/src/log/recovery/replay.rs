@@ -261,6 +261,9 @@ impl Replay {
             Record::Lost { group, from, last, lost } => {
                 self.lose_entries(group, from, last, lost)?;
             }
+            Record::Cleared { group } => {
+                self.groups.entry(group).and_modify(GroupState::clear_lost);
+            }
             Record::Seal { successor } => {
                 if successor != place.segment + 1 {
                     return Err("the seal names a wrong successor".into());

@@ -68,7 +68,8 @@ pub(super) fn group_of(change: &LogWrite) -> GroupId {
         | LogWrite::SaveHardState { group, .. }
         | LogWrite::Purge { group, .. }
         | LogWrite::Drop { group }
-        | LogWrite::MarkLost { group, .. } => *group,
+        | LogWrite::MarkLost { group, .. }
+        | LogWrite::ClearLost { group } => *group,
     }
 }
 

@@ -212,6 +212,30 @@ fn a_damaged_entry_costs_its_group_what_follows_it_and_no_other_group_anything()
 }
 
 #[test]
+fn a_loss_that_is_cleared_stays_cleared_unless_it_may_include_a_vote() {
+    let fs = sample(3);
+    let log = open(&fs, small()).unwrap();
+    let notes = [(1, true), (2, false)].map(|(shard, hard_state_known)| {
+        let lost = Lost { to: at(7, 1_000), hard_state_known };
+        write(&log, LogWrite::MarkLost { group: group(shard), from: 2, lost }).unwrap();
+        write(&log, LogWrite::ClearLost { group: group(shard) }).unwrap();
+        (!hard_state_known).then_some(lost)
+    });
+    write(&log, LogWrite::ClearLost { group: group(9) }).unwrap();
+    let mut log = log;
+    // The first start reads the records, the second a later segment's opening too.
+    for round in 0..2 {
+        assert_eq!([1, 2].map(|shard| log.group(group(shard)).unwrap().lost), notes);
+        assert_eq!(log.group(group(9)), None);
+        (0..40 * round).for_each(|at| write(&log, append(group(3), 1, at..at + 1, 300)).unwrap());
+        drop(log);
+        log = open(&fs, small()).unwrap();
+        assert!(log.report().damages.is_empty(), "{:?}", log.report());
+    }
+    assert_eq!([1, 2].map(|shard| log.group(group(shard)).unwrap().lost), notes);
+}
+
+#[test]
 fn a_loss_that_is_noted_in_the_next_segment_stays_noted() {
     // At some of these lengths the segment has no room left for the note.
     for length in (0..3500).step_by(20) {
