@@ -97,6 +97,8 @@ pub(crate) struct Network {
     pub(crate) births: Arc<Births>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) offload: Arc<dyn Offload>,
+    /// The leader's lease: openraft counts the response to a heartbeat for so long.
+    pub(crate) lease: Duration,
 }
 
 /// One group's client to one replica.
@@ -113,6 +115,7 @@ pub(crate) struct ReplicaClient {
     births: Arc<Births>,
     snapshots: Arc<SnapshotStore>,
     offload: Arc<dyn Offload>,
+    lease: Duration,
 }
 
 impl Network {
@@ -128,6 +131,7 @@ impl Network {
             births: parts.births.clone(),
             snapshots: parts.seams.snapshots.clone(),
             offload: parts.seams.offload.clone(),
+            lease: Duration::from_millis(parts.config.election_timeout_ms_max),
         }
     }
 
@@ -145,6 +149,7 @@ impl Network {
             births: self.births.clone(),
             snapshots: self.snapshots.clone(),
             offload: self.offload.clone(),
+            lease: self.lease,
         }
     }
 }
@@ -329,11 +334,8 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
         async move {
             let peer = self.peer()?;
             let session = self.sessions.fetch_add(1, Ordering::Relaxed);
-            let timeout = if self.heartbeat {
-                option.hard_ttl()
-            } else {
-                option.hard_ttl().max(APPEND_TIMEOUT_MIN)
-            };
+            let timeout_min = if self.heartbeat { self.lease } else { APPEND_TIMEOUT_MIN };
+            let timeout = option.hard_ttl().max(timeout_min);
             let client: &'s ReplicaClient = self;
             let input = if self.heartbeat {
                 input.left_stream()

@@ -1,7 +1,8 @@
 use std::time::Duration;
 
-use anchorhold_consensus::{ReadError, ReadLevel};
+use anchorhold_consensus::{ConsensusConfig, ReadError, ReadLevel};
 
+use crate::members::no_elections;
 use crate::support::{PATIENCE, TestCluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,4 +59,19 @@ async fn without_a_quorum_only_local_reads_are_served() {
     assert!(replica.read_barrier(level, short).await.is_err());
     assert!(replica.read_barrier(ReadLevel::Local, short).await.is_ok());
     assert!(replica.anchor(id).unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_shard_serves_linearizable_reads_when_round_trips_exceed_the_heartbeat_interval() {
+    let config = ConsensusConfig { slow_link_ms: 0, ..no_elections() };
+    let delay = Duration::from_millis(config.heartbeat_ms + 50);
+    let cluster = TestCluster::start_with(3, config).await;
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    cluster.write(shard, 1).await;
+    let leader = &cluster.nodes[cluster.leader_of(shard).await];
+    let replica = leader.host().replica(shard).unwrap();
+    cluster.wires.slow_down(&leader.address, delay);
+    for _ in 0..3 {
+        replica.read_barrier(ReadLevel::Linearizable, PATIENCE).await.unwrap();
+    }
 }
