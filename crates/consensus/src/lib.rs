@@ -67,7 +67,7 @@ pub use read::{ReadLevel, ReadView};
 pub use replica::listener::Listener;
 pub use replica::status::{ReplicaStatus, Role};
 pub use replica::view::{PointInTimeView, ViewError};
-pub use replica::{MappedAnchor, Replica};
+pub use replica::{MappedAnchor, Replay, Replica};
 pub use seams::{Clock, Dial, Exit, FailoverStore, Offload, Seams, StoredFailovers};
 pub use seams::{FormatStore, StoredFormat};
 pub use state_machine::digest::{DigestError, ReplicaDigest};

@@ -23,12 +23,12 @@ pub(crate) mod view;
 
 use self::candidacy::Candidacy;
 pub use self::feature_map::MappedAnchor;
-pub use self::progress::AppliedMembership;
+pub use self::progress::{AppliedMembership, Replay};
 use self::quiescence::Quiescence;
 pub use self::status::{ReplicaStatus, Role};
 pub use crate::error::LeaderHint;
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -108,6 +108,8 @@ pub struct Replica {
     fenced: AtomicBool,
     /// Whether it has all entries again that it may have acknowledged, whatever its log has noted.
     caught_up: AtomicBool,
+    /// The indexes that were in the log and not applied when it was opened.
+    unapplied_at_open: Range<u64>,
     /// A leader that no quorum has acknowledged for so long leads nobody any more.
     leader_lease: Duration,
     quiescence: Quiescence,
@@ -260,6 +262,7 @@ impl Replica {
         let (submitter, exit) = (parts.submitter.clone(), parts.seams.exit.clone());
         let log = GroupLogStorage::new(submitter, group, exit, shared.stopping.subscribe());
         let stalled = log.stalled();
+        let unapplied_at_open = shared.applied.borrow().end..*log.durable().borrow();
         let (replaced, replacements) = watch::channel(0_u64);
         let machine = Machine::new(
             shared.clone(),
@@ -307,6 +310,7 @@ impl Replica {
             stopped: ArcSwap::default(),
             fenced: AtomicBool::new(fence.is_some()),
             caught_up: AtomicBool::new(false),
+            unapplied_at_open,
             leader_lease: Duration::from_millis(parts.config.election_timeout_ms_max),
             quiescence: Quiescence::new(rests, stalled),
             silence: Mutex::default(),

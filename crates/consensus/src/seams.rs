@@ -68,7 +68,10 @@ pub trait Offload: Send + Sync + 'static {
 
 impl dyn Offload {
     /// [`Offload::in_place`] for work that gives something.
-    pub(crate) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
+    ///
+    /// # Panics
+    /// If the implementation does not run the work.
+    pub fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
         let (mut work, mut given) = (Some(work), None);
         self.in_place(&mut || given = work.take().map(|work| work()));
         given.expect("work in place is done once")

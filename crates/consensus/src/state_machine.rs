@@ -57,9 +57,11 @@ use crate::state_machine::view::Views;
 /// How long a count for a split is kept right when no split comes, in milliseconds of shard time.
 const PREPARATION_KEEP_MS: u64 = 60_000;
 
-/// Entries applied before other tasks have their turn: a replica that catches up has thousands, and waits
-/// for nothing between them.
-const ENTRIES_PER_TURN: u64 = 16;
+/// Bytes of entries that are applied before other tasks have their turn: a replica that catches up has
+/// thousands of entries, and waits for nothing between them.
+const TURN_BYTES: usize = 64 << 10;
+/// A turn has at most so many entries, however small.
+const TURN_ENTRIES: usize = 16;
 
 /// How far a replica has come, as others wait for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -527,14 +529,22 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut count = 0_u64;
+        let (mut count, mut bytes) = (0, 0);
         while let Some(next) = entries.next().await {
-            count += 1;
-            if count.is_multiple_of(ENTRIES_PER_TURN) {
-                tokio::task::yield_now().await;
-            }
             let (entry, responder) = next?;
             let entry = crate::log::resolve(&*self.shared.log, self.shared.group, entry)?;
+            count += 1;
+            if let EntryPayload::Normal(Payload(content)) = &entry.payload {
+                bytes += content.len();
+            }
+            if TURN_ENTRIES <= count || TURN_BYTES <= bytes {
+                (count, bytes) = (0, 0);
+                match self.shared.catalog {
+                    // Every request needs the catalog, so it waits for no shard.
+                    Some(_) => tokio::task::yield_now().await,
+                    None => self.shared.bulk.yield_in_line().await,
+                }
+            }
             let reply = self.apply_entry(entry).await?;
             if let Some(responder) = responder {
                 responder.send(reply);

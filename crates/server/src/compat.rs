@@ -35,10 +35,6 @@ pub mod find {
 /// Had only methods of `Core`, which are in `shard::dispatch` now.
 pub mod forward {}
 
-pub mod http {
-    pub use crate::node::http::*;
-}
-
 pub mod identity {
     pub use crate::error::DataDirError;
     pub use crate::node::data_dir::*;

@@ -1,8 +1,8 @@
 //! Builds a node from its configuration and its seams, serves its ports, stops it.
 //!
-//! Order at the start: lock the directory, open the stores, bind the ports (so that the addresses
-//! are known), find out who this node is (restart, bootstrap or join), start consensus, ask
-//! whether it was failed over, serve. Order at the end:
+//! Order at the start: lock the directory, answer probes, open the stores, bind the other ports (so
+//! that the addresses are known), find out who this node is (restart, bootstrap or join), start
+//! consensus, ask whether it was failed over, serve. Order at the end:
 //! say NOT_SERVING, let open calls finish, hand leaderships over, checkpoint.
 
 mod admin_key_files;
@@ -53,6 +53,7 @@ use self::dial_map::DialMap;
 use self::listen::{Listen, Listening};
 use self::listeners::Listeners;
 use self::peer_calls::Calls;
+use self::ports::Probes;
 use crate::auth::Access;
 use crate::config::NodeConfig;
 use crate::core::disk::Disk;
@@ -119,11 +120,12 @@ pub struct Node {
 /// How long open calls may take to finish when the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The ports of a node, bound and not yet served.
+/// The client and the peer port, bound and not yet served.
 struct Bound {
     client: Listening,
     peer: Listening,
-    http: Option<Listening>,
+    /// Where the HTTP port is served already.
+    http: Option<SocketAddr>,
 }
 
 impl Node {
@@ -147,13 +149,15 @@ impl Node {
         if config.salvage && data_dir.identity()?.is_none() {
             return Err(NodeError::NotFenced);
         }
+        let http = bind_http(&config).await?.map(|port| tls.secure_http(port));
+        let (http_address, probes) = (http.as_ref().map(|port| port.address), Probes::serve(http));
         let (disk, stores) = open_stores(&config, &seams).await?;
-        let bound = tls.secure_ports(bind(&config, &*seams.listen).await?);
+        let bound = tls.secure_ports(bind(&config, &*seams.listen, http_address).await?);
         let registration = registration(&config, &bound.addresses());
         let consensus_seams = seams.consensus(&stores, random.random());
         let (snapshots, exit) = (Arc::clone(&stores.snapshots), Arc::clone(&seams.exit));
         let identified = identify(&config, &data_dir, &registration, &consensus_seams, &mut random);
-        let (bound, identified) = waiting::refuse_during(bound, identified).await;
+        let (bound, identified) = waiting::refuse_during(bound, &probes.phase, identified).await;
         let (identity, peers) = identified?;
         let derived = Listeners::new(&config.limits, &seams.offload, &seams.clock);
         let calls = Calls::default();
@@ -194,7 +198,8 @@ impl Node {
         });
         let core = Arc::new(core.with_histories(derived.histories));
         calls.set_core(&core);
-        let node = Self::serve(&config, core, bound, data_dir, exit, stores.renewable).await?;
+        let node =
+            Self::serve(&config, core, (bound, probes), data_dir, exit, stores.renewable).await?;
         node.upkeep.lock().extend(tls.follow_files(&node.core));
         Ok(node)
     }
@@ -203,13 +208,13 @@ impl Node {
     async fn serve(
         config: &NodeConfig,
         core: Arc<Core>,
-        bound: Bound,
+        (bound, probes): (Bound, Probes),
         data_dir: Arc<DataDir>,
         exit: Arc<dyn Exit>,
         renewable: Option<Arc<RenewableState>>,
     ) -> Result<Self, NodeError> {
         let addresses = bound.addresses();
-        let Bound { client, peer, http } = bound;
+        let Bound { client, peer, .. } = bound;
         // First, because nodes that start together ask each other.
         let peer_port = tokio::spawn(ports::serve_peers(Arc::clone(&core), peer));
         if let Err(error) = fencing::check_at_start(&core.host, config.salvage).await {
@@ -218,8 +223,10 @@ impl Node {
             drop(peer_port.await);
             return Err(error);
         }
-        let (stop, stopping) = watch::channel(false);
-        let ports = ports::serve(&core, client, http, config, &stopping);
+        let Probes { phase, stop, task } = probes;
+        phase.send_replace(http::Phase::Serving(Arc::clone(&core)));
+        let mut ports = vec![ports::serve(&core, client, config, stop.subscribe())];
+        ports.extend(task);
         let scrub = Scrub::new(Arc::clone(&core), Arc::clone(&exit), &config.disk);
         let mut upkeep = start_upkeep(&core, &data_dir, scrub);
         upkeep.extend([peer_port, fencing::log_when_fenced(&core.host, config.salvage)]);
@@ -318,27 +325,29 @@ impl NodeSeams {
 
 impl Bound {
     fn addresses(&self) -> Addresses {
-        let http = self.http.as_ref().map(|http| http.address);
-        Addresses { client: self.client.address, peer: self.peer.address, http }
+        Addresses { client: self.client.address, peer: self.peer.address, http: self.http }
     }
 }
 
-async fn bind(config: &NodeConfig, listen: &dyn Listen) -> Result<Bound, NodeError> {
+async fn bind_http(config: &NodeConfig) -> Result<Option<Listening>, NodeError> {
+    let Some(address) = config.http_address else { return Ok(None) };
+    let bound = listen::listen_http(address).await;
+    bound.map(Some).map_err(|source| NodeError::Listen { setting: "http_address", address, source })
+}
+
+async fn bind(
+    config: &NodeConfig,
+    listen: &dyn Listen,
+    http: Option<SocketAddr>,
+) -> Result<Bound, NodeError> {
     let bind = |setting, address| async move {
         let bound = listen.listen(address).await;
         bound.map_err(|source| NodeError::Listen { setting, address, source })
     };
-    let bind_http = |address| async move {
-        let bound = listen::listen_http(address).await;
-        bound.map_err(|source| NodeError::Listen { setting: "http_address", address, source })
-    };
     Ok(Bound {
         client: bind("client_address", config.client_address).await?,
         peer: bind("peer_address", config.peer_address).await?,
-        http: match config.http_address {
-            Some(address) => Some(bind_http(address).await?),
-            None => None,
-        },
+        http,
     })
 }
 
@@ -400,7 +409,8 @@ async fn open_stores(
     if seams.hooks.has(anchorhold_consensus::hooks::Mutant::StampAtStart) {
         data_format::write(&config.data_dir, DATA_FORMAT)?;
     }
-    let stores = seams.open.open(&config.data_dir, &config.disk, disk.free())?;
+    let open = || seams.open.open(&config.data_dir, &config.disk, disk.free());
+    let stores = seams.offload.blocking(open)?;
     Ok((Arc::new(disk), stores))
 }
 

@@ -382,7 +382,8 @@ impl Host {
             return Ok(());
         };
         let standing = Standing::read(parts, group)?;
-        if let Some(reason) = standing.unusable(&parts.seams.snapshots)? {
+        let unusable = parts.seams.offload.blocking(|| standing.unusable(&parts.seams.snapshots));
+        if let Some(reason) = unusable? {
             return match standing.descriptor() {
                 Some(descriptor) => self.give_up_on(descriptor, replica_id, reason),
                 None => Ok(()),

@@ -1,6 +1,7 @@
 //! How far a replica's log and state have come, read without waking a quiesced replica.
 
 use anchorhold_model::{NodeId, ReplicaId};
+use openraft::async_runtime::WatchReceiver;
 
 use super::Replica;
 
@@ -13,7 +14,24 @@ pub struct AppliedMembership {
     pub voter_sets: Vec<Vec<(ReplicaId, NodeId)>>,
 }
 
+/// How far a replica has applied the committed entries that it found in its log when it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Replay {
+    /// Those that are applied.
+    pub applied: u64,
+    /// All of them; 0 until a leader has said what is committed.
+    pub entries: u64,
+}
+
 impl Replica {
+    /// The progress of the replay of its log.
+    pub fn replay(&self) -> Replay {
+        let committed = self.raft.metrics().borrow_watched().local_committed;
+        let (start, log_end) = (self.unapplied_at_open.start, self.unapplied_at_open.end);
+        let entries = committed.map_or(0, |id| id.index + 1).min(log_end).saturating_sub(start);
+        Replay { applied: self.applied.borrow().end.saturating_sub(start).min(entries), entries }
+    }
+
     /// The applied index and its voters, read atomically. `None` before anything is applied.
     pub fn applied_membership(&self) -> Option<AppliedMembership> {
         let header = self.shared.header.load();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -70,12 +71,22 @@ pub(crate) struct Bulk {
     /// Rests are so many times as long as the work.
     rests: u32,
     turns: Arc<Semaphore>,
+    /// One permit for each async thread. See [`Self::yield_in_line`].
+    line: Semaphore,
 }
 
 impl Bulk {
     /// `rests`: how many times as long as it has worked whoever has a turn rests.
     pub(crate) fn new(clock: Arc<dyn Clock>, rests: u32) -> Self {
-        Self { clock, rests, turns: Arc::new(Semaphore::new(1)) }
+        let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        Self { clock, rests, turns: Arc::new(Semaphore::new(1)), line: Semaphore::new(threads) }
+    }
+
+    /// Lets all other tasks run before the caller takes an async thread for some milliseconds. Callers
+    /// pass one after another: if they all just yielded, a request would wait for each of them.
+    pub(crate) async fn yield_in_line(&self) {
+        let _permit = self.line.acquire().await;
+        tokio::task::yield_now().await;
     }
 
     /// Waits for a turn.

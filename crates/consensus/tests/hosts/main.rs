@@ -23,6 +23,7 @@ mod protocol;
 mod quiescence;
 mod reads;
 mod recovery;
+mod replay;
 mod seeding;
 mod split;
 mod views;

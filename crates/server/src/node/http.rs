@@ -11,43 +11,54 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use metrics::{counter, gauge};
+use tokio::sync::watch;
 
 use crate::core::Core;
 use crate::telemetry::{self, name};
 
+/// How far the node has come. The port answers in every phase, so that no probe ends a long start.
+#[derive(Clone)]
+pub(super) enum Phase {
+    /// It reads its log and its state, and loads snapshots.
+    Opening,
+    /// It belongs to no cluster yet.
+    WaitingToJoin,
+    Serving(Arc<Core>),
+}
+
 /// The port's routes.
-pub fn router(core: Arc<Core>) -> Router {
+pub(super) fn router(phase: watch::Receiver<Phase>) -> Router {
     Router::new()
         .route("/metrics", get(render))
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
-        .with_state(core)
+        .with_state(phase)
 }
 
-async fn ready(State(core): State<Arc<Core>>) -> Response {
-    match core.unready() {
+async fn ready(State(phase): State<watch::Receiver<Phase>>) -> Response {
+    let phase = phase.borrow().clone();
+    let unready = match phase {
+        Phase::Opening => Some("this node is reading its data directory".to_owned()),
+        Phase::WaitingToJoin => Some(super::waiting::PROBLEM.to_owned()),
+        Phase::Serving(core) => core.unready(),
+    };
+    match unready {
         None => (StatusCode::OK, "ready\n".to_owned()).into_response(),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
-async fn render(State(core): State<Arc<Core>>) -> Response {
+async fn render(State(phase): State<watch::Receiver<Phase>>) -> Response {
+    let phase = phase.borrow().clone();
+    gauge!(name::WAITING_TO_JOIN).set(u8::from(matches!(phase, Phase::WaitingToJoin)));
+    let Phase::Serving(core) = phase else { return page("") };
     let lags = crate::scheduler::last_sync::gauges::publish(&core);
     let ((), usage) = tokio::join!(lags, crate::scheduler::usage::metrics(&core));
     crate::scheduler::quorum_watch::publish(&core);
     core.measure();
-    gauge!(name::WAITING_TO_JOIN).set(0.0);
     gauge!(name::CONFIG_RELOAD_FAILING)
         .set(u8::from(core.is_reload_failing.load(Ordering::Relaxed)));
     page(&usage)
-}
-
-/// The metrics of a node that waits to join a cluster.
-pub(super) fn render_waiting() -> Response {
-    // Sets the recorder up.
-    telemetry::metrics();
-    gauge!(name::WAITING_TO_JOIN).set(1.0);
-    page("")
 }
 
 /// The recorded metrics and those of the process, followed by `more`.
@@ -96,13 +107,20 @@ impl Core {
     }
 
     fn still_starting(&self) -> Option<String> {
+        let replicas = self.host.replicas();
+        let replays = replicas.iter().map(|replica| replica.replay());
+        let (applied, entries) =
+            replays.fold((0, 0), |sums, it| (sums.0 + it.applied, sums.1 + it.entries));
+        // Nothing is applied to a full state, and the node is needed to make room.
+        if applied < entries && !self.state.is_full() {
+            return Some(format!("replaying the log: {applied} of {entries} entries are applied"));
+        }
         if self.catalog().cluster.is_none() {
             return Some("the catalog has not reached this node".to_owned());
         }
         if !self.is_catalog_confirmed() {
             return Some("the catalog here may be behind".to_owned());
         }
-        let replicas = self.host.replicas();
         let leaderless = replicas.iter().filter(|replica| replica.leader().is_none()).count();
         if 0 < leaderless {
             let shards = anchorhold_placement::words::count(leaderless as u64, "shard");

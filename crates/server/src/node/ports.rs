@@ -70,37 +70,43 @@ const SERVICES: [&str; 13] = [
     RegionServiceServer::<Regions>::NAME,
 ];
 
-/// Serves the client and the HTTP port until `stopping` says so.
+/// Serves the client port until `stopping` says so.
 pub(super) fn serve(
     core: &Arc<Core>,
     client: Listening,
-    http: Option<Listening>,
     config: &NodeConfig,
-    stopping: &watch::Receiver<bool>,
-) -> Vec<JoinHandle<()>> {
+    stopping: watch::Receiver<bool>,
+) -> JoinHandle<()> {
     let client =
         if config.salvage { client } else { fencing::close_when_fenced(client, &core.host) };
-    let mut tasks = vec![tokio::spawn(serve_clients(
-        Arc::clone(core),
-        client,
-        config.clone(),
-        stopping.clone(),
-    ))];
-    if let Some(listener) = http {
-        // So that what is counted from here on is counted.
-        crate::telemetry::metrics();
-        let router = http::router(Arc::clone(core));
-        let stopping = stopping.clone();
-        tasks.push(tokio::spawn(async move {
-            let served =
-                axum::serve(HttpPort(listener), router).with_graceful_shutdown(stopped(stopping));
-            tokio::select! {
-                served = served.into_future() => report("HTTP", served),
-                () = crate::telemetry::keep_small() => {}
-            }
-        }));
+    tokio::spawn(serve_clients(Arc::clone(core), client, config.clone(), stopping))
+}
+
+/// The HTTP port, which is served from before the stores are opened.
+pub(super) struct Probes {
+    pub(super) phase: watch::Sender<http::Phase>,
+    /// Stops this port and the client port, also when it is dropped.
+    pub(super) stop: watch::Sender<bool>,
+    pub(super) task: Option<JoinHandle<()>>,
+}
+
+impl Probes {
+    pub(super) fn serve(port: Option<Listening>) -> Self {
+        let (phase, stop) = (watch::Sender::new(http::Phase::Opening), watch::Sender::new(false));
+        let task = port.map(|port| {
+            // So that what is counted from here on is counted.
+            crate::telemetry::metrics();
+            let served = axum::serve(HttpPort(port), http::router(phase.subscribe()));
+            let served = served.with_graceful_shutdown(stopped(stop.subscribe()));
+            tokio::spawn(async move {
+                tokio::select! {
+                    served = served.into_future() => report("HTTP", served),
+                    () = crate::telemetry::keep_small() => {}
+                }
+            })
+        });
+        Self { phase, stop, task }
     }
-    tasks
 }
 
 /// The HTTP port as axum takes it.

@@ -75,8 +75,14 @@ impl Tls {
         Bound {
             client: secure(bound.client, Port::Client),
             peer: secure(bound.peer, Port::Peer),
-            http: bound.http.map(|http| secure(http, Port::Http)),
+            ..bound
         }
+    }
+
+    /// The same for the HTTP port.
+    pub(super) fn secure_http(&self, port: Listening) -> Listening {
+        let Some(tls) = &self.node else { return port };
+        accept::secure(port, tls, Port::Http, self.mode)
     }
 
     /// Starts to follow the files, and to report on the certificates.

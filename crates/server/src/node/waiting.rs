@@ -1,7 +1,7 @@
 //! Answers on the ports of a node that waits to join a cluster.
 //!
 //! The ports are bound before the node joins. Unanswered, nodes that wait for each other would each
-//! stall until their calls time out, and a liveness probe would kill them.
+//! stall until their calls time out.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anchorhold_proto::{Failure, Reason};
 use axum::Router;
-use axum::http::{HeaderMap, StatusCode};
-use axum::routing::get;
+use axum::http::HeaderMap;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Bound;
+use super::http::Phase;
 use super::listen::Listening;
 use super::ports::{HttpPort, stopped};
 use crate::api::middleware::connect;
@@ -23,11 +23,15 @@ use crate::api::middleware::connect;
 /// Until then connections wait in the backlog, so a quick join refuses nobody.
 const GRACE: Duration = Duration::from_secs(1);
 
-const PROBLEM: &str = "this node belongs to no cluster yet and waits to join one; for a new \
-                       cluster, run `anchorhold init` on one node";
+pub(super) const PROBLEM: &str = "this node belongs to no cluster yet and waits to join one; for \
+                                  a new cluster, run `anchorhold init` on one node";
 
 /// Awaits `joining` while the ports refuse all calls. Returns the ports too.
-pub(super) async fn refuse_during<T>(bound: Bound, joining: impl Future<Output = T>) -> (Bound, T) {
+pub(super) async fn refuse_during<T>(
+    bound: Bound,
+    phase: &watch::Sender<Phase>,
+    joining: impl Future<Output = T>,
+) -> (Bound, T) {
     let mut joining = std::pin::pin!(joining);
     if let Ok(joined) = tokio::time::timeout(GRACE, &mut joining).await {
         return (bound, joined);
@@ -35,17 +39,14 @@ pub(super) async fn refuse_during<T>(bound: Bound, joining: impl Future<Output =
     let calls = Router::new().fallback(|headers: HeaderMap| async move {
         connect::unavailable(&headers, Failure::new(Reason::NodeStarting, PROBLEM).into())
     });
-    let probes = Router::new()
-        .route("/metrics", get(|| async { super::http::render_waiting() }))
-        .route("/livez", get(|| async { "ok\n" }))
-        .fallback(|| async { (StatusCode::SERVICE_UNAVAILABLE, format!("{PROBLEM}\n")) });
+    phase.send_replace(Phase::WaitingToJoin);
     // Dropping the sender closes the connections that were accepted meanwhile.
     let (_stop, stopping) = watch::channel(false);
     let client = lend(bound.client, calls.clone(), &stopping);
     let peer = lend(bound.peer, calls, &stopping);
-    let http = bound.http.map(|http| lend(http, probes, &stopping));
     let joined = joining.await;
-    (Bound { client: client(), peer: peer(), http: http.map(|http| http()) }, joined)
+    phase.send_replace(Phase::Opening);
+    (Bound { client: client(), peer: peer(), ..bound }, joined)
 }
 
 /// Serves a port until the returned function takes it back.

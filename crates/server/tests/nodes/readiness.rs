@@ -1,10 +1,67 @@
 //! When a node is ready for traffic.
 
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use anchorhold_proto::v1;
+use anchorhold_server::node::{Node, NodeSeams, OpenStores};
+use anchorhold_server::{DiskConfig, NodeConfig, NodeError, Stores};
+use anchorhold_storage::fs::FileSystem;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
 
-use crate::cluster::{Cluster, Running, eventually, geo};
+use crate::cluster::{Cluster, Running, config, eventually, geo};
+
+/// Stores that open only when the test has come to the barrier.
+struct HeldStores(Arc<dyn OpenStores>, Arc<Barrier>);
+
+impl OpenStores for HeldStores {
+    fn open(&self, dir: &Path, disk: &DiskConfig, free_bytes: u64) -> Result<Stores, NodeError> {
+        self.1.wait();
+        self.0.open(dir, disk, free_bytes)
+    }
+
+    fn file_system(&self) -> Arc<dyn FileSystem> {
+        self.0.file_system()
+    }
+
+    fn used_bytes(&self, dir: &Path) -> u64 {
+        self.0.used_bytes(dir)
+    }
+}
+
+async fn get(address: SocketAddr, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect(address).await.ok()?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok().map(|_| response)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_node_answers_its_probes_while_it_reads_its_data_directory() {
+    // Reserves the port without listening.
+    let port = TcpSocket::new_v4().unwrap();
+    port.set_reuseaddr(true).unwrap();
+    port.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let (http, dir) = (port.local_addr().unwrap(), tempfile::tempdir().unwrap());
+    let bootstrap = Some("test".to_owned());
+    let config = NodeConfig { http_address: Some(http), bootstrap, ..config(&dir, 0) };
+    let (mut seams, barrier) = (NodeSeams::real(), Arc::new(Barrier::new(2)));
+    seams.open = Arc::new(HeldStores(seams.open, Arc::clone(&barrier)));
+    let building = tokio::spawn(Node::build(config, seams));
+
+    let live = eventually("the port answers", || get(http, "/livez")).await;
+    let ready = get(http, "/readyz").await.unwrap();
+    barrier.wait();
+    assert!(live.contains(" 200 "), "{live}");
+    assert!(ready.contains(" 503 ") && ready.contains("reading its data directory"), "{ready}");
+    let node = building.await.unwrap().unwrap();
+    let is_ready = || async { get(http, "/readyz").await.filter(|it| it.contains(" 200 ")) };
+    eventually("it is ready", is_ready).await;
+    node.shutdown().await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_that_loses_its_quorum_takes_no_node_out_of_rotation() {
