@@ -100,6 +100,13 @@ pub const MUTANTS: &[Mutant] = &[
         breaks: &[Invariant::StalenessBounded],
     },
     Mutant {
+        name: "membership-placeholder",
+        text: "openraft gets a placeholder for a membership entry behind a large write",
+        scenario: "decommission",
+        node: None,
+        breaks: &[Invariant::NodesRunOn],
+    },
+    Mutant {
         name: "failover-shortest-log",
         text: "a failover continues from the surviving replica with the shortest log",
         scenario: "lagging-copy",

@@ -43,8 +43,6 @@ const MERGES_MAX: usize = 6;
 const VALUE: &str = "value";
 /// Of so many anchors one is changed by its feature map, whose format holds the number then.
 const MAPPED_EVERY: usize = 4;
-/// Bytes of a map: more than stores keep beside their rows.
-const MAP_BYTES: usize = 3_200;
 
 /// Adds a key to each request.
 #[derive(Clone)]
@@ -178,17 +176,17 @@ fn deleted_since(status: Status) -> Result<v1::Anchor, Status> {
     Ok(v1::Anchor { id, ..v1::Anchor::default() })
 }
 
-/// The feature map that a write gives an anchor.
-fn map_of(number: u64) -> v1::FeatureMap {
-    let content = number.to_be_bytes().repeat(MAP_BYTES / 8).into();
-    v1::FeatureMap { format: number.to_string(), content }
-}
-
 fn geo((latitude_deg, longitude_deg): (f64, f64)) -> v1::Pose {
     v1::Pose::on_earth(latitude_deg, longitude_deg, 10.0)
 }
 
 impl Clients {
+    /// The feature map that a write gives an anchor.
+    fn map_of(&self, number: u64) -> v1::FeatureMap {
+        let content = number.to_be_bytes().repeat(self.world.sizes.map_bytes(number) / 8).into();
+        v1::FeatureMap { format: number.to_string(), content }
+    }
+
     fn anchors(&self, node: usize) -> AnchorServiceClient<Authorized> {
         AnchorServiceClient::with_interceptor(self.channels[node].clone(), self.key.clone())
     }
@@ -388,7 +386,7 @@ impl Clients {
                 answer.map(|answer| (number, seen(answer.into_inner().anchor.as_ref())))
             }
             What::SetMap { anchor, id } => {
-                let (id, feature_map) = (id.clone(), Some(map_of(write.number)));
+                let (id, feature_map) = (id.clone(), Some(self.map_of(write.number)));
                 let etag = String::new();
                 let request = v1::SetFeatureMapRequest { id, feature_map, etag, request_id };
                 let answer = client.set_feature_map(request).await;
@@ -470,7 +468,7 @@ impl Clients {
         let answer = tokio::time::timeout(TRY_TIMEOUT, client.get_feature_map(request)).await;
         let Ok(Ok(answer)) = answer else { return };
         let map = answer.into_inner().feature_map.unwrap_or_default();
-        if map.format.parse().map(map_of).as_ref() != Ok(&map) {
+        if map.format.parse().map(|number| self.map_of(number)).as_ref() != Ok(&map) {
             self.world.violate(format!("the feature map {} of {id} is not whole", map.format));
         }
     }

@@ -12,8 +12,7 @@ use anchorhold_server::{DiskConfig, NodeError, Stores};
 use anchorhold_storage::fs::{FileSystem, MemoryFs};
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{
-    Completion, LogConfig, LogLayer, LogStepper, LogStore, LogWrite, MemoryState, SegmentedLog,
-    StateStore,
+    Completion, LogLayer, LogStepper, LogStore, LogWrite, MemoryState, SegmentedLog, StateStore,
 };
 use parking_lot::Mutex;
 use rand::Rng;
@@ -25,10 +24,6 @@ use crate::world::World;
 
 /// Calls to the disk among which the power is cut, when it is cut while the log writes.
 const CUT_CALLS: u64 = 6;
-/// Small, so that segments are filled, left behind and written again within seconds.
-const SEGMENT_BYTES: u64 = 32 << 10;
-/// Bytes that wait for a slow disk, at most: half of what is surely free.
-const WAITING_BYTES_MAX: u64 = SEGMENT_BYTES / 2;
 /// As long without a write, the log's writer looks after old segments.
 const IDLE: Duration = Duration::from_millis(100);
 
@@ -46,15 +41,6 @@ struct RunningLog {
     stepper: LogStepper,
     /// Whether anybody is left to hear of what is durable.
     lives: Arc<AtomicBool>,
-}
-
-fn log_config() -> LogConfig {
-    LogConfig {
-        segment_bytes: SEGMENT_BYTES,
-        segment_bytes_max: SEGMENT_BYTES,
-        disk_bytes_target: 8 * SEGMENT_BYTES,
-        ..LogConfig::default()
-    }
 }
 
 impl Disk {
@@ -82,9 +68,9 @@ impl Disk {
     }
 
     /// Does what a caller would wait for, where too much waits already.
-    fn make_room(&self) {
+    fn make_room(&self, waiting_bytes_max: u64) {
         if let Some(running) = &mut *self.running.lock()
-            && WAITING_BYTES_MAX < running.stepper.waiting_bytes()
+            && waiting_bytes_max < running.stepper.waiting_bytes()
         {
             running.stepper.step(usize::MAX);
         }
@@ -136,7 +122,7 @@ impl SimStores {
         let disk = &self.world.sites[self.node].disk;
         let fs = Arc::new(disk.fs.lock().clone());
         let (log, stepper) =
-            SegmentedLog::open_stepped(fs, Path::new("/log"), log_config(), exists)
+            SegmentedLog::open_stepped(fs, Path::new("/log"), self.world.sizes.log, exists)
                 .map_err(|error| failed(&error))?;
         let report = log.report();
         if !report.damages.is_empty() || report.unknown_groups_may_be_lost {
@@ -226,6 +212,11 @@ impl LogLayer for SimLog {
             | LogWrite::MarkLost { .. }
             | LogWrite::ClearLost { .. } => None,
         };
+        let appended = if let LogWrite::Append { group, entries } = &write {
+            entries.first().map(|entry| (*group, entry.position.index))
+        } else {
+            None
+        };
         let (world, node, lives) = (Arc::clone(&self.world), self.node, Arc::clone(&self.lives));
         let done: Completion = Box::new(move |result| {
             if !lives.load(Ordering::Relaxed) {
@@ -234,9 +225,13 @@ impl LogLayer for SimLog {
             if let (Some((group, vote)), Ok(())) = (vote, &result) {
                 world.saw_durable_vote(node, group, vote);
             }
+            if let (Some((group, index)), Ok(())) = (appended, &result) {
+                world.saw_durable_entry(node, group, index);
+            }
             done(result);
         });
-        self.world.sites[self.node].disk.make_room();
+        // Half of what is surely free.
+        self.world.sites[self.node].disk.make_room(self.world.sizes.log.segment_bytes / 2);
         self.way.submit(write, done);
         self.waiting.notify_one();
     }

@@ -24,9 +24,11 @@ mod disk;
 pub mod faults;
 pub mod history;
 pub mod invariants;
+mod moves;
 mod node;
 mod run;
 mod seams;
+mod sizes;
 mod trace;
 mod world;
 

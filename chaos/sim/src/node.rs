@@ -45,13 +45,10 @@ fn config(world: &World, node: usize) -> NodeConfig {
         insecure: true,
         admin_key: AdminKey { plain: Some(ADMIN_KEY.to_owned()), ..AdminKey::default() },
         consensus: ConsensusConfig {
-            // Small, so that logs are purged and followers need snapshots within seconds.
-            snapshot_entries: 24,
-            snapshot_entries_kept: 6,
             checkpoint_interval_ms: 700,
             // Shards go to sleep between two operations, and faults meet them so.
             quiesce_after_ms: 500,
-            ..ConsensusConfig::default()
+            ..world.sizes.consensus.clone()
         },
         // A split's child that lost what it begins with is built again soon enough to be waited for.
         placement: PlacementSettings {
@@ -95,6 +92,8 @@ pub(crate) async fn live(world: Arc<World>, node: usize) -> turmoil::Result {
     let running = Node::build(config(&world, node), seams).await?;
     *world.sites[node].core.lock() = Arc::downgrade(running.core());
     world.note(format_args!("n{} serves", node + 1));
+    let random = world.random("moves", start * 16 + node as u64);
+    crate::moves::run(Arc::clone(&world), running.core().host.clone(), random).await;
     std::future::pending::<()>().await;
     drop(running);
     Ok(())

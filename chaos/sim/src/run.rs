@@ -12,7 +12,7 @@ use anchorhold_consensus::hooks::Mutant;
 use anchorhold_model::{KeyRange, ShardId};
 use anchorhold_server::core::Core;
 use anchorhold_sim_clock::SimulatedClock;
-use anchorhold_storage::GroupId;
+use anchorhold_storage::{GroupId, Limit};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -21,6 +21,7 @@ use crate::disk::Disk;
 use crate::faults::{self, Change, Host, LinkState, Links, Plan};
 use crate::invariants::leader_completeness::Seen;
 use crate::invariants::{self, key_coverage, liveness, staleness};
+use crate::sizes::Sizes;
 use crate::trace::Trace;
 use crate::world::{NODES, Phase, Site, World};
 use crate::{client, node};
@@ -69,6 +70,10 @@ pub struct Summary {
     pub shards: usize,
     /// Shards that became part of another one.
     pub merged: usize,
+    /// Replicas that were removed, and built again.
+    pub rebuilt: usize,
+    /// Bytes of the largest feature map that clients may write.
+    pub map_bytes_max: usize,
 }
 
 /// What must not be, and when it was seen.
@@ -127,10 +132,12 @@ fn name_seed_in_panics() {
 pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
     name_seed_in_panics();
     SEED.set(Some(seed));
+    Limit::randomize_all(Some(seed));
     let world = make_world(seed, options);
     let mut run = Run::new(Arc::clone(&world), SimulatedClock::start());
     let verdict = run.live();
     SEED.set(None);
+    Limit::randomize_all(None);
     let (trace, events) = world.trace_digest();
     let lasted = world.now();
     if let Err(what) = verdict {
@@ -150,6 +157,8 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
         compared: invariants.state_equality.compared(),
         shards: *world.shards.lock(),
         merged: *world.merged.lock(),
+        rebuilt: world.removed.load(Ordering::Relaxed),
+        map_bytes_max: world.sizes.map_bytes_max,
     })
 }
 
@@ -166,7 +175,8 @@ fn make_world(seed: u64, options: Options) -> Arc<World> {
         starts: AtomicU64::new(0),
     };
     let sites = (0..NODES).map(site).collect();
-    World::new(seed, options.mutant, sites, Trace::new(options.prints_events))
+    let sizes = Sizes::draw(&mut random);
+    World::new(seed, options.mutant, sizes, sites, Trace::new(options.prints_events))
 }
 
 struct Run {
@@ -365,8 +375,8 @@ impl Run {
         self.world.invariants.lock().leader_completeness.look(&all)
     }
 
-    /// Whether every node has every replica, all replicas of a group have applied the same, and every
-    /// merge has been ended.
+    /// Whether every node has every replica and its vote, all replicas of a group have applied the same,
+    /// and every merge has been ended.
     fn are_level(&self) -> bool {
         let cores = self.cores();
         let ends = cores.iter().map(|(_, core)| {
@@ -380,7 +390,9 @@ impl Run {
             && ends.windows(2).all(|pair| pair[0] == pair[1])
             && ends.iter().flatten().all(|(.., has_leader)| *has_leader)
             && cores.iter().all(|(_, core)| {
-                replicas(core).iter().all(|replica| replica.state().merging.is_none())
+                core.host.replicas().iter().map(|replica| replica.state()).all(|state| {
+                    state.merging.is_none() && state.descriptor.voters().count() == NODES
+                })
             })
     }
 
@@ -421,7 +433,9 @@ impl Run {
     fn compare_states(&self) -> Result<(), String> {
         for (number, core) in self.cores() {
             for replica in replicas(&core) {
-                let end = replica.status().applied_index.map_or(0, |index| index + 1);
+                // A new replica has nothing until its snapshot comes.
+                let Some(applied) = replica.status().applied_index else { continue };
+                let end = applied + 1;
                 let digest = digest(&core, &replica)?;
                 self.world.invariants.lock().state_equality.saw(
                     number,

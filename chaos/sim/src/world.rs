@@ -1,11 +1,12 @@
 //! What nodes, clients and the run share: the time, what was seen, the verdict.
 
 use std::fmt::Arguments;
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anchorhold_consensus::hooks::Mutant;
+use anchorhold_model::ShardId;
 use anchorhold_server::core::Core;
 use anchorhold_storage::{GroupId, HardState, LogEntry, LogStore, LogWrite};
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use rand::rngs::StdRng;
 use crate::disk::Disk;
 use crate::history::History;
 use crate::invariants::Invariants;
+use crate::sizes::Sizes;
 use crate::trace::Trace;
 
 /// Nodes of a simulated cluster, one a zone.
@@ -52,6 +54,7 @@ pub(crate) struct Site {
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) mutant: Option<Mutant>,
+    pub(crate) sizes: Sizes,
     now_us: AtomicU64,
     phase: AtomicU8,
     pub(crate) sites: Vec<Site>,
@@ -63,18 +66,23 @@ pub(crate) struct World {
     pub(crate) shards: Mutex<usize>,
     /// Shards that became part of another one.
     pub(crate) merged: Mutex<usize>,
+    /// Removals of a replica that were begun, and those that were finished.
+    pub(crate) removals: AtomicUsize,
+    pub(crate) removed: AtomicUsize,
 }
 
 impl World {
     pub(crate) fn new(
         seed: u64,
         mutant: Option<Mutant>,
+        sizes: Sizes,
         sites: Vec<Site>,
         trace: Trace,
     ) -> Arc<Self> {
         Arc::new(Self {
             seed,
             mutant,
+            sizes,
             now_us: AtomicU64::new(0),
             phase: AtomicU8::new(Phase::Founding as u8),
             sites,
@@ -84,6 +92,8 @@ impl World {
             violation: Mutex::new(None),
             shards: Mutex::default(),
             merged: Mutex::default(),
+            removals: AtomicUsize::new(0),
+            removed: AtomicUsize::new(0),
         })
     }
 
@@ -191,7 +201,26 @@ impl World {
             LogWrite::ClearLost { group } => {
                 self.note(format_args!("n{name} g{:x} caught up", group.shard));
             }
-            LogWrite::Drop { group } => self.note(format_args!("n{name} g{:x} drop", group.shard)),
+            LogWrite::Drop { group } => {
+                self.note(format_args!("n{name} g{:x} drop", group.shard));
+                self.invariants.lock().election_safety.saw_drop(node, *group);
+            }
+        }
+    }
+
+    /// An entry has become durable, and its replica is about to be told. It must not have applied the
+    /// entry yet, unless a snapshot has replaced its state meanwhile.
+    pub(crate) fn saw_durable_entry(&self, node: usize, group: GroupId, index: u64) {
+        let core = self.sites[node].core.lock().upgrade();
+        let Some(replica) = core.and_then(|core| core.host.replica(ShardId(group.shard))) else {
+            return;
+        };
+        let status = replica.status();
+        if status.snapshot_index < Some(index) && Some(index) <= status.applied_index {
+            let (name, shard) = (node + 1, group.shard);
+            self.violate(format!(
+                "sync before apply: node {name} applied entry {index} of shard {shard:x} before it was durable"
+            ));
         }
     }
 

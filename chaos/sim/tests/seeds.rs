@@ -56,7 +56,7 @@ fn further_clusters_keep_every_promise_under_faults_and_recover_after_them() {
 
 #[test]
 fn a_run_does_what_it_is_meant_to_do() {
-    let summaries: Vec<Summary> = (0..4)
+    let summaries: Vec<Summary> = (0..6)
         .map(|seed| run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}")))
         .collect();
     for (seed, summary) in summaries.iter().enumerate() {
@@ -70,7 +70,9 @@ fn a_run_does_what_it_is_meant_to_do() {
     }
     // The account begins with four.
     let splits: usize = summaries.iter().map(|summary| summary.shards + summary.merged - 4).sum();
-    assert!(3 <= splits, "{splits} splits in four runs");
+    assert!(3 <= splits, "{splits} splits in six runs");
+    assert!(summaries.iter().any(|summary| 0 < summary.rebuilt), "{summaries:?}");
+    assert!(summaries.iter().any(|summary| 64 << 10 < summary.map_bytes_max), "{summaries:?}");
 }
 
 /// Exact only where tokio's own random numbers are seeded.
@@ -102,8 +104,8 @@ fn find(mutant: anchorhold_sim::Mutant, first: u64) -> String {
     panic!("{SEEDS_MAX} seeds did not find {}", mutant.name());
 }
 
-/// Seeds of a mutant until it counts as not found: three times what the rarest takes on average.
-const SEEDS_MAX: u64 = 600;
+/// Seeds of a mutant until it counts as not found: several times what the rarest takes on average.
+const SEEDS_MAX: u64 = 200;
 
 /// What finds each mutant. openraft's own checks count: they end a node by a panic, which a cluster
 /// then waits for in vain.
@@ -116,19 +118,16 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             Mutant::AcknowledgeBeforeSync => {
                 (8, &["election safety", "leader completeness", "log matching"])
             }
-            // It takes a crash between the two: one seed in about two hundred. A split's parent
-            // whose state is then ahead of its log does not open.
-            Mutant::ApplyBeforeSync => {
-                (11, &["state", "leader completeness", "replicas could not be opened"])
-            }
-            Mutant::ReadWithoutQuorum => (10, &["linearizability"]),
+            Mutant::ApplyBeforeSync => (0, &["sync before apply"]),
+            Mutant::ReadWithoutQuorum => (13, &["linearizability"]),
             Mutant::ApplySkipped => (0, &["state equality"]),
             Mutant::EpochUnchecked => (0, &["old routes"]),
             Mutant::OperationsForgotten => (1, &["state equality"]),
-            Mutant::StateTrusted => (4, &["state equality"]),
-            Mutant::VoteNotPersisted => (1, &["election safety"]),
-            Mutant::SnapshotHalf => (2, &["state equality"]),
+            Mutant::StateTrusted => (6, &["state equality"]),
+            Mutant::VoteNotPersisted => (8, &["election safety"]),
+            Mutant::SnapshotHalf => (3, &["state equality"]),
             Mutant::StalenessUnchecked => (0, &["staleness"]),
+            Mutant::MembershipPlaceholder => (0, &["panicked"]),
             // The simulation has one region; the host tests of `consensus` find these.
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
             // The simulation runs one release.

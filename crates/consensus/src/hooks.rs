@@ -76,6 +76,8 @@ mutants! {
     StampAtStart "stamp-at-start";
     /// A recovery forces memberships first, and stores the fence only when it is complete.
     ForceBeforeFence "force-before-fence";
+    /// openraft gets a placeholder for a membership entry behind a large write.
+    MembershipPlaceholder "membership-placeholder";
 }
 
 impl Mutant {

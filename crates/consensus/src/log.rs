@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anchorhold_storage::{
-    Completion, GroupId, HardState, LogEntry, LogError, LogPosition, LogStore, LogWrite, ReadError,
+    Completion, GroupId, HardState, Limit, LogEntry, LogError, LogPosition, LogStore, LogWrite,
+    ReadError,
 };
 use bytes::Bytes;
 use futures::{Stream, stream};
@@ -27,10 +28,10 @@ use crate::log::submitter::Submitter;
 use crate::seams::Exit;
 
 /// Bytes that one read for replication returns, at most (but at least one entry).
-const READ_BYTES_MAX: usize = 4 << 20;
+const READ_BYTES_MAX: Limit = Limit::new(4 << 20, 64);
 
 /// Bytes of one range to apply that are read ahead, at most. openraft holds up to 1,024 ranges.
-const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
+const READ_AHEAD_BYTES_MAX: Limit = Limit::new(64 << 10, 32);
 
 /// Time between two attempts to write to a full disk.
 const SPACE_PAUSE: Duration = Duration::from_millis(200);
@@ -53,6 +54,8 @@ pub(crate) struct GroupLogStorage {
     is_stalled: Arc<watch::Sender<bool>>,
     /// Whether the replica is to stop.
     stopping: watch::Receiver<bool>,
+    #[cfg(debug_assertions)]
+    hooks: crate::hooks::Hooks,
 }
 
 /// What becomes of a node whose log fails. A log that has failed once is never written again: the
@@ -103,7 +106,15 @@ impl GroupLogStorage {
             lacks_room: Arc::default(),
             is_stalled: Arc::default(),
             stopping,
+            #[cfg(debug_assertions)]
+            hooks: crate::hooks::Hooks::default(),
         }
+    }
+
+    /// Lets it have the node's mutants.
+    #[cfg(debug_assertions)]
+    pub(crate) fn with_hooks(self, hooks: crate::hooks::Hooks) -> Self {
+        Self { hooks, ..self }
     }
 
     /// Follows the durable end of this group's log.
@@ -217,7 +228,7 @@ impl GroupLogStorage {
     fn read_all(&self, mut start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries = Vec::new();
         while start < end {
-            let read = self.read_some(start, end, READ_BYTES_MAX)?;
+            let read = self.read_some(start, end, READ_BYTES_MAX.get())?;
             let Some(last) = read.last() else { break };
             start = last.log_id.index + 1;
             entries.extend(read);
@@ -227,14 +238,20 @@ impl GroupLogStorage {
 
     /// The entries of a range, with at most [`READ_AHEAD_BYTES_MAX`] of commands.
     async fn read_to_apply(&self, mut start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let (mut entries, mut room) = (Vec::new(), READ_AHEAD_BYTES_MAX);
+        let (mut entries, mut room) = (Vec::new(), READ_AHEAD_BYTES_MAX.get());
         while start < end {
             // The first read ends with the room, so what is kept pins no larger buffer.
-            let bytes_max = if entries.is_empty() { room } else { READ_BYTES_MAX };
+            let bytes_max = if entries.is_empty() { room } else { READ_BYTES_MAX.get() };
             let mut read = self.read_some(start, end, bytes_max)?;
             let Some(last) = read.last() else { break };
             start = last.log_id.index + 1;
-            read.iter_mut().for_each(|entry| fit_payload(entry, &mut room));
+            for entry in &mut read {
+                #[cfg(debug_assertions)]
+                if room == 0 && self.hooks.has(crate::hooks::Mutant::MembershipPlaceholder) {
+                    entry.payload = EntryPayload::Normal(Payload(Bytes::new()));
+                }
+                fit_payload(entry, &mut room);
+            }
             entries.extend(read);
             if start < end {
                 room = 0;
@@ -350,7 +367,7 @@ impl RaftLogReader<TypeConfig> for GroupLogStorage {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read_some(start, end, READ_BYTES_MAX)
+        self.read_some(start, end, READ_BYTES_MAX.get())
     }
 }
 
@@ -510,7 +527,7 @@ mod tests {
         let running = watch::Sender::new(false).subscribe();
         let mut log = GroupLogStorage::new(submitter, group, Arc::new(NeverExits), running);
         let mut written: Vec<Entry> = (0..500).map(entry).collect();
-        let large = vec![wire::KIND_NORMAL; 2 * READ_AHEAD_BYTES_MAX];
+        let large = vec![wire::KIND_NORMAL; 2 * READ_AHEAD_BYTES_MAX.get()];
         written[0].payload = EntryPayload::Normal(Payload(large.into()));
         let members = Membership::new_with_defaults(vec![[1].into()], []);
         written[400].payload = EntryPayload::Membership(members);
@@ -522,7 +539,7 @@ mod tests {
             assert!(held.iter().map(|one| one.log_id).eq(ids), "every log id is the real one");
             assert!(held.contains(&written[400]), "the membership entry is whole");
             let bytes: usize = held.iter().map(|one| wire::entry_content(&one.payload).len()).sum();
-            assert!(bytes <= READ_AHEAD_BYTES_MAX, "{bytes} bytes from entry {start} on");
+            assert!(bytes <= READ_AHEAD_BYTES_MAX.get(), "{bytes} bytes from entry {start} on");
             let applied = held.into_iter().map(|one| resolve(&*log.log, group, one).unwrap());
             assert!(applied.eq(written[start.into()..].iter().cloned()));
         }

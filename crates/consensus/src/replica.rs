@@ -261,6 +261,8 @@ impl Replica {
         stored_state::drop_superseded(parts, group, shared.header.load().applied).await?;
         let (submitter, exit) = (parts.submitter.clone(), parts.seams.exit.clone());
         let log = GroupLogStorage::new(submitter, group, exit, shared.stopping.subscribe());
+        #[cfg(debug_assertions)]
+        let log = log.with_hooks(parts.seams.hooks.clone());
         let stalled = log.stalled();
         let unapplied_at_open = shared.applied.borrow().end..*log.durable().borrow();
         let (replaced, replacements) = watch::channel(0_u64);

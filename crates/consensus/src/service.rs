@@ -12,7 +12,7 @@ use anchorhold_proto::peer_v1::{
     CallReply, CallRequest, InstallSnapshotReply, JoinReply, JoinRequest, LinkFrame, LinkMessage,
     PeerHello, ProtocolRange, SnapshotChunk,
 };
-use anchorhold_storage::{DiskState, GroupId};
+use anchorhold_storage::{DiskState, GroupId, Limit};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::WatchReceiver as _;
@@ -40,9 +40,9 @@ use crate::worker::quiescence;
 /// Answers waiting to be sent on one link, at most.
 const ANSWERS_MAX: usize = 16_384;
 /// Answers that one frame carries, at most.
-const FRAME_MESSAGES_MAX: usize = 1_024;
+const FRAME_MESSAGES_MAX: Limit = Limit::new(1_024, 1);
 /// Appends of one session waiting for their replica, at most.
-const SESSION_MAX: usize = 64;
+const SESSION_MAX: Limit = Limit::new(64, 1);
 /// How often a link looks for sessions whose replicas have stopped.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -224,7 +224,7 @@ async fn hand_on_append(
     }
     let current = sessions.get(&group).is_some_and(|session| session.number == append.session);
     if !current {
-        let (requests, queue) = mpsc::channel(SESSION_MAX);
+        let (requests, queue) = mpsc::channel(SESSION_MAX.get());
         let replica = Arc::downgrade(replica);
         let run = run_session(replica.clone(), queue, answers.clone(), permit.clone());
         let task = tokio::spawn(permit.clone().unless_outdated(run));
@@ -397,7 +397,7 @@ fn answer_frames(
         // The other groups of one fsync are ready to run, and their answers share this frame.
         tokio::task::yield_now().await;
         let ready = std::iter::from_fn(|| answers.try_recv().ok());
-        messages.extend(ready.take(FRAME_MESSAGES_MAX - 1));
+        messages.extend(ready.take(FRAME_MESSAGES_MAX.get() - 1));
         Some((Ok(LinkFrame { messages }), answers))
     });
     first.chain(rest)

@@ -27,7 +27,7 @@ use anchorhold_model::{
     ReplicaRole, RowTotals, ShardId, ShardState, Write, row,
 };
 use anchorhold_storage::snapshot::{SnapshotFile, SnapshotStore};
-use anchorhold_storage::{Batch, GroupId, LogStore, StateError, StateStore};
+use anchorhold_storage::{Batch, GroupId, Limit, LogStore, StateError, StateStore};
 use arc_swap::ArcSwap;
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
@@ -59,9 +59,9 @@ const PREPARATION_KEEP_MS: u64 = 60_000;
 
 /// Bytes of entries that are applied before other tasks have their turn: a replica that catches up has
 /// thousands of entries, and waits for nothing between them.
-const TURN_BYTES: usize = 64 << 10;
+const TURN_BYTES: Limit = Limit::new(64 << 10, 64);
 /// A turn has at most so many entries, however small.
-const TURN_ENTRIES: usize = 16;
+const TURN_ENTRIES: Limit = Limit::new(16, 1);
 
 /// How far a replica has come, as others wait for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -537,7 +537,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             if let EntryPayload::Normal(Payload(content)) = &entry.payload {
                 bytes += content.len();
             }
-            if TURN_ENTRIES <= count || TURN_BYTES <= bytes {
+            if TURN_ENTRIES.get() <= count || TURN_BYTES.get() <= bytes {
                 (count, bytes) = (0, 0);
                 match self.shared.catalog {
                     // Every request needs the catalog, so it waits for no shard.

@@ -12,6 +12,7 @@ mod durable;
 #[cfg(debug_assertions)]
 pub mod faults;
 pub mod fs;
+mod limit;
 pub mod log;
 pub mod log_store;
 pub mod memory_state;
@@ -25,6 +26,7 @@ mod testing;
 
 pub use disk_space::{Ballast, DiskState, SpaceRules};
 pub use durable::replace_file;
+pub use limit::Limit;
 pub use log::{
     Damage, LogConfig, LogStepper, LostGroup, MemoryLog, OpenError, OpenReport, SegmentedLog,
 };

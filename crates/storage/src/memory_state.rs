@@ -9,12 +9,13 @@ use std::ops::{Bound, ControlFlow, Range};
 
 use parking_lot::RwLock;
 
+use crate::Limit;
 use crate::state_store::{
     Batch, Glance, SHORT_BYTES_MAX, StateError, StateStats, StateStore, Visit, VisitGlance,
 };
 
 /// Rows copied out at a time in a scan, so that `visit` runs without the lock.
-const SCAN_ROWS_MAX: usize = 256;
+const SCAN_ROWS_MAX: Limit = Limit::new(256, 1);
 
 /// Ordered rows in memory.
 #[derive(Debug, Default)]
@@ -83,7 +84,7 @@ impl MemoryState {
             let page: Vec<(Vec<u8>, T)> = {
                 let inner = self.inner.read();
                 let bounds = (lower.as_ref().map(Vec::as_slice), Bound::Excluded(range.end));
-                let rows = inner.rows.range::<[u8], _>(bounds).take(SCAN_ROWS_MAX);
+                let rows = inner.rows.range::<[u8], _>(bounds).take(SCAN_ROWS_MAX.get());
                 rows.map(|(key, value)| (key.clone(), copy(value))).collect()
             };
             for (key, value) in &page {

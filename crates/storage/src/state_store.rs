@@ -10,6 +10,8 @@ pub mod conformance;
 
 use std::ops::{ControlFlow, Range};
 
+use crate::Limit;
+
 /// A set of row changes that take effect together or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
@@ -93,7 +95,7 @@ pub type VisitGlance<'a> = &'a mut dyn FnMut(&[u8], Glance<'_>) -> ControlFlow<(
 pub const SHORT_BYTES_MAX: usize = 2_048;
 
 /// Rows that [`StateStore::clear`] removes at a time.
-const CLEAR_BATCH_ROWS_MAX: usize = 128;
+const CLEAR_BATCH_ROWS_MAX: Limit = Limit::new(128, 1);
 
 /// Longest key in bytes.
 pub const KEY_BYTES_MAX: usize = 256;
@@ -221,7 +223,7 @@ pub fn clear_range(
         let mut batch = Batch::default();
         store.skim(&start..range.end, &mut |key, _| {
             batch.rows.push((key.to_vec(), None));
-            if batch.rows.len() < CLEAR_BATCH_ROWS_MAX {
+            if batch.rows.len() < CLEAR_BATCH_ROWS_MAX.get() {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())

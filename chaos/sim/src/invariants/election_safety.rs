@@ -54,6 +54,11 @@ impl ElectionSafety {
         ))
     }
 
+    /// A node's replica is removed. The next one there has another id, and a vote of its own.
+    pub fn saw_drop(&mut self, node: usize, group: GroupId) {
+        self.votes.retain(|(voter, of, _), _| (*voter, *of) != (node, group));
+    }
+
     /// Elections won so far.
     pub fn elections(&self) -> usize {
         self.leaders.len()

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, ReplicaId};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile};
-use anchorhold_storage::{DiskState, GroupId};
+use anchorhold_storage::{DiskState, GroupId, Limit};
 use openraft::async_runtime::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,7 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
 const BUILD_LOOK: Duration = Duration::from_millis(50);
 
 /// So many entries may always follow the snapshot that is sent.
-const TAIL_ENTRIES_MIN: u64 = 256;
+const TAIL_ENTRIES_MIN: Limit = Limit::new(256, 4);
 /// And one for so many of its rows: a large file is dear to make, and its transfer worth going on with.
 const ROWS_PER_TAIL_ENTRY: u64 = 8;
 /// Looks for a newer snapshot before an old one is sent after all.
@@ -179,7 +179,7 @@ async fn current_snapshot(
     let applied = replica.status().applied_index.unwrap_or(0);
     let is_fresh = |file: &SnapshotFile| {
         let tail = applied.saturating_sub(file.header.position.map_or(0, |at| at.index));
-        tail <= TAIL_ENTRIES_MIN.max(file.rows / ROWS_PER_TAIL_ENTRY)
+        tail <= (TAIL_ENTRIES_MIN.get() as u64).max(file.rows / ROWS_PER_TAIL_ENTRY)
     };
     let mut fresh_looks = 0..FRESH_LOOKS_MAX;
     let build = async {

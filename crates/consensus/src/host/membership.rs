@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::{Epoch, NodeId, ReplicaId, ShardDescriptor, ShardId};
+use anchorhold_storage::Limit;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
@@ -36,7 +37,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for an heir to be heard of as leader.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Entries that a voter-to-be or leader-to-be may lack, at most.
-const LAG_ENTRIES_MAX: u64 = 128;
+const LAG_ENTRIES_MAX: Limit = Limit::new(128, 4);
 
 /// One change of a shard's members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -358,5 +359,5 @@ pub(crate) fn is_close(replica: &Replica, id: u64) -> bool {
     let metrics = metrics.borrow_watched();
     let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)).copied().flatten();
     let last = metrics.last_log_index.unwrap_or(0);
-    matched.is_some_and(|matched| last <= matched.index + LAG_ENTRIES_MAX)
+    matched.is_some_and(|matched| last <= matched.index + LAG_ENTRIES_MAX.get() as u64)
 }

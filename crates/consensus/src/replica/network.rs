@@ -10,7 +10,7 @@ use anchorhold_model::{NodeId, ShardId};
 use anchorhold_proto::peer_v1::SnapshotChunk;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_storage::snapshot::{SnapshotError, SnapshotFile, SnapshotStore};
-use anchorhold_storage::{DiskState, GroupId};
+use anchorhold_storage::{DiskState, GroupId, Limit};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, Stream, StreamExt};
@@ -47,9 +47,9 @@ use crate::transport::stream::{LinkStream, Question, Room};
 use crate::transport::{CallKind, FENCED_OFF, MESSAGE_BYTES_MAX, Peer, Peers};
 
 /// Appends of one follower under way at once, at most.
-const PIPELINE_MAX: usize = 16;
+const PIPELINE_MAX: Limit = Limit::new(16, 1);
 /// Bytes of a snapshot file in one chunk.
-const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: Limit = Limit::new(256 << 10, 2 << 10);
 /// How long a commit waits for entries of its group to travel with. Who waits for it at a follower
 /// fetches it earlier ([`Replica::wait_for_moment`](crate::replica::Replica::wait_for_moment)).
 const COMMIT_HOLD: Duration = Duration::from_millis(20);
@@ -360,7 +360,7 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
                 }
             });
             // `buffered` keeps the order.
-            Ok(sent.buffered(PIPELINE_MAX).boxed())
+            Ok(sent.buffered(PIPELINE_MAX.get()).boxed())
         }
         .boxed()
     }
@@ -552,11 +552,11 @@ impl ReplicaClient {
         let mut offset = from;
         loop {
             let mut piece = Ok(Bytes::new());
-            self.offload.in_place(&mut || piece = source.read_at(offset, CHUNK_BYTES));
+            self.offload.in_place(&mut || piece = source.read_at(offset, CHUNK_BYTES.get()));
             let data = piece.map_err(unreadable)?;
             let filled = data.len();
             self.snapshot_pace.take(filled as u64).await;
-            let last = filled < CHUNK_BYTES;
+            let last = filled < CHUNK_BYTES.get();
             let chunk = SnapshotChunk {
                 shard_id,
                 incarnation,

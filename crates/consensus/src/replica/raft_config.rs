@@ -1,6 +1,11 @@
 //! openraft's settings, derived from the node's.
 
+use anchorhold_storage::Limit;
+
 use crate::config::ConsensusConfig;
+
+/// Entries in one append, at most.
+const APPEND_ENTRIES_MAX: Limit = Limit::new(64, 2);
 
 pub(super) fn raft_config(config: &ConsensusConfig) -> openraft::Config {
     openraft::Config {
@@ -10,7 +15,7 @@ pub(super) fn raft_config(config: &ConsensusConfig) -> openraft::Config {
         election_timeout_min: config.election_timeout_ms_min,
         election_timeout_max: config.election_timeout_ms_max,
         install_snapshot_timeout: 600_000,
-        max_payload_entries: 64,
+        max_payload_entries: APPEND_ENTRIES_MAX.get() as u64,
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: config.snapshot_entries_kept,
         replication_lag_threshold: config.snapshot_entries,

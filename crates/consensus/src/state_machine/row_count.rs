@@ -7,13 +7,13 @@
 use std::ops::ControlFlow;
 
 use anchorhold_model::{KeyRange, RowTotals, Timestamp, row};
-use anchorhold_storage::{Glance, StateError, StateStore};
+use anchorhold_storage::{Glance, Limit, StateError, StateStore};
 
 use crate::format::damaged;
 use crate::format::keys;
 
 /// Rows counted while apply waits, at most.
-const CHUNK_ROWS_MAX: usize = 2_048;
+const CHUNK_ROWS_MAX: Limit = Limit::new(2_048, 1);
 
 /// A count in the making.
 pub(crate) struct RowCount {
@@ -66,7 +66,7 @@ impl RowCount {
                 return ControlFlow::Break(());
             }
             rows += 1;
-            if rows < CHUNK_ROWS_MAX {
+            if rows < CHUNK_ROWS_MAX.get() {
                 return ControlFlow::Continue(());
             }
             last = Some(key.to_vec());

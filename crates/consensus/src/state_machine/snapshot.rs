@@ -21,7 +21,7 @@ use anchorhold_storage::fs::is_no_space;
 use anchorhold_storage::snapshot::{
     SnapshotError, SnapshotFile, SnapshotHeader, SnapshotRow, SnapshotWriter,
 };
-use anchorhold_storage::{Batch, StateError, StateStore, clear_range};
+use anchorhold_storage::{Batch, Limit, StateError, StateStore, clear_range};
 use openraft::RaftSnapshotBuilder;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -35,9 +35,9 @@ use crate::state_machine::MachineShared;
 use crate::state_machine::throttle::BulkTurn;
 
 /// Rows copied or loaded while apply waits, at most: the state engine takes a millisecond or two for them.
-const CHUNK_ROWS_MAX: usize = 128;
+const CHUNK_ROWS_MAX: Limit = Limit::new(128, 1);
 /// Bytes copied while apply waits, about.
-const CHUNK_BYTES_MAX: usize = 1 << 20;
+const CHUNK_BYTES_MAX: Limit = Limit::new(1 << 20, 64);
 /// Between two looks whether a full disk has room.
 pub(crate) const ROOM_PAUSE: Duration = Duration::from_millis(100);
 
@@ -138,7 +138,7 @@ impl Cut {
             state.scan(&self.cursor[..]..&self.end[..], &mut |key, value| {
                 rows.insert(key.to_vec(), value.to_vec());
                 bytes += value.len();
-                is_full = CHUNK_ROWS_MAX <= rows.len() || CHUNK_BYTES_MAX <= bytes;
+                is_full = CHUNK_ROWS_MAX.get() <= rows.len() || CHUNK_BYTES_MAX.get() <= bytes;
                 if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
             let chunk_end = match rows.last_key_value() {
@@ -156,7 +156,7 @@ impl Cut {
         }
         if rows.is_empty() {
             let mut bytes = 0;
-            while rows.len() < CHUNK_ROWS_MAX && bytes < CHUNK_BYTES_MAX {
+            while rows.len() < CHUNK_ROWS_MAX.get() && bytes < CHUNK_BYTES_MAX.get() {
                 let Some((key, value)) = self.before.pop_first() else { break };
                 bytes += value.as_ref().map_or(0, Vec::len);
                 value.into_iter().for_each(|value| drop(rows.insert(key.clone(), value)));
@@ -497,7 +497,7 @@ pub(crate) fn load(
         full.extend_from_slice(&key);
         bytes += value.len();
         batch.rows.push((full, Some(value)));
-        if CHUNK_ROWS_MAX <= batch.rows.len() || CHUNK_BYTES_MAX <= bytes {
+        if CHUNK_ROWS_MAX.get() <= batch.rows.len() || CHUNK_BYTES_MAX.get() <= bytes {
             state.commit(std::mem::take(&mut batch))?;
             bytes = 0;
             after_piece()?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use anchorhold_proto::peer_v1::{LinkFrame, LinkMessage};
-use anchorhold_storage::GroupId;
+use anchorhold_storage::{GroupId, Limit};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -21,14 +21,14 @@ use crate::transport::fencing::Permit;
 use crate::transport::{HOLD, MESSAGE_BYTES_MAX, Peers, Place};
 
 /// Messages that one frame carries, at most.
-const FRAME_MESSAGES_MAX: usize = 1_024;
+const FRAME_MESSAGES_MAX: Limit = Limit::new(1_024, 1);
 /// Bytes that one frame carries, at most, unless its first message alone is larger.
-const FRAME_BYTES_MAX: usize = 4 << 20;
+const FRAME_BYTES_MAX: Limit = Limit::new(4 << 20, 128);
 /// Frames waiting for the transport, at most.
 const FRAMES_MAX: usize = 4;
 /// Bytes of questions that have [room](LinkStream::room) at once. A link that carries 8 MB/s answers
 /// all of them before they are given up.
-const ROOM_BYTES: usize = 16 << 20;
+const ROOM_BYTES: Limit = Limit::new(16 << 20, 2 << 10);
 /// Waits between attempts to connect: doubled up to the second figure.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 /// Longest wait for the peer's handshake.
@@ -112,14 +112,14 @@ impl LinkStream {
         let (outgoing, queue) = mpsc::channel(messages_max);
         let pending = Pending::default();
         tokio::spawn(run(peers, place, class, queue, pending.clone()));
-        let room = Arc::new(Semaphore::new(ROOM_BYTES));
+        let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
         Self { outgoing, pending, next_id: AtomicU64::new(1), room }
     }
 
     /// Waits until questions of so many bytes more may be under way: a slow link that were given all
     /// that followers lack would answer nothing in time.
     pub(crate) async fn room(&self, bytes: usize) -> Room {
-        let bytes = u32::try_from(bytes.min(ROOM_BYTES)).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(bytes.min(ROOM_BYTES.get())).unwrap_or(u32::MAX);
         // Never closed.
         Room { _permit: Arc::clone(&self.room).acquire_many_owned(bytes).await.ok() }
     }
@@ -316,7 +316,7 @@ async fn next_frame(queue: &mut mpsc::Receiver<Outgoing>, pending: &Pending) -> 
     let mut messages = vec![first.message];
     let hold = tokio::time::sleep(if held { HOLD } else { Duration::ZERO });
     tokio::pin!(hold);
-    while messages.len() < FRAME_MESSAGES_MAX && bytes < FRAME_BYTES_MAX {
+    while messages.len() < FRAME_MESSAGES_MAX.get() && bytes < FRAME_BYTES_MAX.get() {
         let next = if held {
             tokio::select! {
                 next = queue.recv() => next,
@@ -343,7 +343,7 @@ mod tests {
     #[tokio::test]
     async fn what_nobody_waits_for_any_more_is_not_sent() {
         let (outgoing, mut queue) = mpsc::channel(8);
-        let room = Arc::new(Semaphore::new(ROOM_BYTES));
+        let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
         let stream = LinkStream { outgoing, pending: Pending::default(), next_id: 1.into(), room };
         let ask = || {
             let (group, content) = (GroupId { shard: 1, incarnation: 1 }, Bytes::new());
@@ -359,7 +359,7 @@ mod tests {
     #[tokio::test]
     async fn questions_wait_for_room_and_the_largest_gets_it_too() {
         let (outgoing, _queue) = mpsc::channel(8);
-        let room = Arc::new(Semaphore::new(ROOM_BYTES));
+        let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
         let stream = LinkStream { outgoing, pending: Pending::default(), next_id: 1.into(), room };
         let large = stream.room(usize::MAX).await;
         let mut next = std::pin::pin!(stream.room(1));

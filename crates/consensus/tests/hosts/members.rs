@@ -354,6 +354,18 @@ async fn a_membership_change_may_commit_together_with_a_large_write() {
     assert!(matches!(removed, Ok(Ok(_))), "{removed:?}");
 }
 
+#[cfg(debug_assertions)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_placeholder_for_a_membership_entry_makes_the_change_panic() {
+    let config = ConsensusConfig { quiesce_after_ms: 0, ..no_elections() };
+    let cluster = TestCluster::start_with(3, config).await;
+    for node in &cluster.nodes {
+        node.disk.hooks.set_mutants(&[anchorhold_consensus::hooks::Mutant::MembershipPlaceholder]);
+    }
+    let removed = remove_learner_behind_a_map(cluster).await;
+    assert!(removed.as_ref().is_err_and(tokio::task::JoinError::is_panic), "{removed:?}");
+}
+
 /// Writes an item and waits until the heir has it, and the leader knows that it may lead.
 pub(crate) async fn make_ready(
     cluster: &TestCluster,

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use super::frame::{ENTRY_CHECKSUM_BYTES, entry_checksum};
 use super::index::Piece;
 use super::segment::{Segment, name_of};
+use crate::Limit;
 use crate::log_store::{GroupId, LogEntry, LogPosition, ReadError};
 
 /// Entries that lie closer together than this are read with one call.
-const GAP_BYTES_MAX: u32 = 16 * 1024;
+const GAP_BYTES_MAX: Limit = Limit::new(16 * 1024, 16);
 /// At most so many bytes are read with one call, unless one entry is longer.
-const RUN_BYTES_MAX: u32 = 1024 * 1024;
+const RUN_BYTES_MAX: Limit = Limit::new(1024 * 1024, 256);
 
 /// Reads what is not in memory. Fails only if the first entry cannot be read.
 pub(super) fn read_pieces(group: GroupId, pieces: Vec<Piece>) -> Result<Vec<LogEntry>, ReadError> {
@@ -73,8 +74,8 @@ impl Run {
                 Some((first, last))
                     if other.number == segment.number
                         && last <= start
-                        && start - last <= GAP_BYTES_MAX
-                        && end - first <= RUN_BYTES_MAX =>
+                        && (start - last) as usize <= GAP_BYTES_MAX.get()
+                        && (end - first) as usize <= RUN_BYTES_MAX.get() =>
                 {
                     Some((first, end))
                 }

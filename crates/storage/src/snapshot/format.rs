@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::{SnapshotDigest, SnapshotError, SnapshotHeader};
+use crate::Limit;
 use crate::log_store::{GroupId, LogPosition};
 
 const MAGIC: &[u8; 8] = b"AHSNAP\0\0";
@@ -26,7 +27,7 @@ pub(super) const FOOTER_BYTES: usize = 48;
 pub(super) const FOOTER_BLOCK_BYTES: usize = BLOCK_HEAD_BYTES + FOOTER_BYTES + CRC_BYTES;
 
 /// Payload at which a block of rows is closed.
-pub(super) const BLOCK_BYTES_TARGET: usize = 64 << 10;
+pub(super) const BLOCK_BYTES_TARGET: Limit = Limit::new(64 << 10, 64);
 
 /// Longest payload: a block takes at least one row, however long.
 pub(super) const BLOCK_BYTES_MAX: usize = 128 << 20;

@@ -55,7 +55,8 @@ impl SnapshotReader {
         let io = |source| SnapshotError::Io { path: path.to_owned(), source };
         let file = fs.open(path).map_err(io)?;
         let bytes = file.length().map_err(io)?;
-        let mut file = BufReader::with_capacity(2 * format::BLOCK_BYTES_TARGET, Stream::new(file));
+        let mut file =
+            BufReader::with_capacity(2 * format::BLOCK_BYTES_TARGET.get(), Stream::new(file));
         let mut offset = 0;
         let mut source = Source { path, file: &mut file, bytes, offset: &mut offset };
         let mut head = vec![0; format::HEADER_BYTES];

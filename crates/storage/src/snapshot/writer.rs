@@ -51,8 +51,8 @@ impl SnapshotWriter {
             directory: Arc::clone(directory),
             temporary,
             header,
-            file: BufWriter::with_capacity(2 * format::BLOCK_BYTES_TARGET, Stream::new(file)),
-            block: Vec::with_capacity(2 * format::BLOCK_BYTES_TARGET),
+            file: BufWriter::with_capacity(2 * format::BLOCK_BYTES_TARGET.get(), Stream::new(file)),
+            block: Vec::with_capacity(2 * format::BLOCK_BYTES_TARGET.get()),
             crc: crc32c::crc32c(&head),
             digest: Sha256::new_with_prefix(&head),
             rows: 0,
@@ -71,7 +71,7 @@ impl SnapshotWriter {
     /// [`SnapshotError::Io`]; [`SnapshotError::TooLong`] for a row above 128 MiB.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), SnapshotError> {
         let added = 8 + key.len() + value.len();
-        if !self.block.is_empty() && format::BLOCK_BYTES_TARGET < self.block.len() + added {
+        if !self.block.is_empty() && format::BLOCK_BYTES_TARGET.get() < self.block.len() + added {
             self.close_block()?;
         }
         format::push_row(&mut self.block, key, value)?;

@@ -1,0 +1,58 @@
+//! The sizes of one run. Each seed draws its own, so that some runs cross every threshold.
+//!
+//! Not here: the limits that are constants in the product (`anchorhold_storage::Limit`).
+
+use anchorhold_consensus::ConsensusConfig;
+use anchorhold_storage::LogConfig;
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+
+/// What all nodes and clients of a run share.
+#[derive(Clone, Debug)]
+pub(crate) struct Sizes {
+    /// Bytes of the largest feature map.
+    pub(crate) map_bytes_max: usize,
+    pub(crate) log: LogConfig,
+    pub(crate) consensus: ConsensusConfig,
+}
+
+fn one_of<T: Copy>(random: &mut StdRng, values: &[T]) -> T {
+    *values.choose(random).unwrap_or(&values[0])
+}
+
+impl Sizes {
+    pub(crate) fn draw(random: &mut StdRng) -> Self {
+        let map_bytes_max = one_of(random, &[3_200, 3_200, 20_000, 100_000]);
+        // Small, so that segments are filled, left behind and written again within seconds. In some runs
+        // the largest maps need a segment of their own.
+        let segment_bytes = one_of(random, &[32 << 10, 32 << 10, 128 << 10]);
+        let segment_bytes = if 20_000 < map_bytes_max { 2 * segment_bytes } else { segment_bytes };
+        let (log, consensus) = (LogConfig::default(), ConsensusConfig::default());
+        let log = LogConfig {
+            segment_bytes,
+            segment_bytes_max: one_of(random, &[1, 4]) * segment_bytes,
+            disk_bytes_target: one_of(random, &[8, 32]) * segment_bytes,
+            batch_bytes_max: one_of(random, &[512, log.batch_bytes_max]),
+            recent_bytes_max: one_of(random, &[0, 4 << 10, log.recent_bytes_max]),
+            copy_bytes_max: one_of(random, &[256, log.copy_bytes_max]),
+            ..log
+        };
+        let consensus = ConsensusConfig {
+            entry_bytes_max: one_of(random, &[256, consensus.entry_bytes_max]),
+            entry_commands_max: one_of(random, &[1, consensus.entry_commands_max]),
+            entries_in_flight_max: random.random_range(1..=2),
+            // Small, so that logs are purged and followers need snapshots within seconds.
+            snapshot_entries: 24,
+            snapshot_entries_kept: 6,
+            snapshot_log_bytes: one_of(random, &[16 << 10, consensus.snapshot_log_bytes]),
+            ..consensus
+        };
+        Self { map_bytes_max, log, consensus }
+    }
+
+    /// The bytes of the map that a write stores: the largest size, or that halved up to five times.
+    pub(crate) fn map_bytes(&self, write: u64) -> usize {
+        self.map_bytes_max >> (write % 8).saturating_sub(2)
+    }
+}
