@@ -41,7 +41,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-client", &["geometry", "model", "proto", "tls"]),
     ("anchorhold-backup", &["client", "model", "proto"]),
     ("anchorhold-cluster", &["client", "proto", "tls"]),
-    ("anchorhold-chaos", &["client", "cluster", "geometry", "model", "proto", "tls"]),
+    ("anchorhold-chaos", &["client", "cluster", "geometry", "model", "photos", "proto", "tls"]),
     // Builds nodes itself, on simulated seams.
     ("anchorhold-sim", &["consensus", "model", "proto", "server", "sim-clock", "storage"]),
     ("anchorhold-sim-clock", &[]),
