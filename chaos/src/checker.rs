@@ -11,6 +11,7 @@
 //! | [`expiry`] | anchors that expire | O(n log n) |
 //! | [`sessions`] | reads of sessions | O(n) |
 //! | [`watch`] | the events of watchers | O(n log n + starts · writes) |
+//! | [`app`] | an app's maps, audiences and resolves | O(n + reads · writes of one map) |
 //! | [`failover`] | what a failover may lose, and what it lost | O(n log n) |
 //! | [`convergence`] | the cluster after the heal | – |
 //!
@@ -20,6 +21,7 @@ mod findings;
 mod presence;
 mod version_order;
 
+pub mod app;
 pub mod convergence;
 pub mod expiry;
 pub mod failover;

@@ -7,13 +7,14 @@
 //!
 //! Not here: what the operations prove (`checker`).
 
+pub mod app;
 mod operation;
 mod reader;
 mod recorder;
 pub mod watch;
 
 pub use self::operation::{
-    Action, Level, Operation, Outcome, Position, Row, Served, UNWRITTEN_REASONS, value_of,
+    Action, Level, Operation, Outcome, Position, Row, Served, UNWRITTEN_REASONS, ViewedBy, value_of,
 };
 pub use self::reader::{End, HistoryReader};
 pub use self::recorder::{Header, Recorder};

@@ -186,6 +186,8 @@ const SHIPPED: &[(&str, &str)] = &[
     ("node-kill-storm", include_str!("../scenarios/node-kill-storm.toml")),
     ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),
     ("rolling-upgrade", include_str!("../scenarios/rolling-upgrade.toml")),
+    ("rolling-upgrade-moves", include_str!("../scenarios/rolling-upgrade-moves.toml")),
+    ("decommission", include_str!("../scenarios/decommission.toml")),
     ("one-way-partitions", include_str!("../scenarios/one-way-partitions.toml")),
     ("flapping-links", include_str!("../scenarios/flapping-links.toml")),
     ("slow-disk-leader", include_str!("../scenarios/slow-disk-leader.toml")),

@@ -14,10 +14,12 @@
 //! | [`WorkloadConfig::Session`] | writes and reads any replica with a session token | read-your-writes, monotonic reads |
 //! | [`WorkloadConfig::List`] | lists by page while anchors come and go | what stayed is listed exactly once |
 //! | [`WorkloadConfig::Watch`] | writes, while watchers mirror the account | every change arrives, in order; the mirrors equal the store |
+//! | [`WorkloadConfig::App`] | users with tokens store maps, leave notes, watch, host and resolve | maps are whole, hidden anchors unseen, poses right |
 //!
 //! Not here: judging (`checker`, `judge`), faults.
 
 mod access;
+mod app;
 mod config;
 mod pace;
 mod population;
@@ -32,8 +34,8 @@ mod wire;
 pub(crate) use self::access::{Clients, client_config, make_key, revoke_key};
 pub use self::access::{ClusterAccess, NodeAccess};
 pub use self::config::{
-    CLIENTS_MAX, ExpiryConfig, ListConfig, NearestConfig, RegisterConfig, SessionConfig, SetConfig,
-    WatchConfig, WorkloadConfig,
+    AppConfig, CLIENTS_MAX, ExpiryConfig, ListConfig, NearestConfig, RegisterConfig, SessionConfig,
+    SetConfig, WatchConfig, WorkloadConfig,
 };
 pub(crate) use self::config::{at_most, count};
 pub(crate) use self::pace::Pace;

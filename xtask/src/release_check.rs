@@ -203,7 +203,7 @@ impl Runs<'_> {
             let name = scenario["name"].as_str().context("a scenario has no name")?;
             let binary = if scenario["needs_chaos_build"] == true { WITH_HOOKS } else { RELEASE };
             let mut flags = vec!["--rounds", "1"];
-            if name == "rolling-upgrade" {
+            if name.starts_with("rolling-upgrade") {
                 flags.extend(["--previous-binary", &previous]);
             }
             report.run(name, || self.one(binary, name, name, &flags));

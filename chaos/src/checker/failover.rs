@@ -99,7 +99,10 @@ struct Acknowledged {
 impl LossWindow {
     fn puts_in_doubt(&self, operation: &Operation) -> bool {
         // These are answered by several shards, and the record names the first only.
-        let is_of_many = matches!(operation.action, Action::List { .. } | Action::Nearest { .. });
+        let is_of_many = matches!(
+            operation.action,
+            Action::List { .. } | Action::Nearest { .. } | Action::View { .. }
+        );
         let may_be_old = match operation.served.node {
             node if node == 0 || is_of_many => operation.start_ns < self.silent_ns,
             node => self.removed_node_ids.contains(&node),
@@ -279,7 +282,13 @@ impl Failovers {
 /// The one key that an operation is about, if it is known.
 fn key_of(operation: &Operation) -> Option<Key> {
     match (&operation.action, &operation.outcome) {
-        (Action::Update { id, .. } | Action::Delete { id, .. } | Action::Get { id, .. }, _)
+        (
+            Action::Update { id, .. }
+            | Action::Delete { id, .. }
+            | Action::Get { id, .. }
+            | Action::GetMap { id },
+            _,
+        )
         | (Action::Create { .. }, Outcome::Written { id, .. }) => Some(Key(*id)),
         _ => None,
     }
@@ -298,7 +307,7 @@ impl Acknowledged {
     }
 }
 
-fn evidence(operation: &Operation) -> Evidence {
+pub(super) fn evidence(operation: &Operation) -> Evidence {
     let Operation { client, start_ns, end_ns, .. } = *operation;
     let text = format!("{:?}: {:?}", operation.action, operation.outcome);
     Evidence { client: Some(client), start_ns, end_ns, text }

@@ -57,7 +57,12 @@ impl Watches {
             Action::Create { value, .. } => (None, Some(value)),
             Action::Update { id, value, .. } => (Some(id), Some(value)),
             Action::Delete { id, .. } => (Some(id), None),
-            Action::Get { .. } | Action::List { .. } | Action::Nearest { .. } => return,
+            Action::Get { .. }
+            | Action::List { .. }
+            | Action::Nearest { .. }
+            | Action::GetMap { .. }
+            | Action::View { .. }
+            | Action::Resolve { .. } => return,
         };
         self.values.extend(value);
         let (id, version) = match operation.outcome {

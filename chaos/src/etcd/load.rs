@@ -113,6 +113,7 @@ impl EtcdWorkload {
             | WorkloadConfig::Expiry(_)
             | WorkloadConfig::Session(_)
             | WorkloadConfig::Watch(_)
+            | WorkloadConfig::App(_)
             | WorkloadConfig::List(_) => anyhow::bail!("etcd has no workload {}", config.kind()),
         };
         let mut clients = Vec::new();
@@ -144,6 +145,7 @@ impl EtcdWorkload {
             | WorkloadConfig::Expiry(_)
             | WorkloadConfig::Session(_)
             | WorkloadConfig::Watch(_)
+            | WorkloadConfig::App(_)
             | WorkloadConfig::List(_) => Vec::new(),
         };
         Ok(Self { header, stage, clients })
@@ -206,7 +208,12 @@ impl EtcdWorkload {
                 Action::Delete { id, .. } => {
                     deleted.contains(&key(&prefix, *id)).then_some(Outcome::Deleted)
                 }
-                Action::Get { .. } | Action::List { .. } | Action::Nearest { .. } => None,
+                Action::Get { .. }
+                | Action::List { .. }
+                | Action::Nearest { .. }
+                | Action::GetMap { .. }
+                | Action::View { .. }
+                | Action::Resolve { .. } => None,
             };
             let never = || Outcome::Failed { reason: "it is not in the history".to_owned() };
             let outcome = outcome.unwrap_or_else(never);

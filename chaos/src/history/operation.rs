@@ -117,6 +117,39 @@ pub enum Action {
         /// How many.
         k: u32,
     },
+    /// Read an anchor's feature map. The value that is found is the map's: see `history::app`.
+    GetMap {
+        /// The anchor.
+        id: u128,
+    },
+    /// Any call of a user that shows anchors. The client is the user.
+    View {
+        /// Which call.
+        by: ViewedBy,
+    },
+    /// Localize a frame in a hosted anchor's map. Each trusted result is a row, whose distance is the error
+    /// of its pose.
+    Resolve {
+        /// The anchor.
+        id: u128,
+    },
+}
+
+/// A call that shows anchors to a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ViewedBy {
+    /// `GetAnchor`.
+    Get,
+    /// `GetFeatureMap`.
+    GetMap,
+    /// `ListAnchors` of those that link to one.
+    List,
+    /// `Locate`.
+    Locate,
+    /// The linked anchors of `Localize`.
+    Localize,
+    /// `Watch`.
+    Watch,
 }
 
 /// What became of it.
@@ -200,7 +233,12 @@ impl Action {
         match self {
             Self::Create { request, item, .. } => Some((*request, *item)),
             Self::Update { request, .. } | Self::Delete { request, .. } => Some((*request, 0)),
-            Self::Get { .. } | Self::List { .. } | Self::Nearest { .. } => None,
+            Self::Get { .. }
+            | Self::List { .. }
+            | Self::Nearest { .. }
+            | Self::GetMap { .. }
+            | Self::View { .. }
+            | Self::Resolve { .. } => None,
         }
     }
 

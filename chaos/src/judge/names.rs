@@ -45,6 +45,9 @@ invariants! {
     WatchComplete "watch_complete" "A watch delivers every acknowledged change, or ends with an error that says to start again.";
     WatchOrdered "watch_ordered" "A watch delivers each change once, in order for its anchor, and none that nobody made.";
     WatchMirrorEqual "watch_mirror_equal" "After the heal a mirror that was built from a watch equals the store.";
+    MapsWhole "maps_whole" "Every acknowledged feature map reads back whole, until it is replaced or deleted.";
+    HiddenStaysHidden "hidden_stays_hidden" "No call shows a user an anchor whose audience leaves the user out.";
+    ResolvesRight "resolves_right" "A trusted pose is that of the anchor that was asked for, within 5 cm.";
     OneLeader "one_leader" "After the heal each shard has one leader and all its replicas.";
     ReplicasEqual "replicas_equal" "After the heal all replicas of a shard hold the same state, bit by bit.";
     KeysCoveredOnce "keys_covered_once" "After the heal each key of every account belongs to exactly one shard.";
@@ -101,6 +104,15 @@ impl Invariant {
             }
             "expiry" => &[Self::ExpiryOnTime],
             "watch" => &[Self::WatchComplete, Self::WatchOrdered, Self::WatchMirrorEqual],
+            "app" => &[
+                Self::NothingLost,
+                Self::NothingResurrected,
+                Self::NothingDoubled,
+                Self::ReplicasComplete,
+                Self::MapsWhole,
+                Self::HiddenStaysHidden,
+                Self::ResolvesRight,
+            ],
             _ => &[],
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::history::{Action, Level, Operation, Outcome};
+use crate::history::{Action, Level, Operation, Outcome, ViewedBy};
 use crate::report::{ErrorKind, PhaseSpan, Second, Spread, Totals};
 
 /// The traffic of a run.
@@ -55,14 +55,26 @@ impl Traffic {
     /// Takes an operation of a workload.
     pub(super) fn add(&mut self, workload: u16, operation: &Operation, share: &mut Share) {
         let Operation { client, start_ns, end_ns, resolved, served, .. } = *operation;
-        self.end_ns = self.end_ns.max(end_ns);
-        let is_write = operation.action.is_write();
-        let is_acknowledged = operation.outcome.is_acknowledged();
-        if is_write && is_acknowledged {
+        if operation.action.is_write() && operation.outcome.is_acknowledged() {
             let client = (workload, client);
             let (shard, node) = (served.shard, served.node);
             self.writes.push(AckedWrite { start_ns, end_ns, client, shard, node, resolved });
         }
+        // A list is many calls: its time is no call's.
+        self.count(operation, share, !matches!(operation.action, Action::List { .. }));
+    }
+
+    /// Takes an operation of an app. Its shards get too few writes for a gap between two of them to mean
+    /// anything. Events of watches have no time, and neither has what was loaded before the run.
+    pub(super) fn add_of_app(&mut self, operation: &Operation, share: &mut Share, is_loaded: bool) {
+        let is_event = operation.action == Action::View { by: ViewedBy::Watch };
+        self.count(operation, share, !is_event && !is_loaded);
+    }
+
+    fn count(&mut self, operation: &Operation, share: &mut Share, is_timed: bool) {
+        let Operation { start_ns, end_ns, resolved, .. } = *operation;
+        self.end_ns = self.end_ns.max(end_ns);
+        let is_write = operation.action.is_write();
         share.count(operation);
         if resolved {
             return;
@@ -76,8 +88,7 @@ impl Traffic {
             return;
         }
         let took_ms = milliseconds(end_ns.saturating_sub(start_ns));
-        // A list is many calls: its time is no call's.
-        if !matches!(operation.action, Action::List { .. }) {
+        if is_timed {
             bucket.took_ms.push(took_ms);
             if is_write { share.writes_ms.push(took_ms) } else { share.reads_ms.push(took_ms) }
         }

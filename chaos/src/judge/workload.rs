@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::collect::FinalNode;
 use super::traffic::{Share, Traffic};
+use crate::checker::app::App;
 use crate::checker::expiry::Expiry;
 use crate::checker::failover::{Failovers, Loss};
 use crate::checker::sessions::Sessions;
@@ -36,6 +37,7 @@ struct Checkers {
     presence: Option<Presence>,
     expiry: Option<Expiry>,
     watches: Option<Watches>,
+    app: Option<App>,
 }
 
 impl Checkers {
@@ -58,6 +60,10 @@ impl Checkers {
                 checkers.expiry = Some(Expiry::new(off_ns));
             }
             WorkloadConfig::Watch(_) => checkers.watches = Some(Watches::default()),
+            WorkloadConfig::App(_) => {
+                checkers.presence = Some(Presence::default());
+                checkers.app = Some(App::default());
+            }
         }
         checkers
     }
@@ -81,6 +87,9 @@ impl Checkers {
         if let Some(watches) = &mut self.watches {
             watches.add(operation);
         }
+        if let Some(app) = &mut self.app {
+            app.add(operation, false);
+        }
     }
 
     fn add_in_doubt(&mut self, operation: &Operation) {
@@ -100,6 +109,9 @@ impl Checkers {
         if let Some(watches) = &mut self.watches {
             watches.add(operation);
         }
+        if let Some(app) = &mut self.app {
+            app.add(operation, true);
+        }
     }
 
     fn finish(self) -> Findings {
@@ -111,6 +123,7 @@ impl Checkers {
             self.presence.map(Presence::finish),
             self.expiry.map(Expiry::finish),
             self.watches.map(Watches::finish),
+            self.app.map(App::finish),
         ];
         all.into_iter().flatten().for_each(|one| findings.extend(one));
         findings
@@ -138,7 +151,11 @@ pub(super) fn judge(
     let mut keys = BTreeSet::new();
     let mut last_ns = 0;
     while let Some(operation) = reader.next()? {
-        traffic.add(number, &operation, &mut share);
+        if let WorkloadConfig::App(app) = &config {
+            traffic.add_of_app(&operation, &mut share, app.is_loader(operation.client));
+        } else {
+            traffic.add(number, &operation, &mut share);
+        }
         last_ns = last_ns.max(operation.end_ns);
         if checkers.order.is_some()
             && let (Action::Create { .. }, Outcome::Written { id, .. }) =

@@ -7,6 +7,7 @@
 
 mod aliases;
 mod canary;
+mod decommission;
 mod failover;
 mod flood;
 mod old_nodes;
@@ -114,13 +115,7 @@ impl Commands {
             CommandKind::MoveAliases { region } => self.move_aliases(&region).await?,
             CommandKind::CheckAliases {} => self.check_aliases().await?,
             CommandKind::Flood { writers, batch, for_s } => {
-                let account = match self.flood_account.take() {
-                    Some(account) => account,
-                    None => FloodAccount::create(run, &mut self.rng).await?,
-                };
-                let (size, lasts) =
-                    ((writers, batch.unwrap_or(1)), Duration::from_secs(for_s.into()));
-                self.flood_account.insert(account).flood(run, size, lasts, &mut self.rng).await?;
+                self.flood(writers, batch, for_s).await?
             }
             CommandKind::CheckFenced {} => old_nodes::check_fenced(run, lost()?).await?,
             CommandKind::Salvage {} => old_nodes::salvage(run, lost()?).await?,
@@ -141,8 +136,20 @@ impl Commands {
             CommandKind::RollBack {} => upgrade::roll_back(run, longest).await?,
             CommandKind::Finalize {} => upgrade::finalize(run, longest).await?,
             CommandKind::RefusedFinalize {} => upgrade::refused_finalize(run).await?,
+            CommandKind::PauseScheduler {} => set_paused(run, true).await?,
+            CommandKind::ResumeScheduler {} => set_paused(run, false).await?,
+            CommandKind::Decommission {} => decommission::run(run, &mut self.rng, longest).await?,
         }
         Ok(())
+    }
+
+    async fn flood(&mut self, writers: u32, batch: Option<u32>, for_s: u32) -> anyhow::Result<()> {
+        let account = match self.flood_account.take() {
+            Some(account) => account,
+            None => FloodAccount::create(&self.run, &mut self.rng).await?,
+        };
+        let (size, lasts) = ((writers, batch.unwrap_or(1)), Duration::from_secs(for_s.into()));
+        self.flood_account.insert(account).flood(&self.run, size, lasts, &mut self.rng).await
     }
 
     async fn check_aliases(&mut self) -> anyhow::Result<()> {
@@ -163,6 +170,12 @@ async fn use_new_account(run: &Run, region: &str, rng: &mut StdRng) -> anyhow::R
     let client = new_account(run, region, rng).await?.0;
     let pose = Some(v1::Pose::on_earth(0.0, 0.0, 0.0));
     client.create_anchor(v1::Anchor { pose, ..Default::default() }).await?;
+    Ok(())
+}
+
+async fn set_paused(run: &Run, paused: bool) -> anyhow::Result<()> {
+    let scheduler = Some(admin_v1::Scheduler { paused, ..Default::default() });
+    admin(run)?.update_scheduler(admin_v1::UpdateSchedulerRequest { scheduler }).await?;
     Ok(())
 }
 

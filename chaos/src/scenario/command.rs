@@ -121,6 +121,12 @@ pub enum CommandKind {
     Finalize {},
     /// A `cluster finalize` that the cluster must refuse.
     RefusedFinalize {},
+    /// `scheduler pause`.
+    PauseScheduler {},
+    /// `scheduler resume`.
+    ResumeScheduler {},
+    /// `node decommission --wait` of a random node, which is then emptied and joins as a new one.
+    Decommission {},
 }
 
 /// Anything that can be waited for.
@@ -175,6 +181,9 @@ impl CommandKind {
             | Self::Upgrade { .. }
             | Self::RollBack {}
             | Self::Finalize {}
+            | Self::PauseScheduler {}
+            | Self::ResumeScheduler {}
+            | Self::Decommission {}
             | Self::RefusedFinalize {} => Vec::new(),
         }
     }
@@ -236,6 +245,9 @@ impl fmt::Display for CommandKind {
             Self::RollBack {} => f.write_str("roll_back"),
             Self::Finalize {} => f.write_str("finalize"),
             Self::RefusedFinalize {} => f.write_str("refused_finalize"),
+            Self::PauseScheduler {} => f.write_str("pause_scheduler"),
+            Self::ResumeScheduler {} => f.write_str("resume_scheduler"),
+            Self::Decommission {} => f.write_str("decommission"),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What a scenario can say of a workload. Each default is written once, here.
 
+use anchorhold_model::FEATURE_MAP_BYTES_MAX;
 use anchorhold_proto::limits::{ACCOUNT_SHARDS_MAX, NEIGHBOURS_MAX, PAGE_SIZE_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,8 @@ pub enum WorkloadConfig {
     List(ListConfig),
     /// Writes, and watchers that mirror them.
     Watch(WatchConfig),
+    /// The users of an AR app: maps, notes, watches, hosting and resolving.
+    App(AppConfig),
 }
 
 macro_rules! configs {
@@ -135,6 +138,40 @@ configs! {
         /// Share of the new anchors that expire within seconds, in [0, 1).
         expire_share: f64 = 0.2;
     }
+
+    /// The users of an AR app: maps, notes, watches, hosting and resolving.
+    AppConfig {
+        /// Share of operations that store or delete a map, in [0, 1). The others leave notes and look.
+        map_share: f64 = 0.04;
+        /// Anchors with maps that all users keep. Below it they add maps; then they replace and delete them.
+        maps_max: u32 = 40;
+        /// Further maps, which are stored before the run and read back after it.
+        maps_at_start: u32 = 0;
+        /// Bytes of the smallest map, at least 8.
+        map_bytes_min: u32 = 50_000;
+        /// Bytes of the largest map.
+        map_bytes_max: u32 = 1 << 20;
+        /// More users, who host an anchor in the rendered scene and resolve it every other second.
+        hosts: u32 = 1;
+    }
+}
+
+impl AppConfig {
+    /// Whether a client only stores `maps_at_start`. Users come first, then hosts, then those.
+    pub(crate) fn is_loader(&self, client: u32) -> bool {
+        self.clients + self.hosts <= client
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        count("maps_max", self.maps_max, ANCHORS_MAX)?;
+        at_most("maps_at_start", self.maps_at_start, ANCHORS_MAX)?;
+        at_most("hosts", self.hosts, CLIENTS_MAX)?;
+        at_most("map_bytes_max", self.map_bytes_max.into(), FEATURE_MAP_BYTES_MAX as u64)?;
+        if !(8..=self.map_bytes_max).contains(&self.map_bytes_min) {
+            return Err("map_bytes_min must be in [8, map_bytes_max]".to_owned());
+        }
+        in_unit(&[("map_share", self.map_share)])
+    }
 }
 
 /// What every workload has.
@@ -161,7 +198,7 @@ macro_rules! common {
 
 impl WorkloadConfig {
     pub(super) fn common(&self) -> Common {
-        common!(self, Register Set Nearest Expiry Session List Watch)
+        common!(self, Register Set Nearest Expiry Session List Watch App)
     }
 
     /// The kind, as scenarios write it.
@@ -174,6 +211,7 @@ impl WorkloadConfig {
             Self::Session(_) => "session",
             Self::List(_) => "list",
             Self::Watch(_) => "watch",
+            Self::App(_) => "app",
         }
     }
 
@@ -243,6 +281,7 @@ impl WorkloadConfig {
                 count("keys", c.keys, ANCHORS_MAX)?;
                 in_unit(&[("expire_share", c.expire_share)])
             }
+            Self::App(c) => c.validate(),
         }
     }
 }
@@ -295,7 +334,7 @@ mod tests {
 
     #[test]
     fn every_whole_number_of_every_workload_has_a_bound() {
-        for kind in ["register", "set", "nearest", "expiry", "session", "list", "watch"] {
+        for kind in ["register", "set", "nearest", "expiry", "session", "list", "watch", "app"] {
             let usual = parse(&format!(r#"{{"kind": "{kind}"}}"#)).unwrap();
             let usual = serde_json::to_value(usual).unwrap();
             for (name, _) in usual.as_object().unwrap().iter().filter(|(_, it)| it.is_u64()) {

@@ -197,7 +197,10 @@ fn expire_ns(action: &Action) -> u64 {
         | Action::Delete { .. }
         | Action::Get { .. }
         | Action::List { .. }
-        | Action::Nearest { .. } => u64::MAX,
+        | Action::Nearest { .. }
+        | Action::GetMap { .. }
+        | Action::View { .. }
+        | Action::Resolve { .. } => u64::MAX,
     }
 }
 

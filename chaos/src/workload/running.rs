@@ -18,7 +18,8 @@ use super::resolver;
 use super::stage::{Counters, Stage};
 use super::watch::{self, Watchers};
 use super::{
-    Clients, ClusterAccess, WorkloadConfig, make_key, population, register, revoke_key, session,
+    Clients, ClusterAccess, WorkloadConfig, app, make_key, population, register, revoke_key,
+    session,
 };
 use crate::clock::RunClock;
 use crate::history::{Header, Recorder};
@@ -103,14 +104,21 @@ pub(crate) async fn start_in(
     for node in &clients.access.nodes {
         nodes.push(clients.client_of_node(node, &api_key, NODE_DEADLINE).await?);
     }
+    let deadline = Duration::from_millis(common.deadline_ms);
+    let users = if let WorkloadConfig::App(config) = &config {
+        app::sign_in(config, &clients, &client, deadline).await.context("making tokens")?
+    } else {
+        Vec::new()
+    };
     let header =
         Header { name: name.clone(), config: serde_json::to_string(&config)?, account, seed };
     let (sender, receiver) = mpsc::channel(resolver::OPEN_MAX);
     let stage = Arc::new(Stage {
         clock,
         recorder: Recorder::create(&path, &header)?,
-        client: client.with_deadline(Duration::from_millis(common.deadline_ms)),
+        client: client.with_deadline(deadline),
         nodes,
+        users,
         stop: false.into(),
         counters: Counters::default(),
         open: sender,
@@ -219,6 +227,7 @@ async fn start_clients(
                 .map(|n| tokio::spawn(watch::write(client(n), c.clone(), keys.clone())))
                 .collect()
         }
+        WorkloadConfig::App(c) => app::start(c, client).await?,
     })
 }
 

@@ -20,6 +20,8 @@ pub(super) struct Stage {
     pub(super) client: Client,
     /// One for each node, which talks to that node only and does not wait long.
     pub(super) nodes: Vec<Client>,
+    /// By client: those with a token of their own, who write with it. Empty but in an app.
+    pub(super) users: Vec<Client>,
     pub(super) stop: AtomicBool,
     pub(super) counters: Counters,
     /// To the resolver; `None` says that no more will come.
@@ -64,7 +66,7 @@ impl Stage {
     /// Does a write, records it, and sees to it that an unknown outcome is found out.
     pub(super) async fn write(&self, client: u32, write: Write) -> anyhow::Result<Written> {
         let start_ns = self.clock.now_ns();
-        let answer = self.send(&write).await;
+        let answer = self.send(client, &write).await;
         let end_ns = self.clock.now_ns();
         let is_unknown = |outcome: &Outcome| matches!(outcome, Outcome::Unknown { .. });
         let is_open = answer.outcomes.iter().any(is_unknown);
@@ -91,7 +93,7 @@ impl Stage {
     /// Sends an open write again; records what is known now, and notes it in `known`. Returns
     /// whether everything is.
     pub(super) async fn resolve(&self, open: &mut Open) -> anyhow::Result<bool> {
-        let answer = self.send(&open.write).await;
+        let answer = self.send(open.client, &open.write).await;
         let end_ns = self.clock.now_ns();
         let items = open.write.actions.iter().zip(&answer.outcomes).zip(&mut open.known);
         for ((action, outcome), known) in items {
@@ -112,10 +114,11 @@ impl Stage {
         Ok(open.known.iter().all(|known| *known))
     }
 
-    async fn send(&self, write: &Write) -> Answer {
+    async fn send(&self, client: u32, write: &Write) -> Answer {
+        let via = self.users.get(client as usize).unwrap_or(&self.client);
         let count = write.actions.len();
         match &write.request {
-            Request::Create(request) => match self.client.create_anchor(request.clone()).await {
+            Request::Create(request) => match via.create_anchor(request.clone()).await {
                 Ok(reply) => {
                     let outcome = created(&write.actions[0], reply.anchor.as_ref());
                     answer(vec![outcome], reply.serving.as_ref(), reply.session_token)
@@ -123,7 +126,7 @@ impl Stage {
                 Err(error) => failed(count, &error),
             },
             Request::Batch(request) => {
-                match self.client.batch_create_anchors(request.clone()).await {
+                match via.batch_create_anchors(request.clone()).await {
                     Ok(reply) => {
                         let items = write.actions.iter().zip(reply.results);
                         let mut outcomes: Vec<Outcome> = items.map(batch_item).collect();
@@ -135,16 +138,37 @@ impl Stage {
                     Err(error) => failed(count, &error),
                 }
             }
-            Request::Update(request) => match self.client.update_anchor(request.clone()).await {
+            Request::Update(request) => match via.update_anchor(request.clone()).await {
                 Ok(reply) => {
                     let outcome = updated(&write.actions[0], reply.anchor.as_ref());
                     answer(vec![outcome], reply.serving.as_ref(), reply.session_token)
                 }
                 Err(error) => failed(count, &error),
             },
-            Request::Delete(request) => match self.client.delete_anchor(request.clone()).await {
+            Request::Delete(request) => match via.delete_anchor(request.clone()).await {
                 Ok(reply) => {
                     answer(vec![Outcome::Deleted], reply.serving.as_ref(), reply.session_token)
+                }
+                Err(error) => failed(count, &error),
+            },
+            Request::Host(request) => match via.host_anchor(request.clone()).await {
+                Ok(reply) => {
+                    let outcome = created(&write.actions[0], reply.anchor.as_ref());
+                    answer(vec![outcome], reply.serving.as_ref(), reply.session_token)
+                }
+                Err(error) => failed(count, &error),
+            },
+            Request::SetMap(request) => match via.set_feature_map(request.clone()).await {
+                Ok(reply) => {
+                    let outcome = updated(&write.actions[0], reply.anchor.as_ref());
+                    answer(vec![outcome], reply.serving.as_ref(), reply.session_token)
+                }
+                Err(error) => failed(count, &error),
+            },
+            Request::DeleteMap(request) => match via.delete_feature_map(request.clone()).await {
+                Ok(reply) => {
+                    let outcome = updated(&write.actions[0], reply.anchor.as_ref());
+                    answer(vec![outcome], reply.serving.as_ref(), reply.session_token)
                 }
                 Err(error) => failed(count, &error),
             },
@@ -235,6 +259,20 @@ impl Stage {
         let action = Action::List { level: Level::Linearizable };
         let (resolved, served) = (false, Served::default());
         self.record(Operation { client, start_ns, end_ns, resolved, served, action, outcome })
+    }
+
+    /// Records a read that began at `start_ns` and has just ended. Returns whether it was answered.
+    pub(super) fn record_read(
+        &self,
+        (client, start_ns): (u32, u64),
+        action: Action,
+        answer: Result<(Outcome, Option<v1::ServingInfo>), ClientError>,
+    ) -> anyhow::Result<bool> {
+        let (outcome, serving) = answer.unwrap_or_else(|error| (wire::read_failure(&error), None));
+        let (end_ns, served) = (self.clock.now_ns(), wire::served(serving.as_ref()));
+        let (is_answer, resolved) = (outcome.is_answer(), false);
+        self.record(Operation { client, start_ns, end_ns, resolved, served, action, outcome })?;
+        Ok(is_answer)
     }
 
     fn record(&self, operation: Operation) -> anyhow::Result<()> {

@@ -251,7 +251,10 @@ mod tests {
                     Request::Create(request) => request.anchor,
                     Request::Batch(mut request) => request.anchors.pop(),
                     Request::Update(request) => request.anchor,
-                    Request::Delete(_) => None,
+                    Request::Delete(_)
+                    | Request::Host(_)
+                    | Request::SetMap(_)
+                    | Request::DeleteMap(_) => None,
                 };
                 let properties = anchor.unwrap().properties;
                 let passes = filter.iter().all(|(name, it)| properties.get(name) == Some(it));

@@ -8,6 +8,7 @@ use anchorhold_proto::etag;
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use rand::Rng;
 
+use crate::history::app::NO_MAP;
 use crate::history::{Action, Level, Outcome, Position, Row, Served, UNWRITTEN_REASONS, value_of};
 
 /// The property that says whether an anchor's value is even, for watchers to filter by.
@@ -20,6 +21,9 @@ pub(super) enum Request {
     Batch(v1::BatchCreateAnchorsRequest),
     Update(v1::UpdateAnchorRequest),
     Delete(v1::DeleteAnchorRequest),
+    Host(v1::HostAnchorRequest),
+    SetMap(v1::SetFeatureMapRequest),
+    DeleteMap(v1::DeleteFeatureMapRequest),
 }
 
 /// A write and what it says item by item.
@@ -40,11 +44,37 @@ pub(super) struct Draft {
 
 impl Write {
     pub(super) fn create(rng: &mut impl Rng, draft: Draft) -> Self {
+        Self::create_by(rng, draft, |anchor, request_id| {
+            Request::Create(v1::CreateAnchorRequest { anchor: Some(anchor), request_id })
+        })
+    }
+
+    /// A create whose request is made from the anchor and the request id.
+    pub(super) fn create_by(
+        rng: &mut impl Rng,
+        draft: Draft,
+        request_of: impl FnOnce(v1::Anchor, String) -> Request,
+    ) -> Self {
         let request = new_request(rng);
         let actions = vec![create_action(request, 0, &draft)];
-        let anchor = Some(anchor_of(&draft));
-        let request_id = uuid_text(request);
-        let request = Request::Create(v1::CreateAnchorRequest { anchor, request_id });
+        Self { actions, request: request_of(anchor_of(&draft), uuid_text(request)) }
+    }
+
+    /// Stores the map that a value stands for, or deletes the anchor's map.
+    pub(super) fn map(rng: &mut impl Rng, id: u128, map: Option<(u64, v1::FeatureMap)>) -> Self {
+        let request = new_request(rng);
+        let value = map.as_ref().map_or(NO_MAP, |(value, _)| *value);
+        let actions = vec![Action::Update { request, id, value, expected: None }];
+        let (id, etag, request_id) = (text_of_id(id), String::new(), uuid_text(request));
+        let request = match map {
+            Some((_, map)) => Request::SetMap(v1::SetFeatureMapRequest {
+                id,
+                feature_map: Some(map),
+                etag,
+                request_id,
+            }),
+            None => Request::DeleteMap(v1::DeleteFeatureMapRequest { id, etag, request_id }),
+        };
         Self { actions, request }
     }
 
@@ -130,7 +160,7 @@ pub(super) fn write_failure(error: &ClientError) -> Outcome {
             let current = current.and_then(|text| etag::to_version(text).ok().flatten());
             Outcome::Mismatch { current }
         }
-        Some(Reason::AnchorNotFound) => Outcome::Absent,
+        Some(Reason::AnchorNotFound | Reason::FeatureMapNotFound) => Outcome::Absent,
         Some(Reason::AnchorDeleted) => {
             let id = error.metadata().get(METADATA_ANCHOR_ID).and_then(|id| id_of_text(id));
             id.map_or(Outcome::Unknown { reason }, |id| Outcome::Written { id, version: None })

@@ -19,7 +19,7 @@ use anchorhold_tests::wait::until;
 
 /// Together far less than unoptimised nodes can do, which share two processors with other tests: under more
 /// than that they spend their time on elections.
-const WORKLOADS: [&str; 7] = [
+const WORKLOADS: [&str; 8] = [
     r#"{"kind": "register", "clients": 4, "keys": 12, "rate": 60}"#,
     r#"{"kind": "set", "clients": 3, "rate": 40}"#,
     r#"{"kind": "nearest", "clients": 2, "anchors": 120, "rate": 20}"#,
@@ -27,6 +27,7 @@ const WORKLOADS: [&str; 7] = [
     r#"{"kind": "session", "clients": 3, "keys": 6, "rate": 40}"#,
     r#"{"kind": "list", "clients": 2, "anchors": 150, "page_size": 20, "rate": 20}"#,
     r#"{"kind": "watch", "clients": 2, "shards": 2, "rate": 20}"#,
+    r#"{"kind": "app", "shards": 1, "rate": 20, "maps_at_start": 4, "map_bytes_max": 100000, "hosts": 0}"#,
 ];
 
 async fn access(cluster: &TestCluster) -> ClusterAccess {
@@ -183,10 +184,11 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
     judge::write(&report, &directory).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{:#?} {:#?}", report.reasons, report.violations);
     for invariant in Invariant::ALL {
-        // These need a power cut, a flood, an upgrade, a long run, or several regions.
+        // These need a power cut, a flood, an upgrade, a long run, several regions, or the CPU time to host.
         let is_tested = !matches!(
             invariant,
             Invariant::PromisesKept
+                | Invariant::ResolvesRight
                 | Invariant::QuietAccountServed
                 | Invariant::RefusedWritesAbsent
                 | Invariant::NoElectionByLoad
