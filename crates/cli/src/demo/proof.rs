@@ -1,9 +1,10 @@
 //! `demo --once`: kills a zone under load and proves that nothing was lost.
 //!
 //! Writers create anchors all the time, each its next one when the last one is acknowledged. A zone
-//! is killed with SIGKILL, the one that leads most shards. Then every anchor that was acknowledged,
-//! and every one that was loaded before, is read back, LINEARIZABLE, while the zone is still down.
+//! is killed with SIGKILL, the one that leads most shards, and some feature maps are stored. Then
+//! everything that was acknowledged or loaded is read back, LINEARIZABLE, while the zone is still down.
 
+mod maps;
 pub(super) mod region;
 
 use std::collections::BTreeMap;
@@ -37,6 +38,7 @@ pub(super) struct Proof {
     writer_gap_max: Duration,
     /// From the start of the zone to a whole cluster.
     caught_up: Duration,
+    maps: maps::Maps,
 }
 
 /// Writers at work.
@@ -76,7 +78,9 @@ pub(super) async fn run(demo: &mut Demo) -> anyhow::Result<Proof> {
     tell(&format!("killing zone {zone} ({nodes_killed} of {nodes} nodes) with SIGKILL"));
     let killed = Instant::now();
     demo.cluster.kill_zone(&zone)?;
-    sleep(AFTER).await;
+    let (maps, ()) =
+        tokio::join!(maps::run(&demo.client, &demo.scanned.sample, AFTER), sleep(AFTER));
+    let maps = maps?;
     let seen = load.read_back(&demo.client, &format!("zone {zone}")).await?;
     tell(&format!("starting zone {zone} again"));
     let started = Instant::now();
@@ -89,13 +93,14 @@ pub(super) async fn run(demo: &mut Demo) -> anyhow::Result<Proof> {
         nodes_killed,
         before,
         after: seen.acknowledged().count() - before,
-        failed: seen.failed().cloned().collect(),
+        failed: seen.failed().chain(&maps.failed).cloned().collect(),
         writer_gap_max: seen.writer_gap_max(),
         gap_max: gap_max(seen.acknowledged().map(|(_, time)| *time).collect()),
         caught_up,
         loaded: seen.loaded,
         lost_loaded: seen.lost_loaded,
         lost: seen.lost,
+        maps,
     })
 }
 
@@ -312,6 +317,14 @@ impl Proof {
                     thousands(self.loaded as u64)
                 ),
             ),
+            (
+                "feature maps",
+                format!(
+                    "{} of 500 kB stored with the zone down, {} read back whole",
+                    self.maps.acknowledged,
+                    self.maps.acknowledged - self.maps.lost.len()
+                ),
+            ),
             ("lost", thousands(self.lost_count())),
             ("failed writes", thousands(self.failed.len() as u64)),
             (
@@ -324,7 +337,7 @@ impl Proof {
             ),
             ("zone caught up", format!("{} after its start", milliseconds(self.caught_up))),
         ];
-        let lost = self.lost.iter().chain(&self.lost_loaded).take(10);
+        let lost = self.lost.iter().chain(&self.lost_loaded).chain(&self.maps.lost).take(10);
         let mut lines = vec![output::facts(&facts)];
         lines.extend(lost.map(|id| format!("lost anchor {id}")));
         lines.extend(self.failed.iter().take(3).map(|error| format!("failed write {error}")));
@@ -341,6 +354,7 @@ impl Proof {
             ("writer_gap_ms", millis(self.writer_gap_max)),
             ("failed", self.failed.len() as u64),
             ("caught_up_ms", millis(self.caught_up)),
+            ("maps", self.maps.acknowledged as u64),
         ]
     }
 
@@ -364,7 +378,7 @@ impl Proof {
     }
 
     fn lost_count(&self) -> u64 {
-        (self.lost.len() + self.lost_loaded.len()) as u64
+        (self.lost.len() + self.lost_loaded.len() + self.maps.lost.len()) as u64
     }
 }
 
@@ -389,6 +403,7 @@ mod tests {
             gap_max: Duration::ZERO,
             writer_gap_max: Duration::ZERO,
             caught_up: Duration::ZERO,
+            maps: maps::Maps::default(),
         }
     }
 
@@ -398,6 +413,8 @@ mod tests {
         let lost = Proof { lost: vec!["x".to_owned()], ..proof() };
         assert_eq!(lost.verdict().unwrap_err().to_string(), "lost 1 acknowledged anchor");
         assert!(Proof { lost_loaded: vec!["x".to_owned()], ..proof() }.verdict().is_err());
+        let maps = maps::Maps { acknowledged: 1, lost: vec!["x".to_owned()], failed: Vec::new() };
+        assert!(Proof { maps, ..proof() }.verdict().is_err());
     }
 
     #[test]
