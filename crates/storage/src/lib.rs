@@ -18,6 +18,7 @@ pub mod log_store;
 pub mod memory_state;
 pub mod overlay_fs;
 pub mod renewable_state;
+mod sha256;
 pub mod sled_state;
 pub mod snapshot;
 pub mod state_store;

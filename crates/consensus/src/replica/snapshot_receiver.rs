@@ -117,10 +117,9 @@ impl Replica {
             return Err(Status::unavailable("the replica is loading a snapshot"));
         }
         let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
-        let snapshots = &self.seams.snapshots;
-        let mut receiver = snapshots
-            .receive(self.group, SnapshotDigest(head.digest), head.bytes)
-            .map_err(|error| internal(&error))?;
+        let begin =
+            || self.seams.snapshots.receive(self.group, SnapshotDigest(head.digest), head.bytes);
+        let mut receiver = self.seams.offload.blocking(begin).map_err(|error| internal(&error))?;
         self.receive_chunks(&mut receiver, &mut chunks).await?;
         let vote = self.install_if_needed(vote, receiver).await?;
         Ok(wire::encode(&WireVote::from(&vote)))

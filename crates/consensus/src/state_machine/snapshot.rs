@@ -334,8 +334,9 @@ pub(crate) fn meta_of(file: &SnapshotFile) -> io::Result<SnapshotMeta> {
 /// The replica's latest snapshot. The file that a replica was founded with has no position and is
 /// no snapshot in openraft's sense.
 pub(crate) fn current(shared: &MachineShared) -> io::Result<Option<Snapshot>> {
-    let latest = shared.snapshots.latest(shared.group).map_err(io::Error::other)?;
-    match latest {
+    // It reads from the disk, and waits while any replica's large file is removed.
+    let latest = shared.offload.blocking(|| shared.snapshots.latest(shared.group));
+    match latest.map_err(io::Error::other)? {
         Some(file) if file.header.position.is_some() => to_snapshot(file).map(Some),
         Some(_) | None => shared.births.of(shared.shard_id).map(|birth| birth.handle()).transpose(),
     }
@@ -491,7 +492,7 @@ pub(crate) fn load(
 
     let prefix = keys::content_prefix(shared.shard_id);
     let (mut batch, mut bytes) = (Batch::default(), 0);
-    for row in shared.snapshots.read(&file.path).map_err(damaged)? {
+    for row in shared.snapshots.read(&file.path).map_err(damaged)?.skip_digest() {
         let (key, value) = row.map_err(damaged)?;
         let mut full = prefix.clone();
         full.extend_from_slice(&key);

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 
 use super::layout::FileRef;
 use crate::fs::{File, FileSystem};
+use crate::sha256::Sha256;
 
 /// SHA-256 of a file's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,7 +78,7 @@ impl From<io::Error> for Unfit {
 
 impl FileName {
     fn of(value: &[u8]) -> Self {
-        Self(Sha256::digest(value).into())
+        Self(Sha256::new_with_prefix(value).finish())
     }
 }
 

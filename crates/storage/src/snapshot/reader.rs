@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 
 use super::format::{self, Fields, Footer};
 use super::stream::Stream;
 use super::{SnapshotDigest, SnapshotError, SnapshotFile, SnapshotHeader};
 use crate::fs::{File, FileSystem};
+use crate::sha256::Sha256;
 
 /// Key and value of a row.
 pub type SnapshotRow = (Vec<u8>, Vec<u8>);
@@ -30,7 +30,8 @@ pub struct SnapshotReader {
     offset: u64,
     /// The checksum read last.
     crc: u32,
-    digest: Sha256,
+    /// `None`: only the checksums are verified.
+    digest: Option<Sha256>,
     rows: u64,
     payload_bytes: u64,
     block: Vec<u8>,
@@ -77,13 +78,20 @@ impl SnapshotReader {
             bytes,
             offset,
             crc,
-            digest: Sha256::new_with_prefix(&head),
+            digest: Some(Sha256::new_with_prefix(&head)),
             rows: 0,
             payload_bytes: 0,
             block: Vec::new(),
             given: 0,
             state: State::Reading,
         })
+    }
+
+    /// Verifies the checksums only, and takes the digest from the footer. The checksums are chained,
+    /// so that finds a changed, missing or foreign block too, in a fraction of the time.
+    #[must_use]
+    pub fn skip_digest(self) -> Self {
+        Self { digest: None, ..self }
     }
 
     /// What the snapshot is of.
@@ -96,6 +104,16 @@ impl SnapshotReader {
         let State::Verified(digest) = self.state else { return None };
         let (path, header) = (self.path.clone(), self.header.clone());
         Some(SnapshotFile { path, header, rows: self.rows, bytes: self.bytes, digest })
+    }
+
+    /// Reads and verifies the rest of the file.
+    fn finish(mut self) -> Result<SnapshotFile, SnapshotError> {
+        while self.next_row()?.is_some() {}
+        self.verified().ok_or(SnapshotError::Damaged {
+            path: self.path,
+            offset: self.offset,
+            reason: "the footer is missing",
+        })
     }
 
     /// Reads and verifies the next block. `false` if it was the footer.
@@ -127,16 +145,21 @@ impl SnapshotReader {
         self.crc = crc;
         match kind {
             format::ROWS => {
-                self.digest.update(&self.block);
+                if let Some(digest) = &mut self.digest {
+                    digest.update(&self.block);
+                }
                 self.payload_bytes += length as u64;
                 Ok(true)
             }
             format::FOOTER => {
-                let digest = SnapshotDigest(self.digest.clone().finalize().into());
-                let (rows, payload_bytes) = (self.rows, self.payload_bytes);
-                if Footer::decode(&self.block) != Some(Footer { rows, payload_bytes, digest }) {
+                let computed = self.digest.take().map(|sha| SnapshotDigest(sha.finish()));
+                let fits = |footer: &Footer| {
+                    (footer.rows, footer.payload_bytes) == (self.rows, self.payload_bytes)
+                        && computed.is_none_or(|digest| digest == footer.digest)
+                };
+                let Some(Footer { digest, .. }) = Footer::decode(&self.block).filter(fits) else {
                     return Err(damaged("the footer does not fit the rows"));
-                }
+                };
                 if self.offset != self.bytes {
                     return Err(damaged("something follows the footer"));
                 }
@@ -187,15 +210,15 @@ impl Iterator for SnapshotReader {
 /// # Errors
 /// [`SnapshotError::Io`], [`SnapshotError::Damaged`], [`SnapshotError::UnknownFormat`].
 pub fn verify(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotFile, SnapshotError> {
-    let mut reader = SnapshotReader::open(fs, path)?;
-    while let Some(row) = reader.next_row()? {
-        drop(row);
-    }
-    reader.verified().ok_or_else(|| SnapshotError::Damaged {
-        path: path.to_owned(),
-        offset: reader.offset,
-        reason: "the footer is missing",
-    })
+    SnapshotReader::open(fs, path)?.finish()
+}
+
+/// As [`verify`], with [`SnapshotReader::skip_digest`].
+pub(super) fn verify_checksums(
+    fs: &dyn FileSystem,
+    path: &Path,
+) -> Result<SnapshotFile, SnapshotError> {
+    SnapshotReader::open(fs, path)?.skip_digest().finish()
 }
 
 /// Reads header and footer of a file, not its rows: cheap, but no proof that they are intact.

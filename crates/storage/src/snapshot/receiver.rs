@@ -121,7 +121,7 @@ impl SnapshotReceiver {
         reader::describe(self.directory.fs(), &self.path)
     }
 
-    /// Verifies the whole file and takes it over under its final name; durable when this returns.
+    /// Verifies all checksums of the file and takes it over under its final name; durable when this returns.
     ///
     /// # Errors
     /// [`SnapshotError::Gap`] if bytes are missing: what arrived stays. [`SnapshotError::Damaged`],
@@ -132,14 +132,15 @@ impl SnapshotReceiver {
         if !self.is_complete() {
             return Err(SnapshotError::Gap { offset: self.bytes, expected: self.written });
         }
-        let announced = reader::verify(self.directory.fs(), &self.path).and_then(|found| {
-            if found.digest == self.digest {
-                Ok(found)
-            } else {
-                let reason = format!("it is {}, not {}", found.digest, self.digest);
-                Err(SnapshotError::NotAnnounced { reason })
-            }
-        });
+        let announced =
+            reader::verify_checksums(self.directory.fs(), &self.path).and_then(|found| {
+                if found.digest == self.digest {
+                    Ok(found)
+                } else {
+                    let reason = format!("it is {}, not {}", found.digest, self.digest);
+                    Err(SnapshotError::NotAnnounced { reason })
+                }
+            });
         match announced {
             Ok(found) => store::take_over(&self.directory, &*self.file, found),
             Err(error) => {

@@ -226,7 +226,7 @@ impl SnapshotStore {
     }
 
     /// Removes all of a group's files but the newest intact one, damaged ones included, and says
-    /// how many. The rows of the newest are read and verified first; nothing is removed if none is
+    /// how many. The checksums of the newest are verified first; nothing is removed if none is
     /// intact. Files that come meanwhile stay.
     ///
     /// # Errors
@@ -235,7 +235,7 @@ impl SnapshotStore {
         loop {
             let Listing { mut intact, mut paths } = self.listing(group)?;
             let Some(latest) = intact.pop() else { return Ok(0) };
-            match self.verify(&latest.path) {
+            match reader::verify_checksums(self.fs(), &latest.path) {
                 Ok(_) => {}
                 // Another call found a newer one meanwhile.
                 Err(SnapshotError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {

@@ -125,7 +125,8 @@ fn every_changed_byte_is_an_error() {
             assert!(error.is_damage(), "byte {place}: {error}");
             assert!(error.to_string().contains(file.path.to_str().unwrap()), "{error}");
             // Reading row by row notices it as well, and never gives a row that was not written.
-            if let Ok(reader) = SnapshotReader::open(&RealFs, &file.path) {
+            let open = || SnapshotReader::open(&RealFs, &file.path);
+            for reader in [open(), open().map(SnapshotReader::skip_digest)].into_iter().flatten() {
                 let (good, bad): (Vec<_>, Vec<_>) = reader.partition(Result::is_ok);
                 assert_eq!(bad.len(), 1, "byte {place}");
                 let good: Vec<SnapshotRow> = good.into_iter().map(Result::unwrap).collect();

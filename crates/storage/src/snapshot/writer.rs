@@ -4,13 +4,12 @@ use std::io::{BufWriter, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sha2::{Digest as _, Sha256};
-
 use super::directory::Directory;
 use super::format::{self, Footer};
 use super::stream::Stream;
 use super::{SnapshotDigest, SnapshotError, SnapshotFile, SnapshotHeader, store};
 use crate::durable;
+use crate::sha256::Sha256;
 
 /// A snapshot being written. Dropped before [`SnapshotWriter::finish`], it leaves nothing.
 pub struct SnapshotWriter {
@@ -93,7 +92,7 @@ impl SnapshotWriter {
         if !self.block.is_empty() {
             self.close_block()?;
         }
-        let digest = SnapshotDigest(self.digest.clone().finalize().into());
+        let digest = SnapshotDigest(self.digest.clone().finish());
         let footer = Footer { rows: self.rows, payload_bytes: self.payload_bytes, digest };
         self.write_block(format::FOOTER, &footer.encode())?;
         let io = |path: &Path| {
