@@ -218,8 +218,10 @@ impl Scheduler {
                 self.observer.leave_whole(shard_id, until);
                 continue;
             }
-            let until = Timestamp(now.0.saturating_add(IMPOSSIBLE_REST_MS));
-            self.observer.rest(shard_id, until);
+            // A merge fails because a neighbour changed, so it is not planned again. A long rest would
+            // only hold up the shard's repairs.
+            let rest_ms = if reason == Reason::Merge { REST_MS } else { IMPOSSIBLE_REST_MS };
+            self.observer.rest(shard_id, Timestamp(now.0.saturating_add(rest_ms)));
         }
         let seen = self.observer.seen(survey, &self.settings, config.split_load, now);
         self.core.seen.lock().clone_from(seen);

@@ -3,8 +3,10 @@
 //! While an operator is under way, nothing else is done for its shards: one that gets no further
 //! must not keep them from being repaired.
 
+use std::collections::BTreeMap;
+
 use anchorhold_model::catalog::{CatalogState, NodeState, OperatorRecord, Reason, Step};
-use anchorhold_model::{NodeId, ShardDescriptor, ShardId, Timestamp};
+use anchorhold_model::{NodeId, ReplicaRole, ShardDescriptor, ShardId, Timestamp};
 use anchorhold_storage::DiskState;
 
 use crate::report::NodeReport;
@@ -52,7 +54,11 @@ pub(super) fn why_hopeless(
     {
         return Some(format!("{node_id}, the target of the new replica, is low on disk space"));
     }
-    let missing = merge?.missing(survey, catalog)?;
+    let merge = merge?;
+    if !merge.ends_aligned(survey) {
+        return Some("the members of a shard have changed since the merge was planned".to_owned());
+    }
+    let missing = merge.missing(survey, catalog)?;
     Some(format!("a merge needs every replica, and the one on {missing} is unavailable"))
 }
 
@@ -97,6 +103,14 @@ fn has_joined(catalog: &CatalogState, record: &OperatorRecord) -> bool {
     record.operator.newcomers().all(votes)
 }
 
+/// The members of a shard by its newest descriptor: the catalog's may lag behind those of the replicas.
+fn members(survey: &Survey, known: &ShardDescriptor) -> BTreeMap<NodeId, ReplicaRole> {
+    let held = survey.reports.values().filter_map(|report| report.replicas.get(&known.shard_id));
+    let newer = held.map(|replica| &replica.descriptor).filter(|it| known.epoch < it.epoch);
+    let newest = newer.max_by_key(|descriptor| descriptor.epoch).unwrap_or(known);
+    newest.replicas.iter().map(|replica| (replica.node_id, replica.role)).collect()
+}
+
 /// The two shards of a merge under way.
 struct Merge<'a> {
     steps: &'a [Step],
@@ -118,6 +132,31 @@ impl<'a> Merge<'a> {
         let reports = survey.reports.values();
         let mut targets = reports.filter_map(|report| report.replicas.get(&self.target.shard_id));
         targets.any(|replica| replica.descriptor.supersedes(self.source))
+    }
+
+    /// Whether the steps leave the source with the target's members, as a merge needs.
+    fn ends_aligned(&self, survey: &Survey) -> bool {
+        let mut source = members(survey, self.source);
+        for step in self.steps {
+            match step {
+                Step::AddLearner(node_id) => {
+                    source.entry(*node_id).or_insert(ReplicaRole::Learner);
+                }
+                Step::ChangeVoters { add, remove } => {
+                    source.extend(add.iter().map(|node_id| (*node_id, ReplicaRole::Voter)));
+                    source.extend(remove.iter().map(|node_id| (*node_id, ReplicaRole::Learner)));
+                }
+                Step::RemoveReplica(node_id) => {
+                    source.remove(node_id);
+                }
+                Step::WaitCaughtUp(_)
+                | Step::LeaveJoint
+                | Step::TransferLeader(_)
+                | Step::Split
+                | Step::MergeInto(_) => {}
+            }
+        }
+        source == members(survey, self.target)
     }
 
     /// A node without whose replicas the merge cannot be made: it is silent, or has lost one of them.
@@ -214,6 +253,17 @@ mod tests {
         set_state(&mut found, 3, NodeState::Suspect);
         assert!(!is_given_up(&found, &record, 10));
         set_state(&mut found, 2, NodeState::Suspect);
+        assert!(is_given_up(&found, &record, 10));
+    }
+
+    #[test]
+    fn a_merge_is_given_up_when_its_target_has_lost_a_member() {
+        let (mut found, record) = merging(Vec::new());
+        let mut target = found.catalog.shards[&TARGET].clone();
+        target.replicas.retain(|replica| replica.node_id != NodeId(3));
+        target.epoch.conf_version += 1;
+        let report = found.reports.get_mut(&NodeId(1)).unwrap();
+        report.replicas.insert(TARGET, Arc::new(replica(&target, 1, true)));
         assert!(is_given_up(&found, &record, 10));
     }
 
