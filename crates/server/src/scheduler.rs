@@ -90,6 +90,8 @@ struct Scheduler {
     known: BTreeSet<(ShardId, u64)>,
     /// The cluster epoch at the last look.
     cluster_epoch: u16,
+    /// The catalog's term at the last look.
+    term: u64,
     /// How operators ended since then.
     ends: Arc<Ends>,
     /// From which node no replica came to which other one, and until when that counts.
@@ -122,6 +124,7 @@ impl Scheduler {
             tasks: BTreeMap::new(),
             known: BTreeSet::new(),
             cluster_epoch: 0,
+            term: 0,
             ends: Arc::default(),
             broken_links: BTreeMap::new(),
             rounds: 0,
@@ -282,7 +285,11 @@ impl Scheduler {
         let under_way = numbers(catalog);
         let has_failed_over = self.cluster_epoch != catalog.cluster_epoch();
         self.cluster_epoch = catalog.cluster_epoch();
-        let look = Look { has_failed_over, is_new_leader: !self.observer.has_listened(now) };
+        // Another node may have led between two looks, and finished operators.
+        let term = self.core.host.catalog_replica().status().term;
+        let is_new_term = std::mem::replace(&mut self.term, term) != term;
+        let is_new_leader = is_new_term || !self.observer.has_listened(now);
+        let look = Look { has_failed_over, is_new_leader };
         let canceled = canceled(&self.known, &under_way, &mut self.ends.ended.lock(), look);
         for shard_id in canceled {
             let until = Timestamp(now.0.saturating_add(CANCELED_REST_MS));
