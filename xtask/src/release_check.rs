@@ -35,7 +35,7 @@ const INPUTS: [&str; 4] = [
 ];
 
 /// The commands of the part `figures`. A word that starts with `$` begins with one of [`INPUTS`].
-const FIGURES: [&str; 15] = [
+const FIGURES: [&str; 17] = [
     "cargo build --release --locked --manifest-path benches/etcd-writes/Cargo.toml",
     "cargo build --release --locked --examples \
      -p anchorhold-localization -p anchorhold-mapping -p anchorhold-photos",
@@ -44,6 +44,8 @@ const FIGURES: [&str; 15] = [
     "benches/scale.py --binary target/release/anchorhold",
     "benches/node_recovery.py --binary target/release/anchorhold",
     "benches/node_recovery.py --binary target/release/anchorhold --anchors 10000000 --shards 64",
+    "benches/heal.py --binary target/release/anchorhold --maps 200",
+    "benches/heal.py --binary target/release/anchorhold",
     "benches/resolve_peers.py --rounds 3",
     "target/release/examples/forest_throughput",
     "target/release/examples/localize_speed",
