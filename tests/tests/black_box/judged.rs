@@ -55,7 +55,8 @@ async fn access(cluster: &TestCluster) -> ClusterAccess {
 }
 
 fn describe(directory: &RunDirectory, access: &ClusterAccess) {
-    let invariants = Invariant::ALL.iter().map(|one| one.name().to_owned()).collect();
+    let asked = Invariant::ALL.iter().filter(|one| **one != Invariant::ResolvesRight);
+    let invariants = asked.map(|one| one.name().to_owned()).collect();
     let zones = access.nodes.iter().map(|node| (node.name.clone(), node.zone.clone())).collect();
     let description = RunDescription {
         format: RUN_FORMAT,
