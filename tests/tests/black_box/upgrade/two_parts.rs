@@ -1,6 +1,7 @@
 //! A map with an ALIKED part under the previous release, whose binary `ANCHORHOLD_PREVIOUS_BINARY` names.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anchorhold_client::v1::DescriptorKind::{AlikedT16, RootSift};
 use anchorhold_client::{Client, ClientConfig, Reason, v1};
@@ -23,6 +24,9 @@ async fn restart(terminal: &Terminal, binary: Option<&Path>) -> Client {
             terminal.cluster().process(&node.name).unwrap().map_or(Ok(()), Err)
         })
         .await;
+    }
+    // Only now: a node adopts the format of a peer that still runs.
+    for node in &nodes {
         terminal.cluster().set_binary(&node.name, binary.map(Path::to_owned));
         terminal.cluster().start_node(&node.name).unwrap();
     }
@@ -79,7 +83,12 @@ async fn both_releases_search_the_second_part_of_a_map_from_format_4_on() {
     assert_eq!(refused.unwrap_err().reason(), Some(Reason::NotFinalized));
 
     let client = restart(&terminal, Some(&previous)).await;
-    terminal.stdout("cluster finalize");
+    // This release's command refuses nodes of an earlier one.
+    let mut finalize = Command::new(&previous);
+    finalize.args(["cluster", "finalize"]).env_clear();
+    finalize.env("ANCHORHOLD_ENDPOINTS", terminal.state().endpoints().join(","));
+    finalize.env("ANCHORHOLD_ADMIN_KEY_FILE", terminal.state().admin_key_file);
+    assert!(finalize.status().unwrap().success());
     assert_eq!(road.resolve(&client, &id, road.night()).await, Some(AlikedT16));
     let rebuilt = client.build_map(road.request()).await.unwrap();
     assert!(parts(&rebuilt).aliked.is_some());
