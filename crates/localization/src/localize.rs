@@ -8,6 +8,7 @@ mod rejection;
 mod miss;
 mod frame;
 mod rivals;
+mod mirror;
 mod verify;
 mod rank;
 mod search;
@@ -20,13 +21,14 @@ use nalgebra::{Isometry3, Matrix6, Rotation3, UnitQuaternion};
 use crate::matching::Match;
 use crate::pose::ransac::{self, Effort};
 use crate::pose::refine::{self, Fit, Matrix9};
-use crate::pose::{GravityPrior, Pair, Problem};
+use crate::pose::{GravityPrior, Pair, Pose, Problem};
 use crate::prepared_map::PreparedMap;
 use crate::query::{Gravity, Query};
 use crate::random::Random;
+use crate::trust;
 pub use among::{Outcomes, localize_among, localize_preselected, preselect, shortlist};
 pub use config::LocalizeConfig;
-pub use frame::{FrameFault, check_tracked_frame};
+pub use frame::{FrameFault, check_principal_point, check_tracked_frame};
 pub use miss::Miss;
 pub use rank::{CANDIDATES_MAX, Depth, MapSample, PRESELECTED_MIN, Votes};
 pub use rejection::Rejection;
@@ -35,6 +37,8 @@ pub use search::{Candidate, Findings, Search};
 /// Any map gives a hundred matches that are only mutual, and ruling out a pose among them would take all
 /// rounds. So only those that pass the ratio test add rounds, beyond this many for each needed inlier.
 const MATCHES_COUNTED_FACTOR: usize = 5;
+/// Two poses that are a repeat apart are turned against each other by less than this.
+const REPEAT_ANGLE_DEG_MAX: f64 = 5.0;
 
 /// Where a camera was.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,7 +78,7 @@ pub fn localize(
     config: &LocalizeConfig,
     seed: u64,
 ) -> Result<Localization, Rejection> {
-    let attempt = Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false };
+    let attempt = Attempt::new(query, Candidate { map, gravity: gravity_in_map }, config, seed);
     attempt.run().map_err(|miss| miss.rejection)
 }
 
@@ -93,11 +97,12 @@ pub fn localize_matches(
 ) -> Result<Localization, Rejection> {
     let exists = |m: &&Match| m.keypoint < query.features().len() && m.target < map.len();
     let matches: Vec<Match> = matches.iter().filter(exists).copied().collect();
-    let attempt = Attempt { query, map, gravity_in_map, config, seed, should_stop: &|| false };
+    let attempt = Attempt::new(query, Candidate { map, gravity: gravity_in_map }, config, seed);
     attempt.solve(&matches, usize::MAX).map_err(|miss| miss.rejection)
 }
 
 /// One query in one map.
+#[derive(Clone, Copy)]
 struct Attempt<'a> {
     query: &'a Query,
     map: &'a PreparedMap,
@@ -105,9 +110,27 @@ struct Attempt<'a> {
     config: &'a LocalizeConfig,
     seed: u64,
     should_stop: &'a dyn Fn() -> bool,
+    /// The poses that are searched.
+    admits: &'a dyn Fn(&Pose) -> bool,
+    /// Whether ranking chose the map among many. It does not find a mirrored photo's map.
+    is_ranked: bool,
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    fn new(query: &'a Query, one: Candidate<'a>, config: &'a LocalizeConfig, seed: u64) -> Self {
+        let Candidate { map, gravity: gravity_in_map } = one;
+        Self {
+            query,
+            map,
+            gravity_in_map,
+            config,
+            seed,
+            should_stop: &|| false,
+            admits: &|_| true,
+            is_ranked: false,
+        }
+    }
+
     fn run(&self) -> Result<Localization, Miss> {
         let (query, map) = (self.query.features().feature_kind(), self.map.feature_kind());
         if query != map {
@@ -115,14 +138,55 @@ impl Attempt<'_> {
         }
         let matches = self.map.index().matches_for_pose(self.query.index(), self.should_stop);
         let matches = matches.ok_or(Rejection::Stopped)?;
-        let sure = matches.iter().filter(|m| m.ratio < map.ratio_max()).count();
-        let counted =
-            sure.max(MATCHES_COUNTED_FACTOR.saturating_mul(self.config.inliers_min.max(4)));
-        let found = self.solve(&matches, counted)?;
+        let counted = MATCHES_COUNTED_FACTOR.saturating_mul(self.config.inliers_min.max(4));
+        let counted = counted.max(self.sure_count(&matches));
+        let solved = self.solve(&matches, counted);
         if self.query.tracking_from_camera().is_none() {
-            rivals::check_mirror_image(self, &matches, found.inliers.len())?;
+            let found = solved?;
+            mirror::check(self, &matches, found.inliers.len())?;
+            return Ok(found);
         }
-        Ok(found)
+        match &solved {
+            Ok(found) if mirror::TRACKED_INLIERS_MAX <= found.inliers.len() => {}
+            Ok(found) => mirror::check(self, &matches, found.inliers.len())?,
+            Err(miss) if self.is_ranked && miss.rejection.inliers() < self.config.inliers_min => {}
+            Err(miss) => mirror::check(self, &matches, miss.rejection.inliers())?,
+        }
+        self.prefer_anchor_in_view(solved, &matches, counted)
+    }
+
+    /// The matches that pass the ratio test.
+    fn sure_count(&self, matches: &[Match]) -> usize {
+        matches.iter().filter(|m| m.ratio < self.map.feature_kind().ratio_max()).count()
+    }
+
+    /// On a repeating pattern that is seen from aside, a copy can fit as well as the hosted place, or
+    /// better. So this searches again among the poses that have the anchor in view. Such a pose needs
+    /// half the inliers: on a facade that only partly repeats, the first pose is the right one.
+    fn prefer_anchor_in_view(
+        &self,
+        solved: Result<Localization, Miss>,
+        matches: &[Match],
+        pairs_counted_max: usize,
+    ) -> Result<Localization, Miss> {
+        let inliers = match &solved {
+            Ok(found) if !trust::is_in_view(self.query, self.map, found) => found.inliers.len(),
+            Err(Miss {
+                rejection: Rejection::Ambiguous { inliers, angle_deg, .. },
+                fault: None,
+                ..
+            }) if *angle_deg < REPEAT_ANGLE_DEG_MAX => *inliers,
+            Ok(_) | Err(_) => return solved,
+        };
+        let (camera, target) = (self.query.camera(), trust::target(self.map));
+        let admits = |pose: &Pose| {
+            pose.project(camera, &target).is_some_and(|pixel| trust::is_central(camera, pixel))
+        };
+        let again = Attempt { admits: &admits, ..*self }.solve(matches, pairs_counted_max);
+        let is_better = |found: &Localization| {
+            inliers <= 2 * found.inliers.len() && trust::is_in_view(self.query, self.map, found)
+        };
+        again.ok().filter(is_better).map_or(solved, Ok)
     }
 
     fn solve(&self, matches: &[Match], pairs_counted_max: usize) -> Result<Localization, Miss> {
@@ -143,17 +207,22 @@ impl Attempt<'_> {
         let fit = verify::check_support(&problem, fit, found.contrary, needed)?;
         let fit = rivals::best_of_other_matches(self, &problem, fit, &mut random)?;
         let is_tracked = self.query.tracking_from_camera().is_some();
-        let limit_share = if is_tracked { frame::TRACKED_GRAVITY_SHARE } else { 1.0 };
-        frame::check_gravity(&problem, &fit, limit_share)?;
+        frame::check_gravity(&problem, &fit, self.gravity_limit_share())?;
         verify::check_view_directions(self.map, matches, &fit)
             .map_err(|rejection| Miss::from_behind(rejection, is_tracked))?;
         let covariance = verify::check_precision(&problem, &fit, self.config)?;
         rivals::check_planar_twin(&problem, &fit)?;
+        rivals::check_turned_pose(self, &problem, &fit, &mut random)?;
+        frame::check_free_tilt(&problem, &fit, self.gravity_limit_share())?;
         if is_tracked {
             frame::check_focal_length(&problem, &fit)?;
         }
         verify::check_coverage(self, &problem, &fit)?;
         Ok(describe(&problem, matches, &fit, &covariance))
+    }
+
+    fn gravity_limit_share(&self) -> f64 {
+        self.query.tracking_from_camera().map_or(1.0, |_| frame::TRACKED_GRAVITY_SHARE)
     }
 
     fn problem(&self, matches: &[Match]) -> Problem<'_> {
@@ -163,6 +232,7 @@ impl Attempt<'_> {
             point: self.map.position(m.target),
         };
         let gravity = self.query.gravity().zip(self.gravity_in_map);
+        let limit_rad = self.config.gravity_error_deg_max.to_radians();
         Problem {
             camera,
             pairs: matches.iter().map(pair).collect(),
@@ -171,7 +241,8 @@ impl Attempt<'_> {
             gravity: gravity.map(|(in_camera, in_map)| GravityPrior {
                 in_camera: in_camera.down(),
                 in_map: in_map.down(),
-                cosine_min: self.config.gravity_error_deg_max.to_radians().cos(),
+                cosine_min: limit_rad.cos(),
+                sigma_rad: frame::GRAVITY_SIGMA_SHARE * self.gravity_limit_share() * limit_rad,
             }),
         }
     }
@@ -183,6 +254,7 @@ impl Attempt<'_> {
             pairs_counted_max: usize::MAX,
             confidence,
             rounds_max,
+            admits: self.admits,
             should_stop: self.should_stop,
         }
     }

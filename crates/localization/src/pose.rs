@@ -5,6 +5,7 @@
 mod p3p;
 pub(crate) mod ransac;
 pub(crate) mod refine;
+mod upright;
 
 use nalgebra::{Matrix3, Vector3};
 
@@ -13,6 +14,8 @@ use crate::camera::Camera;
 /// The standard deviation of a guessed principal point along each axis, over the image's longer
 /// side. Lenses are mounted, and moved by stabilizers, to within about this much of the centre.
 const PRINCIPAL_SIGMA: f64 = 0.01;
+/// The inlier threshold is about this many standard deviations of a keypoint.
+const THRESHOLD_SIGMAS: f64 = 4.0;
 
 /// Where a camera is in the anchor's frame, and how its intrinsics differ from the given ones.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +39,8 @@ pub(crate) struct GravityPrior {
     pub(crate) in_camera: Vector3<f64>,
     pub(crate) in_map: Vector3<f64>,
     pub(crate) cosine_min: f64,
+    /// The standard deviation with which refining draws the two together. Infinite leaves the pose free.
+    pub(crate) sigma_rad: f64,
 }
 
 /// The pairs, most trusted first, and what else is known.
@@ -73,6 +78,11 @@ impl GravityPrior {
     pub(crate) fn cosine(&self, pose: &Pose) -> f64 {
         self.in_camera.dot(&(pose.camera_from_anchor * self.in_map))
     }
+
+    /// The squared tilt, in standard deviations.
+    fn cost(&self, pose: &Pose) -> f64 {
+        2.0 * (1.0 - self.cosine(pose)) / self.sigma_rad.powi(2)
+    }
 }
 
 impl Problem<'_> {
@@ -97,16 +107,24 @@ impl Problem<'_> {
         (0..self.pairs.len()).filter(|&pair| self.squared_residual(pose, pair) < limit).collect()
     }
 
-    /// An inlier adds between 1, without a residual, and 0, at the threshold. Also their number.
-    fn score(&self, pose: &Pose) -> (f64, usize) {
+    /// An inlier adds between 1, without a residual, and 0, at the threshold. A tilt against gravity
+    /// subtracts. Also the number of inliers.
+    pub(crate) fn score(&self, pose: &Pose) -> (f64, usize) {
         let limit = self.threshold_px.powi(2);
         let residuals = (0..self.pairs.len()).map(|pair| self.squared_residual(pose, pair));
         let inliers = residuals.filter(|&residual| residual < limit);
-        inliers.fold((0.0, 0), |(sum, count), residual| (sum + 1.0 - residual / limit, count + 1))
+        let tilt = self.gravity.map_or(0.0, |it| it.cost(pose) / THRESHOLD_SIGMAS.powi(2));
+        inliers.fold((-tilt, 0), |(sum, count), residual| (sum + 1.0 - residual / limit, count + 1))
     }
 
     fn with_fixed_camera(&self) -> Self {
         Self { pairs: self.pairs.clone(), focal_sigma: 0.0, ..*self }
+    }
+
+    /// The same with another [`GravityPrior::sigma_rad`].
+    fn with_gravity_sigma(&self, sigma_rad: f64) -> Self {
+        let gravity = self.gravity.map(|it| GravityPrior { sigma_rad, ..it });
+        Self { pairs: self.pairs.clone(), gravity, ..*self }
     }
 
     pub(crate) fn agrees_with_gravity(&self, pose: &Pose) -> bool {

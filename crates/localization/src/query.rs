@@ -107,8 +107,8 @@ impl Query {
         Ok(Self { features, camera, focal_sigma, gravity, tracking_from_camera, index, cells })
     }
 
-    /// The same query with the camera's pose in a device's tracking frame, if it has one. A tracked
-    /// frame is never mirrored, so it is not compared with its mirror image.
+    /// The same query with the camera's pose in a device's tracking frame, if it has one. The user is
+    /// taken to point such a camera at the anchor.
     #[must_use]
     pub fn tracked(self, tracking_from_camera: Option<Isometry3<f64>>) -> Self {
         Self { tracking_from_camera, ..self }

@@ -1,4 +1,4 @@
-//! Decides whether an accepted pose is safe to show, or may be one repeat off on a repeating pattern.
+//! Decides whether an accepted pose is safe to show, or is weak, or may be one repeat off on a pattern.
 //!
 //! One frame of wallpaper fits every repeat, so the inliers cannot tell. The decision rests on the
 //! user pointing the camera at the anchor: a pose that is one repeat off puts it outside the image or
@@ -17,6 +17,10 @@ use crate::pose::median;
 use crate::random::scattered;
 use crate::{Camera, FeatureKind, Localization, PreparedMap, Query, check_tracked_frame};
 
+/// A pose with fewer inliers is not trusted: wrong ones with up to 20 have passed every other test.
+const INLIERS_MIN: usize = 25;
+/// But in a small map one inlier for this many landmarks is enough.
+const SMALL_MAP_LANDMARKS_PER_INLIER: usize = 14;
 /// The anchor is in view within this share of the image's width and height. Poses that are one repeat
 /// off often put it at the very edge.
 const IN_VIEW_SHARE: f64 = 0.85;
@@ -66,7 +70,7 @@ const ALIKED_CLOSE_SHARE: f64 = 1.0 / 320.0;
 pub struct Trust {
     /// The share of the map's landmarks that the pose projects into the image, `[0, 1]`.
     pub map_share_in_view: f64,
-    /// False if the pose could be one repeat off, or that of a look-alike.
+    /// False if the pose has few inliers, or could be one repeat off or that of a look-alike.
     pub trusted: bool,
     /// Why it is not trusted.
     pub doubt: Option<Doubt>,
@@ -97,31 +101,27 @@ pub enum Doubt {
          towards where the anchor was hosted"
     )]
     LookAlike,
+    /// The pose has too few inliers.
+    #[error("too little of the place is recognized: move closer")]
+    FewInliers,
 }
 
 impl Trust {
     /// Judges a pose that was found for `query` in `map`. The first call for a map searches its
     /// repeats, which takes tens of milliseconds.
     pub fn of(query: &Query, map: &PreparedMap, found: &Localization) -> Self {
-        let refined = query.camera().refined(found.focal_length_px, found.principal_point_px);
-        let camera = refined.as_ref().unwrap_or(query.camera());
-        let (sight, pose) = (Sight { query, map, camera }, &found.anchor_from_camera);
-        let in_view = sight.project(pose, 0..map.len());
-        let map_share_in_view = in_view.len() as f64 / map.len() as f64;
-        let sample: Vec<usize> = scattered(map.len()).take(SAMPLE_MAX).collect();
-        let (middle, target) = middle_and_target(map, &sample);
-        let is_much = MUCH_MAP_SHARE <= map_share_in_view;
-        let is_in_view = sight.is_within(pose, target, IN_VIEW_SHARE)
-            || MOST_MAP_SHARE <= map_share_in_view
-            || is_much && sight.is_within(pose, middle, CENTER_SHARE)
-            || (!is_much || STRONG_INLIERS <= found.inliers.len())
-                && KEYPOINT_SHARE_MIN <= sight.coverage(&in_view);
+        let camera = refined_camera(query, found);
+        let (sight, pose) = (Sight { query, map, camera: &camera }, &found.anchor_from_camera);
+        let map_share_in_view = sight.project(pose, 0..map.len()).len() as f64 / map.len() as f64;
+        let inliers_min = INLIERS_MIN.min(map.len() / SMALL_MAP_LANDMARKS_PER_INLIER);
         let doubt = if check_tracked_frame(query).is_err() {
             Some(Doubt::Frame)
         } else if map.feature_kind() == FeatureKind::AlikedT16 && sight.may_be_look_alike(found) {
             Some(Doubt::LookAlike)
-        } else if is_in_view {
-            (!sight.beats_rivals(found, &sample, target)).then_some(Doubt::Repeats)
+        } else if found.inliers.len() < inliers_min {
+            Some(Doubt::FewInliers)
+        } else if is_in_view(query, map, found) {
+            (!sight.beats_rivals(found, &sample(map), target(map))).then_some(Doubt::Repeats)
         } else {
             Some(Doubt::OutOfView)
         };
@@ -129,9 +129,52 @@ impl Trust {
     }
 }
 
+/// Whether a pose has the anchor, or enough of its map, in the image.
+pub(crate) fn is_in_view(query: &Query, map: &PreparedMap, found: &Localization) -> bool {
+    let camera = refined_camera(query, found);
+    let (sight, pose) = (Sight { query, map, camera: &camera }, &found.anchor_from_camera);
+    let (middle, target) = middle_and_target(map);
+    if sight.is_within(pose, target, IN_VIEW_SHARE) {
+        return true;
+    }
+    let in_view = sight.project(pose, 0..map.len());
+    let map_share = in_view.len() as f64 / map.len() as f64;
+    let is_much = MUCH_MAP_SHARE <= map_share;
+    MOST_MAP_SHARE <= map_share
+        || is_much && sight.is_within(pose, middle, CENTER_SHARE)
+        || (!is_much || STRONG_INLIERS <= found.inliers.len())
+            && KEYPOINT_SHARE_MIN <= sight.coverage(&in_view)
+}
+
+/// Whether an anchor at this pixel counts as in view.
+pub(crate) fn is_central(camera: &Camera, pixel: [f64; 2]) -> bool {
+    is_in_center(camera, pixel, IN_VIEW_SHARE)
+}
+
+/// Where the user is taken to point the camera, in the map's frame.
+pub(crate) fn target(map: &PreparedMap) -> Vector3<f64> {
+    middle_and_target(map).1
+}
+
+/// Whether a pixel is in this share of the image's width and height, around its center.
+fn is_in_center(camera: &Camera, [x, y]: [f64; 2], share: f64) -> bool {
+    let fits = |at: f64, side: u32| (2.0 * at / f64::from(side) - 1.0).abs() < share;
+    fits(x, camera.width()) && fits(y, camera.height())
+}
+
+fn refined_camera(query: &Query, found: &Localization) -> Camera {
+    let refined = query.camera().refined(found.focal_length_px, found.principal_point_px);
+    refined.unwrap_or_else(|_| query.camera().clone())
+}
+
+fn sample(map: &PreparedMap) -> Vec<usize> {
+    scattered(map.len()).take(SAMPLE_MAX).collect()
+}
+
 /// The middle of the map, and where the user points the camera: at the anchor, or at that middle if
 /// the anchor lies outside the map, as the origin of a capture does.
-fn middle_and_target(map: &PreparedMap, sample: &[usize]) -> (Vector3<f64>, Vector3<f64>) {
+fn middle_and_target(map: &PreparedMap) -> (Vector3<f64>, Vector3<f64>) {
+    let sample = sample(map);
     let positions = || sample.iter().map(|&landmark| map.position(landmark));
     let middle = Vector3::from_fn(|axis, _| median(positions().map(|at| at[axis]).collect()));
     let reach = NEAR_RADIUS_SHARE * median(positions().map(|at| (at - middle).norm()).collect());
@@ -164,11 +207,13 @@ impl Sight<'_> {
         self.camera.contains(pixel).then_some(pixel)
     }
 
-    /// Whether a point of the map is in this share of the image's width and height, around its center.
     fn is_within(&self, pose: &Isometry3<f64>, point: Vector3<f64>, share: f64) -> bool {
-        let fits = |at: f64, side: u32| (2.0 * at / f64::from(side) - 1.0).abs() < share;
-        let (width, height) = (self.camera.width(), self.camera.height());
-        self.pixel(pose, point).is_some_and(|[x, y]| fits(x, width) && fits(y, height))
+        self.pixel(pose, point).is_some_and(|pixel| is_in_center(self.camera, pixel, share))
+    }
+
+    fn grid(&self) -> KeypointGrid {
+        let size_px = [self.camera.width(), self.camera.height()];
+        KeypointGrid::new(self.keypoints(), size_px, self.radius_px())
     }
 
     fn radius_px(&self) -> f64 {
@@ -226,8 +271,7 @@ impl Sight<'_> {
         if shifts.is_empty() {
             return true;
         }
-        let size_px = [camera.width(), camera.height()];
-        let grid = KeypointGrid::new(self.keypoints(), size_px, self.radius_px());
+        let grid = self.grid();
         let support = |shift: Vector3<f64>| {
             let in_view = self.project(&shifted(shift), sample.iter().copied());
             in_view.iter().filter(|seen| self.is_recognized(seen, &grid)).count() as f64

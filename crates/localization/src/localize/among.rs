@@ -43,7 +43,7 @@ pub fn preselect(
     samples: &[&MapSample],
     should_stop: &dyn Fn() -> bool,
 ) -> Option<Vec<(usize, Votes)>> {
-    Ranking { query, depth: Depth::Quick, should_stop }.preselect(samples, CANDIDATES_MAX)
+    Ranking::new(query, Depth::Quick, should_stop).preselect(samples, CANDIDATES_MAX)
 }
 
 /// [`localize_among`] for the maps that have passed [`preselect`], in its order and with its votes.
@@ -71,6 +71,6 @@ pub fn shortlist(
     should_stop: &dyn Fn() -> bool,
 ) -> Option<Vec<usize>> {
     let maps = Vec::from_iter(maps.iter().map(|map| (*map, Votes::default())));
-    let order = Ranking { query, depth: Depth::Quick, should_stop }.order(&maps, count)?;
+    let order = Ranking::new(query, Depth::Quick, should_stop).order(&maps, count)?;
     Some(order.into_iter().take(count).collect())
 }

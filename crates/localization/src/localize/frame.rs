@@ -6,12 +6,17 @@
 use nalgebra::{Rotation3, Vector3};
 
 use super::{Miss, Rejection, verify};
+use crate::camera::Camera;
 use crate::pose::refine::{self, Fit};
 use crate::pose::{Problem, median};
 use crate::query::Query;
 
 /// A tracker knows gravity to about a degree, so a tracked frame gets this share of the limit.
 pub(super) const TRACKED_GRAVITY_SHARE: f64 = 0.5;
+/// Gravity is a prior on the tilt, whose standard deviation is this share of the limit.
+pub(super) const GRAVITY_SIGMA_SHARE: f64 = 0.2;
+/// A pose that gravity holds upright must keep this share of the inliers of a free one.
+const UPRIGHT_INLIER_SHARE_MIN: f64 = 0.8;
 /// The distance of a device's principal point from the center, over the image's longer side, at most.
 const PRINCIPAL_OFFSET_MAX: f64 = 0.08;
 /// Gravity is tilted by up to this much by the angle between a headset and its camera.
@@ -74,6 +79,12 @@ pub enum FrameFault {
          the pose of the camera itself, at the image's time"
     )]
     OtherPose,
+    /// The image's mirror image fits the map far better.
+    #[error(
+        "the image is mirrored, or its rows are reversed: send the top row first. `readPixels` and \
+         Unity's textures begin with the bottom row"
+    )]
+    Mirrored,
 }
 
 /// The tests of a tracked frame that need no map. A photo without a tracked pose passes: it may be
@@ -88,7 +99,14 @@ pub fn check_tracked_frame(query: &Query) -> Result<(), FrameFault> {
     if is_level && pose.translation.vector == Vector3::zeros() {
         return Err(FrameFault::NotTracking);
     }
-    let camera = query.camera();
+    check_principal_point(query.camera())
+}
+
+/// Whether the principal point is near the center, as in any image that is not cropped.
+///
+/// # Errors
+/// [`FrameFault::PrincipalPoint`].
+pub fn check_principal_point(camera: &Camera) -> Result<(), FrameFault> {
     let (pixel, size) = (camera.principal_point_px(), [camera.width(), camera.height()]);
     let [x, y] = [0, 1].map(|axis| pixel[axis] - f64::from(size[axis]) / 2.0);
     if PRINCIPAL_OFFSET_MAX * f64::from(size[0].max(size[1])) < x.hypot(y) {
@@ -116,6 +134,17 @@ pub(super) fn check_gravity(problem: &Problem<'_>, fit: &Fit, share: f64) -> Res
         None => (angle_deg < HEAD_TILT_DEG_MAX).then_some(FrameFault::OtherPose),
     };
     Err(Miss::new(Rejection::Gravity { inliers: fit.inliers.len(), angle_deg }, fault))
+}
+
+/// Refuses a pose that the prior has drawn towards gravity, if the image fits a tilted one far better.
+pub(super) fn check_free_tilt(problem: &Problem<'_>, fit: &Fit, share: f64) -> Result<(), Miss> {
+    if problem.gravity.is_none() {
+        return Ok(());
+    }
+    let free = refine::free(problem, fit.pose);
+    let Err(miss) = check_gravity(problem, &free, share) else { return Ok(()) };
+    let upright = refine::upright(problem, fit).inliers.len() as f64;
+    if upright < UPRIGHT_INLIER_SHARE_MIN * free.inliers.len() as f64 { Err(miss) } else { Ok(()) }
 }
 
 /// Refuses a pose if a calibrated camera's focal length is plainly not the image's. A flat scene that

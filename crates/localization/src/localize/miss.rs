@@ -13,7 +13,7 @@ pub struct Miss {
     pub rejection: Rejection,
     /// The mistake in the frame that explains it, if one does.
     pub fault: Option<FrameFault>,
-    /// A tracked frame is never mirrored.
+    /// A tracked frame that is mirrored has that as its fault.
     may_be_mirrored: bool,
     /// The photo's and the map's, if they differ.
     kinds: Option<[FeatureKind; 2]>,

@@ -81,9 +81,21 @@ pub(super) struct Ranking<'a> {
     pub(super) query: &'a Query,
     pub(super) depth: Depth,
     pub(super) should_stop: &'a dyn Fn() -> bool,
+    /// The share of the photo's candidates that are ranked here, in `(0, 1]`.
+    pub(super) share: f64,
 }
 
-impl Ranking<'_> {
+impl<'a> Ranking<'a> {
+    pub(super) fn new(query: &'a Query, depth: Depth, should_stop: &'a dyn Fn() -> bool) -> Self {
+        Self { query, depth, should_stop, share: 1.0 }
+    }
+
+    /// This ranking's part of a budget, rounded up.
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+    pub(super) fn share_of(&self, whole: usize) -> usize {
+        (self.share * whole as f64).ceil() as usize
+    }
+
     /// The first round: the maps that pass it, by ascending index. A quarter passes, but at least
     /// [`PRESELECTED_MIN`] and at most `passing_max`, and so does every map of another kind.
     pub(super) fn preselect(
@@ -134,7 +146,7 @@ impl Ranking<'_> {
     ) -> Option<()> {
         let kind = self.query.features().kind();
         let factor = if self.depth == Depth::Thorough { THOROUGH_FACTOR } else { 1 };
-        let each = factor * (ROUND_LANDMARKS / tallies.len()).max(MAP_LANDMARKS_MIN);
+        let each = factor * (self.share_of(ROUND_LANDMARKS) / tallies.len()).max(MAP_LANDMARKS_MIN);
         // In batches whose descriptors stay in the cache.
         for batch in tallies.chunks_mut((ROUND_LANDMARKS / 8 / each).max(1)) {
             if (self.should_stop)() {

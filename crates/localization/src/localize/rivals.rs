@@ -1,11 +1,9 @@
-//! Looks for other explanations of a photo: a pose for the remaining matches, the twin pose of a
-//! flat scene, and the photo's mirror image.
+//! Looks for other explanations of a photo: a pose for the remaining matches, another pose for the
+//! same matches, and the twin pose of a flat scene.
 
 use nalgebra::{Matrix3, Vector3};
 
 use super::{Attempt, Rejection, verify};
-use crate::feature_kind::FeatureKind;
-use crate::matching::{DescriptorIndex, Match};
 use crate::pose::ransac::{self, Effort};
 use crate::pose::refine::{self, Fit};
 use crate::pose::{Pose, Problem};
@@ -16,14 +14,15 @@ const RIVAL_SHARE: f64 = 2.0 / 3.0;
 /// Pairs within this many thresholds of the best pose are its near misses, not a rival's support.
 const NEAR_MISS: f64 = 3.0;
 /// Of the search for a rival. Most searches find none, and so run to their end.
-const RIVAL_CONFIDENCE: f64 = 0.99;
+pub(super) const RIVAL_CONFIDENCE: f64 = 0.99;
+/// A pose with less support is compared with those that are turned this far from it.
+const TURNED_SUPPORT_MAX: usize = 100;
+const TURNED_ANGLE_DEG_MIN: f64 = 10.0;
 /// The twin must be this much costlier: a likelihood ratio of 1,000.
 const TWIN_COST_MARGIN: f64 = 13.8;
 /// A twin that converges to within this angle is the pose itself.
 const TWIN_ANGLE_DEG_MIN: f64 = 5.0;
 const TWIN_PAIRS_MAX: usize = 128;
-/// Keypoints whose mirror images are tried before all are.
-const MIRROR_SAMPLE: usize = 256;
 
 /// The better of `fit` and the best pose of the matches that it leaves, unless they are about
 /// equally good, as when a photo shows two copies of what the map has once.
@@ -52,6 +51,36 @@ pub(super) fn best_of_other_matches(
         return Ok(refine::polish(problem, rival.pose));
     }
     Err(ambiguous(&fit, &rival.pose, rival.inliers.len()))
+}
+
+/// A small patch whose depths are noisy fits several poses, tens of degrees apart, with mostly the same
+/// inliers. The search ends at the first of them.
+pub(super) fn check_turned_pose(
+    attempt: &Attempt<'_>,
+    problem: &Problem<'_>,
+    fit: &Fit,
+    random: &mut Random,
+) -> Result<(), Rejection> {
+    let support = verify::support(problem, fit);
+    if TURNED_SUPPORT_MAX <= support {
+        return Ok(());
+    }
+    let inliers_min = doubting(support).max(attempt.config.inliers_min);
+    let admits = |pose: &Pose| {
+        TURNED_ANGLE_DEG_MIN < pose.angle_to(&fit.pose).to_degrees() && (attempt.admits)(pose)
+    };
+    let effort =
+        Effort { confidence: RIVAL_CONFIDENCE, admits: &admits, ..attempt.effort(inliers_min) };
+    let searched = ransac::search(problem, effort, random)?.best;
+    let searched = searched.map(|pose| refine::polish(problem, pose).pose);
+    let upright = problem.gravity.map(|_| refine::upright(problem, fit).pose);
+    for rival in searched.into_iter().chain(upright).filter(admits) {
+        let (score, inliers) = problem.score(&rival);
+        if inliers_min <= inliers && RIVAL_SHARE * problem.score(&fit.pose).0 <= score {
+            return Err(ambiguous(fit, &rival, inliers));
+        }
+    }
+    Ok(())
 }
 
 /// The support from which a rival casts doubt on a pose with `support`.
@@ -105,45 +134,4 @@ fn ambiguous(fit: &Fit, rival: &Pose, rival_inliers: usize) -> Rejection {
         distance_m: (rival.centre - fit.pose.centre).norm(),
         angle_deg: rival.angle_to(&fit.pose).to_degrees(),
     }
-}
-
-/// The mirror image of a symmetric facade is a plausible photo of its other half. It is told by
-/// fitting the map worse than its own mirror image does.
-pub(super) fn check_mirror_image(
-    attempt: &Attempt<'_>,
-    matches: &[Match],
-    inliers: usize,
-) -> Result<(), Rejection> {
-    // Other descriptors cannot be mirrored.
-    if attempt.map.feature_kind() != FeatureKind::RootSift {
-        return Ok(());
-    }
-    let (matches, needed) = (mirrored_matches(attempt, matches.len())?, inliers * 3 / 2);
-    let mut problem = Problem { gravity: None, ..attempt.problem(&matches) };
-    let axis = problem.camera.principal_point_px()[0];
-    problem.pairs.iter_mut().for_each(|pair| pair.pixel[0] = 2.0 * axis - pair.pixel[0]);
-    let effort = Effort { confidence: RIVAL_CONFIDENCE, ..attempt.effort(needed) };
-    let best = ransac::search(&problem, effort, &mut Random::new(attempt.seed))?.best;
-    let Some(fit) = best.map(|pose| refine::polish(&problem, pose)) else { return Ok(()) };
-    if fit.inliers.len() >= needed
-        && verify::support(&problem, &fit) >= verify::beyond_chance(&problem, &fit)
-        && verify::check_view_directions(attempt.map, &matches, &fit).is_ok()
-    {
-        return Err(Rejection::Mirrored { inliers, mirrored_inliers: fit.inliers.len() });
-    }
-    Ok(())
-}
-
-/// The matches of the flipped photo. None if a sample shows them to be far fewer than the
-/// `unflipped` ones: a mirrored photo gains matches.
-fn mirrored_matches(attempt: &Attempt<'_>, unflipped: usize) -> Result<Vec<Match>, Rejection> {
-    let (keypoints, index) = (attempt.query.descriptors(), attempt.map.index());
-    let every = |step: usize| {
-        let probes = keypoints.select((0..keypoints.len()).step_by(step)).mirrored();
-        let probes = DescriptorIndex::of(probes);
-        index.matches_for_pose(&probes, attempt.should_stop).ok_or(Rejection::Stopped)
-    };
-    let step = (keypoints.len() / MIRROR_SAMPLE).max(1);
-    // Half leaves room for the sampling error.
-    if 2 * every(step)?.len() * step < unflipped { Ok(Vec::new()) } else { every(1) }
 }

@@ -10,6 +10,8 @@ use crate::query::{Gravity, Query};
 /// Once a map is found, the search ends after as many misses in a row as there are results, and at
 /// the latest after this many.
 const MISSES_IN_A_ROW_MAX: usize = 4;
+/// A search tries at least this many maps, however small its share.
+const MAPS_MIN: usize = 2;
 
 /// A map in which the photo may have been taken.
 #[derive(Clone, Copy)]
@@ -53,7 +55,16 @@ impl<'a> Search<'a> {
         seed: u64,
         should_stop: &'a dyn Fn() -> bool,
     ) -> Self {
-        Self { ranking: Ranking { query, depth, should_stop }, config, seed }
+        Self { ranking: Ranking::new(query, depth, should_stop), config, seed }
+    }
+
+    /// The same search as one part of several, with `share` of the photo's candidates, in `(0, 1]`.
+    /// It ranks and tries that share of what a whole search would, so the parts together cost about
+    /// as much as one search among all candidates.
+    #[must_use]
+    pub fn with_share(self, share: f64) -> Self {
+        let share = if 0.0 < share { share.min(1.0) } else { 1.0 };
+        Self { ranking: Ranking { share, ..self.ranking }, ..self }
     }
 
     /// The indexes of the [`PRESELECTED_MIN`] maps that rank best by their samples, ascending, each
@@ -86,21 +97,22 @@ impl<'a> Search<'a> {
         {
             findings.misses.push((at, Miss::of_kinds(kind, map.feature_kind())));
         }
-        let is_ranked = maps.len() - findings.misses.len() > config.maps_max;
-        let order = self.ranking.order(&maps, config.maps_max);
+        let maps_max = self.ranking.share_of(config.maps_max).max(MAPS_MIN).min(config.maps_max);
+        let is_ranked = maps.len() - findings.misses.len() > maps_max;
+        let order = self.ranking.order(&maps, maps_max);
         findings.stopped = order.is_none();
         let mut misses_in_a_row = 0;
         for at in order.unwrap_or_default().into_iter().take(tries_max) {
             let misses_max = match findings.found.len() {
-                0 => config.maps_max,
+                0 => maps_max,
                 results => results.min(MISSES_IN_A_ROW_MAX),
             };
             findings.is_full = findings.found.len() == Self::RESULTS_MAX.max(config.maps_max);
             if findings.is_full || is_ranked && misses_max <= misses_in_a_row {
                 break;
             }
-            let Candidate { map, gravity: gravity_in_map } = candidates[at].0;
-            match (Attempt { query, map, gravity_in_map, config, seed, should_stop }).run() {
+            let attempt = Attempt::new(query, candidates[at].0, config, seed);
+            match (Attempt { should_stop, is_ranked, ..attempt }).run() {
                 Ok(found) => {
                     findings.found.push((at, found));
                     misses_in_a_row = 0;

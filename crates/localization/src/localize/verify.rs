@@ -41,7 +41,7 @@ pub(super) fn check_support(
     let fit = fit.filter(|_| inliers >= needed);
     let outweighing = fit.as_ref().map_or(needed, |fit| CONTRARY_FACTOR * fit.inliers.len());
     if let Some((_, pose)) = contrary.filter(|(inliers, _)| outweighing <= *inliers) {
-        frame::check_gravity(problem, &refine::polish(problem, pose), 1.0)?;
+        frame::check_gravity(problem, &refine::free(problem, pose), 1.0)?;
     }
     let too_few = Rejection::TooFewInliers { matches: problem.pairs.len(), inliers, needed };
     Ok(fit.ok_or(too_few)?)

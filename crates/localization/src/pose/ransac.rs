@@ -7,11 +7,12 @@
 //! Counting ends early when a hypothesis is unlikely to reach the best (Capel, "An Effective
 //! Bail-out Test for RANSAC Consensus Scoring", BMVC 2005).
 //!
-//! If the focal length is a rough guess, the rounds take turns among several.
+//! With gravity, the first two pairs of each sample give hypotheses too: two pairs are right far more
+//! often than three. If the focal length is a rough guess, the rounds take turns among several.
 
 use nalgebra::Vector3;
 
-use super::{Pair, Pose, Problem, median, p3p, refine, zoom};
+use super::{Pair, Pose, Problem, median, p3p, refine, upright, zoom};
 use crate::random::{Random, scattered};
 
 const ROUNDS_MIN: usize = 24;
@@ -42,6 +43,8 @@ pub(crate) struct Effort<'a> {
     pub(crate) pairs_counted_max: usize,
     pub(crate) confidence: f64,
     pub(crate) rounds_max: usize,
+    /// Other poses are passed over.
+    pub(crate) admits: &'a dyn Fn(&Pose) -> bool,
     pub(crate) should_stop: &'a dyn Fn() -> bool,
 }
 
@@ -83,9 +86,8 @@ pub(crate) fn search(
         }
         let view = &mut views[round % turns];
         let sample = draw(pool(round, needed, count), random);
-        let corners = sample.map(|pair| problem.pairs[pair].point);
-        p3p::solve(&sample.map(|pair| view.rays[pair]), &corners, view.focal_scale, &mut poses);
-        for pose in poses.drain(..) {
+        view.solve(problem, sample, &mut poses);
+        for pose in poses.drain(..).filter(|pose| (effort.admits)(pose)) {
             if !problem.agrees_with_gravity(&pose) {
                 let inliers =
                     if round < CONTRARY_ROUNDS { view.count(&points, &pose, 0) } else { 0 };
@@ -99,8 +101,12 @@ pub(crate) fn search(
             if inliers <= view.inliers_most {
                 continue;
             }
+            let optimized = optimize(problem, pose);
+            if !(effort.admits)(&optimized) {
+                continue;
+            }
             view.inliers_most = inliers;
-            for pose in [pose, optimize(problem, pose)] {
+            for pose in [pose, optimized] {
                 let (score, inliers) = problem.score(&pose);
                 if score > best_score && problem.agrees_with_gravity(&pose) {
                     (best_score, found.best, needed) = (score, Some(pose), rounds_for(inliers));
@@ -196,6 +202,17 @@ impl View {
             plane.iter_mut().zip([at.x, at.y, limit]).for_each(|(all, one)| all.push(narrow(one)));
         }
         Self { focal_scale, rays, plane, inliers_most: 3 }
+    }
+
+    /// Appends the hypotheses of a sample.
+    fn solve(&self, problem: &Problem<'_>, sample: [usize; 3], poses: &mut Vec<Pose>) {
+        let rays = sample.map(|pair| self.rays[pair]);
+        let points = sample.map(|pair| problem.pairs[pair].point);
+        p3p::solve(&rays, &points, self.focal_scale, poses);
+        if let Some(gravity) = &problem.gravity {
+            let (rays, points) = ([rays[0], rays[1]], [points[0], points[1]]);
+            upright::solve(rays, points, gravity, self.focal_scale, poses);
+        }
     }
 
     /// The number of inliers, but for the curvature of the distortion. Too low if it is far

@@ -4,7 +4,7 @@
 //! Adjustment: A Modern Synthesis", 2000). The nine unknowns: the shift of the camera's centre
 //! and the rotation vector, both in the anchor's frame, then the intrinsics: the logarithm of the
 //! focal scale and the shift of the principal point. The intrinsics have Gaussian priors, and are
-//! held unless the camera is a guess.
+//! held unless the camera is a guess. Gravity is a Gaussian prior on the tilt.
 
 use nalgebra::{Matrix3, SMatrix, SVector, Vector3};
 
@@ -23,6 +23,7 @@ const MEDIAN_LENGTH: f64 = 1.177_41;
 const FOCAL_SCALE_MAX: f64 = 8.0;
 /// The share by which a restart changes the focal length.
 const RESTART_STEP: f64 = 0.04;
+const UPRIGHT_SIGMA_RAD: f64 = 0.002;
 const POLISH_ROUNDS_MAX: usize = 4;
 const POLISH_STEPS_MAX: usize = 20;
 
@@ -57,6 +58,17 @@ pub(crate) fn polish_with_restarts(problem: &Problem<'_>, pose: Pose) -> Fit {
         // By more than one inlier, so that rounding does not choose.
         if score(&other) > score(&best) + 1.0 { other } else { best }
     })
+}
+
+/// [`polish`] without the prior of gravity: what the image alone says.
+pub(crate) fn free(problem: &Problem<'_>, pose: Pose) -> Fit {
+    polish(&problem.with_gravity_sigma(f64::INFINITY), pose)
+}
+
+/// The best fit of the same inliers that agrees with gravity almost exactly.
+pub(crate) fn upright(problem: &Problem<'_>, fit: &Fit) -> Fit {
+    let held = problem.with_gravity_sigma(UPRIGHT_SIGMA_RAD);
+    polish(&held, minimize(&held, &fit.inliers, fit.pose, held.threshold_px, POLISH_STEPS_MAX))
 }
 
 /// Chooses inliers, estimates their noise and fits them, until that changes nothing.
@@ -121,13 +133,31 @@ pub(crate) fn minimize(
 pub(crate) fn cost(problem: &Problem<'_>, pairs: &[usize], pose: &Pose, noise_px: f64) -> f64 {
     let scale = (LOSS_SCALE * noise_px).powi(2);
     let loss = |&pair: &usize| (1.0 + problem.squared_residual(pose, pair).min(1e12) / scale).ln();
-    let (information, offsets) = prior(problem, pose);
-    let prior = information.dot(&offsets.component_mul(&offsets));
-    LOSS_SCALE.powi(2) * pairs.iter().map(loss).sum::<f64>() + prior
+    LOSS_SCALE.powi(2) * pairs.iter().map(loss).sum::<f64>() + prior_cost(problem, pose)
+}
+
+fn prior_cost(problem: &Problem<'_>, pose: &Pose) -> f64 {
+    let (information, offsets) = intrinsics_prior(problem, pose);
+    let tilt = problem.gravity.map_or(0.0, |it| it.cost(pose));
+    information.dot(&offsets.component_mul(&offsets)) + tilt
+}
+
+/// The priors' part of the normal equations.
+fn prior(problem: &Problem<'_>, pose: &Pose) -> (Matrix9, Vector9) {
+    let (diagonal, offsets) = intrinsics_prior(problem, pose);
+    let mut information = Matrix9::from_diagonal(&diagonal);
+    let mut gradient = diagonal.component_mul(&offsets);
+    if let Some(gravity) = problem.gravity {
+        let down = pose.camera_from_anchor.tr_mul(&gravity.in_camera);
+        let (cross, weight) = (down.cross_matrix(), gravity.sigma_rad.powi(-2));
+        information.fixed_view_mut::<3, 3>(3, 3).copy_from(&(cross.tr_mul(&cross) * weight));
+        gradient.fixed_rows_mut::<3>(3).copy_from(&(gravity.in_map.cross(&down) * weight));
+    }
+    (information, gradient)
 }
 
 /// Each unknown's inverse prior variance, and its distance from the prior's mean.
-fn prior(problem: &Problem<'_>, pose: &Pose) -> (Vector9, Vector9) {
+fn intrinsics_prior(problem: &Problem<'_>, pose: &Pose) -> (Vector9, Vector9) {
     let intrinsics =
         |[focal, x, y]: [f64; 3]| Vector9::from([0.0, 0.0, 0.0, 0.0, 0.0, 0.0, focal, x, y]);
     if !problem.is_camera_guessed() {
@@ -193,8 +223,8 @@ fn normal_equations(
     let terms = pairs.iter().filter_map(|&pair| term(problem, pair, pose, noise_px));
     let (information, gradient) =
         if problem.is_camera_guessed() { accumulate::<9>(terms) } else { accumulate::<6>(terms) };
-    let (prior, offsets) = prior(problem, pose);
-    (information + Matrix9::from_diagonal(&prior), gradient + prior.component_mul(&offsets))
+    let (prior_information, prior_gradient) = prior(problem, pose);
+    (information + prior_information, gradient + prior_gradient)
 }
 
 /// The terms' normal equations in the first `FREE` unknowns, and zeros in the others.
@@ -222,7 +252,7 @@ impl Fit {
         let variance_factor = squares / (2.0 * weights - unknowns(problem)).max(1.0);
         let floor = (NOISE_MIN * problem.threshold_px / self.noise_px).powi(2);
         let (information, _) = normal_equations(problem, &self.inliers, &self.pose, self.noise_px);
-        let prior = Matrix9::from_diagonal(&prior(problem, &self.pose).0);
+        let (prior, _) = prior(problem, &self.pose);
         Some(((information - prior) / variance_factor.max(floor) + prior).cholesky()?.inverse())
     }
 

@@ -11,8 +11,8 @@ fn tracked(case: &Case) -> Query {
 
 fn attempt(case: &Case, query: &Query) -> Result<Localization, Miss> {
     let gravity_in_map = case.gravity.map(|(_, down)| Gravity::new(down.into()).unwrap());
-    let (map, config) = (&case.map(), &LocalizeConfig::default());
-    Attempt { query, map, gravity_in_map, config, seed: 7, should_stop: &|| false }.run()
+    let candidate = Candidate { map: &case.map(), gravity: gravity_in_map };
+    Attempt::new(query, candidate, &LocalizeConfig::default(), 7).run()
 }
 
 /// A flat scene lets a poor hypothesis agree with any gravity.
@@ -111,4 +111,37 @@ fn a_tracked_frame_from_behind_is_not_called_mirrored() {
     let text = |query: &Query| attempt(&case, query).unwrap_err().to_string();
     assert!(text(&case.query()).contains("mirrored"));
     assert!(text(&tracked(&case)).starts_with("the place is seen from another side"));
+}
+
+#[test]
+fn gravity_finds_a_pose_among_more_wrong_matches() {
+    let config = LocalizeConfig { rounds_max: 2_000, ..LocalizeConfig::default() };
+    let found = |has_gravity: bool| {
+        let is_found = |seed: &u64| {
+            let case = Case::new(&room(20, 380), *seed);
+            let gravity = has_gravity.then(|| (Vector3::y(), case.truth.rotation * Vector3::y()));
+            let in_map = gravity.map(|(_, down)| Gravity::new(down.into()).unwrap());
+            let case = Case { gravity, ..case };
+            let found = localize(&case.query(), &case.map(), in_map, &config, 7);
+            found.is_ok_and(|found| case.error(&found).xyz().norm() < 0.1)
+        };
+        (0..20).filter(is_found).count()
+    };
+    let (with, without) = (found(true), found(false));
+    assert!(17 <= with && without <= 12, "{with} and {without}");
+}
+
+#[test]
+fn gravity_holds_a_small_flat_patch_upright() {
+    let tilt_deg = |has_gravity: bool, seed| {
+        let case = Case::new(&Recipe { noise_px: 1.5, ..wall(60, 15.0, 0.25) }, seed);
+        let down = case.truth.rotation * Vector3::y();
+        let case = Case { gravity: has_gravity.then_some((Vector3::y(), down)), ..case };
+        let found = attempt(&case, &tracked(&case)).ok()?;
+        Some((found.anchor_from_camera * Vector3::y()).angle(&down).to_degrees())
+    };
+    let both = (0..30).filter_map(|seed| tilt_deg(true, seed).zip(tilt_deg(false, seed)));
+    let (with, without): (Vec<f64>, Vec<f64>) = both.unzip();
+    assert!(10 <= with.len(), "{with:?}");
+    assert!(with.iter().sum::<f64>() < 0.85 * without.iter().sum::<f64>(), "{with:?} {without:?}");
 }

@@ -128,3 +128,18 @@ fn maps_in_view_whose_poses_are_refused_do_not_end_the_search() {
     let findings = search.run(&Vec::from_iter((0..12).map(candidate)));
     assert!(matches!(findings.found[..], [(0, _), (11, _)]));
 }
+
+#[test]
+fn a_part_of_a_search_tries_its_share_of_the_maps_and_at_least_two() {
+    let case = |seed| Case::new(&room(100, 0), seed);
+    let maps: Vec<PreparedMap> = (0..64).map(|seed| case(seed).map()).collect();
+    let all = Vec::from_iter(candidates(&maps).into_iter().map(|one| (one, Votes::default())));
+    let run = |seed, share| {
+        let (query, config) = (case(seed).query(), LocalizeConfig::default());
+        Search::new(&query, &config, Depth::Quick, 0, &|| false).with_share(share).run(&all)
+    };
+    for (share, tried) in [(0.0, 8), (1.0, 8), (0.5, 4), (0.25, 2), (0.01, 2), (f64::NAN, 8)] {
+        assert_eq!(run(1_000, share).misses.len(), tried, "{share}");
+        assert!(matches!(run(41, share).found[..], [(41, _)]), "{share}");
+    }
+}

@@ -19,6 +19,15 @@ fn shifted(points: &[([f64; 2], usize)], by_m: f64) -> Points {
 
 /// The camera faces the wall at `x_m`, and sees 3.2 m to either side. The anchor is the origin.
 fn doubt(mapped: &Points, seen: &Points, x_m: f64) -> (f64, Option<Doubt>) {
+    doubt_of(mapped, seen, x_m, None)
+}
+
+fn doubt_of(
+    mapped: &Points,
+    seen: &Points,
+    x_m: f64,
+    tracked: Option<Isometry3<f64>>,
+) -> (f64, Option<Doubt>) {
     let (kind, camera) = (DescriptorKind::RootSift, camera(1_000.0));
     let (in_map, in_image) = descriptors(kind, 1_000, 1_000, 1);
     let row = |rows: &[u8], number: usize| rows[number * 128..][..128].to_vec();
@@ -34,9 +43,10 @@ fn doubt(mapped: &Points, seen: &Points, x_m: f64) -> (f64, Option<Doubt>) {
         directions: Vec::new(),
         ..Case::new(&room(1, 0), 1)
     };
-    let found = case.run().unwrap();
+    let (query, map) = (case.query().tracked(tracked), case.map());
+    let found = localize(&query, &map, None, &LocalizeConfig::default(), 7).unwrap();
     let error_m = (found.anchor_from_camera.translation.x - x_m).abs();
-    (error_m.round(), Trust::of(&case.query(), &case.map(), &found).doubt)
+    (error_m.round(), Trust::of(&query, &map, &found).doubt)
 }
 
 #[test]
@@ -76,4 +86,30 @@ fn straight_edges_are_no_repeats() {
         .map(|at| ([f64::from(at / 3) * 0.025 - 2.5, f64::from(at % 3)], 900 + at as usize % 3));
     let wall = [scatter(150, [5.0, 4.0]), edges.collect()].concat();
     assert_eq!(doubt(&wall, &wall, 0.0), (0.0, None));
+}
+
+#[test]
+fn a_pose_needs_25_inliers_unless_the_map_is_small() {
+    let mapped = scatter(1_000, [5.0, 4.0]);
+    for (landmarks, seen, expected) in [
+        (1_000, 24, Some(Doubt::FewInliers)),
+        (1_000, 25, None),
+        (280, 19, Some(Doubt::FewInliers)),
+        (280, 20, None),
+    ] {
+        let (mapped, seen) = (mapped[..landmarks].to_vec(), mapped[..seen].to_vec());
+        assert_eq!(doubt(&mapped, &seen, 0.0), (0.0, expected), "{} of {landmarks}", seen.len());
+    }
+}
+
+#[test]
+fn of_two_tiles_that_fit_alike_a_tracked_frame_gets_the_one_that_shows_the_anchor() {
+    let tile = scatter(300, [3.0, 3.0]);
+    // The copy is at the image's edge, and has more of the matches.
+    let (left, right): (Points, Points) = tile.iter().copied().partition(|([x, _], _)| *x < 0.1);
+    let seen = [right, shifted(&left, 3.0)].concat();
+    assert_eq!(
+        doubt_of(&tile, &seen, 0.0, Some(Isometry3::translation(1.0, 2.0, 3.0))),
+        (0.0, None)
+    );
 }
