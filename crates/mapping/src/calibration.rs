@@ -3,12 +3,12 @@
 //! Refining the poses hides such an error and bends the map by it, so it is looked for first. One
 //! offset between the camera and its stated pose, and one factor on the focal length, are fitted to
 //! the epipolar errors by Gauss-Newton under a Cauchy loss. A tracker's own noise differs from frame
-//! to frame, and is not explained by them.
+//! to frame, and is not explained by them. An error that they do not explain is told by its size.
 
 use nalgebra::{Isometry3, SMatrix, SVector, Vector3};
 
 use crate::numbers::median;
-use crate::pairs::{NOISE_PX_MIN, Pair};
+use crate::pairs::{Agreement, EVIDENCE_MIN, NOISE_PX_MIN, Pair};
 use crate::view::View;
 
 /// A rotation vector, a translation over the median baseline, and the logarithm of the focal factor.
@@ -28,6 +28,12 @@ const ANGLE_DEG_MIN: f64 = 5.0;
 const FOCAL_ERROR_MIN: f64 = 0.05;
 /// Any matches fit a focal length near zero.
 const FOCAL_FACTOR_MIN: f64 = 0.25;
+
+/// Medians that no tracker reaches: of the matches' errors, of the turn by which refining corrects a pose,
+/// and of its shift over the viewing distance. ARKit, a HoloLens and motion capture stay below a third.
+const MISFIT_ERROR_DEG: f64 = 0.7;
+const MISFIT_TURN_DEG: f64 = 1.5;
+const MISFIT_SHIFT_SHARE: f64 = 0.04;
 
 /// An error that all frames share.
 pub(crate) struct SharedError {
@@ -61,6 +67,34 @@ pub(crate) fn check(views: &[View], pairs: &[Pair]) -> Option<SharedError> {
          with {remedy} (off {size}). If those are right, tracking was poor: capture again"
     );
     Some(SharedError { remedy, warning })
+}
+
+/// A warning if the poses as `given` fit the frames far worse than a tracker's do, whatever the cause.
+/// `views` have the refined poses.
+pub(crate) fn misfit(
+    views: &[View],
+    given: &[Isometry3<f64>],
+    agreement: &Agreement,
+    viewing_distance_m: f64,
+) -> Option<String> {
+    let moves = || views.iter().zip(given).map(|(view, given)| given.inv_mul(&view.pose));
+    let turn_deg = median(moves().map(|it| it.rotation.angle().to_degrees()).collect())?;
+    let shift_m = median(moves().map(|it| it.translation.vector.norm()).collect())?;
+    let focal_px = median(views.iter().map(|view| view.focal_px).collect())?;
+    let error_deg = (agreement.noise_px / focal_px).to_degrees();
+    let is_misfit = EVIDENCE_MIN <= agreement.matches && MISFIT_ERROR_DEG < error_deg
+        || MISFIT_TURN_DEG < turn_deg
+        || MISFIT_SHIFT_SHARE * viewing_distance_m < shift_m;
+    let moved =
+        format!(", and refining moved them by {:.0} cm and {turn_deg:.1} degrees", 100.0 * shift_m);
+    is_misfit.then(|| {
+        format!(
+            "the anchor may be drawn in the wrong place, because the poses miss the frames by \
+             {error_deg:.1} degrees{}, far more than a tracker errs. Check that the intrinsics are the \
+             color image's, the order of the quaternion, the axes, and that each pose is of its frame",
+            if 0.0 < shift_m { moved.as_str() } else { "" }
+        )
+    })
 }
 
 fn noise_px(errors: &[f64]) -> f64 {

@@ -8,6 +8,7 @@
 #![deny(clippy::indexing_slicing)]
 
 mod entropy;
+mod standard;
 #[cfg(test)]
 mod tests;
 
@@ -236,8 +237,9 @@ impl<'a> Tables<'a> {
         }
         let huffman = |slot: u8| {
             let table = self.codes.get(usize::from(slot)).copied().flatten();
-            let (counts, symbols) =
-                table.ok_or(JpegError::Damaged("a Huffman table is missing"))?;
+            let (counts, symbols) = table
+                .or_else(|| standard::table(slot))
+                .ok_or(JpegError::Damaged("a Huffman table is missing"))?;
             Huffman::new(counts, symbols)
         };
         let steps = self.steps.get(usize::from(steps)).copied().flatten();

@@ -40,4 +40,4 @@ pub use pairs::{Pair, candidate_pairs, choose_pairs};
 pub use sift::{GrayImage, SIDE_PX_MIN, SIFT_SIDE_PX, root_sift};
 pub use summary::{MapSummary, ViewArc, first_few};
 pub use triangulate::{MapError, Triangulated, triangulate, triangulate_part};
-pub use view::{ORB_SIDE_PX, View};
+pub use view::{BLANK, ORB_SIDE_PX, View, is_blank};

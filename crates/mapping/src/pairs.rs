@@ -31,7 +31,7 @@ const TOLERANCE_PX_MIN: f64 = 2.0;
 /// About 3 degrees: poses that are further off are wrong, not noisy.
 const TOLERANCE_PX_MAX: f64 = 32.0;
 /// Fewer matches are no evidence of anything.
-const EVIDENCE_MIN: usize = 50;
+pub(crate) const EVIDENCE_MIN: usize = 50;
 /// Keypoints are this accurate at best, by their median error.
 pub(crate) const NOISE_PX_MIN: f64 = 0.05;
 /// Another convention is the right one if the given one leaves this many times its median error.
@@ -71,15 +71,16 @@ impl Pair {
 
     /// One for each match.
     pub(crate) fn fits(&self, views: &[View]) -> impl Iterator<Item = Fit> {
-        self.fits_under(views, |pose| *pose)
+        self.fits_under(views, AS_GIVEN)
     }
 
-    fn fits_under(&self, views: &[View], convert: Convention) -> impl Iterator<Item = Fit> {
+    fn fits_under(&self, views: &[View], convention: Convention) -> impl Iterator<Item = Fit> {
+        let Convention { convert, flipped_axis } = convention;
         let [a, b] = self.photos.map(|photo| &views[photo]);
         let (pose_a, pose_b) = (convert(&a.pose), convert(&b.pose));
         let baseline = (pose_b.translation.vector - pose_a.translation.vector).try_normalize(0.0);
         self.matches.iter().map(move |&[i, j]| {
-            let rays = [pose_a.rotation * a.bearings[i], pose_b.rotation * b.bearings[j]];
+            let rays = [pose_a * a.bearing(i, flipped_axis), pose_b * b.bearing(j, flipped_axis)];
             let apart_rad = rays[0].angle(&rays[1]);
             let error_rad = baseline.map_or(apart_rad, |along| epipolar_error_rad(&along, &rays));
             Fit {
@@ -134,9 +135,13 @@ pub fn candidate_pairs(views: &[View]) -> Vec<[usize; 2]> {
 /// The pairs to match in full, sorted.
 ///
 /// # Errors
-/// [`MapError::WrongConvention`]. It is found only if the poses are as their source gave them: an
+/// [`MapError::Blank`], and [`MapError::WrongConvention`]. That is found only if the poses are as their source gave them: an
 /// inverted pose that was moved to another origin is not restored by inverting it again.
 pub fn choose_pairs(views: &[View], probes: &[Pair]) -> Result<Vec<[usize; 2]>, MapError> {
+    let blank = views.iter().filter(|view| view.is_blank).count();
+    if 0 < blank && views.len() < blank + 2 {
+        return Err(MapError::Blank { blank, frames: views.len() });
+    }
     if let Some(convention) = better_convention(views, probes) {
         return Err(MapError::WrongConvention(convention));
     }
@@ -207,9 +212,24 @@ impl Agreement {
     }
 }
 
-type Convention = fn(&Isometry3<f64>) -> Isometry3<f64>;
+type Convert = fn(&Isometry3<f64>) -> Isometry3<f64>;
 
-/// The usual mistake in a model's poses, if undoing it makes the matches fit far better.
+/// A way to read the poses and the images.
+#[derive(Clone, Copy)]
+struct Convention {
+    convert: Convert,
+    flipped_axis: Option<usize>,
+}
+
+const AS_GIVEN: Convention = Convention { convert: |pose| *pose, flipped_axis: None };
+const FLIPPED: [&str; 2] = [
+    "each image flipped left to right: it is mirrored, as a selfie preview is. Send it as the \
+     camera saw it",
+    "each image flipped top to bottom: it is mirrored, or its rows are reversed. Send the top row \
+     first; `readPixels` and Unity's textures begin with the bottom one",
+];
+
+/// The usual mistake in a model's poses or images, if undoing it makes the matches fit far better.
 fn better_convention(views: &[View], probes: &[Pair]) -> Option<&'static str> {
     fn flip(pose: &Isometry3<f64>) -> Isometry3<f64> {
         pose * UnitQuaternion::new_unchecked(Quaternion::new(0.0, 1.0, 0.0, 0.0))
@@ -221,7 +241,7 @@ fn better_convention(views: &[View], probes: &[Pair]) -> Option<&'static str> {
         orientation turns it: give the sensor's pose, or tell the SDK the screen's orientation";
     const HALF_TURN: &str = "each camera turned by 180 degrees about its axis, as the screen's \
         orientation turns it: give the sensor's pose, or tell the SDK the screen's orientation";
-    let others: [(&str, Convention); 8] = [
+    let others: [(&str, Convert); 8] = [
         (QUARTER_TURN, turn::<90>),
         (QUARTER_TURN, turn::<-90>),
         (HALF_TURN, turn::<180>),
@@ -236,18 +256,22 @@ fn better_convention(views: &[View], probes: &[Pair]) -> Option<&'static str> {
         }),
         ("the cameras' y and z axes negated, then each pose inverted", |pose| flip(pose).inverse()),
     ];
+    let others = others.map(|(name, convert)| (name, Convention { convert, ..AS_GIVEN }));
+    let flipped =
+        [0, 1].map(|axis| (FLIPPED[axis], Convention { flipped_axis: Some(axis), ..AS_GIVEN }));
     let support = |convert| -> f64 {
         let fits = probes.iter().flat_map(|probe| probe.fits_under(views, convert));
         fits.map(|fit| 1.0 / (1.0 + (fit.error_px / (2.0 * TOLERANCE_PX_MIN)).powi(2))).sum()
     };
-    let to_beat = 2.0 * support(|pose| *pose) + EVIDENCE_MIN as f64;
-    let scored = others.into_iter().map(|(name, convert)| (support(convert), name, convert));
+    let to_beat = 2.0 * support(AS_GIVEN) + EVIDENCE_MIN as f64;
+    let scored =
+        others.into_iter().chain(flipped).map(|(name, convert)| (support(convert), name, convert));
     let best = scored.reduce(|best, next| if next.0 > 1.1 * best.0 { next } else { best })?;
     // Along a short arc even wrong poses leave errors of a few pixels only.
     let noise_px = |convert| {
         let fits = probes.iter().flat_map(|probe| probe.fits_under(views, convert));
         median(fits.map(|fit| fit.error_px).collect()).unwrap_or(0.0).max(NOISE_PX_MIN)
     };
-    let is_sharper = || NOISE_FACTOR_MIN * noise_px(best.2) < noise_px(|pose| *pose);
+    let is_sharper = || NOISE_FACTOR_MIN * noise_px(best.2) < noise_px(AS_GIVEN);
     (best.0 > to_beat || EVIDENCE_MIN as f64 <= best.0 && is_sharper()).then_some(best.1)
 }

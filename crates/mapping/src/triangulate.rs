@@ -13,7 +13,7 @@ use nalgebra::Isometry3;
 use crate::landmark::{self, Landmark};
 use crate::pairs::{self, Agreement, Pair};
 use crate::summary::{MapSummary, ViewArc};
-use crate::view::View;
+use crate::view::{BLANK, View};
 use crate::{adjust, calibration, cut, jump, tracks};
 
 /// With fewer landmarks no pose would be accepted.
@@ -61,6 +61,14 @@ pub enum MapError {
          textured surface in view"
     )]
     TooFewLandmarks(usize),
+    /// Fewer than two views show anything.
+    #[error("{blank} of {frames} frames are {BLANK}")]
+    Blank {
+        /// The blank ones.
+        blank: usize,
+        /// All views.
+        frames: usize,
+    },
     /// The descriptors do not make a valid map.
     #[error(transparent)]
     Features(#[from] FeatureError),
@@ -102,7 +110,7 @@ pub fn triangulate(
         let inconsistent = MapError::InconsistentPoses { consistent, matches };
         return Err(shared_error.map_or(inconsistent, |it| MapError::WrongConvention(it.remedy)));
     }
-    warnings.extend(shared_error.map(|error| error.warning));
+    let given_poses = Vec::from_iter(views.iter().map(|view| view.pose));
     let (mut landmarks, refined) = refine_and_find(&mut views, pairs, given.noise_px, progress);
     landmarks.retain(|landmark| landmark.position.amax() < f64::from(LANDMARK_COORDINATE_M_MAX));
     if landmarks.len() < LANDMARKS_MIN {
@@ -112,6 +120,10 @@ pub fn triangulate(
     let kept = cut::cut(&landmarks, views.len(), landmarks_max.min(LANDMARKS_MAX));
     let map = landmark::to_map(views[0].features.feature_kind(), &views, &kept)?;
     let mut summary = MapSummary::new(&views, &landmarks, &kept, &given, refined);
+    let misfit = || calibration::misfit(&views, &given_poses, &given, summary.viewing_distance_m);
+    warnings.extend(shared_error.map(|error| error.warning).or_else(misfit));
+    let (blank, frames) = (views.iter().filter(|view| view.is_blank).count(), views.len());
+    warnings.extend((0 < blank).then(|| MapError::Blank { blank, frames }.to_string()));
     summary.warnings.extend(warnings.into_iter().chain(check_trust(&views, &map)));
     let poses = views.iter().map(|view| view.pose).collect();
     Ok(Triangulated { map, summary, arc: ViewArc::new(&views, &kept), poses })

@@ -11,6 +11,15 @@ pub const ORB_SIDE_PX: usize = 1024;
 /// Keypoints with which a pair of photos is probed.
 const STRONGEST_KEYPOINTS: usize = 600;
 
+/// What a blank image is, and its usual cause. It follows "the image is" or "the frames are".
+pub const BLANK: &str = "blank, with one gray value: the app has not read the camera's pixels, or \
+    the lens is covered. A camera's texture is valid only during its frame";
+
+/// Whether there are pixels, and all have one gray value but for the rounding of a JPEG file.
+pub fn is_blank(pixels: &[u8]) -> bool {
+    pixels.first().is_some_and(|first| pixels.iter().all(|pixel| pixel.abs_diff(*first) <= 2))
+}
+
 /// The features of one photo or frame, with its camera and pose.
 #[derive(Clone)]
 pub struct View {
@@ -26,6 +35,7 @@ pub struct View {
     pub(crate) bearings: Vec<Vector3<f64>>,
     /// Turns small angles into the detector's pixels.
     pub(crate) focal_px: f64,
+    pub(crate) is_blank: bool,
 }
 
 /// One keypoint of one photo.
@@ -65,7 +75,24 @@ impl View {
         let side_px = camera.width().max(camera.height());
         let focal_px =
             camera.focal_length_px() / stored_px_per_detector_px(all.feature_kind(), side_px);
-        Ok(Self { name, camera, pose, features, strongest, bearings, focal_px })
+        Ok(Self { name, camera, pose, features, strongest, bearings, focal_px, is_blank: false })
+    }
+
+    /// The same view of these gray pixels. If they are [blank](is_blank), the build says so.
+    #[must_use]
+    pub fn of_pixels(self, pixels: &[u8]) -> Self {
+        Self { is_blank: is_blank(pixels), ..self }
+    }
+
+    /// A keypoint's unit vector in the camera's frame, if the image is flipped along x (0) or y (1).
+    pub(crate) fn bearing(&self, keypoint: usize, flipped_axis: Option<usize>) -> Vector3<f64> {
+        let flipped = flipped_axis.and_then(|axis| {
+            let mut pixel = self.features.keypoints()[keypoint].map(f64::from);
+            pixel[axis] =
+                f64::from([self.camera.width(), self.camera.height()][axis]) - pixel[axis];
+            self.camera.unproject(pixel)
+        });
+        flipped.unwrap_or(self.bearings[keypoint])
     }
 
     /// The view as a tracked frame that is to be localized.

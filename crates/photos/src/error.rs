@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anchorhold_localization::{CameraError, FeatureError};
-use anchorhold_mapping::{MapError, first_few};
+use anchorhold_mapping::{BLANK, MapError, first_few};
 
 use crate::photo::{PIXELS_MAX, SIDE_PX_MAX};
 
@@ -54,6 +54,26 @@ pub enum Error {
     MissingPhotos {
         /// Where they were expected.
         paths: Vec<PathBuf>,
+        /// How many photos the model has.
+        photos: usize,
+    },
+    /// The model has frames whose pose is missing or not finite.
+    #[error(
+        "{}: the pose of {} is missing or not finite, as when tracking was lost",
+        path.display(),
+        first_few(frames.iter().cloned())
+    )]
+    LostPoses {
+        /// The model's file.
+        path: PathBuf,
+        /// The frames, as the model names them.
+        frames: Vec<String>,
+    },
+    /// Fewer than two photos show anything.
+    #[error("{blank} of {photos} photos are {BLANK}")]
+    Blank {
+        /// The blank ones.
+        blank: usize,
         /// How many photos the model has.
         photos: usize,
     },
@@ -173,6 +193,7 @@ impl From<MapError> for Error {
                 Self::InconsistentPoses { consistent, matches }
             }
             MapError::TooFewLandmarks(landmarks) => Self::TooFewLandmarks(landmarks),
+            MapError::Blank { blank, frames } => Self::Blank { blank, photos: frames },
             MapError::Features(error) => Self::Features(error),
         }
     }

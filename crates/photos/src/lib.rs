@@ -23,6 +23,7 @@ mod testing;
 
 use anchorhold_mapping::numbers;
 
+pub use anchorhold_mapping::{BLANK, is_blank};
 pub use draw::draw;
 pub use error::{Error, PhotoError};
 pub use extract::{ExtractConfig, extract};

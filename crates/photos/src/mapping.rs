@@ -127,7 +127,9 @@ pub fn build_map_at(
         let photo = Photo::open(&posed.path)?;
         let camera = photo.fit_camera(&posed.camera).map_err(|e| Error::photo(&posed.path, e))?;
         let features = extract(&photo, &config.extract)?;
-        Ok(View::new(posed.name.clone(), camera, posed.anchor_from_camera, &features, usize::MAX)?)
+        let view =
+            View::new(posed.name.clone(), camera, posed.anchor_from_camera, &features, usize::MAX)?;
+        Ok(if features.is_empty() { view.of_pixels(&photo.grey()) } else { view })
     })?;
     let mut built = build_from_views(views, model_from_anchor, config, progress)?;
     built.summary.warnings.splice(..0, model.warnings.iter().cloned());

@@ -1,14 +1,16 @@
-//! Reads posed photos: a COLMAP model, text or binary, or a `transforms.json`.
+//! Reads posed photos: a COLMAP model, text or binary, a `transforms.json`, or a capture app's export.
 //!
 //! The model's frame is the anchor's. Camera axes are converted to COLMAP's: x right, y down,
 //! z forward. A model's own points are never read.
 
+mod apps;
 mod colmap;
 mod transforms;
 
 use std::path::{Path, PathBuf};
 
-use anchorhold_localization::Camera;
+use anchorhold_localization::{Camera, check_principal_point};
+use anchorhold_mapping::first_few;
 use nalgebra::Isometry3;
 
 use crate::error::{Error, read_file};
@@ -17,7 +19,11 @@ const FILE_BYTES_MAX: u64 = 4 << 30;
 /// Where a model is looked for below the given folder, in order.
 /// instant-ngp's `record3d2nerf.py` rescales its `transforms.json`, and keeps the metric one in
 /// `arkit_transforms`.
-const FOLDERS: &[&str] = &["arkit_transforms", "", "0", "sparse", "sparse/0", "colmap/sparse/0"];
+const FOLDERS: &[&str] = &["arkit_transforms", "", "sparse", "colmap/sparse", "keyframes"];
+/// A model's file in one of them. Binary before text, as in COLMAP.
+const FILES: [&str; 4] = ["transforms.json", "images.bin", "images.txt", "transforms_train.json"];
+/// The files of capture apps, which a model that was made from them comes before.
+const APP_FILES: [&str; 3] = ["metadata.json", "metadata", "odometry.csv"];
 
 /// A photo with its camera and pose.
 #[derive(Clone, Debug, PartialEq)]
@@ -43,13 +49,14 @@ pub struct Model {
 
 impl Model {
     /// Reads the model at `path`: a `transforms.json`, a file of a COLMAP model, or a folder that
-    /// holds either, directly or as `sparse/0`.
+    /// holds either or an export of Polycam, Record3D or Stray Scanner. Of COLMAP's `sparse/0`,
+    /// `sparse/1` and so on, it reads the one with the most photos.
     ///
     /// `images` is the folder of the photos. Without it, they are looked for where the model's
     /// tools put them. That each is there is checked by [`crate::build_map`].
     ///
     /// # Errors
-    /// If there is no model, or it is truncated, damaged or uses an unsupported camera.
+    /// If there is no model, or it is truncated or damaged, lacks a pose or uses an unsupported camera.
     pub fn read(path: &Path, images: Option<&Path>) -> Result<Self, Error> {
         Self::read_with(path, images, false)
     }
@@ -61,14 +68,15 @@ impl Model {
             return Err(Error::model(images, "the folder of the photos is not a folder"));
         }
         let file = Self::file(path)?;
-        let ending = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
-        let folder = file.parent().unwrap_or(Path::new(""));
-        let mut model = match ending.as_str() {
-            "json" => transforms::read(&file, images, skips_missing)?,
-            "bin" => place_photos(colmap::read_binary(folder)?, folder, images),
-            "txt" => place_photos(colmap::read_text(folder)?, folder, images),
-            _ => return Err(no_model(path)),
-        };
+        let mut reading = Reading { images, skips_missing, lost: Vec::new() };
+        let mut model = reading.read(&file)?;
+        if !reading.lost.is_empty() {
+            if !skips_missing {
+                return Err(Error::LostPoses { path: file, frames: reading.lost });
+            }
+            let names = first_few(reading.lost.into_iter());
+            model.warnings.push(format!("skipped the frames whose pose was lost: {names}"));
+        }
         if skips_missing {
             let named = model.photos.len();
             model.photos.retain(|photo| photo.path.is_file());
@@ -79,10 +87,15 @@ impl Model {
         if let Some(pair) = paths.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(Error::model(&file, format!("{} has two poses", pair[0].display())));
         }
+        let off_center = model.photos.iter().find_map(|photo| {
+            let fault = check_principal_point(&photo.camera).err()?;
+            Some(format!("{}, unless it is cropped: {fault}", photo.name))
+        });
+        model.warnings.extend(off_center);
         Ok(model)
     }
 
-    /// The file that [`Model::read`] reads for `path`.
+    /// The file or folder that [`Model::read`] reads for `path`.
     ///
     /// # Errors
     /// If there is no model.
@@ -90,12 +103,47 @@ impl Model {
         if metadata(path)?.is_dir() { find(path) } else { Ok(path.to_owned()) }
     }
 
-    /// As [`Model::read`], but leaves out photos that are not there, with a warning.
+    /// As [`Model::read`], but leaves out photos that are not there or have no pose, with a warning.
     ///
     /// # Errors
     /// As [`Model::read`].
     pub fn read_present(path: &Path, images: Option<&Path>) -> Result<Self, Error> {
         Self::read_with(path, images, true)
+    }
+}
+
+/// How a model is read, and what it lacks.
+struct Reading<'a> {
+    images: Option<&'a Path>,
+    skips_missing: bool,
+    /// The frames whose pose is missing or not finite.
+    lost: Vec<String>,
+}
+
+impl Reading<'_> {
+    fn read(&mut self, file: &Path) -> Result<Model, Error> {
+        if let Some(problem) = apps::packed_problem(file) {
+            return Err(Error::model(file, problem));
+        }
+        let ending = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+        let (folder, mut warnings) = (file.parent().unwrap_or(Path::new("")), Vec::new());
+        let listing = if file.is_dir() {
+            apps::polycam(file)?
+        } else if file.ends_with("odometry.csv") {
+            apps::stray_scanner(file, self.images, &mut warnings)?
+        } else if ending == "json" || file.ends_with("metadata") {
+            let listing = transforms::read_json(file)?;
+            apps::record3d(&listing, folder, &mut warnings).unwrap_or(listing)
+        } else if ending == "bin" || ending == "txt" {
+            let mut model = colmap::read(folder, ending == "bin", &mut self.lost)?;
+            model.warnings.extend(other_colmap_models(folder));
+            return Ok(place_photos(model, folder, self.images));
+        } else {
+            return Err(no_model(file));
+        };
+        let mut model = transforms::read(file, &listing, self)?;
+        model.warnings.extend(warnings);
+        Ok(model)
     }
 }
 
@@ -108,19 +156,69 @@ fn skipped(named: usize, kept: usize) -> Option<String> {
     (kept < named).then(|| format!("skipped {} of {named} photos that are missing", named - kept))
 }
 
-/// Binary before text, as in COLMAP.
 fn find(folder: &Path) -> Result<PathBuf, Error> {
-    let names = ["transforms.json", "images.bin", "images.txt", "transforms_train.json"];
-    let mut files =
-        FOLDERS.iter().flat_map(|below| names.map(|name| folder.join(below).join(name)));
-    files.find(|file| file.is_file()).ok_or_else(|| no_model(folder))
+    let model_in =
+        |folder: &Path| FILES.iter().map(|name| folder.join(name)).find(|it| it.is_file());
+    let folders = || FOLDERS.iter().map(|below| folder.join(below));
+    let model = folders().find_map(|folder| {
+        model_in(&folder).or_else(|| model_in(&colmap_models(&folder).first()?.0))
+    });
+    let polycam = || {
+        let below = folders().flat_map(|it| apps::POLYCAM_CAMERAS.map(|name| it.join(name)));
+        let named = apps::POLYCAM_CAMERAS.iter().any(|name| folder.ends_with(name));
+        let mut all = named.then(|| folder.to_owned()).into_iter().chain(below);
+        all.find(|cameras| !apps::polycam_files(cameras).is_empty())
+    };
+    let app = || APP_FILES.iter().map(|name| folder.join(name)).find(|file| file.is_file());
+    // Reading a ZIP file says what to do with it.
+    let packed = || {
+        let files = std::fs::read_dir(folder).ok()?.flatten().map(|entry| entry.path());
+        files.filter(|it| it.extension().is_some_and(|it| it == "zip" || it == "r3d")).min()
+    };
+    model.or_else(polycam).or_else(app).or_else(packed).ok_or_else(|| no_model(folder))
+}
+
+/// The numbered folders in which COLMAP leaves its models, each with its photos: the largest first.
+fn colmap_models(parent: &Path) -> Vec<(PathBuf, usize)> {
+    let listed = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+    let names = std::fs::read_dir(listed).into_iter().flatten().flatten().map(|it| it.file_name());
+    let folders = names.map(|name| parent.join(name));
+    let holds_model = |folder: &PathBuf| FILES.iter().any(|name| folder.join(name).is_file());
+    let folders = Vec::from_iter(folders.filter(|it| is_numbered(it)).filter(holds_model));
+    let photos = |folder: &Path| {
+        let is_binary = folder.join("images.bin").is_file();
+        colmap::read(folder, is_binary, &mut Vec::new()).map_or(0, |model| model.photos.len())
+    };
+    let counted =
+        |folder: &PathBuf| (folder.clone(), if folders.len() == 1 { 0 } else { photos(folder) });
+    let mut models = Vec::from_iter(folders.iter().map(counted));
+    models.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+    models
+}
+
+fn is_numbered(folder: &Path) -> bool {
+    folder.file_name().is_some_and(|name| name.to_string_lossy().parse::<u16>().is_ok())
+}
+
+/// A warning if COLMAP has put some of the photos into other models than that in `folder`.
+fn other_colmap_models(folder: &Path) -> Option<String> {
+    let mut others = colmap_models(folder.parent().filter(|_| is_numbered(folder))?);
+    others.retain(|(other, _)| other.file_name() != folder.file_name());
+    let named = others.iter().map(|(other, photos)| format!("{photos} in {}", other.display()));
+    (!others.is_empty()).then(|| {
+        format!(
+            "COLMAP has split the photos into several models, and only {} is used: there are {}",
+            folder.display(),
+            first_few(named)
+        )
+    })
 }
 
 fn no_model(path: &Path) -> Error {
     Error::model(
         path,
-        "no model found: expected cameras.txt and images.txt, cameras.bin and images.bin, or \
-         transforms.json",
+        "no model found: expected cameras.txt and images.txt, cameras.bin and images.bin, \
+         transforms.json, or an export of Polycam (raw data), Record3D or Stray Scanner",
     )
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anchorhold_client::{Axes, Client, v1};
 use anchorhold_localization::{Camera, DescriptorKind, Gravity, Query};
-use anchorhold_photos::{ExtractConfig, FocalSource, Photo, draw, extract};
+use anchorhold_photos::{BLANK, ExtractConfig, FocalSource, Photo, draw, extract, is_blank};
 use anchorhold_proto::convert::{observation_to_wire, transform_from_wire};
 use clap::Args;
 
@@ -107,6 +107,7 @@ pub(crate) async fn run(args: LocalizeArgs) -> anyhow::Result<()> {
     localized.notes().iter().for_each(|note| output::tell(note));
     if let Some(why) = localized.why_not_found() {
         output::print_data(context.output, &localized)?;
+        let why = if is_blank(&photo.grey()) { format!("the photo is {BLANK}") } else { why };
         return Err(Failure::new(Exit::NotFound, format!("not found: {why}"), "").into());
     }
     output::print(context.output, &localized, || localized.table())

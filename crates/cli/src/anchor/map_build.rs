@@ -21,13 +21,14 @@ use crate::context::progress::Progress;
 pub(crate) struct BuildArgs {
     /// The anchor's id. The model's frame, in meters, is taken as the anchor's unless --origin is given
     id: String,
-    /// A COLMAP model, text or binary, or a transforms.json; or the folder that holds it
+    /// A COLMAP model, text or binary, or a transforms.json; or the folder that holds it, or an export of
+    /// Polycam, Record3D or Stray Scanner
     #[arg(long, value_name = "DIR")]
     model: PathBuf,
     /// The folder of the photos [default: where the model's tools put them]
     #[arg(long, value_name = "DIR")]
     images: Option<PathBuf>,
-    /// Leave out photos that the model names but that are not there
+    /// Leave out photos that the model names but that are not there, or whose pose was lost
     #[arg(long)]
     skip_missing: bool,
     /// Where the anchor is in the model's frame, and optionally its orientation there [default: 0,0,0]
@@ -110,7 +111,7 @@ pub(crate) async fn run(context: &Context, args: BuildArgs) -> anyhow::Result<()
         id: args.id.clone(),
         feature_map: Some(feature_map),
         etag: args.etag.unwrap_or_default(),
-        request_id: String::new(),
+        ..Default::default()
     };
     let anchor = client.set_feature_map(request).await?.anchor.unwrap_or_default();
     let MapSummary { weak_photos, mut warnings, .. } = summary;
@@ -142,6 +143,10 @@ fn read_model(args: &BuildArgs) -> anyhow::Result<Model> {
     output::tell(&format!("reading {}", file.display()));
     let read = if args.skip_missing { Model::read_present } else { Model::read };
     read(&file, images).map_err(|error| {
+        if matches!(error, Error::LostPoses { .. }) {
+            let next = "leave such frames out with --skip-missing";
+            return Failure::new(Exit::Usage, error.to_string(), next).into();
+        }
         // A model without image sizes needs its photos to be read.
         let is_missing = Model::read_present(&file, images).is_ok();
         if is_missing { missing_photos(error) } else { bad_input(error) }
@@ -170,6 +175,8 @@ fn build(
         *done = now.done;
     };
     build_map_at(model, &transform_from_wire(origin), config, &show).map_err(|error| {
+        // They may be the cause.
+        model.warnings.iter().for_each(|warning| output::tell(&format!("warning: {warning}")));
         let is_missing = matches!(error, Error::MissingPhotos { .. });
         if is_missing { missing_photos(error) } else { bad_input(error) }
     })

@@ -99,3 +99,21 @@ fn no_mutation_makes_it_panic() {
     }
     assert!((1_000..29_000).contains(&decoded), "{decoded}");
 }
+
+#[test]
+fn a_frame_without_huffman_tables_has_the_standard_ones() {
+    for color in [ExtendedColorType::L8, ExtendedColorType::Rgb8] {
+        let file = noise(64, 48, 95, color);
+        let (mut bare, mut at) = (file[..2].to_vec(), 2);
+        while file[at + 1] != START_OF_SCAN {
+            let end = at + 2 + usize::from(u16::from_be_bytes([file[at + 2], file[at + 3]]));
+            if file[at + 1] != 0xc4 {
+                bare.extend(&file[at..end]);
+            }
+            at = end;
+        }
+        bare.extend(&file[at..]);
+        assert!(bare.len() + 200 < file.len());
+        assert_eq!(decode(&bare).unwrap(), decode(&file).unwrap());
+    }
+}

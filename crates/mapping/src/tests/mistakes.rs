@@ -77,3 +77,42 @@ fn a_map_that_its_own_frames_do_not_resolve_gets_a_warning() {
         complaint(triangulated(poses.map(|pose| view(pose, &features(&wall, &pose))).into()));
     assert!(said.contains("its own frames do not resolve"), "{said}");
 }
+
+#[test]
+fn poses_that_refining_must_bend_get_a_warning_whatever_the_cause() {
+    let swapped = |at: usize, _| orbit(ANGLES_DEG[at ^ 1], 2.0);
+    let shaken = |at: usize, pose| pose * turn(Vector3::z(), [3.0, -3.0, 0.0][at % 3]);
+    let said = complaint(capture(1.0, shaken));
+    assert!(
+        said.contains("far more than a tracker errs") && said.contains("moved them by"),
+        "{said}"
+    );
+    assert_ne!(complaint(capture(1.0, swapped)), "");
+    assert_ne!(complaint(capture(256.0 / 960.0, |_, pose| pose)), "");
+}
+
+#[test]
+fn mirrored_reversed_and_blank_frames_are_named() {
+    let wall = Wall::new(3);
+    let said = |spoil: &dyn Fn(usize, &mut Vec<u8>)| {
+        let views = ANGLES_DEG.iter().enumerate().map(|(at, angle)| {
+            let pose = orbit(*angle, 2.0);
+            let mut pixels = wall.render(&camera(320, 240), &pose);
+            spoil(at, &mut pixels);
+            let seen = root_sift(GrayImage::new(320, 240, &pixels).unwrap(), 1_200).unwrap();
+            view(pose, &seen).of_pixels(&pixels)
+        });
+        complaint(triangulated(views.collect()))
+    };
+    let mirror = |pixels: &mut Vec<u8>| pixels.chunks_mut(320).for_each(<[u8]>::reverse);
+    let mirrored = said(&|_, pixels| mirror(pixels));
+    assert!(mirrored.contains("left to right: it is mirrored"), "{mirrored}");
+    let reversed = said(&|_, pixels| {
+        mirror(pixels);
+        pixels.reverse();
+    });
+    assert!(reversed.contains("its rows are reversed"), "{reversed}");
+    assert!(said(&|_, pixels| pixels.fill(16)).starts_with("6 of 6 frames are blank"));
+    let first = said(&|at, pixels| pixels.iter_mut().for_each(|it| *it *= u8::from(0 < at)));
+    assert!(first.contains("1 of 6 frames are blank"), "{first}");
+}

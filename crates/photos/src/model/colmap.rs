@@ -28,7 +28,16 @@ struct Image {
 }
 
 impl Image {
-    fn posed(self, cameras: &Cameras) -> Result<PosedPhoto, String> {
+    /// `None` if its pose is lost; `lost` then gets its name.
+    fn posed(
+        self,
+        cameras: &Cameras,
+        lost: &mut Vec<String>,
+    ) -> Result<Option<PosedPhoto>, String> {
+        if !self.pose.iter().all(|value| value.is_finite()) {
+            lost.push(self.name);
+            return Ok(None);
+        }
         let Self { pose: [w, x, y, z, translation @ ..], camera_id, name } = self;
         let camera = cameras.get(&camera_id).cloned();
         let camera = camera.ok_or_else(|| format!("the model has no camera {camera_id}"))?;
@@ -40,7 +49,12 @@ impl Image {
         let rotation = UnitQuaternion::from_quaternion(rotation);
         let camera_from_anchor = Isometry3::from_parts(Vector3::from(translation).into(), rotation);
         let path = name.replace('\\', "/").into();
-        Ok(PosedPhoto { name, path, camera, anchor_from_camera: camera_from_anchor.inverse() })
+        Ok(Some(PosedPhoto {
+            name,
+            path,
+            camera,
+            anchor_from_camera: camera_from_anchor.inverse(),
+        }))
     }
 }
 
@@ -54,7 +68,12 @@ fn sorted(mut photos: Vec<PosedPhoto>, warnings: Vec<String>) -> Model {
     Model { photos, warnings }
 }
 
-pub(super) fn read_text(folder: &Path) -> Result<Model, Error> {
+/// `lost` gets the names of the images whose pose is not finite.
+pub(super) fn read(folder: &Path, is_binary: bool, lost: &mut Vec<String>) -> Result<Model, Error> {
+    if is_binary { read_binary(folder, lost) } else { read_text(folder, lost) }
+}
+
+fn read_text(folder: &Path, lost: &mut Vec<String>) -> Result<Model, Error> {
     let at = |path, line, problem| Error::model(path, format!("line {line}: {problem}"));
     let (cameras_path, path) = (folder.join("cameras.txt"), folder.join("images.txt"));
     let mut cameras = Cameras::new();
@@ -73,15 +92,15 @@ pub(super) fn read_text(folder: &Path) -> Result<Model, Error> {
             let problem = "the 2-D points are not triples: is the file truncated?";
             return Err(at(&path, number, problem.to_owned()));
         }
-        let photo = image_line(line).and_then(|image| image.posed(&cameras));
-        photos.push(photo.map_err(|problem| at(&path, number, problem))?);
+        let photo = image_line(line).and_then(|image| image.posed(&cameras, lost));
+        photos.extend(photo.map_err(|problem| at(&path, number, problem))?);
         after_image = true;
     }
-    let mut warnings = Vec::new();
-    if let Some(stated) = stated_images(&text).filter(|&stated| stated != photos.len()) {
-        let problem = format!("its header counts {stated} images, but it has {}", photos.len());
+    let (mut warnings, count) = (Vec::new(), photos.len() + lost.len());
+    if let Some(stated) = stated_images(&text).filter(|&stated| stated != count) {
+        let problem = format!("its header counts {stated} images, but it has {count}");
         // Someone who takes images out by hand leaves whole lines.
-        if stated > photos.len() && !text.ends_with(['\n', '\r']) {
+        if stated > count && !text.ends_with(['\n', '\r']) {
             return Err(Error::model(&path, format!("the file is truncated: {problem}")));
         }
         warnings.push(format!("{} was edited or truncated: {problem}", path.display()));
@@ -131,13 +150,13 @@ fn image_line(mut line: &str) -> Result<Image, String> {
     Ok(Image { pose, camera_id, name: name.to_owned() })
 }
 
-pub(super) fn read_binary(folder: &Path) -> Result<Model, Error> {
+fn read_binary(folder: &Path, lost: &mut Vec<String>) -> Result<Model, Error> {
     let (mut cameras, mut photos) = (Cameras::new(), Vec::new());
     records(&folder.join("cameras.bin"), "camera", |bytes| {
         add_camera(&mut cameras, u32::from_le_bytes(bytes.take()?), bytes.camera()?)
     })?;
     records(&folder.join("images.bin"), "image", |bytes| {
-        photos.push(bytes.image()?.posed(&cameras)?);
+        photos.extend(bytes.image()?.posed(&cameras, lost)?);
         Ok(())
     })?;
     Ok(sorted(photos, Vec::new()))

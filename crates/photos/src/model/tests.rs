@@ -94,7 +94,7 @@ fn a_text_model_reads_the_same_however_it_was_saved() {
 fn a_fault_in_a_text_model_is_named_with_its_line() {
     let images = |from: &str, to: &str| text(CAMERAS, &IMAGES.replace(from, to));
     assert_says(&images("1 2 3 7", "1 2,5 3 7"), "images.txt: line 2: \"2,5\" is not a valid TY");
-    assert_says(&images("1 2 3 7", "1 nan 3 7"), "line 2: NaN is not a position");
+    assert_says(&images("1 2 3 7", "1 nan 3 7"), "the pose of left side/b 1.jpg is missing or not");
     assert_says(&images("1 1 0 0", "1 0 0 0"), "line 4: QW QX QY QZ has the length");
     assert_says(&images("7 a.jpg", "8 a.jpg"), "line 4: the model has no camera 8");
     assert_says(&images(" a.jpg", ""), "line 4: the NAME is missing");
@@ -216,7 +216,7 @@ fn a_fault_in_a_frame_is_named() {
     assert_says(&matrix(json!([[1, 0, 0]])), "frames[0]: \"transform_matrix\" must be 4 x 4");
     assert_says(&matrix(json!([1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 1, 0, 1, 2, 3, 1])), "transposed");
     assert_says(&matrix(json!([1, 0, 0, 0, 0, 1, 0, 0, 0, 0, -1, 0])), "left-handed");
-    assert_says(&matrix(json!(vec![0; 12])), "does not hold a rotation");
+    assert_says(&matrix(json!(vec![1; 12])), "does not hold a rotation");
     assert_says(&with(json!({"fl_x": 0})), "a focal length of 0");
     assert_says(&with(json!({"camera_angle_x": 60})), "not an angle in radians");
     assert_says(&with(json!({"camera_model": "EQUIRECTANGULAR"})), "unknown camera model");
@@ -281,4 +281,102 @@ fn the_metric_file_is_preferred_and_missing_photos_can_be_skipped() {
     assert_eq!(model.photos[0].path, folder.path().join("rgb/0.jpg"));
     assert_says(&model.warnings[0], "skipped 1 of 2");
     assert_says(&model.warnings[1], "applied_transform");
+}
+
+#[test]
+fn the_largest_of_several_colmap_models_is_read_and_the_others_are_named() {
+    let files = [
+        ("sparse/0/cameras.txt", CAMERAS.as_bytes()),
+        ("sparse/0/images.txt", b"1 1 0 0 0 0 0 0 7 c.jpg\n"),
+        ("sparse/2/cameras.txt", CAMERAS.as_bytes()),
+        ("sparse/2/images.txt", IMAGES.as_bytes()),
+    ];
+    let read = describe(&files, None);
+    assert!(read.replace("sparse/2/", "").starts_with(EXPECTED), "{read}");
+    assert_says(&read, "only sparse/2 is used: there are 1 in sparse/0");
+    let named = Model::read(&folder_with(&files).path().join("sparse/0"), None).unwrap();
+    assert_says(&named.warnings[0], "there are 2 in ");
+}
+
+#[test]
+fn a_frame_whose_tracking_was_lost_is_named_and_can_be_skipped() {
+    let (good, photo) = (frame("NaN \"inf\" a.jpg"), jpeg([40, 30], vec![]));
+    let all = |word: &str| format!(r#", "transform_matrix": [{}]"#, [word; 16].join(", "));
+    let words = ["-Infinity", "NaN", "nan", "inf", "null", "\"NaN\"", "0"];
+    for matrix in words.map(all).into_iter().chain([String::new()]) {
+        let file =
+            format!(r#"{{"fl_x": 35, "frames": [{good}, {{"file_path": "b.jpg"{matrix}}}]}}"#);
+        let files = [
+            ("transforms.json", file.as_bytes()),
+            ("NaN \"inf\" a.jpg", &photo),
+            ("b.jpg", &photo),
+        ];
+        assert_says(&describe(&files, None), "the pose of frames[1] (b.jpg) is missing or not");
+        let model = Model::read_present(folder_with(&files).path(), None).unwrap();
+        assert_eq!(model.photos.len(), 1);
+        assert_eq!(model.warnings, ["skipped the frames whose pose was lost: frames[1] (b.jpg)"]);
+    }
+}
+
+#[test]
+fn a_principal_point_far_from_the_center_gets_a_warning() {
+    let read = transforms(json!({"w": 40, "h": 30, "fl_x": 9, "cx": 5, "cy": 4}), json!({}), None);
+    assert_says(&read, "the principal point (5, 4) is far from the center");
+}
+
+#[test]
+fn the_exports_of_capture_apps_are_read_as_they_are_saved() {
+    let (photo, half) = (jpeg([40, 30], vec![]), 0.5_f64.sqrt());
+    let expected = |path: &str| format!("{path} PINHOLE 40 30 35 36 21 14 {POSE}");
+    let mut camera = json!({"fx": 35, "fy": 36, "cx": 21, "cy": 14, "width": 40, "height": 30});
+    for (row, column) in (0..12).map(|at| (at / 4, at % 4)) {
+        camera[format!("t_{row}{column}")] = frame("")["transform_matrix"][row][column].clone();
+    }
+    for kind in ["", "corrected_"] {
+        let [cameras, images] =
+            ["cameras/7.json", "images/7.jpg"].map(|it| format!("keyframes/{kind}{it}"));
+        let text = camera.to_string();
+        let files =
+            [(&*cameras, text.as_bytes()), (&images, &photo), ("keyframes/cameras/._7.json", b"")];
+        assert_eq!(describe(&files, None), expected(&images));
+    }
+
+    let record3d = |frames: usize| {
+        let (poses, k) =
+            (vec![json!([half, 0, 0, half, 1, 2, 3]); frames], [35, 0, 0, 0, 36, 0, 21, 14, 1]);
+        json!({"poses": poses, "K": k, "w": 40, "h": 30}).to_string()
+    };
+    for (metadata, image) in [("metadata.json", "rgb/0.jpg"), ("metadata", "rgbd/0.jpg")] {
+        assert_eq!(
+            describe(&[(metadata, record3d(1).as_bytes()), (image, &photo)], None),
+            expected(image)
+        );
+    }
+    let video = describe(&[("metadata.json", record3d(201).as_bytes())], None);
+    assert_eq!(
+        (video.lines().count(), video.lines().last()),
+        (102, Some("took one in 2 of the 201 frames"))
+    );
+
+    let odometry = format!(
+        "timestamp, frame, x, y, z, qx, qy, qz, qw\n0.1, 000004, 1, 2, 3, -{half}, 0, 0, {half}\n"
+    );
+    let files = [
+        ("odometry.csv", odometry.as_bytes()),
+        ("camera_matrix.csv", b"35, 0, 21\n0, 36, 14\n0, 0, 1"),
+        ("images/000004.jpg", &photo),
+    ];
+    assert_says(&describe(&files[..2], None), "Stray Scanner capture are a video");
+    assert_eq!(describe(&files, None), expected("images/000004.jpg"));
+}
+
+#[test]
+fn a_zip_file_or_a_video_is_refused_with_the_next_step() {
+    let zip = describe(&[("scan.zip", b"PK\x03\x04 ... keyframes/images/1.jpg")], None);
+    assert_says(&zip, "scan.zip: it is a ZIP file of Polycam: unpack it");
+    let folder = folder_with(&[("rgb.mp4", b"\0\0\0\x20ftypisom")]);
+    assert_says(
+        &message(&Model::read(&folder.path().join("rgb.mp4"), None).unwrap_err()),
+        "a video",
+    );
 }

@@ -9,7 +9,7 @@ use anchorhold_localization::{Camera, CameraModel};
 use nalgebra::{Isometry3, Matrix3, Rotation3, UnitQuaternion, Vector3};
 use serde_json::Value;
 
-use super::{Model, PosedPhoto, check_position, read_text, skipped};
+use super::{Model, PosedPhoto, Reading, check_position, read_text, skipped};
 use crate::error::Error;
 use crate::numbers::to_usize;
 use crate::photo::read_size;
@@ -19,13 +19,35 @@ const ENDINGS: &[&str] = &["", ".png", ".jpg", ".jpeg", ".PNG", ".JPG", ".JPEG"]
 /// The order of nerfstudio's `distortion_params`.
 const DISTORTION_NAMES: [&str; 6] = ["k1", "k2", "k3", "k4", "p1", "p2"];
 
-pub(super) fn read(
-    path: &Path,
-    images: Option<&Path>,
-    skips_missing: bool,
-) -> Result<Model, Error> {
-    let file: Value = serde_json::from_str(&read_text(path)?)
-        .map_err(|error| Error::model(path, format!("not valid JSON, or truncated: {error}")))?;
+/// Reads JSON, in which Python writes `NaN` and `Infinity` without quotes.
+pub(super) fn read_json(path: &Path) -> Result<Value, Error> {
+    let text = read_text(path)?;
+    serde_json::from_str(&text).or_else(|error| {
+        let invalid = |_| Error::model(path, format!("not valid JSON, or truncated: {error}"));
+        serde_json::from_str(&quote_non_finite(&text)).map_err(invalid)
+    })
+}
+
+fn quote_non_finite(text: &str) -> String {
+    let (mut quoted, mut is_in_string, mut is_escaped) = (String::new(), false, false);
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+-.".contains(c);
+    for piece in text.split_inclusive(is_separator) {
+        let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
+        if !is_in_string && word.parse::<f64>().is_ok_and(|value| !value.is_finite()) {
+            quoted.extend(["\"", word, "\"", separator]);
+        } else {
+            quoted.push_str(piece);
+        }
+        is_escaped &= word.is_empty();
+        is_in_string ^= separator == "\"" && !is_escaped;
+        is_escaped = separator == "\\" && !is_escaped;
+    }
+    quoted
+}
+
+/// The model of `file`, which is the content of `path` or stands for it.
+pub(super) fn read(path: &Path, file: &Value, reading: &mut Reading<'_>) -> Result<Model, Error> {
+    let Reading { images, skips_missing, .. } = *reading;
     let frames = file["frames"].as_array();
     let frames = frames.ok_or_else(|| Error::model(path, "it has no list of \"frames\""))?;
     let folder = path.parent().unwrap_or(Path::new(""));
@@ -42,7 +64,11 @@ pub(super) fn read(
         if skips_missing && !photo_path.is_file() {
             continue;
         }
-        let intrinsics = Intrinsics { frame, file: &file };
+        if is_lost(&frame["transform_matrix"]) {
+            reading.lost.push(format!("frames[{index}] ({name})"));
+            continue;
+        }
+        let intrinsics = Intrinsics { frame, file };
         let size_px = match intrinsics.size_px().map_err(at)? {
             Some(size_px) => size_px,
             None => read_size(&photo_path)?,
@@ -54,7 +80,7 @@ pub(super) fn read(
             anchor_from_camera: pose(&frame["transform_matrix"]).map_err(at)?,
         });
     }
-    let mut warnings = Vec::from_iter(skipped(frames.len(), photos.len()));
+    let mut warnings = Vec::from_iter(skipped(frames.len() - reading.lost.len(), photos.len()));
     if !file["applied_transform"].is_null() {
         warnings.push(format!(
             "{} has an \"applied_transform\", so its frame is not that of the COLMAP model that it \
@@ -84,14 +110,27 @@ fn locate(name: &str, images: Option<&Path>, folder: &Path) -> PathBuf {
     found.unwrap_or_else(|| folder.join(&name)).components().collect()
 }
 
-fn number(value: &Value) -> Option<f64> {
+pub(super) fn number(value: &Value) -> Option<f64> {
     value.as_f64().or_else(|| value.as_str()?.trim().parse().ok())
 }
 
+fn entries(matrix: &Value) -> impl Iterator<Item = &Value> {
+    let rows = matrix.as_array().into_iter().flatten();
+    rows.flat_map(|row| row.as_array().map_or(std::slice::from_ref(row), |row| row))
+}
+
+/// Whether it is what exporters write for a frame without tracking: nothing, zeros, or no numbers.
+fn is_lost(matrix: &Value) -> bool {
+    let is_void =
+        |entry: &Value| entry.is_null() || number(entry).is_some_and(|it| !it.is_finite());
+    let is_list = matrix.is_array() || matrix.is_null();
+    is_list
+        && (entries(matrix).any(is_void)
+            || entries(matrix).take(12).all(|it| number(it) == Some(0.0)))
+}
+
 fn pose(matrix: &Value) -> Result<Isometry3<f64>, String> {
-    let entries = matrix.as_array().into_iter().flatten();
-    let entries = entries.flat_map(|row| row.as_array().map_or(std::slice::from_ref(row), |r| r));
-    let values: Option<Vec<f64>> = entries.map(number).collect();
+    let values: Option<Vec<f64>> = entries(matrix).map(number).collect();
     let values = values.filter(|values| [12, 16].contains(&values.len()));
     let values = values.ok_or("\"transform_matrix\" must be 4 x 4 or 3 x 4 numbers")?;
     if values[12..].iter().zip([0.0, 0.0, 0.0, 1.0]).any(|(value, due)| (value - due).abs() > 1e-3)
