@@ -388,7 +388,13 @@ impl Clients {
             What::SetMap { anchor, id } => {
                 let (id, feature_map) = (id.clone(), Some(self.map_of(write.number)));
                 let etag = String::new();
-                let request = v1::SetFeatureMapRequest { id, feature_map, etag, request_id };
+                let request = v1::SetFeatureMapRequest {
+                    id,
+                    feature_map,
+                    etag,
+                    request_id,
+                    ..Default::default()
+                };
                 let answer = client.set_feature_map(request).await;
                 answer.map(|answer| (*anchor, seen(answer.into_inner().anchor.as_ref())))
             }

@@ -72,6 +72,7 @@ impl Write {
                 feature_map: Some(map),
                 etag,
                 request_id,
+                ..Default::default()
             }),
             None => Request::DeleteMap(v1::DeleteFeatureMapRequest { id, etag, request_id }),
         };

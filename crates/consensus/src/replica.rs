@@ -230,6 +230,7 @@ fn write_adds_data(write: &Write) -> bool {
         Write::Alias(step) => matches!(step, anchorhold_model::AliasStep::Claim { .. }),
         Write::Create(_)
         | Write::CreateMapped { .. }
+        | Write::SetHostedMap { .. }
         | Write::Claimed { .. }
         | Write::Restore(_)
         | Write::Update { .. }

@@ -84,7 +84,7 @@ pub struct FeatureMapRecord {
     pub size_bytes: u32,
     /// 64 hexadecimal digits.
     pub sha256: String,
-    /// Of a map that was hosted. An import does not keep it.
+    /// Of a map that was hosted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub landmarks: Option<u32>,
     /// As `landmarks`.
@@ -95,12 +95,13 @@ pub struct FeatureMapRecord {
 impl FeatureMapRecord {
     pub(crate) fn summary(self) -> Option<v1::FeatureMapSummary> {
         let sha256 = array_from_hex::<32>(&self.sha256)?.to_vec();
-        let Self { format, size_bytes, .. } = self;
+        let Self { format, size_bytes, landmarks, view_arc_deg, .. } = self;
         Some(v1::FeatureMapSummary {
             format,
             size_bytes,
             sha256: sha256.into(),
-            ..Default::default()
+            landmarks: landmarks.unwrap_or(0),
+            view_arc_deg: view_arc_deg.unwrap_or(0).min(180),
         })
     }
 }

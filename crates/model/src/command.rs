@@ -162,6 +162,17 @@ pub enum Write {
         /// Its map.
         map: FeatureMap,
     },
+    /// As `SetFeatureMap`, with the quality of the map. Needs format 5.
+    SetHostedMap {
+        /// Which anchor.
+        id: AnchorId,
+        /// The new map.
+        map: FeatureMap,
+        /// How good it was when it was built.
+        quality: crate::MapQuality,
+        /// Only if this is the anchor's current version.
+        if_version: Option<Version>,
+    },
 }
 
 impl Write {
@@ -186,6 +197,7 @@ impl Write {
             }
             // Its properties take no more, and the names of those that it removes rarely do.
             Self::Edit { .. } => FIXED + crate::edit::PROPERTIES_BYTES_MAX,
+            Self::SetHostedMap { map, .. } => FIXED + map.content().len(),
             Self::SetFeatureMap { map, .. } => {
                 FIXED + map.as_ref().map_or(0, |map| map.content().len())
             }

@@ -105,6 +105,7 @@ fn new_pose(stored: &Anchor, write: &Write) -> Option<Pose> {
         Write::Claimed { write, .. } | Write::Guarded { write, .. } => new_pose(stored, write),
         Write::Delete { .. }
         | Write::SetFeatureMap { .. }
+        | Write::SetHostedMap { .. }
         | Write::Tick
         | Write::Retire { .. }
         | Write::Sweep { .. }

@@ -118,6 +118,8 @@ pub const FEATURE_JPEG: &str = "jpeg";
 /// What `GetServerInfo` lists once the cluster knows audiences, links, their filters and `HostAnchor`. An
 /// earlier release ignores such fields over gRPC.
 pub const FEATURE_FORMAT_4: &str = "format-4";
+/// The same for data format 5.
+pub const FEATURE_FORMAT_5: &str = "format-5";
 /// The first backup format that may hold audiences and links.
 pub const BACKUP_FORMAT_2: u32 = 2;
 

@@ -208,7 +208,8 @@ pub struct Limits {
     pub watch_history_bytes_max: usize,
     /// Seconds that a change is kept for watches, at most.
     pub watch_history_s: u64,
-    /// Milliseconds that a request may take if the client sets no deadline.
+    /// Milliseconds that a request may take if the client sets no deadline. Building a map may take
+    /// `deadline_ms_max`.
     pub deadline_ms_default: u64,
     /// Milliseconds that a request may take, whatever the client says.
     pub deadline_ms_max: u64,

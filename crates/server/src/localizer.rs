@@ -55,6 +55,9 @@ pub(crate) struct SearchOptions {
     /// Rank the maps by larger samples.
     #[prost(bool, tag = "1000")]
     pub(crate) is_thorough: bool,
+    /// The shard's share of the frame's candidates, and so of its budget. 0 means all. Needs format 5.
+    #[prost(double, tag = "1001")]
+    pub(crate) share: f64,
 }
 
 /// What a shard adds to its serialized `v1::LocalizeResponse`, in the same way.
@@ -208,10 +211,11 @@ impl Job {
         let observation = observation.map_err(|error| misunderstood(error.to_string()))?;
         let query = observation_from_wire(&observation)
             .map_err(|error| misunderstood(error.to_string()))?;
-        let is_thorough = SearchOptions::decode(&*self.observation).is_ok_and(|it| it.is_thorough);
+        let SearchOptions { is_thorough, share } =
+            SearchOptions::decode(&*self.observation).unwrap_or_default();
         let depth = if is_thorough { Depth::Thorough } else { Depth::Quick };
         let (config, mut response) = (LocalizeConfig::default(), v1::LocalizeResponse::default());
-        let search = Search::new(&query, &config, depth, SEED, should_stop);
+        let search = Search::new(&query, &config, depth, SEED, should_stop).with_share(share);
         let (kind, mut notes) = (query.features().feature_kind(), SearchNotes::default());
         let (misses, with_aliked) = (&mut response.misses, &mut notes.with_aliked);
         let (replica, filter) = (&*self.replica, &self.filter);

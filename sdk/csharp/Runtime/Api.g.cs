@@ -416,7 +416,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("sizeBytes")] public uint SizeBytes { get; set; }
         /// <summary>SHA-256 of the content, 32 bytes.</summary>
         [Preserve, JsonProperty("sha256")] public byte[] Sha256 { get; set; } = Array.Empty<byte>();
-        /// <summary>Landmarks in a map that HostAnchor has built. 0 for a map of SetFeatureMap.</summary>
+        /// <summary>Landmarks in a map that HostAnchor has built. For a map of SetFeatureMap, what that request stated.</summary>
         [Preserve, JsonProperty("landmarks")] public uint Landmarks { get; set; }
         /// <summary>The `view_arc_deg` of such a map in whole degrees, [0, 180].</summary>
         [Preserve, JsonProperty("viewArcDeg")] public uint ViewArcDeg { get; set; }
@@ -755,6 +755,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("omitInliers")] public bool OmitInliers { get; set; }
         /// <summary>Fills `linked`, for an observation with `tracking_from_camera`. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
         [Preserve, JsonProperty("includeLinked")] public bool IncludeLinked { get; set; }
+        /// <summary>Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss. A node of 0.3.0 ignores this field, and refuses it in JSON: first check that GetServerInfo lists the feature `format-5`.</summary>
+        [Preserve, JsonProperty("firstSearchOnly")] public bool FirstSearchOnly { get; set; }
     }
 
     /// <summary>Response of Localize.</summary>
@@ -805,7 +807,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
         /// <summary>The share of the map's landmarks that the pose projects into the image, [0, 1].</summary>
         [Preserve, JsonProperty("mapShareInView")] public double MapShareInView { get; set; }
-        /// <summary>Whether the pose is safe to show. False if it could be one repeat off on a repeating pattern, such as wallpaper or tiles: try another frame, with the anchor in the middle of the image.</summary>
+        /// <summary>Whether the pose is safe to show. False if it has few inliers, or could be one repeat off on a pattern such as wallpaper or tiles: try another frame, from closer by and with the anchor in its middle.</summary>
         [Preserve, JsonProperty("trusted")] public bool Trusted { get; set; }
         /// <summary>How many keypoints agree with the pose. 0 from a node of 0.2.0: count `inlier_keypoints`.</summary>
         [Preserve, JsonProperty("inliers")] public uint Inliers { get; set; }
@@ -883,7 +885,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("reprojectionErrorPx")] public double ReprojectionErrorPx { get; set; }
         /// <summary>Median distance from a frame to a landmark that it sees, in meters.</summary>
         [Preserve, JsonProperty("viewingDistanceM")] public double ViewingDistanceM { get; set; }
-        /// <summary>The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found best from within this arc, and less often the further the camera is outside it.</summary>
+        /// <summary>The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found best from within this arc. In a room it is seldom found from over 15 degrees outside it, and on a flat wall from over 40.</summary>
         [Preserve, JsonProperty("viewArcDeg")] public double ViewArcDeg { get; set; }
         /// <summary>Unit vector from the middle of those landmarks towards the middle of that arc, in the anchor's frame.</summary>
         [Preserve, JsonProperty("viewDirection")] public Vector3? ViewDirection { get; set; }
@@ -914,7 +916,7 @@ namespace Anchorhold.Api
         TooFewMatches = 5,
         /// <summary>Too few matches agree on a pose.</summary>
         TooFewInliers = 6,
-        /// <summary>A pose fits some matches, but contradicts gravity, the view directions or the rest of the image: a look-alike, a mirrored image, or a tracked pose that is not the image's.</summary>
+        /// <summary>A pose fits some matches, but contradicts gravity, the view directions or the rest of the image: a look-alike, a mirrored image or reversed rows, or a tracked pose that is not the image's.</summary>
         Inconsistent = 7,
         /// <summary>Two different poses fit about equally well.</summary>
         Ambiguous = 8,
@@ -1126,6 +1128,10 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        /// <summary>For the anchor's FeatureMapSummary, as when a hosted map is copied. 0 means unknown. Ignored until GetServerInfo lists the feature `format-5`; a node of 0.3.0 refuses it in JSON.</summary>
+        [Preserve, JsonProperty("landmarks")] public uint Landmarks { get; set; }
+        /// <summary>The same, in whole degrees, [0, 180]. Used only with `landmarks`.</summary>
+        [Preserve, JsonProperty("viewArcDeg")] public uint ViewArcDeg { get; set; }
     }
 
     /// <summary>Response of SetFeatureMap.</summary>
@@ -1211,7 +1217,7 @@ namespace Anchorhold.Api
     {
         /// <summary>The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required.</summary>
         [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
-        /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` is a part too, but `*` does not include it. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
+        /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` is a part too, but `*` does not include it. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. Move a hosted anchor by such paths, since `pose` also replaces its orientation. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
         [Preserve, JsonProperty("updateMask")] public FieldMask? UpdateMask { get; set; }
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
@@ -1322,11 +1328,11 @@ namespace Anchorhold.Api
         public static readonly Method<SetFeatureMapRequest, SetFeatureMapResponse> SetFeatureMap = new("/anchorhold.v1.AnchorService/SetFeatureMap", true);
         /// <summary>Changes parts of an anchor.</summary>
         public static readonly Method<UpdateAnchorRequest, UpdateAnchorResponse> UpdateAnchor = new("/anchorhold.v1.AnchorService/UpdateAnchor", true);
-        /// <summary>Triangulates a landmark map from tracked frames. Stores nothing: give the map to SetFeatureMap. Needs the role contributor. Takes seconds of CPU time, so give one attempt the whole deadline (60 s is ample) and do not hedge it. Frames that give no map fail with TOO_LITTLE_MOTION, TOO_FEW_FEATURES or POSES_INCONSISTENT, whose messages an app can show. A busy node answers OVERLOADED.</summary>
+        /// <summary>Triangulates a landmark map from tracked frames. Stores nothing: give the map to SetFeatureMap. Needs the role contributor. Takes seconds of CPU time, so give one attempt the whole deadline (60 s is ample; without one it gets the node's longest) and do not hedge it. Images need POST. Frames that give no map fail with TOO_LITTLE_MOTION, TOO_FEW_FEATURES or POSES_INCONSISTENT, whose messages an app can show. A busy node answers OVERLOADED.</summary>
         public static readonly Method<BuildMapRequest, BuildMapResponse> BuildMap = new("/anchorhold.v1.LocalizationService/BuildMap", false);
         /// <summary>Builds a map as BuildMap does, and creates an anchor with it in one write: nobody sees the anchor without its map. A retry with the same request id gets the first anchor and keeps its map. Give it 60 s, and 1 s more for each 32 kB. Fails with NOT_FINALIZED until GetServerInfo lists the feature `format-4`.</summary>
         public static readonly Method<HostAnchorRequest, HostAnchorResponse> HostAnchor = new("/anchorhold.v1.LocalizationService/HostAnchor", true);
-        /// <summary>Finds the camera's pose relative to the anchors that it sees. Finding none is no error: `misses` says why. A node that has too many calls waiting answers OVERLOADED with a retry time.</summary>
+        /// <summary>Finds the camera's pose relative to the anchors that it sees. Finding none is no error: `misses` says why. A node that has too many calls waiting answers OVERLOADED with a retry time. Over Connect, an image needs POST: one in a GET is refused, because proxies log URLs.</summary>
         public static readonly Method<LocalizeRequest, LocalizeResponse> Localize = new("/anchorhold.v1.LocalizationService/Localize", false);
         /// <summary>Finds anchors by exactly one criterion. The answer is exact: it equals a search of every anchor, unless `completeness` says otherwise. A response can exceed the 4 MiB that stock clients accept: see "Response size" at AnchorService.</summary>
         public static readonly Method<LocateRequest, LocateResponse> Locate = new("/anchorhold.v1.LocateService/Locate", false);

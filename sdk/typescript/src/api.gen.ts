@@ -370,7 +370,7 @@ export interface FeatureMapSummary {
   sizeBytes: number;
   /** SHA-256 of the content, 32 bytes. */
   sha256: Base64;
-  /** Landmarks in a map that HostAnchor has built. 0 for a map of SetFeatureMap. */
+  /** Landmarks in a map that HostAnchor has built. For a map of SetFeatureMap, what that request stated. */
   landmarks: number;
   /** The `view_arc_deg` of such a map in whole degrees, [0, 180]. */
   viewArcDeg: number;
@@ -682,6 +682,8 @@ export interface LocalizeRequest {
   omitInliers: boolean;
   /** Fills `linked`, for an observation with `tracking_from_camera`. A node of 0.2.0 ignores this field, and refuses it in JSON. */
   includeLinked: boolean;
+  /** Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss. A node of 0.3.0 ignores this field, and refuses it in JSON: first check that GetServerInfo lists the feature `format-5`. */
+  firstSearchOnly: boolean;
 }
 
 /** Response of Localize. */
@@ -730,7 +732,7 @@ export interface LocalizedAnchor {
   trackingFromAnchor?: RigidTransform;
   /** The share of the map's landmarks that the pose projects into the image, [0, 1]. */
   mapShareInView: number;
-  /** Whether the pose is safe to show. False if it could be one repeat off on a repeating pattern, such as wallpaper or tiles: try another frame, with the anchor in the middle of the image. */
+  /** Whether the pose is safe to show. False if it has few inliers, or could be one repeat off on a pattern such as wallpaper or tiles: try another frame, from closer by and with the anchor in its middle. */
   trusted: boolean;
   /** How many keypoints agree with the pose. 0 from a node of 0.2.0: count `inlier_keypoints`. */
   inliers: number;
@@ -804,7 +806,7 @@ export interface MapSummary {
   reprojectionErrorPx: number;
   /** Median distance from a frame to a landmark that it sees, in meters. */
   viewingDistanceM: number;
-  /** The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found best from within this arc, and less often the further the camera is outside it. */
+  /** The widest angle between two frames, seen from the middle of their landmarks, in degrees, [0, 180]. The anchor is found best from within this arc. In a room it is seldom found from over 15 degrees outside it, and on a flat wall from over 40. */
   viewArcDeg: number;
   /** Unit vector from the middle of those landmarks towards the middle of that arc, in the anchor's frame. */
   viewDirection?: Vector3;
@@ -1013,6 +1015,10 @@ export interface SetFeatureMapRequest {
   etag: string;
   /** Names the request, a UUID as text. Empty: see AnchorService. */
   requestId: string;
+  /** For the anchor's FeatureMapSummary, as when a hosted map is copied. 0 means unknown. Ignored until GetServerInfo lists the feature `format-5`; a node of 0.3.0 refuses it in JSON. */
+  landmarks: number;
+  /** The same, in whole degrees, [0, 180]. Used only with `landmarks`. */
+  viewArcDeg: number;
 }
 
 /** Response of SetFeatureMap. */
@@ -1091,7 +1097,7 @@ export interface UnansweredRange {
 export interface UpdateAnchorRequest {
   /** The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required. */
   anchor?: Anchor;
-  /** Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` is a part too, but `*` does not include it. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths. */
+  /** Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` is a part too, but `*` does not include it. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. Move a hosted anchor by such paths, since `pose` also replaces its orientation. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths. */
   updateMask?: FieldMask;
   /** Names the request, a UUID as text. Empty: see AnchorService. */
   requestId: string;

@@ -225,6 +225,7 @@ async fn a_file_is_imported_once_and_comes_back_by_an_export() {
         let id = anchor["id"].as_str().unwrap();
         shell.json(&["anchor", "map", "put", id, &path("map"), "--format=orb/1"]);
     }
+    set_hosted_map(&cluster, &shell).await;
     let lines = exported(&shell, &path("all.ndjson"), 1_199);
     let maps = format!("--feature-maps={}", path("maps"));
     assert!(shell.run(&["export", &again, &maps]).status.success());
@@ -391,6 +392,23 @@ fn progress_files(dir: &Path) -> Vec<String> {
 fn stored_by(shell: &Shell, import: &[&str]) -> (u64, u64) {
     let imported = shell.json(import);
     (number(&imported["anchors"]), number(&imported["stored_before"]))
+}
+
+/// Gives the first anchor a map whose quality is known.
+async fn set_hosted_map(cluster: &anchorhold_tests::cluster::TestCluster, shell: &Shell) {
+    use anchorhold_proto::v1;
+    let hosted = v1::SetFeatureMapRequest {
+        id: text(&shell.json(&["anchor", "list"])[0]["id"]).to_owned(),
+        feature_map: Some(v1::FeatureMap {
+            format: "orb/1".into(),
+            content: vec![7; 1_000].into(),
+        }),
+        landmarks: 3_383,
+        view_arc_deg: 38,
+        ..Default::default()
+    };
+    let client = crate::hosting::connect_with(cluster, shell.api_key.clone()).await;
+    client.set_feature_map(hosted).await.unwrap();
 }
 
 /// What an export holds, without what the store adds; sorted.

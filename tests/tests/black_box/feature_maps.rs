@@ -41,7 +41,13 @@ async fn set(
     etag: &str,
 ) -> Result<v1::Anchor, Status> {
     let (id, etag, feature_map) = (id.to_owned(), etag.to_owned(), Some(feature_map));
-    let message = v1::SetFeatureMapRequest { id, feature_map, etag, request_id: request_id() };
+    let message = v1::SetFeatureMapRequest {
+        id,
+        feature_map,
+        etag,
+        request_id: request_id(),
+        ..Default::default()
+    };
     let reply = rpc.anchors().set_feature_map(rpc.request(message)).await?;
     Ok(reply.into_inner().anchor.unwrap_or_default())
 }

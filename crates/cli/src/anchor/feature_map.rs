@@ -81,6 +81,7 @@ pub(crate) async fn run(
                 feature_map: Some(v1::FeatureMap { format, content }),
                 etag: etag.unwrap_or_default(),
                 request_id: request_id.unwrap_or_default(),
+                ..Default::default()
             };
             Ok(context.client().await?.set_feature_map(request).await?.anchor)
         }

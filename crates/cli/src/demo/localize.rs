@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anchorhold_client::{Axes, Client, Resolver, v1};
 use anchorhold_photos::{Photo, PosedPhoto, Scene};
@@ -51,8 +52,8 @@ pub(super) async fn run(client: &Client, data_dir: &Path) -> anyhow::Result<Outc
     let request = v1::LocalizeRequest { prior: Some(prior), ..Default::default() };
     let mut resolver = Resolver::new(client, request, Axes::OpenCv);
     let resolved = async {
-        for frame in resolve.frames {
-            if let Some(found) = resolver.add(frame).await? {
+        for (frame, second) in resolve.frames.into_iter().zip((0..).step_by(2)) {
+            if let Some(found) = resolver.add_at(frame, Duration::from_secs(second)).await? {
                 return Ok(found.clone());
             }
         }

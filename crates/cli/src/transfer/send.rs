@@ -423,6 +423,8 @@ impl Sender {
                     feature_map: Some(maps.read(map).with_context(at)?),
                     etag: String::new(),
                     request_id: uuid_text(request_id(&self.digest, "map", batch.row(*item))),
+                    landmarks: map.landmarks,
+                    view_arc_deg: map.view_arc_deg,
                 };
                 client.set_feature_map(request).await.with_context(at)?;
             }

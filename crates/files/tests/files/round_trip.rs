@@ -73,7 +73,8 @@ fn anchor(rng: &mut StdRng) -> v1::Anchor {
         format: text(rng),
         size_bytes: 9,
         sha256: vec![7; 32].into(),
-        ..Default::default()
+        landmarks: 3_383,
+        view_arc_deg: 38,
     };
     let alias = Some(format!("{}{id}", text(rng)));
     let alias = alias.filter(|alias| convert::alias_from_wire(alias).is_ok() && rng.random());

@@ -22,6 +22,7 @@ impl<R: Records> Overlay<'_, R> {
             Write::Update { id, .. }
             | Write::Edit { id, .. }
             | Write::Delete { id, .. }
+            | Write::SetHostedMap { id, .. }
             | Write::SetFeatureMap { id, .. } => self.run_keyed(command, *id),
             Write::Alias(step) => self.alias_step(command, step),
             Write::Claimed { id, write_before, write } => {
@@ -83,7 +84,10 @@ impl<R: Records> Overlay<'_, R> {
             Write::Delete { if_version, .. } => self.delete(stored, *if_version),
             Write::Restore(restore) => self.restore(stored, restore),
             Write::SetFeatureMap { map, if_version, .. } => {
-                self.set_feature_map(stored, map.as_ref(), *if_version)
+                self.set_feature_map(stored, map.as_ref(), None, *if_version)
+            }
+            Write::SetHostedMap { map, quality, if_version, .. } => {
+                self.set_feature_map(stored, Some(map), Some(*quality), *if_version)
             }
             Write::Tick
             | Write::Retire { .. }
@@ -244,6 +248,7 @@ impl<R: Records> Overlay<'_, R> {
         &mut self,
         stored: Option<Arc<Anchor>>,
         map: Option<&FeatureMap>,
+        map_quality: Option<crate::MapQuality>,
         if_version: Option<Version>,
     ) -> Effect {
         let old = self.visible(stored).ok_or(Rejection::AnchorNotFound)?;
@@ -257,7 +262,7 @@ impl<R: Records> Overlay<'_, R> {
             version: self.next_version(),
             created_by: None,
             feature_map: map.map(FeatureMap::summary),
-            map_quality: None,
+            map_quality,
             ..Anchor::clone(&old)
         };
         if let Some(map) = map {
@@ -336,6 +341,10 @@ pub(super) fn write_digest(write: &Write) -> u64 {
         // The map's own hash stands for its content.
         Write::SetFeatureMap { id, map, if_version } => {
             digest::content_digest(&(id, map.as_ref().map(FeatureMap::summary), if_version))
+        }
+        // A retry may come after the cluster was finalized, and must be the same write.
+        Write::SetHostedMap { id, map, if_version, .. } => {
+            digest::content_digest(&(id, Some(map.summary()), if_version))
         }
         Write::Restore(restore) => digest::content_digest(&(&restore.anchor, restore.mode)),
         Write::Update { .. }

@@ -33,6 +33,8 @@ pub struct LocalizeSpec {
     pub omit_inliers: bool,
     /// Whether the anchors that are linked with results are placed too.
     pub include_linked: bool,
+    /// Whether a miss gets no second search.
+    pub first_search_only: bool,
 }
 
 /// Which anchors are candidates.
@@ -80,6 +82,7 @@ pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, 
         skipped: skipped.collect::<Result<_, _>>()?,
         omit_inliers: request.omit_inliers,
         include_linked: request.include_linked,
+        first_search_only: request.first_search_only,
         observation,
         prior,
         filter,

@@ -9,8 +9,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anchorhold_consensus::FORMAT_4;
+use anchorhold_consensus::{FORMAT_4, FORMAT_5};
 use anchorhold_localization::FrameFault;
+use anchorhold_mapping::BLANK;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId};
 use anchorhold_proto::convert::{FilterSpec, NearSpec, Prior, ReadSpec};
 use anchorhold_proto::limits::{
@@ -36,6 +37,8 @@ pub(crate) struct Localization<'a> {
     pub(crate) account: AccountNumber,
     pub(crate) filter: FilterSpec,
     pub(crate) skipped: BTreeSet<AnchorId>,
+    /// Whether a miss gets neither a thorough search nor one by ALIKED.
+    pub(crate) first_search_only: bool,
     pub(crate) read: &'a ReadSpec,
     pub(crate) deadline: &'a Deadline,
 }
@@ -46,6 +49,8 @@ pub(crate) struct Frame {
     pub(crate) observation: Arc<[u8]>,
     /// The same with pixels, if a second try by ALIKED is possible. It stays on this node.
     pub(crate) image: Option<v1::Observation>,
+    /// Whether its image has one gray value.
+    pub(crate) is_blank: bool,
 }
 
 /// What has come back so far.
@@ -83,6 +88,13 @@ impl Gathered {
         selected
     }
 
+    fn blame_blank_image(&mut self) {
+        let misses = self.response.misses.iter_mut();
+        for miss in misses.filter(|miss| miss.reason() == v1::MissReason::TooFewMatches) {
+            miss.message = format!("the image is {BLANK}");
+        }
+    }
+
     /// Those of `ids` that are neither a result nor a miss.
     fn untried(&self, ids: &[AnchorId]) -> Vec<AnchorId> {
         let found = self.response.anchors.iter().filter_map(|found| found.anchor.as_ref());
@@ -100,7 +112,7 @@ impl Localization<'_> {
     pub(crate) async fn run(
         &self,
         prior: Prior,
-        Frame { observation, image }: Frame,
+        Frame { observation, image, is_blank }: Frame,
     ) -> Result<(v1::LocalizeResponse, Contributions), Failure> {
         let mut gathered = Gathered::default();
         let ids = match &prior {
@@ -111,7 +123,10 @@ impl Localization<'_> {
         gathered.response.candidates = u32::try_from(ids.len()).unwrap_or(u32::MAX);
         let are_too_many = gathered.response.truncated;
         self.search(&ids, &observation, &mut gathered).await;
-        if let Some(image) = image {
+        if is_blank {
+            gathered.blame_blank_image();
+        }
+        if let Some(image) = image.filter(|_| !self.first_search_only) {
             Box::pin(self.try_aliked(&ids, image, &mut gathered)).await;
         }
         let is_named = matches!(prior, Prior::Anchors(_));
@@ -214,9 +229,10 @@ impl Localization<'_> {
     /// Asks the shards. If none finds anything, asks again for the rest, ranked by larger samples.
     async fn search(&self, ids: &[AnchorId], observation: &Arc<[u8]>, gathered: &mut Gathered) {
         let at_first = self.deadline.remaining();
-        self.ask_shards(ids, observation, gathered).await;
+        self.ask_shards(ids, observation, false, gathered).await;
         let left = self.deadline.remaining();
-        let has_time = at_first.saturating_sub(left) * SECOND_SEARCH_TIME_FACTOR < left;
+        let may_go_on = !self.first_search_only
+            && at_first.saturating_sub(left) * SECOND_SEARCH_TIME_FACTOR < left;
         if !gathered.response.anchors.is_empty() || !gathered.failures.is_empty() {
             return;
         }
@@ -224,14 +240,12 @@ impl Localization<'_> {
         if untried.is_empty() {
             return;
         }
-        if has_time {
-            let options = SearchOptions { is_thorough: true }.encode_to_vec();
-            let observation = Arc::from([observation, &options[..]].concat());
-            self.ask_shards(&untried, &observation, gathered).await;
+        if may_go_on {
+            self.ask_shards(&untried, observation, true, gathered).await;
         }
         // The first search has answered, so a busy shard does not fail the call.
         gathered.is_partial |= !gathered.failures.is_empty();
-        gathered.response.truncated |= !has_time || gathered.is_partial;
+        gathered.response.truncated |= !may_go_on || gathered.is_partial;
         gathered.failures.retain(|failure| failure.reason == Reason::SessionLost);
     }
 
@@ -248,13 +262,29 @@ impl Localization<'_> {
         self.core.deadline(self.deadline.remaining() / 2)
     }
 
-    async fn ask_shards(&self, ids: &[AnchorId], observation: &Arc<[u8]>, gathered: &mut Gathered) {
+    /// Each shard gets the share of the frame's budget that it has of the candidates.
+    async fn ask_shards(
+        &self,
+        all: &[AnchorId],
+        observation: &Arc<[u8]>,
+        is_thorough: bool,
+        gathered: &mut Gathered,
+    ) {
         let router = Router { core: self.core, read: self.read, deadline: self.deadline };
-        let query = |ids, read| {
-            let (filter, observation) = (self.filter.clone(), Arc::clone(observation));
+        let shares_budget = self.core.host.protocol().has_format(FORMAT_5);
+        let query = |ids: Vec<AnchorId>, read| {
+            let is_part = shares_budget && ids.len() < all.len();
+            let share = if is_part { ids.len() as f64 / all.len() as f64 } else { 0.0 };
+            let options = SearchOptions { is_thorough, share }.encode_to_vec();
+            let observation = if options.is_empty() {
+                Arc::clone(observation)
+            } else {
+                Arc::from([observation, &options[..]].concat())
+            };
+            let filter = self.filter.clone();
             LocalizeQuery { ids, filter, observation, read }
         };
-        let asked = router.by_shard(ids, AnchorId::key, query, |_, answer| match answer {
+        let asked = router.by_shard(all, AnchorId::key, query, |_, answer| match answer {
             Ok(((part, notes), served)) => {
                 gathered.with_aliked.extend(notes.with_aliked);
                 gathered.is_partial |= !part.complete;

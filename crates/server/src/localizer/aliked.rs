@@ -98,7 +98,7 @@ impl PartBuild {
 const NO_ROOM: &str = "the map is full, so it has no ALIKED part and is found less often in other \
                        light: host from fewer frames, or map the place as several anchors";
 const NO_TIME: &str = "there was no time for the ALIKED part, so these frames are found less often in \
-                       other light: allow more time, or send fewer frames";
+                       other light: host again, or extend the map, with more time or fewer frames";
 
 /// Adds landmarks to a map's ALIKED part, and cuts that to the room beside the first part. Returns how many
 /// of them it holds.

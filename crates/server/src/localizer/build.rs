@@ -59,7 +59,7 @@ impl From<MapError> for BuildError {
     fn from(error: MapError) -> Self {
         let reason = match error {
             MapError::NoBaseline => Reason::TooLittleMotion,
-            MapError::TooFewLandmarks(_) => Reason::TooFewFeatures,
+            MapError::TooFewLandmarks(_) | MapError::Blank { .. } => Reason::TooFewFeatures,
             MapError::WrongConvention(_) | MapError::InconsistentPoses { .. } => {
                 Reason::PosesInconsistent
             }
@@ -209,8 +209,8 @@ impl Build {
         }
         if arc.angle_deg < VIEW_ARC_DEG_MIN && self.stored.is_none() {
             self.warnings.push(format!(
-                "the frames cover an arc of {:.0}°, so the anchor is found only from that side: move \
-                 around it by 30° or more",
+                "the frames cover an arc of {:.0}°, and in a room the anchor is seldom found from over \
+                 15° outside it: move around it by 30° or more",
                 arc.angle_deg
             ));
         }
@@ -269,7 +269,8 @@ fn view(at: usize, frame: &TrackedFrame, extracted_max: usize) -> Result<View, F
     let extracted = extract(camera, &frame.pixels, extracted_max)?;
     let features = extracted.as_ref().unwrap_or(frame.query.features());
     let (name, pose) = (format!("frames[{at}]"), frame.tracking_from_camera);
-    View::new(name, camera.clone(), pose, features, FRAME_KEYPOINTS_MAX)
+    Ok(View::new(name, camera.clone(), pose, features, FRAME_KEYPOINTS_MAX)?
+        .of_pixels(&frame.pixels))
 }
 
 /// The frames' gravity in the anchor's frame, unless they disagree about it.

@@ -1,6 +1,6 @@
 //! HostAnchor, and frames as JPEG.
 
-use anchorhold_consensus::FORMAT_3;
+use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_proto::admin_v1::account_service_client::AccountServiceClient;
 use anchorhold_proto::convert::transform_from_wire;
 use anchorhold_proto::v1::watch_service_client::WatchServiceClient;
@@ -9,7 +9,7 @@ use image::ExtendedColorType;
 use image::codecs::jpeg::JpegEncoder;
 
 use crate::cluster::{ADMIN_KEY, Cluster, geo, request_id};
-use crate::hosting::{Device, assert_refused, frames, host_request, session, start};
+use crate::hosting::{Device, assert_refused, frames, host_request, pixel_request, session, start};
 
 fn as_jpeg(frame: v1::Observation) -> v1::Observation {
     let (camera, mut file) = (frame.camera.as_ref().unwrap(), Vec::new());
@@ -133,4 +133,52 @@ async fn what_is_stored_in_a_new_form_waits_for_finalization_and_jpeg_does_not()
     assert_refused(cluster.anchors(0, &key).list_anchors(list).await, Reason::NotFinalized, "");
     let frame = as_jpeg(frames(&session(-7.0), &[15.0]).remove(0));
     assert!(device.resolve(frame, &id).await.unwrap().anchors[0].trusted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosting_without_a_deadline_gets_the_longest_one() {
+    let (cluster, key) = start().await;
+    cluster.reload(0, |it| it.limits.deadline_ms_default = 1).unwrap();
+    let device = Device(&cluster, &key);
+    device.build(pixel_request()).await.unwrap();
+    device.host_anchor(jpeg_request(&[-10.0, 0.0, 10.0])).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blank_frame_and_one_with_reversed_rows_are_named() {
+    let (cluster, key) = start().await;
+    let device = Device(&cluster, &key);
+    let (id, _) = device.host().await;
+    let frame = frames(&session(-7.0), &[5.0]).remove(0);
+    let reversed = Vec::from_iter(frame.pixels.chunks(160).rev().flatten().copied());
+    for (pixels, words) in [(vec![0; 160 * 120], "is blank"), (reversed, "rows are reversed")] {
+        let frame = v1::Observation { pixels: pixels.into(), ..frame.clone() };
+        for frame in [as_jpeg(frame.clone()), frame] {
+            let misses = device.resolve(frame, &id).await.unwrap().misses;
+            assert!(misses[0].message.contains(words), "{misses:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copied_map_keeps_its_quality_once_the_cluster_is_finalized() {
+    let (mut cluster, key) = start().await;
+    let (id, _) = Device(&cluster, &key).host().await;
+    let feature_map = Some(v1::FeatureMap { format: "other".to_owned(), content: vec![1].into() });
+    let set = v1::SetFeatureMapRequest { id, feature_map, landmarks: 3_383, ..Default::default() };
+    let stored = async |cluster: &Cluster, view_arc_deg| {
+        let request = v1::SetFeatureMapRequest { view_arc_deg, ..set.clone() };
+        let anchor = cluster.anchors(0, &key).set_feature_map(request).await?.into_inner().anchor;
+        let map = anchor.unwrap().feature_map.unwrap();
+        Ok::<_, tonic::Status>((map.landmarks, map.view_arc_deg))
+    };
+    assert_eq!(stored(&cluster, 180).await.unwrap(), (3_383, 180));
+    assert_refused(stored(&cluster, 181).await, Reason::FieldInvalid, "view_arc_deg");
+    let mut old = Cluster::start_with(1, |it| it.limits.deadline_ms_default = 60_000).await;
+    let key = old.account("one", 1).await;
+    old.unfinalize(FORMAT_4).await;
+    let request = v1::SetFeatureMapRequest { id: Device(&old, &key).host().await.0, ..set.clone() };
+    let anchor = old.anchors(0, &key).set_feature_map(request).await.unwrap().into_inner().anchor;
+    assert_eq!(anchor.unwrap().feature_map.unwrap().landmarks, 0);
+    cluster.stop_all().await;
 }

@@ -227,7 +227,7 @@ const BAD_FRAMES: &[(Spoil, Reason, &str)] = &[
     (
         |all| all.iter_mut().for_each(|it| it.pixels = vec![9; it.pixels.len()].into()),
         Reason::TooFewFeatures,
-        "textured",
+        "frames are blank",
     ),
     (
         |all| {

@@ -106,7 +106,23 @@ fn http_1(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> (Strin
     (head, values.next().unwrap().unwrap())
 }
 
+fn check_image_in_url(address: SocketAddr, key: &str) {
+    let near = r#""position":{"geo":{"latitudeDeg":1,"longitudeDeg":2}}"#;
+    for (method, message) in [
+        ("Localize", format!(r#"{{"observation":{{"jpeg":"AAAA"}},{near}}}"#)),
+        ("BuildMap", r#"{"frames":[{"pixels":"AAAA"}]}"#.to_owned()),
+    ] {
+        let message = String::from_iter(message.bytes().map(|byte| format!("%{byte:02X}")));
+        let path = format!("/anchorhold.v1.LocalizationService/{method}");
+        let line = format!("GET {path}?encoding=json&message={message}");
+        let (head, error) =
+            http_1(address, &line, &format!("authorization: Bearer {key}\r\n"), b"");
+        assert!(error["message"].as_str().unwrap().contains("send a POST"), "{head}{error}");
+    }
+}
+
 fn check_http_1(address: SocketAddr, key: &str) {
+    check_image_in_url(address, key);
     let authorized = format!("authorization: Bearer {key}\r\norigin: https://maps.example\r\n");
     let usual = format!("{authorized}content-type: Application/JSON; charset=utf-8\r\n");
     let create = format!("POST {CREATE}");
@@ -153,6 +169,12 @@ fn check_http_1(address: SocketAddr, key: &str) {
         (&create, &authorized, body, (415, "", "never")),
         (&format!("POST {WATCH}"), &usual, b"{}", (415, "", "never")),
         (&format!("GET {GET}"), &authorized, b"", (405, "", "never")),
+        (
+            &format!("GET {GET}?encoding=xml&message=%7B%7D"),
+            &authorized,
+            b"",
+            (415, "FIELD_INVALID", "never"),
+        ),
         ("POST /anchorhold.peer.v1.Peer/Link", &usual, b"{}", (404, "", "never")),
     ] {
         let (head, error) = http_1(address, line, headers, body);

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anchorhold_localization::Query;
 use anchorhold_localization::synthetic::{Recipe, Scene};
+use anchorhold_model::AnchorId;
 use anchorhold_proto::convert::{landmark_map_to_wire, observation_to_wire, transform_from_wire};
 use anchorhold_proto::v1::MissReason;
 use anchorhold_proto::v1::localization_service_client::LocalizationServiceClient;
@@ -192,6 +193,40 @@ async fn among_many_maps_the_answer_is_the_same_whatever_is_cached_and_whichever
         account.cluster.stop(node).await;
         ask(&account, (node + 1) % 3).await;
         account.cluster.restart(node).await;
+    }
+    account.cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_miss_tries_as_many_maps_in_four_shards_as_in_one() {
+    let mut account = Account::start(1, 1, 32).await;
+    let recipe = Recipe { landmarks: 100, outliers: 20, clutter: 100, ..recipe() };
+    let scenes: Vec<Scene> = (0..65).map(|seed| recipe.scene(seed).unwrap()).collect();
+    let mut ids = Vec::new();
+    for (at, scene) in scenes[..64].iter().enumerate() {
+        ids.push(account.create(47.0 + at as f64 * 1e-5, Some(map_of(scene))).await);
+    }
+    let near = || Prior::Position(v1::PositionPrior::on_earth(47.0003, 8.5, 20.0));
+    let tried = async |first_search_only| {
+        let request = v1::LocalizeRequest { first_search_only, ..request(&scenes[64], near()) };
+        account.localize(0, request).await.unwrap().misses.len()
+    };
+    assert_eq!([tried(false).await, tried(true).await], [16, 8]);
+    let core = account.cluster.nodes[0].as_ref().unwrap().core();
+    let mut keys = Vec::from_iter(ids.iter().map(|id| id.parse::<AnchorId>().unwrap().key()));
+    keys.sort_unstable();
+    for at in [keys[16], keys[32], keys[48]] {
+        eventually("the shard is split", || async {
+            let shard = core.catalog().shard_of(at)?.shard_id;
+            let deadline = core.deadline(std::time::Duration::from_secs(30));
+            core.split_shard(shard, None, Some(at), &deadline).await.ok()
+        })
+        .await;
+    }
+    assert_eq!([tried(false).await, tried(true).await], [16, 8]);
+    for at in (0..64).step_by(5) {
+        let response = account.localize(0, request(&scenes[at], near())).await.unwrap();
+        assert_eq!(found(&response), [&ids[at]]);
     }
     account.cluster.stop_all().await;
 }

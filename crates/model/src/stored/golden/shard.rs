@@ -120,6 +120,12 @@ fn writes() -> Vec<Write> {
             Anchor { links: vec![link()], ..anchor() },
             testing::feature_map(7, 3),
         ),
+        Write::SetHostedMap {
+            id,
+            map: testing::feature_map(7, 3),
+            quality: crate::MapQuality { landmarks: 7, view_arc_deg: 30 },
+            if_version,
+        },
     ]
 }
 

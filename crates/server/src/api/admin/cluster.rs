@@ -13,7 +13,7 @@ use anchorhold_proto::convert::{
     role_to_wire, time_to_wire,
 };
 use anchorhold_proto::limits::page_size;
-use anchorhold_proto::limits::{FEATURE_FORMAT_4, FEATURE_JPEG};
+use anchorhold_proto::limits::{FEATURE_FORMAT_4, FEATURE_FORMAT_5, FEATURE_JPEG};
 use anchorhold_proto::text::uuid_text;
 use anchorhold_proto::v1::{TokenScope, token_scope};
 use anchorhold_proto::{Failure, PageToken, QueryHash, Reason, v1};
@@ -490,7 +490,10 @@ fn server_info(call: &Call) -> wire::GetServerInfoResponse {
     let core = &call.core;
     let has_format_4 = core.host.protocol().has_format(FORMAT_4);
     let takes_jpeg = core.current_limits().accept_pixels;
-    let features = [has_format_4.then_some(FEATURE_FORMAT_4), takes_jpeg.then_some(FEATURE_JPEG)];
+    let format_5 =
+        core.host.protocol().has_format(anchorhold_consensus::FORMAT_5).then_some(FEATURE_FORMAT_5);
+    let features =
+        [has_format_4.then_some(FEATURE_FORMAT_4), format_5, takes_jpeg.then_some(FEATURE_JPEG)];
     wire::GetServerInfoResponse {
         node_id: core.place.node.0,
         cluster_id: uuid_text(core.host.identity().cluster_id),

@@ -129,6 +129,7 @@ async fn reopen(
                 caller: call.caller.clone(),
                 deadline,
                 response_bytes_max: None,
+                is_in_url: false,
                 audit: None,
             };
             if let Err(failure) = reopen_one(&call, account, shard, voters).await

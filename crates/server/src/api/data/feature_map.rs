@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::FORMAT_4;
+use anchorhold_consensus::{FORMAT_4, FORMAT_5};
 use anchorhold_localization::FeatureKind;
-use anchorhold_model::{FeatureMap, Write};
+use anchorhold_model::{FeatureMap, MapQuality, Write};
 use anchorhold_proto::convert::{
     AnchorRef, MapParts, feature_map_from_wire, feature_map_to_wire, read_from_wire,
     request_id_from_wire,
@@ -27,6 +27,10 @@ pub(super) async fn set(
     let request_id = request_id_from_wire(&request.request_id)?;
     let name = AnchorRef::from_wire(&request.id).map_err(|error| error.within("id"))?;
     let if_version = etag::to_version(&request.etag)?;
+    let quality = MapQuality { landmarks: request.landmarks, view_arc_deg: request.view_arc_deg };
+    if 180 < quality.view_arc_deg {
+        return Err(FieldError::invalid("view_arc_deg", "must be in [0, 180]").into());
+    }
     let (mut wire, mut map) = (request.feature_map, Err(FieldError::missing("feature_map")));
     // It is hashed: not on a thread that others wait for.
     call.core
@@ -37,9 +41,12 @@ pub(super) async fn set(
     if first_kind == Some(FeatureKind::AlikedT16) {
         require_finalized(&call.core, FORMAT_4, "A map of ALIKED landmarks alone")?;
     }
-    let map = Some(map);
     let (id, _) = names::resolve_name(&call, name, Purpose::Write(request_id)).await?;
-    let write = Write::SetFeatureMap { id, map, if_version };
+    let write = if 0 < quality.landmarks && call.core.host.protocol().has_format(FORMAT_5) {
+        Write::SetHostedMap { id, map, quality, if_version }
+    } else {
+        Write::SetFeatureMap { id, map: Some(map), if_version }
+    };
     confinement::check_change(&call, id, &write).await?;
     let (anchor, contributions) = change_one(&call, id, request_id, write).await?;
     Ok(v1::SetFeatureMapResponse {

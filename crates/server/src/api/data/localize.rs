@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anchorhold_consensus::FORMAT_4;
 use anchorhold_localization::{FrameFault, check_tracked_frame};
+use anchorhold_mapping::is_blank;
 use anchorhold_proto::convert::{
     Prior, localize_from_wire, observation_from_wire, transform_from_wire, transform_to_wire,
 };
@@ -95,6 +96,7 @@ async fn localize(
         account,
         filter: spec.filter,
         skipped: spec.skipped.into_iter().collect(),
+        first_search_only: spec.first_search_only,
         read: &spec.read,
         deadline: &call.deadline,
     };
@@ -157,7 +159,9 @@ async fn for_shards(
     }
     // A node of 0.2.0 refuses their features.
     let may_try_aliked = core.localizer.has_aliked() && core.host.protocol().has_format(FORMAT_4);
-    let image = (may_try_aliked && !observation.pixels.is_empty()).then(|| observation.clone());
+    let is_blank = is_blank(&observation.pixels);
+    let image = (may_try_aliked && !is_blank && !observation.pixels.is_empty())
+        .then(|| observation.clone());
     if !observation.pixels.is_empty() {
         let done =
             core.localizer.extract(call.account()?, camera, &mut observation, &call.deadline);
@@ -165,12 +169,17 @@ async fn for_shards(
     }
     let mut bytes = Arc::default();
     core.offload.in_place(&mut || bytes = Arc::from(observation.encode_to_vec()));
-    Ok(Ok(Frame { observation: bytes, image }))
+    Ok(Ok(Frame { observation: bytes, image, is_blank }))
 }
 
-/// Refuses an image on a node that accepts none.
+/// Refuses an image in a URL, and on a node that accepts none.
 pub(super) fn check_pixels(call: &Call, observation: &v1::Observation) -> Result<(), Failure> {
     let has_image = !observation.pixels.is_empty() || !observation.jpeg.is_empty();
+    if has_image && call.is_in_url {
+        let field = if observation.jpeg.is_empty() { "pixels" } else { "jpeg" };
+        let problem = "an image must not be in the URL of a GET, which proxies log: send a POST";
+        return Err(FieldError::invalid(field, problem).into());
+    }
     if !has_image || call.core.current_limits().accept_pixels {
         return Ok(());
     }

@@ -234,8 +234,14 @@ impl Line {
             FieldError::invalid("request", format!("is no request message of {method}"))
         })?;
         let timeout = (call.timeout_ms != 0).then(|| Duration::from_millis(call.timeout_ms.into()));
-        let options =
-            CallOptions { attempt, timeout, elapsed: Duration::ZERO, response_bytes_max, cost: 1 };
+        let options = CallOptions {
+            attempt,
+            timeout,
+            elapsed: Duration::ZERO,
+            response_bytes_max,
+            is_in_url: false,
+            cost: 1,
+        };
         let work = |call| work(call, question);
         let answer = self.door.answer(caller, options, work).await?;
         Ok(answer.encode_to_vec().into())

@@ -134,7 +134,12 @@ fn to_grpc(request: &mut Request<Body>) -> Result<Transcoder, Box<Response<Body>
         return Err(refuse(StatusCode::NOT_FOUND, message));
     };
     if request.method() == Method::GET && rpc.takes_get && request.uri().query().is_some() {
-        get::into_post(request).map_err(invalid)?;
+        get::into_post(request).map_err(|error| match error.field.as_str() {
+            get::ENCODING => {
+                Box::new(error::of_protocol(StatusCode::UNSUPPORTED_MEDIA_TYPE, &error.into()))
+            }
+            _ => invalid(error),
+        })?;
     }
     if request.method() != Method::POST {
         let message = "a call is a POST; a read may also be a GET with ?encoding=json&message=...";

@@ -52,9 +52,15 @@ pub struct Call {
     pub deadline: Deadline,
     /// Bytes of the largest response that the client accepts, if it has said so.
     pub(crate) response_bytes_max: Option<usize>,
+    /// Whether its message came in the URL of a GET.
+    pub(crate) is_in_url: bool,
     /// Where deletes are logged, if there is an audit log.
     pub(crate) audit: Option<(Arc<AuditLog>, Attempt)>,
 }
+
+/// Marks a request that was a GET.
+#[derive(Clone, Copy)]
+pub(super) struct MessageInUrl;
 
 /// What a client has said about a call beside its message.
 #[derive(Clone, Copy)]
@@ -65,6 +71,7 @@ pub(crate) struct CallOptions {
     /// The part of the timeout that the upload has taken.
     pub(crate) elapsed: Duration,
     pub(crate) response_bytes_max: Option<usize>,
+    pub(crate) is_in_url: bool,
     /// What the call counts for at admission.
     pub(crate) cost: usize,
 }
@@ -124,6 +131,7 @@ impl Door {
             elapsed: arrival.map_or(Duration::ZERO, |arrival| now.saturating_sub(arrival.0)),
             response_bytes_max: response_limit::from_metadata(request.metadata())
                 .map_err(|failure| count_failure(attempt.rule.method, failure))?,
+            is_in_url: request.extensions().get::<MessageInUrl>().is_some(),
             cost: admit::cost(request.get_ref()),
         };
         let question = request.into_inner();
@@ -167,7 +175,10 @@ impl Door {
     ) -> (OpenCall<'_>, Result<Call, Failure>) {
         let core = &self.core;
         let begun = core.clock.monotonic();
-        let CallOptions { attempt, timeout, elapsed, response_bytes_max, cost } = options;
+        let CallOptions { attempt, timeout, elapsed, response_bytes_max, is_in_url, cost } =
+            options;
+        // Generated clients set no deadline, and the default is too short to build a map.
+        let timeout = timeout.or(attempt.rule.is_slow.then_some(Duration::MAX));
         let (account, time) =
             (caller.account().ok(), budget(timeout, elapsed, &core.current_limits()));
         let deadline = core.deadline(time);
@@ -185,7 +196,7 @@ impl Door {
         let (admitted, call) = match admission.await {
             Ok(admitted) => {
                 let (core, audit) = (Arc::clone(core), self.audit.clone().zip(Some(attempt)));
-                let call = Call { core, caller, deadline, response_bytes_max, audit };
+                let call = Call { core, caller, deadline, response_bytes_max, is_in_url, audit };
                 (Some(admitted), Ok(call))
             }
             Err(failure) => (None, Err(failure)),

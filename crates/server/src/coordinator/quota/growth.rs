@@ -24,7 +24,7 @@ pub(super) fn growth(write: &Write, stored: Option<&Anchor>) -> Usage {
         Write::CreateMapped { anchor, map } if stored.is_none() => {
             return Usage { anchors: 1, bytes: anchor_bytes(anchor) + map_bytes(&map.summary()) };
         }
-        Write::SetFeatureMap { map: Some(map), .. } => {
+        Write::SetFeatureMap { map: Some(map), .. } | Write::SetHostedMap { map, .. } => {
             let old = stored.and_then(|stored| stored.feature_map.as_ref());
             (map_bytes(&map.summary()), old.map_or(0, map_bytes))
         }

@@ -293,7 +293,8 @@ impl History {
             }
             "SetFeatureMap" => {
                 let feature_map = Some(localize::map_of(&self.scene));
-                v1::SetFeatureMapRequest { id, feature_map, etag, request_id }.encode_to_vec()
+                v1::SetFeatureMapRequest { id, feature_map, etag, request_id, ..Default::default() }
+                    .encode_to_vec()
             }
             "GetFeatureMap" => v1::GetFeatureMapRequest::from(id.as_str()).encode_to_vec(),
             "DeleteFeatureMap" => {
