@@ -3,15 +3,17 @@
 import os
 import time
 import unittest
+from dataclasses import replace
 from pathlib import Path
 
 import arkit_floor
-from harness import demo
+from harness import ANCHOR, demo, rigid
 from proxy import Proxy
+from test_walk import first_wall
 
 import anchorhold as ah
 
-IDLE_S, ROUNDS = 10, 4
+IDLE_S, ROUNDS, MAPS, WALKING_M_A_SECOND = 10, 4, 256, 1.2
 
 
 def nodes_cpu_s():
@@ -25,17 +27,30 @@ def nodes_cpu_s():
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
-def frames(name):
+def frames(shots):
     return [
         ah.Frame(ah.Camera("PINHOLE", 640, 480, shot.camera[2:]), shot.pose, shot.image)
-        for shot in arkit_floor.shots(name)
+        for shot in shots
     ]
+
+
+def walk(client, frames, query):
+    """Walks for a minute at each step, and yields whether nothing was found."""
+    tick = 0
+    resolver = ah.Resolver(client, **query, axes="opengl", clock=lambda: tick / 10)
+    while tick := tick + 1:
+        frame = frames[tick % len(frames)]
+        pose = rigid((WALKING_M_A_SECOND * tick / 10, 0, 0)) @ frame.tracking_from_camera
+        resolver.add(replace(frame, tracking_from_camera=pose))
+        if tick % 600 == 0:
+            yield not resolver.anchors
 
 
 @arkit_floor.required
 class PhoneCost(unittest.TestCase):
     def test_hosting_and_resolving(self):
-        hosting, later, place = frames("host"), frames("resolve") * ROUNDS, ah.LocalPose(4, 0, 0)
+        hosting, later = (frames(arkit_floor.shots(name)) for name in ("host", "resolve"))
+        later, place = later * ROUNDS, ah.LocalPose(4, 0, 0)
         with Proxy() as proxy:
             client = ah.Client(proxy.url, api_key=demo().api_key, direct=False)
             before_s = nodes_cpu_s()
@@ -66,3 +81,19 @@ class PhoneCost(unittest.TestCase):
             resolve(later[0])
             measure("resolve, 320 pixels", resolve, later)
             measure("resolve, 640 pixels", localize, later)
+
+            wall = frames(first_wall(degrees) for degrees in (-15, 0, 15))
+            other = client.host(wall, ANCHOR, ah.LocalPose(5, 0, 0), axes="opengl").anchor
+            copies = [ah.NewAnchor(other.pose)] * (MAPS - 1)
+            stored = client.get_feature_map(other)
+            for copy in client.create_anchors(copies):
+                client.set_feature_map(copy, stored)
+            print(f"{MAPS} maps of {other.feature_map.landmarks} landmarks")
+            time.sleep(IDLE_S)
+            for by, query in (
+                ("id", {"anchors": [other]}),
+                ("position", {"near": ah.LocalXY(5, 0, 0)}),
+            ):
+                minutes = walk(client, later, query)
+                measure(f"the first minute of a walk, by {by}", next, [minutes])
+                measure(f"each further minute, by {by}", next, [minutes] * 2)

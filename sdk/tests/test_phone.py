@@ -2,8 +2,9 @@
 
 The drivers' commands, beside those of test_frames.py:
 
-- `resolver(ids or space)` makes a resolver. `add(frame, refresh)` gives it a frame, and returns
-  whether it `wanted` it, is `resting`, and the poses of its `anchors` and `linked` by id.
+- `resolver(ids or space)` makes a resolver. `add(frame, refresh, timeS)` gives it a frame, and
+  returns whether it `wanted` it, is `resting`, the `widths` of the images that it sent, and the
+  poses of its `anchors` and `linked` by id. Its clock is `timeS`.
 - `note(space, other, otherPose, placed, id)` creates an anchor with a link, or moves the one `id`.
   `poseOf(id)` reads an anchor and lets the resolver place it.
 - `mirror(space)` starts a mirror, and `mirrored` returns its `ids`, `live`, and `calls` back.

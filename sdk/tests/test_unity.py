@@ -339,6 +339,22 @@ class Sample(unittest.TestCase):
         self.assertIsNone(self.marker())
         self.check_wall()
 
+    def test_a_quick_move_keeps_the_capture_and_the_marker_and_a_relocalization_does_not(self):
+        def interrupt(*reasons):
+            for reason in reasons:
+                self.phone("state", state="SessionInitializing", reason=reason)
+                drawn = self.marker()
+            self.phone("state", state="SessionTracking")
+            return drawn
+
+        self.capture_wall()
+        interrupt("ExcessiveMotion")
+        self.phone("resolve", id=self.phone("host"))
+        self.check_wall()
+        self.assertIsNotNone(interrupt("ExcessiveMotion", "InsufficientLight"))
+        self.assertIsNone(interrupt("ExcessiveMotion", "Relocalizing"))
+        self.check_wall()
+
     def test_frames_are_sent_as_jpeg(self):
         before = self.phone("look")["encoded"]
         self.host_wall_and_start_resolving()

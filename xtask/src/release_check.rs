@@ -27,10 +27,11 @@ const RELEASE: &str = "target/release/anchorhold";
 const WITH_HOOKS: &str = "target/debug/anchorhold";
 
 /// What names the real captures and the weights. Without them tests would pass that measured nothing.
-const INPUTS: [&str; 4] = [
+const INPUTS: [&str; 5] = [
     "ANCHORHOLD_SCENES",
     "ANCHORHOLD_ARKIT_FLOOR",
     "ANCHORHOLD_REVISIT",
+    "ANCHORHOLD_WALK",
     "ANCHORHOLD_TEST_WEIGHTS",
 ];
 

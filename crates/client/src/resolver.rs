@@ -1,108 +1,122 @@
 //! Resolves anchors from the frames of one tracking session.
+//!
+//! Here are the requests. `schedule` decides which frames are sent, and `track` which result is drawn.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod schedule;
+mod track;
+mod found;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use anchorhold_model::link::SOURCES_RADIUS_M;
 use anchorhold_proto::convert::ALIAS_PREFIX;
-use anchorhold_proto::limits::{BATCH_ITEMS_MAX, LOCALIZE_SKIP_IDS_MAX};
-use nalgebra::Isometry3;
+use anchorhold_proto::limits::{BATCH_ITEMS_MAX, LOCALIZE_IDS_MAX, LOCALIZE_SKIP_IDS_MAX};
 use tokio::time::Instant;
 use tonic::Code;
 
+use self::found::{Found, local_pose, trusted};
+use self::schedule::{Needs, Outcome, Plan, Schedule};
+use self::track::Track;
 use crate::frame::{compressed, isometry, shrink_frame, transform};
+use crate::v1::MissReason;
+use crate::v1::localize_request::Prior;
 use crate::{Axes, Client, ClientError, Reason, alias_ref, v1};
 
-/// While it searches, a frame is sent if the camera has moved or turned this much, or after this time.
-const KEYFRAME_M: f64 = 0.1;
-const KEYFRAME_DEG: f64 = 10.0;
-const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
-/// Resolved anchors are checked again after this distance, or this time.
-const REST_M: f64 = 2.0;
-const REST_INTERVAL: Duration = Duration::from_secs(10);
+const SEARCH_INTERVAL_S: f64 = 2.0;
+const REST_INTERVAL_S: f64 = 10.0;
 /// The longer side of a frame at its first try: a quarter of the node's time for 640 pixels.
 const SMALL_SIDE_PX: u32 = 320;
-/// Trusted results that are kept for each anchor. Older ones have drifted.
-const RESULTS_KEPT: usize = 5;
+/// With this many inliers, a miss is near.
+const NEAR_MISS_INLIERS: u32 = 10;
+/// Anchors that are listed for one result whose links do not fit a response.
+const LISTED_MAX: usize = 1_000;
 
-/// Finds anchors in a device's tracking frame, and corrects them as its tracking drifts.
+/// Finds anchors in a device's tracking frame, and corrects them as its tracking drifts or jumps.
 ///
-/// Give it every frame: it sends only keyframes, and drops results that are not trusted. Pixels are sent
-/// small first, and in full if that finds nothing. It rests once it has all its ids or, by position or
-/// radio, once a frame has added no anchor. It then sends a frame every 10 s or 2 m, and drops the anchors
-/// that are gone. Call [`Resolver::reset`] when the tracking session is reset.
+/// Give it every frame: it sends few, fewer while it finds nothing, and drops results that are not trusted.
+/// Pixels are sent small first. Anchors that it has found are refreshed every 10 s or 2 m, and dropped if
+/// they are gone. Call [`Resolver::reset`] when the tracking session is reset.
 #[derive(Debug)]
 pub struct Resolver {
     client: Client,
     request: v1::LocalizeRequest,
     axes: Axes,
-    search_interval: Duration,
-    rest_interval: Duration,
+    places_by_space: bool,
     takes_jpeg: Option<bool>,
+    started: Instant,
+    schedule: Schedule,
     session: Session,
 }
 
 /// What holds in one tracking frame.
 #[derive(Debug, Default)]
 struct Session {
-    last_sent: Option<Sent>,
-    /// The last frame that skipped no anchor for being resolved.
-    last_full: Option<Sent>,
-    is_resting: bool,
-    /// Whether the next frame is sent in full size at once: the last small one found nothing, at rest.
-    needs_large: bool,
-    /// The results since the last answer that left nothing out. The next frame skips them.
-    answered: Vec<String>,
-    results: BTreeMap<String, VecDeque<v1::LocalizedAnchor>>,
-    /// Each with its pose in the frame of the anchor that it is placed by.
-    linked: BTreeMap<String, (v1::LinkedAnchor, Isometry3<f64>)>,
-    /// The ids and aliases of all anchors that were resolved, also of those that are gone since.
-    names: BTreeSet<String>,
+    found: Found,
+    /// The alias of each anchor that was found, by id; also of those that are gone since.
+    seen: BTreeMap<String, String>,
+    /// The same for the results of refreshes that left anchors out. The next refresh skips them.
+    round: BTreeMap<String, String>,
+    /// The ids and aliases that name no anchor with a map. Only refreshes ask for them.
+    absent: BTreeSet<String>,
+    /// Whether the last search by position or radio ids had no candidate left.
+    is_exhausted: bool,
     response: v1::LocalizeResponse,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Sent {
-    pose: Isometry3<f64>,
-    at: Instant,
 }
 
 impl Resolver {
     /// `request` says where to look, with its `prior` and `filter`; `include_linked` fills
     /// [`Resolver::linked`]. Its observation is ignored.
     pub fn new(client: &Client, request: v1::LocalizeRequest, axes: Axes) -> Self {
+        let is_by_ids = matches!(request.prior, Some(Prior::Anchors(_)));
         Self {
             client: client.clone(),
             request: v1::LocalizeRequest { observation: None, ..request },
             axes,
-            search_interval: SEARCH_INTERVAL,
-            rest_interval: REST_INTERVAL,
+            places_by_space: false,
             takes_jpeg: None,
+            started: Instant::now(),
+            schedule: Schedule::new(SEARCH_INTERVAL_S, REST_INTERVAL_S, is_by_ids),
             session: Session::default(),
         }
     }
 
-    /// Sets the time between the frames of a still camera: while it searches, and while it rests.
+    /// Sets the time after which a view is first searched again, and that between refreshes. With a
+    /// `search_interval` of zero it does not back off.
     #[must_use]
-    pub fn with_intervals(self, search_interval: Duration, rest_interval: Duration) -> Self {
-        Self { search_interval, rest_interval, ..self }
+    pub fn with_intervals(mut self, search_interval: Duration, rest_interval: Duration) -> Self {
+        self.schedule.set_intervals(search_interval.as_secs_f64(), rest_interval.as_secs_f64());
+        self
+    }
+
+    /// Lets [`Resolver::pose_of`] place any anchor of a local space by its pose. The resolved anchors of
+    /// that space must have their true orientation, as from [`Resolver::pose_in`] or a survey.
+    #[must_use]
+    pub fn placing_by_space(self) -> Self {
+        Self { places_by_space: true, ..self }
     }
 
     /// Forgets all results, whose poses do not hold in a new tracking frame.
     pub fn reset(&mut self) {
-        self.session = Session::default();
+        (self.schedule, self.session) = (self.schedule.restarted(), Session::default());
     }
 
     /// Has the next frame sent at once, and checked for all anchors.
     pub fn refresh(&mut self) {
-        self.session.last_full = None;
+        self.schedule.ask();
     }
 
-    /// Whether it has found what it looks for, and sends few frames.
+    /// Whether it has found all its ids that exist or, by position or radio ids, has an anchor and the
+    /// last frame added none.
     pub fn is_resting(&self) -> bool {
-        self.session.is_resting
+        let Session { found, seen, absent, .. } = &self.session;
+        match self.ids_but(seen, absent) {
+            Some(ids) => ids.is_empty() && 0 < seen.len() + absent.len(),
+            None => !found.tracks.is_empty() && !self.schedule.has_added(),
+        }
     }
 
-    /// Localizes the frame if it is a keyframe, and returns [`Resolver::best`].
+    /// Localizes the frame if it is due, and returns [`Resolver::best`].
     ///
     /// # Errors
     /// If the frame has no `tracking_from_camera`, and as [`Client::localize`]. Earlier results stay.
@@ -110,212 +124,275 @@ impl Resolver {
         &mut self,
         frame: v1::Observation,
     ) -> Result<Option<&v1::LocalizedAnchor>, ClientError> {
+        self.add_at(frame, self.started.elapsed()).await
+    }
+
+    /// As [`Resolver::add`], for a recording: `time` is that of the frame, and must not go back.
+    ///
+    /// # Errors
+    /// As [`Resolver::add`].
+    pub async fn add_at(
+        &mut self,
+        frame: v1::Observation,
+        time: Duration,
+    ) -> Result<Option<&v1::LocalizedAnchor>, ClientError> {
         let Some(pose) = frame.tracking_from_camera.map(isometry) else {
             let problem = "the frame has no tracking_from_camera";
             return Err(ClientError::local(Code::InvalidArgument, problem));
         };
-        let is_recent = |last: Option<Sent>, interval, meters, degrees| {
-            last.is_some_and(|last| {
-                let moved = last.pose.inv_mul(&pose);
-                last.at.elapsed() < interval
-                    && moved.translation.vector.norm() < meters
-                    && moved.rotation.angle().to_degrees() < degrees
-            })
-        };
-        let Session { last_sent, last_full, is_resting, .. } = self.session;
-        let is_due = !is_recent(last_full, self.rest_interval, REST_M, f64::INFINITY);
-        let is_repeat = is_recent(last_sent, self.search_interval, KEYFRAME_M, KEYFRAME_DEG);
-        if is_due || !is_resting && !is_repeat {
-            let is_full = is_due || self.session.results.is_empty();
-            let response = self.localize(self.axes.prepare(frame), is_full).await?;
-            let sent = Some(Sent { pose, at: Instant::now() });
-            self.session.last_sent = sent;
-            self.session.note(response, &self.request);
-            if is_full {
-                self.session.last_full = sent;
-                self.drop_deleted().await;
+        if let Some(plan) = self.schedule.plan(time.as_secs_f64(), pose, self.needs()) {
+            let request = self.request_for(&plan);
+            let response = self.localize(self.axes.prepare(frame), &plan, &request).await?;
+            let outcome = self.accept(response, &plan, &request);
+            self.schedule.record(plan, outcome);
+            if plan.is_refresh || outcome.has_added {
+                let read = self.read_others(plan.is_refresh).await;
+                self.session.found.update(read);
             }
         }
         Ok(self.best())
     }
 
-    /// For each resolved anchor, the result with the most inliers among its last five. Draw the anchor
-    /// at its `tracking_from_anchor`.
+    /// For each resolved anchor, the result with the most inliers among the last ones that agree. Draw
+    /// the anchor at its `tracking_from_anchor`.
     pub fn anchors(&self) -> impl Iterator<Item = &v1::LocalizedAnchor> {
-        self.session.results.values().filter_map(|results| most_inliers(results.iter()))
+        self.session.found.tracks.values().map(Track::drawn)
     }
 
     /// The one of [`Resolver::anchors`] with the most inliers.
     pub fn best(&self) -> Option<&v1::LocalizedAnchor> {
-        most_inliers(self.anchors())
+        self.anchors().max_by_key(|found| track::inliers(found))
     }
 
     /// The anchors that are one link away from a resolved one, and are not resolved themselves.
     pub fn linked(&self) -> impl Iterator<Item = &v1::LinkedAnchor> {
-        let Session { linked, results, .. } = &self.session;
-        linked.iter().filter(|(id, _)| !results.contains_key(*id)).map(|(_, (linked, _))| linked)
+        self.session.found.linked.iter()
     }
 
-    /// The response to the last keyframe: its misses and untrusted results say why nothing is resolved.
+    /// Where to draw an anchor, if it is resolved or linked to one that is, or else as
+    /// [`Resolver::placing_by_space`] says.
+    pub fn pose_of(&self, anchor: &v1::Anchor) -> Option<v1::RigidTransform> {
+        let by_space = || {
+            let (space, at) = local_pose(anchor).filter(|_| self.places_by_space)?;
+            Some(self.session.found.space_pose(space)? * at)
+        };
+        self.session.found.pose_of(anchor).or_else(by_space).map(|it| transform(&it))
+    }
+
+    /// The origin of a local space in the tracking frame, by the nearest of its anchors that were seen last.
+    pub fn space_pose(&self, space: u32) -> Option<v1::RigidTransform> {
+        self.session.found.space_pose(space).map(|it| transform(&it))
+    }
+
+    /// The pose in a local space for a new anchor that is at `at` in the tracking frame.
+    pub fn pose_in(&self, space: u32, at: v1::RigidTransform) -> Option<v1::Pose> {
+        let pose = self.session.found.space_pose(space)?.inv_mul(&isometry(at));
+        let ([x_m, y_m, z_m], orientation) =
+            (pose.translation.vector.into(), transform(&pose).orientation);
+        let local = v1::LocalPose { space, x_m, y_m, z_m, orientation };
+        Some(v1::Pose { frame: Some(v1::pose::Frame::Local(local)) })
+    }
+
+    /// The response to the last frame that was sent: its misses and untrusted results say why nothing is
+    /// resolved.
     pub fn last_response(&self) -> &v1::LocalizeResponse {
         &self.session.response
     }
 
-    /// Sends a frame small, and then in full if that may help.
+    fn needs(&self) -> Needs {
+        let Session { found, absent, is_exhausted, .. } = &self.session;
+        let tracks = || found.tracks.values();
+        let has_anchors = !found.tracks.is_empty();
+        let has_candidates = match self.ids_but(&self.settled(), absent) {
+            Some(ids) => !ids.is_empty(),
+            None => !has_anchors || !is_exhausted || tracks().any(|it| it.is_stale),
+        };
+        Needs { has_anchors, has_candidates, has_doubts: tracks().any(Track::has_doubt) }
+    }
+
+    /// The anchors that a search skips.
+    fn settled(&self) -> BTreeMap<String, String> {
+        let mut seen = self.session.seen.clone();
+        seen.retain(|id, _| self.session.found.tracks.get(id).is_none_or(|it| !it.is_stale));
+        seen
+    }
+
+    /// The request's ids and aliases, if it has such, without those of `anchors` and without `names`.
+    fn ids_but(
+        &self,
+        anchors: &BTreeMap<String, String>,
+        names: &BTreeSet<String>,
+    ) -> Option<Vec<String>> {
+        let Some(Prior::Anchors(wanted)) = &self.request.prior else { return None };
+        let is_open = |given: &&String| {
+            let name = lowercase_id(given);
+            let is_known = anchors.contains_key(&name) || anchors.values().any(|it| *it == name);
+            !is_known && !names.contains(&name) && !self.request.skip_ids.contains(given)
+        };
+        Some(wanted.ids.iter().filter(is_open).cloned().collect())
+    }
+
+    fn request_for(&self, plan: &Plan) -> v1::LocalizeRequest {
+        let (Session { found, round, absent, .. }, none) = (&self.session, BTreeSet::new());
+        let skipped = if plan.is_refresh { round.clone() } else { self.settled() };
+        let tracks = found.tracks.iter();
+        let ids = if !plan.is_search && !plan.is_refresh {
+            let doubted = tracks.filter(|(_, track)| track.has_doubt()).take(LOCALIZE_IDS_MAX);
+            doubted.map(|(id, _)| id.clone()).collect()
+        } else if let Some(ids) =
+            self.ids_but(&skipped, if plan.is_refresh { &none } else { absent })
+        {
+            ids
+        } else if !plan.is_search && found.tracks.len() <= LOCALIZE_IDS_MAX {
+            tracks.map(|(id, _)| id.clone()).filter(|id| !skipped.contains_key(id)).collect()
+        } else {
+            Vec::new()
+        };
+        let mut request = self.request.clone();
+        if ids.is_empty() {
+            let room = LOCALIZE_SKIP_IDS_MAX.saturating_sub(request.skip_ids.len());
+            request.skip_ids.extend(skipped.into_keys().take(room));
+        } else {
+            request.prior = Some(Prior::Anchors(v1::AnchorIds { ids }));
+        }
+        request
+    }
+
+    /// Sends a frame small, and then in full if that may help and the schedule allows it.
     async fn localize(
         &mut self,
         frame: v1::Observation,
-        is_full: bool,
+        plan: &Plan,
+        request: &v1::LocalizeRequest,
     ) -> Result<v1::LocalizeResponse, ClientError> {
         let takes_jpeg = match self.takes_jpeg {
             Some(known) => known,
             None => *self.takes_jpeg.insert(self.client.has_format_4().await?),
         };
-        let (client, session, mut request) =
-            (&self.client, &mut self.session, self.request.clone());
-        let resolved =
-            session.results.keys().filter(|id| !is_full && !session.answered.contains(id));
-        let room = LOCALIZE_SKIP_IDS_MAX.saturating_sub(request.skip_ids.len());
-        request.skip_ids.extend(session.answered.iter().chain(resolved).take(room).cloned());
-        let send = |frame| {
+        let send = |frame, is_first: bool| {
             let observation = Some(if takes_jpeg { compressed(frame) } else { frame });
-            client.localize(v1::LocalizeRequest { observation, ..request.clone() })
-        };
-        // Release 0.2.0 also returns the anchors that are to be skipped.
-        let is_found = |response: &v1::LocalizeResponse| {
-            let trusted = response.anchors.iter().filter(|it| it.trusted);
-            trusted.flat_map(|it| &it.anchor).any(|it| !request.skip_ids.contains(&it.id))
+            let first_search_only = request.first_search_only || is_first;
+            self.client.localize(v1::LocalizeRequest {
+                observation,
+                first_search_only,
+                ..request.clone()
+            })
         };
         let small = shrink_frame(frame.clone(), SMALL_SIDE_PX);
         let shorter_px = small.camera.as_ref().map_or(0, |it| it.width.min(it.height));
-        if small.pixels.len() < frame.pixels.len()
-            && SMALL_SIDE_PX / 4 <= shorter_px
-            && !session.needs_large
-        {
-            let response = send(small).await?;
-            if is_found(&response) || !may_need_more_pixels(&response) || session.is_resting {
-                session.needs_large = session.is_resting && !is_found(&response);
+        if small.pixels.len() < frame.pixels.len() && SMALL_SIDE_PX / 4 <= shorter_px {
+            let response = send(small, plan.is_search).await?;
+            let is_near = !response.anchors.is_empty()
+                || response.misses.iter().any(|miss| NEAR_MISS_INLIERS <= miss.inliers);
+            if !needs_larger_frame(&response) || !self.schedule.take_large(plan, is_near) {
                 return Ok(response);
             }
         }
-        session.needs_large = false;
-        send(frame).await
+        send(frame, false).await
     }
 
-    /// Drops the anchors that are deleted, expired or hidden. After an error the next check does.
-    async fn drop_deleted(&mut self) {
+    fn accept(
+        &mut self,
+        response: v1::LocalizeResponse,
+        plan: &Plan,
+        request: &v1::LocalizeRequest,
+    ) -> Outcome {
+        let named = if let Some(Prior::Anchors(it)) = &request.prior { it.ids.len() } else { 0 };
+        // By ids, a node of 0.2.0 does not say that it has left some out.
+        let is_cut = response.truncated || response.anchors.len() + response.misses.len() < named;
         let session = &mut self.session;
-        let is_fresh = |id: &String| {
-            let found = session.response.anchors.iter().map(|it| &it.anchor);
-            let linked = session.response.linked.iter().map(|it| &it.anchor);
-            found.chain(linked).flatten().any(|anchor| anchor.id == *id)
-        };
-        let ids = session.results.keys().chain(session.linked.keys()).filter(|id| !is_fresh(id));
-        let ids: Vec<String> = ids.take(BATCH_ITEMS_MAX).cloned().collect();
-        if ids.is_empty() {
-            return;
+        let outcome = Outcome { is_cut, ..session.found.keep(&response, &plan.pose) };
+        let names = || trusted(&response).map(|it| (it.id.clone(), alias_ref(&it.alias)));
+        session.seen.extend(names());
+        if plan.is_search {
+            let is_none = |miss: &v1::LocalizeMiss| miss.reason() == MissReason::NoCandidates;
+            session.is_exhausted = response.misses.iter().any(is_none);
         }
-        let request = v1::BatchGetAnchorsRequest { ids, read: self.request.read.clone() };
-        let Ok(response) = self.client.batch_get_anchors(request).await else { return };
-        for v1::BatchGetAnchorsResult { id, result } in response.results {
-            if let Some(v1::batch_get_anchors_result::Result::Error(error)) = result
-                && error.reason == Reason::AnchorNotFound.to_string()
-            {
-                session.results.remove(&id);
-                session.linked.retain(|key, (linked, _)| *key != id && linked.via_anchor_id != id);
+        let round_before = session.round.len();
+        if plan.is_refresh {
+            session.absent.clear();
+            session.round.extend(names());
+        }
+        let absent = response.misses.iter().filter(|miss| is_absent(miss));
+        session.absent.extend(absent.map(|miss| lowercase_id(&miss.anchor_id)));
+        session.response = response;
+        // If one response cannot hold all anchors in view, they are refreshed in turns.
+        let has_more = is_cut
+            && (round_before + 1..=LOCALIZE_SKIP_IDS_MAX).contains(&self.session.round.len())
+            && self
+                .ids_but(&self.session.round, &BTreeSet::new())
+                .is_none_or(|ids| !ids.is_empty());
+        if plan.is_refresh && !has_more {
+            self.session.round.clear();
+        }
+        outcome
+    }
+
+    /// Reads the anchors that the last response does not have; `None` is gone. After an error the next
+    /// refresh does.
+    async fn read_others(&self, is_refresh: bool) -> BTreeMap<String, Option<v1::Anchor>> {
+        let (Session { found, response, .. }, mut read) = (&self.session, BTreeMap::new());
+        for via in trusted(response).filter(|_| response.linked_truncated) {
+            let mut pages = self.client.list_all(linked_to(via, self.request.read.clone()));
+            for _ in 0..LISTED_MAX {
+                let Ok(Some(anchor)) = pages.next().await else { break };
+                read.insert(anchor.id.clone(), Some(anchor));
             }
         }
-        let is_by_ids = matches!(self.request.prior, Some(v1::localize_request::Prior::Anchors(_)));
-        session.is_resting &= is_by_ids || !session.results.is_empty();
+        let mut ids = if is_refresh { found.ids_missing_from(response) } else { Vec::new() };
+        ids.retain(|id| !read.contains_key(id));
+        for ids in ids.chunks(BATCH_ITEMS_MAX).map(<[String]>::to_vec) {
+            let request = v1::BatchGetAnchorsRequest { ids, read: self.request.read.clone() };
+            let Ok(response) = self.client.batch_get_anchors(request).await else { break };
+            read.extend(response.results.into_iter().filter_map(|it| match it.result? {
+                v1::batch_get_anchors_result::Result::Anchor(anchor) => Some((it.id, Some(anchor))),
+                v1::batch_get_anchors_result::Result::Error(error) => {
+                    let gone =
+                        [Reason::AnchorNotFound, Reason::OutsideScope].map(|it| it.to_string());
+                    gone.contains(&error.reason).then_some((it.id, None))
+                }
+            }));
+        }
+        read
     }
 }
 
-impl Session {
-    fn note(&mut self, response: v1::LocalizeResponse, request: &v1::LocalizeRequest) {
-        let (answered, resolved) = (self.answered.len(), self.results.len());
-        for found in &response.anchors {
-            let Some(anchor) = &found.anchor else { continue };
-            if !self.answered.contains(&anchor.id) {
-                self.answered.push(anchor.id.clone());
-            }
-            if !found.trusted {
-                continue;
-            }
-            self.names.extend([anchor.id.clone(), alias_ref(&anchor.alias)]);
-            let results = self.results.entry(anchor.id.clone()).or_default();
-            if results.len() == RESULTS_KEPT {
-                results.pop_front();
-            }
-            results.push_back(found.clone());
+/// Lists the anchors that link to `via`.
+fn linked_to(via: &v1::Anchor, read: Option<v1::ReadOptions>) -> v1::ListAnchorsRequest {
+    let center = via.pose.and_then(|pose| pose.frame).map(|frame| match frame {
+        v1::pose::Frame::Geo(v1::GeoPose { latitude_deg, longitude_deg, height_m, .. }) => {
+            v1::sphere::Center::Geo(v1::GeoPoint { latitude_deg, longitude_deg, height_m })
         }
-        let has_added = resolved < self.results.len();
-        let has_room = request.skip_ids.len() + self.answered.len() <= LOCALIZE_SKIP_IDS_MAX;
-        if !response.truncated || self.answered.len() == answered || !has_room {
-            self.answered.clear();
-        } else if has_added {
-            self.last_sent = None;
+        v1::pose::Frame::Local(v1::LocalPose { space, x_m, y_m, z_m, .. }) => {
+            v1::sphere::Center::Local(v1::LocalPoint { space, x_m, y_m, z_m })
         }
-        self.is_resting = match &request.prior {
-            Some(v1::localize_request::Prior::Anchors(wanted)) => {
-                let is_done = |id: &String| {
-                    self.names.contains(&lowercase_id(id)) || request.skip_ids.contains(id)
-                };
-                wanted.ids.iter().all(is_done)
-            }
-            Some(_) | None => 0 < resolved && !has_added && self.answered.is_empty(),
-        };
-        self.note_linked(&response);
-        self.response = response;
-    }
-
-    /// Replaces what the response's results place, and moves all with the best pose of their result.
-    fn note_linked(&mut self, response: &v1::LocalizeResponse) {
-        let id = |anchor: &Option<v1::Anchor>| {
-            anchor.as_ref().map(|it| it.id.clone()).unwrap_or_default()
-        };
-        let pose = |it: Option<v1::RigidTransform>| isometry(it.unwrap_or_default());
-        let trusted = response.anchors.iter().filter(|found| found.trusted);
-        let vias: BTreeMap<_, _> =
-            trusted.map(|found| (id(&found.anchor), pose(found.tracking_from_anchor))).collect();
-        if !response.linked_truncated {
-            self.linked.retain(|_, (linked, _)| !vias.contains_key(&linked.via_anchor_id));
-        }
-        for linked in &response.linked {
-            if let Some(via) = vias.get(&linked.via_anchor_id) {
-                let via_from_anchor = via.inv_mul(&pose(linked.tracking_from_anchor));
-                self.linked.insert(id(&linked.anchor), (linked.clone(), via_from_anchor));
-            }
-        }
-        for (linked, via_from_anchor) in self.linked.values_mut() {
-            let results = self.results.get(&linked.via_anchor_id).into_iter().flatten();
-            if let Some(via) = most_inliers(results) {
-                let placed = pose(via.tracking_from_anchor) * *via_from_anchor;
-                linked.tracking_from_anchor = Some(transform(&placed));
-            }
-        }
+    });
+    let shape = v1::region::Shape::Sphere(v1::Sphere { center, radius_m: SOURCES_RADIUS_M });
+    v1::ListAnchorsRequest {
+        region: Some(v1::Region { shape: Some(shape) }),
+        filter: Some(v1::Filter { linked_to: via.id.clone(), ..Default::default() }),
+        page_size: u32::MAX,
+        read,
+        ..Default::default()
     }
 }
 
-fn may_need_more_pixels(response: &v1::LocalizeResponse) -> bool {
-    use v1::MissReason::{
-        AnchorNotFound, DescriptorKind, InvalidFrame, NoCandidates, NoLandmarkMap,
-    };
+fn is_absent(miss: &v1::LocalizeMiss) -> bool {
+    matches!(miss.reason(), MissReason::AnchorNotFound | MissReason::NoLandmarkMap)
+}
+
+fn needs_larger_frame(response: &v1::LocalizeResponse) -> bool {
+    use MissReason::{DescriptorKind, InvalidFrame, NoCandidates};
     let is_of_any_size = |miss: &v1::LocalizeMiss| {
-        matches!(
-            miss.reason(),
-            NoCandidates | AnchorNotFound | NoLandmarkMap | DescriptorKind | InvalidFrame
-        )
+        is_absent(miss) || matches!(miss.reason(), NoCandidates | DescriptorKind | InvalidFrame)
     };
-    !response.anchors.is_empty() || !response.misses.iter().all(is_of_any_size)
+    if response.anchors.is_empty() {
+        return !response.misses.iter().all(is_of_any_size);
+    }
+    trusted(response).next().is_none()
 }
 
 /// An id as responses spell it. An alias stays as it is.
 fn lowercase_id(name: &str) -> String {
     if name.starts_with(ALIAS_PREFIX) { name.to_owned() } else { name.to_ascii_lowercase() }
-}
-
-fn most_inliers<'a>(
-    results: impl Iterator<Item = &'a v1::LocalizedAnchor>,
-) -> Option<&'a v1::LocalizedAnchor> {
-    results.max_by_key(|found| found.inlier_keypoints.len().max(found.inliers as usize))
 }

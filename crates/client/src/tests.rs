@@ -7,6 +7,7 @@ mod multiplex;
 mod proxy;
 mod regions;
 mod request_ids;
+mod resolver;
 mod slow_link;
 mod tls;
 mod watch;

@@ -49,6 +49,8 @@ export class Overlay implements CameraListener {
   readonly onView = (view: View | undefined): void => {
     const { board } = this;
     if (view) board.see(view);
+    // Tracking may return with a jump.
+    else board.resolver.refresh();
     this.aim = view?.aim;
     for (const [anchor, pin] of this.pins) moveTo(pin, view, board.resolver.poseOf(anchor)?.position);
     moveTo(byId("aim"), view, board.scan?.at ?? this.draftAt ?? this.aim);

@@ -119,12 +119,25 @@ namespace Anchorhold
             Hosting.HostAsync(this, frames, at, anchor, options, cancel);
 
         /// <summary>
+        /// Adds what the frames show to an anchor's map, such as the other side of a room. Fails with
+        /// <see cref="Reasons.EtagMismatch"/> if the anchor changes meanwhile.
+        /// </summary>
+        /// <param name="frames">From other directions than the map has.</param>
+        /// <param name="at">The anchor's pose from a resolver of the same session. An error in it enters the map.</param>
+        /// <param name="id">The anchor.</param>
+        /// <param name="progress">Is told how far it is.</param>
+        /// <param name="cancel">Ends the call.</param>
+        public Task<Hosted> ExtendMapAsync(
+            IEnumerable<Frame> frames, UnityPose at, string id, IProgress<HostProgress>? progress = null, CancellationToken cancel = default) =>
+            Hosting.ExtendMapAsync(this, frames, at, id, progress, cancel);
+
+        /// <summary>
         /// Finds hosted anchors, and those that are linked to them, in the frames of one AR session. The query has Anchors,
         /// Position or Radio, and no observation.
         /// </summary>
         public Resolver CreateResolver(LocalizeRequest query) => CreateResolver(query, new ResolverOptions());
 
-        /// <summary>A resolver with other intervals.</summary>
+        /// <summary>A resolver with options.</summary>
         public Resolver CreateResolver(LocalizeRequest query, ResolverOptions options) => new(this, query, options);
 
         /// <summary>Closes the connections. Calls and watches end with an ObjectDisposedException.</summary>

@@ -19,6 +19,9 @@ namespace Anchorhold
         /// <summary>Every node has HostAnchor, links and SkipIds.</summary>
         internal bool HasFormat4 => Features.Contains("format-4");
 
+        /// <summary>Every node has FirstSearchOnly.</summary>
+        internal bool HasFormat5 => Features.Contains("format-5");
+
         /// <summary>Every node takes JPEG. Before format 4, the next call may reach a node of 0.2.0.</summary>
         internal bool TakesJpeg => HasFormat4 && Features.Contains("jpeg");
     }
@@ -38,7 +41,7 @@ namespace Anchorhold
         /// <summary>Asks a node once, and again from time to time until the cluster is upgraded.</summary>
         public async Task<ServerInfo> InfoAsync(CancellationToken cancel)
         {
-            if (known is { Item1: var last, Item2: var time } && (last.HasFormat4 || now() < time + Transport.Recheck)) return last;
+            if (known is { Item1: var last, Item2: var time } && (last.HasFormat5 || now() < time + Transport.Recheck)) return last;
             var info = new ServerInfo();
             try
             {

@@ -33,41 +33,56 @@ namespace Anchorhold
         /// <summary>Where to draw it, in the space of the frames.</summary>
         public UnityPose Pose { get; }
 
-        /// <summary>The anchor that was found. Of several, the one with the most inliers.</summary>
+        /// <summary>The anchor that was found. Of several, the nearest of those that were seen last.</summary>
         public string ViaAnchorId { get; }
     }
 
     /// <summary>Its lists are replaced and never changed, so they may be read without the resolver's lock.</summary>
     internal sealed class Found
     {
-        // Results that are kept of each anchor. Older ones go, so that the pose follows the tracker's drift.
-        private const int ResultsKept = 5;
+        // An untrusted pose with this many inliers shows that the anchor is close.
+        private const int SightedInliersMin = 25;
 
-        private readonly Dictionary<string, Queue<Resolved>> results = new();
-        // The latest state of the results' anchors and of their neighbors, by id.
+        // The ids that have had such a pose.
+        private readonly HashSet<string> sighted = new();
+        // The latest state of the tracks' anchors and of their neighbors, by id.
         private readonly Dictionary<string, Anchor> latest = new();
+        // Anchors: the freshest first, and of those the nearest.
+        private IReadOnlyList<Resolved> ranked = Array.Empty<Resolved>();
+        private long frames;
 
+        /// <summary>Only under the resolver's lock.</summary>
+        public Dictionary<string, Track> Tracks { get; } = new();
         public IReadOnlyList<Resolved> Anchors { get; private set; } = Array.Empty<Resolved>();
         public IReadOnlyList<Linked> Linked { get; private set; } = Array.Empty<Linked>();
 
         public UnityPose? PoseOf(Anchor anchor) => Anchors.FirstOrDefault(it => it.Anchor.Id == anchor.Id)?.Pose ?? Place(anchor)?.Pose;
 
-        /// <summary>Stores the trusted results and the linked anchors. Returns the anchors of those results.</summary>
-        public List<Anchor> Keep(LocalizeResponse response)
+        public UnityPose? SpacePose(uint space) => ranked.FirstOrDefault(it => it.Anchor.Pose?.Local?.Space == space) is { } via
+            ? Linking.Compose(via.Pose, Linking.Inverse(Linking.InSpace(via.Anchor.Pose!.Local!)))
+            : (UnityPose?)null;
+
+        /// <summary>Stores the trusted results and the linked anchors of a frame that was taken at this pose.</summary>
+        public Outcome Keep(LocalizeResponse response, UnityPose camera)
         {
-            var trusted = new List<Anchor>();
+            var (frame, outcome) = (++frames, default(Outcome));
             foreach (var anchor in AnchorsOf(response)) latest[anchor.Id] = anchor;
             foreach (var found in response.Anchors)
             {
+                var isClose = found is { Trusted: false, Inliers: >= SightedInliersMin, Anchor: not null } && !Tracks.ContainsKey(found.Anchor.Id);
+                outcome.HasSighted |= isClose && sighted.Add(found.Anchor!.Id);
                 if (!found.Trusted || found.Anchor == null || found.TrackingFromAnchor == null) continue;
-                trusted.Add(found.Anchor);
-                if (!results.TryGetValue(found.Anchor.Id, out var last)) results[found.Anchor.Id] = last = new Queue<Resolved>();
-                var inliers = Math.Max((int)found.Inliers, found.InlierKeypoints.Count);
-                last.Enqueue(new Resolved(found.Anchor, Axes.ToUnity(found.TrackingFromAnchor), inliers));
-                if (last.Count > ResultsKept) last.Dequeue();
+                var result = new Resolved(found.Anchor, Axes.ToUnity(found.TrackingFromAnchor), Math.Max((int)found.Inliers, found.InlierKeypoints.Count));
+                var distanceM = (result.Pose.Position - camera.Position).Length();
+                var change = Tracks.TryGetValue(found.Anchor.Id, out var track) ? track.Add(result, frame, distanceM) : Change.Kept;
+                if (track == null) (Tracks[found.Anchor.Id], outcome.HasAdded) = (new Track(result, frame, distanceM), true);
+                outcome.HasTrusted = true;
+                outcome.HasJumped |= change == Change.Jumped;
+                outcome.HasNewDoubt |= change == Change.Doubted;
             }
+            foreach (var track in Tracks.Values) track.IsStale |= outcome.HasJumped && track.Frame < frame;
             Publish();
-            return trusted;
+            return outcome;
         }
 
         /// <summary>The anchors of which the response does not tell whether they still exist.</summary>
@@ -80,11 +95,11 @@ namespace Anchorhold
             {
                 if (result.Anchor != null) latest[result.Id] = result.Anchor;
                 if (result.Error?.Reason is not (Reasons.AnchorNotFound or Reasons.OutsideScope)) continue;
-                results.Remove(result.Id);
+                Tracks.Remove(result.Id);
                 latest.Remove(result.Id);
             }
             Publish();
-            foreach (var id in latest.Keys.Except(results.Keys).Except(Linked.Select(it => it.Anchor.Id)).ToList()) latest.Remove(id);
+            foreach (var id in latest.Keys.Except(Tracks.Keys).Except(Linked.Select(it => it.Anchor.Id)).ToList()) latest.Remove(id);
         }
 
         private static IEnumerable<Anchor> AnchorsOf(LocalizeResponse response) =>
@@ -92,14 +107,15 @@ namespace Anchorhold
 
         private void Publish()
         {
-            var best = results.Values.Select(last => last.Aggregate((most, next) => next.Inliers >= most.Inliers ? next : most));
-            Anchors = best.Select(it => new Resolved(latest[it.Anchor.Id], it.Pose, it.Inliers)).ToList();
-            Linked = latest.Values.Where(it => !results.ContainsKey(it.Id)).Select(Place).OfType<Linked>().ToList();
+            Resolved Current(Track track) => new(latest[track.Drawn.Anchor.Id], track.Drawn.Pose, track.Drawn.Inliers);
+            Anchors = Tracks.Values.Select(Current).ToList();
+            ranked = Tracks.Values.OrderByDescending(it => it.Frame).ThenBy(it => it.DistanceM).Select(Current).ToList();
+            Linked = latest.Values.Where(it => !Tracks.ContainsKey(it.Id)).Select(Place).OfType<Linked>().ToList();
         }
 
         private Linked? Place(Anchor anchor)
         {
-            foreach (var via in Anchors.OrderByDescending(it => it.Inliers))
+            foreach (var via in ranked)
             {
                 if (Linking.PoseByLink(anchor, via) is { } pose) return new Linked(anchor, pose, via.Anchor.Id);
             }

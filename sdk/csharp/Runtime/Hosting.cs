@@ -69,15 +69,8 @@ namespace Anchorhold
         public static async Task<Hosted> HostAsync(
             AnchorholdClient client, IEnumerable<Frame> given, UnityPose at, Anchor wanted, HostOptions options, CancellationToken cancel)
         {
-            var (anchor, copies, frames, bytes) = (Json.Copy(wanted), given.Select(it => it.CopyToSend()).ToList(), new List<Observation>(), 0L);
-            var info = await client.Cluster.InfoAsync(cancel).ConfigureAwait(false);
-            foreach (var copy in copies)
-            {
-                options.Progress?.Report(new HostProgress(HostStage.Encoding, frames.Count, bytes));
-                frames.Add(await client.Cluster.ObservationAsync(copy, info, cancel).ConfigureAwait(false));
-                bytes += frames[^1].Pixels.Length + frames[^1].Jpeg.Length;
-            }
-            options.Progress?.Report(new HostProgress(HostStage.Sending, frames.Count, bytes));
+            var anchor = Json.Copy(wanted);
+            var (frames, info) = await EncodeAsync(client, given, options.Progress, cancel).ConfigureAwait(false);
             if (!info.HasFormat4)
             {
                 var build = new BuildMapRequest { Frames = frames, TrackingFromAnchor = Axes.ToApi(at) };
@@ -87,6 +80,34 @@ namespace Anchorhold
             var request = new HostAnchorRequest { Anchor = anchor, Frames = frames, TrackingFromAnchor = Axes.ToApi(at), RequestId = options.RequestId ?? "" };
             var response = await client.CallAsync(Methods.HostAnchor, request, cancel).ConfigureAwait(false);
             return new Hosted(AnchorholdClient.Present(response.Anchor), response.Summary ?? new MapSummary());
+        }
+
+        public static async Task<Hosted> ExtendMapAsync(
+            AnchorholdClient client, IEnumerable<Frame> given, UnityPose at, string id, IProgress<HostProgress>? progress, CancellationToken cancel)
+        {
+            if (string.IsNullOrEmpty(id)) throw new ArgumentException("name the anchor whose map is extended", nameof(id));
+            var (frames, _) = await EncodeAsync(client, given, progress, cancel).ConfigureAwait(false);
+            var build = new BuildMapRequest { Frames = frames, TrackingFromAnchor = Axes.ToApi(at), ExtendAnchorId = id };
+            var built = await client.CallAsync(Methods.BuildMap, build, cancel).ConfigureAwait(false);
+            var set = new SetFeatureMapRequest { Id = id, FeatureMap = built.FeatureMap, Etag = built.Etag };
+            var stored = await client.CallAsync(Methods.SetFeatureMap, set, cancel).ConfigureAwait(false);
+            return new Hosted(AnchorholdClient.Present(stored.Anchor), built.Summary ?? new MapSummary());
+        }
+
+        /// <summary>Copies the images at once, and encodes them.</summary>
+        private static async Task<(List<Observation> Frames, ServerInfo Info)> EncodeAsync(
+            AnchorholdClient client, IEnumerable<Frame> given, IProgress<HostProgress>? progress, CancellationToken cancel)
+        {
+            var (copies, frames, bytes) = (given.Select(it => it.CopyToSend()).ToList(), new List<Observation>(), 0L);
+            var info = await client.Cluster.InfoAsync(cancel).ConfigureAwait(false);
+            foreach (var copy in copies)
+            {
+                progress?.Report(new HostProgress(HostStage.Encoding, frames.Count, bytes));
+                frames.Add(await client.Cluster.ObservationAsync(copy, info, cancel).ConfigureAwait(false));
+                bytes += frames[^1].Pixels.Length + frames[^1].Jpeg.Length;
+            }
+            progress?.Report(new HostProgress(HostStage.Sending, frames.Count, bytes));
+            return (frames, info);
         }
 
         private static async Task<Hosted> StoreAsync(AnchorholdClient client, BuildMapResponse built, Anchor anchor, CancellationToken cancel)

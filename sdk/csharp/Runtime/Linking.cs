@@ -1,4 +1,5 @@
 #nullable enable
+using System;
 using System.Numerics;
 
 namespace Anchorhold
@@ -24,14 +25,23 @@ namespace Anchorhold
             return Offset(other.Anchor, anchor.Id) is { } others ? Compose(other.Pose, Inverse(others)) : (UnityPose?)null;
         }
 
+        internal static UnityPose InSpace(Api.LocalPose pose) =>
+            Axes.ToUnity(new() { Position = new() { X = pose.XM, Y = pose.YM, Z = pose.ZM }, Orientation = pose.Orientation });
+
+        internal static double AngleDeg(UnityPose a, UnityPose b)
+        {
+            var turn = Quaternion.Conjugate(a.Rotation) * b.Rotation;
+            return 360 / Math.PI * Math.Atan2(new Vector3(turn.X, turn.Y, turn.Z).Length(), Math.Abs(turn.W));
+        }
+
         private static UnityPose? Offset(Api.Anchor from, string to) => from.Links.Find(it => it.AnchorId == to) is { } link
             ? Axes.ToUnity(new() { Position = new() { X = link.XM, Y = link.YM, Z = link.ZM }, Orientation = link.Orientation })
             : (UnityPose?)null;
 
-        private static UnityPose Compose(UnityPose a, UnityPose b) =>
+        internal static UnityPose Compose(UnityPose a, UnityPose b) =>
             new(a.Position + Vector3.Transform(b.Position, a.Rotation), a.Rotation * b.Rotation);
 
-        private static UnityPose Inverse(UnityPose pose)
+        internal static UnityPose Inverse(UnityPose pose)
         {
             var rotation = Quaternion.Conjugate(pose.Rotation);
             return new UnityPose(Vector3.Transform(-pose.Position, rotation), rotation);

@@ -9,47 +9,57 @@ using Anchorhold.Api;
 
 namespace Anchorhold
 {
-    /// <summary>How often a resolver sends a frame of a camera that does not move.</summary>
+    /// <summary>Options of a resolver.</summary>
     public sealed class ResolverOptions
     {
-        /// <summary>While anchors are missing. By default 2 s.</summary>
+        /// <summary>The time after which a view that added no anchor is first searched again. By default 2 s. With 0 it never backs off.</summary>
         public TimeSpan SearchInterval { get; set; } = TimeSpan.FromSeconds(2);
 
-        /// <summary>To refresh the anchors that were found. By default 10 s.</summary>
+        /// <summary>The time after which the anchors that were found are refreshed. By default 10 s.</summary>
         public TimeSpan RestInterval { get; set; } = TimeSpan.FromSeconds(10);
+
+        /// <summary>
+        /// Lets <see cref="Resolver.PoseOf"/> place any anchor of a local space by its pose. The resolved anchors of that space must
+        /// have their true orientation, as from <see cref="Resolver.PoseIn"/> or a survey.
+        /// </summary>
+        public bool PlaceBySpace { get; set; }
+
+        /// <summary>For a recording: gives the time of the current frame.</summary>
+        public Func<TimeSpan>? Clock { get; set; }
     }
 
     /// <summary>
-    /// Finds anchors in the frames of one AR session. Make one with <see cref="AnchorholdClient.CreateResolver(LocalizeRequest)"/>.
-    /// It sends frames for two purposes. A search skips the anchors that were found, and ends when the resolver rests. A refresh
-    /// asks for all anchors, every 10 s or 2 m, and drops those that are gone.
+    /// Finds anchors in the frames of one AR session, and follows its drift and jumps. Make one with
+    /// <see cref="AnchorholdClient.CreateResolver(LocalizeRequest)"/>. A search looks for the anchors that are not found, and backs
+    /// off while it adds none. A refresh corrects those that are, every 10 s or 2 m, and drops those that are gone.
     /// </summary>
     public sealed class Resolver
     {
-        // While searching, a frame is sent if the camera has moved or turned this much since the last one.
-        private const double KeyframeM = 0.1;
-        private const double KeyframeRad = 10 * Math.PI / 180;
-        private const double RefreshM = 2;
         private const int SmallSidePx = 320;
-        // At rest, a frame is large after this many small ones without a trusted result.
-        private const int SmallMissesMax = 2;
+        // With this many inliers, a miss is near.
+        private const int NearMissInliers = 10;
         // The most that a node accepts.
-        private const int SkipIdsMax = 256;
-        private const int BatchIdsMax = 1000;
+        private const int IdsMax = 64, SkipIdsMax = 256, BatchIdsMax = 1000;
+        // For a result whose links do not fit a response, so many anchors are listed, within this distance.
+        private const int ListedMax = 1000, LinkedRadiusM = 300;
 
         private readonly AnchorholdClient client;
         private readonly LocalizeRequest query;
         private readonly TimeSpan searchInterval, restInterval;
+        private readonly bool placesBySpace;
+        private readonly Func<TimeSpan> clock;
         private readonly object gate = new();
-        private volatile State state = new();
+        private volatile State state;
 
         internal Resolver(AnchorholdClient client, LocalizeRequest query, ResolverOptions options)
         {
             (this.client, this.query, searchInterval, restInterval) = (client, Json.Copy(query), options.SearchInterval, options.RestInterval);
             if (searchInterval < TimeSpan.Zero || restInterval < TimeSpan.Zero) throw new ArgumentException("SearchInterval and RestInterval must be 0 or more");
+            var started = Stopwatch.StartNew();
+            (placesBySpace, clock, state) = (options.PlaceBySpace, options.Clock ?? (() => started.Elapsed), NewState());
         }
 
-        /// <summary>Of each anchor found so far, the best of its last five trusted results.</summary>
+        /// <summary>Of each anchor found so far, the best of its last trusted results that agree.</summary>
         public IReadOnlyList<Resolved> Anchors => state.Found.Anchors;
 
         /// <summary>The anchors that are one link away from one of <see cref="Anchors"/>, and are not among them.</summary>
@@ -61,22 +71,44 @@ namespace Anchorhold
         /// <summary>By anchor id: why a pose of the last frame was not trusted, and what the user can do.</summary>
         public IReadOnlyDictionary<string, string> Warnings => state.Warnings;
 
-        /// <summary>Whether it only refreshes: it has found all its ids or, by position or radio, has an anchor and a frame added none.</summary>
-        public bool Resting => query.Anchors == null ? Anchors.Count > 0 && state.AddedNone : state.HasAllIds;
+        /// <summary>Whether it has found all its ids that exist or, by position or radio, has an anchor and the last frame added none.</summary>
+        public bool Resting => query.Anchors == null ? Anchors.Count > 0 && !state.Schedule.HasAdded : state.HasAllIds;
 
-        /// <summary>Where to draw an anchor from elsewhere, such as a mirror, if it is one of <see cref="Anchors"/> or is linked to one.</summary>
-        public UnityPose? PoseOf(Anchor anchor) => state.Found.PoseOf(anchor);
+        /// <summary>
+        /// Where to draw an anchor from elsewhere, such as a mirror, if it is one of <see cref="Anchors"/> or is linked to one, or by
+        /// <see cref="ResolverOptions.PlaceBySpace"/>.
+        /// </summary>
+        public UnityPose? PoseOf(Anchor anchor)
+        {
+            if (state.Found.PoseOf(anchor) is { } pose) return pose;
+            if (!placesBySpace || anchor.Pose?.Local is not { } local || SpacePose(local.Space) is not { } origin) return null;
+            return Linking.Compose(origin, Linking.InSpace(local));
+        }
+
+        /// <summary>
+        /// The origin of a local space, by the nearest of its anchors that were seen last. As in every UnityPose, its z is the
+        /// negative of the API's.
+        /// </summary>
+        public UnityPose? SpacePose(uint space) => state.Found.SpacePose(space);
+
+        /// <summary>The Pose.Local for a new anchor at this pose. Null until an anchor of that space is found.</summary>
+        public LocalPose? PoseIn(uint space, UnityPose at)
+        {
+            if (SpacePose(space) is not { } origin) return null;
+            var pose = Axes.ToApi(Linking.Compose(Linking.Inverse(origin), at));
+            return new LocalPose { Space = space, XM = pose.Position!.X, YM = pose.Position.Y, ZM = pose.Position.Z, Orientation = pose.Orientation };
+        }
 
         /// <summary>Whether <see cref="AddAsync"/> would send a frame with this pose. Ask before acquiring the image.</summary>
         public bool Wants(UnityPose pose)
         {
-            lock (gate) return state.InFlight == null && (IsRefreshDue(pose) || (!Resting && IsKeyframe(pose)));
+            lock (gate) return PlanFor(pose) != null;
         }
 
-        /// <summary>Makes the next frame a refresh, whatever its time and pose.</summary>
+        /// <summary>Has the next frame sent for all anchors, whatever its time and pose. Call it when tracking returns.</summary>
         public void Refresh()
         {
-            lock (gate) state.Asked++;
+            lock (gate) state.Schedule.Ask();
         }
 
         /// <summary>Localizes the frame if <see cref="Wants"/> says so, and returns <see cref="Anchors"/>. The image is copied at once.</summary>
@@ -86,8 +118,8 @@ namespace Anchorhold
             CancellationTokenSource dropped;
             lock (gate)
             {
-                if (!Wants(frame.Pose)) return Anchors;
-                turn = new Turn(state, IsRefreshDue(frame.Pose), Resting && state.Asked == state.Answered);
+                if (PlanFor(frame.Pose) is not { } plan) return Anchors;
+                turn = new Turn(state, plan, IdsFor(plan));
                 // Not disposed: Reset may cancel it after the call, and it has no timer.
                 state.InFlight = dropped = new CancellationTokenSource();
             }
@@ -95,8 +127,8 @@ namespace Anchorhold
             {
                 using var ended = CancellationTokenSource.CreateLinkedTokenSource(cancel, dropped.Token);
                 var response = await LocalizeAsync(frame.CopyToSend(), turn, ended.Token).ConfigureAwait(false);
-                lock (gate) Accept(response, frame.Pose, turn);
-                if (turn.IsRefresh) await CheckAsync(turn.State.Found, response, ended.Token).ConfigureAwait(false);
+                lock (gate) Accept(response, turn);
+                if (turn.Plan.IsRefresh || turn.State.Schedule.HasAdded) await ReadOthersAsync(turn, response, ended.Token).ConfigureAwait(false);
             }
             catch (OperationCanceledException) when (dropped.IsCancellationRequested && !cancel.IsCancellationRequested)
             {
@@ -108,68 +140,94 @@ namespace Anchorhold
             return Anchors;
         }
 
-        /// <summary>Forgets all results, and drops the frame in flight. Call it when the AR session is reset or has lost tracking.</summary>
+        /// <summary>Forgets all results, and drops the frame in flight. Call it when the AR session is reset.</summary>
         public void Reset()
         {
             CancellationTokenSource? dropped;
-            lock (gate) (dropped, state) = (state.InFlight, new State());
+            lock (gate) (dropped, state) = (state.InFlight, NewState());
             dropped?.Cancel();
         }
 
+        private static bool IsAbsent(LocalizeMiss miss) => miss.Reason is MissReason.AnchorNotFound or MissReason.NoLandmarkMap;
+
         private static bool NeedsLargerFrame(LocalizeResponse response) => response.Anchors.Count > 0
             ? !response.Anchors.Any(it => it.Trusted)
-            : response.Misses.Any(it => it.Reason is not (
-                MissReason.NoCandidates or MissReason.AnchorNotFound or MissReason.NoLandmarkMap or MissReason.DescriptorKind or MissReason.InvalidFrame));
+            : response.Misses.Any(it => !IsAbsent(it) && it.Reason is not (MissReason.NoCandidates or MissReason.DescriptorKind or MissReason.InvalidFrame));
 
-        private bool IsRefreshDue(UnityPose pose) => state.LastRefresh is not { } last || state.Asked > state.Answered
-            || last.Since.Elapsed >= restInterval || (pose.Position - last.Pose.Position).Length() >= RefreshM;
+        private static List<Anchor> Trusted(LocalizeResponse response) => response.Anchors.Where(it => it.Trusted).Select(it => it.Anchor).OfType<Anchor>().ToList();
 
-        private bool IsKeyframe(UnityPose pose) => state.LastSent is not { } last || last.Since.Elapsed >= searchInterval
-            || (pose.Position - last.Pose.Position).Length() >= KeyframeM
-            || Math.Abs(System.Numerics.Quaternion.Dot(pose.Rotation, last.Pose.Rotation)) <= Math.Cos(KeyframeRad / 2);
+        /// <summary>An id in lower case. An alias stays as it is.</summary>
+        private static string AsInResponses(string name) => name.StartsWith("alias:", StringComparison.Ordinal) ? name : name.ToLowerInvariant();
 
-        /// <summary>The query's ids and aliases, without those of these anchors.</summary>
-        private List<string>? IdsBut(Dictionary<string, Anchor> anchors) =>
-            query.Anchors?.Ids.FindAll(id => !anchors.ContainsKey(id.ToLowerInvariant()) && !anchors.Values.Any(it => id == $"alias:{it.Alias}"));
+        private State NewState() => new(new Schedule(searchInterval.TotalSeconds, restInterval.TotalSeconds, query.Anchors != null));
 
-        /// <summary>Sends the frame small, and then large if that may help. At rest it sends only one of the two.</summary>
+        private Plan? PlanFor(UnityPose pose) => state.InFlight == null ? state.Schedule.Plan(clock().TotalSeconds, pose, state.Needs) : null;
+
+        /// <summary>The query's ids and aliases, without those of these anchors and without these names.</summary>
+        private List<string>? IdsBut(Dictionary<string, Anchor> anchors, IEnumerable<string>? names = null)
+        {
+            var known = new HashSet<string>(anchors.Keys.Concat(anchors.Values.Select(it => $"alias:{it.Alias}")).Concat(names ?? Array.Empty<string>()));
+            return query.Anchors?.Ids.FindAll(id => !known.Contains(AsInResponses(id)));
+        }
+
+        /// <summary>The ids that a frame is sent for. Null means the query's position or radio ids.</summary>
+        private List<string>? IdsFor(Plan plan)
+        {
+            var (tracks, skipped) = (state.Found.Tracks, state.SkippedBy(plan));
+            if (!plan.IsSearch && !plan.IsRefresh) return tracks.Keys.Where(id => tracks[id].Doubted != null).Take(IdsMax).ToList();
+            if (query.Anchors != null) return IdsBut(skipped, plan.IsRefresh ? null : state.Absent);
+            var ids = tracks.Keys.Except(skipped.Keys).ToList();
+            return plan.IsSearch || tracks.Count > IdsMax || ids.Count == 0 ? null : ids;
+        }
+
+        /// <summary>Sends the frame small, and then large if that may help and the schedule allows it.</summary>
         private async Task<LocalizeResponse> LocalizeAsync(Frame frame, Turn turn, CancellationToken cancel)
         {
             var (info, request) = (await client.Cluster.InfoAsync(cancel).ConfigureAwait(false), Json.Copy(query));
-            if (IdsBut(turn.Skipped) is { } ids) request.Anchors = new() { Ids = ids };
-            else if (info.HasFormat4) request.SkipIds.AddRange(turn.Skipped.Keys.Take(SkipIdsMax - query.SkipIds.Count));
+            if (turn.Ids != null && query.Anchors == null) (request.Position, request.Radio) = (null, null);
+            if (turn.Ids != null) request.Anchors = new() { Ids = turn.Ids };
+            else if (info.HasFormat4) request.SkipIds.AddRange(turn.State.SkippedBy(turn.Plan).Keys.Take(SkipIdsMax - query.SkipIds.Count));
             if (info.HasFormat4) (request.OmitInliers, request.IncludeLinked) = (true, true);
             async Task<LocalizeResponse> CallAsync(Frame sized)
             {
                 request.Observation = await client.Cluster.ObservationAsync(sized, info, cancel).ConfigureAwait(false);
+                request.FirstSearchOnly = query.FirstSearchOnly || (info.HasFormat5 && turn.Plan.IsSearch && sized != frame);
                 return await client.CallAsync(Methods.Localize, request, cancel).ConfigureAwait(false);
             }
-            var small = turn.IsResting && turn.State.SmallMisses >= SmallMissesMax ? frame : frame.ShrinkToSend(SmallSidePx);
+            var small = frame.ShrinkToSend(SmallSidePx);
             var response = await CallAsync(small).ConfigureAwait(false);
-            var mayHelp = small != frame && NeedsLargerFrame(response);
-            turn.State.SmallMisses = mayHelp && turn.IsResting ? turn.State.SmallMisses + 1 : 0;
-            return mayHelp && !turn.IsResting ? await CallAsync(frame).ConfigureAwait(false) : response;
+            var isNear = response.Anchors.Count > 0 || response.Misses.Any(it => it.Inliers >= NearMissInliers);
+            var sendsLarge = small != frame && NeedsLargerFrame(response) && turn.State.Schedule.TakeLarge(turn.Plan, isNear);
+            return sendsLarge ? await CallAsync(frame).ConfigureAwait(false) : response;
         }
 
-        private void Accept(LocalizeResponse response, UnityPose pose, Turn turn)
+        private void Accept(LocalizeResponse response, Turn turn)
         {
-            var (it, countBefore) = (turn.State, turn.State.Found.Anchors.Count);
-            // By ids, a node of 0.2.0 does not say that it has left some out.
-            var isCut = response.Truncated || response.Anchors.Count + response.Misses.Count < IdsBut(turn.Skipped)?.Count;
-            var warnings = new Dictionary<string, string>();
+            var (it, plan, trusted, warnings) = (turn.State, turn.Plan, Trusted(response), new Dictionary<string, string>());
             foreach (var found in response.Anchors)
             {
                 if (!found.Trusted && found.Anchor != null) warnings[found.Anchor.Id] = found.Warning;
             }
-            var (trusted, sent) = (it.Found.Keep(response), (pose, Stopwatch.StartNew()));
+            (it.Misses, it.Warnings) = (response.Misses, warnings);
+            var outcome = it.Found.Keep(response, plan.Pose);
+            // By ids, a node of 0.2.0 does not say that it has left some out.
+            outcome.IsCut = response.Truncated || response.Anchors.Count + response.Misses.Count < turn.Ids?.Count;
             foreach (var anchor in trusted) it.Seen[anchor.Id] = anchor;
-            (it.Misses, it.Warnings, it.AddedNone) = (response.Misses, warnings, it.Found.Anchors.Count == countBefore);
-            it.HasAllIds = it.Seen.Count > 0 && IdsBut(it.Seen)?.Count == 0;
-            it.LastSent = sent;
-            if (isCut && !it.AddedNone) it.LastSent = null;
-            if (!turn.IsRefresh) return;
-            (it.LastRefresh, it.Answered) = (sent, turn.Asked);
-            ContinueRound(it.Round, trusted, isCut);
+            if (plan.IsSearch) it.IsExhausted = response.Misses.Any(miss => miss.Reason == MissReason.NoCandidates);
+            if (plan.IsRefresh) it.Absent.Clear();
+            it.Absent.UnionWith(response.Misses.Where(IsAbsent).Select(miss => AsInResponses(miss.AnchorId)));
+            it.Schedule.Record(plan, outcome);
+            if (plan.IsRefresh) ContinueRound(it.Round, trusted, outcome.IsCut);
+            UpdateNeeds(it);
+        }
+
+        /// <summary>Once for each result, so that Wants allocates little.</summary>
+        private void UpdateNeeds(State it)
+        {
+            var (tracks, ids) = (it.Found.Tracks.Values, IdsBut(it.Settled(), it.Absent));
+            var isOpen = tracks.Count == 0 || !it.IsExhausted || tracks.Any(track => track.IsStale);
+            it.Needs = new() { HasAnchors = tracks.Count > 0, HasCandidates = ids == null ? isOpen : ids.Count > 0, HasDoubts = tracks.Any(track => track.Doubted != null) };
+            it.HasAllIds = it.Seen.Count + it.Absent.Count > 0 && IdsBut(it.Seen, it.Absent)?.Count == 0;
         }
 
         /// <summary>If one answer cannot hold all anchors in view, they are refreshed in turns.</summary>
@@ -181,44 +239,80 @@ namespace Anchorhold
         }
 
         /// <summary>Reads the anchors that the response does not have.</summary>
-        private async Task CheckAsync(Found found, LocalizeResponse response, CancellationToken cancel)
+        private async Task ReadOthersAsync(Turn turn, LocalizeResponse response, CancellationToken cancel)
         {
-            var ids = found.IdsMissingFrom(response);
+            var read = new List<BatchGetAnchorsResult>();
+            foreach (var via in Trusted(response).Where(_ => response.LinkedTruncated)) await ListLinkedAsync(via, read, cancel).ConfigureAwait(false);
+            var ids = turn.Plan.IsRefresh ? turn.State.Found.IdsMissingFrom(response).Except(read.Select(it => it.Id)).ToList() : new();
             for (var start = 0; start < ids.Count; start += BatchIdsMax)
             {
                 var request = new BatchGetAnchorsRequest { Ids = ids.Skip(start).Take(BatchIdsMax).ToList(), Read = query.Read };
-                found.Update((await client.CallAsync(Methods.BatchGetAnchors, request, cancel).ConfigureAwait(false)).Results);
+                read.AddRange((await client.CallAsync(Methods.BatchGetAnchors, request, cancel).ConfigureAwait(false)).Results);
+            }
+            lock (gate)
+            {
+                turn.State.Found.Update(read);
+                UpdateNeeds(turn.State);
+            }
+        }
+
+        /// <summary>Adds all anchors that link to this one.</summary>
+        private async Task ListLinkedAsync(Anchor via, List<BatchGetAnchorsResult> read, CancellationToken cancel)
+        {
+            var (sphere, end) = (new Sphere { RadiusM = LinkedRadiusM }, read.Count + ListedMax);
+            if (via.Pose?.Geo is { } geo) sphere.Geo = new() { LatitudeDeg = geo.LatitudeDeg, LongitudeDeg = geo.LongitudeDeg, HeightM = geo.HeightM };
+            if (via.Pose?.Local is { } local) sphere.Local = new() { Space = local.Space, XM = local.XM, YM = local.YM, ZM = local.ZM };
+            var request = new ListAnchorsRequest { Region = new() { Sphere = sphere }, Filter = new() { LinkedTo = via.Id }, PageSize = ListedMax, Read = query.Read };
+            try
+            {
+                await foreach (var anchor in client.ListAnchorsAsync(request, cancel).ConfigureAwait(false))
+                {
+                    read.Add(new() { Id = anchor.Id, Anchor = anchor });
+                    if (read.Count == end) break;
+                }
+            }
+            catch (AnchorholdException)
+            {
+                // A token for known ids may not list.
             }
         }
 
         /// <summary>All that Reset forgets. It is replaced, so a call in flight writes to the old one.</summary>
         private sealed class State
         {
+            public readonly Schedule Schedule;
             public readonly Found Found = new();
             // By id: all anchors that were found, also those that are gone since.
             public readonly Dictionary<string, Anchor> Seen = new();
             // By id: the results of refreshes that left anchors out. The next refresh skips them.
             public readonly Dictionary<string, Anchor> Round = new();
+            // The ids and aliases that name no anchor with a map. Only refreshes ask for them.
+            public readonly HashSet<string> Absent = new();
             public IReadOnlyList<LocalizeMiss> Misses = Array.Empty<LocalizeMiss>();
             public Dictionary<string, string> Warnings = new();
-            public (UnityPose Pose, Stopwatch Since)? LastSent, LastRefresh;
-            public bool AddedNone, HasAllIds;
-            public int SmallMisses;
-            // How often the app has called Refresh, and how many of those calls a frame has answered.
-            public int Asked, Answered;
+            public Needs Needs;
+            public bool HasAllIds;
+            // Whether the last search by position or radio ids had no candidate left.
+            public bool IsExhausted;
             public CancellationTokenSource? InFlight;
+
+            public State(Schedule schedule) => Schedule = schedule;
+
+            /// <summary>The anchors that a search skips.</summary>
+            public Dictionary<string, Anchor> Settled() =>
+                Seen.Where(it => !Found.Tracks.TryGetValue(it.Key, out var track) || !track.IsStale).ToDictionary(it => it.Key, it => it.Value);
+
+            public Dictionary<string, Anchor> SkippedBy(Plan plan) => plan.IsRefresh ? Round : Settled();
         }
 
-        /// <summary>What one frame is sent for.</summary>
+        /// <summary>One frame that is sent.</summary>
         private sealed class Turn
         {
-            public Turn(State state, bool isRefresh, bool isResting) => (State, IsRefresh, IsResting, Asked) = (state, isRefresh, isResting, state.Asked);
+            public Turn(State state, Plan plan, List<string>? ids) => (State, Plan, Ids) = (state, plan, ids);
 
             public State State { get; }
-            public bool IsRefresh { get; }
-            public bool IsResting { get; }
-            public int Asked { get; }
-            public Dictionary<string, Anchor> Skipped => IsRefresh ? State.Round : State.Seen;
+            public Plan Plan { get; }
+            public List<string>? Ids { get; }
         }
     }
 }

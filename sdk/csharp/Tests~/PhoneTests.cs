@@ -62,12 +62,12 @@ static class PhoneTests
                 Equal(widths, Widths(node));
             }
         },
-        ["at rest, every third frame that shows nothing is large"] = async () =>
+        ["at rest, a large frame follows every fourth miss"] = async () =>
         {
             var node = new Node(Found, Missed);
             var resolver = node.Client().CreateResolver(ById, new() { RestInterval = TimeSpan.Zero });
             for (var count = 0; count < 5; count++) Equal(1, (await resolver.AddAsync(FrameAt(0, 640))).Count);
-            Equal(new[] { 320, 320, 320, 640, 320 }, Widths(node));
+            Equal(new[] { 320, 320, 320, 320, 320, 640 }, Widths(node));
         },
         ["an anchor outside a new token's scope is dropped"] = async () =>
         {

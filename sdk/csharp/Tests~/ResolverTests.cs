@@ -97,7 +97,8 @@ static class ResolverTests
         public Func<CancellationToken, Task> Wait = _ => Task.CompletedTask;
 
         public Resolver Resolver(LocalizeRequest query) =>
-            new AnchorholdClient(new() { Endpoints = "http://127.0.0.1", Token = "secret", Handler = this }).CreateResolver(query);
+            new AnchorholdClient(new() { Endpoints = "http://127.0.0.1", Token = "secret", Handler = this })
+                .CreateResolver(query, new() { Clock = () => TimeSpan.Zero });
 
         protected override async Task<HttpResponseMessage> SendAsync(HttpRequestMessage request, CancellationToken cancel)
         {

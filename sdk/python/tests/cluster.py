@@ -14,6 +14,7 @@ import anchorhold as ah
 
 BINARY = os.environ.get("ANCHORHOLD_BINARY", "anchorhold")
 ARKIT_FLOOR = os.environ.get("ANCHORHOLD_ARKIT_FLOOR")
+WALK = os.environ.get("ANCHORHOLD_WALK")
 # No test may reach a cluster that the caller's environment names.
 for _name in [name for name in os.environ if name.startswith("ANCHORHOLD_")]:
     del os.environ[_name]

@@ -118,20 +118,21 @@ class Phone(unittest.TestCase):
 
     def test_a_resting_resolver_sends_a_frame_every_10_s_or_2_m_or_when_it_is_asked_to(self):
         resolver, counts = ah.Resolver(self.connect(FOUND), anchors=["a"]), []
-        for self.clock.return_value, x in (0, 0), (9.9, 1.9), (10, 0), (11, 2), (12, 2), (13, 2):
-            if self.clock() == 12:
+        for self.clock.return_value, x in (0, 0), (9.9, 1.9), (10, 0), (12, 2), (13, 2), (14, 2):
+            if self.clock() == 13:
                 resolver.refresh()
             resolver.add(frame_at(x))
             counts.append(len(self.node.requests))
         self.assertEqual(counts, [1, 1, 2, 3, 4, 4])
 
-    def test_at_rest_every_third_frame_that_shows_nothing_is_large(self):
+    def test_at_rest_a_large_frame_follows_every_fourth_miss(self):
         read = BatchGetAnchorsResponse(results=[{"id": "a", "error": {"reason": "NO_LEADER"}}])
-        client = self.connect(FOUND, *[missed("TOO_FEW_MATCHES"), read] * 4)
+        miss = missed("TOO_FEW_MATCHES")
+        client = self.connect(FOUND, *[miss, read] * 3, miss, miss, read)
         resolver = ah.Resolver(client, anchors=["a"], rest_interval_s=0)
         for _ in range(5):
             self.assertIsNotNone(resolver.add(frame_at(0, 640)))
-        self.assertEqual(self.widths(), [320, 320, 320, 640, 320])
+        self.assertEqual(self.widths(), [320, 320, 320, 320, 320, 640])
 
     def test_an_anchor_outside_a_new_tokens_scope_is_dropped(self):
         read = BatchGetAnchorsResponse(results=[{"id": "a", "error": {"reason": "OUTSIDE_SCOPE"}}])

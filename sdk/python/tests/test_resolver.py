@@ -56,9 +56,9 @@ class Scripted(unittest.IsolatedAsyncioTestCase):
 
     def test_a_resolver_asks_for_the_rest_at_once_and_then_refreshes_in_turns(self):
         named = [f"alias:{id}" if index % 2 else id.upper() for index, id in enumerate(IDS)]
-        for query, (every, rest) in [
+        for query, (every, rest, *search) in [
             ({"anchors": iter(named)}, [(named, []), (named[32:], [])]),
-            ({"near": NEAR}, [([], []), ([], IDS[:32])]),
+            ({"near": NEAR}, [([], []), ([], IDS[:32]), ([], IDS)]),
         ]:
             resolver, counts = ah.Resolver(self.connect(crowd), **query), []
             for x in 0, 0, 0, 2, 2, 4:
@@ -67,7 +67,7 @@ class Scripted(unittest.IsolatedAsyncioTestCase):
             self.assertEqual(counts, [32, 64, 64, 64, 64, 64])
             frames = [it for it in self.node.requests if isinstance(it, pb.LocalizeRequest)]
             asked = [(list(it.anchors.ids), list(it.skip_ids)) for it in frames]
-            self.assertEqual(asked, [every, rest, rest, every])
+            self.assertEqual(asked, [every, rest, rest, *search, every])
             self.assertFalse(any(it.omit_inliers for it in frames))
 
     def test_an_anchor_out_of_view_does_not_keep_the_others_from_being_refreshed(self):

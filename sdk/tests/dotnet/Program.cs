@@ -14,6 +14,7 @@ AnchorholdClient client = null;
 Resolver resolver = null;
 AnchorMirror mirror = null;
 var calls = 0;
+var (clock, widths) = (TimeSpan.Zero, new System.Collections.Concurrent.ConcurrentQueue<int>());
 var watches = new Stack<IAsyncEnumerator<WatchResponse>>();
 var events = new Queue<WatchEvent>();
 var ascii = new JsonSerializerSettings { StringEscapeHandling = StringEscapeHandling.EscapeNonAscii };
@@ -40,7 +41,11 @@ async Task<object> Run(Request it)
             var options = ClientOptions.FromEnvironment();
             (options.Endpoints, options.Token, options.Timeout) = (it.Endpoints, null, TimeSpan.FromSeconds(it.TimeoutS));
             options.FetchToken = _ => Task.FromResult(it.Tokens.Count > 1 ? it.Tokens.Dequeue() : it.Tokens.Peek());
-            options.EncodeJpeg = Pillow.Encode;
+            options.EncodeJpeg = (pixels, width, height, quality) =>
+            {
+                widths.Enqueue(width);
+                return Pillow.Encode(pixels, width, height, quality);
+            };
             options.CaPem = it.CaPem ?? options.CaPem;
             if (!it.KeepOpen) client?.Dispose();
             client = new AnchorholdClient(options);
@@ -82,7 +87,7 @@ async Task<object> Run(Request it)
         case "hostFrames":
             return (await client.HostAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), anchor, new HostOptions { RequestId = it.RequestId })).Anchor.Id;
         case "resolveFrames":
-            resolver = client.CreateResolver(QueryOf(it));
+            resolver = client.CreateResolver(QueryOf(it), new() { Clock = () => TimeSpan.Zero });
             var poses = new List<object>();
             foreach (var frame in it.Frames)
             {
@@ -100,13 +105,21 @@ async Task<object> RunPhone(Request it)
     switch (it.Command)
     {
         case "resolver":
-            resolver = client.CreateResolver(QueryOf(it), new() { RestInterval = TimeSpan.FromMinutes(10) });
+            resolver = client.CreateResolver(QueryOf(it), new() { Clock = () => clock, PlaceBySpace = true });
             return null;
         case "add":
             if (it.Refresh) resolver.Refresh();
+            (clock, widths) = (TimeSpan.FromSeconds(it.TimeS), new());
             var wanted = resolver.Wants(Recording.PoseOf(it.Frame.Pose));
-            var anchors = (await resolver.AddAsync(FrameOf(it.Frame))).ToDictionary(one => one.Anchor.Id, one => NumbersOf(one.Pose));
-            return new { wanted, resting = resolver.Resting, anchors, linked = resolver.Linked.ToDictionary(one => one.Anchor.Id, one => NumbersOf(one.Pose)) };
+            if (wanted) await resolver.AddAsync(FrameOf(it.Frame));
+            var anchors = resolver.Anchors.ToDictionary(one => one.Anchor.Id, one => NumbersOf(one.Pose));
+            return new { wanted, resting = resolver.Resting, widths, anchors, linked = resolver.Linked.ToDictionary(one => one.Anchor.Id, one => NumbersOf(one.Pose)) };
+        case "spacePose":
+            return resolver.SpacePose(it.Space) is { } origin ? NumbersOf(origin) : null;
+        case "createAt":
+            return (await client.CreateAnchorAsync(new() { Pose = new() { Local = resolver.PoseIn(it.Space, Recording.PoseOf(it.Placed)) } })).Id;
+        case "extendMap":
+            return (await client.ExtendMapAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), it.Id)).Summary.LandmarksAdded;
         case "poseOf":
             return NumbersOf(resolver.PoseOf(await client.GetAnchorAsync(it.Id)).Value);
         case "mirror":
@@ -147,4 +160,4 @@ record struct Shot(string Path, double[] Camera, float[] Pose, string Screen, do
 record struct Request(
     string Command, string Endpoints, Queue<string> Tokens, double TimeoutS, string CaPem, bool KeepOpen, uint Space, double X, string Id,
     string Key, string Value, uint PageSize, int Count, Shot[] Frames, float[] Placed, List<string> Ids, bool Alone,
-    string RequestId, string Other, float[] OtherPose, string LinkedTo, Shot Frame, bool Refresh);
+    string RequestId, string Other, float[] OtherPose, string LinkedTo, Shot Frame, bool Refresh, double TimeS);

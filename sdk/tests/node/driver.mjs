@@ -15,6 +15,7 @@ const queryOf = ({ ids, space }) => (ids ? { anchors: { ids } } : { position: { 
 
 /** In color, as a canvas encodes it. */
 function encodeJpeg(pixels, width, height, quality) {
+  widths.push(width);
   return encode({ data: new Uint8Array(new Uint32Array(pixels).map((gray) => 0x01010101 * gray).buffer), width, height }, quality).data;
 }
 
@@ -27,6 +28,7 @@ async function frameOf({ path, camera, pose, screen, distortion, shrinkTo, proje
 }
 
 let client, watch, events, resolver, mirror, calls;
+let [clockMs, widths] = [0, []];
 const commands = {
   connect({ endpoints, tokens, timeoutS, pixels }) {
     const token = async () => (tokens.length > 1 ? tokens.shift() : tokens[0]);
@@ -62,7 +64,7 @@ const commands = {
     return (await client.host(await Promise.all(frames.map(frameOf)), poseOf(given.placed), anchor, { requestId })).anchor.id;
   },
   async resolveFrames({ frames, ids, space, alone }) {
-    const [resolver, poses] = [client.resolver(queryOf({ ids, space })), []];
+    const [resolver, poses] = [client.resolver(queryOf({ ids, space }), { clockMs: () => 0 }), []];
     for (const frame of frames) {
       if (alone) resolver.reset();
       poses.push(byId(await resolver.add(await frameOf(frame))));
@@ -70,14 +72,18 @@ const commands = {
     return poses;
   },
   resolver(query) {
-    resolver = client.resolver(queryOf(query), { restIntervalMs: 600_000 });
+    resolver = client.resolver(queryOf(query), { clockMs: () => clockMs, placeBySpace: true });
   },
-  async add({ frame, refresh }) {
+  async add({ frame, refresh, timeS = 0 }) {
     if (refresh) resolver.refresh();
+    [clockMs, widths] = [timeS * 1000, []];
     const wanted = resolver.wants(poseOf(frame.pose));
-    const anchors = byId(await resolver.add(await frameOf(frame)));
-    return { wanted, resting: resolver.resting, anchors, linked: byId(resolver.linked) };
+    if (wanted) await resolver.add(await frameOf(frame));
+    return { wanted, resting: resolver.resting, widths, anchors: byId(resolver.anchors), linked: byId(resolver.linked) };
   },
+  spacePose: ({ space }) => resolver.spacePose(space) && numbersOf(resolver.spacePose(space)),
+  createAt: async ({ space, placed }) => (await client.createAnchor({ pose: { local: resolver.poseIn(space, poseOf(placed)) } })).id,
+  extendMap: async ({ id, frames, placed }) => (await client.extendMap(await Promise.all(frames.map(frameOf)), poseOf(placed), id)).summary.landmarksAdded,
   async note({ id, space, ...given }) {
     const links = linksOf(given);
     return (await (id ? client.updateAnchor({ id, links }, ["links"]) : client.createAnchor({ pose: { local: { space } }, links }))).id;

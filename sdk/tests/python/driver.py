@@ -11,13 +11,22 @@ from types import SimpleNamespace
 from capture import frames, later_frame, placed, pose_of
 
 import anchorhold as ah
+from anchorhold import _jpeg
 
-OPTIONAL = dict.fromkeys(["id", "ids", "other", "requestId", "linkedTo", "refresh"]) | {
+OPTIONAL = dict.fromkeys(["id", "ids", "other", "requestId", "linkedTo", "refresh", "timeS"]) | {
     "direct": True
 }
 IS_ASYNC = sys.argv[1:] == ["asyncio"]
 client = watch = resolver = mirror = None
-calls = []
+calls, widths, clock_s = [], [], [0.0]
+
+
+def counting(seen, features, prepare=_jpeg.prepare):
+    widths.append(seen.camera.width)
+    prepare(seen, features)
+
+
+_jpeg.prepare = counting
 
 
 async def done(result):
@@ -55,7 +64,7 @@ def query_of(it):
 
 
 async def resolve_frames(it):
-    resolver = make_resolver(**query_of(it))
+    resolver = make_resolver(**query_of(it), clock=lambda: 0)
     for frame in it.frames:
         if it.alone:
             resolver.reset()
@@ -121,14 +130,24 @@ async def run_phone(it):
     global resolver, mirror
     match it.command:
         case "resolver":
-            resolver = make_resolver(**query_of(it), rest_interval_s=600)
+            clock_s[0] = 0
+            resolver = make_resolver(**query_of(it), clock=lambda: clock_s[0], place_by_space=True)
         case "add":
             if it.refresh:
                 resolver.refresh()
-            wanted = resolver.wants(pose_of(it.frame["pose"]))
-            await done(resolver.add(frame_of(it.frame)))
+            clock_s[0], widths[:] = it.timeS or 0, []
+            if wanted := resolver.wants(pose_of(it.frame["pose"])):
+                await done(resolver.add(frame_of(it.frame)))
             found = {"anchors": by_id(resolver.anchors), "linked": by_id(resolver.linked)}
-            return {"wanted": wanted, "resting": resolver.resting, **found}
+            return {"wanted": wanted, "resting": resolver.resting, "widths": widths, **found}
+        case "spacePose":
+            return (pose := resolver.space_pose(it.space)) and numbers_of(pose)
+        case "createAt":
+            pose = resolver.pose_in(it.space, pose_of(it.placed))
+            return (await done(client.create_anchor(pose))).id
+        case "extendMap":
+            given = map(frame_of, it.frames), pose_of(it.placed), it.id
+            return (await done(client.extend_map(*given, axes="opengl"))).summary.landmarks_added
         case "note" if it.id:
             return (await done(client.update_anchor(it.id, links=links_of(it)))).id
         case "note":

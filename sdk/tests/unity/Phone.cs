@@ -35,19 +35,21 @@ internal sealed class Phone
         switch ((string)it["command"])
         {
             case "connect":
+                if (sample != null) Send("OnDisable");
                 if (sample != null) Send("OnDestroy");
                 camera.transform.parent = new Transform { parent = origin, localPosition = new(0, (float)it["cameraOffsetM"], 0) };
                 sample = new() { cameraManager = camera, marker = new(), endpoints = (string)it["endpoints"], token = (string)it["tokens"][0] };
                 sample.caPem = (string)it["caPem"];
                 Debug.Logged.Clear();
                 Send("Awake");
+                Send("OnEnable");
                 return null;
             case "origin":
                 Place(origin, it["pose"]);
                 origin.localScale = new(new System.Numerics.Vector3((float)it["scale"]));
                 return null;
             case "state":
-                ARSession.Enter(Enum.Parse<ARSessionState>((string)it["state"]));
+                ARSession.Enter(Enum.Parse<ARSessionState>((string)it["state"]), Enum.Parse<NotTrackingReason>((string)it["reason"] ?? "None"));
                 return null;
             case "capture":
                 Place(sample.marker, it["marker"]);
@@ -63,6 +65,9 @@ internal sealed class Phone
             case "update":
                 Show(it["frame"]);
                 Send("Update");
+                // The pose driver runs only now, so Update has seen the pose of the frame before.
+                Place(camera.transform, it["frame"]["pose"]);
+                Application.Render();
                 return null;
             case "look":
                 return Look();
@@ -79,7 +84,6 @@ internal sealed class Phone
         camera.Lens = new() { resolution = new((int)c[0], (int)c[1]), focalLength = new(c[2], c[3]), principalPoint = new(c[4], c[5]) };
         camera.Image = new() { Gray = File.ReadAllBytes((string)frame["path"]), width = (int)c[0], height = (int)c[1] };
         Screen.orientation = Enum.Parse<ScreenOrientation>(((string)frame["screen"]).Replace("_", ""), ignoreCase: true);
-        Place(camera.transform, frame["pose"]);
     }
 
     /// <summary>Waits for the calls in flight, runs an update without a new image, and returns what the user sees.</summary>

@@ -94,6 +94,21 @@ namespace UnityEngine
     [AttributeUsage(AttributeTargets.Field)]
     public sealed class TextAreaAttribute : Attribute { }
 
+    [AttributeUsage(AttributeTargets.Method)]
+    public sealed class BeforeRenderOrderAttribute : Attribute
+    {
+        public BeforeRenderOrderAttribute(int order) => this.order = order;
+
+        public int order { get; }
+    }
+
+    public static class Application
+    {
+        public static event Action onBeforeRender;
+
+        internal static void Render() => onBeforeRender?.Invoke();
+    }
+
     public static class Debug
     {
         internal static readonly List<string> Logged = new();
@@ -148,6 +163,8 @@ namespace Unity.Collections
 
 namespace UnityEngine.XR.ARSubsystems
 {
+    public enum NotTrackingReason { None, Initializing, Relocalizing, InsufficientLight, InsufficientFeatures, ExcessiveMotion, Unsupported, CameraUnavailable }
+
     public struct XRCameraIntrinsics
     {
         public Vector2 focalLength { get; internal set; }
@@ -202,10 +219,13 @@ namespace UnityEngine.XR.ARFoundation
 
         public static ARSessionState state { get; private set; }
 
-        internal static void Enter(ARSessionState next)
+        public static NotTrackingReason notTrackingReason { get; private set; }
+
+        internal static void Enter(ARSessionState next, NotTrackingReason reason)
         {
-            state = next;
-            stateChanged?.Invoke(new(next));
+            var hasChanged = state != next;
+            (state, notTrackingReason) = (next, reason);
+            if (hasChanged) stateChanged?.Invoke(new(next));
         }
     }
 

@@ -4,7 +4,7 @@ import type {
 import { anchorOf } from "./error.js";
 import { Cluster } from "./features.js";
 import type { AnyFrame } from "./frames.js";
-import { host, type Hosted, type HostOptions } from "./host.js";
+import { extendMap, type ExtendOptions, host, type Hosted, type HostOptions } from "./host.js";
 import { builtInEncoder } from "./jpeg.js";
 import { Mirror, type MirrorQuery } from "./mirror.js";
 import type { XrPose } from "./poses.js";
@@ -102,6 +102,14 @@ export class Client {
    */
   host(frames: AnyFrame[], at: XrPose, anchor: Init<Anchor>, options: HostOptions = {}): Promise<Hosted> {
     return host(this, this.cluster, frames, at, anchor, options);
+  }
+
+  /**
+   * Adds what `frames` show to an anchor's map, such as the other side of a room. `at` is the anchor's pose from a resolver
+   * of the same session: an error in it enters the map. Fails with ETAG_MISMATCH if the anchor changes meanwhile.
+   */
+  extendMap(frames: AnyFrame[], at: XrPose, id: string, options: ExtendOptions = {}): Promise<Hosted> {
+    return extendMap(this, this.cluster, frames, at, id, options);
   }
 
   /** Finds hosted anchors, and those that are linked to them, in the frames of one tracking session. */

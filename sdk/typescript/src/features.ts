@@ -10,6 +10,8 @@ import { type CallOptions, type Init, RECHECK_MS, type Transport } from "./trans
 export interface Features {
   /** Every node has `HostAnchor`, links and `skipIds`. */
   hasFormat4: boolean;
+  /** Every node has `firstSearchOnly`. */
+  hasFormat5: boolean;
   /** Every node takes JPEG. Before format 4, the next call may reach a node of 0.2.0. */
   takesJpeg: boolean;
 }
@@ -21,15 +23,15 @@ export class Cluster {
 
   /** Asks a node once, and again from time to time until the cluster is upgraded. */
   async features(options: CallOptions): Promise<Features> {
-    if (this.known && (this.known.features.hasFormat4 || performance.now() < this.known.time + RECHECK_MS)) return this.known.features;
+    if (this.known && (this.known.features.hasFormat5 || performance.now() < this.known.time + RECHECK_MS)) return this.known.features;
     const info = await this.transport.unary("GetServerInfo", {}, options).catch((error: unknown) => {
       // A proxy may refuse the administrator's package.
       if (error instanceof AnchorholdError && error.code === "unknown" && error.failure.retry === "never") return {};
       throw error;
     });
     const { features = [] } = info as { features?: string[] };
-    const hasFormat4 = features.includes("format-4");
-    this.known = { features: { hasFormat4, takesJpeg: hasFormat4 && features.includes("jpeg") }, time: performance.now() };
+    const [hasFormat4, hasFormat5] = [features.includes("format-4"), features.includes("format-5")];
+    this.known = { features: { hasFormat4, hasFormat5, takesJpeg: hasFormat4 && features.includes("jpeg") }, time: performance.now() };
     return this.known.features;
   }
 

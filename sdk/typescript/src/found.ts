@@ -1,66 +1,70 @@
 // What a resolver has found. Linked anchors are placed from their links, so they move with their neighbor.
 
 import type { Anchor, BatchGetAnchorsResult, LocalizeResponse } from "./api.gen.js";
-import { fromTransform, poseByLink, type XrPose } from "./poses.js";
+import { compose, distance, fromOffset, fromTransform, inverse, poseByLink, type XrPose } from "./poses.js";
+import type { Outcome } from "./schedule.js";
+import { type Change, type Resolved, Track } from "./track.js";
 
-/** An anchor that was found. */
-export interface Resolved {
-  anchor: Anchor;
-  /** Where to draw it, in the reference space of the frames. */
-  pose: XrPose;
-  /** The keypoints that agree with the pose. */
-  inliers: number;
-}
+/** An untrusted pose with this many inliers shows that the anchor is close. */
+const SIGHTED_INLIERS_MIN = 25;
 
 /** An anchor that is placed by a link from or to one that was found. */
 export interface Linked {
   anchor: Anchor;
   /** Where to draw it, in the reference space of the frames. */
   pose: XrPose;
-  /** The anchor that was found. Of several, the one with the most inliers. */
+  /** The anchor that was found. Of several, the nearest of those that were seen last. */
   viaAnchorId: string;
 }
 
-/** Results that are kept of each anchor. Older ones go, so that the pose follows the tracker's drift. */
-const RESULTS_KEPT = 5;
 /** The most that `BatchGetAnchors` accepts. */
 const BATCH_IDS_MAX = 1000;
 
 export class Found {
-  private readonly results = new Map<string, Resolved[]>();
-  /** The latest state of the results' anchors and of their neighbors, by id. The stalest is first. */
+  readonly tracks = new Map<string, Track>();
+  /** The latest state of the tracks' anchors and of their neighbors, by id. The stalest is first. */
   private readonly latest = new Map<string, Anchor>();
-
-  get size(): number {
-    return this.results.size;
-  }
+  /** The ids that have had an untrusted pose with many inliers. */
+  private readonly sighted = new Set<string>();
+  private frames = 0;
 
   anchors(): Resolved[] {
-    return [...this.results].map(([id, last]) => {
-      const best = last.reduce((best, next) => (next.inliers >= best.inliers ? next : best));
-      return { ...best, anchor: this.latest.get(id) ?? best.anchor };
-    });
+    return [...this.tracks.values()].map((track) => this.current(track));
   }
 
   linked(): Linked[] {
     const ranked = this.ranked();
-    return [...this.latest.values()].flatMap((anchor) => (this.results.has(anchor.id) ? [] : place(anchor, ranked) ?? []));
+    return [...this.latest.values()].flatMap((anchor) => (this.tracks.has(anchor.id) ? [] : place(anchor, ranked) ?? []));
   }
 
   poseOf(anchor: Anchor): XrPose | undefined {
-    const ranked = this.ranked();
-    return (ranked.find((it) => it.anchor.id === anchor.id) ?? place(anchor, ranked))?.pose;
+    return (this.tracks.get(anchor.id)?.drawn ?? place(anchor, this.ranked()))?.pose;
   }
 
-  /** Stores the trusted results and the linked anchors. Returns the anchors of those results. */
-  keep(response: LocalizeResponse): Anchor[] {
+  spacePose(space: number): XrPose | undefined {
+    for (const { anchor, pose } of this.ranked()) {
+      if (anchor.pose?.local?.space === space) return compose(pose, inverse(fromOffset(anchor.pose.local)));
+    }
+    return undefined;
+  }
+
+  /** Stores the trusted results and the linked anchors of a frame that was taken at `camera`. */
+  keep(response: LocalizeResponse, camera: XrPose): Omit<Outcome, "isCut"> {
+    const [frame, countBefore, changes] = [++this.frames, this.tracks.size, new Set<Change>()];
+    const sightedBefore = this.sighted.size;
     for (const anchor of anchorsOf(response)) this.store(anchor);
-    return response.anchors.flatMap(({ anchor, trackingFromAnchor, trusted, inliers, inlierKeypoints }) => {
-      if (!trusted || !anchor || !trackingFromAnchor) return [];
+    for (const { anchor, trackingFromAnchor, trusted, inliers, inlierKeypoints } of response.anchors) {
+      if (anchor && !trusted && inliers >= SIGHTED_INLIERS_MIN && !this.tracks.has(anchor.id)) this.sighted.add(anchor.id);
+      if (!trusted || !anchor || !trackingFromAnchor) continue;
       const result = { anchor, pose: fromTransform(trackingFromAnchor), inliers: inliers || inlierKeypoints.length };
-      this.results.set(anchor.id, [...(this.results.get(anchor.id) ?? []), result].slice(-RESULTS_KEPT));
-      return [anchor];
-    });
+      const [track, distanceM] = [this.tracks.get(anchor.id), distance(camera.position, result.pose.position)];
+      changes.add(track?.add(result, frame, distanceM) ?? "kept");
+      if (!track) this.tracks.set(anchor.id, new Track(result, frame, distanceM));
+    }
+    const hasJumped = changes.has("jumped");
+    for (const track of this.tracks.values()) track.isStale ||= hasJumped && track.frame < frame;
+    const [hasAdded, hasSighted] = [this.tracks.size > countBefore, this.sighted.size > sightedBefore];
+    return { hasTrusted: changes.size > 0, hasAdded, hasJumped, hasSighted, hasNewDoubt: changes.has("doubted") };
   }
 
   /** The anchors of which the response does not tell whether they still exist. */
@@ -74,20 +78,25 @@ export class Found {
     for (const { id, anchor, error } of read) {
       if (anchor) this.store(anchor);
       if (error?.reason !== "ANCHOR_NOT_FOUND" && error?.reason !== "OUTSIDE_SCOPE") continue;
-      this.results.delete(id);
+      this.tracks.delete(id);
       this.latest.delete(id);
     }
     const linked = new Set(this.linked().map(({ anchor }) => anchor.id));
-    for (const id of this.latest.keys()) if (!this.results.has(id) && !linked.has(id)) this.latest.delete(id);
+    for (const id of this.latest.keys()) if (!this.tracks.has(id) && !linked.has(id)) this.latest.delete(id);
   }
 
-  private store(anchor: Anchor): void {
+  store(anchor: Anchor): void {
     this.latest.delete(anchor.id);
     this.latest.set(anchor.id, anchor);
   }
 
+  private current({ drawn }: Track): Resolved {
+    return { ...drawn, anchor: this.latest.get(drawn.anchor.id) ?? drawn.anchor };
+  }
+
+  /** The freshest first, and of those the nearest. */
   private ranked(): Resolved[] {
-    return this.anchors().sort((a, b) => b.inliers - a.inliers);
+    return [...this.tracks.values()].sort((a, b) => b.frame - a.frame || a.distanceM - b.distanceM).map((track) => this.current(track));
   }
 }
 

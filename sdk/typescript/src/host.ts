@@ -7,7 +7,7 @@
 import type { Anchor, BuildMapResponse, MapSummary, Observation, Pose, Vector3 } from "./api.gen.js";
 import type { Client, WriteOptions } from "./client.js";
 import { AnchorholdError, anchorOf } from "./error.js";
-import type { Cluster } from "./features.js";
+import type { Cluster, Features } from "./features.js";
 import { type AnyFrame, copyToSend, upright } from "./frames.js";
 import { plain, type XrPose } from "./poses.js";
 import type { CallOptions, Init } from "./transport.js";
@@ -22,11 +22,13 @@ export interface HostProgress {
   bytes: number;
 }
 
-export interface HostOptions extends WriteOptions {
+export interface ExtendOptions extends CallOptions {
   onProgress?: ((progress: HostProgress) => void) | undefined;
 }
 
-/** The result of `Client.host`. */
+export interface HostOptions extends WriteOptions, ExtendOptions {}
+
+/** The result of `Client.host` and `Client.extendMap`. */
 export interface Hosted {
   anchor: Anchor;
   /** How good the map is. Show its `warnings` to the user. */
@@ -43,10 +45,9 @@ function turnedUpright(pose: Init<Pose> | undefined, gravity: Vector3 | undefine
   return pose.local ? { local: { ...pose.local, orientation: pose.local.orientation ?? upright(gravity) } } : pose;
 }
 
-export async function host(
-  client: Client, cluster: Cluster, given: AnyFrame[], at: XrPose, anchor: Init<Anchor>, { requestId, onProgress, ...options }: HostOptions,
-): Promise<Hosted> {
-  const [copies, trackingFromAnchor] = [given.map(copyToSend), plain(at)];
+/** Copies the images at once, and encodes them. */
+async function encode(cluster: Cluster, given: AnyFrame[], { onProgress, ...options }: ExtendOptions): Promise<[Init<Observation>[], Features]> {
+  const copies = given.map(copyToSend);
   const features = await cluster.features(options);
   const frames: Init<Observation>[] = [];
   let bytes = 0;
@@ -57,6 +58,24 @@ export async function host(
     bytes += ((observation.jpeg ?? observation.pixels ?? "").length * 3) / 4;
   }
   onProgress?.({ stage: "sending", frames: frames.length, bytes });
+  return [frames, features];
+}
+
+export async function extendMap(
+  client: Client, cluster: Cluster, given: AnyFrame[], at: XrPose, id: string, { onProgress, ...options }: ExtendOptions,
+): Promise<Hosted> {
+  if (!id) throw new RangeError("name the anchor whose map is extended");
+  const trackingFromAnchor = plain(at);
+  const [frames] = await encode(cluster, given, { onProgress, ...options });
+  const { featureMap, summary, etag } = await client.call("BuildMap", { frames, trackingFromAnchor, extendAnchorId: id }, options);
+  return { anchor: anchorOf(await client.call("SetFeatureMap", { id, featureMap, etag }, options)), summary: summary as MapSummary };
+}
+
+export async function host(
+  client: Client, cluster: Cluster, given: AnyFrame[], at: XrPose, anchor: Init<Anchor>, { requestId, onProgress, ...options }: HostOptions,
+): Promise<Hosted> {
+  const trackingFromAnchor = plain(at);
+  const [frames, features] = await encode(cluster, given, { onProgress, ...options });
   if (!features.hasFormat4) return store(client, await client.call("BuildMap", { frames, trackingFromAnchor }, options), anchor, options);
   const response = await client.call("HostAnchor", { anchor, frames, trackingFromAnchor, requestId }, options);
   return { anchor: anchorOf(response), summary: response.summary as MapSummary };

@@ -5,15 +5,16 @@ export { fromBase64, toBase64 } from "./base64.js";
 export { Capture, type CaptureHint } from "./capture.js";
 export { Client, type WriteOptions } from "./client.js";
 export { AnchorholdError } from "./error.js";
-export type { Linked, Resolved } from "./found.js";
+export type { Linked } from "./found.js";
 export {
   type AnyFrame, type Frame, frameFromView, type Intrinsics, intrinsicsFromProjection, type JpegFrame, type PhoneOrientation, shrink,
   type XrCameraView,
 } from "./frames.js";
-export type { Hosted, HostOptions, HostProgress } from "./host.js";
+export type { ExtendOptions, Hosted, HostOptions, HostProgress } from "./host.js";
 export { type JpegEncoder, toJpeg } from "./jpeg.js";
 export type { Mirror, MirrorQuery } from "./mirror.js";
 export { grayFromRgba } from "./pixels.js";
 export { link, type XrPose } from "./poses.js";
 export type { Resolver, ResolverOptions, ResolverQuery } from "./resolver.js";
+export type { Resolved } from "./track.js";
 export { type CallOptions, type ClientOptions, type Init, sleep } from "./transport.js";

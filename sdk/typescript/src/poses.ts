@@ -1,6 +1,6 @@
 // Rigid transforms, and links between anchors.
 
-import type { Anchor, Link, Quaternion, RigidTransform, Vector3 } from "./api.gen.js";
+import type { Anchor, Link, LocalPose, Quaternion, RigidTransform, Vector3 } from "./api.gen.js";
 
 /** A pose in the session's reference space, in meters. An `XRRigidTransform` is one. */
 export interface XrPose {
@@ -46,12 +46,22 @@ export function distance(a: Vector3, b: Vector3): number {
   return Math.hypot(a.x - b.x, a.y - b.y, a.z - b.z);
 }
 
-function compose(a: XrPose, b: XrPose): XrPose {
+export function angleDeg(a: Quaternion, b: Quaternion): number {
+  const { x, y, z, w } = product(conjugate(a), b);
+  return (360 / Math.PI) * Math.atan2(Math.hypot(x, y, z), Math.abs(w));
+}
+
+/** The pose of an anchor in its local space, or in the frame of the anchor that it links to. */
+export function fromOffset({ xM, yM, zM, orientation }: Link | LocalPose): XrPose {
+  return { position: { x: xM, y: yM, z: zM }, orientation: orientation ?? IDENTITY };
+}
+
+export function compose(a: XrPose, b: XrPose): XrPose {
   const [{ x, y, z }, p] = [rotate(a.orientation, b.position), a.position];
   return { position: { x: p.x + x, y: p.y + y, z: p.z + z }, orientation: product(a.orientation, b.orientation) };
 }
 
-function inverse(pose: XrPose): XrPose {
+export function inverse(pose: XrPose): XrPose {
   const orientation = conjugate(pose.orientation);
   return { position: rotate(orientation, difference(ZERO, pose.position)), orientation };
 }
@@ -74,5 +84,5 @@ export function poseByLink(anchor: Anchor, other: Anchor, otherPose: XrPose): Xr
 function offset(from: Anchor, to: string): XrPose | undefined {
   // A node of 0.2.0 sends no `links`.
   const found = (from as Partial<Anchor>).links?.find(({ anchorId }) => anchorId === to);
-  return found && { position: { x: found.xM, y: found.yM, z: found.zM }, orientation: found.orientation ?? IDENTITY };
+  return found && fromOffset(found);
 }

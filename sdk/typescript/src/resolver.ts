@@ -1,42 +1,45 @@
-import type { Anchor, LocalizeMiss, LocalizeRequest, LocalizeResponse, MissReason } from "./api.gen.js";
+import type { Anchor, LocalizeMiss, LocalizeRequest, LocalizeResponse, LocalPose, MissReason } from "./api.gen.js";
 import type { Client } from "./client.js";
+import { AnchorholdError } from "./error.js";
 import type { Cluster } from "./features.js";
-import { Found, type Linked, type Resolved } from "./found.js";
+import { Found, type Linked } from "./found.js";
 import { type AnyFrame, copyToSend, shrinkToSend } from "./frames.js";
-import { distance, type XrPose } from "./poses.js";
+import { compose, fromOffset, inverse, plain, type XrPose } from "./poses.js";
+import { type Plan, Schedule } from "./schedule.js";
+import type { Resolved } from "./track.js";
 import type { CallOptions, Init } from "./transport.js";
 
 /** Where to look: `anchors`, `position` or `radio`, and a `filter`. */
 export type ResolverQuery = Omit<Init<LocalizeRequest>, "observation">;
 
 export interface ResolverOptions {
-  /** While anchors are missing: the time after which a still camera sends a frame. By default 2,000. */
+  /** The time after which a view that added no anchor is first searched again. By default 2,000. With 0 it never backs off. */
   searchIntervalMs?: number | undefined;
   /** The time after which the anchors that were found are refreshed. By default 10,000. */
   restIntervalMs?: number | undefined;
+  /**
+   * Lets `poseOf` place any anchor of a local space by its pose. The resolved anchors of that space must have their true
+   * orientation, as from `poseIn` or a survey.
+   */
+  placeBySpace?: boolean | undefined;
+  /** For a recording: gives the time of the current frame in milliseconds. By default `performance.now`. */
+  clockMs?: (() => number) | undefined;
 }
 
-/** While searching, a frame is sent if the camera has moved or turned this much since the last one. */
-const KEYFRAME_M = 0.1;
-const KEYFRAME_RAD = (10 * Math.PI) / 180;
 const SEARCH_INTERVAL_MS = 2000;
-const REFRESH_M = 2;
 const REST_INTERVAL_MS = 10_000;
 const SMALL_SIDE_PX = 320;
-/** At rest, a frame is large after this many small ones without a trusted result. */
-const SMALL_MISSES_MAX = 2;
+/** With this many inliers, a miss is near. */
+const NEAR_MISS_INLIERS = 10;
 /** The most that a node accepts. */
+const IDS_MAX = 64;
 const SKIP_IDS_MAX = 256;
+/** For a result whose links do not fit a response, so many anchors are listed, within this distance. */
+const LISTED_MAX = 1000;
+const LINKED_RADIUS_M = 300;
+const ABSENT: MissReason[] = ["MISS_REASON_ANCHOR_NOT_FOUND", "MISS_REASON_NO_LANDMARK_MAP"];
 /** Misses that a larger frame would get too. */
-const SIZE_IS_IRRELEVANT: MissReason[] = [
-  "MISS_REASON_NO_CANDIDATES", "MISS_REASON_ANCHOR_NOT_FOUND", "MISS_REASON_NO_LANDMARK_MAP", "MISS_REASON_DESCRIPTOR_KIND",
-  "MISS_REASON_INVALID_FRAME",
-];
-
-interface Sent {
-  pose: XrPose;
-  time: number;
-}
+const SIZE_IS_IRRELEVANT: MissReason[] = [...ABSENT, "MISS_REASON_NO_CANDIDATES", "MISS_REASON_DESCRIPTOR_KIND", "MISS_REASON_INVALID_FRAME"];
 
 /** All that `reset` forgets. */
 class State {
@@ -45,38 +48,40 @@ class State {
   readonly seen = new Map<string, Anchor>();
   /** By id, the results of refreshes that left anchors out. The next refresh skips them. */
   readonly round = new Map<string, Anchor>();
-  lastSent: Sent | undefined;
-  lastRefresh: Sent | undefined;
-  addedNone = false;
-  smallMisses = 0;
-  /** How often the app has called `refresh`, and how many of those calls a frame has answered. */
-  asked = 0;
-  answered = 0;
+  /** The ids and aliases that name no anchor with a map. Only refreshes ask for them. */
+  readonly absent = new Set<string>();
+  /** Whether the last search by position or radio ids had no candidate left. */
+  isExhausted = false;
   inFlight: AbortController | undefined;
+
+  constructor(readonly schedule: Schedule) {}
+
+  /** The anchors that a search skips. */
+  settled(): Map<string, Anchor> {
+    return new Map([...this.seen].filter(([id]) => !this.found.tracks.get(id)?.isStale));
+  }
 }
 
 /**
- * Finds anchors in the frames of one tracking session. Make one with `Client.resolver`.
+ * Finds anchors in the frames of one tracking session, and follows its drift and jumps. Make one with `Client.resolver`.
  *
- * It sends frames for two purposes. A search skips the anchors that were found, and ends when the resolver
- * rests. A refresh asks for all anchors, every 10 s or 2 m, and drops those that are gone.
+ * A search looks for the anchors that are not found, and backs off while it adds none. A refresh corrects those that are,
+ * every 10 s or 2 m, and drops those that are gone.
  */
 export class Resolver {
   /** Why the last frame that was sent showed no other anchor. */
   misses: LocalizeMiss[] = [];
   /** By anchor id: why a pose of the last frame was not trusted, and what the user can do. */
   warnings = new Map<string, string>();
-  private state = new State();
-  private readonly searchIntervalMs: number;
-  private readonly restIntervalMs: number;
+  private state: State;
+  private readonly options: ResolverOptions;
 
   constructor(private readonly client: Client, private readonly cluster: Cluster, private readonly query: ResolverQuery, options: ResolverOptions) {
-    this.searchIntervalMs = options.searchIntervalMs ?? SEARCH_INTERVAL_MS;
-    this.restIntervalMs = options.restIntervalMs ?? REST_INTERVAL_MS;
-    if (!(this.searchIntervalMs >= 0 && this.restIntervalMs >= 0)) throw new RangeError("searchIntervalMs and restIntervalMs must be 0 or more");
+    this.options = { ...options };
+    this.state = this.newState();
   }
 
-  /** Of each anchor found so far, the best of its last five trusted results. */
+  /** Of each anchor found so far, the best of its last trusted results that agree. */
   get anchors(): Resolved[] {
     return this.state.found.anchors();
   }
@@ -86,35 +91,53 @@ export class Resolver {
     return this.state.found.linked();
   }
 
-  /** Whether it only refreshes: it has found all its ids or, by position or radio, has an anchor and a frame added none. */
+  /** Whether it has found all its ids that exist or, by position or radio, has an anchor and the last frame added none. */
   get resting(): boolean {
-    const { found, seen, addedNone } = this.state;
-    return this.query.anchors ? seen.size > 0 && this.idsBut(seen)?.length === 0 : found.size > 0 && addedNone;
+    const { found, seen, absent, schedule } = this.state;
+    const ids = this.idsBut(seen, absent);
+    return ids ? ids.length === 0 && seen.size + absent.size > 0 : found.tracks.size > 0 && !schedule.hasAdded;
   }
 
-  /** Where to draw an anchor from elsewhere, such as a mirror, if it is one of `anchors` or is linked to one. */
+  /** Where to draw an anchor from elsewhere, such as a mirror, if it is one of `anchors` or is linked to one, or by `placeBySpace`. */
   poseOf(anchor: Anchor): XrPose | undefined {
-    return this.state.found.poseOf(anchor);
+    const [pose, local] = [this.state.found.poseOf(anchor), anchor.pose?.local];
+    if (pose || !local || !this.options.placeBySpace) return pose;
+    const origin = this.spacePose(local.space);
+    return origin && compose(origin, fromOffset(local));
+  }
+
+  /** The origin of a local space in the frames' reference space, by the nearest of its anchors that were seen last. */
+  spacePose(space: number): XrPose | undefined {
+    return this.state.found.spacePose(space);
+  }
+
+  /** The `pose.local` for a new anchor that is at `at`. Unset until an anchor of that space is found. */
+  poseIn(space: number, at: XrPose): LocalPose | undefined {
+    const origin = this.spacePose(space);
+    if (!origin) return undefined;
+    const { position: { x, y, z }, orientation } = compose(inverse(origin), at);
+    return { space, xM: x, yM: y, zM: z, orientation };
   }
 
   /** Whether `add` would send a frame with this pose. Ask before reading pixels from the GPU. */
   wants(pose: XrPose): boolean {
-    return !this.state.inFlight && (this.isRefreshDue(pose) || (!this.resting && this.isKeyframe(pose)));
+    return this.plan(pose) !== undefined;
   }
 
-  /** Makes the next frame a refresh, whatever its time and pose. */
+  /** Has the next frame sent for all anchors, whatever its time and pose. Call it when tracking returns. */
   refresh(): void {
-    this.state.asked += 1;
+    this.state.schedule.ask();
   }
 
   /** Localizes the frame if `wants` says so, and returns `anchors`. The image is copied at once. */
   async add(frame: AnyFrame, options?: CallOptions): Promise<Resolved[]> {
-    if (!this.wants(frame.pose)) return this.anchors;
+    const plan = this.plan(frame.pose);
+    if (!plan) return this.anchors;
     const [copy, state] = [copyToSend(frame), this.state];
     const call = (state.inFlight = new AbortController());
     const signal = options?.signal ? AbortSignal.any([options.signal, call.signal]) : call.signal;
     try {
-      await this.send(copy, state, { ...options, signal });
+      await this.send(copy, plan, state, { ...options, signal });
     } catch (error) {
       if (!call.signal.aborted) throw error;
     } finally {
@@ -123,69 +146,106 @@ export class Resolver {
     return this.anchors;
   }
 
-  /** Forgets all results, and drops the frame in flight. Call it when the reference space is reset or tracking is lost. */
+  /** Forgets all results, and drops the frame in flight. Call it when the reference space is reset. */
   reset(): void {
     this.state.inFlight?.abort();
-    [this.state, this.misses, this.warnings] = [new State(), [], new Map<string, string>()];
+    [this.state, this.misses, this.warnings] = [this.newState(), [], new Map<string, string>()];
   }
 
-  private isRefreshDue({ position }: XrPose): boolean {
-    const { lastRefresh: last, asked, answered } = this.state;
-    return !last || asked > answered || performance.now() - last.time >= this.restIntervalMs || distance(position, last.pose.position) >= REFRESH_M;
+  private newState(): State {
+    const { searchIntervalMs = SEARCH_INTERVAL_MS, restIntervalMs = REST_INTERVAL_MS } = this.options;
+    if (!(searchIntervalMs >= 0 && restIntervalMs >= 0)) throw new RangeError("searchIntervalMs and restIntervalMs must be 0 or more");
+    return new State(new Schedule(searchIntervalMs / 1000, restIntervalMs / 1000, this.query.anchors !== undefined));
   }
 
-  private isKeyframe({ position, orientation: q }: XrPose): boolean {
-    const last = this.state.lastSent;
-    if (!last || performance.now() - last.time >= this.searchIntervalMs) return true;
-    const q0 = last.pose.orientation;
-    const cosine = Math.abs(q.x * q0.x + q.y * q0.y + q.z * q0.z + q.w * q0.w);
-    return distance(position, last.pose.position) >= KEYFRAME_M || cosine <= Math.cos(KEYFRAME_RAD / 2);
+  private plan(pose: XrPose): Plan | undefined {
+    const { state } = this;
+    if (state.inFlight) return undefined;
+    const [tracks, ids] = [[...state.found.tracks.values()], this.idsBut(state.settled(), state.absent)];
+    const hasAnchors = tracks.length > 0;
+    const hasCandidates = ids ? ids.length > 0 : !hasAnchors || !state.isExhausted || tracks.some((it) => it.isStale);
+    const needs = { hasAnchors, hasCandidates, hasDoubts: tracks.some((it) => it.doubted) };
+    return state.schedule.plan((this.options.clockMs?.() ?? performance.now()) / 1000, plain(pose), needs);
   }
 
-  private async send(frame: AnyFrame, state: State, options: CallOptions): Promise<void> {
-    const [isRefresh, asked, countBefore] = [this.isRefreshDue(frame.pose), state.asked, state.found.size];
-    const skipped = isRefresh ? state.round : state.seen;
-    const response = await this.localize(frame, skipped, state, options);
+  private async send(frame: AnyFrame, plan: Plan, state: State, options: CallOptions): Promise<void> {
+    const skipped = plan.isRefresh ? state.round : state.settled();
+    const ids = this.idsFor(plan, skipped, state);
+    const response = await this.localize(frame, plan, state, { ids, skipped }, options);
     options.signal?.throwIfAborted();
     // By ids, a node of 0.2.0 does not say that it has left some out.
-    const isCut = response.truncated || response.anchors.length + response.misses.length < (this.idsBut(skipped)?.length ?? 0);
+    const isCut = response.truncated || response.anchors.length + response.misses.length < (ids?.length ?? 0);
     this.misses = response.misses;
     this.warnings = new Map(response.anchors.flatMap(({ anchor, trusted, warning }) => (anchor && !trusted ? [[anchor.id, warning]] : [])));
-    const trusted = state.found.keep(response);
+    const outcome = { ...state.found.keep(response, plan.pose), isCut };
+    const trusted = response.anchors.flatMap(({ anchor, trusted }) => (anchor && trusted ? [anchor] : []));
     for (const anchor of trusted) state.seen.set(anchor.id, anchor);
-    state.addedNone = state.found.size === countBefore;
-    const sent = { pose: frame.pose, time: performance.now() };
-    state.lastSent = isCut && !state.addedNone ? undefined : sent;
-    if (!isRefresh) return;
-    [state.lastRefresh, state.answered] = [sent, asked];
-    this.continueRound(state.round, trusted, isCut);
-    const ids = state.found.idsMissingFrom(response);
-    if (ids.length > 0) state.found.update((await this.client.call("BatchGetAnchors", { ids, read: this.query.read }, options)).results);
+    if (plan.isSearch) state.isExhausted = response.misses.some(({ reason }) => reason === "MISS_REASON_NO_CANDIDATES");
+    if (plan.isRefresh) state.absent.clear();
+    for (const { reason, anchorId } of response.misses) if (ABSENT.includes(reason)) state.absent.add(asInResponses(anchorId));
+    state.schedule.record(plan, outcome);
+    if (plan.isRefresh) this.continueRound(state.round, trusted, isCut);
+    const mayList = response.linkedTruncated && (plan.isRefresh || outcome.hasAdded);
+    const listed = mayList ? await this.listLinked(trusted, state.found, options) : new Set<string>();
+    const others = plan.isRefresh ? state.found.idsMissingFrom(response).filter((id) => !listed.has(id)) : [];
+    if (others.length > 0) state.found.update((await this.client.call("BatchGetAnchors", { ids: others, read: this.query.read }, options)).results);
   }
 
-  /** Sends the frame small, and then large if that may help. At rest it sends only one of the two. */
-  private async localize(frame: AnyFrame, skipped: Map<string, Anchor>, state: State, options: CallOptions): Promise<LocalizeResponse> {
-    const isResting = this.resting && state.asked === state.answered;
+  /** The ids that a frame is sent for. Unset means the query's position or radio ids. */
+  private idsFor({ isSearch, isRefresh }: Plan, skipped: Map<string, Anchor>, { found: { tracks }, absent }: State): string[] | undefined {
+    if (!isSearch && !isRefresh) return [...tracks.keys()].filter((id) => tracks.get(id)?.doubted).slice(0, IDS_MAX);
+    if (this.query.anchors) return this.idsBut(skipped, isRefresh ? undefined : absent);
+    const ids = isSearch || tracks.size > IDS_MAX ? [] : [...tracks.keys()].filter((id) => !skipped.has(id));
+    return ids.length > 0 ? ids : undefined;
+  }
+
+  /** Sends the frame small, and then large if that may help and the schedule allows it. */
+  private async localize(
+    frame: AnyFrame, plan: Plan, state: State, { ids, skipped }: { ids: string[] | undefined; skipped: Map<string, Anchor> }, options: CallOptions,
+  ): Promise<LocalizeResponse> {
     const features = await this.cluster.features(options);
-    const ids = this.idsBut(skipped);
     const given = this.query.skipIds ?? [];
     const skipIds = [...given, ...(ids ? [] : skipped.keys())].slice(0, Math.max(SKIP_IDS_MAX, given.length));
     const added = features.hasFormat4 ? { skipIds, omitInliers: true, includeLinked: this.query.includeLinked ?? true } : {};
+    const prior = ids && (this.query.anchors ? { anchors: { ids } } : { anchors: { ids }, position: undefined, radio: undefined });
     const call = async (sized: AnyFrame): Promise<LocalizeResponse> => {
       const observation = await this.cluster.observation(sized, features);
-      return this.client.call("Localize", { ...this.query, ...added, anchors: ids && { ids }, observation }, options);
+      const first = features.hasFormat5 && plan.isSearch && sized !== frame ? { firstSearchOnly: true } : {};
+      return this.client.call("Localize", { ...this.query, ...added, ...prior, ...first, observation }, options);
     };
-    const small = isResting && state.smallMisses >= SMALL_MISSES_MAX ? frame : shrinkToSend(frame, SMALL_SIDE_PX);
+    const small = shrinkToSend(frame, SMALL_SIDE_PX);
     const response = await call(small);
-    const mayHelp = small !== frame && needsLargerFrame(response);
-    state.smallMisses = mayHelp && isResting ? state.smallMisses + 1 : 0;
-    return mayHelp && !isResting ? call(frame) : response;
+    const isNear = response.anchors.length > 0 || response.misses.some(({ inliers }) => inliers >= NEAR_MISS_INLIERS);
+    return small !== frame && needsLargerFrame(response) && state.schedule.takeLarge(plan, isNear) ? call(frame) : response;
   }
 
-  /** The query's ids and aliases, without those of `anchors`. */
-  private idsBut(anchors: Map<string, Anchor>): string[] | undefined {
+  /** Stores all anchors that link to these, and returns their ids. A token for known ids may not list, and gets none. */
+  private async listLinked(anchors: Anchor[], found: Found, options: CallOptions): Promise<Set<string>> {
+    const listed = new Set<string>();
+    for (const { id, pose: { geo, local } = {} } of anchors) {
+      const sphere = {
+        geo: geo && { latitudeDeg: geo.latitudeDeg, longitudeDeg: geo.longitudeDeg, heightM: geo.heightM },
+        local: local && { space: local.space, xM: local.xM, yM: local.yM, zM: local.zM },
+        radiusM: LINKED_RADIUS_M,
+      };
+      const [request, end] = [{ region: { sphere }, filter: { linkedTo: id }, pageSize: LISTED_MAX, read: this.query.read }, listed.size + LISTED_MAX];
+      try {
+        for await (const anchor of this.client.listAnchors(request, options)) {
+          found.store(anchor);
+          if (listed.add(anchor.id).size === end) break;
+        }
+      } catch (error) {
+        if (!(error instanceof AnchorholdError)) throw error;
+      }
+    }
+    return listed;
+  }
+
+  /** The query's ids and aliases, without those of `anchors` and without `names`. */
+  private idsBut(anchors: Map<string, Anchor>, names?: Set<string>): string[] | undefined {
     const aliases = new Set([...anchors.values()].map(({ alias }) => `alias:${alias}`));
-    return this.query.anchors && (this.query.anchors.ids ?? []).filter((id) => !aliases.has(id) && !anchors.has(id.toLowerCase()));
+    const isOpen = (name: string): boolean => !aliases.has(name) && !anchors.has(name) && !names?.has(name);
+    return this.query.anchors && (this.query.anchors.ids ?? []).filter((id) => isOpen(asInResponses(id)));
   }
 
   /** If one answer cannot hold all anchors in view, they are refreshed in turns. */
@@ -194,6 +254,11 @@ export class Resolver {
     for (const anchor of trusted) round.set(anchor.id, anchor);
     if (!isCut || round.size === countBefore || round.size > SKIP_IDS_MAX || this.idsBut(round)?.length === 0) round.clear();
   }
+}
+
+/** An id in lower case. An alias stays as it is. */
+function asInResponses(name: string): string {
+  return name.startsWith("alias:") ? name : name.toLowerCase();
 }
 
 function needsLargerFrame({ anchors, misses }: LocalizeResponse): boolean {

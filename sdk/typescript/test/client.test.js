@@ -114,7 +114,7 @@ test("a resolver asks for the rest at once, and then refreshes in turns", async 
   const read = (response, body) => (body.ids ? response.end('{"results": []}') : crowd(false)(response, body));
   for (const [query, asked, expected] of [
     [{ anchors: { ids: named } }, (body) => body.anchors.ids, [named, named.slice(32), named.slice(32), named]],
-    [{ position: {} }, (body) => body.skipIds, [[], IDS.slice(0, 32), IDS.slice(0, 32), []]],
+    [{ position: {} }, (body) => body.skipIds, [[], IDS.slice(0, 32), IDS.slice(0, 32), IDS, []]],
   ]) {
     const { client, requests } = await scripted(t, [read]);
     const [resolver, counts] = [client.resolver(query), []];

@@ -85,7 +85,7 @@ test("a resting resolver sends a frame every 10 s or 2 m, or when it is asked to
   const time = clock(t);
   const { client, requests } = await scripted(t, [FOUND]);
   const [resolver, counts] = [client.resolver({ anchors: { ids: ["a"] } }), []];
-  for (const [ms, x, isAsked] of [[0, 0], [9999, 1.9], [10_000, 0], [10_001, 2], [10_002, 2, true], [10_003, 2]]) {
+  for (const [ms, x, isAsked] of [[0, 0], [9999, 1.9], [10_000, 0], [12_000, 2], [12_001, 2, true], [12_002, 2]]) {
     time.ms = ms;
     if (isAsked) resolver.refresh();
     await resolver.add(frameAt(x));
@@ -95,14 +95,14 @@ test("a resting resolver sends a frame every 10 s or 2 m, or when it is asked to
   assert.throws(() => client.resolver({}, { restIntervalMs: NaN }), /0 or more/);
 });
 
-test("at rest, every third frame that shows nothing is large", async (t) => {
+test("at rest, a large frame follows every fourth miss", async (t) => {
   const time = clock(t);
   const { client, requests } = await scripted(t, [FOUND, (response, { ids }) => {
     response.end(JSON.stringify(ids ? { results: [{ id: "a", error: { reason: "NO_LEADER" } }] } : missed("TOO_FEW_MATCHES")));
   }]);
   const resolver = client.resolver({ anchors: { ids: ["a"] } }, { restIntervalMs: 1 });
   for (; time.ms < 5; time.ms++) await resolver.add(frameAt(0, 640));
-  assert.deepEqual(widths(requests), [320, 320, "a", 320, "a", 640, "a", 320, "a"]);
+  assert.deepEqual(widths(requests), [320, 320, "a", 320, "a", 320, "a", 320, 640, "a"]);
   assert.equal(resolver.anchors.length, 1, "only an anchor that is known to be gone is dropped");
 });
 

@@ -40,8 +40,11 @@ fn capture(folder: &Path, step: usize) -> Vec<[v1::Observation; 2]> {
 
 /// A client of a new account.
 pub(crate) async fn connect(cluster: &TestCluster) -> Client {
-    let (endpoints, api_key) = (cluster.endpoints(), cluster.account(0).await.unwrap().key);
-    let deadline = Duration::from_secs(120);
+    connect_with(cluster, cluster.account(0).await.unwrap().key).await
+}
+
+pub(crate) async fn connect_with(cluster: &TestCluster, api_key: String) -> Client {
+    let (endpoints, deadline) = (cluster.endpoints(), Duration::from_secs(120));
     Client::connect(ClientConfig { endpoints, api_key, deadline, ..Default::default() })
         .await
         .unwrap()
@@ -95,6 +98,34 @@ async fn an_anchor_hosted_from_one_arkit_capture_is_resolved_from_another() {
         println!("{name}: {} landmarks, errors in meters {errors_m:.4?}", hosted.summary.landmarks);
         assert_eq!(resolve.len(), 27);
         assert!(26 <= errors_m.iter().filter(|error| **error <= 0.025).count());
+
+        let frames = resolve.iter().map(|both| &both[kind]);
+        walk_with_a_jump(Resolver::new(&client, request, Axes::OpenGl), frames, &error_m).await;
+    }
+}
+
+/// Plays the capture twice through one resolver, and tracking jumps by 30 cm in between.
+async fn walk_with_a_jump<'a>(
+    mut resolver: Resolver,
+    frames: impl Iterator<Item = &'a v1::Observation> + Clone,
+    error_m: &dyn Fn(&v1::LocalizedAnchor) -> f64,
+) {
+    let mut time = Duration::ZERO;
+    for jump_m in [0.0, 0.3] {
+        let (jump, mut results) = (Isometry3::translation(jump_m, 0.0, 0.0), 0);
+        let moved = |by: Isometry3<f64>, it| transform_to_wire(&(by * transform_from_wire(it)));
+        for frame in frames.clone() {
+            let tracking_from_camera = frame.tracking_from_camera.map(|it| moved(jump, it));
+            let before = resolver.last_response().anchors.clone();
+            time += Duration::from_millis(500);
+            let frame = v1::Observation { tracking_from_camera, ..frame.clone() };
+            let mut drawn = resolver.add_at(frame, time).await.unwrap().unwrap().clone();
+            results += usize::from(resolver.last_response().anchors != before);
+            drawn.tracking_from_anchor =
+                drawn.tracking_from_anchor.map(|it| moved(jump.inverse(), it));
+            assert_eq!(error_m(&drawn) < 0.025, jump_m == 0.0 || 2 <= results, "{time:?}");
+        }
+        assert!(2 <= results);
     }
 }
 

@@ -42,3 +42,4 @@ mod revisit;
 mod scenario;
 mod split;
 mod upgrade;
+mod walk;

@@ -1,6 +1,7 @@
 //! Hosts anchors from a few real photos, and resolves them in other light and from other sides.
 
 pub(crate) mod aliked;
+mod lounge;
 
 use std::path::{Path, PathBuf};
 
@@ -183,5 +184,6 @@ async fn most_revisits_are_right_and_no_wrong_pose_is_trusted() {
         "{right} of {shown} frames that show the anchor are right and trusted, {right_as_jpeg} as JPEG"
     );
     assert!(0 < shown && 60 * shown <= 100 * right.min(right_as_jpeg));
+    assert!(!is_long || 115 <= right_as_jpeg);
     assert!(!is_long || 100 * right <= 100 * right_as_jpeg + 3 * shown);
 }

@@ -13,9 +13,12 @@ use crate::{Axes, Client, Reason, v1};
 impl LocalizationService for Node {
     async fn localize(
         &self,
-        _: Request<v1::LocalizeRequest>,
+        request: Request<v1::LocalizeRequest>,
     ) -> Result<Response<v1::LocalizeResponse>, Status> {
-        Err(Status::unimplemented("no test needs it"))
+        self.take(&request, &prost::Message::encoded_len(request.get_ref()).to_string()).await?;
+        let reason = v1::MissReason::TooFewInliers.into();
+        let misses = vec![v1::LocalizeMiss { reason, inliers: 12, ..Default::default() }];
+        Ok(Response::new(v1::LocalizeResponse { misses, ..Default::default() }))
     }
 
     async fn host_anchor(

@@ -33,13 +33,17 @@ public sealed class SharedAnchor : MonoBehaviour
     private (Api.Anchor Anchor, string RequestId)? unsettled;
     private Task errorPause = Task.CompletedTask;
 
-    /// <summary>Show its Progress and Hint. Null before StartCapture, after hosting, and once tracking was lost.</summary>
+    /// <summary>Show its Progress and Hint. Null before StartCapture, after hosting, and once the session has a new origin.</summary>
     public Capture Capture { get; private set; }
 
     /// <summary>Whether the marker is at the anchor. Hide it otherwise.</summary>
     public bool IsResolved { get; private set; }
 
     private static bool IsTracking => ARSession.state == ARSessionState.SessionTracking;
+
+    // In these moments the session keeps its origin. After ARSession.Reset or a relocalization it may not.
+    private static bool IsInterrupted => ARSession.state == ARSessionState.SessionInitializing && ARSession.notTrackingReason
+        is NotTrackingReason.ExcessiveMotion or NotTrackingReason.InsufficientLight or NotTrackingReason.InsufficientFeatures;
 
     // Frames and anchors are in session space, which is in meters with y up however the XR Origin is moved or scaled.
     // It is the space of the camera's parent.
@@ -86,13 +90,25 @@ public sealed class SharedAnchor : MonoBehaviour
         ARSession.stateChanged += OnSessionStateChanged;
     }
 
-    private async void Update()
+    private void OnEnable() => Application.onBeforeRender += TakeFrame;
+
+    private void OnDisable() => Application.onBeforeRender -= TakeFrame;
+
+    private void Update()
     {
-        if (!IsTracking) return;
+        // The reason can change while the state stays.
+        if (!IsTracking && !IsInterrupted) Forget();
         // In every update, because the XR Origin may have moved, and the anchor may have been deleted.
         IsResolved = false;
         foreach (var found in resolver?.Anchors ?? Array.Empty<Resolved>()) PlaceMarker(found.Pose);
-        if (!errorPause.IsCompleted) return;
+    }
+
+    // Not in Update: there the camera's transform is a frame older than the image, which is 2 degrees in a quick pan.
+    // The order puts this after the pose driver.
+    [BeforeRenderOrder(100)]
+    private async void TakeFrame()
+    {
+        if (!IsTracking || !errorPause.IsCompleted) return;
         try
         {
             if (Capture != null && Capture.Wants(CameraPose) && CurrentFrame() is { } view) Capture.Add(view);
@@ -115,10 +131,15 @@ public sealed class SharedAnchor : MonoBehaviour
         client?.Dispose();
     }
 
-    // After ARSession.Reset or a loss of tracking, session space may have another origin.
     private void OnSessionStateChanged(ARSessionStateChangedEventArgs change)
     {
-        if (change.state == ARSessionState.SessionTracking) return;
+        // Tracking may return with a jump.
+        if (IsTracking) resolver?.Refresh();
+        else if (!IsInterrupted) Forget();
+    }
+
+    private void Forget()
+    {
         Capture = null;
         resolver?.Reset();
         IsResolved = false;

@@ -23,7 +23,7 @@ from anchorhold._localization import Array, LinkedAnchor, Localization, Localize
 from anchorhold._mirror import Mirror
 from anchorhold._resolver import Resolver
 from anchorhold._transport import CANCELED
-from anchorhold._types import Anchor, Token
+from anchorhold._types import Anchor, LocalPose, Token
 from anchorhold._watch import Event, Watch
 
 P = ParamSpec("P")
@@ -168,6 +168,14 @@ class AsyncResolver:
     def pose_of(self, anchor: Anchor) -> Transform | None:
         """As `Resolver.pose_of`."""
         return self._resolver.pose_of(anchor)
+
+    def space_pose(self, space: int) -> Transform | None:
+        """As `Resolver.space_pose`."""
+        return self._resolver.space_pose(space)
+
+    def pose_in(self, space: int, at: Transform | Array) -> LocalPose | None:
+        """As `Resolver.pose_in`."""
+        return self._resolver.pose_in(space, at)
 
     def refresh(self) -> None:
         """As `Resolver.refresh`."""

@@ -1,6 +1,7 @@
 """The client: one method for each call of the data API."""
 
 import os
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -20,6 +21,7 @@ from anchorhold._nodes import Nodes
 from anchorhold._session import SessionState
 from anchorhold._transport import TIMEOUT_S_MAX, Call, Transport
 from anchorhold._types import (
+    UNSET_ORIENTATION,
     Accuracy,
     Anchor,
     AnchorRef,
@@ -225,6 +227,7 @@ class Client:
         anchor: AnchorRef,
         *,
         pose: Pose | Keep = Keep.KEEP,
+        position: Pose | None = None,
         tags: Sequence[str] | Keep = Keep.KEEP,
         properties: Mapping[str, str] | Keep = Keep.KEEP,
         merge_properties: Mapping[str, str | None] | None = None,
@@ -238,11 +241,14 @@ class Client:
     ) -> Anchor:
         """Replaces the fields that are passed; `None` clears one.
 
+        `position` moves the anchor and keeps its orientation, which a hosted anchor needs.
         `merge_properties` sets single properties, and removes those whose value is `None`. With an
         `etag`, the call raises `EtagMismatch` if the anchor has changed since.
         """
+        if position is not None and not isinstance(pose, Keep):
+            raise ValueError("pass pose or position, not both")
         change, paths = _wire.update(
-            pose,
+            position or pose,
             tags,
             properties,
             merge_properties,
@@ -252,13 +258,20 @@ class Client:
             audience,
             links,
         )
+        if position is not None:
+            paths[:1] = _wire.position_paths(position)
         change.id, change.etag = _wire.anchor_id(anchor), _check.etag(etag)
         request = pb.UpdateAnchorRequest(
             anchor=change, update_mask={"paths": paths}, request_id=_check.request_id(request_id)
         )
-        return _written(
+        updated = _written(
             self._calls.write("AnchorService/UpdateAnchor", request, pb.UpdateAnchorResponse).anchor
         )
+        is_turned_back = not isinstance(pose, Keep) and pose.orientation is UNSET_ORIENTATION
+        if is_turned_back and updated.feature_map:
+            problem = "a pose without an orientation has reset that of an anchor with a map"
+            warnings.warn(f"{problem}: pass position= to keep it", stacklevel=2)
+        return updated
 
     def delete_anchor(
         self, anchor: AnchorRef, *, etag: str | None = None, request_id: RequestId = None
@@ -502,14 +515,17 @@ class Client:
         skip_ids: Iterable[AnchorRef] = (),
         omit_inliers: bool = False,
         include_linked: bool = False,
+        first_search_only: bool = False,
     ) -> Localization:
         """As `localize`, for one tracked frame. `Resolver` does this for a whole session.
 
         `axes` is as in `host`. The results' `anchor_from_camera` has OpenCV's axes in any case.
-        `include_linked` fills the result's `linked`.
+        `include_linked` fills the result's `linked`. `first_search_only` makes a miss cheaper, for
+        a frame that a larger one follows.
         """
         request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
         request.include_linked = _check.instance("include_linked", include_linked, bool)
+        request.first_search_only = _check.instance("first_search_only", first_search_only, bool)
         seen = _hosting.observation(frame, axes)
         return self._localize(request, seen, filter, skip_ids, omit_inliers)
 

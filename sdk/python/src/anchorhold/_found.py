@@ -3,21 +3,19 @@
 Linked anchors are placed from their links, so they move with their neighbor.
 """
 
+import math
 import threading
-from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from anchorhold import _links
+from anchorhold import _links, _track
 from anchorhold._localization import LinkedAnchor, Localization, LocalizedAnchor, Transform
-from anchorhold._types import Anchor
+from anchorhold._schedule import Outcome
+from anchorhold._track import Track
+from anchorhold._types import Anchor, LocalPose
 
-# Trusted results that are kept for each anchor. Older ones have drifted.
-_RESULTS_KEPT = 5
-
-
-def inliers(found: LocalizedAnchor) -> int:
-    return found.inliers
+# An untrusted pose with this many inliers shows that the anchor is close.
+_SIGHTED_INLIERS_MIN = 25
 
 
 class Found:
@@ -25,40 +23,75 @@ class Found:
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        self._results: dict[str, deque[LocalizedAnchor]] = {}
-        # The latest state of the results' anchors and of their neighbors, by id.
+        self._tracks: dict[str, Track] = {}
+        # The latest state of the tracks' anchors and of their neighbors, by id.
         self._latest: dict[str, Anchor] = {}
+        # The ids that have had an untrusted pose with many inliers.
+        self._sighted: set[str] = set()
+        self._frames = 0
 
     def __len__(self) -> int:
-        return len(self._results)
+        return len(self._tracks)
 
     def anchors(self) -> dict[str, LocalizedAnchor]:
         with self._lock:
-            best = {id: max(kept, key=inliers) for id, kept in self._results.items()}
+            drawn = {id: track.drawn for id, track in self._tracks.items()}
             return {
                 id: it if it.anchor == self._latest[id] else replace(it, anchor=self._latest[id])
-                for id, it in best.items()
+                for id, it in drawn.items()
             }
+
+    def doubted_ids(self) -> list[str]:
+        with self._lock:
+            return [id for id, track in self._tracks.items() if track.doubted]
+
+    def stale_ids(self) -> set[str]:
+        with self._lock:
+            return {id for id, track in self._tracks.items() if track.is_stale}
 
     def linked(self) -> dict[str, LinkedAnchor]:
         with self._lock:
-            found = self.anchors()
-            placed = (_place(it, found) for id, it in self._latest.items() if id not in found)
-            return {it.anchor.id: it for it in placed if it}
+            ranked = self._ranked()
+            others = (it for id, it in self._latest.items() if id not in self._tracks)
+            return {it.id: placed for it in others if (placed := _place(it, ranked))}
 
     def pose_of(self, anchor: Anchor) -> Transform | None:
-        found = self.anchors()
-        placed = found.get(anchor.id) or _place(anchor, found)
+        with self._lock:
+            if track := self._tracks.get(anchor.id):
+                return _track.pose(track.drawn)
+            placed = _place(anchor, self._ranked())
         return placed.tracking_from_anchor if placed else None
 
-    def keep(self, result: Localization) -> None:
-        """Stores the trusted results and the linked anchors."""
+    def space_pose(self, space: int) -> Transform | None:
+        for anchor, at in self._ranked():
+            if isinstance(anchor.pose, LocalPose) and anchor.pose.space == space:
+                return _links.compose(at, _links.inverse(_links.in_space(anchor.pose)))
+        return None
+
+    def keep(self, result: Localization, camera: Transform) -> Outcome:
+        """Stores the trusted results and linked anchors of a frame that was taken at `camera`."""
         with self._lock:
+            self._frames += 1
             self._latest.update(_anchors_of(result))
-            for found in result.anchors:
-                if found.trusted:
-                    kept = self._results.setdefault(found.anchor.id, deque(maxlen=_RESULTS_KEPT))
-                    kept.appendleft(found)
+            trusted, count, changes = [it for it in result.anchors if it.trusted], len(self), set()
+            for found in trusted:
+                seen = found, self._frames, math.dist(camera.position, _track.pose(found).position)
+                if track := self._tracks.get(found.anchor.id):
+                    changes.add(track.add(*seen))
+                else:
+                    self._tracks[found.anchor.id] = Track(*seen)
+            for track in self._tracks.values():
+                track.is_stale |= "jumped" in changes and track.frame < self._frames
+            good = {it.anchor.id for it in result.anchors if it.inliers >= _SIGHTED_INLIERS_MIN}
+            sighted = good.difference(self._tracks, self._sighted)
+            self._sighted |= sighted
+            return Outcome(
+                has_trusted=bool(trusted),
+                has_added=len(self) > count,
+                has_jumped="jumped" in changes,
+                has_sighted=bool(sighted),
+                has_new_doubt="doubted" in changes,
+            )
 
     def ids_missing_from(self, result: Localization) -> list[str]:
         """The anchors of which the result does not tell whether they still exist."""
@@ -71,19 +104,24 @@ class Found:
         with self._lock:
             for id, anchor in read.items():
                 if anchor is None:
-                    self._results.pop(id, None)
+                    self._tracks.pop(id, None)
                     self._latest.pop(id, None)
                 else:
                     self._latest[id] = anchor
-            kept = self._results.keys() | self.linked().keys()
+            kept = self._tracks.keys() | self.linked().keys()
             self._latest = {id: anchor for id, anchor in self._latest.items() if id in kept}
 
+    def _ranked(self) -> list[tuple[Anchor, Transform]]:
+        """The anchors with their poses: the freshest first, and of those the nearest."""
+        with self._lock:
+            tracks = sorted(self._tracks.items(), key=lambda it: (-it[1].frame, it[1].distance_m))
+            return [(self._latest[id], _track.pose(track.drawn)) for id, track in tracks]
 
-def _place(anchor: Anchor, found: Mapping[str, LocalizedAnchor]) -> LinkedAnchor | None:
-    for via in sorted(found.values(), key=inliers, reverse=True):
-        at = via.tracking_from_anchor
-        if pose := at and _links.pose_by_link(anchor, via.anchor, at):
-            return LinkedAnchor(anchor, via.anchor.id, pose)
+
+def _place(anchor: Anchor, ranked: Sequence[tuple[Anchor, Transform]]) -> LinkedAnchor | None:
+    for via, at in ranked:
+        if pose := _links.pose_by_link(anchor, via, at):
+            return LinkedAnchor(anchor, via.id, pose)
     return None
 
 

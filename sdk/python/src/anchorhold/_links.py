@@ -2,7 +2,7 @@
 
 from anchorhold import _hosting, _rigid, _wire
 from anchorhold._localization import Array, Transform
-from anchorhold._types import Anchor, AnchorRef, Link
+from anchorhold._types import Anchor, AnchorRef, Link, LocalPose
 
 
 def link(other: AnchorRef, other_pose: Transform | Array, at: Transform | Array) -> Link:
@@ -11,17 +11,21 @@ def link(other: AnchorRef, other_pose: Transform | Array, at: Transform | Array)
     `other` is an anchor or its id, and `other_pose` is where it was hosted or resolved in the same
     session. Both poses are a `Transform` or a 4 x 4 matrix.
     """
-    other_from_tracking = _inverse(_hosting.transform("other_pose", other_pose))
-    offset = _compose(other_from_tracking, _hosting.transform("at", at))
+    other_from_tracking = inverse(_hosting.transform("other_pose", other_pose))
+    offset = compose(other_from_tracking, _hosting.transform("at", at))
     return Link(_wire.anchor_id(other), offset.position, offset.orientation)
 
 
 def pose_by_link(anchor: Anchor, other: Anchor, other_pose: Transform) -> Transform | None:
     """The pose of `anchor`, if it links to `other` or `other` links to it."""
     if own := _offset(anchor, other.id):
-        return _compose(other_pose, own)
+        return compose(other_pose, own)
     others = _offset(other, anchor.id)
-    return others and _compose(other_pose, _inverse(others))
+    return others and compose(other_pose, inverse(others))
+
+
+def in_space(pose: LocalPose) -> Transform:
+    return Transform((pose.x_m, pose.y_m, pose.z_m), pose.orientation)
 
 
 def _offset(anchor: Anchor, to: str) -> Transform | None:
@@ -29,11 +33,11 @@ def _offset(anchor: Anchor, to: str) -> Transform | None:
     return next(offsets, None)
 
 
-def _compose(a: Transform, b: Transform) -> Transform:
+def compose(a: Transform, b: Transform) -> Transform:
     (x, y, z), (dx, dy, dz) = a.position, _rigid.rotate(a.orientation, b.position)
     return Transform((x + dx, y + dy, z + dz), _rigid.multiply(a.orientation, b.orientation))
 
 
-def _inverse(pose: Transform) -> Transform:
+def inverse(pose: Transform) -> Transform:
     turn, (x, y, z) = _rigid.inverse(pose.orientation), pose.position
     return Transform(_rigid.rotate(turn, (-x, -y, -z)), turn)

@@ -1,75 +1,88 @@
-"""Resolves anchors from the frames of one tracking session."""
+"""Resolves anchors from the frames of one tracking session.
 
-import math
+Here are the requests. `_schedule` decides which frames are sent, `_track` which result is drawn.
+"""
+
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import NamedTuple
+from itertools import islice
 
-from anchorhold import _batch, _check, _features, _hosting, _rigid, _wire
+from anchorhold import _batch, _check, _features, _hosting, _links, _wire
 from anchorhold._client import Client
-from anchorhold._found import Found, inliers
+from anchorhold._errors import AnchorholdError
+from anchorhold._found import Found
 from anchorhold._hosting import Axes, Frame
 from anchorhold._localization import Array, LinkedAnchor, Localization, LocalizedAnchor, Transform
-from anchorhold._types import Anchor, AnchorRef, Filter, Heights, LatLon, LocalXY, by_alias
+from anchorhold._schedule import Needs, Plan, Schedule
+from anchorhold._track import inliers
+from anchorhold._types import (
+    Anchor,
+    AnchorRef,
+    Filter,
+    Heights,
+    LatLon,
+    LocalPose,
+    LocalXY,
+    Sphere,
+    by_alias,
+)
 from anchorhold.v1 import anchor_service_pb2 as pb
 
-# While searching, a frame is sent if the camera has moved or turned this much since the last one.
-_KEYFRAME_M = 0.1
-_KEYFRAME_DEG = 10
-_REFRESH_M = 2
 _SMALL_SIDE_PX = 320
-# At rest, a frame is large after this many small ones without a trusted result.
-_SMALL_MISSES_MAX = 2
+# With this many inliers, a miss is near.
+_NEAR_MISS_INLIERS = 10
 # The most that a node accepts.
+_IDS_MAX = 64
 _SKIP_IDS_MAX = 256
+# For a result whose links do not fit a response, so many anchors are listed, within this distance.
+_LISTED_MAX = 1000
+_LINKED_RADIUS_M = 300
+_ABSENT = {"ANCHOR_NOT_FOUND", "NO_LANDMARK_MAP"}
 # Misses that a larger frame would get too.
-_SIZE_IS_IRRELEVANT = {
-    "NO_CANDIDATES",
-    "ANCHOR_NOT_FOUND",
-    "NO_LANDMARK_MAP",
-    "DESCRIPTOR_KIND",
-    "INVALID_FRAME",
-}
-
-
-class _Sent(NamedTuple):
-    pose: Transform
-    time: float
+_SIZE_IS_IRRELEVANT = {*_ABSENT, "NO_CANDIDATES", "DESCRIPTOR_KIND", "INVALID_FRAME"}
 
 
 @dataclass
 class _State:
     """All that `reset` forgets. It is replaced, so a call in flight writes to the old one."""
 
+    schedule: Schedule
     found: Found = field(default_factory=Found)
-    # By id, all anchors that were found, also those that are gone since. Other threads read it, so
-    # it is replaced and never changed.
+    # By id, all anchors that were found, also those that are gone since. Other threads read it and
+    # `absent`, so they are replaced and never changed.
     seen: Mapping[str, Anchor] = field(default_factory=dict)
+    # The ids and aliases that name no anchor with a map. Only refreshes ask for them.
+    absent: frozenset[str] = frozenset()
     # By id, the results of refreshes that left anchors out. The next refresh skips them.
     round: dict[str, Anchor] = field(default_factory=dict)
-    last_sent: _Sent | None = None
-    last_refresh: _Sent | None = None
+    # Whether the last search by position or radio ids had no candidate left.
+    is_exhausted: bool = False
     last_result: Localization | None = None
-    added_none: bool = False
-    small_misses: int = 0
-    # How often the app has called `refresh`, and how many of those calls a frame has answered.
-    asked: int = 0
-    answered: int = 0
+
+    def settled(self) -> Mapping[str, Anchor]:
+        """The anchors that a search skips."""
+        stale = self.found.stale_ids()
+        return {id: anchor for id, anchor in self.seen.items() if id not in stale}
 
 
 class Resolver:
-    """Finds anchors in a device's tracking frame, and corrects them as its tracking drifts.
+    """Finds anchors in a device's tracking frame, and follows its drift and jumps.
 
-    Give it every frame. It sends a few, for two purposes. A search skips the anchors that were
-    found, and ends when the resolver rests. A refresh asks for all anchors, every 10 s or 2 m, and
-    drops those that are gone. Other arguments are those of `Client.localize_frame`.
+    Give it every frame. It sends a few. A search looks for the anchors that are not found, and
+    backs off while it adds none. A refresh corrects those that are, every 10 s or 2 m, and drops
+    those that are gone. Other arguments are those of `Client.localize_frame`.
 
     Args:
-        search_interval_s: While anchors are missing: when a still camera sends its next frame.
+        search_interval_s: The time after which a view that added no anchor is first searched
+            again. With 0 it never backs off.
         rest_interval_s: The time after which the anchors that were found are refreshed.
         include_linked: Whether to fill `linked`, if the cluster has links.
+        place_by_space: Lets `pose_of` place any anchor of a local space by its pose. The resolved
+            anchors of that space must have their true orientation, as from `pose_in` or a survey.
+        clock: For a recording: gives the time of the current frame in seconds.
     """
 
     def __init__(
@@ -87,17 +100,18 @@ class Resolver:
         search_interval_s: float = 2.0,
         rest_interval_s: float = 10.0,
         include_linked: bool = True,
+        place_by_space: bool = False,
+        clock: Callable[[], float] | None = None,
     ) -> None:
-        self._client = client
+        self._client, self._clock = client, clock
+        self._localize_by_ids = partial(client.localize_frame, axes=axes, filter=filter)
         self._localize_frame = partial(
-            client.localize_frame,
-            axes=axes,
+            self._localize_by_ids,
             near=near,
             radio=None if radio is None else _check.texts("radio", radio),
             accuracy_m=accuracy_m,
             range_m=range_m,
             heights=heights,
-            filter=filter,
         )
         self._ids: list[str] | None = None
         if anchors is not None:
@@ -107,36 +121,53 @@ class Resolver:
         if min(self._search_interval_s, self._rest_interval_s) < 0:
             raise ValueError("search_interval_s and rest_interval_s must be 0 or more")
         self._include_linked = _check.instance("include_linked", include_linked, bool)
-        self._state = _State()
+        self._place_by_space = _check.instance("place_by_space", place_by_space, bool)
+        self.reset()
 
     def wants(self, tracking_from_camera: Transform | Array) -> bool:
         """Whether `add` would send a frame with this pose."""
-        pose, state = _hosting.transform("tracking_from_camera", tracking_from_camera), self._state
-        if self._is_refresh_due(state, pose):
-            return True
-        return not self._is_resting(state) and self._is_keyframe(pose, state.last_sent)
+        pose = _hosting.transform("tracking_from_camera", tracking_from_camera)
+        return self._plan(pose, self._state) is not None
 
     def add(self, frame: Frame) -> LocalizedAnchor | None:
         """Localizes the frame if `wants` says so, and returns `best`."""
-        pose, state = _hosting.pose_of(frame), self._state
-        if self.wants(pose):
-            self._send(frame, pose, state)
+        state = self._state
+        if plan := self._plan(_hosting.pose_of(frame), state):
+            self._send(frame, plan, state)
         return self.best
 
     def refresh(self) -> None:
-        """Makes the next frame a refresh, whatever its time and pose."""
-        self._state.asked += 1
+        """Has the next frame sent for all anchors. Call it when tracking returns."""
+        self._state.schedule.ask()
 
     def reset(self) -> None:
         """Forgets all results, also that of a frame which another thread has in flight.
 
-        Call it when the tracking session is reset or has lost tracking.
+        Call it when the tracking session is reset.
         """
-        self._state = _State()
+        intervals_s = self._search_interval_s, self._rest_interval_s
+        self._state = _State(Schedule(*intervals_s, is_by_ids=self._ids is not None))
 
     def pose_of(self, anchor: Anchor) -> Transform | None:
-        """Where to draw an anchor, as from a mirror, if it is in `anchors` or is linked to one."""
-        return self._state.found.pose_of(_check.instance("anchor", anchor, Anchor))
+        """Where to draw an anchor, as from a mirror, if it is in `anchors` or is linked to one.
+
+        See also `place_by_space`.
+        """
+        pose = self._state.found.pose_of(_check.instance("anchor", anchor, Anchor))
+        if pose or not self._place_by_space or not isinstance(anchor.pose, LocalPose):
+            return pose
+        origin = self.space_pose(anchor.pose.space)
+        return origin and _links.compose(origin, _links.in_space(anchor.pose))
+
+    def space_pose(self, space: int) -> Transform | None:
+        """A local space's origin in the tracking frame, by the nearest of its anchors seen last."""
+        return self._state.found.space_pose(_check.integer("space", space))
+
+    def pose_in(self, space: int, at: Transform | Array) -> LocalPose | None:
+        """The pose for a new anchor that is at `at`, once an anchor of that space is found."""
+        at, origin = _hosting.transform("at", at), self.space_pose(space)
+        pose = origin and _links.compose(_links.inverse(origin), at)
+        return pose and LocalPose(space, *pose.position, pose.orientation)
 
     @property
     def last_result(self) -> Localization | None:
@@ -149,7 +180,7 @@ class Resolver:
 
     @property
     def anchors(self) -> dict[str, LocalizedAnchor]:
-        """By anchor id, the result with the most inliers among its last five.
+        """By anchor id, the result with the most inliers among the last ones that agree.
 
         Draw the anchor at its `tracking_from_anchor`.
         """
@@ -167,51 +198,64 @@ class Resolver:
 
     @property
     def resting(self) -> bool:
-        """Whether it only refreshes.
+        """Whether it has found all its ids that exist.
 
-        It has found all its ids or, by position or radio, has an anchor and a frame added none.
+        By position or radio: whether it has an anchor, and the last frame added none.
         """
-        return self._is_resting(self._state)
-
-    def _is_resting(self, state: _State) -> bool:
+        state = self._state
         if self._ids is None:
-            return len(state.found) > 0 and state.added_none
-        return bool(state.seen) and not self._ids_but(state.seen)
+            return len(state.found) > 0 and not state.schedule.has_added
+        return bool(state.seen or state.absent) and not self._ids_but(state.seen, state.absent)
 
-    def _is_refresh_due(self, state: _State, pose: Transform) -> bool:
-        last = state.last_refresh
-        return (
-            last is None
-            or state.asked > state.answered
-            or time.monotonic() - last.time >= self._rest_interval_s
-            or math.dist(last.pose.position, pose.position) >= _REFRESH_M
-        )
+    def _plan(self, pose: Transform, state: _State) -> Plan | None:
+        found, ids = state.found, self._ids_but(state.settled(), state.absent)
+        is_open = not found or not state.is_exhausted or bool(found.stale_ids())
+        needs = Needs(bool(found), is_open if ids is None else bool(ids), bool(found.doubted_ids()))
+        return state.schedule.plan((self._clock or time.monotonic)(), pose, needs)
 
-    def _is_keyframe(self, pose: Transform, last: _Sent | None) -> bool:
-        return (
-            last is None
-            or time.monotonic() - last.time >= self._search_interval_s
-            or math.dist(last.pose.position, pose.position) >= _KEYFRAME_M
-            or _rigid.angle_deg(last.pose.orientation, pose.orientation) >= _KEYFRAME_DEG
-        )
-
-    def _send(self, frame: Frame, pose: Transform, state: _State) -> None:
-        is_refresh, asked = self._is_refresh_due(state, pose), state.asked
-        skipped, count_before = state.round if is_refresh else state.seen, len(state.found)
-        result = state.last_result = self._localize(frame, skipped, state)
+    def _send(self, frame: Frame, plan: Plan, state: _State) -> None:
+        skipped = state.round if plan.is_refresh else state.settled()
+        ids = self._ids_for(plan, skipped, state)
+        result = state.last_result = self._localize(frame, plan, ids, skipped, state)
         # By ids, a node of 0.2.0 does not say that it has left some out.
-        answers = len(result.anchors) + len(result.misses)
-        is_cut = result.truncated or answers < len(self._ids_but(skipped) or ())
-        state.found.keep(result)
+        is_cut = result.truncated or len(result.anchors) + len(result.misses) < len(ids or ())
+        outcome = state.found.keep(result, plan.pose)._replace(is_cut=is_cut)
         trusted = {it.anchor.id: it.anchor for it in result.anchors if it.trusted}
         state.seen = {**state.seen, **trusted}
-        state.added_none = len(state.found) == count_before
-        sent = _Sent(pose, time.monotonic())
-        state.last_sent = None if is_cut and not state.added_none else sent
-        if is_refresh:
-            state.last_refresh, state.answered = sent, asked
+        absent = (_as_in_responses(it.anchor_id) for it in result.misses if it.reason in _ABSENT)
+        state.absent = frozenset(absent).union(() if plan.is_refresh else state.absent)
+        if plan.is_search:
+            state.is_exhausted = any(it.reason == "NO_CANDIDATES" for it in result.misses)
+        state.schedule.record(plan, outcome)
+        may_list = result.linked_truncated and (plan.is_refresh or outcome.has_added)
+        listed = self._list_linked(trusted.values()) if may_list else {}
+        others = []
+        if plan.is_refresh:
             self._continue_round(state.round, trusted, is_cut)
-            state.found.update(self._read(state.found.ids_missing_from(result)))
+            others = [id for id in state.found.ids_missing_from(result) if id not in listed]
+        state.found.update({**listed, **self._read(others)})
+
+    def _ids_for(
+        self, plan: Plan, skipped: Mapping[str, Anchor], state: _State
+    ) -> list[str] | None:
+        """The ids that a frame is sent for. `None` means the position or the radio ids."""
+        if not plan.is_search and not plan.is_refresh:
+            return state.found.doubted_ids()[:_IDS_MAX]
+        if self._ids is not None:
+            return self._ids_but(skipped, () if plan.is_refresh else state.absent)
+        if plan.is_search or len(state.found) > _IDS_MAX:
+            return None
+        return [id for id in state.found.anchors() if id not in skipped] or None
+
+    def _list_linked(self, anchors: Iterable[Anchor]) -> dict[str, Anchor]:
+        """All anchors that link to these. A token for known ids may not list, and gets none."""
+        listed: dict[str, Anchor] = {}
+        for via in anchors:
+            region, linked = Sphere(via.pose, _LINKED_RADIUS_M), Filter(linked_to=via)
+            with suppress(AnchorholdError):
+                found = self._client.list_anchors(region=region, filter=linked)
+                listed.update((it.id, it) for it in islice(found, _LISTED_MAX))
+        return listed
 
     def _read(self, ids: list[str]) -> dict[str, Anchor | None]:
         """`None` is gone or outside the token's scope. One whose shard is silent is left out."""
@@ -226,32 +270,43 @@ class Resolver:
                     read[item.id] = None
         return read
 
-    def _localize(self, frame: Frame, skipped: Mapping[str, Anchor], state: _State) -> Localization:
-        """Sends the frame small, and then large if that may help. At rest it sends only one."""
-        is_resting = self._is_resting(state) and state.asked == state.answered
-        large, ids = _hosting.copy_to_send(frame), self._ids_but(skipped)
+    def _localize(
+        self,
+        frame: Frame,
+        plan: Plan,
+        ids: list[str] | None,
+        skipped: Mapping[str, Anchor],
+        state: _State,
+    ) -> Localization:
+        """Sends the frame small, and then large if that may help and the schedule allows it."""
+        large = _hosting.copy_to_send(frame)
         has_links = self._include_linked and _features.FORMAT_4 in self._client._features()
+        is_as_given = ids is None or self._ids is not None
 
         def call(sized: Frame) -> Localization:
-            skip_ids = list(skipped)[:_SKIP_IDS_MAX] if ids is None else []
-            result = self._localize_frame(
-                sized, anchors=ids, skip_ids=skip_ids, include_linked=has_links
+            result = (self._localize_frame if is_as_given else self._localize_by_ids)(
+                sized,
+                anchors=ids,
+                skip_ids=list(skipped)[:_SKIP_IDS_MAX] if ids is None else [],
+                include_linked=has_links,
+                first_search_only=plan.is_search and sized is not large,
             )
             return _scaled(result, _longer_side(frame) / _longer_side(sized))
 
-        is_large = is_resting and state.small_misses >= _SMALL_MISSES_MAX
-        small = large if is_large else _hosting.shrunk_to_send(large, _SMALL_SIDE_PX)
+        small = _hosting.shrunk_to_send(large, _SMALL_SIDE_PX)
         result = call(small)
+        is_near = bool(result) or any(it.inliers >= _NEAR_MISS_INLIERS for it in result.misses)
         may_help = small is not large and _needs_larger_frame(result)
-        state.small_misses = state.small_misses + 1 if may_help and is_resting else 0
-        return call(large) if may_help and not is_resting else result
+        return call(large) if may_help and state.schedule.take_large(plan, is_near) else result
 
-    def _ids_but(self, anchors: Mapping[str, Anchor]) -> list[str] | None:
-        """The given ids and aliases, without those of `anchors`."""
+    def _ids_but(
+        self, anchors: Mapping[str, Anchor], names: Collection[str] = ()
+    ) -> list[str] | None:
+        """The given ids and aliases, without those of `anchors` and without `names`."""
         if self._ids is None:
             return None
-        aliases = {by_alias(anchor.alias) for anchor in anchors.values() if anchor.alias}
-        return [id for id in self._ids if id not in aliases and id.lower() not in anchors]
+        known = {*names, *anchors, *(by_alias(it.alias) for it in anchors.values() if it.alias)}
+        return [id for id in self._ids if _as_in_responses(id) not in known]
 
     def _continue_round(
         self, round: dict[str, Anchor], trusted: Mapping[str, Anchor], is_cut: bool
@@ -264,6 +319,11 @@ class Resolver:
             or self._ids_but(round) == []
         ):
             round.clear()
+
+
+def _as_in_responses(name: str | None) -> str:
+    """An id in lower case. An alias stays as it is."""
+    return name if name and name.startswith("alias:") else (name or "").lower()
 
 
 def _needs_larger_frame(result: Localization) -> bool:

@@ -171,7 +171,8 @@ class FeatureMap:
 class FeatureMapSummary:
     """An anchor's feature map without its content.
 
-    `landmarks` and `view_arc_deg` are 0 unless `Client.host` has stored the map in one call.
+    `landmarks` and `view_arc_deg` are 0 unless `Client.host` has stored the map in one call, or an
+    import has copied such a map.
     """
 
     format: str

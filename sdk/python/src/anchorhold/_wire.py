@@ -288,6 +288,13 @@ def update(
     return pb.Anchor(**fields), paths
 
 
+def position_paths(at: Pose) -> list[str]:
+    """The paths of an update mask for a pose without its orientation."""
+    if isinstance(at, GeoPose):
+        return [f"pose.geo.{it}" for it in ("latitude_deg", "longitude_deg", "height_m")]
+    return [f"pose.local.{it}" for it in ("space", "x_m", "y_m", "z_m")]
+
+
 def read_time(stamp: Timestamp) -> datetime:
     return stamp.ToDatetime(timezone.utc)
 

@@ -1,0 +1,211 @@
+//! Decides which frames a resolver sends, what for, and when a large frame follows a small one.
+//!
+//! A pure state machine: [`Schedule::plan`] before a frame, [`Schedule::record`] after it. Times are
+//! seconds. The other SDKs have the same one under the same names, and `docs/sdks.md` states its rules.
+//!
+//! Invariant: once nothing has been found for 9 s, any minute has at most 30 frames and 10 large ones.
+
+use std::collections::VecDeque;
+
+use nalgebra::Isometry3;
+
+/// Right after progress, a frame is sent if the camera has moved or turned this much.
+const KEYFRAME_M: f64 = 0.1;
+const KEYFRAME_DEG: f64 = 10.0;
+const REFRESH_M: f64 = 2.0;
+/// The least pause between frames grows from 0 to its maximum between these times after progress.
+const PAUSE_FROM_S: f64 = 1.0;
+const EAGER_S: f64 = 9.0;
+const PAUSE_S_MAX: f64 = 2.0;
+/// Two poses that are this close show the same view.
+const VIEW_M: f64 = 0.5;
+const VIEW_DEG: f64 = 15.0;
+const VIEWS_KEPT: usize = 64;
+/// A view that adds nothing is searched again after this many rest intervals at the latest.
+const IDLE_RESTS: f64 = 3.0;
+/// Frames that are sent to settle a contradiction. The first does not wait.
+const CONFIRMATIONS: u32 = 3;
+const CONFIRMATION_PAUSE_S: f64 = 0.5;
+/// A miss earns one credit. A large frame follows once they are full, or after a near miss if they pay for it.
+const LARGE_COST: u32 = 4;
+const LARGE_CREDIT_MAX: u32 = 12;
+
+/// What the resolver has, and lacks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Needs {
+    pub(super) has_anchors: bool,
+    /// Whether a search could add an anchor.
+    pub(super) has_candidates: bool,
+    /// Whether a result contradicts the drawn pose.
+    pub(super) has_doubts: bool,
+}
+
+/// What a frame is sent for. With neither a search nor a refresh, it confirms a contradiction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    time: f64,
+    pub(super) pose: Isometry3<f64>,
+    /// It looks for the anchors that are not found.
+    pub(super) is_search: bool,
+    /// It corrects those that are.
+    pub(super) is_refresh: bool,
+    /// A large frame follows any miss.
+    is_eager: bool,
+}
+
+/// What a frame has given.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) has_trusted: bool,
+    pub(super) has_added: bool,
+    /// The drawn pose of an anchor has followed a jump.
+    pub(super) has_jumped: bool,
+    /// An anchor that is not found has its first good pose, but an untrusted one: it may be in view next.
+    pub(super) has_sighted: bool,
+    /// A drawn pose is contradicted for the first time.
+    pub(super) has_new_doubt: bool,
+    /// The node has left candidates out.
+    pub(super) is_cut: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Schedule {
+    search_interval_s: f64,
+    rest_interval_s: f64,
+    is_by_ids: bool,
+    last_time: f64,
+    /// When a frame last added or moved an anchor, or the app asked for one.
+    progress_time: f64,
+    last_search: Option<Plan>,
+    last_refresh: Option<Plan>,
+    /// The poses of the searches since then.
+    views: VecDeque<Isometry3<f64>>,
+    has_added: bool,
+    confirmations_left: u32,
+    large_credit: u32,
+}
+
+impl Schedule {
+    pub(super) fn new(search_interval_s: f64, rest_interval_s: f64, is_by_ids: bool) -> Self {
+        Self {
+            search_interval_s,
+            rest_interval_s,
+            is_by_ids,
+            last_time: 0.0,
+            progress_time: 0.0,
+            last_search: None,
+            last_refresh: None,
+            views: VecDeque::new(),
+            has_added: false,
+            confirmations_left: 0,
+            large_credit: LARGE_CREDIT_MAX - LARGE_COST,
+        }
+    }
+
+    /// The same intervals, for a new tracking session.
+    pub(super) fn restarted(&self) -> Self {
+        Self::new(self.search_interval_s, self.rest_interval_s, self.is_by_ids)
+    }
+
+    pub(super) fn set_intervals(&mut self, search_interval_s: f64, rest_interval_s: f64) {
+        (self.search_interval_s, self.rest_interval_s) = (search_interval_s, rest_interval_s);
+    }
+
+    /// Whether the last frame added an anchor.
+    pub(super) fn has_added(&self) -> bool {
+        self.has_added
+    }
+
+    /// Has the next frame sent for everything, and starts the backoff anew.
+    pub(super) fn ask(&mut self) {
+        self.last_refresh = None;
+    }
+
+    /// `None` if a frame at this time and pose is not sent.
+    pub(super) fn plan(&self, time: f64, pose: Isometry3<f64>, needs: Needs) -> Option<Plan> {
+        let plan =
+            |is_search, is_refresh, is_eager| Plan { time, pose, is_search, is_refresh, is_eager };
+        let Some(last_refresh) = self.last_refresh else { return Some(plan(true, true, true)) };
+        let (waited_s, quiet_s) = (time - self.last_time, self.last_time - self.progress_time);
+        let may_confirm = self.confirmations_left == CONFIRMATIONS
+            || 0 < self.confirmations_left && CONFIRMATION_PAUSE_S <= waited_s;
+        if needs.has_doubts && may_confirm {
+            return Some(plan(false, false, true));
+        }
+        let pause_s = PAUSE_S_MAX * (quiet_s - PAUSE_FROM_S) / (EAGER_S - PAUSE_FROM_S);
+        if waited_s < pause_s.min(PAUSE_S_MAX).min(self.search_interval_s).min(self.rest_interval_s)
+        {
+            return None;
+        }
+        let is_eager = quiet_s < EAGER_S || self.search_interval_s == 0.0;
+        let is_refresh = self.rest_interval_s <= time - last_refresh.time
+            || !is_near(&last_refresh.pose, &pose, REFRESH_M, f64::INFINITY);
+        let is_search =
+            is_refresh && !needs.has_anchors || self.is_search_due(time, &pose, needs, is_eager);
+        (is_search || is_refresh).then(|| plan(is_search, is_refresh, is_search && is_eager))
+    }
+
+    fn is_search_due(
+        &self,
+        time: f64,
+        pose: &Isometry3<f64>,
+        needs: Needs,
+        is_eager: bool,
+    ) -> bool {
+        let Some(last) = self.last_search else { return needs.has_candidates };
+        let idle_s = (IDLE_RESTS * self.rest_interval_s).max(self.search_interval_s);
+        if !needs.has_candidates {
+            // Somebody may host a new one.
+            return !self.is_by_ids && idle_s <= time - last.time;
+        }
+        let takes_keyframes = is_eager && (self.has_added || !needs.has_anchors);
+        if takes_keyframes && !is_near(&last.pose, pose, KEYFRAME_M, KEYFRAME_DEG) {
+            return true;
+        }
+        let tries = self.views.iter().filter(|view| is_near(view, pose, VIEW_M, VIEW_DEG));
+        let wait_s = tries.fold(0.0, |wait_s: f64, _| (2.0 * wait_s).max(self.search_interval_s));
+        wait_s.min(idle_s) <= time - last.time
+    }
+
+    /// Whether a large frame follows the small one of this plan, which has missed.
+    pub(super) fn take_large(&mut self, plan: &Plan, is_near_miss: bool) -> bool {
+        if plan.is_eager {
+            return true;
+        }
+        self.large_credit += 1;
+        let is_paid = self.large_credit >= if is_near_miss { LARGE_COST } else { LARGE_CREDIT_MAX };
+        self.large_credit -= if is_paid { LARGE_COST } else { 0 };
+        is_paid
+    }
+
+    pub(super) fn record(&mut self, plan: Plan, outcome: Outcome) {
+        let is_progress = outcome.has_added || outcome.has_jumped || outcome.has_sighted;
+        if is_progress || self.last_refresh.is_none() {
+            self.progress_time = plan.time;
+            self.views.clear();
+        }
+        (self.last_time, self.has_added) = (plan.time, outcome.has_added);
+        self.confirmations_left = if outcome.has_new_doubt {
+            CONFIRMATIONS
+        } else {
+            self.confirmations_left.saturating_sub(1)
+        };
+        if plan.is_refresh {
+            self.last_refresh = Some(plan);
+        }
+        // An anchor that was found before has kept the others from a large frame.
+        let is_masked = plan.is_refresh && outcome.has_trusted && !outcome.has_added;
+        if outcome.has_added && outcome.is_cut {
+            self.last_search = None;
+        } else if plan.is_search && !is_masked {
+            self.last_search = Some(plan);
+            self.views.truncate(VIEWS_KEPT - 1);
+            self.views.push_front(plan.pose);
+        }
+    }
+}
+
+fn is_near(a: &Isometry3<f64>, b: &Isometry3<f64>, meters: f64, degrees: f64) -> bool {
+    let moved = a.inv_mul(b);
+    moved.translation.vector.norm() < meters && moved.rotation.angle().to_degrees() < degrees
+}

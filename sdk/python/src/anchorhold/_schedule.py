@@ -1,0 +1,164 @@
+"""Decides which frames a resolver sends, what for, and when a large frame follows a small one.
+
+A pure state machine: `plan` before a frame, `record` after it. Times are seconds. The other SDKs
+have the same one under the same names, and `docs/sdks.md` states its rules.
+
+Invariant: once nothing has been found for 9 s, any minute has at most 30 frames and 10 large ones.
+"""
+
+import math
+from typing import NamedTuple
+
+from anchorhold import _rigid
+from anchorhold._localization import Transform
+
+# Right after progress, a frame is sent if the camera has moved or turned this much.
+_KEYFRAME_M = 0.1
+_KEYFRAME_DEG = 10
+_REFRESH_M = 2
+# The least pause between frames grows from 0 to its maximum between these times after progress.
+_PAUSE_FROM_S = 1
+_EAGER_S = 9
+_PAUSE_S_MAX = 2
+# Two poses that are this close show the same view.
+_VIEW_M = 0.5
+_VIEW_DEG = 15
+_VIEWS_KEPT = 64
+# A view that adds nothing is searched again after this many rest intervals at the latest.
+_IDLE_RESTS = 3
+# Frames that are sent to settle a contradiction. The first does not wait.
+_CONFIRMATIONS = 3
+_CONFIRMATION_PAUSE_S = 0.5
+# A miss earns one credit. A large frame follows once they are full, or after a near miss if they
+# pay for it.
+_LARGE_COST = 4
+_LARGE_CREDIT_MAX = 12
+
+
+class Needs(NamedTuple):
+    """What the resolver has, and lacks."""
+
+    has_anchors: bool
+    # Whether a search could add an anchor.
+    has_candidates: bool
+    # Whether a result contradicts the drawn pose.
+    has_doubts: bool
+
+
+class Plan(NamedTuple):
+    """What a frame is sent for. Neither a search nor a refresh, it confirms a contradiction."""
+
+    time: float
+    pose: Transform
+    # How often the app had asked for a frame.
+    asked: int
+    # It looks for the anchors that are not found.
+    is_search: bool
+    # It corrects those that are.
+    is_refresh: bool
+    # A large frame follows any miss.
+    is_eager: bool
+
+
+class Outcome(NamedTuple):
+    """What a frame has given."""
+
+    has_trusted: bool
+    has_added: bool
+    # The drawn pose of an anchor has followed a jump.
+    has_jumped: bool
+    # An anchor that is not found has its first good pose, an untrusted one: it may be in view next.
+    has_sighted: bool
+    # A drawn pose is contradicted for the first time.
+    has_new_doubt: bool
+    # The node has left candidates out.
+    is_cut: bool = False
+
+
+class Schedule:
+    def __init__(self, search_interval_s: float, rest_interval_s: float, is_by_ids: bool) -> None:
+        self._search_interval_s, self._rest_interval_s = search_interval_s, rest_interval_s
+        self._is_by_ids = is_by_ids
+        self._last_time = 0.0
+        # When a frame last added or moved an anchor, or the app asked for one.
+        self._progress_time = 0.0
+        self._last_search: Plan | None = None
+        self._last_refresh: Plan | None = None
+        # The poses of the searches since then.
+        self._views: tuple[Transform, ...] = ()
+        self._asked, self._answered = 0, -1
+        self._confirmations_left = 0
+        self._large_credit = _LARGE_CREDIT_MAX - _LARGE_COST
+        self.has_added = False
+
+    def ask(self) -> None:
+        """Has the next frame sent for everything, and starts the backoff anew."""
+        self._asked += 1
+
+    def plan(self, time: float, pose: Transform, needs: Needs) -> Plan | None:
+        """`None` if a frame at this time and pose is not sent."""
+        last_refresh, asked = self._last_refresh, self._asked
+        if last_refresh is None or asked > self._answered:
+            return Plan(time, pose, asked, is_search=True, is_refresh=True, is_eager=True)
+        waited_s, quiet_s = time - self._last_time, self._last_time - self._progress_time
+        may_confirm = self._confirmations_left == _CONFIRMATIONS or (
+            self._confirmations_left > 0 and waited_s >= _CONFIRMATION_PAUSE_S
+        )
+        if needs.has_doubts and may_confirm:
+            return Plan(time, pose, asked, is_search=False, is_refresh=False, is_eager=True)
+        pause_s = _PAUSE_S_MAX * (quiet_s - _PAUSE_FROM_S) / (_EAGER_S - _PAUSE_FROM_S)
+        if waited_s < min(pause_s, _PAUSE_S_MAX, self._search_interval_s, self._rest_interval_s):
+            return None
+        is_eager = quiet_s < _EAGER_S or self._search_interval_s == 0
+        is_old = time - last_refresh.time >= self._rest_interval_s
+        is_refresh = is_old or not _is_near(last_refresh.pose, pose, _REFRESH_M, math.inf)
+        is_due = self._is_search_due(time, pose, needs, is_eager)
+        is_search = is_due or (is_refresh and not needs.has_anchors)
+        if not is_search and not is_refresh:
+            return None
+        return Plan(time, pose, asked, is_search, is_refresh, is_search and is_eager)
+
+    def _is_search_due(self, time: float, pose: Transform, needs: Needs, is_eager: bool) -> bool:
+        last = self._last_search
+        if last is None:
+            return needs.has_candidates
+        idle_s = max(_IDLE_RESTS * self._rest_interval_s, self._search_interval_s)
+        if not needs.has_candidates:
+            # Somebody may host a new one.
+            return not self._is_by_ids and time - last.time >= idle_s
+        takes_keyframes = is_eager and (self.has_added or not needs.has_anchors)
+        if takes_keyframes and not _is_near(last.pose, pose, _KEYFRAME_M, _KEYFRAME_DEG):
+            return True
+        tries = sum(_is_near(view, pose, _VIEW_M, _VIEW_DEG) for view in self._views)
+        wait_s = self._search_interval_s * 2.0 ** (tries - 1) if tries else 0
+        return time - last.time >= min(wait_s, idle_s)
+
+    def take_large(self, plan: Plan, is_near_miss: bool) -> bool:
+        """Whether a large frame follows the small one of this plan, which has missed."""
+        if plan.is_eager:
+            return True
+        self._large_credit += 1
+        is_paid = self._large_credit >= (_LARGE_COST if is_near_miss else _LARGE_CREDIT_MAX)
+        self._large_credit -= _LARGE_COST if is_paid else 0
+        return is_paid
+
+    def record(self, plan: Plan, outcome: Outcome) -> None:
+        is_progress = outcome.has_added or outcome.has_jumped or outcome.has_sighted
+        if is_progress or plan.asked > self._answered:
+            self._progress_time, self._views = plan.time, ()
+        self._last_time, self._answered, self.has_added = plan.time, plan.asked, outcome.has_added
+        left = max(self._confirmations_left - 1, 0)
+        self._confirmations_left = _CONFIRMATIONS if outcome.has_new_doubt else left
+        if plan.is_refresh:
+            self._last_refresh = plan
+        # An anchor that was found before has kept the others from a large frame.
+        is_masked = plan.is_refresh and outcome.has_trusted and not outcome.has_added
+        if outcome.has_added and outcome.is_cut:
+            self._last_search = None
+        elif plan.is_search and not is_masked:
+            self._last_search, self._views = plan, (plan.pose, *self._views[: _VIEWS_KEPT - 1])
+
+
+def _is_near(a: Transform, b: Transform, meters: float, degrees: float) -> bool:
+    is_close = math.dist(a.position, b.position) < meters
+    return is_close and _rigid.angle_deg(a.orientation, b.orientation) < degrees
