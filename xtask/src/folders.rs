@@ -3,8 +3,8 @@
 //! [`TABLES`] is the architecture inside `consensus`, `server` and `cli`. A top-level module is a
 //! root file, or `x.rs` with its folder. The check fails if a table has a cycle, if a module has no
 //! row or a row no module, or if a path leads to a module that the row does not allow. A name that
-//! the crate root re-exports counts as its module; one that it takes from `compat` or by a glob is
-//! rejected. Every module may use the constants of the crate root.
+//! the crate root re-exports counts as its module; one that it takes by a glob is rejected.
+//! Every module may use the constants of the crate root.
 //!
 //! Code under `#[cfg(test)]` or `#[cfg(all(test, ...))]` does not count: a unit test may use the
 //! fixtures of a higher layer. Code under any other `cfg` counts.
@@ -78,7 +78,6 @@ const CONSENSUS: Table = Table {
                 "service",
             ],
         ),
-        ("compat", &["log", "transport", "health", "service"]),
     ],
     upward_exports: &[],
 };
@@ -139,7 +138,6 @@ const SERVER: Table = Table {
                 "api",
             ],
         ),
-        ("compat", &["core", "shard", "coordinator", "scheduler", "maintenance", "node"]),
     ],
     upward_exports: &[("core::Calls", "node::peer_calls::Calls")],
 };

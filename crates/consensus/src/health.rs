@@ -9,7 +9,7 @@
 //! clear of the threshold: of half of it (clock), for five seconds without another stall (log), of a
 //! quarter more (disk, decided by `storage::disk_space`), for 30 seconds (link).
 //!
-//! Not here: how full the disk is (`server::disk`), what a replica does about it (`conduct`).
+//! Not here: how full the disk is (`server::core::disk`), what a replica does about it (`policy`).
 
 pub(crate) mod clock;
 pub(crate) mod liveness;

@@ -34,7 +34,6 @@ pub mod seams;
 pub mod service;
 pub mod transport;
 
-mod compat;
 mod format;
 mod log;
 mod start;
@@ -46,7 +45,6 @@ mod release_tests;
 #[cfg(test)]
 mod suite_tests;
 
-pub use compat::{fence, fitness, link};
 pub use config::{ConsensusConfig, Identity};
 pub use error::LeaderHint;
 pub use error::{CallError, FailoverError, ProposeError, ReadError};

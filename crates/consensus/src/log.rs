@@ -1,6 +1,6 @@
 //! One group's view of the shared log, as openraft wants it.
 
-pub mod fence;
+pub(crate) mod fence;
 pub(crate) mod stall_detector;
 pub(crate) mod submitter;
 pub(crate) mod write;

@@ -35,12 +35,9 @@ pub mod report;
 pub mod seams;
 pub mod telemetry;
 
-mod compat;
 #[cfg(test)]
 mod release_tests;
 
-#[doc(hidden)]
-pub use compat::*;
 pub use config::{
     AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NamedAdminKey, NodeConfig,
     PlacementSettings, TlsConfig, TlsMode,

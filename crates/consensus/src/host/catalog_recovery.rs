@@ -12,7 +12,7 @@
 //! Invariant: a node's replicas of the catalog have rising ids, and the one before is in no
 //! configuration when the next one begins.
 //!
-//! Not here: replicas of shards (`members`), which members the catalog should have (`placement`).
+//! Not here: replicas of shards (`membership`), which members the catalog should have (`placement`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

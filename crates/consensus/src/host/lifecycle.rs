@@ -10,7 +10,7 @@
 //! Every step may be cut by a crash: the card is written first at both ends, a half-made replica is
 //! made again, a half-removed one is removed at the next start.
 //!
-//! Not here: who decides where replicas live (`placement`), the shard's side (`members`).
+//! Not here: who decides where replicas live (`placement`), the shard's side (`membership`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //! replays entries that it has no ground for, and never holds a quorum up.
 //!
 //! Not here: which changes to make (`placement`), in which order (`server`), what the replica's node
-//! does (`host::replicas`), where its snapshot comes from (`seeding`).
+//! does (`lifecycle`), where its snapshot comes from (`initial_snapshot`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! other's way, and among four voters nobody wins then. A leader that has begun to hand over takes no
 //! writes any more and cannot take that back, so it asks the next voter when nothing comes of it.
 //!
-//! Not here: whether and to whom (`health::policy`, `members`). No safety depends on any of this.
+//! Not here: whether and to whom (`health::policy`, `host::membership`). No safety depends on any of this.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -9,7 +9,7 @@
 //! a parent of newborns makes no snapshot, takes none in and is not destroyed; an existing log of
 //! the child wins over the one that it would begin with.
 //!
-//! Not here: what a split changes (`model`), when files are made (`crate::upkeep`).
+//! Not here: what a split changes (`model`), when files are made (`crate::worker`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -8,7 +8,7 @@
 //! on most nodes: where all disks are slow, leaders stay where they are. (The 99th percentile that a
 //! node reports for people is of its last thousand fsyncs, which is an hour where little is written.)
 //!
-//! Not here: disks that do not answer at all (`consensus::fitness`), what follows (`placement`).
+//! Not here: disks that do not answer at all (`consensus::health`), what follows (`placement`).
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 use anchorhold_proto::{Reason, ReceivedFailure, SessionToken, reason_of, v1};
 use anchorhold_server::NodeConfig;
-use anchorhold_server::request::{Level, Read, ShardCall, ShardReply, ShardRequest};
+use anchorhold_server::protocol::{Level, Read, ShardCall, ShardReply, ShardRequest};
 use anchorhold_server::telemetry::name;
 use metrics_exporter_prometheus::PrometheusBuilder;
 

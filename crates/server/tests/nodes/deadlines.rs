@@ -8,7 +8,7 @@ use anchorhold_proto::admin_v1::{Scheduler, UpdateSchedulerRequest};
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::v1;
 use anchorhold_server::core::Core;
-use anchorhold_server::request::{
+use anchorhold_server::protocol::{
     Level, NearestQuery, Read, Seen, ShardCall, ShardError, ShardRequest,
 };
 use anchorhold_storage::DiskState;

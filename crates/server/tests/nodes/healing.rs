@@ -10,6 +10,7 @@ use anchorhold_proto::admin_v1::{
 };
 use anchorhold_proto::v1;
 use anchorhold_server::NodeConfig;
+use anchorhold_server::scheduler::cluster_status::ShardSurvey;
 use anchorhold_storage::fs::RealFs;
 use anchorhold_storage::{GroupId, LogConfig, LogPosition, LogStore, LogWrite, Lost, SegmentedLog};
 
@@ -54,7 +55,7 @@ pub(crate) async fn read_all(cluster: &Cluster, node: usize, key: &str, ids: &[S
 async fn holders(cluster: &Cluster, at: usize) -> Vec<BTreeSet<NodeId>> {
     let survey = cluster.nodes[at].as_ref().unwrap().core().survey().await;
     let shards = survey.shards();
-    let nodes = |shard: &anchorhold_server::survey::ShardSurvey<'_>| {
+    let nodes = |shard: &ShardSurvey<'_>| {
         shard.descriptor.replicas.iter().map(|replica| replica.node_id).collect()
     };
     shards.iter().map(nodes).collect()
@@ -219,7 +220,7 @@ async fn replicas_that_may_have_forgotten_votes_are_built_again_on_the_only_node
     eventually("each shard has another replica on the node that was hit", || async {
         let survey = core.survey().await;
         let shards = survey.shards();
-        let is_new = |shard: &anchorhold_server::survey::ShardSurvey<'_>| {
+        let is_new = |shard: &ShardSurvey<'_>| {
             let old = before[&shard.descriptor.shard_id].replica_on(hit).unwrap().replica_id;
             shard.descriptor.voters().count() == 3
                 && shard.descriptor.replica_on(hit).is_some_and(|now| now.replica_id != old)
@@ -620,7 +621,7 @@ async fn a_catalog_leader_that_ends_at_any_moment_leaves_nothing_half_done() {
     eventually("every shard has its voters and no one else", || async {
         let survey = core.survey().await;
         let shards = survey.shards();
-        let is_whole = |shard: &anchorhold_server::survey::ShardSurvey<'_>| {
+        let is_whole = |shard: &ShardSurvey<'_>| {
             shard.descriptor.replicas.len() == 3
                 && shard.descriptor.voters().count() == 3
                 && shard.descriptor.replica_on(leaving).is_none()

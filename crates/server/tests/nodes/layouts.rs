@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anchorhold_model::AccountNumber;
 use anchorhold_proto::{Reason, admin_v1, reason_of, v1};
-use anchorhold_server::layout::even_cuts;
+use anchorhold_server::scheduler::presplit::even_cuts;
 
 use crate::cluster::{Cluster, eventually, geo};
 

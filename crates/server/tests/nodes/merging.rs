@@ -7,7 +7,7 @@ use anchorhold_model::catalog::{CatalogCommand, Operator, Reason, Step};
 use anchorhold_model::{MergeStep, NodeId, RequestId, ShardId, Timestamp};
 use anchorhold_server::NodeConfig;
 use anchorhold_server::core::Core;
-use anchorhold_server::request::{Level, Read, ShardCall, ShardError, ShardRequest};
+use anchorhold_server::protocol::{Level, Read, ShardCall, ShardError, ShardRequest};
 
 use crate::cluster::{Cluster, eventually};
 use crate::healing::{read_all, write};

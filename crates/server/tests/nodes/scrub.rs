@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_proto::v1;
-use anchorhold_server::compare::Comparison;
 use anchorhold_server::core::Core;
+use anchorhold_server::maintenance::consistency_check::Comparison;
 use anchorhold_storage::snapshot::SnapshotHeader;
 use anchorhold_storage::{Batch, GroupId};
 
