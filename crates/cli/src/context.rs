@@ -43,6 +43,7 @@ pub(crate) struct ClientArgs {
         global = true,
         value_name = "HOST:PORT",
         env = ENDPOINTS_VARIABLE,
+        value_parser = trimmed,
         value_delimiter = ',',
         help_heading = "Cluster"
     )]
@@ -60,6 +61,7 @@ pub(crate) struct ClientArgs {
         global = true,
         value_name = "KEY",
         env = API_KEY_VARIABLE,
+        value_parser = trimmed,
         hide_env_values = true,
         help_heading = "Cluster"
     )]
@@ -73,6 +75,7 @@ pub(crate) struct ClientArgs {
         global = true,
         value_name = "KEY",
         env = KEY_VARIABLE,
+        value_parser = trimmed,
         hide_env_values = true,
         help_heading = "Cluster"
     )]
@@ -160,7 +163,7 @@ impl Context {
             return Err(Failure::new(Exit::Usage, problem, "give one of them").into());
         }
         let mut context = Self {
-            endpoints: args.endpoint.clone(),
+            endpoints: args.endpoint.iter().filter(|it| !it.is_empty()).cloned().collect(),
             ca_file: args.ca_file.clone(),
             api_key: args.api_key.clone().filter(|_| args.api_key_file.is_none()),
             api_key_file: args.api_key_file.clone(),
@@ -538,10 +541,17 @@ pub(crate) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Parses a key or an address. One from a secret often ends with a line break.
+#[expect(clippy::unnecessary_wraps, reason = "clap's signature of a value parser")]
+pub(crate) fn trimmed(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(text.trim_ascii().to_owned())
+}
+
 /// Whether a value is not given, or by this variable only.
 fn is_from<T: AsRef<OsStr>>(variable: &str, value: &Option<T>) -> bool {
     value.as_ref().is_none_or(|value| {
-        std::env::var_os(variable).is_some_and(|content| content == value.as_ref())
+        let value = value.as_ref().as_encoded_bytes().trim_ascii();
+        std::env::var_os(variable).is_some_and(|it| it.as_encoded_bytes().trim_ascii() == value)
     })
 }
 

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anchorhold_client::{escape_controls, is_display_control};
 use clap::error::{ContextKind, ContextValue};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::admin::{account, cert, cluster, contexts, placement, plan, region, shard, token};
@@ -116,7 +116,7 @@ enum Command {
 async fn main() -> ExitCode {
     // 2 is a verdict of `chaos`, and no word for a flag that it does not know.
     let is_chaos = std::env::args_os().nth(1).is_some_and(|command| command == "chaos");
-    let cli = match Cli::try_parse() {
+    let cli = match parse() {
         Ok(cli) => cli,
         Err(error) => {
             let code = exit::of_usage(&error, is_chaos);
@@ -134,6 +134,22 @@ async fn main() -> ExitCode {
             if is_chaos { exit::of_chaos(&error) } else { exit::of(&error) }
         }
     }
+}
+
+fn parse() -> Result<Cli, clap::Error> {
+    let mut command = without_empty_variables(Cli::command());
+    let mut matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+}
+
+/// An empty variable counts as unset: Compose files and CI jobs pass on those that have no value.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let command = command.mut_args(|flag| {
+        let value = flag.get_env().and_then(std::env::var_os);
+        let is_empty = value.is_some_and(|it| it.as_encoded_bytes().trim_ascii().is_empty());
+        if is_empty { flag.env(None) } else { flag }
+    });
+    command.mut_subcommands(without_empty_variables)
 }
 
 /// Prints help, or what is wrong with the command line, whose words may hold control characters.

@@ -67,7 +67,7 @@ pub(crate) struct SettingArgs {
     #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_PEER_ADVERTISED")]
     peer_advertised: Option<String>,
     /// Join a cluster through the member with this peer address; may be given several times
-    #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_JOIN", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_JOIN", value_delimiter = ',', value_parser = crate::context::trimmed)]
     join: Vec<String>,
     /// How long a node with an empty data directory tries to join before it exits; 0 means no limit
     /// [default: 60]
@@ -98,7 +98,7 @@ pub(crate) struct SettingArgs {
     insecure: bool,
     /// Origin of web pages that may call the client port from a browser, or * for any; may be given
     /// several times
-    #[arg(long, value_name = "ORIGIN", env = "ANCHORHOLD_CORS_ORIGINS", value_delimiter = ',')]
+    #[arg(long, value_name = "ORIGIN", env = "ANCHORHOLD_CORS_ORIGINS", value_delimiter = ',', value_parser = crate::context::trimmed)]
     cors_origin: Vec<String>,
     /// File whose first line is the admin key; without one the admin services are disabled
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_ADMIN_KEY_FILE")]

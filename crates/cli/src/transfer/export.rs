@@ -74,6 +74,15 @@ fn written_formats() -> impl clap::builder::TypedValueParser<Value = FileFormat>
 /// # Errors
 /// If the file cannot be written, or as the cluster says.
 pub(crate) async fn run(args: ExportArgs) -> anyhow::Result<()> {
+    let is_stdout = args.file.as_deref().is_none_or(|path| path == Path::new("-"));
+    export(args).await.or_else(|error| {
+        // `| head` has seen enough. A broken connection is a `ClientError`.
+        let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+        if is_stdout && kind == Some(std::io::ErrorKind::BrokenPipe) { Ok(()) } else { Err(error) }
+    })
+}
+
+async fn export(args: ExportArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
     let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
     let format = match (args.format, path) {

@@ -762,7 +762,7 @@ def _credential(api_key: str | None, token: TokenSource | None) -> Credential:
             raise ValueError("pass api_key or token, not both")
         return Credential("token", token)
     if api_key is None:
-        api_key = os.environ.get("ANCHORHOLD_API_KEY") or None
+        api_key = os.environ.get("ANCHORHOLD_API_KEY", "").strip() or None
     if api_key is None:
         raise ValueError("no credential: pass api_key or token, or set ANCHORHOLD_API_KEY")
     return Credential("api_key", api_key)
