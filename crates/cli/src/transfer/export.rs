@@ -293,7 +293,13 @@ async fn fetch_maps(
         }
         while let Some(fetched) = open.join_next().await {
             let (number, map) = fetched??;
-            some[number].feature_map = map;
+            // Only the listed summary has the map's quality.
+            let listed = some[number].feature_map.take();
+            some[number].feature_map = map.map(|map| {
+                listed
+                    .filter(|it| it.sha256 == map.sha256 && it.format == map.format)
+                    .unwrap_or(map)
+            });
         }
     }
     Ok(())
