@@ -59,9 +59,16 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-/// The next small message of a stream.
+/// The next small message of a stream. One frame may hold several.
 async fn next(stream: &mut Body) -> Value {
-    let data = stream.frame().await.unwrap().unwrap().into_data().unwrap();
+    let mut data = stream.frame().await.unwrap().unwrap().into_data().unwrap();
+    let rest = data.split_off(5 + u32::from_be_bytes(data[1..5].try_into().unwrap()) as usize);
+    if !rest.is_empty() {
+        let rest = futures::stream::iter([Ok(hyper::body::Frame::data(rest))]);
+        let later = http_body_util::BodyStream::new(std::mem::take(stream));
+        *stream =
+            Body::new(http_body_util::StreamBody::new(futures::StreamExt::chain(rest, later)));
+    }
     serde_json::from_slice(&data[5..]).unwrap()
 }
 
