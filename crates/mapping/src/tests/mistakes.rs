@@ -80,14 +80,14 @@ fn a_map_that_its_own_frames_do_not_resolve_gets_a_warning() {
 
 #[test]
 fn poses_that_refining_must_bend_get_a_warning_whatever_the_cause() {
-    let swapped = |at: usize, _| orbit(ANGLES_DEG[at ^ 1], 2.0);
+    let lifted = |at: usize, pose| Translation3::new(0.0, [0.2, -0.2, 0.0][at % 3], 0.0) * pose;
     let shaken = |at: usize, pose| pose * turn(Vector3::z(), [3.0, -3.0, 0.0][at % 3]);
     let said = complaint(capture(1.0, shaken));
     assert!(
         said.contains("far more than a tracker errs") && said.contains("moved them by"),
         "{said}"
     );
-    assert_ne!(complaint(capture(1.0, swapped)), "");
+    assert_ne!(complaint(capture(1.0, lifted)), "");
     assert_ne!(complaint(capture(256.0 / 960.0, |_, pose| pose)), "");
 }
 
