@@ -166,8 +166,10 @@ class Resolver:
     def pose_in(self, space: int, at: Transform | Array) -> LocalPose | None:
         """The pose for a new anchor that is at `at`, once an anchor of that space is found."""
         at, origin = _hosting.transform("at", at), self.space_pose(space)
-        pose = origin and _links.compose(_links.inverse(origin), at)
-        return pose and LocalPose(space, *pose.position, pose.orientation)
+        if origin is None:
+            return None
+        pose = _links.compose(_links.inverse(origin), at)
+        return LocalPose(space, *pose.position, pose.orientation)
 
     @property
     def last_result(self) -> Localization | None:
