@@ -1,6 +1,6 @@
 //! Checks the dependencies between the top-level modules of a crate.
 //!
-//! [`TABLES`] is the architecture inside `consensus`, `server` and `cli`. A top-level module is a
+//! [`TABLES`] is the architecture inside `consensus`, `server`, `commands` and `cli`. A top-level module is a
 //! root file, or `x.rs` with its folder. The check fails if a table has a cycle, if a module has no
 //! row or a row no module, or if a path leads to a module that the row does not allow. A name that
 //! the crate root re-exports counts as its module; one that it takes by a glob is rejected.
@@ -43,7 +43,7 @@ struct Table {
 const API_FOLDERS: &[&str] = &["middleware", "admin", "data"];
 
 /// A new edge is an architecture change.
-const TABLES: &[Table] = &[CONSENSUS, SERVER, CLI];
+const TABLES: &[Table] = &[CONSENSUS, SERVER, COMMANDS, CLI];
 
 const CONSENSUS: Table = Table {
     root_file: "crates/consensus/src/lib.rs",
@@ -142,19 +142,17 @@ const SERVER: Table = Table {
     upward_exports: &[("core::Calls", "node::peer_calls::Calls")],
 };
 
+const COMMANDS: Table = Table {
+    root_file: "crates/commands/src/lib.rs",
+    shared: &[("context", &[])],
+    layers: &[("anchor", &[]), ("transfer", &["anchor"]), ("bench", &["anchor", "transfer"])],
+    upward_exports: &[],
+};
+
 const CLI: Table = Table {
     root_file: "crates/cli/src/main.rs",
-    shared: &[("context", &[])],
-    layers: &[
-        ("anchor", &[]),
-        ("transfer", &["anchor"]),
-        ("admin", &[]),
-        ("man", &[]),
-        ("node", &[]),
-        ("demo", &["anchor", "transfer"]),
-        ("bench", &["anchor", "transfer"]),
-        ("chaos", &["anchor", "transfer"]),
-    ],
+    shared: &[],
+    layers: &[("admin", &[]), ("man", &[]), ("node", &[]), ("demo", &[]), ("chaos", &[])],
     upward_exports: &[],
 };
 

@@ -45,18 +45,30 @@ const EDGES: &[(&str, &[&str])] = &[
     // Builds nodes itself, on simulated seams.
     ("anchorhold-sim", &["consensus", "model", "proto", "server", "sim-clock", "storage"]),
     ("anchorhold-sim-clock", &[]),
+    (
+        "anchorhold-commands",
+        &[
+            "backup",
+            "client",
+            "cluster",
+            "files",
+            "localization",
+            "model",
+            "photos",
+            "proto",
+            "server",
+        ],
+    ),
     // The one binary: it starts nodes (`server`), whole clusters (`cluster`) and faults (`chaos`),
     // and simulates the planner (`placement`).
     (
         "anchorhold",
         &[
-            "backup",
             "chaos",
             "client",
             "cluster",
+            "commands",
             "files",
-            "geometry",
-            "localization",
             "model",
             "photos",
             "placement",

@@ -14,13 +14,13 @@ use std::process::ExitCode;
 use anchorhold_chaos::failover::{self, FailoverConfig, FailoverReport, Round};
 use anchorhold_chaos::scenario::ROUNDS_MAX;
 use anchorhold_chaos::workload::CLIENTS_MAX;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format};
 use anchorhold_proto::limits::ACCOUNT_SHARDS_MAX;
 use anyhow::Context as _;
 use clap::{Args, Subcommand, value_parser};
 
 use self::interrupt::Interrupt;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format};
 
 /// What the exit codes of all these commands say, for `--help`.
 const EXIT_CODES: &str = "\

@@ -12,22 +12,24 @@ use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientConfig, Reason, admin_v1, v1};
 use anchorhold_cluster::{Event, LaunchConfig, ProcessCluster, Topology, write_secret};
+use anchorhold_commands::anchor::locate::Found;
+use anchorhold_commands::context::demo_pointer;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{
+    self, Format, counted, narrate, tell, tell_lines, thousands,
+};
+use anchorhold_commands::context::progress::Progress;
+use anchorhold_commands::context::signal::stop_signal;
+use anchorhold_commands::transfer::import::account_of;
+use anchorhold_commands::transfer::send::Sender;
+use anchorhold_commands::transfer::source::Source;
+use anchorhold_commands::transfer::validate::{Scan, scan};
 use anchorhold_files::{FileFormat, Mapping, Options};
 use anyhow::{Context as _, bail};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use self::regions::Regions;
-use crate::anchor::locate::Found;
-use crate::context::demo_pointer;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format, counted, narrate, tell, tell_lines, thousands};
-use crate::context::progress::Progress;
-use crate::context::signal::stop_signal;
-use crate::transfer::import::account_of;
-use crate::transfer::send::Sender;
-use crate::transfer::source::Source;
-use crate::transfer::validate::{Scan, scan};
 
 mod banner;
 mod lan;
@@ -314,7 +316,7 @@ fn describe(event: &Event) -> String {
 }
 
 /// The world's airports, which ship with this binary.
-pub(crate) fn airports() -> Source {
+fn airports() -> Source {
     const AIRPORTS: &[u8] = include_bytes!("../data/airports.csv");
     let mapping = Mapping {
         // Anchors have ellipsoidal heights; these are not. Nobody shall be misled.
@@ -324,4 +326,16 @@ pub(crate) fn airports() -> Source {
     };
     let options = Options { format: Some(FileFormat::Csv), mapping, ..Options::default() };
     Source::of_bytes("airports.csv", AIRPORTS, options)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shipped_airports_are_all_good() {
+        let found = scan(&airports()).unwrap();
+        assert_eq!((found.rows, found.bad_rows), (28_298, 0));
+        assert_eq!(found.survey.plan, anchorhold_files::Plan::default(), "one pass must do");
+    }
 }

@@ -3,35 +3,28 @@
 //! Results go to standard output, progress and hints to standard error. Each command is a module;
 //! [`exit`] maps errors to exit codes.
 //!
-//! Not here: what a node does (`server`), retries and routing (`client`), processes (`cluster`).
+//! This crate only waits and prints, so a release build does not optimize it. An `async fn` is compiled in
+//! the crate that awaits it: call whatever must be fast through a function that returns a boxed future.
+//!
+//! Not here: the commands on anchors (`commands`), what a node does (`server`), retries and routing
+//! (`client`), processes (`cluster`).
 
 use std::process::ExitCode;
 
 use anchorhold_client::{escape_controls, is_display_control};
+use anchorhold_commands::context::{exit, output};
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::admin::{account, cert, cluster, contexts, placement, plan, region, shard, token};
-use crate::anchor::{localize, locate};
-use crate::context::{exit, output};
 use crate::node::{config, debug, init, start};
-use crate::transfer::{backup, export, import};
 
 mod admin;
-mod anchor;
-mod bench;
 mod chaos;
-mod context;
 mod demo;
 mod man;
 mod node;
-mod transfer;
-
-/// A node makes and drops many small messages a second on all threads: with glibc's allocator a
-/// quarter of its time under a write load went into that.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A binary that can be broken on command says so.
 #[cfg(debug_assertions)]
@@ -81,22 +74,8 @@ enum Command {
     Account(account::AccountArgs),
     /// Create short-lived tokens, and show what a key or token allows
     Token(token::TokenArgs),
-    /// Block, unblock or erase one user of an app
-    Subject(anchor::subject::SubjectArgs),
-    /// Create, show, list, update and delete anchors
-    Anchor(anchor::AnchorArgs),
-    /// Find anchors by position
-    Locate(locate::LocateArgs),
-    /// Find where a photo was taken, relative to the anchors that it shows
-    Localize(Box<localize::LocalizeArgs>),
-    /// Import anchors from a CSV, GeoJSON, NDJSON, KML, KMZ or GPX file
-    Import(import::ImportArgs),
-    /// Export all anchors to a CSV, GeoJSON or NDJSON file
-    Export(export::ExportArgs),
-    /// Back up to a directory or a bucket, once or continuously; verify, restore and prune
-    Backup(backup::BackupArgs),
-    /// Measure writes, reads, searches, resolves and watches
-    Bench(bench::BenchArgs),
+    #[command(flatten)]
+    Data(anchorhold_commands::Command),
     /// Explain what the planner would do now, or run it on a simulated cluster
     Plan(plan::PlanArgs),
     /// Inject faults into a test cluster, and check that nothing was lost
@@ -190,14 +169,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Scheduler(args) => placement::scheduler(args).await,
         Command::Account(args) => account::run(args).await,
         Command::Token(args) => token::run(args).await,
-        Command::Subject(args) => anchor::subject::run(args).await,
-        Command::Anchor(args) => anchor::run(args).await,
-        Command::Locate(args) => locate::run(args).await,
-        Command::Localize(args) => localize::run(*args).await,
-        Command::Import(args) => import::run(args).await,
-        Command::Export(args) => export::run(args).await,
-        Command::Backup(args) => backup::run(args).await,
-        Command::Bench(args) => bench::run(args).await,
+        Command::Data(command) => anchorhold_commands::run(command).await,
         Command::Plan(args) => plan::run(&args).await,
         Command::Chaos(args) => return chaos::run(args).await,
         Command::Debug(args) => debug::run(args).await,

@@ -3,12 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use anchorhold_commands::context::output::{self, Format, counted};
 use anyhow::Context as _;
 use clap::{Args, Command};
 use clap_mangen::Man;
 use serde::Serialize;
-
-use crate::context::output::{self, Format, counted};
 
 /// Flags of `man`.
 #[derive(Args, Debug)]

@@ -1,6 +1,9 @@
 //! `anchorhold account create|list` and `anchorhold account key create|list|rotate|revoke`.
 
 use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output;
+use anchorhold_commands::context::{ClientArgs, Context};
 use anyhow::Context as _;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -9,9 +12,6 @@ use serde::Serialize;
 use super::issuer::{self, IssuerCommand};
 use super::quota::{self, Limits, QuotaCommand};
 use super::token::Role;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output;
-use crate::context::{ClientArgs, Context};
 
 /// `anchorhold account`.
 #[derive(Args, Debug)]

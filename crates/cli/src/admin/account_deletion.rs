@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use anchorhold_client::admin_v1::get_account_request::Account as Which;
 use anchorhold_client::{AdminClient, ClientError, admin_v1};
+use anchorhold_commands::context::Context;
+use anchorhold_commands::context::confirm::confirm;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, counted, tell};
+use anchorhold_commands::context::progress::Progress;
 use anchorhold_proto::failure::METADATA_DELETED_ACCOUNT;
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-
-use crate::context::Context;
-use crate::context::confirm::confirm;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, counted, tell};
-use crate::context::progress::Progress;
 
 /// Between two looks at the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

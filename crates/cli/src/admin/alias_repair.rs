@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_commands::context::Context;
+use anchorhold_commands::context::output::{self, counted, thousands};
 use serde::Serialize;
-
-use crate::context::Context;
-use crate::context::output::{self, counted, thousands};
 
 /// For one call. A claim that a failover left pending runs out within 15 s.
 const CALL_DEADLINE: Duration = Duration::from_secs(60);

@@ -6,15 +6,15 @@ mod files;
 
 use std::path::{Path, PathBuf};
 
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format, error_text, tell, tell_lines};
+use anchorhold_commands::context::quoted;
 use anchorhold_tls::Certificate;
 use anchorhold_tls::generate::{Authority, DAYS_MAX, GenerateError, Kind, Request};
 use clap::{Args, Subcommand, value_parser};
 use serde::Serialize;
 
 use self::files::Pair;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format, error_text, tell, tell_lines};
-use crate::context::quoted;
 
 /// `anchorhold cert`.
 #[derive(Args, Debug)]

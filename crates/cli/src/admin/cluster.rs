@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anchorhold_client::admin_v1;
 use anchorhold_cluster::{Started, StateError, Wanted};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format, bytes, thousands};
+use anchorhold_commands::context::{ClientArgs, Context, lookup, seconds};
 use anchorhold_model::NodeId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::admin::{finalize, node as verbs, placement, recover};
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format, bytes, thousands};
-use crate::context::{ClientArgs, Context, lookup, seconds};
 
 /// `anchorhold cluster`.
 #[derive(Args, Debug)]

@@ -1,13 +1,12 @@
 //! `anchorhold shard compare`.
 
 use anchorhold_client::admin_v1;
+use anchorhold_commands::context::Context;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::lookup;
+use anchorhold_commands::context::output::{self, thousands};
 use anchorhold_model::NodeId;
 use serde::Serialize;
-
-use crate::context::Context;
-use crate::context::exit::{Exit, Failure};
-use crate::context::lookup;
-use crate::context::output::{self, thousands};
 
 /// What to do about replicas that differ.
 const NEXT: &str = "One of them is wrong. Keep a copy of its directory, then stop that node, remove \

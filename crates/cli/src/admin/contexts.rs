@@ -5,16 +5,15 @@
 use std::path::{Path, PathBuf};
 
 use anchorhold_client::{AdminClient, ClientConfig};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::named::{Contexts, ContextsFile, NamedContext};
+use anchorhold_commands::context::output::{self, Format};
+use anchorhold_commands::context::text_file::read_key;
+use anchorhold_commands::context::{CONTEXT_VARIABLE, DEMO_VARIABLE, ENDPOINTS_VARIABLE};
 use anchorhold_proto::Credential;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde::Serialize;
-
-use crate::context::exit::{Exit, Failure};
-use crate::context::named::{Contexts, ContextsFile, NamedContext};
-use crate::context::output::{self, Format};
-use crate::context::text_file::read_key;
-use crate::context::{CONTEXT_VARIABLE, DEMO_VARIABLE, ENDPOINTS_VARIABLE};
 
 /// `anchorhold context`.
 #[derive(Args, Debug)]

@@ -1,13 +1,12 @@
 //! `anchorhold cluster finalize`.
 
 use anchorhold_client::admin_v1;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::{Context, output};
 use anchorhold_model::NodeId;
 use anchorhold_server::data_format::DATA_FORMAT;
 use serde::Serialize;
 use tonic::Code;
-
-use crate::context::exit::{Exit, Failure};
-use crate::context::{Context, output};
 
 #[derive(Serialize)]
 struct FinalizedView {

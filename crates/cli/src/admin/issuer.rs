@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::{Context, output};
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum as _};
 use serde::Serialize;
 
 use super::account;
 use super::token::Role;
-use crate::context::exit::{Exit, Failure};
-use crate::context::{Context, output};
 
 #[derive(Subcommand, Debug)]
 pub(super) enum IssuerCommand {

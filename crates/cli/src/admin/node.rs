@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_commands::context::Context;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::lookup::{find_node, node_id, parse_node};
+use anchorhold_commands::context::output::{self, tell};
+use anchorhold_commands::context::progress::Progress;
 use anchorhold_model::{NodeId, ShardId};
 use anchorhold_placement::words;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::placement::{COMPLAIN_INTERVAL, explanation};
-use crate::context::Context;
-use crate::context::exit::{Exit, Failure};
-use crate::context::lookup::{find_node, node_id, parse_node};
-use crate::context::output::{self, tell};
-use crate::context::progress::Progress;
 
 /// Time between two looks at something that is waited for.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);

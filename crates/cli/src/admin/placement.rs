@@ -4,16 +4,15 @@
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1, v1};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::lookup::{self, node_id};
+use anchorhold_commands::context::output::{self, bytes, tell};
+use anchorhold_commands::context::progress::Progress;
+use anchorhold_commands::context::{ClientArgs, Context};
 use anchorhold_model::{NodeId, ShardId};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::Instant;
-
-use crate::context::exit::{Exit, Failure};
-use crate::context::lookup::{self, node_id};
-use crate::context::output::{self, bytes, tell};
-use crate::context::progress::Progress;
-use crate::context::{ClientArgs, Context};
 
 /// How often a change that is waited for is looked at.
 const CHANGE_POLL: Duration = Duration::from_millis(200);

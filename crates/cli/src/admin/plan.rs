@@ -6,6 +6,9 @@
 
 use std::num::NonZeroUsize;
 
+use anchorhold_commands::context::ClientArgs;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format, bytes, thousands};
 use anchorhold_model::catalog::SchedulerRecord;
 use anchorhold_placement::lifecycle::LifecycleConfig;
 use anchorhold_placement::simulation::{Event, Layout, Pace, Response, Simulation};
@@ -16,9 +19,6 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::admin::placement;
-use crate::context::ClientArgs;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format, bytes, thousands};
 
 /// Virtual time between two plans where only the bandwidth limits: long rounds are few.
 const UNLIMITED_ROUND_MS: u64 = 5_000;
@@ -76,7 +76,7 @@ struct SimulateArgs {
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     bandwidth_mib: u64,
     /// Simulated seconds between two plans [default: as on a node; 5 with --unlimited]
-    #[arg(long, value_parser = crate::context::duration::whole_seconds::<3_600>)]
+    #[arg(long, value_parser = anchorhold_commands::context::duration::whole_seconds::<3_600>)]
     round_s: Option<u64>,
     /// Maximum number of concurrent operators [default: placement.operators_max of a node]
     #[arg(long)]

@@ -1,11 +1,11 @@
 //! `anchorhold account quota set|show|clear`.
 
 use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_commands::context::{Context, output};
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 
 use super::account;
-use crate::context::{Context, output};
 
 /// Units of a size, in lower case, and their bytes.
 const UNITS: [(&str, u64); 10] = [

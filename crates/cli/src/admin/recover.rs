@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use anchorhold_client::admin_v1::{RecoverClusterRequest, RecoverClusterResponse, RecoveryAction};
 use anchorhold_client::{AdminClient, ClientError, Reason};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, tell};
+use anchorhold_commands::context::{ClientArgs, Context, lookup};
 use anchorhold_model::NodeId;
 use anchorhold_proto::failure::METADATA_ENDPOINTS;
 use clap::Args;
@@ -14,9 +17,6 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 use self::view::RecoveryView;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, tell};
-use crate::context::{ClientArgs, Context, lookup};
 
 /// `anchorhold cluster recover`.
 #[derive(Args, Debug)]

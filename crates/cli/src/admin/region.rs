@@ -7,14 +7,13 @@ mod demo;
 use std::io::IsTerminal as _;
 
 use anchorhold_client::admin_v1::{self, RegionPolicy, RegionStatus};
+use anchorhold_commands::context::confirm::confirm_on_terminal;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, tell};
+use anchorhold_commands::context::regions::Goal;
+use anchorhold_commands::context::{ClientArgs, Context};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-
-use crate::context::confirm::confirm_on_terminal;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, tell};
-use crate::context::regions::Goal;
-use crate::context::{ClientArgs, Context};
 
 /// `anchorhold region`.
 #[derive(Args, Debug)]

@@ -1,15 +1,15 @@
 //! `anchorhold shard list|show|split`. What moves replicas and leaders: `placement`.
 
 use anchorhold_client::{admin_v1, v1};
+use anchorhold_commands::context::lookup::{all, find};
+use anchorhold_commands::context::output::{self, bytes, thousands};
+use anchorhold_commands::context::{ClientArgs, Context};
 use anchorhold_model::{Key, NodeId, ReplicaId, ShardId};
 use anchorhold_proto::text::to_hex;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::admin::placement::{self, OperatorView, RefusalView};
-use crate::context::lookup::{all, find};
-use crate::context::output::{self, bytes, thousands};
-use crate::context::{ClientArgs, Context};
 
 const QUORUM_LOST: &str = "quorum lost: restart the nodes that are down on their data directories, \
     or restore the network";

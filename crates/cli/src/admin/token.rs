@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use anchorhold_client::{admin_v1, v1};
+use anchorhold_commands::context::{ClientArgs, Context, output, seconds};
 use anchorhold_proto::convert::duration_to_wire;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
-
-use crate::context::{ClientArgs, Context, output, seconds};
 
 /// `anchorhold token`.
 #[derive(Args, Debug)]

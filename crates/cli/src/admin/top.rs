@@ -10,15 +10,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format};
+use anchorhold_commands::context::{ClientArgs, Context, seconds};
 use anchorhold_model::NodeId;
 use clap::Args;
 use futures::future::{Either, join_all, select};
 use tonic::Code;
 
 use self::view::TopView;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format};
-use crate::context::{ClientArgs, Context, seconds};
 
 /// How long a node may take to answer, unless `--timeout` says so.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -5,11 +5,10 @@ use std::process::Command;
 
 use anchorhold_chaos::driver::namespaces_available;
 use anchorhold_chaos::scenario::{ROWS, Scenario};
+use anchorhold_commands::context::output::{self, Format};
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
-
-use crate::context::output::{self, Format};
 
 /// Flags of `chaos doctor`.
 #[derive(Args, Debug)]

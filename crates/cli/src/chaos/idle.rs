@@ -1,13 +1,13 @@
 use std::time::Duration;
 
 use anchorhold_chaos::idle::{self, IdleConfig, IdleReport};
+use anchorhold_commands::context::duration::run_time;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format};
 use anyhow::Context as _;
 use clap::Args;
 
 use super::interrupt::Interrupt;
-use crate::context::duration::run_time;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format};
 
 /// Flags of `chaos idle`.
 #[derive(Args, Debug)]

@@ -6,9 +6,8 @@ use std::process::ExitCode;
 use anchorhold_chaos::judge;
 use anchorhold_chaos::report::{ErrorCount, InvariantState, RegionReport, Report};
 use anchorhold_chaos::run_directory::RunDirectory;
+use anchorhold_commands::context::output::{self, Format};
 use clap::Args;
-
-use crate::context::output::{self, Format};
 
 /// Flags of `chaos check`.
 #[derive(Args, Debug)]

@@ -1,10 +1,9 @@
 //! `anchorhold chaos list`: scenarios, faults and failpoints.
 
 use anchorhold_chaos::scenario::{FAILPOINTS, ROWS, Scenario};
+use anchorhold_commands::context::output::{self, Format};
 use clap::Args;
 use serde::Serialize;
-
-use crate::context::output::{self, Format};
 
 /// Flags of `chaos list`.
 #[derive(Args, Debug)]

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 
 use anchorhold_chaos::mutants::{MUTANTS, Mutant, NodeMutant};
 use anchorhold_chaos::scenario::Scenario;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format};
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 
 use super::interrupt::Interrupt;
 use super::run::{self, HowArgs};
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format};
 
 /// Flags of `chaos mutants`.
 #[derive(Args, Debug)]

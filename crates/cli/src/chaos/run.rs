@@ -14,6 +14,9 @@ use anchorhold_chaos::run::{self, RunConfig, RunOutcome, RunProgress};
 use anchorhold_chaos::run_directory::{AskedOfRun, RunDirectory};
 use anchorhold_chaos::scenario::{ROUNDS_MAX, Scenario};
 use anchorhold_client::escape_controls;
+use anchorhold_commands::context::duration::run_minutes;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format, error_text, narrate, tell, tell_lines};
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
@@ -21,9 +24,6 @@ use serde::Serialize;
 
 use super::interrupt::Interrupt;
 use super::{doctor, sum};
-use crate::context::duration::run_minutes;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format, error_text, narrate, tell, tell_lines};
 
 /// Flags of `chaos run`.
 #[derive(Args, Debug)]

@@ -6,10 +6,9 @@ use std::process::ExitCode;
 use anchorhold_chaos::judge::Sums;
 use anchorhold_chaos::report::Report;
 use anchorhold_chaos::run_directory::RunDirectory;
+use anchorhold_commands::context::output::{self, Format};
 use anyhow::{Context as _, ensure};
 use clap::Args;
-
-use crate::context::output::{self, Format};
 
 /// Flags of `chaos sum`.
 #[derive(Args, Debug)]

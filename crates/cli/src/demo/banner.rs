@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use anchorhold_commands::anchor::locate::Found;
+use anchorhold_commands::context::output::{counted, facts, table, thousands};
 use anyhow::Context as _;
 use serde::Serialize;
 
 use super::Demo;
-use crate::anchor::locate::Found;
-use crate::context::output::{counted, facts, table, thousands};
 
 /// The same for programs.
 #[derive(Serialize)]

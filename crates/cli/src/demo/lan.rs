@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use anchorhold_client::{Client, v1};
 use anchorhold_cluster::write_secret;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::facts;
 use anchorhold_tls::generate::{Authority, Kind, Request as CertificateRequest};
 use anchorhold_tls::{Connector, NodeSettings, NodeTls};
 use anyhow::Context as _;
@@ -33,8 +35,6 @@ use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
 
 use super::Demo;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::facts;
 
 const PAGE: &str = include_str!("../../../../examples/notes/dist/index.html");
 const SCRIPT: &str = include_str!("../../../../examples/notes/dist/notes.js");

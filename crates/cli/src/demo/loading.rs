@@ -1,7 +1,7 @@
 //! From a running cluster to one with anchors in it.
 
 use super::*;
-use crate::transfer::checkpoint::Ledger;
+use anchorhold_commands::transfer::checkpoint::Ledger;
 
 /// The account's name.
 const ACCOUNT: &str = "demo";
@@ -40,7 +40,7 @@ pub(super) async fn load(
     });
     let scanned = scanned.await??;
     if args.anchors.is_some() {
-        crate::transfer::report::tell_reading(&source, &scanned);
+        anchorhold_commands::transfer::report::tell_reading(&source, &scanned);
     }
     if let Some((line, problem)) = scanned.bad.first() {
         let problem = format!("{}:{line}: {problem}", source.name);
@@ -49,8 +49,11 @@ pub(super) async fn load(
     let api_key = account(&cluster, &admin).await?;
     let client = Client::connect(config(api_key)).await?;
     let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
-    let identity =
-        crate::transfer::import::identity(info.cluster_id, account_of(&client)?, &scanned);
+    let identity = anchorhold_commands::transfer::import::identity(
+        info.cluster_id,
+        account_of(&client)?,
+        &scanned,
+    );
     // One for each file: another one adds to what is there.
     let name = format!("anchors-{}.progress", identity.digest.get(..8).unwrap_or_default());
     let mut ledger = Ledger::open(&cluster.data_dir().join(name), &identity)?;
@@ -119,7 +122,7 @@ async fn another_key(admin: &AdminClient) -> anyhow::Result<String> {
 /// Cuts the account where the anchors are, unless it holds some already.
 async fn lay_out(admin: &AdminClient, client: &Client, scanned: &Scan) -> anyhow::Result<()> {
     let account = account_of(client)?;
-    match crate::transfer::import::cut(admin, account, scanned, SHARDS).await {
+    match anchorhold_commands::transfer::import::cut(admin, account, scanned, SHARDS).await {
         Ok(_) => Ok(()),
         Err(error) if error.reason() == Some(Reason::AccountNotEmpty) => Ok(()),
         Err(error) => Err(error.into()),

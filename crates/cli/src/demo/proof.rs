@@ -222,7 +222,7 @@ impl Written {
 async fn missing(client: &Client, ids: &[String]) -> anyhow::Result<Vec<String>> {
     let mut missing = Vec::new();
     for batch in ids.chunks(READ_BATCH) {
-        let read = Some(crate::anchor::query::ReadLevel::Linearizable.to_wire());
+        let read = Some(anchorhold_commands::anchor::query::ReadLevel::Linearizable.to_wire());
         let mut left: Vec<String> = batch.to_vec();
         let deadline = Instant::now() + CALL_DEADLINE;
         while !left.is_empty() {

@@ -2,10 +2,9 @@
 
 use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_cluster::{Latency, Region, Topology, Zone};
-
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::tell;
-use crate::context::regions::Goal;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::tell;
+use anchorhold_commands::context::regions::Goal;
 
 /// The region of the demo's account.
 pub(super) const HOME: &str = "north";

@@ -11,6 +11,9 @@ use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use anchorhold_cluster::HttpPort;
+use anchorhold_commands::context::output::{self, counted};
+use anchorhold_commands::context::progress::Progress;
+use anchorhold_commands::context::{Context, http_address, without_scheme};
 use anchorhold_model::NodeId;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
@@ -18,9 +21,6 @@ use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use serde::{Deserialize, Serialize};
 
-use crate::context::output::{self, counted};
-use crate::context::progress::Progress;
-use crate::context::{Context, http_address, without_scheme};
 use crate::node::start::{self, SettingArgs};
 
 /// Flags of `debug bundle`.

@@ -4,13 +4,13 @@
 
 use std::path::{Path, PathBuf};
 
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format};
 use anchorhold_server::NodeConfig;
 use anchorhold_server::node::preflight;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format};
 use crate::node::start::{self, SettingArgs};
 
 /// `anchorhold config`.

@@ -8,6 +8,9 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format};
+use anchorhold_commands::context::{ClientArgs, Context};
 use anchorhold_model::{ShardId, Timestamp};
 use anchorhold_server::maintenance::inspect::{self, GroupReport, InspectedLog, Inspection};
 use anyhow::{Context as _, bail};
@@ -15,9 +18,6 @@ use clap::{Args, Subcommand};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format};
-use crate::context::{ClientArgs, Context};
 use crate::node::bundle::{self, BundleArgs};
 use crate::node::debug_online::Online;
 use crate::node::debug_views::{
@@ -87,7 +87,7 @@ enum LogCommand {
         #[command(flatten)]
         subject: Subject,
         /// The group's shard, such as s12; 0 is the catalog
-        #[arg(long, value_parser = crate::context::lookup::parse_shard)]
+        #[arg(long, value_parser = anchorhold_commands::context::lookup::parse_shard)]
         shard: u64,
         /// First log index to list
         #[arg(long, default_value_t = 0)]
@@ -286,7 +286,7 @@ async fn state_verify(dir: &Path, scratch: &Path, output: Format) -> anyhow::Res
     // The node cannot start meanwhile.
     let _inspection = open(dir)?;
     // Heard from now on: an end before its time would leave the copy behind.
-    let stop = crate::context::signal::stop_signal()?;
+    let stop = anchorhold_commands::context::signal::stop_signal()?;
     let scratch = Scratch::new(scratch)?;
     let own = std::env::current_exe().context("cannot find this binary")?;
     let mut check = Command::new(own)

@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, admin_v1 as wire};
+use anchorhold_commands::context::Context;
+use anchorhold_commands::context::lookup;
+use anchorhold_commands::context::output::Format;
+use anchorhold_commands::context::progress::Progress;
 use anchorhold_server::maintenance::inspect::Damage;
 
 use super::debug::no_shard;
@@ -10,10 +14,6 @@ use super::debug_views::{
     Checked, EntryView, GroupView, LogVerdict, ReplicaView, SnapshotView, StateVerdict, damaged,
     print_entries, print_groups, print_snapshots,
 };
-use crate::context::Context;
-use crate::context::lookup;
-use crate::context::output::Format;
-use crate::context::progress::Progress;
 
 /// How long one call may take: as long as a node lets it.
 const CALL_DURATION: Duration = Duration::from_secs(60);

@@ -1,11 +1,10 @@
 //! What `anchorhold debug` shows, whether it has looked itself or asked a node.
 
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format, bytes, counted, thousands};
 use anchorhold_model::ShardId;
 use anchorhold_server::maintenance::inspect::Damage;
 use serde::{Deserialize, Serialize};
-
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format, bytes, counted, thousands};
 
 #[derive(Serialize)]
 pub(super) struct GroupView {

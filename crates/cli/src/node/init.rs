@@ -4,13 +4,13 @@
 
 use std::path::PathBuf;
 
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format};
 use anchorhold_model::catalog::is_valid_name;
 use anchorhold_server::node::data_dir::DataDir;
 use clap::Args;
 use serde::Serialize;
 
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format};
 use crate::node::start;
 
 /// Flags of `init`.

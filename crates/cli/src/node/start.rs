@@ -9,6 +9,8 @@ mod traces;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, Format};
 use anchorhold_server::{Node, NodeSeams};
 use anyhow::Context as _;
 use clap::Args;
@@ -16,8 +18,6 @@ use toml::{Table, Value};
 
 use self::settings::Settings;
 use self::traces::Traces;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, Format};
 use crate::node::panics;
 
 /// Flags of `start`.
@@ -67,7 +67,7 @@ pub(crate) struct SettingArgs {
     #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_PEER_ADVERTISED")]
     peer_advertised: Option<String>,
     /// Join a cluster through the member with this peer address; may be given several times
-    #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_JOIN", value_delimiter = ',', value_parser = crate::context::trimmed)]
+    #[arg(long, value_name = "HOST:PORT", env = "ANCHORHOLD_JOIN", value_delimiter = ',', value_parser = anchorhold_commands::context::trimmed)]
     join: Vec<String>,
     /// How long a node with an empty data directory tries to join before it exits; 0 means no limit
     /// [default: 60]
@@ -98,7 +98,7 @@ pub(crate) struct SettingArgs {
     insecure: bool,
     /// Origin of web pages that may call the client port from a browser, or * for any; may be given
     /// several times
-    #[arg(long, value_name = "ORIGIN", env = "ANCHORHOLD_CORS_ORIGINS", value_delimiter = ',', value_parser = crate::context::trimmed)]
+    #[arg(long, value_name = "ORIGIN", env = "ANCHORHOLD_CORS_ORIGINS", value_delimiter = ',', value_parser = anchorhold_commands::context::trimmed)]
     cors_origin: Vec<String>,
     /// File whose first line is the admin key; without one the admin services are disabled
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_ADMIN_KEY_FILE")]

@@ -20,7 +20,7 @@ explains the terms.
 |---|---|---|---|
 ";
 
-const FOLLOW: &str = "crates/cli/src/transfer/backup/follow.rs";
+const FOLLOW: &str = "crates/commands/src/transfer/backup/follow.rs";
 
 /// The macros that give a metric its help text, and the type that each stands for.
 const DESCRIBERS: [(&str, &str); 3] =

@@ -8,10 +8,9 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use anchorhold_commands::context::exit::{Exit, Failure};
 use anyhow::Context as _;
 use tempfile::NamedTempFile;
-
-use crate::context::exit::{Exit, Failure};
 
 /// `NAME.crt` and `NAME.key` in one directory.
 pub(super) struct Pair {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use anchorhold_client::admin_v1::{RecoverClusterResponse, RecoveredShard};
+use anchorhold_commands::context::{key_range, output, quoted};
 use anchorhold_model::{NodeId, ShardId};
 use anchorhold_proto::convert::range_from_wire;
 use anchorhold_proto::text::to_hex;
 use serde::Serialize;
 
 use super::is_missing;
-use crate::context::{key_range, output, quoted};
 
 /// A plan, or a recovery that is complete.
 #[derive(Serialize)]

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anchorhold_client::admin_v1::ListRegionsRequest;
 use anchorhold_cluster::{NodeState, Started, StateFile, Wanted};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{tell, tell_lines};
+use anchorhold_commands::context::{ClientArgs, Context, quoted};
 use anyhow::Context as _;
 use clap::Args;
 use prost_types::Timestamp;
 
 use crate::admin::cluster::{NodeChange, or_not_found, print_changes, print_kills};
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{tell, tell_lines};
-use crate::context::{ClientArgs, Context, quoted};
 
 /// `anchorhold region start`.
 #[derive(Args, Debug)]

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use anchorhold_client::admin_v1::{self, FailOverRegionRequest, FailOverRegionResponse};
 use anchorhold_client::{AdminClient, ClientError, Reason};
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output::{self, tell};
+use anchorhold_commands::context::progress::Progress;
+use anchorhold_commands::context::{ClientArgs, Context, lookup, quoted};
 use anchorhold_model::NodeId;
 use anchorhold_placement::words;
 use clap::Args;
@@ -14,10 +18,6 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use super::status::{AccountView, FailoverView};
-use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, tell};
-use crate::context::progress::Progress;
-use crate::context::{ClientArgs, Context, lookup, quoted};
 
 /// `anchorhold region failover`.
 #[derive(Args, Debug)]

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 
 use anchorhold_client::admin_v1::{self, RegionPolicy};
+use anchorhold_commands::context::Context;
+use anchorhold_commands::context::exit::{Exit, Failure};
+use anchorhold_commands::context::output;
+use anchorhold_commands::context::regions::{LAG_MAX, lag};
 use anchorhold_model::catalog::Failover;
 use prost_types::Timestamp;
 use serde::Serialize;
-
-use crate::context::Context;
-use crate::context::exit::{Exit, Failure};
-use crate::context::output;
-use crate::context::regions::{LAG_MAX, lag};
 
 #[derive(Serialize)]
 struct StatusView {

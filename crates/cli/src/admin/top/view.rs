@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_client::admin_v1::{CallCounts, GetCallStatsResponse, Node};
+use anchorhold_commands::context::output;
 use anchorhold_model::{NodeId, ShardId};
 use serde::Serialize;
-
-use crate::context::output;
 
 /// What `top` shows. Accounts and shards are ordered by their rate, the busiest first.
 #[derive(Serialize)]

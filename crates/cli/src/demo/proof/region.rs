@@ -9,13 +9,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anchorhold_client::admin_v1::{FailOverRegionRequest, ListRegionsRequest, RegionStatus};
 use anchorhold_client::{AdminClient, Reason};
+use anchorhold_commands::context::output::{counted, facts, tell, thousands};
+use anchorhold_commands::context::regions::since_1970;
 use anyhow::{Context as _, bail};
 use prost_types::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use super::{AFTER, BEFORE, Load, Seen, millis};
-use crate::context::output::{counted, facts, tell, thousands};
-use crate::context::regions::since_1970;
 use crate::demo::regions::{HOME, Regions};
 use crate::demo::{CALL_DEADLINE, Demo, RECONCILE_INTERVAL, WHOLE_TIMEOUT, wait_until_whole};
 

@@ -3,12 +3,11 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use anchorhold_commands::context::exit::{Exit, Failure};
 use anyhow::Context as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use tempfile::NamedTempFile;
-
-use crate::context::exit::{Exit, Failure};
 
 /// Fails as [`create`] would, before the parts are fetched.
 pub(super) fn check_creatable(file: &Path) -> anyhow::Result<()> {

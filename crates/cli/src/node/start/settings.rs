@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_server::{ConfigError, NodeConfig};
 use toml::de::DeTable;
 use toml::{Table, Value};
-
-use crate::context::exit::{Exit, Failure};
 
 /// Units of time, in milliseconds.
 const UNITS: [(&str, i64); 5] =

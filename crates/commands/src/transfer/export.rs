@@ -1,0 +1,325 @@
+//! `anchorhold export`: writes all anchors of the account, page by page.
+
+use std::fs::{File, TryLockError};
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anchorhold_client::{Client, Reason, v1};
+use anchorhold_files::{AnchorRecord, FileFormat, Writer, counted, is_gzip};
+use anyhow::{Context as _, bail};
+use clap::Args;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use prost_types::Timestamp;
+use serde::Serialize;
+use tokio::task::JoinSet;
+
+use crate::anchor::query::{FilterArgs, ReadLevel};
+use crate::context::duration::Moment;
+use crate::context::output::{self, Format, tell};
+use crate::context::{ClientArgs, Context};
+use crate::transfer::map_dir::MapDir;
+
+/// `anchorhold export`.
+#[derive(Args, Debug)]
+pub struct ExportArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+    /// The file to write; compressed if its name ends in .gz [default: standard output]
+    file: Option<PathBuf>,
+    /// File format [default: detected from the file name, else ndjson]
+    #[arg(long, value_parser = written_formats())]
+    format: Option<FileFormat>,
+    /// Write the anchors' feature maps to this directory, for `import --feature-maps`; maps that
+    /// are already there are not fetched again
+    #[arg(long, value_name = "DIR")]
+    feature_maps: Option<PathBuf>,
+    #[command(flatten)]
+    filter: FilterArgs,
+    /// Only anchors created or changed at this time or later: RFC 3339, or a duration ago such as 2h.
+    /// With it, nodes that run with --salvage are read if no other endpoint answers
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    changed_since: Option<Timestamp>,
+    /// Read consistency: linearizable, bounded:SECONDS or local
+    #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
+    consistency: ReadLevel,
+}
+
+/// The result of an export to a file.
+#[derive(Serialize)]
+struct Exported {
+    anchors: u64,
+    file: String,
+    format: FileFormat,
+    /// Anchors whose feature map is in the directory of `--feature-maps`.
+    feature_maps: u64,
+    /// Anchors whose feature map was not exported.
+    feature_maps_left_out: u64,
+}
+
+/// Feature maps fetched at once.
+const MAPS_AT_ONCE: usize = 8;
+
+fn written_formats() -> impl clap::builder::TypedValueParser<Value = FileFormat> {
+    use clap::ValueEnum as _;
+    use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+    let formats = FileFormat::value_variants().iter().filter(|format| format.is_written());
+    PossibleValuesParser::new(formats.filter_map(FileFormat::to_possible_value))
+        .try_map(|name| FileFormat::from_str(&name, false))
+}
+
+/// Runs `anchorhold export`.
+///
+/// # Errors
+/// If the file cannot be written, or as the cluster says.
+pub(crate) async fn run(args: ExportArgs) -> anyhow::Result<()> {
+    let is_stdout = args.file.as_deref().is_none_or(|path| path == Path::new("-"));
+    export(args).await.or_else(|error| {
+        // `| head` has seen enough. A broken connection is a `ClientError`.
+        let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+        if is_stdout && kind == Some(std::io::ErrorKind::BrokenPipe) { Ok(()) } else { Err(error) }
+    })
+}
+
+async fn export(args: ExportArgs) -> anyhow::Result<()> {
+    let context = Context::resolve(&args.client)?;
+    let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
+    let format = match (args.format, path) {
+        (Some(format), _) => format,
+        (None, Some(path)) => FileFormat::of(path).filter(|it| it.is_written()).with_context(|| {
+            let path = path.display();
+            format!("{path}: the name does not tell the format; add --format csv, tsv, geojson or ndjson")
+        })?,
+        (None, None) => FileFormat::Ndjson,
+    };
+    let client = connect(&context, &args).await?;
+    let maps = args.feature_maps.as_deref().map(MapDir::create).transpose()?;
+    let (out, target): (Box<dyn Write + Send>, _) = match path {
+        Some(path) => {
+            let (file, target) = Target::create(path)?;
+            (Box::new(file), Some(target))
+        }
+        None => (Box::new(std::io::stdout()), None),
+    };
+    let (anchors, feature_maps) = if path.is_some_and(is_gzip) {
+        let mut packed = GzEncoder::new(out, Compression::fast());
+        let counts = write(&client, &args, maps.as_ref(), format, &mut packed).await?;
+        packed.finish()?;
+        counts
+    } else {
+        write(&client, &args, maps.as_ref(), format, &mut { out }).await?
+    };
+    // What is no file may be standard output under another name, which must hold only anchors.
+    let is_file = target.as_ref().is_some_and(|target| target.part.is_some());
+    target.map_or(Ok(()), Target::finish)?;
+    tell(&format!("{} exported", counted(anchors, "anchor")));
+    match (counted(feature_maps, "feature map"), &args.feature_maps) {
+        _ if feature_maps == 0 => {}
+        (count, Some(dir)) => tell(&format!("{count} in {}", dir.display())),
+        (count, None) => {
+            tell(&format!("{count} left out: export them, too, by --feature-maps DIR"))
+        }
+    }
+    let Some(path) = path.filter(|_| is_file && context.output != Format::Table) else {
+        return Ok(());
+    };
+    let exported = Exported {
+        anchors,
+        file: path.display().to_string(),
+        format,
+        feature_maps: if maps.is_some() { feature_maps } else { 0 },
+        feature_maps_left_out: if maps.is_some() { 0 } else { feature_maps },
+    };
+    output::print(context.output, &exported, String::new)
+}
+
+/// Connects to the cluster. With `--changed-since`, as the runbooks have it, also to fenced nodes if no
+/// other endpoint answers.
+async fn connect(context: &Context, args: &ExportArgs) -> anyhow::Result<Client> {
+    let config = context.client_config(1)?;
+    match Client::connect(config.clone()).await {
+        Err(error)
+            if error.reason() == Some(Reason::NodeFenced) && args.changed_since.is_some() =>
+        {
+            tell(
+                "warning: only fenced nodes answer; exporting what they had when they were fenced",
+            );
+            Ok(Client::connect_for_salvage(config).await?)
+        }
+        connected => Ok(connected?),
+    }
+}
+
+/// Writes the anchors. Returns how many there are, and how many of them have a feature map.
+async fn write(
+    client: &Client,
+    args: &ExportArgs,
+    maps: Option<&MapDir>,
+    format: FileFormat,
+    out: &mut (dyn Write + Send),
+) -> anyhow::Result<(u64, u64)> {
+    let mut pages = client.list_all(v1::ListAnchorsRequest {
+        filter: Some(args.filter.to_wire()),
+        read: Some(args.consistency.to_wire()),
+        page_size: 1_000,
+        ..v1::ListAnchorsRequest::default()
+    });
+    let mut out = BufWriter::new(out);
+    let mut file = Writer::begin(format, &mut out)?;
+    let mut mapped = 0;
+    while !pages.is_at_end() {
+        let mut page = pages.next_page().await?;
+        if let Some(since) = args.changed_since {
+            page.retain(|anchor| has_changed_since(anchor, since));
+        }
+        if let Some(maps) = maps {
+            fetch_maps(client, maps, args.consistency, &mut page).await?;
+        }
+        for anchor in page {
+            mapped += u64::from(anchor.feature_map.is_some());
+            file.add(&AnchorRecord::from(anchor))?;
+        }
+    }
+    Ok((file.end()?, mapped))
+}
+
+fn time(text: &str) -> Result<Timestamp, String> {
+    Moment::parse(text).map(Moment::in_past)
+}
+
+fn has_changed_since(anchor: &v1::Anchor, since: Timestamp) -> bool {
+    anchor.update_time.is_none_or(|at| (since.seconds, since.nanos) <= (at.seconds, at.nanos))
+}
+
+/// A file that takes its name only when it is whole: what was there before stays until then.
+struct Target {
+    path: PathBuf,
+    /// Where it is written, and a handle to it. `None` for what is no file, such as a pipe.
+    part: Option<(PathBuf, File)>,
+}
+
+impl Target {
+    fn create(path: &Path) -> anyhow::Result<(File, Self)> {
+        // A link stays one.
+        let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let old = std::fs::metadata(path).ok();
+        let is_other = old.as_ref().is_some_and(|old| !old.is_file());
+        let mut part = path.as_os_str().to_owned();
+        if !is_other {
+            part.push(".part");
+        }
+        let part = PathBuf::from(part);
+        let cannot = || format!("cannot create {}", part.display());
+        // Nothing is cut before it is known that nobody else writes it.
+        let mut options = File::options();
+        options.write(true).create(true).truncate(is_other);
+        let mut file = options.open(&part).with_context(cannot)?;
+        if !is_other {
+            loop {
+                // Some file systems have no locks.
+                if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+                    bail!("another export is writing {}", part.display());
+                }
+                if is_at(&file, &part) {
+                    break;
+                }
+                // It was finished between the two, and has its own name now.
+                file = options.open(&part).with_context(cannot)?;
+            }
+            file.set_len(0).with_context(cannot)?;
+        }
+        if let Some(old) = old.filter(std::fs::Metadata::is_file) {
+            file.set_permissions(old.permissions()).with_context(cannot)?;
+        }
+        let handle = if is_other { None } else { Some(file.try_clone().with_context(cannot)?) };
+        let target = Self { path: path.to_owned(), part: handle.map(|handle| (part, handle)) };
+        Ok((file, target))
+    }
+
+    fn finish(mut self) -> anyhow::Result<()> {
+        let Some((part, file)) = &self.part else { return Ok(()) };
+        file.sync_all().with_context(|| format!("cannot write {}", part.display()))?;
+        let renamed = std::fs::rename(part, &self.path);
+        let whole = format!("everything is exported to {}", part.display());
+        // Whole by now, whatever its name is.
+        self.part = None;
+        renamed.with_context(|| format!("{whole}, which cannot replace {}", self.path.display()))
+    }
+}
+
+/// Whether a file has this name.
+fn is_at(file: &File, path: &Path) -> bool {
+    let place = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
+    let (here, there) = (file.metadata().map(place), std::fs::metadata(path).map(place));
+    here.is_ok_and(|here| there.is_ok_and(|there| here == there))
+}
+
+impl Drop for Target {
+    fn drop(&mut self) {
+        if let Some((part, _)) = &self.part {
+            // It holds a part of the anchors, and would pass for all.
+            drop(std::fs::remove_file(part));
+        }
+    }
+}
+
+/// Fetches the feature maps of some anchors that are not there yet. An anchor whose map is another one
+/// by now, or gone, says so afterwards.
+async fn fetch_maps(
+    client: &Client,
+    maps: &MapDir,
+    consistency: ReadLevel,
+    page: &mut [v1::Anchor],
+) -> anyhow::Result<()> {
+    let is_missing = |anchor: &v1::Anchor| {
+        anchor.feature_map.as_ref().is_some_and(|map| maps.problem(map).is_some())
+    };
+    let mut missing: Vec<&mut v1::Anchor> =
+        page.iter_mut().filter(|anchor| is_missing(anchor)).collect();
+    for some in missing.chunks_mut(MAPS_AT_ONCE) {
+        let mut open = JoinSet::new();
+        for (number, anchor) in some.iter().enumerate() {
+            let (client, maps, id) = (client.clone(), maps.clone(), anchor.id.clone());
+            let request = v1::GetFeatureMapRequest { id, read: Some(consistency.to_wire()) };
+            open.spawn(async move {
+                let map = match client.get_feature_map(request).await {
+                    Ok(reply) => reply.feature_map,
+                    Err(error) if is_gone(error.reason()) => None,
+                    Err(error) => return Err(error.into()),
+                };
+                anyhow::Ok((number, map.map(|map| maps.write(map)).transpose()?))
+            });
+        }
+        while let Some(fetched) = open.join_next().await {
+            let (number, map) = fetched??;
+            // Only the listed summary has the map's quality.
+            let listed = some[number].feature_map.take();
+            some[number].feature_map = map.map(|map| {
+                listed
+                    .filter(|it| it.sha256 == map.sha256 && it.format == map.format)
+                    .unwrap_or(map)
+            });
+        }
+    }
+    Ok(())
+}
+
+fn is_gone(reason: Option<Reason>) -> bool {
+    matches!(reason, Some(Reason::FeatureMapNotFound | Reason::AnchorNotFound))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_anchor_has_changed_since_its_update_time_and_any_earlier_one() {
+        let update_time = time("2027-01-09T10:00:03.5Z").ok();
+        let anchor = v1::Anchor { update_time, ..v1::Anchor::default() };
+        let has_changed = |since| has_changed_since(&anchor, time(since).unwrap());
+        assert!(has_changed("2027-01-09T10:00:03Z") && has_changed("2027-01-09T11:00:03.5+01:00"));
+        assert!(!has_changed("2027-01-09T10:00:03.501Z"));
+        assert!(time("yesterday").is_err() && time("2027-02-30T00:00:00Z").is_err());
+    }
+}
