@@ -117,9 +117,12 @@ pub(crate) fn compressed(frame: v1::Observation) -> v1::Observation {
     if !is_image || frame.pixels.is_empty() || !frame.jpeg.is_empty() {
         return frame;
     }
+    let (Ok(width), Ok(height)) = (u16::try_from(width), u16::try_from(height)) else {
+        return frame;
+    };
     let mut file = Vec::new();
-    let mut encoder = image::codecs::jpeg::JpegEncoder::new_with_quality(&mut file, QUALITY);
-    match encoder.encode(&frame.pixels, width, height, image::ExtendedColorType::L8) {
+    let encoder = jpeg_encoder::Encoder::new(&mut file, QUALITY);
+    match encoder.encode(&frame.pixels, width, height, jpeg_encoder::ColorType::Luma) {
         Ok(()) => v1::Observation { jpeg: file.into(), pixels: bytes::Bytes::new(), ..frame },
         Err(_) => frame,
     }

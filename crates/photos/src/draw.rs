@@ -191,7 +191,7 @@ mod tests {
         let mut rgb = vec![128; 200 * 100 * 3];
         rgb[..3].copy_from_slice(&[255, 0, 255]);
         let exif = tiff(&[(Tag::Orientation, Value::Short(vec![orientation]))]);
-        let photo = Photo::decode(&png([200, 100], image::ExtendedColorType::Rgb8, &rgb, exif));
+        let photo = Photo::decode(&png([200, 100], png::ColorType::Rgb, &rgb, exif));
         let camera = "SIMPLE_PINHOLE 200 100 150 100 50".parse().unwrap();
         let [x, y, z] = origin_in_camera;
         draw(&photo.unwrap(), &camera, &Isometry3::translation(-x, -y, -z), inliers).unwrap()

@@ -8,12 +8,11 @@ use anchorhold_localization::{DescriptorKind, FeatureError, Features, KEYPOINTS_
 use anchorhold_mapping::{GrayImage, ORB_SIDE_PX, SIDE_PX_MIN, SIFT_SIDE_PX};
 use kornia_image::{Image, ImageSize};
 use kornia_imgproc::features::OrbDetector;
-use kornia_imgproc::interpolation::InterpolationMode;
-use kornia_imgproc::resize::resize_fast_u8;
 
 use crate::error::Error;
 use crate::numbers::{to_f32, to_usize};
 use crate::photo::Photo;
+use crate::resize::resize;
 
 /// Grey levels by which a corner differs from its surroundings.
 const ORB_FAST_THRESHOLD: f32 = 10.0;
@@ -128,14 +127,13 @@ fn corner_strength(grey: &Image<u8, 1>, position: [f64; 2], step_px: f64) -> f64
     (xx + yy) / 2.0 - f64::hypot((xx - yy) / 2.0, xy)
 }
 
-/// Resamples to a longer side of `side_px`, with a cubic filter that is widened against aliasing.
+/// Resamples to a longer side of `side_px`.
 fn resample(grey: &Image<u8, 1>, side_px: usize) -> Result<Image<u8, 1>, Error> {
     let scale = side_px as f64 / grey.width().max(grey.height()) as f64;
     let [width, height] =
         [grey.width(), grey.height()].map(|side| to_usize(side as f64 * scale).max(1));
-    let mut resampled = Image::from_size_val(ImageSize { width, height }, 0).map_err(failed)?;
-    resize_fast_u8(grey, &mut resampled, InterpolationMode::Bicubic).map_err(failed)?;
-    Ok(resampled)
+    let resized = resize(grey.as_slice(), [grey.width(), grey.height()], [width, height]);
+    Image::new(ImageSize { width, height }, resized).map_err(failed)
 }
 
 fn failed(error: impl std::fmt::Display) -> Error {

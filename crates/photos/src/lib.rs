@@ -14,6 +14,7 @@
 mod error;
 mod photo;
 mod extract;
+mod resize;
 mod model;
 mod mapping;
 mod draw;

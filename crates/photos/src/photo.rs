@@ -9,7 +9,6 @@ mod metadata;
 use std::path::Path;
 
 use anchorhold_localization::{Camera, CameraModel};
-use image::ImageEncoder as _;
 
 use crate::error::{Error, PhotoError, read_file};
 pub(crate) use decode::check_size;
@@ -117,8 +116,14 @@ impl Photo {
     /// If the file cannot be written.
     pub fn save_png(&self, path: &Path) -> Result<(), Error> {
         let mut bytes = Vec::new();
-        image::codecs::png::PngEncoder::new(&mut bytes)
-            .write_image(&self.rgb, self.width, self.height, image::ExtendedColorType::Rgb8)
+        let mut encoder = png::Encoder::new(&mut bytes, self.width, self.height);
+        encoder.set_color(png::ColorType::Rgb);
+        encoder.set_compression(png::Compression::Fast);
+        encoder
+            .write_header()
+            .and_then(|mut writer| {
+                writer.write_image_data(&self.rgb).and_then(|()| writer.finish())
+            })
             .map_err(std::io::Error::other)
             .and_then(|()| std::fs::write(path, bytes))
             .map_err(|source| Error::write(path, source))

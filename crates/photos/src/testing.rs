@@ -1,9 +1,6 @@
 //! Makes image files and damaged input for tests.
 
 use exif::{Field, In, Tag, Value};
-use image::codecs::jpeg::JpegEncoder;
-use image::codecs::png::PngEncoder;
-use image::{ExtendedColorType, ImageEncoder};
 
 use crate::numbers::{Random, to_u8, to_usize};
 
@@ -19,16 +16,22 @@ pub(crate) fn tiff(fields: &[(Tag, Value)]) -> Vec<u8> {
     bytes.into_inner()
 }
 
+/// A PNG with 8 or 16 bits a sample, as the number of bytes says.
 pub(crate) fn png(
     size: [u32; 2],
-    colour: ExtendedColorType,
+    colour: png::ColorType,
     samples: &[u8],
     exif: Vec<u8>,
 ) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let mut encoder = PngEncoder::new(&mut bytes);
-    encoder.set_exif_metadata(exif).unwrap();
-    encoder.write_image(samples, size[0], size[1], colour).unwrap();
+    let (mut bytes, mut info) = (Vec::new(), png::Info::with_size(size[0], size[1]));
+    info.color_type = colour;
+    if (size[0] * size[1]) as usize * colour.samples() < samples.len() {
+        info.bit_depth = png::BitDepth::Sixteen;
+    }
+    info.exif_metadata = (!exif.is_empty()).then(|| exif.into());
+    let mut writer = png::Encoder::with_info(&mut bytes, info).unwrap().write_header().unwrap();
+    writer.write_image_data(samples).unwrap();
+    writer.finish().unwrap();
     bytes
 }
 
@@ -36,9 +39,12 @@ pub(crate) fn png(
 pub(crate) fn jpeg([width, height]: [u32; 2], exif: Vec<u8>) -> Vec<u8> {
     let samples: Vec<u8> = (0..width * height).map(|i| (i * 37).to_le_bytes()[0]).collect();
     let mut bytes = Vec::new();
-    let mut encoder = JpegEncoder::new(&mut bytes);
-    encoder.set_exif_metadata(exif).unwrap();
-    encoder.write_image(&samples, width, height, ExtendedColorType::L8).unwrap();
+    let mut encoder = jpeg_encoder::Encoder::new(&mut bytes, 75);
+    if let Some(exif) = Some(exif).filter(|it| !it.is_empty()) {
+        encoder.add_exif_metadata(&exif).unwrap();
+    }
+    let [width, height] = [width, height].map(|side| side.try_into().unwrap());
+    encoder.encode(&samples, width, height, jpeg_encoder::ColorType::Luma).unwrap();
     bytes
 }
 

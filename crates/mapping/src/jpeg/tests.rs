@@ -1,7 +1,6 @@
 #![expect(clippy::indexing_slicing, reason = "tests may panic")]
 
-use image::ExtendedColorType;
-use image::codecs::jpeg::JpegEncoder;
+use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 
 use super::*;
 
@@ -25,12 +24,15 @@ fn below(state: &mut u64, end: usize) -> usize {
     usize::try_from(*state % end as u64).unwrap()
 }
 
-fn noise(width: u32, height: u32, quality: u8, color: ExtendedColorType) -> Vec<u8> {
+fn noise(width: u16, height: u16, quality: u8, color: ColorType) -> Vec<u8> {
     let (mut state, mut file) = (u64::from(width), Vec::new());
-    let bytes =
-        (0..width * height * u32::from(color.channel_count())).map(|_| below(&mut state, 128) + 64);
+    let channels = if color == ColorType::Luma { 1 } else { 3 };
+    let samples = usize::from(width) * usize::from(height) * channels;
+    let bytes = (0..samples).map(|_| below(&mut state, 128) + 64);
     let bytes = Vec::from_iter(bytes.map(|it| u8::try_from(it).unwrap()));
-    JpegEncoder::new_with_quality(&mut file, quality).encode(&bytes, width, height, color).unwrap();
+    let mut encoder = Encoder::new(&mut file, quality);
+    encoder.set_sampling_factor(SamplingFactor::F_1_1);
+    encoder.encode(&bytes, width, height, color).unwrap();
     file
 }
 
@@ -38,21 +40,19 @@ fn noise(width: u32, height: u32, quality: u8, color: ExtendedColorType) -> Vec<
 fn the_gray_image_equals_that_of_another_decoder() {
     let mut files = OF_LIBJPEG.map(<[u8]>::to_vec).to_vec();
     for (width, height, quality) in [(64, 48, 70), (1, 1, 50), (61, 35, 100), (17, 130, 20)] {
-        files.extend(
-            [ExtendedColorType::L8, ExtendedColorType::Rgb8]
-                .map(|it| noise(width, height, quality, it)),
-        );
+        files.extend([ColorType::Luma, ColorType::Rgb].map(|it| noise(width, height, quality, it)));
     }
     for (at, file) in files.iter().enumerate() {
-        let other = image::load_from_memory(file).unwrap().into_rgb8();
+        let other = zune_jpeg::JpegDecoder::new(std::io::Cursor::new(file)).decode().unwrap();
+        let other = other.as_chunks::<3>().0;
         let luma = |[r, g, b]: [f32; 3]| 0.299 * r + 0.587 * g + 0.114 * b;
         let gray = decode(file).unwrap();
-        assert_eq!(gray.len(), other.pixels().len());
+        assert_eq!(gray.len(), other.len());
         // A color that is clipped has another brightness.
-        let is_clipped = |pixel: &image::Rgb<u8>| pixel.0.contains(&0) || pixel.0.contains(&255);
-        assert!(10 * other.pixels().filter(|it| is_clipped(it)).count() < gray.len(), "file {at}");
-        for (ours, theirs) in gray.iter().zip(other.pixels()).filter(|(_, it)| !is_clipped(it)) {
-            assert!((f32::from(*ours) - luma(theirs.0.map(f32::from))).abs() <= 2.0, "file {at}");
+        let is_clipped = |pixel: &[u8; 3]| pixel.contains(&0) || pixel.contains(&255);
+        assert!(10 * other.iter().filter(|it| is_clipped(it)).count() < gray.len(), "file {at}");
+        for (ours, theirs) in gray.iter().zip(other.iter()).filter(|(_, it)| !is_clipped(it)) {
+            assert!((f32::from(*ours) - luma(theirs.map(f32::from))).abs() <= 2.0, "file {at}");
         }
     }
 }
@@ -102,7 +102,7 @@ fn no_mutation_makes_it_panic() {
 
 #[test]
 fn a_frame_without_huffman_tables_has_the_standard_ones() {
-    for color in [ExtendedColorType::L8, ExtendedColorType::Rgb8] {
+    for color in [ColorType::Luma, ColorType::Rgb] {
         let file = noise(64, 48, 95, color);
         let (mut bare, mut at) = (file[..2].to_vec(), 2);
         while file[at + 1] != START_OF_SCAN {

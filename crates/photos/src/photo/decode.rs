@@ -5,9 +5,10 @@
 
 use std::io::Cursor;
 
-use image::codecs::jpeg::JpegDecoder;
-use image::codecs::png::PngDecoder;
-use image::{ImageDecoder, ImageError, Limits};
+use zune_jpeg::JpegDecoder;
+use zune_jpeg::zune_core::bytestream::ZCursor;
+use zune_jpeg::zune_core::colorspace::ColorSpace;
+use zune_jpeg::zune_core::options::DecoderOptions;
 
 use super::metadata::Metadata;
 use super::{PIXELS_MAX, SIDE_PX_MAX};
@@ -21,7 +22,7 @@ const JPEG_PIXELS_PER_BYTE_MAX: u64 = 8 * 64;
 /// Deflate shrinks by at most 1032 to 1, and a pixel has at least one bit.
 const PNG_PIXELS_PER_BYTE_MAX: u64 = 8 * 1032;
 /// What the PNG decoder may take for rows, text and colour profiles.
-const PNG_SCRATCH_BYTES_MAX: u64 = 64 << 20;
+const PNG_SCRATCH_BYTES_MAX: usize = 64 << 20;
 
 /// Formats that people bring, by the bytes at an offset.
 const OTHER_FORMATS: &[(usize, &[u8], &str)] = &[
@@ -47,20 +48,27 @@ const OTHER_FORMATS: &[(usize, &[u8], &str)] = &[
 pub(super) struct Header<'a> {
     pub(super) size_px: [u32; 2],
     pub(super) metadata: Metadata,
-    decoder: Box<dyn ImageDecoder + 'a>,
+    decoder: Decoder<'a>,
+}
+
+/// One that has read the header.
+enum Decoder<'a> {
+    Jpeg(Box<JpegDecoder<ZCursor<&'a [u8]>>>),
+    Png(Box<png::Reader<Cursor<&'a [u8]>>>),
 }
 
 impl<'a> Header<'a> {
     pub(super) fn read(bytes: &'a [u8]) -> Result<Self, PhotoError> {
-        let (mut decoder, pixels_per_byte_max): (Box<dyn ImageDecoder>, _) =
-            if bytes.starts_with(JPEG_MAGIC) {
-                (Box::new(open_jpeg(bytes)?), JPEG_PIXELS_PER_BYTE_MAX)
-            } else if bytes.starts_with(PNG_MAGIC) {
-                (Box::new(open_png(bytes)?), PNG_PIXELS_PER_BYTE_MAX)
-            } else {
-                return Err(other_format(bytes));
-            };
-        let size_px: [u32; 2] = decoder.dimensions().into();
+        let (size_px, exif, pixels_per_byte_max, decoder) = if bytes.starts_with(JPEG_MAGIC) {
+            let jpeg = Box::new(open_jpeg(bytes)?);
+            (jpeg_size(&jpeg), jpeg.exif().cloned(), JPEG_PIXELS_PER_BYTE_MAX, Decoder::Jpeg(jpeg))
+        } else if bytes.starts_with(PNG_MAGIC) {
+            let png = Box::new(open_png(bytes)?);
+            let exif = png.info().exif_metadata.as_deref().map(<[u8]>::to_vec);
+            (png.info().size().into(), exif, PNG_PIXELS_PER_BYTE_MAX, Decoder::Png(png))
+        } else {
+            return Err(other_format(bytes));
+        };
         match check_size(size_px)? {
             0 => return Err(PhotoError::Damaged("it has no pixels".to_owned())),
             pixels if pixels > pixels_per_byte_max * bytes.len() as u64 => {
@@ -68,24 +76,24 @@ impl<'a> Header<'a> {
             }
             _ => {}
         }
-        let exif = decoder.exif_metadata().ok().flatten();
         let metadata = exif.map(Metadata::parse).transpose()?.unwrap_or_default();
         Ok(Self { size_px, metadata, decoder })
     }
 
     pub(super) fn into_rgb(self) -> Result<Vec<u8>, PhotoError> {
-        let colour = self.decoder.color_type();
         let pixels = self.size_px[0] as usize * self.size_px[1] as usize;
-        let mut samples = vec![0; pixels * usize::from(colour.bytes_per_pixel())];
-        self.decoder.read_image_boxed(&mut samples).map_err(damaged)?;
-        if colour.bytes_per_pixel() > colour.channel_count() {
-            let high_byte = |&sample: &[u8; 2]| u16::from_ne_bytes(sample).to_be_bytes()[0];
-            samples = samples.as_chunks().0.iter().map(high_byte).collect();
-        }
+        let samples = match self.decoder {
+            Decoder::Jpeg(mut jpeg) => jpeg.decode().map_err(damaged)?,
+            Decoder::Png(mut png) => {
+                let mut samples = vec![0; pixels * png.output_color_type().0.samples()];
+                png.next_frame(&mut samples).map_err(png_error)?;
+                samples
+            }
+        };
         let over_white = |value: u8, alpha: u8| {
             255 - ((255 - u16::from(value)) * u16::from(alpha) + 255).to_be_bytes()[0]
         };
-        let rgb: Vec<[u8; 3]> = match colour.channel_count() {
+        let rgb: Vec<[u8; 3]> = match samples.len() / pixels {
             1 => samples.iter().map(|&grey| [grey; 3]).collect(),
             2 => samples.as_chunks().0.iter().map(|&[grey, a]| [over_white(grey, a); 3]).collect(),
             3 => return Ok(samples),
@@ -107,14 +115,21 @@ pub(crate) fn check_size([width, height]: [u32; 2]) -> Result<u64, PhotoError> {
     Ok(pixels)
 }
 
-fn open_jpeg(bytes: &[u8]) -> Result<impl ImageDecoder, PhotoError> {
-    let decoder = JpegDecoder::new(Cursor::new(bytes));
-    if let Ok(decoder) = &decoder {
-        check_size(decoder.dimensions().into())?;
-    }
+fn open_jpeg(bytes: &[u8]) -> Result<JpegDecoder<ZCursor<&[u8]>>, PhotoError> {
+    let options = DecoderOptions::default().set_strict_mode(false);
+    let options = options.set_max_width(usize::MAX).set_max_height(usize::MAX);
+    let options = options.jpeg_set_out_colorspace(ColorSpace::RGB);
+    let mut decoder = JpegDecoder::new_with_options(ZCursor::new(bytes), options);
+    let header = decoder.decode_headers();
+    check_size(jpeg_size(&decoder))?;
     // The decoder would fill in what is missing without a word.
     jpeg_end(bytes).ok_or(PhotoError::Truncated)?;
-    decoder.map_err(damaged)
+    header.map(|()| decoder).map_err(damaged)
+}
+
+/// Zero if the header could not be read.
+fn jpeg_size(decoder: &JpegDecoder<ZCursor<&[u8]>>) -> [u32; 2] {
+    decoder.info().map_or([0; 2], |info| [info.width, info.height].map(u32::from))
 }
 
 /// Finds the end-of-image marker. Segments are skipped by their length, since a thumbnail has such
@@ -132,13 +147,14 @@ fn jpeg_end(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-fn open_png(bytes: &[u8]) -> Result<impl ImageDecoder, PhotoError> {
+fn open_png(bytes: &[u8]) -> Result<png::Reader<Cursor<&[u8]>>, PhotoError> {
     let side = |at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
     let (width, height) = side(16).zip(side(20)).ok_or(PhotoError::Truncated)?;
     check_size([width, height])?;
-    let mut limits = Limits::default();
-    limits.max_alloc = Some(PNG_SCRATCH_BYTES_MAX);
-    PngDecoder::with_limits(Cursor::new(bytes), limits).map_err(damaged)
+    let limits = png::Limits { bytes: PNG_SCRATCH_BYTES_MAX };
+    let mut decoder = png::Decoder::new_with_limits(Cursor::new(bytes), limits);
+    decoder.set_transformations(png::Transformations::normalize_to_color8());
+    decoder.read_info().map_err(png_error)
 }
 
 fn other_format(bytes: &[u8]) -> PhotoError {
@@ -147,9 +163,11 @@ fn other_format(bytes: &[u8]) -> PhotoError {
     known.map_or(PhotoError::NotAnImage, |(_, _, name)| PhotoError::Format(name))
 }
 
-fn damaged(error: ImageError) -> PhotoError {
-    if matches!(&error, ImageError::IoError(io) if io.kind() == std::io::ErrorKind::UnexpectedEof) {
-        return PhotoError::Truncated;
-    }
+fn png_error(error: png::DecodingError) -> PhotoError {
+    let is_short = matches!(&error, png::DecodingError::IoError(io) if io.kind() == std::io::ErrorKind::UnexpectedEof);
+    if is_short { PhotoError::Truncated } else { damaged(error) }
+}
+
+fn damaged(error: impl std::fmt::Display) -> PhotoError {
     PhotoError::Damaged(error.to_string().trim().to_owned())
 }

@@ -1,5 +1,5 @@
 use exif::{Rational, Tag, Value};
-use image::ExtendedColorType as Colour;
+use png::ColorType as Colour;
 
 use super::*;
 use crate::testing::{jpeg, message, mutate, png, tiff};
@@ -34,16 +34,16 @@ fn gps_fields() -> Vec<(Tag, Value)> {
 
 #[test]
 fn every_png_colour_type_becomes_rgb_over_white() {
-    let wide = |samples: &[u16]| samples.iter().flat_map(|s| s.to_ne_bytes()).collect::<Vec<_>>();
+    let wide = |samples: &[u16]| samples.iter().flat_map(|s| s.to_be_bytes()).collect::<Vec<_>>();
     for (colour, samples, expected) in [
-        (Colour::L8, vec![7], [7; 3]),
-        (Colour::La8, vec![7, 255], [7; 3]),
-        (Colour::La8, vec![7, 0], [255; 3]),
-        (Colour::Rgb8, vec![1, 2, 3], [1, 2, 3]),
-        (Colour::Rgba8, vec![0, 255, 1, 255], [0, 255, 1]),
-        (Colour::Rgba8, vec![0, 0, 255, 128], [127, 127, 255]),
-        (Colour::L16, wide(&[0x1234]), [0x12; 3]),
-        (Colour::Rgba16, wide(&[0x0100, 0x0200, 0x0300, 0xffff]), [1, 2, 3]),
+        (Colour::Grayscale, vec![7], [7; 3]),
+        (Colour::GrayscaleAlpha, vec![7, 255], [7; 3]),
+        (Colour::GrayscaleAlpha, vec![7, 0], [255; 3]),
+        (Colour::Rgb, vec![1, 2, 3], [1, 2, 3]),
+        (Colour::Rgba, vec![0, 255, 1, 255], [0, 255, 1]),
+        (Colour::Rgba, vec![0, 0, 255, 128], [127, 127, 255]),
+        (Colour::Grayscale, wide(&[0x1234]), [0x12; 3]),
+        (Colour::Rgba, wide(&[0x0100, 0x0200, 0x0300, 0xffff]), [1, 2, 3]),
     ] {
         let photo = Photo::decode(&png([1, 1], colour, &samples, Vec::new())).unwrap();
         assert_eq!(photo.rgb(), expected, "{colour:?}");
@@ -78,7 +78,7 @@ fn other_formats_are_named_with_a_way_to_convert() {
 
 #[test]
 fn a_claimed_size_is_refused_before_decoding() {
-    let mut file = png([1, 1], Colour::L8, &[0], Vec::new());
+    let mut file = png([1, 1], Colour::Grayscale, &[0], Vec::new());
     file[16..24].copy_from_slice([100_000_u32.to_be_bytes(); 2].as_flattened());
     assert_eq!(Photo::decode(&file), Err(PhotoError::TooLarge { width: 100_000, height: 100_000 }));
 
@@ -101,7 +101,7 @@ fn a_truncated_file_is_refused_and_a_trailer_is_not() {
         assert_eq!(Photo::decode(&whole[..length]), Err(PhotoError::Truncated), "{length}");
     }
     assert!(Photo::decode(&[&whole[..], b"\0\0\0\x18ftypmp42\xff"].concat()).is_ok());
-    let whole = png([16, 16], Colour::L8, &(0..=255).collect::<Vec<u8>>(), Vec::new());
+    let whole = png([16, 16], Colour::Grayscale, &(0..=255).collect::<Vec<u8>>(), Vec::new());
     // What follows the pixels is a checksum and an empty chunk.
     for length in 8..whole.len() - 16 {
         assert_eq!(Photo::decode(&whole[..length]), Err(PhotoError::Truncated), "{length}");
@@ -184,7 +184,7 @@ fn a_camera_fits_a_resized_photo_and_no_other() {
 #[test]
 fn damaged_files_give_a_photo_or_an_error() {
     let exif = tiff(&[gps_fields(), vec![(Tag::FocalLengthIn35mmFilm, short(26))]].concat());
-    let files = [jpeg([24, 16], exif.clone()), png([4, 4], Colour::La16, &[9; 64], exif)];
+    let files = [jpeg([24, 16], exif.clone()), png([4, 4], Colour::GrayscaleAlpha, &[9; 64], exif)];
     let mut decoded = 0;
     for (seed, file) in (0..4000).zip(files.iter().cycle()) {
         if let Ok(photo) = Photo::decode(&mutate(file, seed)) {

@@ -5,16 +5,15 @@ use anchorhold_proto::admin_v1::account_service_client::AccountServiceClient;
 use anchorhold_proto::convert::transform_from_wire;
 use anchorhold_proto::v1::watch_service_client::WatchServiceClient;
 use anchorhold_proto::{Reason, admin_v1, v1};
-use image::ExtendedColorType;
-use image::codecs::jpeg::JpegEncoder;
+use jpeg_encoder::{ColorType, Encoder};
 
 use crate::cluster::{ADMIN_KEY, Cluster, geo, request_id};
 use crate::hosting::{Device, assert_refused, frames, host_request, pixel_request, session, start};
 
 fn as_jpeg(frame: v1::Observation) -> v1::Observation {
     let (camera, mut file) = (frame.camera.as_ref().unwrap(), Vec::new());
-    let mut encoder = JpegEncoder::new_with_quality(&mut file, 70);
-    encoder.encode(&frame.pixels, camera.width, camera.height, ExtendedColorType::L8).unwrap();
+    let [width, height] = [camera.width, camera.height].map(|side| side.try_into().unwrap());
+    Encoder::new(&mut file, 70).encode(&frame.pixels, width, height, ColorType::Luma).unwrap();
     v1::Observation { jpeg: file.into(), pixels: Default::default(), ..frame }
 }
 
