@@ -5,30 +5,27 @@ use std::io;
 use std::sync::Arc;
 
 use anchorhold_files::{Plan, Reader};
-use anchorhold_model::{AccountNumber, AnchorId, Pose, RequestId};
 use anchorhold_proto::convert::AnchorDraft;
+use anyhow::Context as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::context::exit::{Exit, Failure};
-use crate::context::progress::Progress;
 use crate::transfer::import::{BATCH_ROWS, Batch};
-use crate::transfer::sort::{Row, Sorter};
+use crate::transfer::sort::{Row, Sorted};
 use crate::transfer::source::Source;
-use crate::transfer::validate::Scan;
+use crate::transfer::validate::{Scan, scan_sorting};
 
 /// Batches read ahead.
 const READ_AHEAD: usize = 4;
-/// Sorted rows that are counted at once.
-const PROGRESS_ROWS: u64 = 1_000;
 
 /// Which rows are sent, and in which order.
 #[derive(Clone, Default)]
 pub(super) struct Order {
     /// The aliases of rows that are not sent.
     pub(super) left_out: Arc<BTreeSet<String>>,
-    /// Set if the rows are sorted by their keys in this account.
-    pub(super) sorted_for: Option<AccountNumber>,
+    /// Whether the rows are sorted by their keys.
+    pub(super) is_sorted: bool,
 }
 
 /// One pass over a file.
@@ -37,12 +34,12 @@ struct Pass {
     plan: Plan,
     /// What the first pass has found.
     digest: [u8; 32],
-    rows: u64,
+    sorted: Option<Arc<io::Result<Sorted>>>,
     order: Order,
 }
 
 /// Starts a thread that reads the batches. It ends early if nobody receives them, and fails if the file has
-/// changed. Sorted batches begin only when the whole file has been read.
+/// changed. Rows that the first pass has sorted are not read from the file again.
 pub(super) fn read(
     source: &Arc<Source>,
     scanned: &Scan,
@@ -50,54 +47,59 @@ pub(super) fn read(
 ) -> (mpsc::Receiver<Batch>, JoinHandle<anyhow::Result<()>>) {
     let (sender, batches) = mpsc::channel(READ_AHEAD);
     let (plan, digest) = (scanned.survey.plan.clone(), scanned.survey.digest);
-    let pass = Pass { source: Arc::clone(source), plan, digest, rows: scanned.rows, order };
+    let pass =
+        Pass { source: Arc::clone(source), plan, digest, sorted: scanned.sorted.clone(), order };
     (batches, tokio::task::spawn_blocking(move || pass.run(&sender)))
 }
 
 impl Pass {
     fn run(&self, batches: &mpsc::Sender<Batch>) -> anyhow::Result<()> {
+        if self.order.is_sorted {
+            self.run_sorted(batches)
+        } else {
+            self.run_in_file_order(batches)
+        }
+    }
+
+    fn run_in_file_order(&self, batches: &mpsc::Sender<Batch>) -> anyhow::Result<()> {
         let source = &self.source;
         let input = (source.open)().map_err(|error| source.error(error.into()))?;
         let reader = Reader::new(input, &source.options, &self.plan);
         let mut reader = reader.map_err(|error| source.error(error))?;
-        let Some(account) = self.order.sorted_for else {
-            send(self.good_rows(&mut reader).map(|row| Ok(row?.1)), batches)?;
-            let next = "anchors of either state may be stored: compare them with an export";
-            return if batches.is_closed() { Ok(()) } else { self.check_digest(&reader, next) };
-        };
-        let (mut sorter, mut progress) = (Sorter::new(), Progress::new("rows sorted", self.rows));
-        for (row, count) in self.good_rows(&mut reader).zip(1_u64..) {
-            let (pose, row) = row?;
-            let key = AnchorId::derive(account, &pose, RequestId(0), 0, 0).key();
-            sorter.add(key, &row).map_err(|error| cannot_sort(&error))?;
-            if count.is_multiple_of(PROGRESS_ROWS) {
-                progress.add(PROGRESS_ROWS);
-            }
-        }
-        self.check_digest(&reader, "this run has stored nothing: run it again")?;
-        let sorted = sorter.finish();
-        drop(progress);
-        let rows = sorted.rows().map_err(|error| cannot_sort(&error))?;
-        send(rows.map(|row| row.map_err(|error| cannot_sort(&error))), batches)
-    }
-
-    /// Exactly the rows that the first pass has counted, but for those of an update that are not sent.
-    fn good_rows(
-        &self,
-        reader: &mut Reader<'_>,
-    ) -> impl Iterator<Item = anyhow::Result<(Pose, Row)>> {
-        reader.filter_map(|row| {
+        // Exactly the rows that the first pass has counted.
+        let rows = reader.by_ref().filter_map(|row| {
             let (line, anchor) = match row {
                 Ok(row) => (row.line, row.anchor.ok()?),
-                Err(error) => return Some(Err(self.source.error(error))),
+                Err(error) => return Some(Err(source.error(error))),
             };
-            let pose = AnchorDraft::from_wire(anchor.clone()).ok()?.pose;
-            (!self.order.left_out.contains(&anchor.alias)).then_some(Ok((pose, (line, anchor))))
-        })
+            AnchorDraft::from_wire(anchor.clone()).is_ok().then_some(Ok((line, anchor)))
+        });
+        send(rows.filter(|row| self.is_sent(row)), batches)?;
+        let next = "anchors of either state may be stored: compare them with an export";
+        if batches.is_closed() { Ok(()) } else { self.check_digest(reader.digest(), next) }
     }
 
-    fn check_digest(&self, reader: &Reader<'_>, next: &str) -> anyhow::Result<()> {
-        if reader.digest() == self.digest {
+    fn run_sorted(&self, batches: &mpsc::Sender<Batch>) -> anyhow::Result<()> {
+        let mut sorted = self.sorted.clone();
+        // The first pass cannot know that an update creates anchors, or that a resumed import is sorted.
+        if sorted.is_none() {
+            let again = scan_sorting(&self.source, true)?;
+            self.check_digest(again.survey.digest, "this run has stored nothing: run it again")?;
+            sorted = again.sorted;
+        }
+        let sorted = sorted.as_deref().context("the rows were not sorted")?;
+        let rows = sorted.as_ref().map_err(cannot_sort)?.rows();
+        let rows = rows.map_err(|error| cannot_sort(&error))?;
+        let rows = rows.map(|row| row.map_err(|error| cannot_sort(&error)));
+        send(rows.filter(|row| self.is_sent(row)), batches)
+    }
+
+    fn is_sent(&self, row: &anyhow::Result<Row>) -> bool {
+        !row.as_ref().is_ok_and(|(_, anchor)| self.order.left_out.contains(&anchor.alias))
+    }
+
+    fn check_digest(&self, digest: [u8; 32], next: &str) -> anyhow::Result<()> {
+        if digest == self.digest {
             return Ok(());
         }
         let problem = format!("{} has changed while it was read", self.source.name);
@@ -132,6 +134,8 @@ fn cannot_sort(error: &io::Error) -> anyhow::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use anchorhold_files::Options;
 
     use super::*;
@@ -162,9 +166,26 @@ mod tests {
     #[tokio::test]
     async fn sorted_rows_of_one_place_are_together_and_keep_their_lines() {
         let text = format!("lat,lon\n{}", "1,100\n1,2\nbad,2\n".repeat(400));
-        let order = Order { sorted_for: Some(AccountNumber(1)), ..Order::default() };
+        let order = Order { is_sorted: true, ..Order::default() };
         let (_, lines) = batches_of(text, order).await;
         let place = |first: u64| (0..400).map(move |row| first + 3 * row);
         assert!(lines.into_iter().eq(place(3).chain(place(2))));
+    }
+
+    #[tokio::test]
+    async fn a_sorted_import_reads_its_file_once() {
+        static READS: AtomicUsize = AtomicUsize::new(0);
+        let open = || {
+            READS.fetch_add(1, Ordering::Relaxed);
+            Ok(Box::new(&b"lat,lon\n1,100\nbad,2\n1,2\n"[..]) as Box<dyn io::Read>)
+        };
+        let source =
+            Source { open: Box::new(open), ..Source::of_bytes("t.csv", b"", Options::default()) };
+        let scanned = scan_sorting(&source, true).unwrap();
+        let order = Order { is_sorted: true, ..Order::default() };
+        let (mut batches, reader) = read(&Arc::new(source), &scanned, order);
+        assert_eq!(batches.recv().await.unwrap().lines, [4, 2]);
+        reader.await.unwrap().unwrap();
+        assert_eq!(READS.load(Ordering::Relaxed), 1);
     }
 }

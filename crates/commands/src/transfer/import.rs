@@ -1,7 +1,8 @@
 //! `anchorhold import`: stores the anchors of a file, each exactly once.
 //!
 //! Two passes. The first reads everything, finds bad rows before anything is written, and draws the
-//! sample that a new account is cut by. The second sends batches, of a large file after sorting it. A batch's request id is derived
+//! sample that a new account is cut by. It also sorts the rows. The second sends batches: of a large
+//! file the sorted rows, of a small one the file in its order. A batch's request id is derived
 //! from the file's contents and the batch's number, so a batch that is sent again has one effect;
 //! the progress file says what need not be sent again. A file whose rows all have an id to keep, or an
 //! alias, needs neither: it is sent whole, and the cluster says what it has already.
@@ -29,7 +30,7 @@ use crate::transfer::report;
 use crate::transfer::send::{Sender, Sent};
 use crate::transfer::source::Source;
 use crate::transfer::update::{Changes, Updater};
-use crate::transfer::validate::{Scan, scan};
+use crate::transfer::validate::{Scan, scan_sorting};
 
 /// `anchorhold import`.
 #[derive(Args, Debug)]
@@ -121,7 +122,8 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     let source = std::sync::Arc::new(args.source()?);
     let scanned = tokio::task::spawn_blocking({
         let source = source.clone();
-        move || scan(&source)
+        let sorts = !(args.no_sort || args.dry_run || args.keep_ids || args.update);
+        move || scan_sorting(&source, sorts)
     });
     let scanned = scanned.await??;
     report::tell_reading(&source, &scanned);

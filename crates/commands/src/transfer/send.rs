@@ -139,7 +139,7 @@ impl Sender {
         // Its batches hold other rows, so they need other request ids.
         let digest =
             Sha256::new().chain_update(self.digest).chain_update("sorted").finalize().into();
-        Self { digest, order: Order { sorted_for: Some(self.account), ..self.order }, ..self }
+        Self { digest, order: Order { is_sorted, ..self.order }, ..self }
     }
 
     /// Sends every batch that is not done of a source that was found good.
@@ -163,7 +163,7 @@ impl Sender {
         mut ledger: Option<&mut Ledger>,
     ) -> anyhow::Result<Sent> {
         let (mut batches, reader) = batches::read(&source, scanned, self.order.clone());
-        // Sorting shows its own progress, and is over with the first batch.
+        // A pass that sorts shows its own progress, and is over with the first batch.
         let (mut progress, start) = (None, || Progress::new("anchors", scanned.rows));
         let mut sent = Sent::default();
         let mut open: JoinSet<anyhow::Result<Delivered>> = JoinSet::new();

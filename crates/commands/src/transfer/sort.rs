@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use anchorhold_client::v1;
-use anchorhold_model::Key;
+use anchorhold_model::{AccountNumber, AnchorId, Key, Pose, RequestId};
 use prost::Message as _;
 
 /// Bytes of the rows that are sorted in memory, about.
@@ -26,6 +26,11 @@ const BUFFER_BYTES: Range<usize> = 4 << 10..256 << 10;
 
 /// A row of a file, with its line.
 pub(super) type Row = (u64, v1::Anchor);
+
+/// What a row is sorted by. The keys of two places are in the same order in every account.
+pub(super) fn key(pose: &Pose) -> Key {
+    AnchorId::derive(AccountNumber(1), pose, RequestId(0), 0, 0).key()
+}
 
 /// Takes rows in any order.
 pub(super) struct Sorter {
@@ -54,14 +59,16 @@ impl Sorter {
         Self { run_bytes_max: RUN_BYTES_MAX, rows, index, file: None, runs }
     }
 
+    /// Takes an encoded anchor.
+    ///
     /// # Errors
     /// If the temporary file cannot be made or written.
-    pub(super) fn add(&mut self, key: Key, (line, anchor): &Row) -> io::Result<()> {
+    pub(super) fn add(&mut self, key: Key, line: u64, anchor: &[u8]) -> io::Result<()> {
         let start = self.rows.len();
         self.rows.extend(key.to_bytes());
         self.rows.extend(line.to_be_bytes());
-        self.rows.extend((anchor.encoded_len() as u64).to_be_bytes());
-        anchor.encode(&mut self.rows)?;
+        self.rows.extend((anchor.len() as u64).to_be_bytes());
+        self.rows.extend_from_slice(anchor);
         self.index.push((key, start..self.rows.len()));
         if self.run_bytes_max <= self.rows.len() + size_of_val(&self.index[..]) {
             self.spill()?;
@@ -181,7 +188,7 @@ mod tests {
         for (run_bytes_max, has_file) in [(1, true), (20_000, true), (RUN_BYTES_MAX, false)] {
             let mut sorter = Sorter { run_bytes_max, ..Sorter::new() };
             for (key, row) in rows() {
-                sorter.add(key, &row).unwrap();
+                sorter.add(key, row.0, &row.1.encode_to_vec()).unwrap();
                 assert!(sorter.rows.capacity() <= 2 * run_bytes_max + 512, "memory grows");
             }
             let sorted = sorter.finish();
@@ -194,11 +201,24 @@ mod tests {
     }
 
     #[test]
+    fn the_order_is_that_of_the_keys_in_any_account() {
+        let pose =
+            |at: u32| v1::Pose::on_earth(f64::from(at * 37 % 89), f64::from(at * 101 % 179), 0.0);
+        let poses = (0..500).map(|at| anchorhold_proto::convert::pose_from_wire(Some(pose(at))));
+        let mut poses: Vec<Pose> = poses.map(Result::unwrap).collect();
+        poses.sort_by_key(key);
+        let stored = |pose| AnchorId::derive(AccountNumber(77), pose, RequestId(0), 0, 0).key();
+        assert!(poses.iter().map(stored).is_sorted());
+    }
+
+    #[test]
     #[cfg(target_os = "linux")]
     fn a_full_disk_is_an_error() {
         let file = File::options().write(true).open("/dev/full").ok();
         let mut sorter = Sorter { run_bytes_max: 20_000, file, ..Sorter::new() };
-        let error = rows().try_for_each(|(key, row)| sorter.add(key, &row)).unwrap_err();
+        let error = rows()
+            .try_for_each(|(key, row)| sorter.add(key, row.0, &row.1.encode_to_vec()))
+            .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     }
 }

@@ -1,14 +1,18 @@
-//! The first pass over a file: finds every bad row before anything is written.
+//! The first pass over a file: finds every bad row before anything is written, and sorts the good ones.
 
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_files::{AnchorRecord, Error, Reader, Survey, counted, survey};
 use anchorhold_model::Pose;
 use anchorhold_proto::convert::AnchorDraft;
 use anchorhold_proto::v1;
+use prost::Message as _;
 use tokio::time::Instant;
 
 use crate::context::output::tell;
+use crate::transfer::sort::{self, Sorted, Sorter};
 use crate::transfer::source::Source;
 
 /// What the first pass found. `S` is what is known of the file as a whole.
@@ -32,6 +36,8 @@ pub struct Scan<S = Survey> {
     pub(crate) first: Vec<AnchorRecord>,
     /// Poses drawn evenly from the whole file.
     pub sample: Vec<Pose>,
+    /// The good rows, if they were sorted. An error counts only once they are needed.
+    pub(super) sorted: Option<Arc<io::Result<Sorted>>>,
 }
 
 /// Bad rows kept, at most.
@@ -48,7 +54,15 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// # Errors
 /// If it cannot be read or is not of its format.
 pub fn scan(source: &Source) -> anyhow::Result<Scan> {
-    let surveyed = survey(&source.open, &source.options, |rows| scan_rows(source, rows));
+    scan_sorting(source, false)
+}
+
+/// As [`scan`]; with `sorts`, the rows need not be parsed again to be sent in sorted order.
+///
+/// # Errors
+/// If it cannot be read or is not of its format.
+pub(super) fn scan_sorting(source: &Source, sorts: bool) -> anyhow::Result<Scan> {
+    let surveyed = survey(&source.open, &source.options, |rows| scan_rows(source, rows, sorts));
     let (found, survey) = surveyed.map_err(|error| source.error(error))?;
     let Scan {
         survey: (),
@@ -61,6 +75,7 @@ pub fn scan(source: &Source) -> anyhow::Result<Scan> {
         bad,
         first,
         sample,
+        sorted,
     } = found;
     Ok(Scan {
         survey,
@@ -73,10 +88,12 @@ pub fn scan(source: &Source) -> anyhow::Result<Scan> {
         bad,
         first,
         sample,
+        sorted,
     })
 }
 
-fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error> {
+fn scan_rows(source: &Source, reader: &mut Reader<'_>, sorts: bool) -> Result<Scan<()>, Error> {
+    let (mut sorter, mut encoded) = (sorts.then(|| Ok(Sorter::new())), Vec::new());
     let mut sample = Sample { poses: Vec::new(), stride: 1, seen: 0 };
     let (mut rows, mut bad_rows, mut bad, mut first) = (0_u64, 0, Vec::new(), Vec::new());
     let (mut maps, mut maps_left_out, mut maps_missing) = (0, 0, Vec::new());
@@ -90,6 +107,9 @@ fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error
         let map = row.anchor.as_ref().ok().and_then(|anchor| anchor.feature_map.clone());
         let shown = row.anchor.as_ref().ok().filter(|_| first.len() < FIRST_MAX).cloned();
         let has_alias = row.anchor.as_ref().is_ok_and(|anchor| !anchor.alias.is_empty());
+        if let (Some(Ok(_)), Ok(anchor)) = (&sorter, &row.anchor) {
+            encoded = anchor.encode_to_vec();
+        }
         match row.anchor.and_then(check) {
             Ok(pose) => {
                 rows += 1;
@@ -105,6 +125,11 @@ fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error
                     }
                 }
                 first.extend(shown.map(AnchorRecord::from));
+                if let (Some(Ok(open)), Some(pose)) = (&mut sorter, &pose)
+                    && let Err(error) = open.add(sort::key(pose), row.line, &encoded)
+                {
+                    sorter = Some(Err(error));
+                }
                 pose.into_iter().for_each(|pose| sample.add(pose));
             }
             Err(problem) => {
@@ -115,7 +140,7 @@ fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error
             }
         }
     }
-    let sample = sample.poses;
+    let (sample, sorted) = (sample.poses, sorter.map(|it| Arc::new(it.map(Sorter::finish))));
     Ok(Scan {
         survey: (),
         rows,
@@ -127,6 +152,7 @@ fn scan_rows(source: &Source, reader: &mut Reader<'_>) -> Result<Scan<()>, Error
         bad,
         first,
         sample,
+        sorted,
     })
 }
 
