@@ -37,8 +37,8 @@ impl Recording {
         }
     }
 
-    pub(crate) fn assert_all_checked(self) {
-        assert_eq!(self.samples.first(), None);
+    pub(crate) fn assert_all_checked(self, retired: &[&str]) {
+        assert_eq!(self.samples.iter().find(|sample| !retired.contains(&sample[0])), None);
     }
 }
 

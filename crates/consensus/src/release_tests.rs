@@ -20,10 +20,10 @@ fn message<T: Serialize + DeserializeOwned>(recording: &mut Recording, name: &st
     recording.check(name, |bytes| wire::decode::<T>("a sample", bytes), wire::encode);
 }
 
-/// Samples of calls are named by the number of their kind.
+/// Samples of calls are named by the number of their kind, less one.
 fn call<C: PeerCall>(recording: &mut Recording) {
-    message::<C>(recording, &format!("call {}", C::KIND as i32));
-    message::<C::Response>(recording, &format!("response {}", C::KIND as i32));
+    message::<C>(recording, &format!("call {}", C::KIND.number() - 1));
+    message::<C::Response>(recording, &format!("response {}", C::KIND.number() - 1));
 }
 
 #[test]
@@ -35,7 +35,6 @@ fn recorded_peer_messages_keep_their_bytes() {
     ));
     call::<CatalogCommand>(&mut all);
     call::<health_check::VitalsCall>(&mut all);
-    call::<fast_failover::RefusedCall>(&mut all);
     call::<membership::MemberCall>(&mut all);
     call::<quiescence::QuiesceCall>(&mut all);
     call::<quiescence::RouseCall>(&mut all);
@@ -53,7 +52,8 @@ fn recorded_peer_messages_keep_their_bytes() {
     message::<wire::ReadIndexMessage>(&mut all, "ReadIndexMessage");
     message::<wire::SnapshotHead>(&mut all, "SnapshotHead");
     message::<wire::WireVote>(&mut all, "WireVote");
-    all.assert_all_checked();
+    // Only a voter of release 0.1.0 needed this call.
+    all.assert_all_checked(&["call 3", "response 3"]);
 }
 
 #[test]

@@ -33,7 +33,7 @@ use crate::replica::Replica;
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
 use crate::transport::{CallKind, FENCED_OFF};
-use crate::worker::fast_failover::{self, RefusedCall};
+use crate::worker::fast_failover;
 use crate::worker::health_check::VitalsCall;
 use crate::worker::quiescence;
 
@@ -378,9 +378,6 @@ async fn dispatch(
         CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
         CallKind::LeaderLost => {
             serve(&content, |call| ready(fast_failover::answer_leader_lost(registry, call))).await
-        }
-        CallKind::Refused => {
-            serve(&content, |RefusedCall(node)| ready(host.peers().refuses(node))).await
         }
     }
 }

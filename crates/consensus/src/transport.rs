@@ -418,8 +418,6 @@ pub(crate) enum CallKind {
     Catalog,
     /// How the node is.
     Vitals,
-    /// Whether another node refuses its connections.
-    Refused,
     /// What a shard's leader wants of a replica that is none yet, or no more.
     Member,
     /// Whether replicas here may rest: nothing is asked of their shards.
@@ -441,11 +439,10 @@ pub(crate) enum CallKind {
 }
 
 impl CallKind {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 12] = [
         Self::Server,
         Self::Catalog,
         Self::Vitals,
-        Self::Refused,
         Self::Member,
         Self::Quiesce,
         Self::Rouse,
@@ -462,7 +459,7 @@ impl CallKind {
             Self::Server => 1,
             Self::Catalog => 2,
             Self::Vitals => 3,
-            Self::Refused => 4,
+            // 4 is retired. Older releases ask again when it fails.
             Self::Member => 5,
             Self::Quiesce => 6,
             Self::Rouse => 7,

@@ -16,5 +16,5 @@ fn recorded_node_messages_keep_their_bytes() {
     all.check("NodeRequest", decode::<NodeRequest>, |message| encode(message).unwrap());
     all.check("NodeReply", decode::<NodeReply>, |message| encode(message).unwrap());
     all.check("Outcome", decode::<anchorhold_model::Outcome>, |message| encode(message).unwrap());
-    all.assert_all_checked();
+    all.assert_all_checked(&[]);
 }

@@ -7,7 +7,8 @@
 use anchorhold_proto::peer_v1::ProtocolRange;
 
 /// The protocol versions that this build speaks. Version 1 has no fence, so a node that speaks it
-/// would let a failed-over region back in. A node offers those from its format stamp on.
+/// would let a failed-over region back in. A node offers those from its format stamp on, so one
+/// with the data of release 0.1.0 offers 2. A peer that has no later version is refused.
 pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: 5 };
 
 /// The format of release 0.2.0. A feature names the format that brought it, never the newest one: it
@@ -27,6 +28,12 @@ pub(crate) enum ProtocolError {
          one cluster with a newer one: stop all nodes, replace the binary, and start all nodes"
     )]
     Unversioned,
+    /// The peer has only the versions of release 0.1.0.
+    #[error(
+        "a node runs release 0.1.0, which cannot be in one cluster with this one: upgrade all nodes \
+         to 0.2.0 first, or stop all nodes, replace the binary, and start all nodes"
+    )]
+    TooOld,
     /// The ranges do not overlap.
     #[error(
         "the nodes have no protocol version in common (one speaks {}-{}, the other {}-{}): \
@@ -44,7 +51,9 @@ pub(crate) fn negotiate(
     own: ProtocolRange,
     peer: Option<ProtocolRange>,
 ) -> Result<u32, ProtocolError> {
-    highest_common(own, peer.ok_or(ProtocolError::Unversioned)?)
+    let peer = peer.ok_or(ProtocolError::Unversioned)?;
+    let version = highest_common(own, peer)?;
+    if version < FORMAT_3 { Err(ProtocolError::TooOld) } else { Ok(version) }
 }
 
 fn highest_common(own: ProtocolRange, peer: ProtocolRange) -> Result<u32, ProtocolError> {
@@ -74,5 +83,12 @@ mod tests {
             assert_eq!(highest_common(one, other).ok(), expected, "{one:?} {other:?}");
             assert_eq!(highest_common(other, one).ok(), expected, "{other:?} {one:?}");
         }
+    }
+
+    #[test]
+    fn release_0_1_0_is_refused_by_name_and_a_later_node_with_its_data_is_not() {
+        let error = negotiate(SUPPORTED, Some(ProtocolRange { min: 2, max: 2 })).unwrap_err();
+        assert!(error.to_string().contains("release 0.1.0"), "{error}");
+        assert_eq!(negotiate(SUPPORTED, Some(SUPPORTED)), Ok(SUPPORTED.max));
     }
 }

@@ -39,7 +39,7 @@ pub(crate) enum MessageKind {
     ReadIndex,
     Answer,
     Refused,
-    /// Asks whether the node is alive; belongs to no group. Release 0.1.0 refuses it.
+    /// Asks whether the node is alive; belongs to no group.
     Probe,
 }
 

@@ -13,7 +13,7 @@ use super::stream::Question;
 use super::{Peer, Peers};
 use crate::format::wire::MessageKind;
 
-/// What a probe is addressed to. No node has this group, so one of release 0.1.0 refuses at once.
+/// What a probe is addressed to. No node has this group.
 const NO_GROUP: GroupId = GroupId { shard: u64::MAX, incarnation: 0 };
 /// How often a call that is in flight looks whether its peer is suspected.
 const CALL_CHECK_INTERVAL: Duration = Duration::from_millis(25);
@@ -70,13 +70,12 @@ impl Peer {
         self.place.refuses.load(Ordering::Acquire)
     }
 
-    /// Sends a probe on the control stream. Returns the response, which is empty if the peer refuses
-    /// the probe; `None` if there is none in time.
+    /// Sends a probe on the control stream. Returns the response; `None` if there is none in time.
     pub(crate) async fn probe(&self, timeout: Duration) -> Option<Bytes> {
         let (kind, content) = (MessageKind::Probe, Bytes::new());
         let answer = self.control.ask(Question { group: NO_GROUP, kind, content, may_wait: false });
         let (kind, content) = answer.ok()?.receive(timeout).await.ok()?;
-        Some(if kind == MessageKind::Answer { content } else { Bytes::new() })
+        (kind == MessageKind::Answer).then_some(content)
     }
 }
 

@@ -38,9 +38,6 @@ pub(crate) const TURN: Duration = Duration::from_millis(250);
 /// How long a campaign may go without a result before it is repeated.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// The first protocol version that has [`LeaderLostCall`].
-const LEADER_LOST_PROTOCOL: u32 = 3;
-
 /// Asks a node whether it has lost the leader's node too. The response has an item for each group:
 /// `None` if the node has not, or cannot vote in that group.
 #[derive(Serialize, Deserialize)]
@@ -57,19 +54,8 @@ impl PeerCall for LeaderLostCall {
     type Response = Vec<Option<Candidate>>;
 }
 
-/// The voters of a group that have lost its leader. One of release 0.1.0 says nothing of its log.
-type Agreed = BTreeMap<NodeId, Option<Candidate>>;
-
-/// Asks a node of release 0.1.0 whether the named node refuses its connections.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct RefusedCall(pub(crate) NodeId);
-
-impl PeerCall for RefusedCall {
-    const KIND: CallKind = CallKind::Refused;
-    const REQUEST_NAME: &'static str = "a node's id";
-    const RESPONSE_NAME: &'static str = "whether a node refuses connections";
-    type Response = bool;
-}
+/// The voters of a group that have lost its leader.
+type Agreed = BTreeMap<NodeId, Candidate>;
 
 /// Looks for leaders that are gone, for ever.
 pub(crate) async fn replace_gone(registry: Arc<Registry>) {
@@ -135,7 +121,7 @@ async fn replace_leaders_on(registry: &Registry, gone: NodeId, campaigns: &mut C
     let now = registry.parts().seams.clock.monotonic();
     for ((replica, led), mut agreed) in led.into_iter().zip(agreed) {
         let turn = replica.candidate().and_then(|candidate| {
-            agreed.insert(own, Some(candidate));
+            agreed.insert(own, candidate);
             turn_by_log(replica.shard_id().0, &led.voters, &agreed, own)
         });
         let Some(turn) = turn else {
@@ -169,42 +155,19 @@ async fn ask_voters(registry: &Registry, gone: NodeId, led: &[(Arc<Replica>, Led
     let asked = places.into_iter().map(|(node, places)| async move {
         let groups = places.iter().map(|place| led[*place].0.group());
         let groups = groups.map(|group| (group.shard, group.incarnation)).collect();
-        let response = ask_voter(registry, node, LeaderLostCall { leader: gone, groups }).await;
+        let call = LeaderLostCall { leader: gone, groups };
+        let response = registry.peers().ask(node, &call, ASK_TIMEOUT).await.unwrap_or_default();
         (node, places, response)
     });
     let mut agreed = vec![Agreed::new(); led.len()];
     for (node, places, response) in join_all(asked).await {
-        for (place, verdict) in places.into_iter().zip(response) {
-            let candidate = match verdict {
-                // A voter in a later term has elected another leader, or is about to.
-                Verdict::Lost(candidate) if candidate.term <= led[place].1.term => Some(candidate),
-                Verdict::Refused => None,
-                Verdict::Lost(_) | Verdict::No => continue,
-            };
-            agreed[place].insert(node, candidate);
+        for (place, candidate) in places.into_iter().zip(response) {
+            // A voter in a later term has elected another leader, or is about to.
+            let candidate = candidate.filter(|it| it.term <= led[place].1.term);
+            agreed[place].extend(candidate.map(|it| (node, it)));
         }
     }
     agreed
-}
-
-/// What a voter says of one group's leader.
-#[derive(Clone, Copy)]
-enum Verdict {
-    No,
-    Lost(Candidate),
-    /// The voter runs release 0.1.0, and the leader's node refuses it.
-    Refused,
-}
-
-/// A node's verdict for each group of the call; empty if it has none.
-async fn ask_voter(registry: &Registry, node: NodeId, call: LeaderLostCall) -> Vec<Verdict> {
-    let peers = registry.peers();
-    if peers.protocol(node).is_some_and(|version| LEADER_LOST_PROTOCOL <= version) {
-        let candidates = peers.ask(node, &call, ASK_TIMEOUT).await.unwrap_or_default();
-        return candidates.into_iter().map(|one| one.map_or(Verdict::No, Verdict::Lost)).collect();
-    }
-    let is_refused = peers.ask(node, &RefusedCall(call.leader), ASK_TIMEOUT).await.unwrap_or(false);
-    if is_refused { vec![Verdict::Refused; call.groups.len()] } else { Vec::new() }
 }
 
 /// Responds to a [`LeaderLostCall`].
@@ -224,21 +187,17 @@ pub(crate) fn answer_leader_lost(
 /// if no quorum would vote for it, or if its node is unhealthy and a healthy one has as long a log.
 fn turn_by_log(shard: u64, voters: &BTreeSet<NodeId>, agreed: &Agreed, own: NodeId) -> Option<u32> {
     let nodes = agreed.keys().copied().collect();
-    let this = (*agreed.get(&own)?)?;
-    let all: Option<Vec<_>> = agreed.iter().map(|(node, one)| Some((*node, (*one)?))).collect();
-    let Some(all) = all else {
-        // The order that a node of release 0.1.0 goes by.
-        return turn(shard, voters, &nodes, own).filter(|_| this.may_campaign);
-    };
-    let votes = all.iter().filter(|(_, one)| one.last_log <= this.last_log).count();
-    let has_rival = all.iter().any(|(_, one)| one.may_campaign && this.last_log <= one.last_log);
+    let this = *agreed.get(&own)?;
+    let votes = agreed.values().filter(|one| one.last_log <= this.last_log).count();
+    let has_rival = agreed.values().any(|one| one.may_campaign && this.last_log <= one.last_log);
     if votes <= voters.len() / 2 || !this.may_campaign && has_rival {
         return None;
     }
     let rank = |node, one: Candidate| {
         (Reverse(one.last_log), !one.may_campaign, turn(shard, voters, &nodes, node))
     };
-    u32::try_from(all.iter().filter(|(node, one)| rank(*node, *one) < rank(own, this)).count()).ok()
+    let before = agreed.iter().filter(|(node, one)| rank(**node, **one) < rank(own, this));
+    u32::try_from(before.count()).ok()
 }
 
 /// After how many others this voter campaigns; `None` if no quorum of the voters is refused. Which
@@ -316,35 +275,27 @@ mod tests {
     }
 
     /// The turns of voters 2, 3 and so on, from (last index, may campaign); voter 1 is lost.
-    fn turns_by_log(voters: u64, logs: &[Option<(u64, bool)>]) -> Vec<Option<u32>> {
+    fn turns_by_log(voters: u64, logs: &[(u64, bool)]) -> Vec<Option<u32>> {
         let candidate =
             |(index, may_campaign)| Candidate { term: 1, last_log: Some((1, index)), may_campaign };
-        let agreed: Agreed =
-            (2..).map(NodeId).zip(logs.iter().map(|one| one.map(candidate))).collect();
+        let agreed: Agreed = (2..).map(NodeId).zip(logs.iter().copied().map(candidate)).collect();
         let voters = (1..=voters).map(NodeId).collect();
         agreed.keys().map(|own| turn_by_log(0, &voters, &agreed, *own)).collect()
     }
 
     #[test]
     fn the_longest_log_campaigns_first_and_one_that_cannot_win_does_not() {
-        assert_eq!(turns_by_log(3, &[Some((7, true)), Some((7, true))]), [Some(0), Some(1)]);
-        assert_eq!(turns_by_log(3, &[Some((6, true)), Some((7, true))]), [None, Some(0)]);
-        assert_eq!(turns_by_log(3, &[Some((7, true))]), [None], "one voter starts nothing");
-        let five = [5, 7, 6, 8].map(|index| Some((index, true)));
+        assert_eq!(turns_by_log(3, &[(7, true), (7, true)]), [Some(0), Some(1)]);
+        assert_eq!(turns_by_log(3, &[(6, true), (7, true)]), [None, Some(0)]);
+        assert_eq!(turns_by_log(3, &[(7, true)]), [None], "one voter starts nothing");
+        let five = [5, 7, 6, 8].map(|index| (index, true));
         assert_eq!(turns_by_log(5, &five), [None, Some(1), None, Some(0)]);
     }
 
     #[test]
     fn an_unhealthy_voter_campaigns_only_with_the_longest_log() {
-        assert_eq!(turns_by_log(3, &[Some((7, false)), Some((7, true))]), [None, Some(0)]);
-        assert_eq!(turns_by_log(3, &[Some((8, false)), Some((7, true))]), [Some(0), None]);
-    }
-
-    #[test]
-    fn beside_a_voter_of_the_previous_release_the_logs_do_not_count() {
-        assert_eq!(turns_by_log(3, &[None, Some((7, true))])[1], Some(1));
-        assert_eq!(turns_by_log(3, &[Some((7, true)), None])[0], Some(0));
-        assert_eq!(turns_by_log(3, &[Some((7, false)), None])[0], None);
+        assert_eq!(turns_by_log(3, &[(7, false), (7, true)]), [None, Some(0)]);
+        assert_eq!(turns_by_log(3, &[(8, false), (7, true)]), [Some(0), None]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use anchorhold_model::NodeId;
 use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 
-use crate::format::{protocol, wire};
+use crate::format::wire;
 use crate::health::liveness::{Delays, Detector, Observation, TICK, TIMER_SLACK};
 use crate::health::slow_link::RegionLinks;
 use crate::health::window::Window;
@@ -36,8 +36,8 @@ const LAG_CAP: Duration = Duration::from_millis(250);
 /// A tick that is this late follows a pause of the process, which says nothing about its load.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
-/// The round trip of a probe, and the peer's delays unless it runs release 0.1.0.
-type Probed = (Duration, Option<Delays>);
+/// The round trip of a probe, and the peer's delays.
+type Probed = (Duration, Delays);
 
 /// What is known of one peer.
 #[derive(Default)]
@@ -110,8 +110,7 @@ fn watch_leaders(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, no
 /// Chooses the peers to measure, and reports this node's delays and whether its link is slow.
 fn judge_link(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, timer_lag: Duration) {
     let threshold = Duration::from_millis(registry.parts().config.slow_link_ms);
-    // Release 0.1.0 cannot decode a report with this trouble.
-    let is_on = !threshold.is_zero() && protocol::FORMAT_3 <= registry.peers().stamp.version();
+    let is_on = !threshold.is_zero();
     let catalog = registry.catalog().borrow().clone();
     let region = |node: &NodeId| catalog.nodes.get(node).map(|record| &record.region);
     let own = region(&registry.identity().node_id).filter(|_| is_on);
@@ -154,7 +153,7 @@ impl Target {
                 let sent = clock.monotonic();
                 let response = peer.probe(PROBE_TIMEOUT).await?;
                 let round_trip = clock.monotonic().saturating_sub(sent);
-                Some((round_trip, wire::decode("a node's delays", &response).ok()))
+                Some((round_trip, wire::decode("a node's delays", &response).ok()?))
             }));
         }
     }
@@ -168,7 +167,7 @@ impl Target {
         self.probe = None;
         if let Ok(Some((round_trip, delays))) = ended {
             self.round_trips.push(now, round_trip);
-            self.delays = delays;
+            self.delays = Some(delays);
         }
     }
 }

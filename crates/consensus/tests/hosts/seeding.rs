@@ -250,7 +250,7 @@ pub(crate) fn hello(cluster: &TestCluster, from: usize, to: usize) -> bytes::Byt
         node_id: from.identity.node_id.0,
         target_node_id: to.identity.node_id.0,
         format_version: 0,
-        protocol: Some(anchorhold_proto::peer_v1::ProtocolRange { min: 2, max: 2 }),
+        protocol: Some(anchorhold_proto::peer_v1::ProtocolRange { min: 2, max: 4 }),
         ..PeerHello::default()
     };
     hello.encode_to_vec().into()
