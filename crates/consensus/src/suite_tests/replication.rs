@@ -8,6 +8,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendError, SnapshotResponse};
+use openraft::storage::RaftLogStorage as _;
 use openraft::{Config, ReadPolicy};
 
 use super::*;
@@ -93,6 +94,7 @@ impl Session {
 /// The leader of two voters, whose follower has caught up.
 struct Leader {
     raft: Raft,
+    log: GroupLogStorage,
     stream: Session,
     sessions: mpsc::UnboundedReceiver<Session>,
     _dir: tempfile::TempDir,
@@ -105,7 +107,8 @@ impl Leader {
         let config =
             Config { enable_tick: false, allow_log_reversion: Some(true), ..Config::default() };
         let (follower, mut sessions) = mpsc::unbounded();
-        let raft = Raft::new(1, Arc::new(config), Follower(follower), log, machine).await.unwrap();
+        let raft =
+            Raft::new(1, Arc::new(config), Follower(follower), log.clone(), machine).await.unwrap();
         let members = [1, 2].map(|node_id| (node_id, PeerNode { node_id }));
         raft.initialize(std::collections::BTreeMap::from(members)).await.unwrap();
         loop {
@@ -115,16 +118,20 @@ impl Leader {
             }
             // A probe ends; the stream that follows the log stays open.
             if stream.requests.next().now_or_never().is_none() {
-                return Self { raft, stream, sessions, _dir };
+                return Self { raft, log, stream, sessions, _dir };
             }
         }
     }
 
-    /// Proposes an entry, and takes the request that carries it.
-    async fn write(&mut self) -> Option<LogId> {
+    async fn propose(&self) {
         let stamp = Stamp { time: Timestamp(1) };
         let entry = anchorhold_model::Entry { stamp, commands: Vec::new() };
         self.raft.client_write_ff(normal_payload(&row::encode_entry(&entry)), None).await.unwrap();
+    }
+
+    /// Proposes an entry, and takes the request that carries it.
+    async fn write(&mut self) -> Option<LogId> {
+        self.propose().await;
         self.stream.pull().await.unwrap()
     }
 }
@@ -172,4 +179,23 @@ async fn a_deposed_leader_sends_no_commit_of_a_later_term() {
         AppendRequest { vote, prev_log_id: written, entries: Vec::new(), leader_commit: written };
     leader.raft.append_entries(append).await.unwrap().unwrap();
     assert!(leader.stream.requests.next().await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_for_replication_never_skips_purged_entries() {
+    let mut leader = Leader::start().await;
+    let held = leader.write().await;
+    leader.stream.respond(Ok(held)).await;
+    assert_eq!(leader.stream.pull().await, Some(held), "the commit");
+    leader.stream.respond(Ok(held)).await;
+    for _ in 0..3 {
+        leader.propose().await;
+    }
+    settle().await;
+    // A purge takes the follower's next entry after the leader has planned to send it.
+    let next = held.unwrap().index + 1;
+    leader.log.purge(log_id(held.unwrap().leader_id.term, next)).await.unwrap();
+    let request = tokio::time::timeout(Duration::from_secs(1), leader.stream.requests.next()).await;
+    let entries = request.ok().flatten().map(|request| request.entries).unwrap_or_default();
+    assert_eq!(entries.first().map(|entry| entry.log_id.index), None, "after entry {}", next - 1);
 }
