@@ -4,7 +4,7 @@
 """CPU time from a JPEG frame to a pose, beside OpenCV with poselib, each on one thread.
 
     python3 -m venv venv && venv/bin/pip install -r benches/requirements.txt
-    cargo build --release -p anchorhold-mapping --example resolve_frames
+    cargo build --release -p anchorhold-mapping -F benchmarks --example resolve_frames
     venv/bin/python benches/resolve_peers.py "$ANCHORHOLD_ARKIT_FLOOR"
 
 The anchor is hosted from 11 frames of one ARKit capture, and resolved from each frame of the other,

@@ -1,6 +1,6 @@
 //! How fast the checkers are: operations per second on one core, of a correct history on disk.
 //!
-//! `cargo run --profile chaos -p anchorhold-chaos --example check_throughput --
+//! `cargo run --profile chaos -p anchorhold-chaos -F benchmarks --example check_throughput --
 //! [OPERATIONS] [KEYS]`
 
 use std::collections::BTreeMap;

@@ -29,12 +29,12 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
     let profile_dir = profile_dir()?;
     let target_dir = profile_dir.parent().context("a profile directory lies in a target one")?;
     let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
-        Some("debug") | None => "dev",
+        Some("debug") | None => "test",
         Some(profile) => profile,
     };
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // With the whole workspace's features, its dependencies are those that the tests were built with.
+    // With this feature, its dependencies are those that the tests were built with.
     let mut command = Command::new(cargo);
     // ring's build script runs again when these differ, and everything above ring is rebuilt.
     for (name, _) in std::env::vars_os() {
@@ -44,7 +44,8 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
         }
     }
     let status = command
-        .args(["build", "--quiet", "--locked", "--workspace", "--bin", "anchorhold"])
+        .args(["build", "--quiet", "--locked", "--package", "anchorhold"])
+        .args(["--features", "test-features"])
         .args(["--profile", profile, "--target-dir"])
         .arg(target_dir)
         .current_dir(root)

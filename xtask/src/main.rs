@@ -8,6 +8,7 @@
 //! Not here: tests. `cargo test --workspace` runs them and `.ci/run` calls both.
 
 mod dist;
+mod features;
 mod folders;
 mod layers;
 mod notices;
@@ -100,6 +101,7 @@ fn verify(root: &Path, builds_docs: bool) -> Report {
     let mut report = Report::default();
     report.run("format", || command(root, "cargo", &["fmt", "--all", "--check"], &[]));
     report.run("layers", || layers::check(root));
+    report.run("features", || features::check(root));
     report.run("folders", || folders::check(root));
     report.run("text rules", || text::check(root));
     report.run("architecture paths", || text::check_architecture(root));
@@ -109,7 +111,7 @@ fn verify(root: &Path, builds_docs: bool) -> Report {
         optional_command(root, "cargo-deny", &["check", "bans", "licenses", "sources"])
     });
     report.run("lints", || {
-        let targets = ["clippy", "--workspace", "--all-targets", "--locked"];
+        let targets = ["clippy", "--workspace", "--all-targets", "--all-features", "--locked"];
         command(root, "cargo", &[&targets[..], &["--", "-D", "warnings"]].concat(), &[])
     });
     report.run("lints of a release", || {
@@ -136,7 +138,8 @@ fn verify(root: &Path, builds_docs: bool) -> Report {
 fn fix(root: &Path) -> Report {
     let mut report = Report::default();
     report.run("lints", || {
-        let arguments = ["clippy", "--fix", "--workspace", "--all-targets", "--allow-dirty"];
+        let arguments =
+            ["clippy", "--fix", "--workspace", "--all-targets", "--all-features", "--allow-dirty"];
         command(root, "cargo", &arguments, &[])
     });
     report.run("format", || command(root, "cargo", &["fmt", "--all"], &[]));

@@ -38,7 +38,7 @@ const INPUTS: [&str; 5] = [
 /// The commands of the part `figures`. A word that starts with `$` begins with one of [`INPUTS`].
 const FIGURES: [&str; 17] = [
     "cargo build --release --locked --manifest-path benches/etcd-writes/Cargo.toml",
-    "cargo build --release --locked --examples \
+    "cargo build --release --locked --features benchmarks --examples \
      -p anchorhold-localization -p anchorhold-mapping -p anchorhold-photos",
     "benches/write_peers.py --binary target/release/anchorhold --seconds 2",
     "benches/locate_peers.py --binary target/release/anchorhold --seconds 2 --clients 8",

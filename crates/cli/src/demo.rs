@@ -13,13 +13,13 @@ use std::time::Duration;
 use anchorhold_client::{AdminClient, Client, ClientConfig, Reason, admin_v1, v1};
 use anchorhold_cluster::{Event, LaunchConfig, ProcessCluster, Topology, write_secret};
 use anchorhold_commands::anchor::locate::Found;
-use anchorhold_commands::context::demo_pointer;
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::output::{
     self, Format, counted, narrate, tell, tell_lines, thousands,
 };
 use anchorhold_commands::context::progress::Progress;
 use anchorhold_commands::context::signal::stop_signal;
+use anchorhold_commands::context::{DEBUG_BUILD, demo_pointer};
 use anchorhold_commands::transfer::import::account_of;
 use anchorhold_commands::transfer::send::Sender;
 use anchorhold_commands::transfer::source::Source;
@@ -137,6 +137,9 @@ async fn start_and_show(args: DemoArgs) -> anyhow::Result<()> {
         Some(address) => Some(lan::Port::bind(address).await?),
         None => None,
     };
+    if cfg!(debug_assertions) {
+        tell(DEBUG_BUILD);
+    }
     let mut demo = start(&args).await?;
     let pointer = demo_pointer::Pointer::set(demo.cluster.data_dir())
         .inspect_err(|error| tell(&format!("a second terminal needs --demo: {error:#}")))
@@ -148,9 +151,16 @@ async fn start_and_show(args: DemoArgs) -> anyhow::Result<()> {
     narrate(args.output, &banner::text(&demo, &found, args.data_dir.is_none())?)?;
     let mut view = banner::View::new(&demo, found)?;
     if args.regions.is_none() && demo.fenced.is_empty() {
-        let outcome = localize::run(&demo.client, demo.cluster.data_dir()).await?;
-        narrate(args.output, &format!("\n{}", outcome.text()))?;
-        view.localization = Some(outcome);
+        match localize::run(&demo.client, demo.cluster.data_dir()).await {
+            Ok(outcome) => {
+                narrate(args.output, &format!("\n{}", outcome.text()))?;
+                view.localization = Some(outcome);
+            }
+            Err(error) => tell(&format!(
+                "warning: the sample of hosting and resolving failed, and the demo goes on: {}",
+                output::error_text(&error)
+            )),
+        }
     }
     if args.once {
         let (text, figures, verdict) = match args.regions {

@@ -17,7 +17,7 @@ use crate::anchor::query::ReadLevel;
 use crate::context::duration::run_time;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output;
-use crate::context::{ClientArgs, Context};
+use crate::context::{ClientArgs, Context, DEBUG_BUILD};
 
 mod accounts;
 mod crowd;
@@ -156,6 +156,9 @@ const JITTER_DEG: f64 = 0.05;
 /// If the cluster cannot be reached or holds nothing to read.
 pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
+    if cfg!(debug_assertions) {
+        output::tell(&format!("warning: {DEBUG_BUILD}"));
+    }
     let load = args.load.load();
     if let BenchCommand::Accounts(plan) = args.command {
         // Each account has connections of its own.

@@ -129,6 +129,10 @@ const API_KEY_VARIABLE: &str = "ANCHORHOLD_API_KEY";
 const KEY_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY";
 const KEY_FILE_VARIABLE: &str = "ANCHORHOLD_ADMIN_KEY_FILE";
 
+/// What a command says if its speed would mislead.
+pub const DEBUG_BUILD: &str = "this is a debug build, several times slower than the optimized one: \
+                               `cargo install --locked --path crates/cli` builds that";
+
 /// The address of a node that was started without any flag.
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:6480";
 

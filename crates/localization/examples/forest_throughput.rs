@@ -1,6 +1,6 @@
 //! Measures the position index: build, queries, updates, memory.
 //!
-//! `cargo run --release -p anchorhold-localization --example forest_throughput [-- POSITIONS]`
+//! `cargo run --release -p anchorhold-localization -F benchmarks --example forest_throughput [-- POSITIONS]`
 //!
 //! All times are CPU time of this thread (Linux `/proc/thread-self/schedstat`), so other load on
 //! the machine costs cache, not time. Positions are a city: clusters of 15 m, 8 floors, 10 km

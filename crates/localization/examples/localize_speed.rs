@@ -1,6 +1,6 @@
 //! Measures localization on synthetic scenes: pose, matching, and one photo among many maps.
 //!
-//! `cargo run --release -p anchorhold-localization --example localize_speed [-- DIR]`
+//! `cargo run --release -p anchorhold-localization -F benchmarks --example localize_speed [-- DIR]`
 //!
 //! Times are CPU time of this thread (Linux `/proc/thread-self/schedstat`). With `DIR`, the pose
 //! problems are written there, for other solvers to be measured on the same ones: a line with the

@@ -1,6 +1,6 @@
 //! Measures ALIKED beside SIFT on a rendered frame of 640 x 480 pixels.
 //!
-//! `cargo run --release -p anchorhold-mapping --example aliked_speed -- aliked-t16.pth`
+//! `cargo run --release -p anchorhold-mapping -F benchmarks --example aliked_speed -- aliked-t16.pth`
 //!
 //! Times are CPU time of this thread (Linux `/proc/thread-self/schedstat`).
 

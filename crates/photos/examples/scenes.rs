@@ -1,6 +1,6 @@
 //! Measures localization on real scenes: accuracy, and what must be refused.
 //!
-//! `cargo run --release -p anchorhold-photos --example scenes -- [OPTIONS] SCENE...`
+//! `cargo run --release -p anchorhold-photos -F benchmarks --example scenes -- [OPTIONS] SCENE...`
 //!
 //! * `--orb`: ORB features instead of RootSIFT.
 //! * `--landmarks N`: cuts each map to its first N landmarks.

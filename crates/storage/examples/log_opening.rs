@@ -1,6 +1,6 @@
 //! Measures opening a large log with everything verified, and what an entry takes in memory.
 //!
-//! `cargo run --release -p anchorhold-storage --example log_opening -- [directory] [entries] [groups]`
+//! `cargo run --release -p anchorhold-storage -F benchmarks --example log_opening -- [directory] [entries] [groups]`
 //!
 //! Writes entries of 256 bytes (4,000,000 in 500 groups unless told otherwise), closes the log, and
 //! opens it again in five processes of their own, so that each one's memory is its own.

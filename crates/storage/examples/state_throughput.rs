@@ -1,7 +1,7 @@
 //! Measures the state stores: rows committed per second, latency of `get`, rows scanned per second,
 //! snapshot files written and read.
 //!
-//! `cargo run --release -p anchorhold-storage --example state_throughput [-- ROWS [LONG_PERCENT]]`
+//! `cargo run --release -p anchorhold-storage -F benchmarks --example state_throughput [-- ROWS [LONG_PERCENT]]`
 //!
 //! ROWS (200,000) rows of 16-byte random keys and 300-byte values, LONG_PERCENT (0) of them 6 KB
 //! instead. A checkpoint runs every second beside the commits, as in a node. The files are made in

@@ -1,11 +1,13 @@
 //! What the demo says when it is ready: where everything is, an answer, and what to try.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anchorhold_commands::anchor::locate::Found;
 use anchorhold_commands::context::output::{counted, facts, table, thousands};
+use anchorhold_commands::context::quoted;
 use anyhow::Context as _;
 use serde::Serialize;
 
@@ -146,9 +148,20 @@ pub(super) const COMMANDS: &str = "  anchorhold locate --near 40.6413,-73.7781 -
 
 /// The last words of a demo that goes on.
 pub(super) fn invitation(commands: &str) -> String {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let export = std::env::current_exe().ok().and_then(|binary| path_export(&binary, &path));
     format!(
-        "\nNow try in another terminal (it finds this cluster by itself):\n{commands}\nCtrl-C ends it."
+        "\nNow try in another terminal (it finds this cluster by itself):\n{}{commands}\nCtrl-C ends it.",
+        export.unwrap_or_default()
     )
+}
+
+/// A shell line after which `anchorhold` is this binary, unless it is so already.
+fn path_export(binary: &Path, path: &OsStr) -> Option<String> {
+    let found =
+        std::env::split_paths(path).find_map(|it| it.join("anchorhold").canonicalize().ok());
+    let directory = binary.parent().filter(|_| found != binary.canonicalize().ok())?;
+    Some(format!("  export PATH={}:\"$PATH\"\n", quoted(&directory.display().to_string())))
 }
 
 #[cfg(test)]
@@ -166,5 +179,21 @@ mod tests {
         let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
         let expected = format!("https://a:1,https://b:2\nahk_1\n{}\n", file.display());
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+    }
+
+    #[test]
+    fn the_path_is_exported_unless_it_leads_to_this_binary() {
+        let directory = tempfile::tempdir().unwrap();
+        let [own, other] = ["own build", "other"].map(|name| directory.path().join(name));
+        for folder in [&own, &other] {
+            std::fs::create_dir(folder).unwrap();
+            std::fs::write(folder.join("anchorhold"), "").unwrap();
+        }
+        let export = |path: [&PathBuf; 2]| {
+            path_export(&own.join("anchorhold"), &std::env::join_paths(path).unwrap())
+        };
+        assert_eq!(export([&own, &other]), None);
+        let expected = format!("  export PATH='{}':\"$PATH\"\n", own.display());
+        assert_eq!(export([&other, &own]), Some(expected));
     }
 }

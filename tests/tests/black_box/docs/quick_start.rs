@@ -1,6 +1,6 @@
 //! Runs the commands of the README, as it has them, and compares what they print.
 //!
-//! The binary under test stands in for `cargo run --release --` and for the installed `anchorhold`.
+//! The binary under test stands in for the one that `cargo demo` builds.
 //! A line of output in the README must be printed too, up to a `…` and with any spacing.
 
 use std::io::{BufRead as _, BufReader};
@@ -18,28 +18,26 @@ struct Step {
     shown: Vec<String>,
 }
 
-/// The demo's process, which is stopped as by Ctrl-C when this is dropped.
-struct Demo(Child);
+/// The demo's process, which is stopped as by Ctrl-C when this is dropped, and its standard error.
+struct Demo(Child, tempfile::NamedTempFile);
 
 #[test]
 fn the_commands_of_the_readme_work() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut demo, mut commands_run) = (None, 0);
+    let (mut demo, mut commands_run, mut is_on_path) = (None, 0, false);
     for step in steps(&read("README.md")) {
         match step.line.split_whitespace().collect::<Vec<_>>().as_slice() {
-            ["cargo", "install", "--locked", "--path", package] => {
-                let manifest = read(&format!("{package}/Cargo.toml"));
-                assert!(manifest.contains("name = \"anchorhold\"\n"), "{}", step.line);
-            }
+            ["export", "PATH=\"$PWD/target/debug:$PATH\""] => is_on_path = true,
             // That is what runs this test.
             ["cargo", "test", "--workspace"] => {}
-            ["cargo", "run", "--release", "--", arguments @ ..] => {
+            ["cargo", arguments @ ..] if arguments[0] == "demo" => {
                 drop(demo.take());
                 let (started, printed) = Demo::start(anchorhold(directory.path(), arguments));
                 demo = Some(started);
                 step.check(&printed);
             }
             ["anchorhold", arguments @ ..] => {
+                assert!(is_on_path, "a shell would not find `{}`", step.line);
                 // Without a demo the command would look for a node on the default port.
                 assert!(demo.is_some(), "no demo runs for `{}`", step.line);
                 let output = anchorhold(directory.path(), arguments).output().unwrap();
@@ -51,6 +49,19 @@ fn the_commands_of_the_readme_work() {
         }
     }
     assert!(4 <= commands_run, "{commands_run} commands found");
+}
+
+#[test]
+fn a_sample_that_fails_is_reported_and_the_demo_goes_on() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("one.csv"), "lat,lon\n1,2\n").unwrap();
+    let line = ["demo", "--anchors=one.csv", "--set=limits.accept_pixels=false"];
+    let (demo, printed) = Demo::start(anchorhold(directory.path(), &line));
+    assert!(!printed.contains("Hosted") && printed.contains("export PATH="), "{printed}");
+    let told = std::fs::read_to_string(demo.1.path()).unwrap();
+    assert!(told.contains("the sample of hosting and resolving failed"), "{told}");
+    let found = anchorhold(directory.path(), &["locate", "--near=1,2"]).output().unwrap();
+    assert!(found.status.success(), "{found:?}");
 }
 
 /// The commands in the `console` blocks of a page, in order and without their comments.
@@ -95,13 +106,13 @@ impl Demo {
     fn start(mut command: Command) -> (Self, String) {
         let errors = tempfile::NamedTempFile::new().unwrap();
         command.stdout(Stdio::piped()).stderr(errors.reopen().unwrap());
-        let mut demo = Self(command.spawn().unwrap());
+        let mut demo = Self(command.spawn().unwrap(), errors);
         let (mut output, mut printed) =
             (BufReader::new(demo.0.stdout.as_mut().unwrap()), String::new());
         // Its last line says how to stop it.
         while !printed.contains("Ctrl-C") {
             if output.read_line(&mut printed).unwrap() == 0 {
-                let errors = std::fs::read_to_string(errors.path()).unwrap();
+                let errors = std::fs::read_to_string(demo.1.path()).unwrap();
                 panic!("the demo has ended:\n{printed}{errors}");
             }
         }
