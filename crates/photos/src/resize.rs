@@ -52,7 +52,8 @@ mod tests {
     fn the_result_equals_that_of_another_implementation() {
         let size = |[width, height]: [usize; 2]| ImageSize { width, height };
         for (old, new) in [([97, 61], [40, 25]), ([31, 20], [50, 32]), ([300, 1], [7, 1])] {
-            let noise = (0..old[0] * old[1]).map(|at| 64 + (at * at / 7 % 128).to_le_bytes()[0]);
+            let noise =
+                (0_usize..old[0] * old[1]).map(|at| 64 + (at * at / 7 % 128).to_le_bytes()[0]);
             let image = Image::<u8, 1>::new(size(old), noise.collect()).unwrap();
             let mut other = Image::from_size_val(size(new), 0).unwrap();
             kornia_imgproc::resize::resize_fast_u8(&image, &mut other, InterpolationMode::Bicubic)
