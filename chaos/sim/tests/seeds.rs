@@ -89,7 +89,8 @@ fn a_seed_gives_the_same_run_every_time() {
 /// first one said that found something. The seed that found it last is tried first.
 fn find(mutant: anchorhold_sim::Mutant, first: u64) -> String {
     // Cargo's variable for this has a hyphen in its name, and does not pass the shell of `.cargo/rustc`.
-    let binary = std::env::current_exe().unwrap().with_file_name("../anchorhold-sim");
+    let binary =
+        std::env::current_exe().expect("a test has a path").with_file_name("../anchorhold-sim");
     for seed in std::iter::once(first).chain(0..SEEDS_MAX) {
         let ran = Command::new(&binary)
             .args(["--seed", &seed.to_string(), "--mutant", mutant.name()])

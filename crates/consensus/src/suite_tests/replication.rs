@@ -8,7 +8,6 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendError, SnapshotResponse};
-use openraft::storage::RaftLogStorage as _;
 use openraft::{Config, ReadPolicy};
 
 use super::*;
@@ -68,7 +67,7 @@ impl RaftNetworkV2<TypeConfig> for Follower {
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        unreachable!("nothing is purged")
+        std::future::pending().await
     }
 }
 
@@ -94,7 +93,6 @@ impl Session {
 /// The leader of two voters, whose follower has caught up.
 struct Leader {
     raft: Raft,
-    log: GroupLogStorage,
     stream: Session,
     sessions: mpsc::UnboundedReceiver<Session>,
     _dir: tempfile::TempDir,
@@ -102,15 +100,27 @@ struct Leader {
 
 impl Leader {
     async fn start() -> Self {
+        Self::with_voters(&[1, 2]).await
+    }
+
+    /// It commits without the follower.
+    async fn with_follower_as_learner() -> Self {
+        Self::with_voters(&[1]).await
+    }
+
+    async fn with_voters(voters: &[u64]) -> Self {
         let builder = Builder { on_disk: false, durable_end: OPEN };
         let (_dir, log, machine) = builder.build().await.unwrap();
         let config =
             Config { enable_tick: false, allow_log_reversion: Some(true), ..Config::default() };
         let (follower, mut sessions) = mpsc::unbounded();
-        let raft =
-            Raft::new(1, Arc::new(config), Follower(follower), log.clone(), machine).await.unwrap();
-        let members = [1, 2].map(|node_id| (node_id, PeerNode { node_id }));
-        raft.initialize(std::collections::BTreeMap::from(members)).await.unwrap();
+        let raft = Raft::new(1, Arc::new(config), Follower(follower), log, machine).await.unwrap();
+        let members = voters.iter().map(|&node_id| (node_id, PeerNode { node_id }));
+        raft.initialize(members.collect::<std::collections::BTreeMap<_, _>>()).await.unwrap();
+        if !voters.contains(&2) {
+            settle().await;
+            raft.add_learner(2, PeerNode { node_id: 2 }, false).await.unwrap();
+        }
         loop {
             let mut stream = sessions.next().await.unwrap();
             while let Some(last) = stream.pull().await {
@@ -118,7 +128,7 @@ impl Leader {
             }
             // A probe ends; the stream that follows the log stays open.
             if stream.requests.next().now_or_never().is_none() {
-                return Self { raft, log, stream, sessions, _dir };
+                return Self { raft, stream, sessions, _dir };
             }
         }
     }
@@ -183,19 +193,28 @@ async fn a_deposed_leader_sends_no_commit_of_a_later_term() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_for_replication_never_skips_purged_entries() {
-    let mut leader = Leader::start().await;
-    let held = leader.write().await;
-    leader.stream.respond(Ok(held)).await;
-    assert_eq!(leader.stream.pull().await, Some(held), "the commit");
+    let mut leader = Leader::with_follower_as_learner().await;
+    let mut held = leader.write().await;
     leader.stream.respond(Ok(held)).await;
     for _ in 0..3 {
         leader.propose().await;
     }
     settle().await;
-    // A purge takes the follower's next entry after the leader has planned to send it.
-    let next = held.unwrap().index + 1;
-    leader.log.purge(log_id(held.unwrap().leader_id.term, next)).await.unwrap();
-    let request = tokio::time::timeout(Duration::from_secs(1), leader.stream.requests.next()).await;
-    let entries = request.ok().flatten().map(|request| request.entries).unwrap_or_default();
-    assert_eq!(entries.first().map(|entry| entry.log_id.index), None, "after entry {}", next - 1);
+    // The purge is asked for while the stream has yet to read these entries.
+    let metrics = leader.raft.metrics();
+    let applied = metrics.borrow_watched().last_applied;
+    leader.raft.trigger().snapshot().await.unwrap();
+    settle().await;
+    leader.raft.trigger().purge_log(applied.unwrap().index).await.unwrap();
+    settle().await;
+    assert!(held < applied && metrics.borrow_watched().snapshot == applied);
+    let wait = Duration::from_secs(1);
+    while let Ok(Some(request)) = tokio::time::timeout(wait, leader.stream.requests.next()).await {
+        for entry in &request.entries {
+            assert_eq!(entry.log_id.index, held.unwrap().index + 1);
+            held = Some(entry.log_id);
+        }
+        leader.stream.respond(Ok(held)).await;
+    }
+    assert_eq!(metrics.borrow_watched().purged, applied);
 }

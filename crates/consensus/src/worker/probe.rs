@@ -18,7 +18,7 @@ use anchorhold_model::NodeId;
 use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 
-use crate::format::wire;
+use crate::format::{protocol, wire};
 use crate::health::liveness::{Delays, Detector, Observation, TICK, TIMER_SLACK};
 use crate::health::slow_link::RegionLinks;
 use crate::health::window::Window;
@@ -110,7 +110,8 @@ fn watch_leaders(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, no
 /// Chooses the peers to measure, and reports this node's delays and whether its link is slow.
 fn judge_link(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, timer_lag: Duration) {
     let threshold = Duration::from_millis(registry.parts().config.slow_link_ms);
-    let is_on = !threshold.is_zero();
+    // Format 2 has no such trouble.
+    let is_on = !threshold.is_zero() && protocol::FORMAT_3 <= registry.peers().stamp.version();
     let catalog = registry.catalog().borrow().clone();
     let region = |node: &NodeId| catalog.nodes.get(node).map(|record| &record.region);
     let own = region(&registry.identity().node_id).filter(|_| is_on);
