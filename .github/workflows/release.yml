@@ -132,6 +132,8 @@ jobs:
           (cd dist && sha256sum -- *) > SHA256SUMS
           mv SHA256SUMS dist
       - uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
+        # A private repository has attestations only with GitHub Enterprise Cloud.
+        if: ${{ !github.event.repository.private }}
         with:
           subject-path: dist/*
       - name: Create the draft

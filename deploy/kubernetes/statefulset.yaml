@@ -83,7 +83,8 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: { scheme: HTTPS, port: http, path: /readyz }
-            periodSeconds: 5
+            # A node that is cut off says so after 4 s, and gets no clients 6 s later.
+            periodSeconds: 2
             timeoutSeconds: 3
           lifecycle:
             preStop:

@@ -187,6 +187,85 @@ class Values(unittest.TestCase):
         with self.assertRaisesRegex(AssertionError, "invalid value 'x'"):
             run(BINARY, *words, "--interval=x", "--help")
 
+    def test_the_binary_takes_each_period_that_the_chart_takes(self):
+        for keep in ("6months", "1year", "2w", "90min", "1d 12h", "1.5days"):
+            words = container(render(f"{BACKUP},backup.keep={keep}"), "Deployment")["args"]
+            self.assertIn(f"--keep={keep}", words)
+            run(BINARY, *words, "--help")
+
+    def test_metadata_scheduling_and_a_digest_apply_to_all_pods(self):
+        digest = f"sha256:{'a' * 64}"
+        objects = render(
+            f"{BACKUP},image.digest={digest},podLabels.team=maps,podAnnotations.mesh=off,"
+            "priorityClassName=high,affinity.nodeAffinity.x=y,securityContext.procMount=Default"
+        )
+        for kind in ("StatefulSet", "Deployment"):
+            metadata, pod = template(objects, kind)["metadata"], template(objects, kind)["spec"]
+            self.assertEqual(metadata["labels"].keys(), {LABEL, "team"})
+            self.assertEqual(metadata["annotations"]["mesh"], "off")
+            self.assertEqual(pod["priorityClassName"], "high")
+            self.assertEqual(pod["affinity"], {"nodeAffinity": {"x": "y"}})
+            self.assertEqual(container(objects, kind)["image"], f"anchorhold@{digest}")
+            self.assertEqual(container(objects, kind)["securityContext"]["procMount"], "Default")
+
+    def test_the_backup_can_have_a_role_and_variables_that_the_nodes_lack(self):
+        objects = render(
+            f"{BACKUP},backup.serviceAccount.create=true,backup.serviceAccount.annotations.role=r,"
+            "extraEnv[0].name=OTEL,extraEnv[0].value=a,"
+            "backup.extraEnv[0].name=AWS_REGION,backup.extraEnv[0].value=b"
+        )
+        account = objects["ServiceAccount/anchorhold-backup"]["metadata"]
+        self.assertEqual(account["annotations"], {"role": "r"})
+        pod = template(objects, "Deployment")["spec"]
+        self.assertEqual(pod["serviceAccountName"], account["name"])
+        self.assertNotIn("serviceAccountName", template(objects)["spec"])
+        nodes, backup = environment(objects), environment(objects, "Deployment")
+        self.assertEqual((nodes["OTEL"], nodes.get("AWS_REGION")), ("a", None))
+        self.assertEqual((backup.get("OTEL"), backup["AWS_REGION"]), (None, "b"))
+
+    def test_only_the_client_service_is_exposed(self):
+        objects = render(
+            f"{EVERYTHING},service.type=LoadBalancer,service.annotations.scheme=internal,"
+            "tls.extraHosts={anchors.example.com}"
+        )
+        service = objects["Service/anchorhold-client"]
+        self.assertEqual(service["spec"]["type"], "LoadBalancer")
+        self.assertEqual(service["metadata"]["annotations"], {"scheme": "internal"})
+        self.assertEqual(objects["Service/anchorhold"], render()["Service/anchorhold"])
+        self.assertIn("anchors.example.com", objects["Certificate/anchorhold"]["spec"]["dnsNames"])
+
+    def test_the_rule_holds_the_shipped_alerts(self):
+        rule = render("prometheusRule.enabled=true")["PrometheusRule/anchorhold"]
+        alerts = yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text())
+        self.assertEqual(rule["spec"], alerts)
+
+    def test_an_old_kubernetes_is_refused(self):
+        with self.assertRaisesRegex(AssertionError, "requires kubeVersion"):
+            render("", "--kube-version", "1.33")
+
+    def test_it_renders_as_an_optional_dependency(self):
+        app = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        shutil.copytree(CHART, app / "charts/anchorhold")
+        dependency = {"name": "anchorhold", "version": VERSION, "condition": "anchorhold.enabled"}
+        chart = {"apiVersion": "v2", "name": "app", "version": "1.0.0"}
+        (app / "Chart.yaml").write_text(yaml.dump(chart | {"dependencies": [dependency]}))
+        values = {
+            "enabled": True,
+            "serviceAccount": {"create": True, "annotations": {"role": "r"}},
+            "podSecurityContext": dict.fromkeys(["runAsUser", "runAsGroup", "fsGroup"]),
+            "backup": {"enabled": True, "location": "s3://bucket/maps", "keep": "6months"},
+        }
+        (app / "values.yaml").write_text(yaml.dump({"anchorhold": values}))
+        objects = by_name(run("helm", "template", "ar", app))
+        self.assertIn("ServiceAccount/ar-anchorhold", objects)
+        for kind in ("StatefulSet", "Deployment"):
+            pod = template(objects, kind)["spec"]
+            self.assertEqual(pod["serviceAccountName"], "ar-anchorhold")
+            self.assertTrue(pod["securityContext"]["runAsNonRoot"])
+            self.assertFalse(pod["securityContext"].keys() & values["podSecurityContext"].keys())
+        disabled = run("helm", "template", "ar", app, "--set", "anchorhold.enabled=false")
+        self.assertEqual(by_name(disabled), {})
+
     def test_the_monitors_give_the_labels_that_the_alerts_expect(self):
         objects = render(
             f"{EVERYTHING},serviceMonitor.interval=1m,serviceMonitor.labels.release=prometheus"
@@ -224,7 +303,9 @@ class Values(unittest.TestCase):
             ("storage.size=50GB", "'/storage/size': '50GB' does not match"),
             ("backup.enabled=true", "'/backup/location': '' does not match pattern '^(s3|gs|az):"),
             (f"{BACKUP},backup.location=/backups", "'/backup/location': '/backups' does not"),
-            (f"{BACKUP},backup.keep=1week", "'/backup/keep': '1week' does not match"),
+            (f"{BACKUP},backup.keep=6m", "'/backup/keep': '6m' does not match"),
+            (f"{BACKUP},backup.keep=1fortnight", "'/backup/keep': '1fortnight' does not match"),
+            ("image.digest=latest", "'/image/digest': 'latest' does not match"),
             ("config.log_format=json", "'/config': got object, want string"),
         ]:
             with self.subTest(values), self.assertRaisesRegex(AssertionError, re.escape(error)):

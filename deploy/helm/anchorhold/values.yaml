@@ -6,6 +6,8 @@ image:
   repository: anchorhold
   # Empty: the chart's version.
   tag: ""
+  # sha256:…, in place of the tag.
+  digest: ""
   # Empty: the default of Kubernetes.
   pullPolicy: ""
   # Names of secrets with the registry's credentials.
@@ -28,6 +30,30 @@ resources:
 # For the nodes and the backup pod.
 nodeSelector: {}
 tolerations: []
+affinity: {}
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+# Adds to runAsNonRoot, the default seccomp profile, and 6480 as runAsUser, runAsGroup and fsGroup. A key that is
+# null is left out. For OpenShift, which chooses the three ids itself, `{}` leaves them all out.
+# podSecurityContext: {}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+serviceAccount:
+  create: false
+  # Empty: NAME if it is created, and otherwise the namespace's default.
+  name: ""
+  annotations: {}
+
+# Further variables of the nodes, such as OTEL_EXPORTER_OTLP_ENDPOINT: a list of `name` with `value` or `valueFrom`.
+extraEnv: []
+
+# The service for clients. For those outside Kubernetes, choose LoadBalancer and name its host in tls.extraHosts.
+service:
+  type: ClusterIP
+  annotations: {}
 
 clusterDomain: cluster.local
 
@@ -42,6 +68,8 @@ tls:
   secret: ""
   # The config map with ca.crt, the trusted CAs. Empty: NAME-ca.
   caConfigMap: ""
+  # Further DNS names of the certificate.
+  extraHosts: []
   # With a name, this issuer of cert-manager fills and renews the secret. Its CA must serve this
   # cluster alone: see docs/tls.md.
   issuer:
@@ -63,11 +91,18 @@ backup:
   enabled: false
   # s3://, gs:// or az://BUCKET/PREFIX. Required with `enabled`.
   location: ""
-  # Every point of this period can be restored.
+  # Every point of this period can be restored: 12h, 7d or 6months. Not `m`, which would be minutes.
   keep: 7d
   # The secret with the bucket's credentials and ANCHORHOLD_ADMIN_KEY. Empty: NAME-backup.
   # Give that key the role `backup`, in a section [admin_keys.backup] of `config`.
   secret: ""
+  # One of its own, so that the nodes do not get the bucket's role. Empty name: NAME-backup if it is
+  # created, and otherwise that of the nodes.
+  serviceAccount:
+    create: false
+    name: ""
+    annotations: {}
+  extraEnv: []
   resources:
     requests: { cpu: 100m, memory: 256Mi }
     limits: { memory: 1Gi }
@@ -78,4 +113,9 @@ serviceMonitor:
   enabled: false
   interval: 15s
   # The labels by which your Prometheus selects its monitors.
+  labels: {}
+
+# The rules of deploy/prometheus/alerts.yml. They cover all clusters: enable them in one release.
+prometheusRule:
+  enabled: false
   labels: {}

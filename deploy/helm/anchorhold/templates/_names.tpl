@@ -28,6 +28,16 @@
 {{ .Values.backup.secret | default (printf "%s-backup" (include "anchorhold.name" .)) }}
 {{- end }}
 
+{{/* Empty for the namespace's default. */}}
+{{- define "anchorhold.serviceAccount" -}}
+{{ .Values.serviceAccount.name | default (ternary (include "anchorhold.name" .) "" (eq true .Values.serviceAccount.create)) }}
+{{- end }}
+
+{{- define "anchorhold.backupServiceAccount" -}}
+{{- $own := .Values.backup.serviceAccount -}}
+{{ $own.name | default (ternary (printf "%s-backup" (include "anchorhold.name" .)) (include "anchorhold.serviceAccount" .) (eq true $own.create)) }}
+{{- end }}
+
 {{/* The two hosts that the nodes' certificate must name. */}}
 {{- define "anchorhold.podHosts" -}}
 *.{{ include "anchorhold.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}

@@ -15,19 +15,20 @@ spec:
   strategy: { type: Recreate }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: {{ $name }}-backup }
+      labels: {{- merge (dict "app.kubernetes.io/name" (printf "%s-backup" $name)) .Values.podLabels | toYaml | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       {{- include "anchorhold.pod" . | nindent 6 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 6480
-        runAsGroup: 6480
-        fsGroup: 6480
-        seccompProfile: { type: RuntimeDefault }
+      {{- with include "anchorhold.backupServiceAccount" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      securityContext: {{- include "anchorhold.podSecurityContext" . | nindent 8 }}
       containers:
         - name: follow
           {{- include "anchorhold.container" . | nindent 10 }}
-          args: [backup, follow, $(BACKUP_LOCATION), --keep={{ .Values.backup.keep }}, "--metrics-address=0.0.0.0:6483"]
+          args: [backup, follow, $(BACKUP_LOCATION), "--keep={{ .Values.backup.keep }}", "--metrics-address=0.0.0.0:6483"]
           # ANCHORHOLD_ADMIN_KEY with the role backup, and the bucket's credentials.
           envFrom:
             - secretRef: { name: {{ include "anchorhold.backupSecret" . | quote }} }
@@ -39,6 +40,9 @@ spec:
             - { name: ANCHORHOLD_CA_FILE, value: /etc/anchorhold/tls/ca.crt }
             # The allocator returns the memory of a full backup at once.
             - { name: MIMALLOC_PURGE_DELAY, value: "0" }
+            {{- with .Values.backup.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - { name: metrics, containerPort: 6483 }
           resources: {{- toYaml .Values.backup.resources | nindent 12 }}

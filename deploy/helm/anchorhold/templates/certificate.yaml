@@ -13,6 +13,9 @@ spec:
   dnsNames:
     - {{ include "anchorhold.podHosts" . | quote }}
     - {{ include "anchorhold.clientHost" . | quote }}
+    {{- range .Values.tls.extraHosts }}
+    - {{ quote . }}
+    {{- end }}
   usages: [digital signature, server auth, client auth]
   privateKey: { algorithm: ECDSA, size: 256 }
 {{- end }}

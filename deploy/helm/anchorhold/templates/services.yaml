@@ -22,7 +22,13 @@ metadata:
   name: {{ $name }}-client
   namespace: {{ quote .Release.Namespace }}
   labels: { app.kubernetes.io/name: {{ $name }} }
+  {{- with .Values.service.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  {{- if ne .Values.service.type "ClusterIP" }}
+  type: {{ .Values.service.type }}
+  {{- end }}
   selector: { app.kubernetes.io/name: {{ $name }} }
   ports:
     - { name: client, port: 6480, targetPort: client }

@@ -16,21 +16,18 @@ spec:
   minReadySeconds: 90
   template:
     metadata:
-      labels: { app.kubernetes.io/name: {{ $name }} }
+      labels: {{- merge (dict "app.kubernetes.io/name" $name) .Values.podLabels | toYaml | nindent 8 }}
       # A changed setting changes the template, which restarts the pods. Not a config map with a new
       # name: Helm would delete the old one while the pods that are not yet updated need it.
-      annotations: { checksum/config: {{ sha256sum .Values.config | quote }} }
+      annotations: {{- merge (dict "checksum/config" (sha256sum .Values.config)) .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       {{- include "anchorhold.pod" . | nindent 6 }}
       # 90 s for the drain, and the rest for the stop.
       terminationGracePeriodSeconds: 150
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 6480
-        runAsGroup: 6480
-        fsGroup: 6480
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+      {{- with include "anchorhold.serviceAccount" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      securityContext: {{- merge (include "anchorhold.podSecurityContext" . | fromYaml) (dict "fsGroupChangePolicy" "OnRootMismatch") | toYaml | nindent 8 }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -77,6 +74,9 @@ spec:
             # For the drain, and for commands that run in the pod.
             - { name: ANCHORHOLD_ENDPOINTS, value: "$(POD).$(DOMAIN):6480" }
             - { name: ANCHORHOLD_CA_FILE, value: /etc/anchorhold/ca/ca.crt }
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - { name: client, containerPort: 6480 }
             - { name: peer, containerPort: 6481 }
@@ -94,7 +94,8 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: { scheme: HTTPS, port: http, path: /readyz }
-            periodSeconds: 5
+            # A node that is cut off says so after 4 s, and gets no clients 6 s later.
+            periodSeconds: 2
             timeoutSeconds: 3
           lifecycle:
             preStop:
