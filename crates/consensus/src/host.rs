@@ -18,6 +18,7 @@ mod open;
 mod rebuild_progress;
 pub(crate) mod recovery;
 pub(crate) mod registry;
+pub(crate) mod reload;
 pub(crate) mod split;
 
 pub use crate::replica::listener::Listener;

@@ -54,6 +54,15 @@ const COPY_PATIENCE: Duration = Duration::from_secs(5);
 /// Says whether a renewal may go on, after so many more bytes were copied; may wait before it does.
 pub type Pace<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
 
+/// Rows that a copy does not get, because their owner can load them again when the old store is gone.
+pub struct LeftOut<'a> {
+    /// Ranges of keys that do not overlap.
+    pub ranges: Vec<Range<Vec<u8>>>,
+    /// Called when all other rows are copied. If it returns true, nobody uses these rows any more, and a
+    /// commit has noted that they are missing. Otherwise the copy is given up.
+    pub release: &'a mut dyn FnMut() -> bool,
+}
+
 /// What a renewal has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
@@ -98,6 +107,19 @@ struct Copy {
     state: Arc<SledState>,
     /// Whether it has missed a commit.
     is_broken: AtomicBool,
+    /// In order.
+    left_out: Vec<Range<Vec<u8>>>,
+}
+
+impl Copy {
+    /// The part of a batch that it takes.
+    fn part_of(&self, batch: &Batch) -> Batch {
+        let is_kept = |key: &Vec<u8>| {
+            let at = self.left_out.partition_point(|range| range.end <= *key);
+            !self.left_out.get(at).is_some_and(|range| range.contains(key))
+        };
+        Batch { rows: batch.rows.iter().filter(|(key, _)| is_kept(key)).cloned().collect() }
+    }
 }
 
 impl RenewableState {
@@ -135,10 +157,23 @@ impl RenewableState {
     /// # Errors
     /// [`RenewError`].
     pub fn renew(&self, pace: Pace<'_>) -> Result<Option<Renewed>, RenewError> {
+        self.renew_without(LeftOut { ranges: Vec::new(), release: &mut || true }, pace)
+    }
+
+    /// As [`Self::renew`], for a disk that has no room for all rows twice.
+    ///
+    /// # Errors
+    /// [`RenewError`].
+    pub fn renew_without(
+        &self,
+        mut left_out: LeftOut<'_>,
+        pace: Pace<'_>,
+    ) -> Result<Option<Renewed>, RenewError> {
+        left_out.ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
         let mut place = self.place.lock();
-        let (path, state) = self.begin(&place)?;
+        let (path, state) = self.begin(&place, &left_out.ranges)?;
         let disk_bytes_before = self.stats().disk_bytes;
-        match self.fill(&path, &state, pace) {
+        match self.fill(&path, &state, left_out, pace) {
             Ok(Some(row_bytes)) => {
                 drop(state);
                 *place = path;
@@ -162,14 +197,28 @@ impl RenewableState {
         &self,
         path: &Path,
         state: &Arc<SledState>,
+        LeftOut { ranges, release }: LeftOut<'_>,
         pace: Pace<'_>,
     ) -> Result<Option<u64>, RenewError> {
-        let Some(row_bytes) = self.copy_all(state, pace)? else { return Ok(None) };
-        Ok(self.take_over(path, state)?.then_some(row_bytes))
+        let starts = std::iter::once(&[][..]).chain(ranges.iter().map(|range| &range.end[..]));
+        let ends =
+            ranges.iter().map(|range| &range.start[..]).chain([&[u8::MAX; KEY_BYTES_MAX][..]]);
+        let mut row_bytes = 0;
+        for (start, end) in starts.zip(ends) {
+            let Some(bytes) = self.copy_range(state, start..end, pace)? else { return Ok(None) };
+            row_bytes += bytes;
+        }
+        // Nearly all of it, while commits go on and all rows are in use.
+        state.checkpoint()?;
+        Ok((release() && self.take_over(path, state)?).then_some(row_bytes))
     }
 
     /// Makes an empty store that takes all commits from now on.
-    fn begin(&self, place: &Path) -> Result<(PathBuf, Arc<SledState>), StateError> {
+    fn begin(
+        &self,
+        place: &Path,
+        left_out: &[Range<Vec<u8>>],
+    ) -> Result<(PathBuf, Arc<SledState>), StateError> {
         let number = number_of(place).unwrap_or(0) + 1;
         let path = self.dir.join(format!("renewed-{number}"));
         match fs::remove_dir_all(&path) {
@@ -179,14 +228,23 @@ impl RenewableState {
             Ok(()) | Err(_) => {}
         }
         let state = Arc::new(SledState::open(&path, self.config)?.0);
-        let copy = Copy { state: Arc::clone(&state), is_broken: AtomicBool::new(false) };
+        let copy = Copy {
+            state: Arc::clone(&state),
+            is_broken: AtomicBool::new(false),
+            left_out: left_out.to_vec(),
+        };
         *self.copy.write() = Some(copy);
         Ok((path, state))
     }
 
-    /// Copies all rows; how many bytes they have.
-    fn copy_all(&self, to: &SledState, pace: Pace<'_>) -> Result<Option<u64>, StateError> {
-        let (mut start, mut row_bytes) = (Vec::new(), 0);
+    /// Copies the rows of a range; how many bytes they have.
+    fn copy_range(
+        &self,
+        to: &SledState,
+        keys: Range<&[u8]>,
+        pace: Pace<'_>,
+    ) -> Result<Option<u64>, StateError> {
+        let (mut start, mut row_bytes) = (keys.start.to_vec(), 0);
         loop {
             // What the copy cannot take at once would be waited for by all commits. But they may keep it
             // crowded for ever, and are written twice for as long as this lasts.
@@ -197,7 +255,7 @@ impl RenewableState {
                 }
                 std::thread::sleep(PAUSE);
             }
-            let (next, bytes) = self.copy_piece(to, &start)?;
+            let (next, bytes) = self.copy_piece(to, &start[..]..keys.end)?;
             row_bytes += bytes;
             if pace(bytes).is_break() {
                 return Ok(None);
@@ -213,12 +271,12 @@ impl RenewableState {
     fn copy_piece(
         &self,
         to: &SledState,
-        start: &[u8],
+        keys: Range<&[u8]>,
     ) -> Result<(Option<Vec<u8>>, u64), StateError> {
         let _alone = self.copy.write();
         let (mut batch, mut bytes) = (Batch::default(), 0);
         let mut is_whole = true;
-        self.current.load().scan(start..&[u8::MAX; KEY_BYTES_MAX], &mut |key, value| {
+        self.current.load().scan(keys, &mut |key, value| {
             if PIECE_BYTES <= bytes {
                 is_whole = false;
                 return ControlFlow::Break(());
@@ -238,8 +296,6 @@ impl RenewableState {
 
     /// Puts a copy that holds all rows in the place of the store. False if it missed a commit.
     fn take_over(&self, path: &Path, state: &Arc<SledState>) -> Result<bool, RenewError> {
-        // Nearly all of it, while commits go on.
-        state.checkpoint()?;
         let mut copy = self.copy.write();
         let is_broken = |copy: &Copy| copy.is_broken.load(Ordering::Relaxed);
         if copy.as_ref().is_none_or(is_broken) {
@@ -365,7 +421,7 @@ impl StateStore for RenewableState {
         let copy = self.copy.read();
         if let Some(copy) = copy.as_ref()
             && !copy.is_broken.load(Ordering::Relaxed)
-            && let Err(error) = copy.state.commit_within(batch.clone(), Some(COPY_PATIENCE))
+            && let Err(error) = copy.state.commit_within(copy.part_of(&batch), Some(COPY_PATIENCE))
         {
             copy.is_broken.store(true, Ordering::Relaxed);
             tracing::warn!(%error, "the copy of the state misses a commit: it is given up");

@@ -57,7 +57,7 @@ fn renewable_state_conforms_whether_it_is_being_renewed_or_was() {
     });
     conformance::run(|| {
         let state = make();
-        state.begin(&state.dir.clone()).unwrap();
+        state.begin(&state.dir.clone(), &[]).unwrap();
         Box::new(state)
     });
 }
@@ -151,10 +151,10 @@ fn a_crash_at_any_step_leaves_everything_in_one_place() {
         assert_eq!(names(left.path()), ["lock", "owner", "packed"], "{after}");
     };
     check("before anything");
-    let (path, copy) = state.begin(&state.dir.clone()).unwrap();
+    let (path, copy) = state.begin(&state.dir.clone(), &[]).unwrap();
     check("begun");
     state
-        .copy_all(&copy, &mut |_| {
+        .copy_range(&copy, &[][..]..END, &mut |_| {
             check("in the middle");
             ControlFlow::Continue(())
         })
@@ -203,7 +203,7 @@ fn a_crash_at_any_step_leaves_everything_in_one_place() {
 fn a_full_disk_ends_a_renewal_and_keeps_no_commit_waiting() {
     let dir = tempfile::tempdir().unwrap();
     let (state, _) = open(dir.path());
-    let (_, copy) = state.begin(&state.dir.clone()).unwrap();
+    let (_, copy) = state.begin(&state.dir.clone(), &[]).unwrap();
     let current = state.current.load_full();
     copy.set_full(true);
     current.set_full(true);
@@ -321,4 +321,28 @@ fn what_the_disk_has_spoilt_of_cached_rows_is_found_by_the_next_start() {
     read_all(&state).expect("memory has what was written");
     drop(state);
     assert!(matches!(open(dir.path()).1, Opened::Discarded { .. }));
+}
+
+#[test]
+fn rows_that_are_left_out_go_with_the_old_store_and_only_if_they_were_released() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = bloated(dir.path());
+    let before = rows(&state, b"", END);
+    let ranges = || vec![vec![60]..vec![70], vec![10]..vec![20], vec![20]..vec![30]];
+    let kept =
+        state.renew_without(LeftOut { ranges: ranges(), release: &mut || false }, &mut at_once);
+    assert_eq!((kept.unwrap(), rows(&state, b"", END)), (None, before.clone()));
+    let mut release = || {
+        commit(&state, &[(&[15], Some(b"left out")), (&[200], Some(b"mark"))]);
+        true
+    };
+    state
+        .renew_without(LeftOut { ranges: ranges(), release: &mut release }, &mut at_once)
+        .unwrap()
+        .unwrap();
+    drop(state);
+    let mut expected = before;
+    expected.retain(|(key, _)| !ranges().iter().any(|range| range.contains(key)));
+    expected.push((vec![200], b"mark".to_vec()));
+    assert_eq!(rows(&open(dir.path()).0, b"", END), expected);
 }
