@@ -178,7 +178,10 @@ fn open_shared(parts: &NodeParts, group: GroupId) -> Result<MachineShared, State
     let header = match (stored, file) {
         (Some(header), _) if is_stored_good => header,
         (_, Some((file, _))) => {
-            tracing::info!(shard = group.shard, "rebuilding the state from its snapshot file");
+            // A new replica's file has no position, and no rows.
+            if file.header.position.is_some() {
+                tracing::info!(shard = group.shard, "rebuilding the state from its snapshot file");
+            }
             // A split that was applied again has told of the rows that it made, which end here.
             parts.listener.removed(shard_id);
             snapshot::load(&shared, &file, None)?

@@ -19,6 +19,7 @@ use anchorhold_model::catalog::{CatalogState, ClassKind, Step};
 use anchorhold_model::{Epoch, KeyRange, ReplicaId, ShardDescriptor, ShardId, ShardState};
 use anchorhold_storage::snapshot::SnapshotHeader;
 use anchorhold_storage::{Batch, DiskState, GroupId, LogStore, LogWrite, StateError, clear_range};
+use futures::future::join_all;
 
 use super::Host;
 use crate::config::Identity;
@@ -46,6 +47,8 @@ const UNLED_MAX: usize = 32;
 /// How often that is looked at, and how often in all while shards of one catalog are founded.
 const LEADERS_LOOK: Duration = Duration::from_millis(10);
 const LEADERS_LOOKS: usize = 3_000;
+/// Each takes a thread while it waits for a checkpoint.
+const DESTROYED_AT_ONCE_MAX: usize = 16;
 
 impl Host {
     pub(super) async fn open(
@@ -133,6 +136,7 @@ impl Host {
         {
             let _changing = self.inner.changing.lock().await;
             self.remove_broken(catalog).await?;
+            self.destroy_deleted(catalog).await?;
             for replica in self.replicas() {
                 let shard_id = replica.shard_id();
                 if catalog.removed_shards.contains(&shard_id) {
@@ -173,6 +177,23 @@ impl Host {
                 let _opening = self.inner.opening.lock().await;
                 self.give_up_without_beginning(descriptor, own.replica_id)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Removes the replicas of deleted accounts side by side, so that they share their checkpoints.
+    async fn destroy_deleted(&self, catalog: &CatalogState) -> Result<(), StateError> {
+        let mut deleted = self.replicas();
+        deleted.retain(|replica| {
+            let shard = replica.shard_id();
+            catalog.removed_shards.contains(&shard)
+                && !catalog.merged_shards.contains_key(&shard)
+                && !self.births().is_parent(shard)
+        });
+        for replicas in deleted.chunks(DESTROYED_AT_ONCE_MAX) {
+            let destroyed = replicas.iter().map(|it| self.destroy(it, "its shard is gone"));
+            // Each runs to its end: one that is dropped halfway would keep its keys.
+            join_all(destroyed).await.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())
     }
