@@ -32,6 +32,8 @@ pub(crate) struct GroupView {
     /// The other voters: what was heard of them lately, and the index that they match if this
     /// replica leads and they lack little of what it has.
     pub(crate) others: Vec<(NodeId, Option<NodeFitness>, Option<u64>)>,
+    /// If this node is drained, the other voters that are not; otherwise empty.
+    pub(crate) undrained: Vec<NodeId>,
 }
 
 /// Which writes a leader takes.
@@ -90,6 +92,13 @@ pub(crate) fn conduct(group: &GroupView) -> Conduct {
     // the others vote. And until the heir has everything, openraft takes neither writes nor reads.
     let heir = fit().filter(|(_, _, matched)| matched.is_some());
     let heir = heir.max_by_key(|(node, _, matched)| (*matched, std::cmp::Reverse(*node)));
+    // A node must be able to stop and get a larger disk, also when no voter has room.
+    let stand_in = group.others.iter().find(|(node, heard, matched)| {
+        group.own.disk != DiskState::Normal
+            && heard.is_some_and(|it| it.disk != DiskState::Normal)
+            && matched.is_some()
+            && group.undrained.contains(node)
+    });
     let admission = match group.own.disk {
         DiskState::Normal if is_short && 1 + roomy < quorum => Admission::NoData,
         DiskState::Normal => Admission::All,
@@ -106,6 +115,7 @@ pub(crate) fn conduct(group: &GroupView) -> Conduct {
             || (group.votes && roomy < quorum),
         campaigns: group.own.is_fit || !has_heir || group.is_orphaned || group.is_needed,
         hand_over_to: heir
+            .or(stand_in)
             .filter(|_| group.leads && (!group.own.is_fit || group.has_lost_quorum))
             .map(|(node, _, _)| *node),
     }
@@ -137,6 +147,7 @@ mod tests {
         is_needed: false,
         led_by: None,
         others: Vec::new(),
+        undrained: Vec::new(),
     };
 
     #[test]
@@ -192,6 +203,16 @@ mod tests {
         // Nobody was heard of lately: the heartbeats stop, and that must do.
         assert_eq!(to(vec![(two, None, Some(7)), (three, None, Some(9))]), None);
         assert_eq!(to(vec![(two, Some(NORMAL), Some(7)), (three, None, Some(9))]), Some(two));
+    }
+
+    #[test]
+    fn among_full_disks_only_a_drained_leader_hands_over_and_to_one_that_is_not() {
+        let to = |undrained: &[u64]| {
+            let others = vec![(NodeId(2), Some(SHORT), Some(9)), (NodeId(3), Some(FULL), Some(9))];
+            let undrained = undrained.iter().copied().map(NodeId).collect();
+            conduct(&GroupView { own: SHORT, leads: true, others, undrained, ..QUIET }).hand_over_to
+        };
+        assert_eq!([to(&[]), to(&[3]), to(&[2, 3])], [None, Some(NodeId(3)), Some(NodeId(2))]);
     }
 
     #[test]

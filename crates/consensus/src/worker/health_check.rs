@@ -139,6 +139,18 @@ fn is_withdrawn(registry: &Registry) -> bool {
         .is_some_and(|node| node.wish != Wish::Serve || node.state == NodeState::Returning)
 }
 
+/// Those of some nodes that serve, if this one is drained or leaves.
+fn undrained<'a>(registry: &Registry, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<NodeId> {
+    let catalog = registry.catalog();
+    let catalog = catalog.borrow();
+    let serves = |node: &NodeId| catalog.nodes.get(node).is_none_or(|it| it.wish == Wish::Serve);
+    if serves(&registry.identity().node_id) {
+        Vec::new()
+    } else {
+        nodes.copied().filter(serves).collect()
+    }
+}
+
 fn say(before: &[Trouble], now: &[Trouble]) {
     if now.is_empty() {
         tracing::info!("this node is healthy again and may lead");
@@ -204,6 +216,7 @@ impl Memory {
                 .iter()
                 .map(|(node, id)| (*node, heard_of(registry, *node), matched(id)))
                 .collect(),
+            undrained: undrained(registry, nodes.keys()),
         };
         let wanted = conduct(&group);
         replica.set_conduct(&wanted);
