@@ -58,6 +58,7 @@ pub use host::join::{JoinError, Joined, join, join_with_failovers, probe_member}
 pub use host::membership::{MemberChange, MemberError};
 pub use host::merge::MergeError;
 pub use host::recovery::{Recovery, RecoverySurvey};
+pub use host::reload::Reload;
 pub use host::split::{SplitDone, SplitError};
 pub use host::{BrokenReplica, CallHandler, Host, HostStart, NodeRegistration, founder};
 pub use log::fence::Fence;
@@ -70,4 +71,4 @@ pub use seams::{Clock, Dial, Exit, FailoverStore, Offload, Seams, StoredFailover
 pub use seams::{FormatStore, StoredFormat};
 pub use state_machine::digest::{DigestError, ReplicaDigest};
 pub use state_machine::pending_splits::is_newborns_log;
-pub use worker::log_compaction::purge_applied;
+pub use worker::log_compaction::LogPurge;

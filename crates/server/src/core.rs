@@ -6,6 +6,7 @@ pub mod catalog;
 pub(crate) mod compaction_claim;
 pub mod disk;
 pub(crate) mod distance_bounds;
+pub(crate) mod isolation;
 pub mod load;
 pub mod operator_steps;
 pub(crate) mod quorum;
@@ -19,7 +20,7 @@ pub(crate) mod suspects;
 pub(crate) mod sync_state;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use anchorhold_consensus::{Clock, Host, Offload};
@@ -94,6 +95,11 @@ pub struct Core {
     pub(crate) tls_report: Mutex<TlsReport>,
     /// Whether the last reload of the configuration has failed.
     pub(crate) is_reload_failing: AtomicBool,
+    /// Why the last purge has failed, for people.
+    pub(crate) purge_problem: Mutex<Option<String>>,
+    /// Distinct addresses in the setting `join`.
+    pub(crate) join_addresses: AtomicUsize,
+    pub(crate) client_connections: isolation::ClientConnections,
     /// Its certificates; unset without TLS.
     pub(crate) tls: std::sync::OnceLock<anchorhold_tls::NodeTls>,
     pub(crate) catalog_view: CatalogView,
@@ -206,6 +212,9 @@ impl Core {
             damage: Mutex::default(),
             tls_report: Mutex::default(),
             is_reload_failing: AtomicBool::default(),
+            purge_problem: Mutex::default(),
+            join_addresses: AtomicUsize::default(),
+            client_connections: isolation::ClientConnections::default(),
             tls: std::sync::OnceLock::new(),
             catalog_view: CatalogView::default(),
             placement: parts.placement,

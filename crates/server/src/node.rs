@@ -197,6 +197,8 @@ impl Node {
             aliked,
         });
         let core = Arc::new(core.with_histories(derived.histories));
+        let join = config.join.iter().collect::<std::collections::BTreeSet<_>>();
+        core.join_addresses.store(join.len(), std::sync::atomic::Ordering::Relaxed);
         calls.set_core(&core);
         let node =
             Self::serve(&config, core, (bound, probes), data_dir, exit, stores.renewable).await?;

@@ -90,6 +90,17 @@ pub enum NodeRequest {
         /// Whether the subjects of tokens are listed too.
         has_subjects: bool,
     },
+    /// Write to your disk, and say whether it has stalled. Needs format 5.
+    ProbeDisk,
+    /// Pass a request on to a node that the sender does not reach. Needs format 5.
+    Relay {
+        /// That node.
+        to: NodeId,
+        /// The request.
+        call: Box<ShardCall>,
+    },
+    /// The anchors of each of the node's replicas that owns some of these keys. Needs format 5.
+    AnchorCounts(KeyRange),
 }
 
 /// What a backup asks of the node that holds a view.
@@ -156,6 +167,10 @@ pub enum NodeReply {
     Links(LinksReport),
     /// A serialized `GetCallStatsResponse`.
     CallStats(Vec<u8>),
+    /// To `ProbeDisk`.
+    IsDiskStalled(bool),
+    /// To `AnchorCounts`.
+    AnchorCounts(Vec<(ShardId, u64)>),
 }
 
 /// Where a replica's log ends.

@@ -59,7 +59,8 @@ pub struct TlsReport {
     /// What needs attention, such as a certificate that expires soon; also a failed reload of the
     /// configuration.
     pub warnings: Vec<String>,
-    /// What makes new connections fail: an expired certificate.
+    /// What makes the cluster degraded: an expired certificate; also a purge that fails, and nodes that
+    /// have yet to join.
     pub problems: Vec<String>,
 }
 

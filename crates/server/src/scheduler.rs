@@ -16,6 +16,7 @@ mod observe;
 mod slow_disks;
 mod disk_gauges;
 pub(crate) mod headroom;
+pub(crate) mod disk_probe;
 mod stuck_operators;
 pub mod executor;
 pub mod view;

@@ -17,6 +17,7 @@ mod nearest;
 mod radio;
 mod read;
 mod region;
+pub(crate) mod relay;
 mod turn;
 mod usage;
 pub(crate) mod view;

@@ -4,6 +4,7 @@
 //! cluster's own and may appear in logs; labels hold methods, codes, kinds, places and account
 //! numbers only.
 
+pub mod log_queue;
 mod raft_stop;
 pub mod spans;
 
@@ -25,7 +26,7 @@ type SetFilter = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Syn
 /// Replaces the filter of the log that [`start_logs`] has started.
 static SET_FILTER: OnceLock<SetFilter> = OnceLock::new();
 
-/// Starts logging to stderr. A second call has no effect.
+/// Starts logging to stderr, through the [`log_queue`]. A second call has no effect.
 ///
 /// # Errors
 /// The parser's words if the filter is no filter.
@@ -35,7 +36,7 @@ pub fn start_logs(format: LogFormat, filter: &str) -> Result<(), String> {
         && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(log_queue::stderr)
         .with_ansi(is_colorful)
         // A line that finds no room or no reader is lost. Otherwise it is told by `eprintln!`, which panics.
         .log_internal_errors(false);
@@ -283,6 +284,20 @@ pub mod name {
     pub const CLUSTER_PROTOCOL_VERSION: &str = "anchorhold_cluster_protocol_version";
     /// Gauge.
     pub const WITHOUT_QUORUM: &str = "anchorhold_shards_without_quorum";
+    /// Gauge.
+    pub const LEADERS_WITH_QUORUM: &str = "anchorhold_raft_leaders_with_quorum";
+    /// Gauge.
+    pub const GROUPS: &str = "anchorhold_raft_groups";
+    /// Gauge.
+    pub const CLUSTER_HEALTH: &str = "anchorhold_cluster_health";
+    /// Gauge by node_id.
+    pub const ISOLATED: &str = "anchorhold_node_isolated";
+    /// Gauge by node_id and peer_id.
+    pub const PEER_UNREACHABLE: &str = "anchorhold_peer_unreachable";
+    /// Gauge.
+    pub const PURGE_FAILING: &str = "anchorhold_purge_failing";
+    /// Counter.
+    pub const LOG_LINES_DROPPED_TOTAL: &str = "anchorhold_log_lines_dropped_total";
     /// Counter.
     pub const LOG_FSYNC_SECONDS_TOTAL: &str = "anchorhold_log_fsync_seconds_total";
     /// Gauge.
@@ -447,7 +462,26 @@ fn describe_tls() {
 }
 
 fn describe_lifecycle() {
-    use metrics::describe_gauge as gauge;
+    use metrics::{describe_counter as counter, describe_gauge as gauge};
+    gauge!(
+        name::LEADERS_WITH_QUORUM,
+        "Shards that this node leads and of which it hears a majority, the catalog included"
+    );
+    gauge!(
+        name::GROUPS,
+        "Shards of the cluster, the catalog included; NaN except on the catalog's leader"
+    );
+    gauge!(
+        name::CLUSTER_HEALTH,
+        "0 healthy, 1 degraded, 2 unavailable; NaN or absent except on the catalog's leader"
+    );
+    gauge!(name::ISOLATED, "1 while this node reaches no quorum of any shard, and is not ready");
+    gauge!(name::PEER_UNREACHABLE, "1 while that node has not answered this one for 4 s");
+    gauge!(name::PURGE_FAILING, "1 if the last purge of this node has failed");
+    counter!(
+        name::LOG_LINES_DROPPED_TOTAL,
+        "Lines for standard error that were dropped because it was not read"
+    );
     gauge!(name::CONFIG_RELOAD_FAILING, "1 if the last reload of the configuration has failed");
     gauge!(name::WAITING_TO_JOIN, "1 while the node belongs to no cluster and waits to join one");
 }

@@ -2,7 +2,7 @@
 //! that their log goes to is full. They go on, and end as they would have.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -29,6 +29,24 @@ fn a_node_whose_log_nobody_reads_any_more_ends_in_order() {
     drop(node.stdin.take());
     let ended = node.wait().unwrap();
     assert!(ended.success(), "{ended}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_log_reader_hangs_serves_and_ends_in_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let http_address = pick_ports(1).unwrap()[0];
+    let (_reader, mut writer) = std::io::pipe().unwrap();
+    rustix::io::ioctl_fionbio(&writer, true).unwrap();
+    while writer.write(b"\n").is_ok() {}
+    rustix::io::ioctl_fionbio(&writer, false).unwrap();
+    let mut node = lone_node(dir.path(), &http_address.to_string()).stderr(writer).spawn().unwrap();
+    let ready = wait_until_ready(http_address, LIVENESS_MAX).await;
+    if ready.is_err() {
+        node.kill().unwrap();
+    }
+    drop(node.stdin.take());
+    let ended = node.wait().unwrap();
+    assert!(ended.success(), "{ended}: {ready:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -33,6 +33,7 @@ mod operating;
 mod oracle;
 mod overlap;
 mod pages;
+mod purge;
 mod reads;
 mod recovery;
 mod regions;

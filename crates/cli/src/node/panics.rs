@@ -12,6 +12,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use anchorhold_server::telemetry::log_queue;
+
 /// Tells a process how often it has begun before.
 const BEGINNINGS_VARIABLE: &str = "ANCHORHOLD_BEGUN_BEFORE";
 /// A panic in one of the engine's own threads leaves no note: the store gives its state up after three
@@ -34,7 +36,11 @@ pub(super) fn watch() -> Starting {
     let starting = Starting(Arc::clone(&is_starting));
     let previous = panic::take_hook();
     panic::set_hook(Box::new(move |panicked| {
-        previous(panicked);
+        // With a log that nobody reads, the message would block and keep the process alive.
+        tracing::error!("a thread has panicked");
+        if log_queue::flush() {
+            previous(panicked);
+        }
         if !is_of_engine(panicked) {
             std::process::abort();
         }
@@ -59,6 +65,7 @@ fn begin_again() {
     tracing::warn!(
         "the state engine cannot open its files: the node begins again and rebuilds its state"
     );
+    log_queue::flush();
     let error = match std::env::current_exe() {
         Ok(program) => Command::new(program)
             .args(std::env::args_os().skip(1))

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::output::{self, Format};
-use anchorhold_server::{Node, NodeSeams};
+use anchorhold_server::telemetry::log_queue;
+use anchorhold_server::{Node, NodeConfig, NodeSeams};
 use anyhow::Context as _;
 use clap::Args;
 use toml::{Table, Value};
@@ -136,6 +137,15 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
     }
     anchorhold_server::telemetry::start_logs(config.log_format, &config.log_filter)
         .map_err(|problem| Failure::new(Exit::Usage, problem, ""))?;
+    let served = serve(&args, config).await;
+    if !log_queue::flush() && served.is_err() {
+        // Printing the error would block.
+        std::process::exit(Exit::Failed as i32);
+    }
+    served
+}
+
+async fn serve(args: &StartArgs, config: NodeConfig) -> anyhow::Result<()> {
     let starting = panics::watch();
     anchorhold_server::node::open_files::raise_limit();
     let seams = seams()?;
@@ -151,7 +161,7 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
     loop {
         tokio::select! {
             () = &mut stop => break,
-            Some(()) = hang_up.recv() => reload(&args, &node),
+            Some(()) = hang_up.recv() => reload(args, &node),
         }
     }
     node.shutdown().await;
@@ -321,7 +331,6 @@ fn origin(flag: &str, variable: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use anchorhold_server::NodeConfig;
     use clap::Parser;
 
     use super::*;

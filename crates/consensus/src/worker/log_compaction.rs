@@ -25,7 +25,7 @@ const SCARCE_BYTES: u64 = 1 << 20;
 
 /// Entries that one who follows closely may lack: openraft does not purge what is being sent.
 const ON_THEIR_WAY: u64 = 256;
-/// Time between two steps of [`purge_applied`].
+/// Time between two steps of [`LogPurge::run`].
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Makes a checkpoint of the state now and then, and starts snapshots of the groups whose logs have
@@ -69,26 +69,39 @@ pub(crate) async fn keep(host: Host) {
     }
 }
 
-/// Snapshots each shard on this node and purges its log, one shard at a time. Returns once no log or
-/// snapshot holds a row that was deleted here before the call, but for dead entries in the log's files.
-///
-/// It waits for as long as that takes: for a split's child or a merge's target to have a snapshot of its
-/// own, for room on the disk, or for a replica to be opened.
-pub async fn purge_applied(host: &Host) {
-    let log = &host.parts().seams.log;
-    let replica_of =
-        |group: GroupId| host.replica(ShardId(group.shard)).filter(|it| it.group() == group);
-    // Only shards hold anchors.
-    let groups = log.groups().into_iter().filter(|group| group.shard != ShardId::CATALOG.0);
-    let applied = groups.filter_map(|group| match replica_of(group) {
-        Some(replica) => {
-            Some((group, replica.raft().metrics().borrow_watched().last_applied?.index))
-        }
-        None => Some((group, log.group(group)?.last?.index)),
-    });
-    for (group, applied) in applied.collect::<Vec<_>>() {
-        while log.group(group).is_some_and(|held| held.purged.map_or(0, |at| at.index) < applied) {
-            if let Some(replica) = replica_of(group) {
+/// A snapshot of one shard, and the purge of its log up to what was applied at some moment.
+pub struct LogPurge {
+    group: GroupId,
+    applied: u64,
+}
+
+impl LogPurge {
+    /// After all of these, no log or snapshot holds a row that was deleted here before the call, but for
+    /// dead entries in the log's files.
+    pub fn of_all_shards(host: &Host) -> Vec<Self> {
+        let log = &host.parts().seams.log;
+        // Only shards hold anchors.
+        let groups = log.groups().into_iter().filter(|group| group.shard != ShardId::CATALOG.0);
+        let purges = groups.filter_map(|group| {
+            let applied = match host.registry().replica_of_group(group) {
+                Some(replica) => replica.raft().metrics().borrow_watched().last_applied?.index,
+                None => log.group(group)?.last?.index,
+            };
+            Some(Self { group, applied })
+        });
+        purges.filter(|purge| !purge.is_done(host)).collect()
+    }
+
+    /// Bytes of the rows that the snapshot will hold.
+    pub fn bytes(&self, host: &Host) -> u64 {
+        host.registry().replica_of_group(self.group).map_or(0, |replica| replica.state().bytes)
+    }
+
+    /// Waits for as long as it takes: for a split's child or a merge's target to have a snapshot of its own,
+    /// for room on the disk, or for the replica to be opened.
+    pub async fn run(&self, host: &Host) {
+        while !self.is_done(host) {
+            if let Some(replica) = host.registry().replica_of_group(self.group) {
                 let may_build = host.fitness_report().disk == DiskState::Normal
                     && !host.births().is_parent(replica.shard_id())
                     && replica.loads().is_multiple_of(2)
@@ -98,6 +111,11 @@ pub async fn purge_applied(host: &Host) {
             }
             tokio::time::sleep(PURGE_POLL_INTERVAL).await;
         }
+    }
+
+    fn is_done(&self, host: &Host) -> bool {
+        let held = host.parts().seams.log.group(self.group);
+        held.is_none_or(|held| self.applied <= held.purged.map_or(0, |at| at.index))
     }
 }
 

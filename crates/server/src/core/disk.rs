@@ -45,6 +45,8 @@ pub struct Disk {
     counted: Mutex<Option<Counted>>,
     /// One at a time moves the ballast. Holds how full the disk was at the last look.
     state: Mutex<DiskState>,
+    /// Held during a [`Self::probe`].
+    pub(crate) probe_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// What a count of the data directory's files has found.
@@ -70,6 +72,7 @@ impl Disk {
             ballast_bytes: AtomicU64::default(),
             counted: Mutex::default(),
             state: Mutex::default(),
+            probe_turn: Arc::default(),
         }
     }
 
@@ -100,6 +103,21 @@ impl Disk {
         let is_plenty = |free: &u64| self.config.almost_full_bytes.saturating_mul(2) <= *free;
         let free = at_least.filter(is_plenty);
         space.min(free.unwrap_or_else(|| most.saturating_sub(self.count())))
+    }
+
+    /// As [`Self::free`], and never by an earlier count.
+    pub(crate) fn free_exactly(&self) -> u64 {
+        let below_bound = self.config.bytes_max.map(|most| most.saturating_sub(self.count()));
+        self.space().min(below_bound.unwrap_or(u64::MAX))
+    }
+
+    /// Writes and syncs a small file. Only the time counts: a disk that refuses it has answered.
+    pub(crate) fn probe(&self) {
+        let path = self.dir.join("probe");
+        if let Ok(file) = self.fs.create(&path, 1) {
+            drop(file.write_at(&[1], 0).and_then(|()| file.sync_data()));
+        }
+        drop(self.fs.remove(&path));
     }
 
     /// Counts the bytes of all files in the data directory.

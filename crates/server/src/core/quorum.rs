@@ -1,7 +1,7 @@
 //! Which shards have lost their quorum, judged by the nodes that this one hears. Asks nobody.
 //!
 //! A node that is partitioned from the others comes to the same result as the last survivor: both
-//! can commit nothing. Nothing but messages and metrics depends on it.
+//! can commit nothing. No safety depends on it.
 
 use std::collections::BTreeSet;
 

@@ -28,6 +28,9 @@ impl Core {
         if self.is_reload_failing.load(Ordering::Relaxed) {
             tls.warnings.push(RELOAD_FAILING.to_owned());
         }
+        // And these as problems.
+        tls.problems
+            .extend(self.purge_problem.lock().clone().into_iter().chain(self.join_problem()));
         NodeReport {
             node: self.place.node,
             started: self.started,
@@ -51,6 +54,13 @@ impl Core {
                 .chain(broken)
                 .collect(),
         }
+    }
+
+    /// A new cluster is not healthy before the nodes that `join` names are there, up to three of them.
+    fn join_problem(&self) -> Option<String> {
+        let (named, joined) =
+            (self.join_addresses.load(Ordering::Relaxed), self.catalog().nodes.len());
+        (joined < named.min(3)).then(|| format!("`join` names {named} nodes, and the cluster has had only {joined}: start the others"))
     }
 
     /// The same, as far as it is not known.

@@ -15,14 +15,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::{Exit, is_newborns_log};
+use anchorhold_consensus::{Exit, Reload, is_newborns_log};
 use anchorhold_storage::snapshot::{SnapshotError, SnapshotStore};
 use anchorhold_storage::{
-    DiskState, LogStore, Opened, RenewError, RenewableState, Renewed, SledConfig, SledState,
-    StateError, StateStats, StateStore,
+    DiskState, LeftOut, LogStore, Opened, RenewError, RenewableState, Renewed, SledConfig,
+    SledState, StateError, StateStats, StateStore,
 };
+use futures::FutureExt as _;
 use metrics::counter;
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, error::RecvError};
 
 use super::compaction_turn;
 use crate::config::DiskConfig;
@@ -33,11 +34,19 @@ use crate::telemetry::name;
 /// Room that the tree of a copy must find, in bytes for each byte of rows: freshly written, sled takes twice what
 /// is in it, and the rest goes on meanwhile.
 const ROOM_FACTOR: u64 = 3;
+/// The same in tenths for a purge, which must fit where a third of the disk is free. A copy that is written
+/// in key order takes 1.2 times its rows.
+const PURGE_ROOM_TENTHS: u64 = 14;
+/// What a store takes whatever it holds: its first segments, and the blocks reserved behind them.
+const STORE_BYTES_MIN: u64 = 12 << 20;
 /// A node does not wait for its turn with less than so many times the room that its copy needs: by then it
 /// might have too little.
 const WAITING_ROOM_FACTOR: u64 = 2;
 /// Longest time after which a node that waits for its turn asks again, in milliseconds.
 const TURN_RETRY_MS_MAX: u64 = 30_000;
+/// How long the next node's turn waits for the shards that were left out.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Between two lines about how far a renewal is.
 const SAY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -113,6 +122,20 @@ impl Size {
     fn of_copy(&self) -> u64 {
         self.rows.saturating_mul(ROOM_FACTOR).saturating_add(self.files)
     }
+
+    /// Room that a purge's copy must find without so many bytes, which may all be in files.
+    fn of_purge(&self, left_out: u64) -> u64 {
+        let rows = self.rows.saturating_sub(left_out.saturating_sub(self.files));
+        rows / 10 * PURGE_ROOM_TENTHS + self.files.saturating_sub(left_out) + STORE_BYTES_MIN
+    }
+}
+
+/// Why a purge has failed.
+pub(super) enum PurgeError {
+    /// So many more bytes must be free.
+    NoRoom(u64),
+    /// Anything else, for people.
+    Other(String),
 }
 
 /// Looks after the size of a running node's state.
@@ -121,7 +144,7 @@ pub struct Renewal {
     core: Arc<Core>,
     state: Arc<RenewableState>,
     exit: Arc<dyn Exit>,
-    config: DiskConfig,
+    pub(super) config: DiskConfig,
 }
 
 /// Tells the thread that copies when nobody waits for it any more.
@@ -184,14 +207,15 @@ impl Renewal {
                 retry = Some(self.retry_pause());
                 continue;
             }
-            self.renew(disk_bytes, row_bytes, rules.spare_bytes).await;
+            let nothing = Reload::choose(&self.core.host, &|_| true);
+            self.renew(disk_bytes, row_bytes, rules.spare_bytes, &nothing).await;
             drop(turn);
         }
     }
 
-    /// Compacts the state whatever its size, when no other node compacts. Returns whether all files of the
-    /// old state are gone.
-    pub(super) async fn compact(&self) -> bool {
+    /// Compacts the state whatever its size, when no other node compacts. Shards for which the copy has no
+    /// room are loaded again from their snapshots. Succeeds if all files of the old state are gone.
+    pub(super) async fn compact(&self) -> Result<(), PurgeError> {
         let _turn = loop {
             let turn = self.core.renewal_claim.make();
             if compaction_turn::other_claimant(&self.core).await.is_none() {
@@ -202,14 +226,38 @@ impl Renewal {
         };
         let (stats, row_bytes) = (self.state.stats(), self.row_bytes());
         let rules = BloatRules::while_running(&self.config, self.core.host.fitness_report().disk);
-        let has_room =
-            rules.needed_bytes(&Size::new(stats, row_bytes)) <= self.core.disk.free_bytes();
-        if !has_room || !self.renew(stats.disk_bytes, row_bytes, rules.spare_bytes).await {
-            return false;
+        let (size, free) = (Size::new(stats, row_bytes), self.free_bytes());
+        let missing = |left_out| (size.of_purge(left_out) + rules.spare_bytes).saturating_sub(free);
+        let reload = Reload::choose(&self.core.host, &|bytes| missing(bytes) == 0);
+        let left_out = reload.bytes();
+        if 0 < missing(left_out) {
+            return Err(PurgeError::NoRoom(missing(left_out)));
         }
+        let copied = row_bytes.saturating_sub(left_out);
+        if !self.renew(stats.disk_bytes, copied, rules.spare_bytes, &reload).await {
+            return Err(PurgeError::Other("the state's compaction was interrupted".to_owned()));
+        }
+        // The next node's turn would stop a second voter.
+        let loaded = async {
+            while reload.is_loading() {
+                tokio::time::sleep(LOAD_POLL_INTERVAL).await;
+            }
+        };
+        drop(tokio::time::timeout(LOAD_TIMEOUT, loaded).await);
         let mut has_older = true;
         self.core.offload.in_place(&mut || has_older = self.state.has_older_store());
-        !has_older
+        if has_older {
+            Err(PurgeError::Other("the old state is still read".to_owned()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Bytes that the node may write now.
+    pub(super) fn free_bytes(&self) -> u64 {
+        let mut free = 0;
+        self.core.offload.in_place(&mut || free = self.core.disk.free_exactly());
+        free
     }
 
     /// Random, so that two nodes that stood back for each other do not meet again.
@@ -226,8 +274,19 @@ impl Renewal {
     }
 
     /// Returns whether the copy has taken over.
-    async fn renew(&self, disk_bytes: u64, row_bytes: u64, spare_bytes: u64) -> bool {
-        tracing::info!(disk_bytes, row_bytes, "compacting the state");
+    async fn renew(
+        &self,
+        disk_bytes: u64,
+        row_bytes: u64,
+        spare_bytes: u64,
+        reload: &Reload,
+    ) -> bool {
+        tracing::info!(
+            disk_bytes,
+            row_bytes,
+            left_out_bytes = reload.bytes(),
+            "compacting the state"
+        );
         let begun = self.core.clock.monotonic();
         let stop = Stop(Arc::default());
         let pace = Pace {
@@ -239,13 +298,7 @@ impl Renewal {
             of: row_bytes,
             said: begun,
         };
-        let (state, (done, result)) = (Arc::clone(&self.state), oneshot::channel());
-        let work = move || {
-            let mut pace = pace;
-            drop(done.send(state.renew(&mut |bytes| pace.go_on(bytes))));
-        };
-        self.core.offload.spawn(Box::new(work)).await;
-        let result = result.await;
+        let result = self.copy(pace, reload).await;
         let is_renewed = matches!(result, Ok(Ok(Some(_))));
         match result {
             Ok(Ok(Some(Renewed { row_bytes, disk_bytes_before, disk_bytes }))) => {
@@ -272,6 +325,40 @@ impl Renewal {
         }
         drop(stop);
         is_renewed
+    }
+
+    /// Copies on a thread, which waits before the switch until the replicas of `reload` have stopped.
+    async fn copy(
+        &self,
+        mut pace: Pace,
+        reload: &Reload,
+    ) -> Result<Result<Option<Renewed>, RenewError>, RecvError> {
+        let (state, ranges) = (Arc::clone(&self.state), reload.ranges());
+        let ((done, result), (copied, is_copied)) = (oneshot::channel(), oneshot::channel());
+        let (released, is_released) = std::sync::mpsc::channel();
+        let work = move || {
+            let (mut copied, is_whole) = (Some(copied), ranges.is_empty());
+            let mut release = || {
+                is_whole
+                    || copied.take().is_some_and(|it| it.send(()).is_ok())
+                        && is_released.recv() == Ok(true)
+            };
+            let left_out = LeftOut { ranges, release: &mut release };
+            drop(done.send(state.renew_without(left_out, &mut |bytes| pace.go_on(bytes))));
+        };
+        let running = self.core.offload.spawn(Box::new(work)).shared();
+        let switched = running.clone();
+        let release = async move {
+            if is_copied.await.is_ok() {
+                let switch = move |may_go| {
+                    let _ = released.send(may_go);
+                    switched.boxed()
+                };
+                reload.stop_during(Box::new(switch)).await;
+            }
+        };
+        tokio::join!(running, release);
+        result.await
     }
 }
 

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anchorhold_consensus::{FORMAT_4, purge_applied};
+use anchorhold_consensus::{FORMAT_4, LogPurge};
 use anchorhold_model::Timestamp;
-use anchorhold_storage::replace_file;
+use anchorhold_storage::{DiskState, replace_file};
 use metrics::gauge;
 
-use super::compaction::Renewal;
+use super::compaction::{PurgeError, Renewal};
 use crate::core::Core;
 use crate::data_format::STAMP_FILE;
 use crate::shard::millis;
@@ -30,7 +30,8 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(6 * 60 * 60);
 /// How long the log's rewrite may take. One that waits for a large entry needs another snapshot.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause after a round that has failed, unless the interval is shorter.
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a round that has failed, unless the interval is shorter or the missing room is there.
 const RETRY_PAUSE: Duration = Duration::from_secs(60 * 60);
 
 /// The purges of one node.
@@ -64,36 +65,94 @@ impl Purge {
                     tracing::info!(
                         "purged what was deleted from the log, the snapshots and the state"
                     );
+                    *self.core.purge_problem.lock() = None;
                     last = Some(now);
                     show(now);
                 }
-                Err(reason) => {
-                    tracing::warn!(reason, "a purge has failed; will retry");
-                    tokio::time::sleep(self.interval.min(RETRY_PAUSE)).await;
-                }
+                Err(error) => self.report_and_pause(error).await,
             }
         }
     }
 
-    async fn round(&self, begun: Timestamp) -> Result<(), String> {
-        let core = &self.core;
-        let purged = tokio::time::timeout(LOGS_TIMEOUT, purge_applied(&core.host)).await;
-        purged.map_err(|_| "a shard's log could not be purged")?;
-        core.log.rewrite_files();
+    async fn report_and_pause(&self, error: PurgeError) {
+        let (reason, wanted) = match error {
+            PurgeError::NoRoom(missing) => (
+                format!("it needs {} MiB more of free disk space", missing.div_ceil(1 << 20)),
+                self.renewal.free_bytes().saturating_add(missing),
+            ),
+            PurgeError::Other(reason) => (reason, u64::MAX),
+        };
+        tracing::warn!(reason, "a purge has failed; will retry");
+        let problem =
+            format!("deleted data stays on its disk, because a purge has failed: {reason}");
+        *self.core.purge_problem.lock() = Some(problem);
+        let has_room = async {
+            while self.core.disk.free_bytes() < wanted {
+                tokio::time::sleep(DISK_POLL_INTERVAL).await;
+            }
+        };
+        drop(tokio::time::timeout(self.interval.min(RETRY_PAUSE), has_room).await);
+    }
+
+    async fn round(&self, begun: Timestamp) -> Result<(), PurgeError> {
+        let purged = tokio::time::timeout(LOGS_TIMEOUT, self.purge_logs()).await;
+        purged.map_err(|_| PurgeError::Other("a shard's log could not be purged".to_owned()))??;
+        self.rewrite_log().await?;
+        self.renewal.compact().await?;
+        let (path, mut stored) = (self.data_dir.join(FILE), Ok(()));
+        self.core
+            .offload
+            .in_place(&mut || stored = replace_file(&path, format!("{}\n", begun.0).as_bytes()));
+        stored
+            .map_err(|error| PurgeError::Other(format!("cannot write {}: {error}", path.display())))
+    }
+
+    /// One shard at a time, and never so that the disk becomes almost full.
+    async fn purge_logs(&self) -> Result<(), PurgeError> {
+        let host = &self.core.host;
+        for purge in LogPurge::of_all_shards(host) {
+            let bytes = purge.bytes(host) / 20 * 21;
+            if self.check_room(bytes).is_err() {
+                // The entries of the shards before this one still take their room.
+                self.rewrite_log().await?;
+                self.check_room(bytes)?;
+            }
+            tokio::select! {
+                () = purge.run(host) => {}
+                Err(error) = self.until_almost_full() => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// No snapshot is built on such a disk, until a quarter more than the threshold is free.
+    async fn until_almost_full(&self) -> Result<(), PurgeError> {
+        loop {
+            tokio::time::sleep(DISK_POLL_INTERVAL).await;
+            if self.core.host.fitness_report().disk != DiskState::Normal {
+                self.check_room(self.renewal.config.almost_full_bytes / 4)?;
+            }
+        }
+    }
+
+    fn check_room(&self, bytes: u64) -> Result<(), PurgeError> {
+        let needed = bytes.saturating_add(self.renewal.config.almost_full_bytes);
+        match needed.saturating_sub(self.renewal.free_bytes()) {
+            0 => Ok(()),
+            missing => Err(PurgeError::NoRoom(missing)),
+        }
+    }
+
+    async fn rewrite_log(&self) -> Result<(), PurgeError> {
+        self.core.log.rewrite_files();
         let rewritten = async {
-            while core.log.is_rewriting() {
+            while self.core.log.is_rewriting() {
                 tokio::time::sleep(REWRITE_POLL_INTERVAL).await;
             }
         };
         let rewritten = tokio::time::timeout(REWRITE_TIMEOUT, rewritten).await;
-        rewritten.map_err(|_| "the log's files could not be rewritten")?;
-        if !self.renewal.compact().await {
-            return Err("the state could not be compacted; the disk may lack room".to_owned());
-        }
-        let (path, mut stored) = (self.data_dir.join(FILE), Ok(()));
-        core.offload
-            .in_place(&mut || stored = replace_file(&path, format!("{}\n", begun.0).as_bytes()));
-        stored.map_err(|error| format!("cannot write {}: {error}", path.display()))
+        rewritten
+            .map_err(|_| PurgeError::Other("the log's files could not be rewritten".to_owned()))
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::data_dir::DataDir;
 use super::listen::Listening;
+use crate::core::isolation::{ClientConnections, Registered};
 use crate::error::{DataDirError, NodeError, with_causes};
 
 /// An export begins this long before the last sync time: a write gets its update time before it is
@@ -96,23 +97,32 @@ pub(super) fn spawn_until_fenced(
 
 /// Closes a port and all its connections when the node is fenced. A gRPC client moves on to its next
 /// address only then: an error status would leave it on this node.
-pub(super) fn close_when_fenced(port: Listening, host: &Host) -> Listening {
-    let state = (port.connections, host.clone());
+pub(super) fn close_when_fenced(
+    port: Listening,
+    host: &Host,
+    open: &ClientConnections,
+) -> Listening {
+    let state = (port.connections, host.clone(), open.clone());
     // The listener is dropped with the state, as soon as the stream ends.
-    let connections = stream::unfold(state, |(mut connections, host)| async move {
+    let connections = stream::unfold(state, |(mut connections, host, open)| async move {
         let accepted = tokio::select! {
             biased;
             _ = host.fenced() => None,
             accepted = connections.next() => accepted,
         }?;
-        let accepted = accepted.map(|connection| connection.with_cutoff(Cutoff::new(&host)));
-        Some((accepted, (connections, host)))
+        let accepted = accepted.map(|connection| {
+            let registered = connection.remote().map(|remote| open.register(remote));
+            connection.with_cutoff(Cutoff::new(&host, registered))
+        });
+        Some((accepted, (connections, host, open)))
     });
     Listening { address: port.address, connections: connections.fuse().boxed() }
 }
 
-/// Breaks one client connection when the node is fenced, so that no later answer gets out.
+/// Breaks one client connection when the node is fenced, so that no later answer gets out; or when an
+/// isolated node sends its client away.
 pub(super) struct Cutoff {
+    registered: Option<Registered>,
     host: Host,
     fenced: BoxFuture<'static, ()>,
     /// The task that `fenced` wakes.
@@ -120,8 +130,13 @@ pub(super) struct Cutoff {
 }
 
 impl Cutoff {
-    fn new(host: &Host) -> Self {
-        Self { host: host.clone(), fenced: host.fenced().map(drop).fuse().boxed(), waker: None }
+    fn new(host: &Host, registered: Option<Registered>) -> Self {
+        Self {
+            registered,
+            host: host.clone(),
+            fenced: host.fenced().map(drop).fuse().boxed(),
+            waker: None,
+        }
     }
 
     /// Called before each read and write.
@@ -130,6 +145,10 @@ impl Cutoff {
         if self.waker.as_ref().is_none_or(|waker| !waker.will_wake(context.waker())) {
             let fenced = tokio::task::unconstrained(&mut self.fenced).poll_unpin(context);
             self.waker = fenced.is_pending().then(|| context.waker().clone());
+            self.registered.iter().for_each(|it| it.signal.waker.register(context.waker()));
+        }
+        if self.registered.as_ref().is_some_and(Registered::is_closed) {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "this node is cut off"));
         }
         if self.host.is_fenced() {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "this node is fenced"));

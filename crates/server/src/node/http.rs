@@ -13,7 +13,7 @@ use axum::routing::get;
 use metrics::{counter, gauge};
 use tokio::sync::watch;
 
-use crate::core::Core;
+use crate::core::{Core, isolation};
 use crate::telemetry::{self, name};
 
 /// How far the node has come. The port answers in every phase, so that no probe ends a long start.
@@ -58,6 +58,7 @@ async fn render(State(phase): State<watch::Receiver<Phase>>) -> Response {
     core.measure();
     gauge!(name::CONFIG_RELOAD_FAILING)
         .set(u8::from(core.is_reload_failing.load(Ordering::Relaxed)));
+    gauge!(name::PURGE_FAILING).set(u8::from(core.purge_problem.lock().is_some()));
     page(&usage)
 }
 
@@ -68,6 +69,7 @@ fn page(more: &str) -> Response {
     };
     super::process_metrics::publish();
     gauge!(name::BUILD_INFO, "version" => crate::VERSION).set(1.0);
+    counter!(name::LOG_LINES_DROPPED_TOTAL).absolute(telemetry::log_queue::dropped_lines());
     handle.run_upkeep();
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     (kind, telemetry::render(handle) + more).into_response()
@@ -84,7 +86,7 @@ const TROUBLES: [(Trouble, &str); 5] = [
 
 impl Core {
     /// Why the node should get no traffic yet; `None` if it should. Once ready it stays so until it
-    /// stops or turns out to be in the wrong cluster, or in none: that a shard has no leader or gets a
+    /// stops, is cut off, or turns out to be in the wrong cluster, or in none: that a shard has no leader or gets a
     /// new index says nothing of the node, and all that hold the shard would be turned away at once.
     pub fn unready(&self) -> Option<String> {
         if let Some(failover) = self.host.fenced_by() {
@@ -95,6 +97,9 @@ impl Core {
         }
         if let Some(problem) = self.host.misplaced() {
             return Some(problem);
+        }
+        if isolation::is_isolated(self) {
+            return Some("this node reaches no quorum of any shard".to_owned());
         }
         if self.was_ready.load(Ordering::Relaxed) {
             return None;

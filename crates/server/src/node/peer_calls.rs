@@ -13,7 +13,8 @@ use prost::Message as _;
 use crate::api::middleware::call_stats;
 use crate::core::Core;
 use crate::protocol::{self, NodeReply, NodeRequest, ShardError};
-use crate::scheduler::{changed_shards, last_sync, links, round_trip, settings};
+use crate::scheduler::{changed_shards, disk_probe, last_sync, links, round_trip, settings, usage};
+use crate::shard::relay;
 
 /// Answers other nodes. Made before the core, because the host needs it at its start.
 #[derive(Clone, Default)]
@@ -37,61 +38,51 @@ impl Calls {
                 let reason = error.to_string();
                 NodeReply::Shard(Err(ShardError::Misunderstood { reason }))
             }
-            (Some(core), Ok(NodeRequest::Status { known })) => {
-                NodeReply::Status(Box::new(core.report_since(known)))
-            }
-            (Some(core), Ok(NodeRequest::ReleaseBallast)) => {
-                NodeReply::BallastReleased(core.release_ballast())
-            }
-            (Some(core), Ok(NodeRequest::IsRenewing)) => {
-                NodeReply::IsRenewing(core.renewal_claim.is_made())
-            }
-            (Some(core), Ok(NodeRequest::LastIndexes { shards })) => {
-                NodeReply::LastIndexes(last_sync::poll::last_indexes(&core, &shards))
-            }
-            (Some(core), Ok(NodeRequest::PlacementSettings)) => {
-                NodeReply::PlacementSettings(settings::own(&core))
-            }
-            (Some(core), Ok(NodeRequest::Links)) => NodeReply::Links(links::report(&core).await),
-            (Some(core), Ok(NodeRequest::CallStats { has_subjects })) => {
-                NodeReply::CallStats(call_stats::report(&core, has_subjects).encode_to_vec())
-            }
-            (Some(core), Ok(NodeRequest::SyncTimes)) => {
-                NodeReply::SyncTimes(last_sync::report(&core))
-            }
-            (Some(core), Ok(NodeRequest::RoundTrip { to })) => {
-                NodeReply::RoundTrip(round_trip::measure(&core, to).await)
-            }
-            (Some(core), Ok(NodeRequest::View(request))) => {
-                NodeReply::View(crate::shard::view::serve(&core, &request))
-            }
-            (Some(core), Ok(NodeRequest::ViewChanges(request))) => {
-                NodeReply::View(crate::shard::view::serve_changes(&core, request).await)
-            }
-            (Some(core), Ok(NodeRequest::ReplicaPositions(shards))) => {
-                NodeReply::ReplicaPositions(changed_shards::report(&core, &shards))
-            }
-            (Some(core), Ok(NodeRequest::Operate { shard, number })) => {
-                NodeReply::Operated(core.operate(shard, number))
-            }
-            (
-                Some(core),
-                Ok(NodeRequest::Digest { shard, index, patience_ms, bytes_per_second }),
-            ) => {
-                let patience = Duration::from_millis(patience_ms);
-                NodeReply::Digested(
-                    core.digest(shard, Some(index), patience, bytes_per_second).await,
-                )
-            }
-            (Some(core), Ok(NodeRequest::Changes(call))) => {
-                NodeReply::Changes(crate::shard::changes::serve(&core, call).await)
-            }
-            (Some(core), Ok(NodeRequest::Shard(call))) => {
-                let deadline = core.deadline(Duration::from_millis(call.budget_ms));
-                NodeReply::Shard(crate::shard::dispatch::serve_boxed(&core, *call, &deadline).await)
-            }
+            (Some(core), Ok(request)) => serve(&core, request).await,
         };
         protocol::encode(&reply).unwrap_or_default()
+    }
+}
+
+async fn serve(core: &Arc<Core>, request: NodeRequest) -> NodeReply {
+    match request {
+        NodeRequest::Status { known } => NodeReply::Status(Box::new(core.report_since(known))),
+        NodeRequest::ReleaseBallast => NodeReply::BallastReleased(core.release_ballast()),
+        NodeRequest::IsRenewing => NodeReply::IsRenewing(core.renewal_claim.is_made()),
+        NodeRequest::LastIndexes { shards } => {
+            NodeReply::LastIndexes(last_sync::poll::last_indexes(core, &shards))
+        }
+        NodeRequest::PlacementSettings => NodeReply::PlacementSettings(settings::own(core)),
+        NodeRequest::Links => NodeReply::Links(links::report(core).await),
+        NodeRequest::CallStats { has_subjects } => {
+            NodeReply::CallStats(call_stats::report(core, has_subjects).encode_to_vec())
+        }
+        NodeRequest::SyncTimes => NodeReply::SyncTimes(last_sync::report(core)),
+        NodeRequest::RoundTrip { to } => NodeReply::RoundTrip(round_trip::measure(core, to).await),
+        NodeRequest::View(request) => NodeReply::View(crate::shard::view::serve(core, &request)),
+        NodeRequest::ViewChanges(request) => {
+            NodeReply::View(crate::shard::view::serve_changes(core, request).await)
+        }
+        NodeRequest::ReplicaPositions(shards) => {
+            NodeReply::ReplicaPositions(changed_shards::report(core, &shards))
+        }
+        NodeRequest::Operate { shard, number } => NodeReply::Operated(core.operate(shard, number)),
+        NodeRequest::Digest { shard, index, patience_ms, bytes_per_second } => {
+            let patience = Duration::from_millis(patience_ms);
+            NodeReply::Digested(core.digest(shard, Some(index), patience, bytes_per_second).await)
+        }
+        NodeRequest::Changes(call) => {
+            NodeReply::Changes(crate::shard::changes::serve(core, call).await)
+        }
+        NodeRequest::Shard(call) => {
+            let deadline = core.deadline(Duration::from_millis(call.budget_ms));
+            NodeReply::Shard(crate::shard::dispatch::serve_boxed(core, *call, &deadline).await)
+        }
+        NodeRequest::Relay { to, call } => NodeReply::Shard(relay::serve(core, to, call).await),
+        NodeRequest::ProbeDisk => NodeReply::IsDiskStalled(disk_probe::is_stalled(core).await),
+        NodeRequest::AnchorCounts(keys) => {
+            NodeReply::AnchorCounts(usage::anchor_counts(core, keys))
+        }
     }
 }
 

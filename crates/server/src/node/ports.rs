@@ -77,8 +77,11 @@ pub(super) fn serve(
     config: &NodeConfig,
     stopping: watch::Receiver<bool>,
 ) -> JoinHandle<()> {
-    let client =
-        if config.salvage { client } else { fencing::close_when_fenced(client, &core.host) };
+    let client = if config.salvage {
+        client
+    } else {
+        fencing::close_when_fenced(client, &core.host, &core.client_connections)
+    };
     tokio::spawn(serve_clients(Arc::clone(core), client, config.clone(), stopping))
 }
 

@@ -25,6 +25,7 @@ use crate::maintenance::compaction::{BloatRules, discard_if_cramped};
 use crate::node::NodeSeams;
 use crate::node::listen::TcpListen;
 use crate::seams::{OpenStores, Stores};
+use crate::telemetry::log_queue;
 
 /// Connects to the address that a peer announced, over TCP.
 #[derive(Clone, Copy, Debug, Default)]
@@ -122,8 +123,8 @@ pub struct ProcessExit;
 impl Exit for ProcessExit {
     fn exit(&self, reason: &str) {
         tracing::error!(reason, "this node stops at once: going on would break a promise");
-        // `eprintln!` would panic where nobody reads it, and hide the exit code.
-        drop(writeln!(std::io::stderr(), "anchorhold: stopped: {reason}"));
+        drop(log_queue::stderr().write_all(format!("anchorhold: stopped: {reason}\n").as_bytes()));
+        log_queue::flush();
         std::process::exit(EXIT_CODE_BROKEN_PROMISE);
     }
 }

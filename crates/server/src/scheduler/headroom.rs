@@ -10,7 +10,7 @@ use anchorhold_placement::headroom::{NAMED_MAX, Risk, ZoneHeadroom, headroom};
 use anchorhold_placement::{ClusterView, PlacementConfig};
 use metrics::gauge;
 
-use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::cluster_status::{Health, Survey};
 use crate::telemetry::name;
 
 /// Looks at the cluster for each time that it is reckoned: that takes about as long as a plan.
@@ -49,6 +49,11 @@ impl HeadroomGauges {
         if !is_due {
             return;
         }
+        gauge!(name::CLUSTER_HEALTH).set(match survey.health().0 {
+            Health::Healthy => 0,
+            Health::Degraded => 1,
+            Health::Unavailable => 2,
+        });
         let mut zones = BTreeSet::new();
         for loss in losses(survey, view, config) {
             let name = (loss.region, loss.zone);
@@ -63,6 +68,7 @@ impl HeadroomGauges {
 
 impl Drop for HeadroomGauges {
     fn drop(&mut self) {
+        gauge!(name::CLUSTER_HEALTH).set(f64::NAN);
         self.zones.iter().for_each(|zone| set(zone, f64::NAN, f64::NAN));
     }
 }

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use anchorhold_model::AccountNumber;
+use anchorhold_model::{AccountNumber, KeyRange, ShardId};
 
 use super::cluster_status::Survey;
 use crate::core::Core;
@@ -93,6 +93,16 @@ fn gauge(name: &str, help: &str, series: &[(String, impl std::fmt::Display)]) ->
         let _ = writeln!(text, "{name}{{{labels}}} {value}");
     }
     text
+}
+
+/// The anchors of each replica here that owns some of these keys, also of those that cannot be opened.
+pub(crate) fn anchor_counts(core: &Core, keys: KeyRange) -> Vec<(ShardId, u64)> {
+    let states = core.host.replicas().into_iter().map(|replica| replica.state());
+    let open = states.filter(|state| state.descriptor.range.overlaps(&keys));
+    let broken =
+        core.host.broken_replicas().into_iter().filter(|it| it.descriptor.range.overlaps(&keys));
+    let open = open.map(|state| (state.descriptor.shard_id, state.anchors));
+    open.chain(broken.map(|it| (it.descriptor.shard_id, 0))).collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Gets one request of one shard done: here if this node can, else at a node that can.
 //!
 //! The node that a client talks to tries; nodes that are asked never send a request on (but for a
-//! tick, which its leader answers by itself), so no request goes in circles. Refusals correct what
+//! tick, and as a `relay` to a node that is named), so no request goes in circles. Refusals correct what
 //! is known of the shard: leaders named are followed, newer descriptors learned. Everything ends
 //! with the deadline; a node that is silent leaves time for the others (`try_time`), and is given up
 //! once it is suspected. Repeating a write is safe because its operation id is the same.
@@ -13,16 +13,17 @@ use anchorhold_consensus::CallError;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
+use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
 use metrics::counter;
 
 use crate::core::call_stats::Outcome;
-use crate::core::{Core, Place, slow_calls};
+use crate::core::{Core, Place, isolation, slow_calls};
 use crate::deadline::Deadline;
 use crate::protocol::{
     self, Level, NodeReply, NodeRequest, Read, ShardCall, ShardError, ShardReply, ShardRequest,
 };
-use crate::shard::{affinity, millis};
+use crate::shard::{affinity, millis, relay};
 use crate::telemetry::name;
 
 /// How long one try may take before another node is asked, at most.
@@ -127,7 +128,7 @@ impl Dispatch<'_> {
     async fn run(self) -> Result<ShardReply, ShardError> {
         let Self { core, shard, request, deadline, .. } = self;
         let mut tries = Tries::default();
-        while !deadline.has_passed() && !tries.is_region_down {
+        while !deadline.has_passed() && !tries.is_region_down && !self.is_cut_off(&mut tries) {
             let Some(node) = self.choose(&tries.failed) else {
                 self.end_round(&mut tries).await?;
                 continue;
@@ -198,6 +199,16 @@ impl Dispatch<'_> {
             tries.note(error);
         }
         Err(tries.into_error(request.is_write()))
+    }
+
+    /// Whether a write should fail at once, so that its client has the time to try another node.
+    fn is_cut_off(self, tries: &mut Tries) -> bool {
+        let Self { core, request, .. } = self;
+        let is_cut_off = tries.last.is_some() && request.is_write() && isolation::is_isolated(core);
+        if is_cut_off {
+            tries.note(ShardError::NoLeader);
+        }
+        is_cut_off
     }
 
     /// Pauses before the next round, unless the shard's region is down: waiting for that would use up
@@ -311,14 +322,19 @@ impl Dispatch<'_> {
         {
             filter.lower_to_format_3();
         }
-        let content = protocol::encode(&NodeRequest::Shard(Box::new(call)))?;
+        let via = needs_leader.then(|| relay::choose(core, node)).flatten();
+        let (next, content) = match via {
+            Some(via) => (via, NodeRequest::Relay { to: node, call: Box::new(call) }),
+            None => (node, NodeRequest::Shard(Box::new(call))),
+        };
+        let content = protocol::encode(&content)?;
         // The other node's time begins when it has all of this.
         let bytes = content.len() + answer_bytes;
         let timeout = with_sending(timeout, bytes, deadline.remaining());
         let answer = if is_long || SMALL_BYTES_MAX < bytes {
-            Either::Left(core.host.forward(node, content, timeout))
+            Either::Left(core.host.forward(next, content, timeout))
         } else {
-            Either::Right(core.host.forward_unless_silent(node, content, timeout))
+            Either::Right(core.host.forward_unless_silent(next, content, timeout))
         };
         let answer = if needs_leader {
             tokio::select! {
@@ -334,21 +350,15 @@ impl Dispatch<'_> {
         } else {
             answer.await
         };
-        match &answer {
-            Ok(_) => core.silence.end(node),
+        let is_heard = answer.is_ok();
+        let reply = read_answer(answer, is_write);
+        if is_heard && !matches!(reply, Err(ShardError::Unreachable)) {
+            core.silence.end(node);
+        } else if TRY_TIMEOUT_MIN <= timeout {
             // Hardly anybody answers in less.
-            Err(_) if timeout < TRY_TIMEOUT_MIN => {}
-            Err(_) => core.silence.begin(node, core.clock.monotonic()),
+            core.silence.begin(node, core.clock.monotonic());
         }
-        match answer {
-            Ok(bytes) => read_reply(&bytes, is_write),
-            Err(CallError::Unreachable { sent: true, .. }) if is_write => {
-                Err(ShardError::OutcomeUnknown)
-            }
-            Err(CallError::Unreachable { .. } | CallError::UnknownNode { .. }) => {
-                Err(ShardError::Unreachable)
-            }
-        }
+        reply
     }
 
     /// Ends when the replica here hears of another leader than `node`: an answer from there will not
@@ -446,6 +456,22 @@ fn may_read_all(request: &ShardRequest) -> bool {
         || matches!(request, ShardRequest::Localize(_))
 }
 
+/// What came of a request to another node.
+pub(super) fn read_answer(
+    answer: Result<Bytes, CallError>,
+    is_write: bool,
+) -> Result<ShardReply, ShardError> {
+    match answer {
+        Ok(bytes) => read_reply(&bytes, is_write),
+        Err(CallError::Unreachable { sent: true, .. }) if is_write => {
+            Err(ShardError::OutcomeUnknown)
+        }
+        Err(CallError::Unreachable { .. } | CallError::UnknownNode { .. }) => {
+            Err(ShardError::Unreachable)
+        }
+    }
+}
+
 /// What another node answered.
 fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
     match protocol::decode::<NodeReply>(bytes) {
@@ -461,6 +487,8 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::View(_)
             | NodeReply::Links(_)
             | NodeReply::CallStats(_)
+            | NodeReply::IsDiskStalled(_)
+            | NodeReply::AnchorCounts(_)
             | NodeReply::ReplicaPositions(_)
             | NodeReply::PlacementSettings(_)
             | NodeReply::Changes(_)

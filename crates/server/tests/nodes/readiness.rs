@@ -65,7 +65,7 @@ async fn a_node_answers_its_probes_while_it_reads_its_data_directory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_that_loses_its_quorum_takes_no_node_out_of_rotation() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 0, 1], |_| {}).await;
     let key = cluster.account("one", 1).await;
     let leads = |node: &Running| node.core().host.replicas().iter().any(|one| one.is_leader());
     let left = eventually("one of them leads the shard", || async {
@@ -74,9 +74,15 @@ async fn a_shard_that_loses_its_quorum_takes_no_node_out_of_rotation() {
     .await;
     let core = cluster.nodes[left].as_ref().unwrap().core().clone();
     eventually("it is ready", || async { core.unready().is_none().then_some(()) }).await;
-    for other in (0..3).filter(|node| *node != left) {
+    let holds =
+        |node: usize| !cluster.nodes[node].as_ref().unwrap().core().host.replicas().is_empty();
+    let others: Vec<usize> = (0..5).filter(|node| *node != left && holds(*node)).collect();
+    let ids = Vec::from_iter(others.iter().map(|node| cluster.nodes[*node].as_ref().unwrap().id()));
+    for other in others {
         cluster.stop(other).await;
     }
+    let are_silent = || async { ids.iter().all(|id| core.host.is_silent(*id)).then_some(()) };
+    eventually("their loss is noticed", are_silent).await;
     eventually("the shard has no leader", || async {
         // A shard at rest finds out when it is asked.
         let create = v1::CreateAnchorRequest::from(geo(48.1, 11.5, 520.0));

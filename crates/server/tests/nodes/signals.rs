@@ -190,3 +190,18 @@ async fn a_changed_admin_key_file_is_read_without_a_signal() {
     eventually("the old key is refused", || async { cluster.who(0, ADMIN_KEY).await.err() }).await;
     cluster.who(0, NEW_KEY).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_is_degraded_until_the_nodes_that_join_names_are_there_and_two_are_healthy() {
+    let mut cluster = Cluster::start(1).await;
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let join = [node(&cluster, 0).addresses().peer, silent.local_addr().unwrap()];
+    cluster.stop(0).await;
+    let restarted = cluster.try_restart(0, |config| {
+        (config.bootstrap, config.join) = (None, join.map(|it| it.to_string()).into());
+    });
+    restarted.await.unwrap();
+    reports(&cluster, 0, "`join` names 2 nodes").await;
+    cluster.add(1).await;
+    cluster.wait_healthy().await;
+}

@@ -1,6 +1,7 @@
 //! Who leads on a disk that is far slower than the others leaves it: shards first, then the catalog.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use anchorhold_server::node::OpenStores;
 use anchorhold_server::{DiskConfig, NodeError, Stores, telemetry};
-use anchorhold_storage::fs::FileSystem;
+use anchorhold_storage::fs::{File, FileLock, FileSystem};
 use anchorhold_storage::{Completion, LogError, LogLayer, LogStats, LogStore, LogWrite};
 use parking_lot::Mutex;
 
@@ -26,14 +27,74 @@ type HeldCompletion = (Completion, Result<(), LogError>);
 /// The completions that stalled logs hold back, by data directory.
 static STALLED: Mutex<BTreeMap<PathBuf, Vec<HeldCompletion>>> = Mutex::new(BTreeMap::new());
 
-/// While `during` runs, no write to the log in a directory completes, so its node applies nothing.
-pub(crate) async fn with_stalled_log<T>(dir: &Path, during: impl Future<Output = T>) -> T {
-    STALLED.lock().insert(dir.to_owned(), Vec::new());
-    let output = during.await;
+/// Bytes that count as used beside the files, by data directory.
+pub(crate) static FILLED: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
+
+/// Until [`resume_disk`], no write to the log in a directory completes, so its node applies nothing.
+pub(crate) fn stall_disk(dir: &Path) {
+    STALLED.lock().entry(dir.to_owned()).or_default();
+}
+
+pub(crate) fn resume_disk(dir: &Path) {
     // Under the lock, so that later completions do not overtake these.
     let mut stalled = STALLED.lock();
-    stalled.remove(dir).unwrap().into_iter().for_each(|(done, result)| done(result));
+    stalled.remove(dir).into_iter().flatten().for_each(|(done, result)| done(result));
+}
+
+/// Stalls a disk while `during` runs.
+pub(crate) async fn with_stalled_log<T>(dir: &Path, during: impl Future<Output = T>) -> T {
+    stall_disk(dir);
+    let output = during.await;
+    resume_disk(dir);
     output
+}
+
+/// Creates no file directly in a directory that is stalled.
+struct StallingFs(Arc<dyn FileSystem>);
+
+impl FileSystem for StallingFs {
+    fn create(&self, path: &Path, length: u64) -> io::Result<Arc<dyn File>> {
+        while STALLED.lock().contains_key(path.parent().unwrap()) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.0.create(path, length)
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.0.create_dir_all(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.0.list(dir)
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.0.open(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.0.remove(path)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.0.sync_dir(dir)
+    }
+
+    fn space(&self, dir: &Path) -> io::Result<u64> {
+        self.0.space(dir)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
+        self.0.lock(path)
+    }
+
+    fn unique_id(&self) -> io::Result<u64> {
+        self.0.unique_id()
+    }
 }
 
 /// Stores whose logs say how long their fsyncs take as a test wants it.
@@ -56,7 +117,7 @@ impl OpenStores for TimedStores {
     }
 
     fn file_system(&self) -> Arc<dyn FileSystem> {
-        self.stores.file_system()
+        Arc::new(StallingFs(self.stores.file_system()))
     }
 
     fn used_bytes(&self, data_dir: &Path) -> u64 {
@@ -64,7 +125,7 @@ impl OpenStores for TimedStores {
         if is_slow {
             std::thread::sleep(COUNT_TIME);
         }
-        self.stores.used_bytes(data_dir)
+        self.stores.used_bytes(data_dir) + FILLED.lock().get(data_dir).unwrap_or(&0)
     }
 }
 

@@ -28,7 +28,7 @@ use crate::api::middleware::{Call, Door};
 use crate::scheduler::cluster_status::Survey;
 use crate::scheduler::explain::Explainer;
 use crate::scheduler::view::{cluster_view, led_by};
-use crate::scheduler::{headroom, links, lost_nodes};
+use crate::scheduler::{disk_probe, headroom, lost_nodes};
 
 /// Nodes that an answer about a shard names, at most.
 const STANDINGS_MAX: usize = 100;
@@ -189,7 +189,7 @@ async fn explain_node(
     let node = catalog.nodes.get(&node_id);
     let node = node
         .ok_or_else(|| Failure::new(Reason::NodeNotFound, format!("there is no node {node_id}")))?;
-    let survey = links::survey(&call.core).await;
+    let survey = disk_probe::survey(&call.core).await;
     let view = view_of(&call, &survey);
     let config = call.core.placement.planning(&catalog.scheduler);
     let explainer = explainer(&call, &survey, &view, &config);
@@ -224,13 +224,27 @@ async fn explain_node(
     })
 }
 
+/// Words to append to a quorum that is at risk.
+fn sick_disks(survey: &Survey) -> String {
+    match &survey.sick_disks()[..] {
+        [] => String::new(),
+        nodes => {
+            format!(" (disk stalled or short of space: {})", words::list(nodes, nodes.len() as u64))
+        }
+    }
+}
+
 fn quorum_risk(survey: &Survey, node_id: NodeId) -> Option<wire::Blocked> {
     let shards = survey.at_risk_without(node_id);
     let others = survey.nodes().filter(|node| node.wish == Wish::Drain && node.node_id != node_id);
     let stopped: Vec<NodeId> = [node_id].into_iter().chain(others.map(|it| it.node_id)).collect();
     (!shards.is_empty()).then(|| wire::Blocked {
         cause: "quorum at risk".to_owned(),
-        detail: format!("no quorum without {}", words::list(&stopped, stopped.len() as u64)),
+        detail: format!(
+            "no quorum without {}{}",
+            words::list(&stopped, stopped.len() as u64),
+            sick_disks(survey)
+        ),
         remedy: "`anchorhold cluster status` names the missing voters; resume other drained nodes"
             .to_owned(),
         shards: shards.len() as u64,
@@ -407,11 +421,11 @@ async fn get_headroom(
     call: Call,
     _: wire::GetHeadroomRequest,
 ) -> Result<wire::GetHeadroomResponse, Failure> {
-    let survey = links::survey(&call.core).await;
+    let survey = disk_probe::survey(&call.core).await;
     let config = call.core.placement.planning(&call.core.catalog().scheduler);
     let zones = headroom::of_zones(&survey, &view_of(&call, &survey), &config);
     let zones = zones.iter().map(|zone| {
-        let mut answer = zone_headroom(zone);
+        let mut answer = zone_headroom(zone, &sick_disks(&survey));
         // The planner knows nothing of the catalog's own group.
         if !survey.catalog_survives_without(&zone.region, &zone.zone) {
             answer.risks.insert(0, "the catalog would have no quorum".to_owned());
@@ -422,12 +436,12 @@ async fn get_headroom(
     Ok(wire::GetHeadroomResponse { zones: zones.collect() })
 }
 
-fn zone_headroom(zone: &ZoneHeadroom) -> wire::ZoneHeadroom {
+fn zone_headroom(zone: &ZoneHeadroom, sick_disks: &str) -> wire::ZoneHeadroom {
     let percent = |permille: u64| permille / 10;
     let risks = zone.risks.iter().map(|risk| match risk {
         Risk::Quorum { shards } => {
             let shards = words::counted(*shards, "shard", &zone.shards_at_risk);
-            format!("{shards} would have no quorum")
+            format!("{shards} would have no quorum{sick_disks}")
         }
         Risk::Load { permille: u64::MAX } => "no node would be left to lead".to_owned(),
         Risk::Disk { permille: u64::MAX } => "no node would be left to hold replicas".to_owned(),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::{AccountNumber, RequestId, ShardId};
+use anchorhold_proto::failure::METADATA_QUORUM;
 use anchorhold_proto::{Failure, Reason};
 use metrics::counter;
 use parking_lot::RwLock;
@@ -24,8 +25,8 @@ use super::service::ServiceRequest;
 use super::{admit, audit_event, response_limit, status_layer};
 use crate::audit::AuditLog;
 use crate::auth::Caller;
-use crate::core::Core;
 use crate::core::slow_calls::with_slowest_shard;
+use crate::core::{Core, isolation};
 use crate::deadline::Deadline;
 use crate::limits::fair_budget::Holder;
 use crate::limits::{OVERLOAD_PAUSE, overloaded};
@@ -222,6 +223,13 @@ impl Door {
             Ended { method, account, subject, slowest, took, failure }.note(&self.core, now);
         }
         self.count(method, failure.is_none(), took);
+        // Not an administrator's connection, which may carry the recovery.
+        if let (Some(_), Some(remote), Some(failure)) = (account, attempt.remote, failure)
+            && failure.metadata.contains_key(METADATA_QUORUM)
+            && isolation::is_isolated(&self.core)
+        {
+            self.core.client_connections.close(remote);
+        }
         if let (Some(failure), Some(caller)) = (failure, audited) {
             self.audit_refusal(attempt, failure, || audit_event::caller(&caller));
         }

@@ -1,4 +1,5 @@
-//! The signals that say "safe" against a model, over random dead nodes, cut links and missing replicas.
+//! The signals that say "safe" against a model, over random dead nodes, cut links, sick disks and missing
+//! replicas. `tests/nodes/safe_stops.rs` does the same on running nodes.
 
 use anchorhold_model::catalog::CatalogChange;
 use anchorhold_placement::PlacementConfig;
@@ -22,6 +23,7 @@ struct World {
     missing: BTreeSet<(ShardId, NodeId)>,
     /// Replicas that have lost entries, and may not vote.
     fenced: BTreeSet<(ShardId, NodeId)>,
+    disks: BTreeMap<NodeId, Trouble>,
 }
 
 fn zone(node: NodeId) -> String {
@@ -46,7 +48,11 @@ impl World {
         let dead = nodes.iter().copied().filter(|_| rng.random_bool(0.1)).collect();
         let pairs = nodes.iter().flat_map(|one| nodes.iter().map(|other| (*one, *other)));
         let cut = pairs.filter(|(one, other)| one < other && rng.random_bool(0.08)).collect();
-        Self { nodes, dead, cut, shards, missing, fenced }
+        let troubles = [Trouble::DiskAlmostFull, Trouble::DiskFull, Trouble::DiskStalled];
+        let sick =
+            nodes.iter().filter_map(|node| Some((*node, *troubles.get(rng.random_range(0..30))?)));
+        let disks = sick.collect();
+        Self { nodes, dead, cut, shards, missing, fenced, disks }
     }
 
     fn reaches(&self, one: NodeId, other: NodeId) -> bool {
@@ -67,6 +73,20 @@ impl World {
         voters.iter().copied().find(is_elected)
     }
 
+    /// Whether a majority without the stopped nodes stores entries, with `needs_room` also new anchors.
+    fn takes_writes(
+        &self,
+        shard: &ShardDescriptor,
+        stopped: impl Fn(NodeId) -> bool,
+        needs_room: bool,
+    ) -> bool {
+        let needs_room = needs_room && shard.shard_id != ShardId::CATALOG;
+        let is_sick = |node| {
+            self.disks.get(&node).is_some_and(|it| needs_room || *it == Trouble::DiskStalled)
+        };
+        self.leader(shard, |node| stopped(node) || is_sick(node)).is_some()
+    }
+
     fn report(&self, node: NodeId, template: &NodeReport) -> NodeReport {
         let held = self.shards.iter().filter(|shard| {
             shard.replica_on(node).is_some() && !self.missing.contains(&(shard.shard_id, node))
@@ -82,7 +102,8 @@ impl World {
             (shard.shard_id, Arc::new(report))
         });
         let (replicas, disk_bytes_free) = (replicas.collect(), 1 << 40);
-        NodeReport { node, replicas, disk_bytes_free, ..template.clone() }
+        let troubles = self.disks.get(&node).copied().into_iter().collect();
+        NodeReport { node, replicas, disk_bytes_free, troubles, ..template.clone() }
     }
 
     /// What a node finds out.
@@ -114,14 +135,14 @@ fn whatever_is_called_safe_to_stop_costs_no_quorum() {
     let (mut drains, mut zones, mut checks) = ([0; 2], [0; 2], [0; 2]);
     for seed in 0..1_000 {
         let world = World::random(&mut StdRng::seed_from_u64(seed));
-        let has_quorum =
-            |shard, stopped: &dyn Fn(NodeId) -> bool| world.leader(shard, stopped).is_some();
         for own in world.nodes.iter().filter(|node| !world.dead.contains(node)) {
             let found = world.survey_at(*own);
             for node in &world.nodes {
                 let is_safe = found.at_risk_without(*node).is_empty();
                 let mut held = world.shards.iter().filter(|it| it.replica_on(*node).is_some());
-                let is_true = held.all(|shard| has_quorum(shard, &|it| it == *node));
+                let has_room = world.disks.get(node).is_none_or(|it| *it == Trouble::DiskStalled);
+                let is_true =
+                    held.all(|shard| world.takes_writes(shard, |it| it == *node, has_room));
                 assert!(is_true || !is_safe, "seed {seed}: {own} lets {node} stop");
                 drains[usize::from(is_safe)] += 1;
             }
@@ -133,7 +154,8 @@ fn whatever_is_called_safe_to_stop_costs_no_quorum() {
                 let is_safe =
                     it.risks.is_empty() && found.catalog_survives_without("here", &it.zone);
                 let is_lost = |node| zone(node) == it.zone;
-                let is_true = world.shards.iter().all(|shard| has_quorum(shard, &is_lost));
+                let is_true =
+                    world.shards.iter().all(|shard| world.takes_writes(shard, is_lost, true));
                 assert!(is_true || !is_safe && !is_healthy, "seed {seed}: {own}, zone {}", it.zone);
                 zones[usize::from(is_safe)] += 1;
             }
