@@ -357,3 +357,143 @@ tests:
       - expr: *firing
         eval_time: 70m
         exp_samples: []
+
+  - name: a node that is cut off is no lost quorum
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x10
+      - series: 'anchorhold_raft_leaders_with_quorum{job="anchorhold", instance="a"}'
+        values: 5x10
+      - series: 'anchorhold_raft_groups{job="anchorhold", instance="a"}'
+        values: 9x10
+      - series: 'up{job="anchorhold", instance="b", node_zone="b"}'
+        values: 1x10
+      - series: 'anchorhold_raft_leaders_with_quorum{job="anchorhold", instance="b"}'
+        values: 4x10
+      - series: 'anchorhold_raft_groups{job="anchorhold", instance="b"}'
+        values: NaN NaN NaN NaN NaN NaN NaN
+      - series: 'up{job="anchorhold", instance="c", node_zone="c"}'
+        values: 1x10
+      - series: 'anchorhold_raft_leaders_with_quorum{job="anchorhold", instance="c"}'
+        values: 0x10
+      - series: 'anchorhold_shards_without_quorum{job="anchorhold", instance="c"}'
+        values: 9x10
+      - series: 'anchorhold_raft_groups_without_leader{job="anchorhold", instance="c"}'
+        values: 9x10
+      - series: 'anchorhold_node_isolated{job="anchorhold", instance="a", node_id="n1"}'
+        values: 0x10
+      - series: 'anchorhold_node_isolated{job="anchorhold", instance="b", node_id="n2"}'
+        values: 0x10
+      - series: 'anchorhold_node_isolated{job="anchorhold", instance="c", node_id="n3"}'
+        values: 1x10
+      - series: 'anchorhold_peer_unreachable{job="anchorhold", instance="a", node_id="n1", peer_id="n3"}'
+        values: 1x10
+      - series: 'anchorhold_peer_unreachable{job="anchorhold", instance="b", node_id="n2", peer_id="n3"}'
+        values: 1x10
+      - series: 'anchorhold_peer_unreachable{job="anchorhold", instance="c", node_id="n3", peer_id="n1"}'
+        values: 1x10
+      - series: 'anchorhold_peer_unreachable{job="anchorhold", instance="c", node_id="n3", peer_id="n2"}'
+        values: 1x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdNodeCutOff", instance="c"}' }
+
+  - name: a cut link is named, and is no shard without a leader
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x10
+      - series: 'anchorhold_raft_leaders_with_quorum{job="anchorhold", instance="a"}'
+        values: 3x10
+      - series: 'anchorhold_raft_groups{job="anchorhold", instance="a"}'
+        values: 9x10
+      - series: 'up{job="anchorhold", instance="b", node_zone="b"}'
+        values: 1x10
+      - series: 'anchorhold_raft_leaders_with_quorum{job="anchorhold", instance="b"}'
+        values: 3x10
+      - series: 'anchorhold_raft_groups_without_leader{job="anchorhold", instance="b"}'
+        values: 3x10
+      - series: 'up{job="anchorhold", instance="c", node_zone="c"}'
+        values: 1x10
+      - series: 'anchorhold_raft_leaders_with_quorum{job="anchorhold", instance="c"}'
+        values: 3x10
+      - series: 'anchorhold_raft_groups_without_leader{job="anchorhold", instance="c"}'
+        values: 3x10
+      - series: 'anchorhold_node_isolated{job="anchorhold", instance="a", node_id="n1"}'
+        values: 0x10
+      - series: 'anchorhold_node_isolated{job="anchorhold", instance="b", node_id="n2"}'
+        values: 0x10
+      - series: 'anchorhold_node_isolated{job="anchorhold", instance="c", node_id="n3"}'
+        values: 0x10
+      - series: 'anchorhold_peer_unreachable{job="anchorhold", instance="b", node_id="n2", peer_id="n3"}'
+        values: 1x10
+      - series: 'anchorhold_peer_unreachable{job="anchorhold", instance="c", node_id="n3", peer_id="n2"}'
+        values: 1x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdLinkCut", instance="b"}' }
+          - { value: 1, labels: '{alertname="AnchorholdLinkCut", instance="c"}' }
+
+  - name: one shard without a quorum fires beside a catalog that has one, and its dead nodes are no cut links
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x10
+      - series: 'anchorhold_raft_leaders_with_quorum{job="anchorhold", instance="a"}'
+        values: 8x10
+      - series: 'anchorhold_raft_groups{job="anchorhold", instance="a"}'
+        values: 9x10
+      - series: 'anchorhold_shards_without_quorum{job="anchorhold", instance="a"}'
+        values: 1x10
+      - series: 'anchorhold_raft_groups_without_leader{job="anchorhold", instance="a"}'
+        values: 1x10
+      - series: 'anchorhold_node_isolated{job="anchorhold", instance="a", node_id="n1"}'
+        values: 0x10
+      - series: 'anchorhold_peer_unreachable{job="anchorhold", instance="a", node_id="n1", peer_id="n2"}'
+        values: 1x10
+      - series: 'anchorhold_peer_unreachable{job="anchorhold", instance="a", node_id="n1", peer_id="n3"}'
+        values: 1x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdQuorumLost"}' }
+          - { value: 1, labels: '{alertname="AnchorholdShardWithoutLeader", instance="a"}' }
+
+  - name: the last node fires for the lost quorum
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x10
+      - series: 'anchorhold_raft_leaders_with_quorum{job="anchorhold", instance="a"}'
+        values: 0x10
+      - series: 'anchorhold_raft_groups{job="anchorhold", instance="a"}'
+        values: NaN NaN NaN NaN NaN NaN NaN
+      - series: 'anchorhold_shards_without_quorum{job="anchorhold", instance="a"}'
+        values: 9x10
+      - series: 'anchorhold_node_isolated{job="anchorhold", instance="a", node_id="n1"}'
+        values: 1x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdQuorumLost"}' }
+          - { value: 1, labels: '{alertname="AnchorholdNodeCutOff", instance="a"}' }
+
+  - name: a purge fails
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x10
+      - series: 'anchorhold_purge_failing{job="anchorhold", instance="a"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdPurgeFailing", instance="a"}' }

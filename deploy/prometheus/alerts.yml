@@ -4,8 +4,11 @@
 groups:
   - name: anchorhold-availability
     rules:
+      # A node that is cut off sees no quorum either. So not while each shard is led somewhere.
       - alert: AnchorholdQuorumLost
-        expr: max by (job) (anchorhold_shards_without_quorum) > 0
+        expr: |-
+          max by (job) (anchorhold_shards_without_quorum) > 0
+            unless on (job) sum by (job) (anchorhold_raft_leaders_with_quorum) >= max by (job) (anchorhold_raft_groups)
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -17,7 +20,9 @@ groups:
           runbook: docs/troubleshooting.md#a-shard-has-no-leader
 
       - alert: AnchorholdShardWithoutLeader
-        expr: anchorhold_raft_groups_without_leader > 0
+        expr: |-
+          anchorhold_raft_groups_without_leader > 0
+            unless on (job) sum by (job) (anchorhold_raft_leaders_with_quorum) >= max by (job) (anchorhold_raft_groups)
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -59,6 +64,31 @@ groups:
             Read the end of its log and start it again. If its disk is lost, start it on an empty one with
             `--join`.
           runbook: docs/operations.md#add-replace-and-remove-nodes
+
+      - alert: AnchorholdNodeCutOff
+        expr: anchorhold_node_isolated > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reaches no quorum of any shard, and is not ready."
+          remedy: >-
+            If the other nodes run, check its network and its certificate. Do not run `cluster recover` while
+            `anchorhold cluster status` at another node shows no lost quorum.
+          runbook: docs/troubleshooting.md#a-node-is-not-ready
+
+      # Both ends are scraped, and reach other nodes.
+      - alert: AnchorholdLinkCut
+        expr: |-
+          anchorhold_peer_unreachable > 0
+            and on (job, node_id) anchorhold_node_isolated == 0
+            and on (job, peer_id) label_replace(anchorhold_node_isolated == 0, "peer_id", "$1", "node_id", "(.*)")
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node_id }} does not reach node {{ $labels.peer_id }}, although both run."
+          remedy: >-
+            Check the network and the firewalls between their peer ports. Until then stop no other node.
+          runbook: docs/operations.md#when-a-node-or-zone-fails
 
       - alert: AnchorholdNodeNotJoined
         expr: anchorhold_waiting_to_join > 0
@@ -273,6 +303,17 @@ groups:
             Its log names the shard, and `anchorhold shard compare SHARD` the node that disagrees. Stop that
             node, keep its directory for a bug report, and replace it.
           runbook: docs/troubleshooting.md#data-is-damaged
+
+      - alert: AnchorholdPurgeFailing
+        expr: anchorhold_purge_failing > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Deleted data stays on the disk of {{ $labels.instance }}, because its purge fails."
+          remedy: >-
+            `anchorhold cluster status` says why, and how much space is missing. The node tries again when it is
+            there.
+          runbook: docs/troubleshooting.md#a-disk-is-full
 
       - alert: AnchorholdReplicaWithoutVote
         expr: anchorhold_raft_replicas_without_vote > 0

@@ -31,6 +31,18 @@ class Monitoring(unittest.TestCase):
         tested = re.findall(r'alertname="(\w+)"', (PROMETHEUS / "alerts.test.yml").read_text())
         self.assertEqual(set(tested), {rule["alert"] for rule in RULES})
 
+    def test_each_critical_rule_has_a_test_in_which_it_has_data_and_must_not_fire(self):
+        tests = yaml.safe_load((PROMETHEUS / "alerts.test.yml").read_text())["tests"]
+        for rule in (it for it in RULES if it["labels"]["severity"] == "critical"):
+            metric = re.search(r"anchorhold_\w+|up(?=\{)", rule["expr"])[0]
+            checks = [
+                str(check["exp_samples"])
+                for test in tests
+                if any(it["series"].startswith(metric + "{") for it in test["input_series"])
+                for check in test["promql_expr_test"]
+            ]
+            self.assertTrue(any(rule["alert"] not in it for it in checks), rule["alert"])
+
     def test_each_rule_has_a_remedy_and_a_section_of_the_manual(self):
         manual = (ROOT / "docs/deploy.md").read_text()
         for rule in RULES:
