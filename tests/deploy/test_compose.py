@@ -59,6 +59,7 @@ class Compose(EngineTest):
         wait_for("a healthy cluster", lambda: a.ask("cluster", "status", "--check"))
         self.assertEqual(sorted(node["zone"] for node in a.ask("node", "list")), ["a", "b", "c"])
         key = a.ask("account", "create", "app")["api_key"]
+        a.ask("account", "quota", "set", "app", "--anchors=10")
         put = ("anchor", "put", "--lat=47", "--lon=8", f"--api-key={key}")
         a.ask(*put)
         self.check_published_port(b, put)
@@ -90,11 +91,11 @@ class Compose(EngineTest):
         host.ask(*put, f"--endpoint=localhost:{port}", "--ca-file=/etc/anchorhold/ca.crt")
 
     def check_dashboard(self):
-        """Every panel has data, but for those of paired regions."""
+        """Every panel has data, but for those of paired regions and of `backup follow`."""
         dashboard = json.loads((ROOT / "deploy/grafana/anchorhold.json").read_text())
         for target in (it for panel in dashboard["panels"] for it in panel.get("targets", [])):
             query = target["expr"].replace("$job", "anchorhold").replace("$__rate_interval", "1m")
-            if "anchorhold_region_" in query:
+            if "anchorhold_region_" in query or "anchorhold_backup_" in query:
                 self.assertEqual(self.query(query), [])
             else:
                 wait_for(query, lambda query=query: self.query(query))
