@@ -1,6 +1,7 @@
 """A demo cluster in a temporary directory, for the benchmarks."""
 
 import contextlib
+import http.client
 import json
 import os
 import pathlib
@@ -20,6 +21,7 @@ class Demo:
     def __init__(self, binary: str, directory: pathlib.Path) -> None:
         self.binary, self.directory = binary, directory
         self.data = directory / "cluster"
+        self.connection: http.client.HTTPConnection | None = None
 
     def run(self, *arguments: str, key: str | None = None) -> Any:
         """Runs a command, with an account's key if one is given, and returns its JSON."""
@@ -29,6 +31,23 @@ class Demo:
         if ran.returncode != 0:
             sys.exit(f"{' '.join(arguments)}: {ran.stderr}")
         return json.loads(ran.stdout)
+
+    def call(self, method: str, request: object, key: str) -> Any:
+        """Calls the first node by JSON, on one connection, and waits out a token's rate limit."""
+        if self.connection is None:
+            node = self.run("node", "list")[0]
+            self.connection = http.client.HTTPConnection(node["client_address"])
+        headers = {"authorization": f"Bearer {key}", "content-type": "application/json"}
+        path = f"/anchorhold.v1.{method}"
+        while True:
+            self.connection.request("POST", path, json.dumps(request), headers)
+            response = self.connection.getresponse()
+            body = json.load(response)
+            if response.status == http.client.OK:
+                return body
+            if body.get("reason") != "RATE_LIMITED":
+                sys.exit(f"{method}: {body}")
+            time.sleep(1)
 
     def account(self, name: str) -> str:
         """Creates an account, and returns its key."""

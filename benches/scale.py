@@ -14,6 +14,8 @@ from typing import Any
 from common import add_binary_option
 from demo import Demo, demo
 
+SEARCHES = 1_000
+
 
 def write_anchors(path: pathlib.Path, count: int) -> None:
     """Anchors over one country, in random order."""
@@ -71,6 +73,38 @@ def searches_and_backup(options: argparse.Namespace) -> None:
             timed(empty, "backup restore", "backup", "restore", backups)
 
 
+def hidden(options: argparse.Namespace) -> None:
+    """Searches among private notes, of which a token sees 1 % or three."""
+
+    def audience(number: int) -> str:
+        return "group:three" if number < 3 else "" if number % 100 else "group:percent"
+
+    with demo(options.binary) as cluster:
+        file, key = cluster.directory / "notes.csv", cluster.account("notes")
+        draw = random.Random(7)
+        with file.open("w") as out:
+            out.write("latitude,longitude,creator,audience\n")
+            for number in range(options.anchors):
+                place = f"{draw.uniform(47.3, 47.39):.7f},{draw.uniform(8.5, 8.633):.7f}"
+                out.write(f"{place},user-{number // 10},{audience(number) or 'creator'}\n")
+        timed(cluster, f"import of {options.anchors:,} private notes", "import", str(file), key=key)
+        callers = {"a key": key}
+        for group in ["percent", "three"]:
+            token = cluster.run("token", "create", "reader", "--group", group, key=key)["token"]
+            callers[f"a token of the group {group}"] = token
+        for name, credential in callers.items():
+            before_s = cluster.cpu_s()
+            for _ in range(SEARCHES):
+                point = {
+                    "latitudeDeg": draw.uniform(47.3, 47.39),
+                    "longitudeDeg": draw.uniform(8.5, 8.633),
+                }
+                request = {"nearPoint": {"geo": point, "k": 10}}
+                cluster.call("LocateService/Locate", request, credential)
+            used_us = (cluster.cpu_s() - before_s) / SEARCHES * 1e6
+            print(f"the 10 nearest for {name}: {used_us:,.0f} µs of the nodes' CPU", flush=True)
+
+
 def accounts(options: argparse.Namespace) -> None:
     for binary in filter(None, [options.binary, options.previous_binary]):
         with demo(options.binary, nodes_binary=binary) as cluster:
@@ -113,6 +147,7 @@ def tls(options: argparse.Namespace) -> None:
 PARTS: dict[str, Callable[[argparse.Namespace], None]] = {
     "import": imports,
     "search": searches_and_backup,
+    "hidden": hidden,
     "accounts": accounts,
     "crowd": crowd,
     "watch": watch,

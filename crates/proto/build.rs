@@ -25,8 +25,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = Config::new();
     config.bytes(["."]).btree_map(["."]).service_generator(Box::new(Services::new()));
     // A release had these, and prost does not derive them beside a repeated message.
-    for message in [".anchorhold.admin.v1.Issuer", ".anchorhold.admin.v1.SetIssuerRequest"] {
-        config.message_attribute(message, "#[derive(Eq, Hash)]");
+    for message in ["Issuer", "KnownIdsIssuer", "SetIssuerRequest"] {
+        config.message_attribute(format!(".anchorhold.admin.v1.{message}"), "#[derive(Eq, Hash)]");
     }
     config.compile_fds(descriptors)?;
     Ok(())

@@ -5,7 +5,9 @@ use std::time::Duration;
 use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
 use anchorhold_model::{Key, Timestamp};
 use anchorhold_proto::convert::{key_from_wire, time_from_wire};
-use anchorhold_proto::limits::{BACKUP_FORMAT_2, FEATURE_FORMAT_4};
+use anchorhold_proto::limits::{
+    BACKUP_FORMAT_2, BACKUP_FORMAT_3, FEATURE_FORMAT_4, FEATURE_FORMAT_5,
+};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tonic::Code;
@@ -30,7 +32,7 @@ pub(crate) struct Cluster {
     pub(crate) is_stale: bool,
     /// Before it was read.
     pub(crate) time: Timestamp,
-    /// The backup format that its anchors need.
+    /// The backup format that its accounts and anchors need.
     pub(crate) format: u32,
     pub(crate) regions: Vec<admin_v1::BackupRegion>,
     /// By number.
@@ -75,8 +77,10 @@ impl Cluster {
     async fn list(admin: &AdminClient, epoch: u32, is_stale: bool) -> Result<Self, BackupError> {
         let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await;
         let features = info.map_err(failed("list the accounts"))?.features;
-        let has_format_4 = features.iter().any(|it| it == FEATURE_FORMAT_4);
-        let format = if has_format_4 { BACKUP_FORMAT_2 } else { crate::manifest::FORMAT_1 };
+        let formats = [(FEATURE_FORMAT_5, BACKUP_FORMAT_3), (FEATURE_FORMAT_4, BACKUP_FORMAT_2)];
+        let newest =
+            formats.into_iter().find(|(feature, _)| features.iter().any(|it| it == feature));
+        let format = newest.map_or(crate::manifest::FORMAT_1, |(_, format)| format);
         let mut cluster = Self { epoch, is_stale, format, ..Self::default() };
         loop {
             let after_number = cluster.accounts.last().map_or(0, |last| last.account.number);

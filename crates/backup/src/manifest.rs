@@ -18,7 +18,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anchorhold_client::v1;
 use anchorhold_model::{Key, KeyRange};
-use anchorhold_proto::limits::BACKUP_FORMAT_2;
+use anchorhold_proto::limits::BACKUP_FORMAT_3;
 use anchorhold_proto::text::{array_from_hex, to_hex};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -30,7 +30,7 @@ use crate::{BackupError, Location};
 
 /// The newest format; all earlier ones are read too. Raise it when an older release would drop a part of a
 /// backup, such as a new field of an anchor or an account.
-pub const FORMAT: u64 = BACKUP_FORMAT_2 as u64;
+pub const FORMAT: u64 = BACKUP_FORMAT_3 as u64;
 /// The format of a cluster that can have no restricted anchors, which release 0.2.0 restores.
 pub(crate) const FORMAT_1: u32 = 1;
 

@@ -7,10 +7,11 @@
 //! A restore keeps no state of its own. Run again, it compares the backup with what the cluster holds
 //! and sends the rest.
 //!
-//! Not here: which account goes where (`plan`), the anchors of one file (`send`).
+//! Not here: which account goes where (`plan`), who was erased (`subjects`), the anchors of one file (`send`).
 
 pub(crate) mod plan;
 pub(crate) mod send;
+mod subjects;
 
 use std::collections::BTreeSet;
 
@@ -47,6 +48,8 @@ pub struct RestoreOptions {
     pub region: Option<String>,
     /// The region that all of the client's endpoints are in. A pinned account needs its own.
     pub endpoints_region: Option<String>,
+    /// Also restore the anchors of subjects that were erased.
+    pub include_erased: bool,
     /// Count what would be done, and write nothing.
     pub dry_run: bool,
 }
@@ -104,6 +107,8 @@ pub enum Fate {
     /// Another anchor has its alias. It is stored without the alias in an account that the restore has
     /// created, and not stored in one that is in use.
     AliasTaken,
+    /// Its creator was erased after it was created.
+    Erased,
 }
 
 /// How many anchors met each [`Fate`].
@@ -123,6 +128,8 @@ pub struct Counts {
     pub changed: u64,
     /// See [`Fate::AliasTaken`].
     pub alias_taken: u64,
+    /// See [`Fate::Erased`].
+    pub erased: u64,
     /// Up to 100 ids for which the cluster held something else than the backup.
     pub differences: std::collections::BTreeMap<String, Fate>,
 }
@@ -147,14 +154,17 @@ pub async fn restore(
         let note = format!("the cluster lacks the account {name}: --account {name} restores it");
         observer(Event::Note(note));
     }
-    let planned = plan::accounts(accounts, backup_time, &cluster, options)?;
+    let mut planned = plan::accounts(accounts, backup_time, &cluster, options)?;
+    subjects::gather(location, backup_time.0, &cluster, &mut planned, observer).await?;
     let (layouts, superseded) =
         check(location, backup, &planned, &options.selection, cluster.time, observer).await?;
     for (one, layout) in planned.iter().zip(&layouts) {
         one.note.iter().for_each(|note| observer(Event::Note(note.clone())));
-        // The quota is set in a second step, which an interrupted restore may have missed.
-        let may_lack_quota = one.target != Target::InUse && one.account.quota.is_some();
-        if (one.target == Target::New || may_lack_quota) && !options.dry_run {
+        // The quota and the subjects are set in further steps, which an interrupted restore may have missed.
+        let has_more = one.account.quota.is_some() || !one.subjects.is_empty();
+        if (one.target == Target::New || one.target == Target::Interrupted && has_more)
+            && !options.dry_run
+        {
             begin(admin, one, layout, backup_time, observer).await?;
         }
     }
@@ -248,6 +258,7 @@ impl Counts {
             Fate::Restored => (&mut self.restored, false),
             Fate::Unchanged => (&mut self.unchanged, false),
             Fate::Expired => (&mut self.expired, false),
+            Fate::Erased => (&mut self.erased, false),
             Fate::Overwritten => (&mut self.overwritten, true),
             Fate::Kept => (&mut self.kept, true),
             Fate::Changed => (&mut self.changed, true),
@@ -265,6 +276,7 @@ impl Counts {
         self.unchanged += other.unchanged;
         self.kept += other.kept;
         self.expired += other.expired;
+        self.erased += other.erased;
         self.changed += other.changed;
         self.alias_taken += other.alias_taken;
         other.differences.into_iter().for_each(|(id, fate)| self.name(id, fate));

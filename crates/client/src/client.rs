@@ -178,6 +178,45 @@ impl Client {
         self.transport.call(call).await
     }
 
+    /// Blocks a subject and deletes its anchors, so that no restore brings them back. Call it again until
+    /// the response is `complete`. Needs an owner's API key, and a cluster that is finalized for 0.4.0.
+    ///
+    /// # Errors
+    /// As [`Client`] says. Sending it again is safe.
+    pub async fn erase_subject(
+        &self,
+        request: v1::EraseSubjectRequest,
+    ) -> Result<v1::EraseSubjectResponse, ClientError> {
+        self.transport.call(self.to_any_node(method::ERASE_SUBJECT, &request)).await
+    }
+
+    /// Withdraws the record of an erasure, so that restores bring the subject's anchors back.
+    ///
+    /// # Errors
+    /// As [`Client::erase_subject`].
+    pub async fn forget_erasure(
+        &self,
+        request: v1::ForgetErasureRequest,
+    ) -> Result<v1::ForgetErasureResponse, ClientError> {
+        self.transport.call(self.to_any_node(method::FORGET_ERASURE, &request)).await
+    }
+
+    /// Lists one page of the subjects that are blocked or were erased. Needs an owner's API key.
+    ///
+    /// # Errors
+    /// As [`Client`] says.
+    pub async fn list_subjects(
+        &self,
+        request: v1::ListSubjectsRequest,
+    ) -> Result<v1::ListSubjectsResponse, ClientError> {
+        self.transport.call(self.to_any_node(method::LIST_SUBJECTS, &request)).await
+    }
+
+    fn to_any_node(&self, method: method::Method, request: &impl prost::Message) -> Call<'_> {
+        let body = request.encode_to_vec().into();
+        Call { method, target: Target::Any, body, request_id: None, deadline: self.deadline }
+    }
+
     /// Creates an anchor.
     ///
     /// # Errors

@@ -100,6 +100,9 @@ methods! {
     GET_ROUTES = Read "/anchorhold.v1.RoutingService/GetRoutes";
     CREATE_TOKEN = Read "/anchorhold.v1.TokenService/CreateToken";
     BLOCK_SUBJECT = Write "/anchorhold.v1.TokenService/BlockSubject";
+    ERASE_SUBJECT = LongWrite "/anchorhold.v1.TokenService/EraseSubject";
+    FORGET_ERASURE = Write "/anchorhold.v1.TokenService/ForgetErasure";
+    LIST_SUBJECTS = Read "/anchorhold.v1.TokenService/ListSubjects";
     CREATE_ACCOUNT = MakeSecret "/anchorhold.admin.v1.AccountService/CreateAccount";
     GET_ACCOUNT = Read "/anchorhold.admin.v1.AccountService/GetAccount";
     LIST_ACCOUNTS = Read "/anchorhold.admin.v1.AccountService/ListAccounts";

@@ -66,7 +66,7 @@ struct Session {
 
 impl Resolver {
     /// `request` says where to look, with its `prior` and `filter`; `include_linked` fills
-    /// [`Resolver::linked`]. Its observation is ignored.
+    /// [`Resolver::linked`] with those that pass `linked_filter`. Its observation is ignored.
     pub fn new(client: &Client, request: v1::LocalizeRequest, axes: Axes) -> Self {
         let is_by_ids = matches!(request.prior, Some(Prior::Anchors(_)));
         Self {
@@ -333,7 +333,7 @@ impl Resolver {
     async fn read_others(&self, is_refresh: bool) -> BTreeMap<String, Option<v1::Anchor>> {
         let (Session { found, response, .. }, mut read) = (&self.session, BTreeMap::new());
         for via in trusted(response).filter(|_| response.linked_truncated) {
-            let mut pages = self.client.list_all(linked_to(via, self.request.read.clone()));
+            let mut pages = self.client.list_all(linked_to(via, &self.request));
             for _ in 0..LISTED_MAX {
                 let Ok(Some(anchor)) = pages.next().await else { break };
                 read.insert(anchor.id.clone(), Some(anchor));
@@ -358,7 +358,7 @@ impl Resolver {
 }
 
 /// Lists the anchors that link to `via`.
-fn linked_to(via: &v1::Anchor, read: Option<v1::ReadOptions>) -> v1::ListAnchorsRequest {
+fn linked_to(via: &v1::Anchor, request: &v1::LocalizeRequest) -> v1::ListAnchorsRequest {
     let center = via.pose.and_then(|pose| pose.frame).map(|frame| match frame {
         v1::pose::Frame::Geo(v1::GeoPose { latitude_deg, longitude_deg, height_m, .. }) => {
             v1::sphere::Center::Geo(v1::GeoPoint { latitude_deg, longitude_deg, height_m })
@@ -370,9 +370,12 @@ fn linked_to(via: &v1::Anchor, read: Option<v1::ReadOptions>) -> v1::ListAnchors
     let shape = v1::region::Shape::Sphere(v1::Sphere { center, radius_m: SOURCES_RADIUS_M });
     v1::ListAnchorsRequest {
         region: Some(v1::Region { shape: Some(shape) }),
-        filter: Some(v1::Filter { linked_to: via.id.clone(), ..Default::default() }),
+        filter: Some(v1::Filter {
+            linked_to: via.id.clone(),
+            ..request.linked_filter.clone().unwrap_or_default()
+        }),
         page_size: u32::MAX,
-        read,
+        read: request.read.clone(),
         ..Default::default()
     }
 }

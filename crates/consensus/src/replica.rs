@@ -241,6 +241,7 @@ fn write_adds_data(write: &Write) -> bool {
         | Write::SetFeatureMap { map: Some(_), .. } => true,
         Write::SetFeatureMap { map: None, .. }
         | Write::Delete { .. }
+        | Write::Erase { .. }
         | Write::Tick
         | Write::Retire { .. }
         | Write::Sweep { .. }

@@ -3,6 +3,7 @@
 //! The rules here hold for every format. [`Columns`] has decided which name gives which field.
 
 mod pose;
+mod audience;
 mod values;
 
 use std::collections::btree_map::Entry;
@@ -247,7 +248,7 @@ impl<'r> Fields<'r, '_> {
                 .optional(Field::Creator, |_, it| values::creator(it.1))?
                 .unwrap_or_default(),
             audience: self
-                .optional(Field::Audience, |_, it| values::audience(it.1))?
+                .optional(Field::Audience, |fields, it| audience::read(it.1, fields.is_export))?
                 .unwrap_or_default(),
             links: self.links()?,
             feature_map: self

@@ -222,7 +222,7 @@ impl<'a> Columns<'a> {
         // Where no value is an audience, the name is `misnamed`.
         let is_property = shape.is_feature && shape.is_export;
         let is_audience = name == names::FEATURE_AUDIENCE
-            || !is_property && name.eq_ignore_ascii_case(Field::Audience.name());
+            || !is_property && ["audience", "audiences"].contains(&names::key(name).as_str());
         // Someone has tidied the header of an export, as in `Create Time`.
         let is_export_time = self.mapping.updates
             && shape.is_export

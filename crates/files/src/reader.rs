@@ -249,8 +249,9 @@ impl<'a> Reader<'a> {
             notices.push("commas in numbers such as 1,5 are read as decimal marks".to_owned());
         }
         notices.extend(misnamed.iter().map(|(name, (field, first))| {
+            let effect = if *field == Field::Audience { ", so these anchors are public" } else { "" };
             let (name, field) = (shown(name), field.name());
-            format!("{name} stays a property: it never holds an anchor's {field} (it begins with {first})")
+            format!("{name} stays a property: it never holds an anchor's {field} (it begins with {first}){effect}")
         }));
         notices.extend(findings.notices());
         Ok(Survey {

@@ -173,6 +173,13 @@ pub enum Write {
         /// Only if this is the anchor's current version.
         if_version: Option<Version>,
     },
+    /// As `Delete`, also for an anchor that has expired. Needs format 5.
+    Erase {
+        /// Which anchor.
+        id: AnchorId,
+        /// Only if this is its current version.
+        version: Version,
+    },
 }
 
 impl Write {
@@ -202,6 +209,7 @@ impl Write {
                 FIXED + map.as_ref().map_or(0, |map| map.content().len())
             }
             Self::Delete { .. }
+            | Self::Erase { .. }
             | Self::Alias(_)
             | Self::Tick
             | Self::Retire { .. }

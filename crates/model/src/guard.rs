@@ -104,6 +104,7 @@ fn new_pose(stored: &Anchor, write: &Write) -> Option<Pose> {
         Write::Restore(restore) => Some(restore.anchor.pose),
         Write::Claimed { write, .. } | Write::Guarded { write, .. } => new_pose(stored, write),
         Write::Delete { .. }
+        | Write::Erase { .. }
         | Write::SetFeatureMap { .. }
         | Write::SetHostedMap { .. }
         | Write::Tick

@@ -25,6 +25,7 @@ mod query;
 mod radio;
 mod region;
 mod shard;
+mod subjects;
 mod watch;
 
 pub use access::{Scope, access_role_from_wire, access_role_to_wire};
@@ -34,7 +35,7 @@ pub use anchor::{
     anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,
     pose_from_wire, pose_to_wire, request_id_from_wire, time_from_wire, time_to_wire,
 };
-pub use audience::{audience_from_wire, groups_from_wire, is_group_name};
+pub use audience::{audience_from_wire, group_name_mistake, groups_from_wire, is_group_name};
 #[cfg(feature = "localization")]
 pub use build_map::{BuildMapSpec, TrackedFrame, build_map_from_wire};
 pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
@@ -60,6 +61,7 @@ pub use shard::{
     epoch_from_wire, epoch_to_wire, key_from_wire, range_from_wire, range_to_wire, role_from_wire,
     role_to_wire,
 };
+pub use subjects::SubjectRecords;
 pub use watch::{WatchSpec, watch_from_wire};
 
 #[cfg(test)]

@@ -122,6 +122,8 @@ pub const FEATURE_FORMAT_4: &str = "format-4";
 pub const FEATURE_FORMAT_5: &str = "format-5";
 /// The first backup format that may hold audiences and links.
 pub const BACKUP_FORMAT_2: u32 = 2;
+/// The backup format whose accounts have blocks, erasures and issuers for known ids.
+pub const BACKUP_FORMAT_3: u32 = 3;
 
 /// Bytes of one request or response message, at most. A batch of the largest anchors fits.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1_024 * 1_024;

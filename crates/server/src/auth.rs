@@ -16,7 +16,7 @@ pub(crate) mod policy;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anchorhold_model::catalog::{AccessRole, AccountState, CatalogState, SubjectHash};
+use anchorhold_model::catalog::{AccessRole, AccountState, CatalogState, subject_hash};
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, Timestamp, Viewer};
 use anchorhold_proto::convert::Scope;
 use anchorhold_proto::credential::token_of_metadata;
@@ -75,6 +75,8 @@ pub struct Grant {
     pub known_ids: bool,
     /// A token's subject and groups, which decide the restricted anchors that it sees.
     pub viewer: Option<Arc<Viewer>>,
+    /// Where the groups of an issuer's token were looked for.
+    pub groups_claim: Option<String>,
 }
 
 /// The role that the calls of a credential are checked against: a contributor that changes only its own
@@ -97,6 +99,7 @@ impl Grant {
             own: false,
             known_ids: false,
             viewer: None,
+            groups_claim: None,
         }
     }
 
@@ -189,12 +192,6 @@ pub(crate) fn check_active(catalog: &CatalogState, account: AccountNumber) -> Re
         }
         Some(_) | None => Err(Failure::new(Reason::PermissionDenied, "the account is disabled")),
     }
-}
-
-/// What the catalog keeps of a blocked subject.
-pub(crate) fn subject_hash(subject: &str) -> SubjectHash {
-    let digest = digest(subject.as_bytes());
-    std::array::from_fn(|at| digest[at])
 }
 
 /// Refuses a subject that its account has blocked.

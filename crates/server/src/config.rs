@@ -193,7 +193,7 @@ pub struct Limits {
     /// Photos that are localized or wait for a thread, at most, and three quarters of it for one account;
     /// beyond it RESOURCE_EXHAUSTED. As many calls of BuildMap.
     pub localize_queue_max: usize,
-    /// Calls of Localize that the subject of a token runs at once, and as many of BuildMap. Further ones
+    /// Calls of Localize that the subject of a token runs at once, and as many of BuildMap and HostAnchor together. Further ones
     /// wait for up to 2 s; 0 for no limit.
     pub subject_localize_max: usize,
     /// Whether Localize and BuildMap take gray images in place of keypoints. If false, such a request

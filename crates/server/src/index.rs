@@ -5,8 +5,8 @@
 //! the background, changed with each applied entry, thrown away when a snapshot replaces them.
 //!
 //! Invariants: a query sees every change up to the view it waited for ([`ShardIndex::reach`]); an
-//! anchor that is expired at the reached shard time is in no forest; one forest holds one account's
-//! anchors in one space.
+//! anchor that is expired at the reached shard time is in no forest; one forest holds anchors of one
+//! account and space that have the same readers.
 //!
 //! Not here: records, filters by content (`shard`), which shards to ask (`locate`).
 
@@ -15,8 +15,9 @@ pub mod contents;
 mod forest;
 mod projections;
 mod radio;
+mod readers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -26,7 +27,7 @@ use anchorhold_geometry::Ecef;
 use anchorhold_localization::{ForestConfig, Neighbor, PositionError};
 use anchorhold_model::{
     AccountNumber, Anchor, AnchorId, Changes, Frozen, Key, KeyRange, OperationId, ShardId,
-    ShardState, Space, Timestamp,
+    ShardState, Space, Timestamp, Viewer,
 };
 use anchorhold_storage::StateError;
 use metrics::gauge;
@@ -35,6 +36,7 @@ use tokio::sync::watch;
 
 use self::build_queue::BuildQueue;
 use self::contents::{Contents, Due, FrameMerge, Inheritance, Inherited, Loaded};
+use self::readers::ForestKey;
 use crate::telemetry::name;
 
 /// The indexes of all shards of this node.
@@ -76,7 +78,7 @@ impl Reached {
     }
 }
 
-/// Whose anchors in which space: what one forest holds.
+/// Whose anchors in which space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Frame {
     /// The account.
@@ -226,10 +228,10 @@ impl Indexes {
         let (left, right) = (index.contents.lock().inheritance(), source.state.descriptor.range);
         let own = KeyRange { end: Some(right.start), ..merged.descriptor.range };
         // A split a moment ago may have left each with old positions of the other's anchors.
-        let mut both: BTreeMap<Frame, Vec<Inherited>> = BTreeMap::new();
+        let mut both: BTreeMap<ForestKey, Vec<Inherited>> = BTreeMap::new();
         let mut add = |inherited: &Inheritance, range: &KeyRange| {
-            for (frame, parts) in inherited.iter() {
-                both.entry(*frame).or_default().extend(parts.iter().map(|one| one.within(range)));
+            for (key, parts) in inherited.iter() {
+                both.entry(*key).or_default().extend(parts.iter().map(|one| one.within(range)));
             }
         };
         add(&left, &own);
@@ -252,9 +254,9 @@ impl Indexes {
         let index = Arc::clone(index);
         let work = move || {
             let mut next = Some(merge);
-            while let Some(FrameMerge { frame, job }) = next {
+            while let Some(FrameMerge { forest, job }) = next {
                 let merged = job.run();
-                next = index.contents.lock().install(frame, merged);
+                next = index.contents.lock().install(forest, merged);
             }
         };
         drop(self.offload.spawn(Box::new(work)));
@@ -423,13 +425,57 @@ impl ShardIndex {
         filter: &mut dyn FnMut(AnchorId) -> bool,
     ) -> Result<Vec<Neighbor<AnchorId>>, PositionError> {
         // A view is a pointer per tree: the search itself holds no lock.
-        let view = self.contents.lock().view(frame);
-        view.nearest(position, k, distance_m_max, filter)
+        self.view(frame).nearest(position, k, distance_m_max, filter)
     }
 
     /// What can be found in a frame now. Searching it holds no lock.
     pub fn view(&self, frame: Frame) -> contents::View {
-        self.contents.lock().view(frame)
+        self.view_for(frame, None)
+    }
+
+    /// The same without the anchors that are hidden from a viewer.
+    pub(crate) fn view_for(&self, frame: Frame, viewer: Option<&Viewer>) -> contents::View {
+        let readers = readers::of_viewer(viewer);
+        self.contents.lock().view(frame, &readers)
+    }
+
+    /// The first ids of a range that a viewer may see, ascending. The index must be built.
+    pub(crate) fn visible_ids(
+        &self,
+        range: KeyRange,
+        viewer: Option<&Viewer>,
+        count_max: usize,
+    ) -> Vec<AnchorId> {
+        let readers = readers::of_viewer(viewer);
+        self.contents.lock().ids(range, &readers, count_max)
+    }
+
+    /// How many anchors have an audience; 0 while it is being built.
+    pub(crate) fn restricted(&self) -> u64 {
+        self.contents.lock().restricted() as u64
+    }
+
+    /// Removes the keys of the anchors that are hidden from a viewer.
+    pub(crate) fn remove_hidden(&self, keys: &mut Vec<Key>, viewer: Option<&Viewer>) {
+        if viewer.is_none() || self.restricted() == 0 {
+            return;
+        }
+        let readers = readers::of_viewer(viewer);
+        let is_hidden = |id: AnchorId| self.contents.lock().is_hidden(id, &readers);
+        keys.retain(|key| !AnchorId::from_key(*key).is_ok_and(is_hidden));
+    }
+
+    /// Sorts the keys of anchors with links by creator. Each queue comes with the place of its creator in
+    /// `first`, or with the length of that.
+    pub(crate) fn by_creator(&self, keys: &[Key], first: &[String]) -> Vec<(usize, VecDeque<Key>)> {
+        let mut queues: BTreeMap<Option<u64>, VecDeque<Key>> = BTreeMap::new();
+        for &key in keys {
+            let creator = self.contents.lock().radio.creator_of(key);
+            queues.entry(creator).or_default().push_back(key);
+        }
+        let first = Vec::from_iter(first.iter().map(|it| Some(radio::hash_creator(it))));
+        let place = |creator| first.iter().position(|it| *it == creator).unwrap_or(first.len());
+        queues.into_iter().map(|(creator, queue)| (place(creator), queue)).collect()
     }
 
     /// Appends the keys of a range whose anchors may have a radio tag, ascending. The index must be

@@ -38,7 +38,7 @@ use self::build::Build;
 pub(crate) use self::build::{BuildError, StoredMap};
 use self::loader::{Loader, Mapped};
 use self::map_cache::MapCache;
-use self::pool::{Pool, Work};
+use self::pool::Pool;
 use crate::config::Limits;
 use crate::deadline::Deadline;
 use crate::protocol::ShardError;
@@ -121,7 +121,7 @@ impl Localizer {
     ) -> Result<(v1::LocalizeResponse, SearchNotes), ShardError> {
         let (deadline, cache) = (job.deadline.clone(), Arc::clone(&self.cache));
         let account = job.anchors.first().map(|anchor| anchor.id.account());
-        let turn = self.pool.enter((account, Work::Localize), &deadline).await?;
+        let turn = self.pool.enter(account, &deadline).await?;
         turn.run(move |should_stop| job.run(&cache, should_stop)).await?
     }
 
@@ -137,7 +137,7 @@ impl Localizer {
         deadline: &Deadline,
     ) -> Result<(), ShardError> {
         let pixels = std::mem::take(&mut observation.pixels);
-        let turn = self.pool.enter((Some(account), Work::Localize), deadline).await?;
+        let turn = self.pool.enter(Some(account), deadline).await?;
         let found = turn.run(move |_| extract(&camera, &pixels, FRAME_KEYPOINTS_MAX)).await?;
         let found = found.map_err(|error| ShardError::Misunderstood { reason: error.to_string() });
         if let Some(features) = found? {
@@ -163,24 +163,24 @@ impl Localizer {
             set_features(&mut observation, &image.features(network.as_deref()?).ok()?);
             Some(Arc::from(observation.encode_to_vec()))
         };
-        let turn = self.pool.enter((Some(account), Work::Localize), deadline).await?;
+        let turn = self.pool.enter(Some(account), deadline).await?;
         let reason = "the image gives no ALIKED features".to_owned();
         turn.run(step).await?.ok_or(ShardError::Misunderstood { reason })
     }
 
-    /// Builds a map, or extends `stored`. The response has no etag.
+    /// Builds a map for an account and a token's subject, or extends `stored`. The response has no etag.
     ///
     /// # Errors
     /// If the frames give no map, or as [`Self::run`].
     pub(crate) async fn build_map(
         &self,
-        account: AccountNumber,
+        caller: (AccountNumber, Option<Arc<str>>),
         spec: BuildMapSpec,
         stored: Option<StoredMap>,
         deadline: &Deadline,
     ) -> Result<v1::BuildMapResponse, BuildError> {
         let build = Build::new(spec, stored, self.aliked.clone())?;
-        build.run(&self.pool.enter((Some(account), Work::BuildMap), deadline).await?).await
+        build.run(&self.pool.enter_build(caller, deadline).await?).await
     }
 }
 

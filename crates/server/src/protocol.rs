@@ -7,6 +7,7 @@
 
 pub mod backup;
 pub mod changes;
+mod encoding;
 pub mod radio;
 
 use std::collections::BTreeMap;
@@ -19,12 +20,13 @@ use anchorhold_model::{
     Anchor, AnchorId, Command, Epoch, Key, KeyRange, MergeStep, Merged, NodeId, Outcome, ReplicaId,
     ReplicaRole, ShardDescriptor, ShardId, Space, Timestamp,
 };
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, RegionSpec};
 
 use crate::report::{LinksReport, ReportDifference, ReportMark};
+
+pub use self::encoding::{DecodeError, decode, encode};
 
 /// Version of this module's encoding.
 pub const FORMAT_VERSION: u8 = 12;
@@ -325,6 +327,17 @@ pub enum ShardRequest {
         /// How to read.
         read: Read,
     },
+    /// The first stored anchors of one creator, expired ones too. Needs format 5.
+    CreatorRows {
+        /// The account's keys.
+        keys: KeyRange,
+        /// The creator.
+        creator: String,
+        /// How to read.
+        read: Read,
+    },
+    /// As `Radio`, but creators take turns, after these in their order. Needs format 5.
+    Linked(radio::RadioQuery, Vec<String>),
 }
 
 /// A photo, and the anchors of one shard and account in whose maps to look for it.
@@ -620,9 +633,11 @@ impl ShardRequest {
             | Self::GetClaims { .. }
             | Self::Usage { .. }
             | Self::CreatorUsage { .. }
+            | Self::CreatorRows { .. }
             | Self::List(_)
             | Self::Nearest(_)
             | Self::Radio(_)
+            | Self::Linked(..)
             | Self::Localize(_) => false,
         }
     }
@@ -640,10 +655,11 @@ impl ShardRequest {
             | Self::GetFeatureMap { read, .. }
             | Self::Usage { read }
             | Self::CreatorUsage { read, .. }
+            | Self::CreatorRows { read, .. }
             | Self::GetClaims { read, .. } => Some(read),
             Self::List(query) => Some(&query.read),
             Self::Nearest(query) => Some(&query.read),
-            Self::Radio(query) => Some(&query.read),
+            Self::Radio(query) | Self::Linked(query, _) => Some(&query.read),
             Self::Localize(query) => Some(&query.read),
         }
     }
@@ -654,6 +670,7 @@ impl ShardRequest {
             Self::List(ListQuery { filter, .. })
             | Self::Nearest(NearestQuery { filter, .. })
             | Self::Radio(radio::RadioQuery { filter, .. })
+            | Self::Linked(radio::RadioQuery { filter, .. }, _)
             | Self::Localize(LocalizeQuery { filter, .. }) => Some(filter),
             Self::Write { .. }
             | Self::Tick { .. }
@@ -663,6 +680,7 @@ impl ShardRequest {
             | Self::GetFeatureMap { .. }
             | Self::GetClaims { .. }
             | Self::CreatorUsage { .. }
+            | Self::CreatorRows { .. }
             | Self::Usage { .. } => None,
         }
     }
@@ -676,9 +694,9 @@ impl ShardRequest {
             Self::GetFeatureMap { .. } => "get_feature_map",
             Self::GetClaims { .. } => "get_aliases",
             Self::Usage { .. } | Self::CreatorUsage { .. } => "usage",
-            Self::List(_) => "list",
+            Self::List(_) | Self::CreatorRows { .. } => "list",
             Self::Nearest(_) => "nearest",
-            Self::Radio(_) => "radio",
+            Self::Radio(_) | Self::Linked(..) => "radio",
             Self::Localize(_) => "localize",
             Self::Split { .. } => "split",
             Self::Merge(_) => "merge",
@@ -738,42 +756,6 @@ impl Level {
             Self::Local => anchorhold_consensus::ReadLevel::Local,
         }
     }
-}
-
-/// Why bytes are no message of this version.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    /// Nothing at all.
-    #[error("an empty message")]
-    Empty,
-    /// Written by another version.
-    #[error("format version {0}, not {FORMAT_VERSION}")]
-    Version(u8),
-    /// Not what that version writes.
-    #[error("malformed: {0}")]
-    Malformed(String),
-}
-
-/// The message behind its format version.
-///
-/// # Errors
-/// [`ShardError::Misunderstood`] if it cannot be encoded, which no value of these types causes.
-pub fn encode<T: Serialize>(message: &T) -> Result<Bytes, ShardError> {
-    postcard::to_extend(message, vec![FORMAT_VERSION])
-        .map(Bytes::from)
-        .map_err(|error| ShardError::Misunderstood { reason: error.to_string() })
-}
-
-/// The message in bytes from another node.
-///
-/// # Errors
-/// [`DecodeError`] if they are not a whole message of this version.
-pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let (version, content) = bytes.split_first().ok_or(DecodeError::Empty)?;
-    if *version != FORMAT_VERSION {
-        return Err(DecodeError::Version(*version));
-    }
-    postcard::from_bytes(content).map_err(|error| DecodeError::Malformed(error.to_string()))
 }
 
 #[cfg(test)]

@@ -100,15 +100,12 @@ impl Core {
                 Box::pin(usage::of_shard(self, replica, &read, routed, deadline)).await
             }
             ShardRequest::CreatorUsage { keys, creator, read } => {
-                Box::pin(usage::of_creator(
-                    self,
-                    replica,
-                    (keys, &creator),
-                    &read,
-                    routed,
-                    deadline,
-                ))
-                .await
+                let whose = (keys, creator.as_str());
+                Box::pin(usage::of_creator(self, replica, whose, &read, routed, deadline)).await
+            }
+            ShardRequest::CreatorRows { keys, creator, read } => {
+                let whose = (keys, creator.as_str());
+                Box::pin(usage::rows_of(self, replica, whose, &read, routed, deadline)).await
             }
             ShardRequest::List(query) => self.list(replica, &query, routed, deadline).await,
             ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
@@ -116,7 +113,10 @@ impl Core {
                 Box::pin(localize::localize(self, replica, query, routed, deadline)).await
             }
             ShardRequest::Radio(query) => {
-                Box::pin(radio::search(self, replica, &query, routed, deadline)).await
+                Box::pin(radio::search(self, replica, &query, None, routed, deadline)).await
+            }
+            ShardRequest::Linked(query, first) => {
+                Box::pin(radio::search(self, replica, &query, Some(&first), routed, deadline)).await
             }
             ShardRequest::Merge(step) => {
                 return self.take_merge_step(replica, routed.epoch, step, deadline).await;

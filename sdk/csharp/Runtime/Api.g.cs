@@ -398,6 +398,26 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("confVersion")] public uint ConfVersion { get; set; }
     }
 
+    /// <summary>Request of EraseSubject.</summary>
+    public sealed class EraseSubjectRequest
+    {
+        /// <summary>The subject, 1 to 255 bytes. Required.</summary>
+        [Preserve, JsonProperty("subject")] public string Subject { get; set; } = "";
+        /// <summary>A UUID, as for any write. Optional: a retry is safe without it too.</summary>
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+    }
+
+    /// <summary>Response of EraseSubject.</summary>
+    public sealed class EraseSubjectResponse
+    {
+        /// <summary>How many anchors this call deleted.</summary>
+        [Preserve, JsonProperty("anchorsRemoved")] public uint AnchorsRemoved { get; set; }
+        /// <summary>Whether none is left.</summary>
+        [Preserve, JsonProperty("complete")] public bool Complete { get; set; }
+        /// <summary>When the subject's block ends.</summary>
+        [Preserve, JsonProperty("blockExpireTime")] public DateTimeOffset? BlockExpireTime { get; set; }
+    }
+
     /// <summary>The sparse point cloud with descriptors by which a camera finds an anchor again. With the format "anchorhold.landmarks/1" its content is a LandmarkMap, which is checked and which Localize uses. The store does not look into other formats.</summary>
     public sealed class FeatureMap
     {
@@ -435,6 +455,20 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("creator")] public string Creator { get; set; } = "";
         /// <summary>The id of an anchor that the anchor must have a link to. Empty means any. Needs `format-4` too.</summary>
         [Preserve, JsonProperty("linkedTo")] public string LinkedTo { get; set; } = "";
+    }
+
+    /// <summary>Request of ForgetErasure.</summary>
+    public sealed class ForgetErasureRequest
+    {
+        /// <summary>The subject, 1 to 255 bytes. Required.</summary>
+        [Preserve, JsonProperty("subject")] public string Subject { get; set; } = "";
+        /// <summary>A UUID, as for any write. Optional: a retry is safe without it too.</summary>
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+    }
+
+    /// <summary>Response of ForgetErasure.</summary>
+    public sealed class ForgetErasureResponse
+    {
     }
 
     /// <summary>A point on Earth, WGS84 (EPSG:4979).</summary>
@@ -673,6 +707,24 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
     }
 
+    /// <summary>Request of ListSubjects.</summary>
+    public sealed class ListSubjectsRequest
+    {
+        /// <summary>Only this subject. Empty means all.</summary>
+        [Preserve, JsonProperty("subject")] public string Subject { get; set; } = "";
+        /// <summary>The last page's `next_page_token`.</summary>
+        [Preserve, JsonProperty("pageToken")] public string PageToken { get; set; } = "";
+    }
+
+    /// <summary>Response of ListSubjects.</summary>
+    public sealed class ListSubjectsResponse
+    {
+        /// <summary>Up to 1,000, in the order of their hashes.</summary>
+        [Preserve, JsonProperty("subjects")] public List<SubjectRecord> Subjects { get; set; } = new();
+        /// <summary>Names the next page. Empty after the last one.</summary>
+        [Preserve, JsonProperty("nextPageToken")] public string NextPageToken { get; set; } = "";
+    }
+
     /// <summary>A box along the axes of a local space. Its faces belong to it.</summary>
     public sealed class LocalBox
     {
@@ -757,6 +809,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("includeLinked")] public bool IncludeLinked { get; set; }
         /// <summary>Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss. A node of 0.3.0 ignores this field, and refuses it in JSON: first check that GetServerInfo lists the feature `format-5`.</summary>
         [Preserve, JsonProperty("firstSearchOnly")] public bool FirstSearchOnly { get; set; }
+        /// <summary>Only linked anchors that pass, such as those of one creator; its `linked_to` must be empty. A node of 0.3.0 ignores this field, and refuses it in JSON.</summary>
+        [Preserve, JsonProperty("linkedFilter")] public Filter? LinkedFilter { get; set; }
     }
 
     /// <summary>Response of Localize.</summary>
@@ -776,9 +830,9 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
         [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
-        /// <summary>With `include_linked`: the anchors that are one link away from a trusted result, in either direction. Each stands once, placed through the result with the most inliers, also if it is a result itself. At most 100. The request's filter does not apply to them.</summary>
+        /// <summary>With `include_linked`: the anchors that are one link away from a trusted result, in either direction. Each stands once, placed through the result with the most inliers, also if it is a result itself. `linked_filter` applies to them, and `filter` does not. Of more than 100, these are kept: the targets of the results' links, the caller's anchors, those of the results' creators, and then one of each other creator in turn.</summary>
         [Preserve, JsonProperty("linked")] public List<LinkedAnchor> Linked { get; set; } = new();
-        /// <summary>Whether `linked` may lack anchors: there are more than 100, or a shard did not answer.</summary>
+        /// <summary>Whether `linked` may lack anchors: there are more than 100, or a shard did not answer. ListAnchors with `filter.linked_to` gives all that link to a result, also to a token for known ids.</summary>
         [Preserve, JsonProperty("linkedTruncated")] public bool LinkedTruncated { get; set; }
     }
 
@@ -1188,6 +1242,17 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("horizontal")] public HorizontalPoint? Horizontal { get; set; }
     }
 
+    /// <summary>A subject that is blocked or was erased. The cluster does not keep its name.</summary>
+    public sealed class SubjectRecord
+    {
+        /// <summary>The first 32 hexadecimal digits of the subject's SHA-256.</summary>
+        [Preserve, JsonProperty("hash")] public string Hash { get; set; } = "";
+        /// <summary>When its block ends. Unset if it is not blocked.</summary>
+        [Preserve, JsonProperty("blockExpireTime")] public DateTimeOffset? BlockExpireTime { get; set; }
+        /// <summary>Restores leave out the anchors that it created until then. Unset if it was not erased.</summary>
+        [Preserve, JsonProperty("eraseTime")] public DateTimeOffset? EraseTime { get; set; }
+    }
+
     /// <summary>The only anchors that a token can see and change.</summary>
     public sealed class TokenScope
     {
@@ -1195,7 +1260,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("area")] public Circle? Area { get; set; }
         /// <summary>Those in the local space with this number. Only one of area, localSpace, knownIds is set.</summary>
         [Preserve, JsonProperty("localSpace")] public uint? LocalSpace { get; set; }
-        /// <summary>Those whose ids it knows: it cannot list, search, watch, download feature maps or use aliases. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds is set.</summary>
+        /// <summary>Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds is set.</summary>
         [Preserve, JsonProperty("knownIds")] public bool? KnownIds { get; set; }
     }
 
@@ -1217,7 +1282,7 @@ namespace Anchorhold.Api
     {
         /// <summary>The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required.</summary>
         [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
-        /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` is a part too, but `*` does not include it. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. Move a hosted anchor by such paths, since `pose` also replaces its orientation. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
+        /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` and `links` are parts too. `*` includes each only if `anchor` has it, and so never clears them. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. Move a hosted anchor by such paths, since `pose` also replaces its orientation. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
         [Preserve, JsonProperty("updateMask")] public FieldMask? UpdateMask { get; set; }
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
@@ -1342,6 +1407,12 @@ namespace Anchorhold.Api
         public static readonly Method<BlockSubjectRequest, BlockSubjectResponse> BlockSubject = new("/anchorhold.v1.TokenService/BlockSubject", true);
         /// <summary>Signs a token. Needs an API key: a token cannot create another. The token is sent like a key, as metadata `authorization: Bearer &lt;token&gt;`, and ends when it expires or its key is revoked. The cluster keeps no record of it.</summary>
         public static readonly Method<CreateTokenRequest, CreateTokenResponse> CreateToken = new("/anchorhold.v1.TokenService/CreateToken", false);
+        /// <summary>Blocks a subject for at least 24 hours, and deletes the anchors that have it as their creator, expired ones too. It records the erasure, so that restores leave those anchors out; an account keeps its last 100,000 records. Call it again until `complete` is set. Needs an API key with the role owner, and a cluster whose GetServerInfo lists the feature `format-5`.</summary>
+        public static readonly Method<EraseSubjectRequest, EraseSubjectResponse> EraseSubject = new("/anchorhold.v1.TokenService/EraseSubject", true);
+        /// <summary>Withdraws the record of a mistaken erasure, so that restores bring the subject's anchors back. Needs what EraseSubject needs.</summary>
+        public static readonly Method<ForgetErasureRequest, ForgetErasureResponse> ForgetErasure = new("/anchorhold.v1.TokenService/ForgetErasure", true);
+        /// <summary>Lists the subjects that are blocked or were erased. Needs an API key with the role owner.</summary>
+        public static readonly Method<ListSubjectsRequest, ListSubjectsResponse> ListSubjects = new("/anchorhold.v1.TokenService/ListSubjects", false);
     }
 }
 

@@ -262,7 +262,9 @@ namespace Anchorhold
             var (sphere, end) = (new Sphere { RadiusM = LinkedRadiusM }, read.Count + ListedMax);
             if (via.Pose?.Geo is { } geo) sphere.Geo = new() { LatitudeDeg = geo.LatitudeDeg, LongitudeDeg = geo.LongitudeDeg, HeightM = geo.HeightM };
             if (via.Pose?.Local is { } local) sphere.Local = new() { Space = local.Space, XM = local.XM, YM = local.YM, ZM = local.ZM };
-            var request = new ListAnchorsRequest { Region = new() { Sphere = sphere }, Filter = new() { LinkedTo = via.Id }, PageSize = ListedMax, Read = query.Read };
+            var filter = Json.Copy(query.LinkedFilter ?? new Filter());
+            filter.LinkedTo = via.Id;
+            var request = new ListAnchorsRequest { Region = new() { Sphere = sphere }, Filter = filter, PageSize = ListedMax, Read = query.Read };
             try
             {
                 await foreach (var anchor in client.ListAnchorsAsync(request, cancel).ConfigureAwait(false))
@@ -273,7 +275,7 @@ namespace Anchorhold
             }
             catch (AnchorholdException)
             {
-                // A token for known ids may not list.
+                // Release 0.3.0 lists none for a token for known ids.
             }
         }
 

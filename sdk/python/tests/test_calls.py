@@ -172,6 +172,9 @@ class Calls(unittest.TestCase):
             device("dan")
         self.assertEqual(blocked.exception.reason, "SUBJECT_BLOCKED")
         self.client.unblock_subject("dan")
+        eve = device("eve").create_anchor(ah.LocalPose(56, 1, 0))
+        self.assertEqual(self.client.erase_subject("eve"), 1)
+        self.assertRaises(ah.AnchorNotFound, self.client.get_anchor, eve)
 
     def test_a_watch_has_the_existing_anchors_and_continues_from_its_token(self):
         anchor = self.client.create_anchor(ah.LocalPose(8, 0, 0))

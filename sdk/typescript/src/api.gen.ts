@@ -354,6 +354,24 @@ export interface Epoch {
   confVersion: number;
 }
 
+/** Request of EraseSubject. */
+export interface EraseSubjectRequest {
+  /** The subject, 1 to 255 bytes. Required. */
+  subject: string;
+  /** A UUID, as for any write. Optional: a retry is safe without it too. */
+  requestId: string;
+}
+
+/** Response of EraseSubject. */
+export interface EraseSubjectResponse {
+  /** How many anchors this call deleted. */
+  anchorsRemoved: number;
+  /** Whether none is left. */
+  complete: boolean;
+  /** When the subject's block ends. */
+  blockExpireTime?: Timestamp;
+}
+
 /** The sparse point cloud with descriptors by which a camera finds an anchor again. With the format "anchorhold.landmarks/1" its content is a LandmarkMap, which is checked and which Localize uses. The store does not look into other formats. */
 export interface FeatureMap {
   /** How to read it: a name of the client's choice, 1 to 64 bytes. */
@@ -388,6 +406,18 @@ export interface Filter {
   creator: string;
   /** The id of an anchor that the anchor must have a link to. Empty means any. Needs `format-4` too. */
   linkedTo: string;
+}
+
+/** Request of ForgetErasure. */
+export interface ForgetErasureRequest {
+  /** The subject, 1 to 255 bytes. Required. */
+  subject: string;
+  /** A UUID, as for any write. Optional: a retry is safe without it too. */
+  requestId: string;
+}
+
+/** Response of ForgetErasure. */
+export interface ForgetErasureResponse {
 }
 
 /** A point on Earth, WGS84 (EPSG:4979). */
@@ -606,6 +636,22 @@ export interface ListAnchorsResponse {
   sessionToken: Base64;
 }
 
+/** Request of ListSubjects. */
+export interface ListSubjectsRequest {
+  /** Only this subject. Empty means all. */
+  subject: string;
+  /** The last page's `next_page_token`. */
+  pageToken: string;
+}
+
+/** Response of ListSubjects. */
+export interface ListSubjectsResponse {
+  /** Up to 1,000, in the order of their hashes. */
+  subjects: SubjectRecord[];
+  /** Names the next page. Empty after the last one. */
+  nextPageToken: string;
+}
+
 /** A box along the axes of a local space. Its faces belong to it. */
 export interface LocalBox {
   /** The corner with the smallest coordinates. Required. */
@@ -684,6 +730,8 @@ export interface LocalizeRequest {
   includeLinked: boolean;
   /** Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss. A node of 0.3.0 ignores this field, and refuses it in JSON: first check that GetServerInfo lists the feature `format-5`. */
   firstSearchOnly: boolean;
+  /** Only linked anchors that pass, such as those of one creator; its `linked_to` must be empty. A node of 0.3.0 ignores this field, and refuses it in JSON. */
+  linkedFilter?: Filter;
 }
 
 /** Response of Localize. */
@@ -702,9 +750,9 @@ export interface LocalizeResponse {
   serving?: ServingInfo;
   /** Give it to later reads, in place of the one that this read had, to see nothing older than this answer. */
   sessionToken: Base64;
-  /** With `include_linked`: the anchors that are one link away from a trusted result, in either direction. Each stands once, placed through the result with the most inliers, also if it is a result itself. At most 100. The request's filter does not apply to them. */
+  /** With `include_linked`: the anchors that are one link away from a trusted result, in either direction. Each stands once, placed through the result with the most inliers, also if it is a result itself. `linked_filter` applies to them, and `filter` does not. Of more than 100, these are kept: the targets of the results' links, the caller's anchors, those of the results' creators, and then one of each other creator in turn. */
   linked: LinkedAnchor[];
-  /** Whether `linked` may lack anchors: there are more than 100, or a shard did not answer. */
+  /** Whether `linked` may lack anchors: there are more than 100, or a shard did not answer. ListAnchors with `filter.linked_to` gives all that link to a result, also to a token for known ids. */
   linkedTruncated: boolean;
 }
 
@@ -1071,13 +1119,23 @@ export interface Sphere {
   horizontal?: HorizontalPoint;
 }
 
+/** A subject that is blocked or was erased. The cluster does not keep its name. */
+export interface SubjectRecord {
+  /** The first 32 hexadecimal digits of the subject's SHA-256. */
+  hash: string;
+  /** When its block ends. Unset if it is not blocked. */
+  blockExpireTime?: Timestamp;
+  /** Restores leave out the anchors that it created until then. Unset if it was not erased. */
+  eraseTime?: Timestamp;
+}
+
 /** The only anchors that a token can see and change. */
 export interface TokenScope {
   /** Those in an area on Earth, at any height. Only one of area, localSpace, knownIds is set. */
   area?: Circle;
   /** Those in the local space with this number. Only one of area, localSpace, knownIds is set. */
   localSpace?: number;
-  /** Those whose ids it knows: it cannot list, search, watch, download feature maps or use aliases. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds is set. */
+  /** Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds is set. */
   knownIds?: boolean;
 }
 
@@ -1097,7 +1155,7 @@ export interface UnansweredRange {
 export interface UpdateAnchorRequest {
   /** The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required. */
   anchor?: Anchor;
-  /** Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` is a part too, but `*` does not include it. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. Move a hosted anchor by such paths, since `pose` also replaces its orientation. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths. */
+  /** Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` and `links` are parts too. `*` includes each only if `anchor` has it, and so never clears them. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. Move a hosted anchor by such paths, since `pose` also replaces its orientation. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths. */
   updateMask?: FieldMask;
   /** Names the request, a UUID as text. Empty: see AnchorService. */
   requestId: string;
@@ -1252,6 +1310,9 @@ export interface Methods {
   GetRoutes: [GetRoutesRequest, GetRoutesResponse];
   BlockSubject: [BlockSubjectRequest, BlockSubjectResponse];
   CreateToken: [CreateTokenRequest, CreateTokenResponse];
+  EraseSubject: [EraseSubjectRequest, EraseSubjectResponse];
+  ForgetErasure: [ForgetErasureRequest, ForgetErasureResponse];
+  ListSubjects: [ListSubjectsRequest, ListSubjectsResponse];
   Watch: [WatchRequest, WatchResponse];
 }
 
@@ -1339,6 +1400,9 @@ export const METHODS = {
   GetRoutes: ["/anchorhold.v1.RoutingService/GetRoutes", "read"],
   BlockSubject: ["/anchorhold.v1.TokenService/BlockSubject", "write"],
   CreateToken: ["/anchorhold.v1.TokenService/CreateToken", "read"],
+  EraseSubject: ["/anchorhold.v1.TokenService/EraseSubject", "write"],
+  ForgetErasure: ["/anchorhold.v1.TokenService/ForgetErasure", "write"],
+  ListSubjects: ["/anchorhold.v1.TokenService/ListSubjects", "read"],
   Watch: ["/anchorhold.v1.WatchService/Watch", "read"],
 } as const;
 

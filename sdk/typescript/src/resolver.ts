@@ -219,7 +219,7 @@ export class Resolver {
     return small !== frame && needsLargerFrame(response) && state.schedule.takeLarge(plan, isNear) ? call(frame) : response;
   }
 
-  /** Stores all anchors that link to these, and returns their ids. A token for known ids may not list, and gets none. */
+  /** Stores all anchors that link to these, and returns their ids. Release 0.3.0 lists none for a token for known ids. */
   private async listLinked(anchors: Anchor[], found: Found, options: CallOptions): Promise<Set<string>> {
     const listed = new Set<string>();
     for (const { id, pose: { geo, local } = {} } of anchors) {
@@ -228,7 +228,7 @@ export class Resolver {
         local: local && { space: local.space, xM: local.xM, yM: local.yM, zM: local.zM },
         radiusM: LINKED_RADIUS_M,
       };
-      const [request, end] = [{ region: { sphere }, filter: { linkedTo: id }, pageSize: LISTED_MAX, read: this.query.read }, listed.size + LISTED_MAX];
+      const [request, end] = [{ region: { sphere }, filter: { ...this.query.linkedFilter, linkedTo: id }, pageSize: LISTED_MAX, read: this.query.read }, listed.size + LISTED_MAX];
       try {
         for await (const anchor of this.client.listAnchors(request, options)) {
           found.store(anchor);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_client::admin_v1::{BackupAccount, BackupRegion, RegionPolicy};
 use anchorhold_model::{Key, Timestamp};
+use anchorhold_proto::convert::SubjectRecords;
 use anchorhold_proto::limits::ACCOUNT_SHARDS_MAX;
 
 use super::{Existing, RestoreOptions};
@@ -32,6 +33,8 @@ pub(crate) struct Planned {
     pub(crate) target: Target,
     /// What the user should know about it.
     pub(crate) note: Option<String>,
+    /// Its blocks and erasures; empty until `subjects` has gathered them.
+    pub(crate) subjects: SubjectRecords,
 }
 
 /// The shards of a new account, and its files in the order in which they are sent.
@@ -89,7 +92,7 @@ pub(crate) fn accounts(
             )));
         }
         account.region = region;
-        planned.push(Planned { index, account, target, note });
+        planned.push(Planned { index, account, target, note, subjects: SubjectRecords::default() });
     }
     if planned.is_empty() {
         let what = options.account.as_ref().filter(|_| ids.is_empty());

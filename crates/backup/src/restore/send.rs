@@ -60,7 +60,14 @@ impl Sender<'_> {
             let mut without_alias = Vec::new();
             for anchor in batch {
                 let stored = stored.get(&anchor.id);
-                let fate = decide(&anchor, stored, self.options.existing, self.begun);
+                let mut fate = decide(&anchor, stored, self.options.existing, self.begun);
+                let create_time = time(anchor.create_time).unwrap_or_default();
+                if matches!(fate, Fate::Restored | Fate::Overwritten)
+                    && !self.options.include_erased
+                    && account.subjects.is_erased(&anchor.creator, create_time)
+                {
+                    fate = Fate::Erased;
+                }
                 if fate == Fate::Restored && self.superseded.contains(&anchor.id) {
                     counts.note(&anchor.id, Fate::AliasTaken);
                     if self.options.dry_run || account.target == Target::InUse {
@@ -133,6 +140,7 @@ impl Sender<'_> {
             anchors: with_maps.buffered(MAPS_MAX).try_collect().await?,
             backup_time: (account.target != Target::InUse).then_some(backup_time),
             request_id: uuid_text(random()),
+            include_erased: Some(self.options.include_erased),
         };
         let written =
             patiently(self.observer, || self.admin.restore_anchors(request.clone())).await;
@@ -145,6 +153,7 @@ impl Sender<'_> {
                 Some(RestoreResult::Restored) => Fate::Overwritten,
                 Some(RestoreResult::Changed) => Fate::Changed,
                 Some(RestoreResult::Expired) => Fate::Expired,
+                Some(RestoreResult::Erased) => Fate::Erased,
                 Some(RestoreResult::AliasTaken) => Fate::AliasTaken,
                 Some(RestoreResult::Unspecified) | None => {
                     return Err(BackupError::InvalidAnswer("no result for an anchor"));

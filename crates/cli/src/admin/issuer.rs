@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::{Context, output};
+use anchorhold_proto::limits::FEATURE_FORMAT_5;
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum as _};
 use serde::Serialize;
@@ -51,7 +52,7 @@ pub(super) struct SetArgs {
     /// a role then, not even reader, contributor or owner
     #[arg(long, value_name = "VALUE=ROLE", requires = "role_claim", value_parser = role_mapping)]
     role_map: Vec<admin_v1::RoleMapping>,
-    /// The claim that holds a token's groups, as a text or a list of texts
+    /// The claim that holds a token's groups: a text, a list of texts or whole numbers, or an object's keys
     #[arg(long, value_name = "CLAIM")]
     groups_claim: Option<String>,
     /// Role of a token that names no role [default: the token is rejected]
@@ -61,6 +62,9 @@ pub(super) struct SetArgs {
     /// those and no others
     #[arg(long)]
     own: bool,
+    /// Its tokens reach only the anchors whose ids they know, as with `token create --known-ids`
+    #[arg(long)]
+    known_ids: bool,
     /// URL of the issuer's signing keys [default: from its discovery document]
     #[arg(long, value_name = "URL")]
     jwks_url: Option<String>,
@@ -80,6 +84,7 @@ struct IssuerView {
     jwks_url: Option<String>,
     has_own_ca: bool,
     own: bool,
+    known_ids: bool,
 }
 
 #[derive(Serialize)]
@@ -101,7 +106,11 @@ pub(super) async fn run(
             let account = account::get(admin, &account).await?;
             let plain = account.issuers.into_iter().map(|issuer| IssuerView::new(issuer, false));
             let own = account.own_issuers.into_iter().map(|issuer| IssuerView::new(issuer, true));
-            let views: Vec<IssuerView> = plain.chain(own).collect();
+            let for_known_ids = account.known_ids_issuers.into_iter().map(|it| IssuerView {
+                known_ids: true,
+                ..IssuerView::new(it.issuer.unwrap_or_default(), it.own)
+            });
+            let views: Vec<IssuerView> = plain.chain(own).chain(for_known_ids).collect();
             output::print(context.output, &views, || table(&views))
         }
         IssuerCommand::Remove(IssuerId { account, url, audience }) => {
@@ -132,13 +141,21 @@ async fn has_format_3(admin: &AdminClient) -> anyhow::Result<bool> {
     Ok(status.finalized || 3 <= status.data_format)
 }
 
+fn not_finalized(flag: &str) -> anyhow::Error {
+    let next = "upgrade all nodes, and run `anchorhold cluster finalize`";
+    Failure::new(Exit::Conflict, format!("{flag} needs a finalized cluster"), next).into()
+}
+
 async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::Result<()> {
     // A node of release 0.1.0 would store the issuer without its map.
     if !args.role_map.is_empty() && !has_format_3(admin).await? {
-        let next = "upgrade all nodes, and run `anchorhold cluster finalize`";
-        return Err(
-            Failure::new(Exit::Conflict, "--role-map needs a finalized cluster", next).into()
-        );
+        return Err(not_finalized("--role-map"));
+    }
+    if args.known_ids {
+        let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
+        if !info.features.iter().any(|it| it == FEATURE_FORMAT_5) {
+            return Err(not_finalized("--known-ids"));
+        }
     }
     let ca_pem = args.issuer_ca_file.map(|path| {
         let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
@@ -157,14 +174,17 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
     let account = account::number(admin, &args.id.account).await?;
     let request = admin_v1::SetIssuerRequest {
         account,
-        issuer: (!args.own).then(|| issuer.clone()),
-        own_issuer: args.own.then(|| issuer.clone()),
+        issuer: (!args.own && !args.known_ids).then(|| issuer.clone()),
+        own_issuer: (args.own && !args.known_ids).then(|| issuer.clone()),
+        known_ids_issuer: args
+            .known_ids
+            .then(|| admin_v1::KnownIdsIssuer { issuer: Some(issuer.clone()), own: args.own }),
         ..Default::default()
     };
     let reply = admin.set_issuer(request).await?;
     let fetch_error = given(reply.fetch_error);
     let trusted = Trusted {
-        issuer: IssuerView::new(issuer, args.own),
+        issuer: IssuerView { known_ids: args.known_ids, ..IssuerView::new(issuer, args.own) },
         signing_keys: reply.signing_keys,
         fetch_error,
     };
@@ -191,10 +211,19 @@ fn table(issuers: &[IssuerView]) -> String {
             if issuer.own { "own anchors" } else { "any anchor" }.to_owned(),
             role_map.collect::<Vec<_>>().join(", "),
             issuer.groups_claim.clone().unwrap_or_default(),
+            if issuer.known_ids { "known ids" } else { "any anchor" }.to_owned(),
         ]
     });
-    let header =
-        ["ISSUER", "AUDIENCE", "ROLE CLAIM", "DEFAULT ROLE", "CHANGES", "ROLE MAP", "GROUPS CLAIM"];
+    let header = [
+        "ISSUER",
+        "AUDIENCE",
+        "ROLE CLAIM",
+        "DEFAULT ROLE",
+        "CHANGES",
+        "ROLE MAP",
+        "GROUPS CLAIM",
+        "READS",
+    ];
     output::table(header, rows)
 }
 
@@ -215,6 +244,7 @@ impl IssuerView {
             jwks_url: given(issuer.jwks_url),
             has_own_ca: !issuer.ca_pem.is_empty(),
             own,
+            known_ids: false,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anchorhold_client::{admin_v1, v1};
 use anchorhold_commands::context::{ClientArgs, Context, output, seconds};
-use anchorhold_proto::convert::duration_to_wire;
+use anchorhold_proto::convert::{duration_to_wire, group_name_mistake};
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
@@ -59,12 +59,12 @@ struct CreateArgs {
     /// Restrict the token to this local space
     #[arg(long, value_name = "NUMBER", conflicts_with = "near")]
     space: Option<u32>,
-    /// Restrict the token to the anchors whose ids it knows: it cannot list, search, watch, download maps
-    /// or use aliases
+    /// Restrict the token to the anchors whose ids it knows, and those linked with them: it cannot search,
+    /// watch, download maps or use aliases
     #[arg(long, conflicts_with_all = ["near", "space"])]
     known_ids: bool,
     /// It sees the restricted anchors of this group; may be given several times
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = group_name)]
     group: Vec<String>,
 }
 
@@ -125,6 +125,7 @@ struct Identity {
     own: bool,
     known_ids: bool,
     groups: Vec<String>,
+    groups_claim: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -176,6 +177,10 @@ async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn group_name(text: &str) -> Result<String, &'static str> {
+    group_name_mistake(text).map_or_else(|| Ok(text.to_owned()), Err)
+}
+
 fn lat_lon(text: &str) -> Result<v1::LatLon, String> {
     let parsed = text.split_once(',').and_then(|(latitude, longitude)| {
         let (latitude_deg, longitude_deg) =
@@ -213,6 +218,7 @@ impl From<admin_v1::WhoAmIResponse> for Identity {
             own: reply.own,
             known_ids: kind == Some(v1::token_scope::Kind::KnownIds(true)),
             groups: reply.groups,
+            groups_claim: given(reply.groups_claim),
         }
     }
 }
@@ -223,6 +229,12 @@ impl Identity {
         let role = self.role.map(Role::name).or(self.admin.then_some("administrator"));
         let area = self.area.as_ref().map(|area| {
             format!("{} m around {},{}", area.radius_m, area.latitude_deg, area.longitude_deg)
+        });
+        let groups = (!self.groups.is_empty()).then(|| self.groups.join(", "));
+        let no_groups = self.groups_claim.as_ref().map(|claim| {
+            format!(
+                "none: the token has no claim `{claim}`, or that names no group of 1 to 64 bytes"
+            )
         });
         let facts = [
             ("account", account.map(|(name, number)| format!("{name} ({number})"))),
@@ -235,7 +247,7 @@ impl Identity {
             ("expires", self.expire_time.clone()),
             ("confined to", area.or(self.space.map(|number| format!("local space {number}")))),
             ("reaches", self.known_ids.then(|| "only anchors whose ids it knows".to_owned())),
-            ("groups", (!self.groups.is_empty()).then(|| self.groups.join(", "))),
+            ("groups", groups.or(no_groups)),
             ("changes", self.own.then(|| "only its own anchors".to_owned())),
         ];
         let facts = facts.into_iter().filter_map(|(name, value)| Some((name, value?)));

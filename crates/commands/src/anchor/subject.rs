@@ -1,8 +1,8 @@
-//! `anchorhold subject block|unblock|erase`.
+//! `anchorhold subject block|unblock|erase|forget-erasure|list`.
 
 use std::time::Duration;
 
-use anchorhold_client::{Client, v1};
+use anchorhold_client::{Client, ClientError, Reason, v1};
 use anchorhold_proto::convert::duration_to_wire;
 use anchorhold_proto::limits::PAGE_SIZE_MAX;
 use anyhow::Context as _;
@@ -14,6 +14,7 @@ use super::remove::{BATCH_DEADLINE, Filtered, by_filter};
 use super::selection::tally;
 use crate::context::confirm::confirm;
 use crate::context::output::{self, Format, counted, tell};
+use crate::context::progress::Progress;
 use crate::context::{ClientArgs, Context, seconds};
 
 /// `anchorhold subject`.
@@ -37,8 +38,18 @@ enum SubjectCommand {
     },
     /// Lift a subject's block
     Unblock(Subject),
-    /// Block a subject for 24 hours, and delete all anchors that have it as their creator
+    /// Block a subject for 24 hours, delete all anchors that have it as their creator, and keep them out of
+    /// restores
     Erase(EraseArgs),
+    /// Withdraw the record of a mistaken erasure, so that restores bring the subject's anchors back
+    ForgetErasure(Subject),
+    /// List the subjects that are blocked or were erased. The cluster keeps only hashes of their names
+    #[command(visible_alias = "ls")]
+    List {
+        /// Only this subject
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: Option<String>,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -70,6 +81,15 @@ struct Erased {
     #[serde(flatten)]
     removed: Filtered,
     blocked_until: Option<String>,
+    /// Whether restores leave the anchors out.
+    recorded: bool,
+}
+
+#[derive(Serialize)]
+struct Listed {
+    hash: String,
+    blocked_until: Option<String>,
+    erase_time: Option<String>,
 }
 
 /// Runs `anchorhold subject`.
@@ -82,6 +102,16 @@ pub(crate) async fn run(args: SubjectArgs) -> anyhow::Result<()> {
         SubjectCommand::Block { subject, duration } => (subject, duration),
         SubjectCommand::Unblock(subject) => (subject, Duration::ZERO),
         SubjectCommand::Erase(args) => return erase(&context, args).await,
+        SubjectCommand::List { name } => return list(&context, name.unwrap_or_default()).await,
+        SubjectCommand::ForgetErasure(Subject { name: subject }) => {
+            context
+                .client()
+                .await?
+                .forget_erasure(v1::ForgetErasureRequest { subject, ..Default::default() })
+                .await?;
+            tell("restores bring the subject's anchors back; `subject unblock` lifts its block");
+            return output::print_data(context.output, &serde_json::json!({"recorded": false}));
+        }
     };
     let blocked_until = block(&context.client().await?, subject, Some(duration)).await?;
     output::print_data(context.output, &Blocked { blocked_until })
@@ -107,31 +137,102 @@ async fn erase(context: &Context, args: EraseArgs) -> anyhow::Result<()> {
     let request = v1::ListAnchorsRequest { filter, page_size: PAGE_SIZE_MAX, ..Default::default() };
     let client = context.client().await?;
     let (matched, first_anchors) = tally(&client, request.clone()).await?;
-    let mut removed = Filtered::default();
-    (removed.dry_run, removed.matched) = (args.dry_run, matched);
+    let mut erased = Erased { removed: Filtered::default(), blocked_until: None, recorded: false };
+    (erased.removed.dry_run, erased.removed.matched) = (args.dry_run, matched);
     if args.dry_run {
         if context.output == Format::Table && matched != 0 {
             super::show(context, &first_anchors, false)?;
         }
-        tell(&format!("{} would be removed; nothing was changed", counted(matched, "anchor")));
-        removed.first_anchors = first_anchors;
-        return output::print_data(context.output, &Erased { removed, blocked_until: None });
+        let anchors = counted(matched, "anchor");
+        tell(&format!("{anchors} would be removed, and any expired ones; nothing was changed"));
+        erased.removed.first_anchors = first_anchors;
+        return output::print_data(context.output, &erased);
     }
     if !args.yes {
         let action = format!("block the subject and remove {}", counted(matched, "anchor"));
         confirm(&action, "yes").await?;
     }
-    let blocked_until = block(&client, args.subject, None).await?;
     let client = client.with_deadline(BATCH_DEADLINE);
-    // Until a pass finds nothing: an anchor that changes during one stays, and writes may have been in flight.
-    let passes = async {
-        while tally(&client, request.clone()).await?.0 != 0 {
-            by_filter(&client, request.clone(), &mut removed).await?;
+    let outcome = match erase_and_record(&client, &args.subject.name, &mut erased).await {
+        Err(error) if lacks_method(&error) => {
+            tell(
+                "warning: the cluster is not finalized for release 0.4.0, so a restore brings these \
+                 anchors back, and expired ones stay for 24 hours; erase again once it is",
+            );
+            erased.blocked_until = block(&client, args.subject, None).await?;
+            delete_listed(&client, request, &mut erased.removed).await
         }
-        anyhow::Ok(())
+        Err(error) if erased.blocked_until.is_none() && !is_partial(&error) => {
+            return Err(error.into());
+        }
+        outcome => outcome.map_err(anyhow::Error::from),
     };
-    let outcome = passes.await;
-    tell(&format!("removed {}", counted(removed.anchors_removed, "anchor")));
-    output::print_data(context.output, &Erased { removed, blocked_until })?;
+    tell(&format!("removed {}", counted(erased.removed.anchors_removed, "anchor")));
+    output::print_data(context.output, &erased)?;
     outcome.context("not all anchors are removed; run it again to continue")
+}
+
+async fn erase_and_record(
+    client: &Client,
+    subject: &str,
+    erased: &mut Erased,
+) -> Result<(), ClientError> {
+    let mut progress = Progress::new("anchors", erased.removed.matched);
+    loop {
+        let request = v1::EraseSubjectRequest { subject: subject.to_owned(), ..Default::default() };
+        let response = client.erase_subject(request).await?;
+        erased.blocked_until = response.block_expire_time.map(|time| time.to_string());
+        erased.recorded = true;
+        erased.removed.anchors_removed += u64::from(response.anchors_removed);
+        progress.add(response.anchors_removed.into());
+        if response.complete {
+            let until = erased.blocked_until.as_deref().unwrap_or_default();
+            progress.tell(&format!("blocked until {until}"));
+            return Ok(());
+        }
+    }
+}
+
+/// Whether a node is of an earlier release, or its cluster is not finalized.
+fn lacks_method(error: &ClientError) -> bool {
+    error.reason() == Some(Reason::NotFinalized) || error.code() == tonic::Code::Unimplemented
+}
+
+/// Whether a call that failed may have deleted some anchors.
+fn is_partial(error: &ClientError) -> bool {
+    error.reason().is_none_or(|reason| reason.is_transient() || reason == Reason::CommitUnknown)
+}
+
+/// Until a pass finds nothing: an anchor that changes during one stays, and writes may have been in flight.
+async fn delete_listed(
+    client: &Client,
+    request: v1::ListAnchorsRequest,
+    removed: &mut Filtered,
+) -> anyhow::Result<()> {
+    while tally(client, request.clone()).await?.0 != 0 {
+        by_filter(client, request.clone(), removed).await?;
+    }
+    Ok(())
+}
+
+async fn list(context: &Context, subject: String) -> anyhow::Result<()> {
+    let (client, mut listed) = (context.client().await?, Vec::new());
+    let mut request = v1::ListSubjectsRequest { subject, page_token: String::new() };
+    loop {
+        let page = client.list_subjects(request.clone()).await?;
+        listed.extend(page.subjects.into_iter().map(|record| Listed {
+            hash: record.hash,
+            blocked_until: record.block_expire_time.map(|time| time.to_string()),
+            erase_time: record.erase_time.map(|time| time.to_string()),
+        }));
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+    let time = |time: &Option<String>| time.clone().unwrap_or_default();
+    let row = |it: &Listed| [it.hash.clone(), time(&it.blocked_until), time(&it.erase_time)];
+    output::print(context.output, &listed, || {
+        output::table(["HASH", "BLOCKED UNTIL", "ERASED"], listed.iter().map(row))
+    })
 }

@@ -2,7 +2,8 @@
 
 use anchorhold_client::v1::pose::Frame;
 use anchorhold_client::{Client, v1};
-use anchorhold_proto::convert::audience_from_wire;
+use anchorhold_model::audience::GROUP_PREFIX;
+use anchorhold_proto::convert::{audience_from_wire, group_name_mistake};
 use anchorhold_proto::limits::TIME_MS_MAX;
 use anyhow::Context as _;
 use clap::Args;
@@ -130,6 +131,9 @@ fn expiry(text: &str) -> Result<Expiry, String> {
 }
 
 fn audience_entry(text: &str) -> Result<String, &'static str> {
+    if let Some(mistake) = text.strip_prefix(GROUP_PREFIX).and_then(group_name_mistake) {
+        return Err(mistake);
+    }
     let checked = audience_from_wire(&[text.to_owned()]);
     checked.map(|_| text.to_owned()).map_err(|_| "use creator, or group:NAME with 1 to 64 bytes")
 }

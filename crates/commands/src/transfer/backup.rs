@@ -120,6 +120,9 @@ struct RestoreArgs {
     range: Vec<KeyRange>,
     #[command(flatten)]
     filter: FilterArgs,
+    /// Also restore the anchors that `subject erase` has deleted
+    #[arg(long)]
+    include_erased: bool,
     /// Create accounts in this region [default: the one that they were in]
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
@@ -219,8 +222,15 @@ impl RestoreArgs {
             },
             region: self.region,
             endpoints_region: endpoints_region(context, &admin).await?,
+            include_erased: self.include_erased,
             dry_run: self.dry_run,
         };
+        if self.include_erased {
+            output::tell(
+                "warning: erasures stay on record, so a later restore leaves their anchors out \
+                 again; `anchorhold subject forget-erasure NAME` withdraws one",
+            );
+        }
         let restored = anchorhold_backup::restore(&admin, location, backup, &options, &show).await;
         let next =
             "run the command again to resume; accounts that it has created are closed until then";

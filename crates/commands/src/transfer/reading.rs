@@ -19,7 +19,7 @@ Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an
   horizontal_accuracy_m, vertical_accuracy_m, quality, creator
   expire_time                          such as 2027-01-31T12:00:00Z
   tags                                 text with ';' between, or a list
-  audience                             `creator` and `group:NAME`, written as tags are
+  audience                             `creator` and `group:NAME`, written as tags are or with commas
   properties                           a JSON object
   feature_map                          as `export` writes it, for --feature-maps
   alias                                your own unique id; only in an export, or by --column alias=NAME

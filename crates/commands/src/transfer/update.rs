@@ -73,6 +73,8 @@ struct Row {
 enum Outcome {
     Missing,
     Updated,
+    /// Updated, and it had an audience and has none now.
+    MadePublic,
     Unchanged,
     Expired,
     Outdated,
@@ -104,6 +106,10 @@ impl Compared {
         match outcome {
             Outcome::Missing => self.changes.created += 1,
             Outcome::Updated => self.changes.updated += 1,
+            Outcome::MadePublic => {
+                self.changes.updated += 1;
+                self.remarks.note_made_public(row);
+            }
             Outcome::Unchanged => self.changes.unchanged += 1,
             Outcome::Expired => self.expired += 1,
             Outcome::Outdated => {
@@ -257,6 +263,7 @@ impl Updater<'_> {
                 Ok(differs) => differs,
                 Err(problem) => return Ok(Outcome::Bad(problem)),
             };
+            let is_made_public = new.audience.is_empty() && !old.audience.is_empty();
             let mut paths = vec!["*".to_owned()];
             paths.extend((new.audience != old.audience).then(|| "audience".to_owned()));
             let update_mask = Some(prost_types::FieldMask { paths });
@@ -278,7 +285,7 @@ impl Updater<'_> {
                     v1::SetFeatureMapRequest { id: old.id, feature_map, ..Default::default() };
                 self.client.set_feature_map(request).await?;
             }
-            return Ok(Outcome::Updated);
+            return Ok(if is_made_public { Outcome::MadePublic } else { Outcome::Updated });
         }
         bail!("others keep changing the anchor")
     }

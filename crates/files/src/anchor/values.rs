@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use anchorhold_model::audience::{CREATOR_ENTRY, GROUP_PREFIX};
 use anchorhold_model::{Alias, AnchorId};
-use anchorhold_proto::convert::{audience_from_wire, links_from_wire};
+use anchorhold_proto::convert::links_from_wire;
 use anchorhold_proto::{limits, v1};
 use prost_types::Timestamp;
 
@@ -40,15 +39,7 @@ pub(super) fn is_meant_as(field: Field, value: &Value<'_>) -> Option<bool> {
         }
         Field::Tags => true,
         Field::Links => text.starts_with('[') && text.contains("anchor_id"),
-        Field::Audience => {
-            // A mistyped entry must fail its row, and not leave the anchor public.
-            let resembles = |entry: &str| {
-                let word = entry.split([':', ' ', '=']).next().unwrap_or_default();
-                let is_group = word.eq_ignore_ascii_case(GROUP_PREFIX.trim_end_matches(':'));
-                entry.eq_ignore_ascii_case(CREATOR_ENTRY) || is_group && word.len() < entry.len()
-            };
-            entries(value).iter().any(|it| resembles(it))
-        }
+        Field::Audience => super::audience::is_meant(value),
         Field::Latitude
         | Field::Longitude
         | Field::Geometry
@@ -146,11 +137,6 @@ fn entries(value: &Value<'_>) -> Vec<String> {
     };
     entries.retain(|entry| !entry.is_empty());
     entries
-}
-
-pub(super) fn audience(value: &Value<'_>) -> Result<Vec<String>, Fault> {
-    let audience = audience_from_wire(&entries(value));
-    audience.map(Vec::from_iter).map_err(|error| Fault::row(error.to_string()))
 }
 
 pub(super) fn links(value: &Value<'_>) -> Result<Vec<v1::Link>, Fault> {

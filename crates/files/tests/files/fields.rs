@@ -147,8 +147,33 @@ fn an_audience_is_a_field_if_a_value_is_one() {
         "3: 1 2 3",
         "4! audience",
     ]);
-    csv("lat,lon,height,audience\n1,2,3,adults\n").gives(&["2: 1 2 3 audience=adults"]);
-    for mistyped in ["Creator", "Group:kin", "group kin"] {
-        csv(format!("lat,lon,height,audience\n1,2,3,{mistyped}\n")).gives(&["2! audience"]);
+    csv("lat,lon,height,audience\n1,2,3,adults\n")
+        .gives(&["2: 1 2 3 audience=adults"])
+        .says("these anchors are public");
+    let with = |cell: &str| {
+        csv(format!("lat,lon,height,Audience \n1,2,3,\"{}\"\n", cell.replace('"', "\"\"")))
+    };
+    for mistyped in [
+        "Creator",
+        "Group:kin",
+        "group kin",
+        "group: day",
+        "group:day group:night",
+        "group:day\ngroup:night",
+        "creator only",
+        "staff, group:kin",
+        "['creator' 'group:kin']",
+        r#"["group:day, group:night"]"#,
+    ] {
+        with(mistyped).gives(&["2! audience"]);
     }
+    for list in [
+        "creator, group:a b",
+        "['creator', 'group:a b']",
+        r#"{creator,"group:a b"}"#,
+        "group:a b,creator,",
+    ] {
+        with(list).gives(&["2: 1 2 3 for:creator+group:a b"]);
+    }
+    with("group:cn=a,ou=b, group:night").gives(&["2: 1 2 3 for:group:cn=a,ou=b+group:night"]);
 }

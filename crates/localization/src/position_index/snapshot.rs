@@ -91,6 +91,20 @@ impl<Item: Copy + Ord> PositionSnapshot<Item> {
         points.map(|(item, position)| (item, Ecef::new(position)))
     }
 
+    /// The first `count_max` items, ascending, after those that `is_before` accepts. It must accept
+    /// every item below one that it accepts.
+    pub fn items_from(&self, is_before: &dyn Fn(Item) -> bool, count_max: usize) -> Vec<Item> {
+        let buffered = self.buffer.iter().map(|(item, _)| item).skip_while(|it| is_before(*it));
+        let mut items: Vec<Item> = buffered.take(count_max).collect();
+        for live in &self.trees {
+            let entries = live.tree.entries_from(is_before).filter(|it| !live.dead.contains(*it));
+            items.extend(entries.take(count_max).map(|entry| live.tree.item(entry)));
+        }
+        items.sort_unstable();
+        items.truncate(count_max);
+        items
+    }
+
     /// What the forest is made of.
     pub fn stats(&self) -> ForestStats {
         ForestStats {

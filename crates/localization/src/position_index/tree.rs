@@ -98,6 +98,13 @@ impl<Item: Copy + Ord> Tree<Item> {
         (0..).zip(points).map(|(entry, (item, position))| (entry, item, position))
     }
 
+    /// The entries after those whose items `is_before` accepts, ascending.
+    pub(super) fn entries_from(&self, is_before: &dyn Fn(Item) -> bool) -> std::ops::Range<u32> {
+        // Twins::find has checked that every entry fits.
+        let entry = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
+        entry(self.items.partition_point(|item| is_before(*item)))..entry(self.items.len())
+    }
+
     /// Entries at the coordinate of a leaf that a search named, items ascending.
     pub(super) fn entries_at(&self, leaf: u32) -> impl Iterator<Item = u32> + '_ {
         self.twins.entries_at(leaf)

@@ -22,6 +22,7 @@ impl<R: Records> Overlay<'_, R> {
             Write::Update { id, .. }
             | Write::Edit { id, .. }
             | Write::Delete { id, .. }
+            | Write::Erase { id, .. }
             | Write::SetHostedMap { id, .. }
             | Write::SetFeatureMap { id, .. } => self.run_keyed(command, *id),
             Write::Alias(step) => self.alias_step(command, step),
@@ -81,7 +82,8 @@ impl<R: Records> Overlay<'_, R> {
             Write::Edit { patch, edits, if_version, .. } => {
                 self.edit(stored, patch, edits, *if_version)
             }
-            Write::Delete { if_version, .. } => self.delete(stored, *if_version),
+            Write::Delete { if_version, .. } => self.delete(self.visible(stored), *if_version),
+            Write::Erase { version, .. } => self.delete(stored, Some(*version)),
             Write::Restore(restore) => self.restore(stored, restore),
             Write::SetFeatureMap { map, if_version, .. } => {
                 self.set_feature_map(stored, map.as_ref(), None, *if_version)
@@ -278,8 +280,8 @@ impl<R: Records> Overlay<'_, R> {
         Outcome::Written { version, time, anchor: Some(anchor) }
     }
 
-    fn delete(&mut self, stored: Option<Arc<Anchor>>, if_version: Option<Version>) -> Effect {
-        let old = self.visible(stored).ok_or(Rejection::AnchorNotFound)?;
+    fn delete(&mut self, found: Option<Arc<Anchor>>, if_version: Option<Version>) -> Effect {
+        let old = found.ok_or(Rejection::AnchorNotFound)?;
         check_version(&old, if_version)?;
         self.keep_creation(&old);
         let version = self.next_version();
@@ -350,6 +352,7 @@ pub(super) fn write_digest(write: &Write) -> u64 {
         Write::Update { .. }
         | Write::Edit { .. }
         | Write::Delete { .. }
+        | Write::Erase { .. }
         | Write::Tick
         | Write::Retire { .. }
         | Write::Sweep { .. }

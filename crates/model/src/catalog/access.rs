@@ -77,6 +77,8 @@ pub struct Issuer {
     pub role_map: BTreeMap<String, AccessRole>,
     /// The claim that names a token's groups. Needs format 4.
     pub groups_claim: Option<String>,
+    /// Whether its tokens reach only the anchors whose ids they know. Needs format 5.
+    pub known_ids: bool,
 }
 
 /// The last position of an encoded [`Issuer`]. The first two variants have the bytes of the `Option` that
@@ -88,6 +90,7 @@ enum IssuerTail {
     Own(Option<AccessRole>),
     Mapped { own: bool, default_role: Option<AccessRole>, role_map: BTreeMap<String, AccessRole> },
     Grouped(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
+    KnownIds(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
 }
 
 impl Serialize for Issuer {
@@ -102,8 +105,12 @@ impl Serialize for Issuer {
             own,
             role_map,
             groups_claim,
+            known_ids,
         } = self;
         let tail = match (*own, *default_role) {
+            (own, default_role) if *known_ids => {
+                IssuerTail::KnownIds(own, default_role, role_map.clone(), groups_claim.clone())
+            }
             (own, default_role) if groups_claim.is_some() => {
                 IssuerTail::Grouped(own, default_role, role_map.clone(), groups_claim.clone())
             }
@@ -122,13 +129,14 @@ impl<'de> Deserialize<'de> for Issuer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (url, audience, jwks_url, ca_pem, role_claim, tail) =
             Deserialize::deserialize(deserializer)?;
-        let mut groups_claim = None;
+        let (mut groups_claim, known_ids) = (None, matches!(tail, IssuerTail::KnownIds(..)));
         let (own, default_role, role_map) = match tail {
             IssuerTail::NoDefaultRole => (false, None, BTreeMap::new()),
             IssuerTail::DefaultRole(role) => (false, Some(role), BTreeMap::new()),
             IssuerTail::Own(role) => (true, role, BTreeMap::new()),
             IssuerTail::Mapped { own, default_role, role_map } => (own, default_role, role_map),
-            IssuerTail::Grouped(own, default_role, role_map, claim) => {
+            IssuerTail::Grouped(own, default_role, role_map, claim)
+            | IssuerTail::KnownIds(own, default_role, role_map, claim) => {
                 groups_claim = claim;
                 (own, default_role, role_map)
             }
@@ -143,6 +151,7 @@ impl<'de> Deserialize<'de> for Issuer {
             own,
             role_map,
             groups_claim,
+            known_ids,
         })
     }
 }
@@ -206,6 +215,13 @@ pub enum AccessChange {
         /// For how long; 0 lifts the block.
         duration_ms: u64,
     },
+    /// Take the blocks and erasures that outrank the account's own. Needs format 5.
+    MergeSubjects {
+        /// When each block ends.
+        blocks: Vec<(super::SubjectHash, crate::Timestamp)>,
+        /// The erasures.
+        erasures: Vec<(super::SubjectHash, super::Erasure)>,
+    },
 }
 
 impl Draft<'_> {
@@ -232,6 +248,9 @@ impl Draft<'_> {
             }
             AccessChange::Block { subject, duration_ms } => {
                 return self.block(account, *subject, *duration_ms);
+            }
+            AccessChange::MergeSubjects { blocks, erasures } => {
+                return Ok(self.merge_subjects(account, blocks, erasures));
             }
             AccessChange::SetIssuer(issuer) => self.set_issuer(&mut access, issuer)?,
             AccessChange::DeleteIssuer { url, audience } => {

@@ -53,6 +53,8 @@ pub enum CatalogChange {
     Quota(QuotaRecord),
     /// When the block of an account's subject ends; `None` removes it. Needs format 4.
     Block(AccountNumber, super::SubjectHash, Option<Timestamp>),
+    /// The erasure of an account's subject; `None` removes it. Needs format 5.
+    Erasure(AccountNumber, super::SubjectHash, Option<super::Erasure>),
 }
 
 impl CatalogChange {
@@ -67,9 +69,10 @@ impl CatalogChange {
             Self::Scheduler(scheduler) if *scheduler == SchedulerRecord::default() => None,
             Self::Access(access) if access.is_empty() => None,
             Self::Quota(record) if record.quota.is_empty() => None,
-            Self::Block(_, _, None) => None,
+            Self::Block(_, _, None) | Self::Erasure(_, _, None) => None,
             Self::Cluster(_)
             | Self::Block(..)
+            | Self::Erasure(..)
             | Self::Access(_)
             | Self::Quota(_)
             | Self::Counters(_)
@@ -130,6 +133,9 @@ impl CatalogChange {
             Self::Quota(record) => with(21, &record.account.0.to_be_bytes()),
             Self::Block(account, subject, _) => {
                 with(22, &[&account.0.to_be_bytes()[..], subject].concat())
+            }
+            Self::Erasure(account, subject, _) => {
+                with(23, &[&account.0.to_be_bytes()[..], subject].concat())
             }
         }
     }

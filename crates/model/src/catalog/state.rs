@@ -38,6 +38,8 @@ pub struct CatalogState {
     pub quotas: Arc<BTreeMap<AccountNumber, QuotaRecord>>,
     /// When the blocks of subjects end.
     pub blocks: Arc<BTreeMap<(AccountNumber, super::SubjectHash), Timestamp>>,
+    /// The subjects that were erased.
+    pub erasures: Arc<BTreeMap<(AccountNumber, super::SubjectHash), super::Erasure>>,
     /// Tombstones of deleted accounts.
     pub deleted_accounts: Arc<BTreeMap<AccountNumber, DeletedAccount>>,
     /// Shards.
@@ -105,6 +107,9 @@ impl CatalogState {
         let blocks = self.blocks.iter();
         let tail =
             tail.chain(blocks.map(|((of, subject), end)| Change::Block(*of, *subject, Some(*end))));
+        let erasures = self.erasures.iter();
+        let tail = tail
+            .chain(erasures.map(|((of, subject), it)| Change::Erasure(*of, *subject, Some(*it))));
         head.map(|change| change.row()).chain(shards).chain(tail.map(|change| change.row()))
     }
 
@@ -134,11 +139,11 @@ impl CatalogState {
             CatalogChange::Quota(record) => {
                 Arc::make_mut(&mut self.quotas).insert(record.account, *record);
             }
-            CatalogChange::Block(account, subject, Some(end)) => {
-                Arc::make_mut(&mut self.blocks).insert((*account, *subject), *end);
+            CatalogChange::Block(account, subject, end) => {
+                set_or_remove(&mut self.blocks, (*account, *subject), *end);
             }
-            CatalogChange::Block(account, subject, None) => {
-                Arc::make_mut(&mut self.blocks).remove(&(*account, *subject));
+            CatalogChange::Erasure(account, subject, erasure) => {
+                set_or_remove(&mut self.erasures, (*account, *subject), *erasure);
             }
             CatalogChange::AccountRemoved(account) => self.forget_account(*account),
             CatalogChange::AccountDeleted(deleted) => {
@@ -312,4 +317,15 @@ impl CatalogState {
     pub fn node_by_instance(&self, instance: u128) -> Option<&NodeRecord> {
         self.nodes_by_instance.get(&instance).and_then(|node_id| self.nodes.get(node_id))
     }
+}
+
+fn set_or_remove<K: Clone + Ord, V: Clone>(
+    map: &mut Arc<BTreeMap<K, V>>,
+    key: K,
+    value: Option<V>,
+) {
+    match value {
+        Some(value) => Arc::make_mut(map).insert(key, value),
+        None => Arc::make_mut(map).remove(&key),
+    };
 }

@@ -13,6 +13,17 @@ pub fn is_group_name(name: &str) -> bool {
     (1..=GROUP_BYTES_MAX).contains(&name.len())
 }
 
+/// Why a name that a person typed is probably not the group that was meant. The API takes such names.
+pub fn group_name_mistake(name: &str) -> Option<&'static str> {
+    if name.to_ascii_lowercase().contains(GROUP_PREFIX) {
+        Some("a group's name cannot hold `group:`; give each group by itself")
+    } else if name.contains(['\r', '\n']) {
+        Some("a group's name cannot hold a line break")
+    } else {
+        (name.trim() != name).then_some("a group's name cannot begin or end with a space")
+    }
+}
+
 /// Checks an anchor's audience.
 ///
 /// # Errors

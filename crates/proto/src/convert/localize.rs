@@ -33,6 +33,8 @@ pub struct LocalizeSpec {
     pub omit_inliers: bool,
     /// Whether the anchors that are linked with results are placed too.
     pub include_linked: bool,
+    /// Which of those count.
+    pub linked_filter: FilterSpec,
     /// Whether a miss gets no second search.
     pub first_search_only: bool,
 }
@@ -74,6 +76,13 @@ pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, 
         }
     };
     let filter = FilterSpec::from_wire(request.filter).within("filter")?;
+    let linked_filter = FilterSpec::from_wire(request.linked_filter).within("linked_filter")?;
+    if linked_filter.linked_to.is_some() {
+        return Err(FieldError::invalid(
+            "linked_filter.linked_to",
+            "must be empty: results set it",
+        ));
+    }
     check_length("skip_ids", request.skip_ids.len(), LOCALIZE_SKIP_IDS_MAX, "ids")?;
     let skipped = request.skip_ids.iter().enumerate();
     let skipped =
@@ -82,6 +91,7 @@ pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, 
         skipped: skipped.collect::<Result<_, _>>()?,
         omit_inliers: request.omit_inliers,
         include_linked: request.include_linked,
+        linked_filter,
         first_search_only: request.first_search_only,
         observation,
         prior,

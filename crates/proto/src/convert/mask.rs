@@ -22,7 +22,7 @@ pub(super) struct Mask {
     pub(super) tags: bool,
     pub(super) expire_time: bool,
     pub(super) quality: bool,
-    /// Not a part of `*`: a program that knows no audience would clear it.
+    /// A part of `*` only if it is set: a program that knows no audience would clear it.
     pub(super) audience: bool,
     /// As `audience`.
     pub(super) links: bool,
@@ -59,6 +59,10 @@ impl Mask {
             named.add(path).map_err(|problem| {
                 FieldError::invalid("update_mask", format_args!("paths[{item}] {problem}"))
             })?;
+        }
+        if mask.paths.iter().any(|path| path == "*") {
+            named.audience |= !anchor.audience.is_empty();
+            named.links |= !anchor.links.is_empty();
         }
         Ok(named)
     }

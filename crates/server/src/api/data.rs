@@ -5,6 +5,7 @@ mod batch_delete;
 mod block;
 mod build_map;
 mod confinement;
+mod erase;
 mod feature_map;
 mod host_anchor;
 mod linked;

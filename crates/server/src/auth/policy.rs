@@ -142,7 +142,8 @@ rules! {
         SetFeatureMap => anchors(Contributor, LARGE),
         GetFeatureMap => discovery(LARGE).when_fenced(Exports),
         DeleteFeatureMap => anchors(Owner, 1),
-        ListAnchors => discovery(LARGE).when_fenced(Exports),
+        // Its filter decides whether it discovers anchors.
+        ListAnchors => anchors(Reader, LARGE).when_fenced(Exports),
     }
     "v1.LocateService" {
         Locate => discovery(1).when_fenced(Salvages),
@@ -161,6 +162,14 @@ rules! {
     "v1.TokenService" {
         CreateToken => plain(ApiKey),
         BlockSubject => Rule { is_audited: true, ..plain(OwnerKey) },
+        EraseSubject => Rule {
+            is_audited: true,
+            is_slow: true,
+            carries_anchors: true,
+            ..plain(OwnerKey)
+        },
+        ForgetErasure => Rule { is_audited: true, ..plain(OwnerKey) },
+        ListSubjects => plain(OwnerKey),
     }
     "v1.WatchService" {
         Watch => Rule { shape: Shape::ServerStream, ..discovery(LARGE) },

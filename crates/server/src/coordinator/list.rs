@@ -124,12 +124,17 @@ fn salvageable(core: &Core, ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     kept
 }
 
-/// A page of a listing. With a token's scope it ends at an anchor in the scope: where a scan stopped
-/// would reveal the id, and so the place, of one outside.
-pub(crate) async fn scoped_page(core: &Core, query: &mut PageQuery, deadline: &Deadline) -> Page {
+/// A page of a listing. For a token that is confined to a scope or to known ids it ends at one of its own
+/// anchors: where a scan stopped would reveal the id, and so the place, of another.
+pub(crate) async fn scoped_page(
+    core: &Core,
+    query: &mut PageQuery,
+    is_confined: bool,
+    deadline: &Deadline,
+) -> Page {
     loop {
         let mut page = core.page(query, deadline).await;
-        if query.filter.scope.is_none() || page.next.is_none() || page.failure.is_some() {
+        if !is_confined || page.next.is_none() || page.failure.is_some() {
             return page;
         }
         if let Some(last) = page.anchors.last() {

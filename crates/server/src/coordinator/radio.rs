@@ -11,6 +11,7 @@ use anchorhold_proto::Failure;
 use anchorhold_proto::convert::{FilterSpec, ReadSpec};
 use futures::{StreamExt as _, stream};
 
+use super::reads::ByTerms;
 use super::router::{Asked, Router, keeps_changing, rounds};
 use super::{Contributions, PageQuery, Unanswered};
 use crate::core::Core;
@@ -28,7 +29,7 @@ pub(crate) struct RadioSearch<'a> {
 
 #[derive(Default)]
 pub(crate) struct RadioFound {
-    /// Most shared ids first, ties by id.
+    /// In the order of [`keep_best`].
     pub(crate) anchors: Vec<RadioMatch>,
     pub(crate) contributions: Contributions,
     /// In key order.
@@ -44,13 +45,14 @@ impl RadioSearch<'_> {
     }
 
     pub(crate) async fn run(&self, core: &Core, deadline: &Deadline) -> RadioFound {
-        self.run_within(self.ranges(), core, deadline).await
+        self.run_within(self.ranges(), None, core, deadline).await
     }
 
-    /// Searches only these keys, which must not overlap.
+    /// Searches only these keys, which must not overlap. `first` is as in [`keep_best`], and needs format 5.
     pub(crate) async fn run_within(
         &self,
         mut open: Vec<KeyRange>,
+        first: Option<&[String]>,
         core: &Core,
         deadline: &Deadline,
     ) -> RadioFound {
@@ -67,7 +69,8 @@ impl RadioSearch<'_> {
             }
             let asked = asks.into_iter().map(|(shard, keys)| async move {
                 let (ids, filter, limit) = (self.ids.clone(), self.filter.clone(), self.limit);
-                let query = |read| RadioQuery { keys, ids, filter, limit, read };
+                let first = first.map(<[String]>::to_vec);
+                let query = |read| ByTerms(RadioQuery { keys, ids, filter, limit, read }, first);
                 (shard.shard_id, keys, router.ask(&shard, query).await)
             });
             let mut answers = stream::iter(asked).buffer_unordered(core.limits.fan_out_max);
@@ -76,7 +79,7 @@ impl RadioSearch<'_> {
                     Ok((anchors, served)) => {
                         found.contributions.note(served);
                         found.anchors.extend(anchors);
-                        keep_best(&mut found.anchors, self.limit);
+                        keep_best(&mut found.anchors, first, self.limit);
                     }
                     Err(Asked::Moved) => open.push(keys),
                     Err(Asked::Failed(failure)) => found.miss(keys, shard, failure),

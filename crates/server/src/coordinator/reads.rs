@@ -27,6 +27,8 @@ pub(super) struct Get(pub(super) Vec<AnchorId>, pub(super) Read);
 pub(super) struct GetClaims(pub(super) Vec<AnchorId>, pub(super) Read);
 /// An anchor and its feature map.
 pub(super) struct GetFeatureMap(pub(super) AnchorId, pub(super) Read);
+/// A search by radio ids or, with the creators that come first, by links.
+pub(super) struct ByTerms(pub(super) RadioQuery, pub(super) Option<Vec<String>>);
 
 /// Implements [`ShardRead`]. A row is `Read => Reply: read => request, reply => value;`.
 macro_rules! shard_reads {
@@ -63,8 +65,11 @@ shard_reads! {
     NearestQuery => Vec<(f64, Arc<Anchor>)>:
         query => ShardRequest::Nearest(query),
         ShardReply::Found { anchors, .. } => anchors;
-    RadioQuery => Vec<RadioMatch>:
-        query => ShardRequest::Radio(query),
+    ByTerms => Vec<RadioMatch>:
+        ByTerms(query, first) => match first {
+            Some(first) => ShardRequest::Linked(query, first),
+            None => ShardRequest::Radio(query),
+        },
         ShardReply::FoundByRadio { anchors, .. } => anchors;
     LocalizeQuery => (v1::LocalizeResponse, SearchNotes):
         query => ShardRequest::Localize(query),

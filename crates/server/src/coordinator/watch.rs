@@ -234,7 +234,9 @@ impl Watcher {
 /// was dropped.
 async fn fetch_page(core: &Core, scope: &PageQuery, first: Key) -> Result<HeldPage, Failure> {
     let mut query = PageQuery { after: first.0.checked_sub(1).map(Key), ..scope.clone() };
-    let page = Box::pin(scoped_page(core, &mut query, &core.deadline(PAGE_TIME))).await;
+    let is_confined = query.filter.scope.is_some();
+    let page =
+        Box::pin(scoped_page(core, &mut query, is_confined, &core.deadline(PAGE_TIME))).await;
     match page.failure {
         Some((_, failure)) => Err(failure),
         None => Ok(HeldPage::new(first, page)),

@@ -20,12 +20,15 @@ use anchorhold_storage::StateError;
 use super::forest::{Forest, Point, Snapshot};
 use super::projections::{ProjectionBuild, Projections, Scanned};
 use super::radio::{self, RadioIndex, RadioTags};
+use super::readers::{ForestKey, Members, Readers, members_of};
 use super::{Frame, Source};
 
 /// Positions, radio tags, expiries and dedup entries of one shard.
 pub struct Contents {
     config: ForestConfig,
-    forests: BTreeMap<Frame, Forest>,
+    forests: BTreeMap<ForestKey, Forest>,
+    /// The members of the restricted anchors that are in forests.
+    restricted: BTreeMap<AnchorId, Box<[u64]>>,
     projections: Projections,
     expiries: Expiries,
     /// Of all stored rows, expired ones included. Empty until the index is built.
@@ -39,9 +42,9 @@ pub struct Contents {
     inherited: Inheritance,
 }
 
-/// What is searched of a frame before an index is built: what the shard had before its split, both
+/// What is searched of a forest before an index is built: what the shard had before its split, both
 /// sides' anchors, or what the shards had that it was merged from.
-pub type Inheritance = Arc<BTreeMap<Frame, Vec<Inherited>>>;
+pub type Inheritance = Arc<BTreeMap<ForestKey, Vec<Inherited>>>;
 
 /// One snapshot, and the keys that it counts for: it may hold older positions of others.
 #[derive(Clone)]
@@ -68,7 +71,7 @@ impl Inherited {
 /// Decides whether an anchor counts; see [`View::search`].
 pub type Filter<'a> = dyn FnMut(AnchorId, &dyn Fn() -> bool) -> bool + 'a;
 
-/// What can be found in one frame at one moment.
+/// What one caller can find in one frame at one moment.
 pub struct View {
     space: Space,
     snapshots: Vec<Inherited>,
@@ -106,7 +109,7 @@ impl View {
         center: Ecef,
         horizontal: Option<&HorizontalSpec>,
         k: usize,
-        distance_m_max: f64,
+        mut distance_m_max: f64,
         filter: &mut Filter<'_>,
     ) -> Result<Vec<Neighbor<AnchorId>>, PositionError> {
         let band = horizontal.filter(|horizontal| horizontal.has_band());
@@ -122,10 +125,11 @@ impl View {
             };
             let projections = horizontal.map(|_| snapshot.projections(self.space)).transpose()?;
             let searched = projections.as_ref().unwrap_or(positions);
-            found.extend(searched.nearest(center, k, Some(distance_m_max), &mut passes)?);
-        }
-        if self.changed.is_empty() && self.snapshots.len() <= 1 {
-            return Ok(found);
+            let nearest = searched.nearest(center, k, Some(distance_m_max), &mut passes)?;
+            keep_nearest(&mut found, nearest, k);
+            if let Some(last) = found.last().filter(|_| found.len() == k) {
+                distance_m_max = last.distance_m;
+            }
         }
         let moved = self.changed.iter().filter_map(|(id, point)| {
             let point = (*point)?;
@@ -134,17 +138,24 @@ impl View {
             is_in.then(|| Neighbor { item: *id, distance_m: at.distance_m(center) })
         });
         let moved = moved.filter(|moved| moved.distance_m <= distance_m_max);
-        found.extend(moved.filter(|moved| filter(moved.item, &|| true)));
-        found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m).then(a.item.cmp(&b.item)));
-        found.truncate(k);
+        let moved = moved.filter(|moved| filter(moved.item, &|| true)).collect();
+        keep_nearest(&mut found, moved, k);
         Ok(found)
     }
+}
+
+/// Adds neighbors, and keeps the `k` nearest. An anchor may be in several of a token's forests.
+fn keep_nearest(found: &mut Vec<Neighbor<AnchorId>>, more: Vec<Neighbor<AnchorId>>, k: usize) {
+    found.extend(more);
+    found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m).then(a.item.cmp(&b.item)));
+    found.dedup_by_key(|neighbor| neighbor.item);
+    found.truncate(k);
 }
 
 /// A merge of one forest's trees, to run off the lock.
 pub struct FrameMerge {
     /// Which forest.
-    pub frame: Frame,
+    pub forest: ForestKey,
     /// What to run.
     pub job: MergeJob<AnchorId>,
 }
@@ -171,7 +182,8 @@ pub struct SweepRules {
 
 /// What a scan of the records found.
 pub struct Loaded {
-    forests: BTreeMap<Frame, Forest>,
+    forests: BTreeMap<ForestKey, Forest>,
+    restricted: BTreeMap<AnchorId, Box<[u64]>>,
     is_projected: bool,
     expiries: Expiries,
     radio: RadioIndex,
@@ -181,6 +193,7 @@ pub struct Loaded {
 #[derive(Clone, Debug)]
 struct Place {
     point: Point,
+    members: Members,
     radio: RadioTags,
     expire_time: Option<Timestamp>,
 }
@@ -211,6 +224,7 @@ impl Contents {
         Self {
             config,
             forests: BTreeMap::new(),
+            restricted: BTreeMap::new(),
             projections: Projections::Unused,
             expiries: Expiries::default(),
             radio: RadioIndex::default(),
@@ -240,31 +254,28 @@ impl Contents {
         let Some(pending) = &self.pending else {
             let forests = self.forests.iter();
             let snapshots =
-                forests.map(|(frame, forest)| (*frame, vec![Inherited::whole(forest.snapshot())]));
+                forests.map(|(key, forest)| (*key, vec![Inherited::whole(forest.snapshot())]));
             return Arc::new(snapshots.collect());
         };
         if pending.is_empty() {
             return Arc::clone(&self.inherited);
         }
-        let mut points: BTreeMap<Frame, BTreeMap<AnchorId, Point>> = BTreeMap::new();
-        for (frame, snapshots) in self.inherited.iter() {
+        let mut points: BTreeMap<ForestKey, BTreeMap<AnchorId, Point>> = BTreeMap::new();
+        for (key, snapshots) in self.inherited.iter() {
             let own = snapshots
                 .iter()
                 .flat_map(|one| one.snapshot.points().filter(|(id, _)| one.range.contains_id(*id)));
-            points.entry(*frame).or_default().extend(own);
+            points.entry(*key).or_default().extend(own.filter(|(id, _)| !pending.contains_key(id)));
         }
-        for (id, place) in pending {
-            let Some(frame) = Frame::of(*id) else { continue };
-            let points = points.entry(frame).or_default();
-            match place {
-                Some(place) => points.insert(*id, place.point),
-                None => points.remove(id),
-            };
+        for (id, place) in pending.iter().filter_map(|(id, place)| Some((*id, place.as_ref()?))) {
+            for key in ForestKey::all(id, &place.members) {
+                points.entry(key).or_default().insert(id, place.point);
+            }
         }
-        let forest = |(frame, points): (Frame, BTreeMap<AnchorId, Point>)| {
+        let forest = |(key, points): (ForestKey, BTreeMap<AnchorId, Point>)| {
             // Positions are checked before they are stored.
             let forest = Forest::from_points(self.config, points.into_iter().collect());
-            forest.ok().map(|forest| (frame, vec![Inherited::whole(forest.snapshot())]))
+            forest.ok().map(|forest| (key, vec![Inherited::whole(forest.snapshot())]))
         };
         Arc::new(points.into_iter().filter_map(forest).collect())
     }
@@ -283,18 +294,18 @@ impl Contents {
         let mut touched = BTreeSet::new();
         let is_projected = self.uses_projections();
         for (id, anchor) in &changes.anchors {
-            touched.extend(Frame::of(*id));
-            self.set(*id, anchor.as_deref().map(|it| Place::of(it, is_projected)), shard_time);
+            let place = anchor.as_deref().map(|it| Place::of(it, is_projected));
+            self.set(*id, place, shard_time, &mut touched);
         }
-        touched.extend(self.hide_expired(shard_time));
-        touched.into_iter().filter_map(|frame| self.next_merge(frame)).collect()
+        self.hide_expired(shard_time, &mut touched);
+        touched.into_iter().filter_map(|key| self.next_merge(key)).collect()
     }
 
     /// Puts the scanned records in and the changes met meanwhile on top.
     pub fn finish_build(&mut self, loaded: Loaded, shard_time: Timestamp) {
         // Built twice: the changes since the first time are not in what the second one saw.
         let Some(pending) = self.pending.take() else { return };
-        self.forests = loaded.forests;
+        (self.forests, self.restricted) = (loaded.forests, loaded.restricted);
         self.projections =
             if loaded.is_projected { Projections::Built } else { Projections::Unused };
         self.expiries = loaded.expiries;
@@ -307,10 +318,11 @@ impl Contents {
         operations.extend(met);
         operations.sort_unstable();
         self.operations = operations.into();
+        let mut touched = BTreeSet::new();
         for (id, place) in pending {
-            self.set(id, place, shard_time);
+            self.set(id, place, shard_time, &mut touched);
         }
-        self.hide_expired(shard_time);
+        self.hide_expired(shard_time, &mut touched);
         self.inherited = Inheritance::default();
     }
 
@@ -341,27 +353,73 @@ impl Contents {
     }
 
     /// Puts a merged tree in. Returns the next merge of that forest.
-    pub fn install(&mut self, frame: Frame, merged: MergedTree<AnchorId>) -> Option<FrameMerge> {
-        self.forests.get_mut(&frame)?.install(merged);
-        self.next_merge(frame)
+    pub fn install(&mut self, key: ForestKey, merged: MergedTree<AnchorId>) -> Option<FrameMerge> {
+        self.forests.get_mut(&key)?.install(merged);
+        self.next_merge(key)
     }
 
-    /// What can be found in a frame now.
-    pub fn view(&self, frame: Frame) -> View {
+    /// What some readers can find in a frame now.
+    pub(super) fn view(&self, frame: Frame, readers: &[Readers]) -> View {
+        let keys = Vec::from_iter(readers.iter().map(|readers| ForestKey::new(frame, *readers)));
         let Some(pending) = &self.pending else {
-            let snapshot = self.forests.get(&frame).map(Forest::snapshot);
-            let snapshots = snapshot.into_iter().map(Inherited::whole).collect();
+            let forests = keys.iter().filter_map(|key| self.forests.get(key));
+            let snapshots = forests.map(|forest| Inherited::whole(forest.snapshot())).collect();
             return View { space: frame.space, snapshots, changed: BTreeMap::new() };
         };
         let changed = pending.iter().filter(|(id, _)| Frame::of(**id) == Some(frame));
-        let changed = changed.map(|(id, place)| (*id, place.as_ref().map(|place| place.point)));
-        let snapshots = self.inherited.get(&frame).cloned().unwrap_or_default();
-        View { space: frame.space, snapshots, changed: changed.collect() }
+        let changed = changed.map(|(id, place)| {
+            let is_seen =
+                |it: &&Place| ForestKey::all(*id, &it.members).any(|it| keys.contains(&it));
+            (*id, place.as_ref().filter(is_seen).map(|place| place.point))
+        });
+        let snapshots = keys.iter().filter_map(|key| self.inherited.get(key)).flatten().cloned();
+        View { space: frame.space, snapshots: snapshots.collect(), changed: changed.collect() }
     }
 
-    /// Points in all forests.
+    /// The first ids of a range that some readers see, ascending. The index must be built.
+    pub(super) fn ids(
+        &self,
+        range: KeyRange,
+        readers: &[Readers],
+        count_max: usize,
+    ) -> Vec<AnchorId> {
+        let mut ids = Vec::new();
+        for &readers in readers {
+            let (from, wanted) = (ForestKey { readers, start: range.start }, ids.len() + count_max);
+            let first =
+                self.forests.range(..=from).next_back().filter(|it| it.0.readers == readers);
+            for (key, forest) in self.forests.range(first.map_or(from, |(key, _)| *key)..) {
+                let is_past = key.readers != readers || range.end.is_some_and(|it| it <= key.start);
+                if is_past || wanted <= ids.len() {
+                    break;
+                }
+                ids.extend(forest.ids_from(range.start, wanted - ids.len()));
+            }
+        }
+        ids.retain(|id| range.contains_id(*id));
+        ids.sort_unstable();
+        ids.dedup();
+        ids.truncate(count_max);
+        ids
+    }
+
+    /// Whether an anchor is restricted, and none of these readers see it.
+    pub(super) fn is_hidden(&self, id: AnchorId, readers: &[Readers]) -> bool {
+        self.restricted.get(&id).is_some_and(|members| {
+            let is_among = |member: &u64| readers.contains(&Readers::Member(*member));
+            !readers.contains(&Readers::Keys) && !members.iter().any(is_among)
+        })
+    }
+
+    /// How many anchors are restricted; 0 until the index is built.
+    pub(super) fn restricted(&self) -> usize {
+        self.restricted.len()
+    }
+
+    /// Anchors in all forests.
     pub fn points(&self) -> usize {
-        self.forests.values().map(Forest::len).sum()
+        let members = ForestKey { readers: Readers::Member(0), start: Key::FIRST };
+        self.forests.range(..members).map(|(_, forest)| forest.len()).sum()
     }
 
     /// What may be erased at a shard time, the longest due first.
@@ -449,53 +507,63 @@ impl Contents {
         }
     }
 
-    fn set(&mut self, id: AnchorId, mut place: Option<Place>, shard_time: Timestamp) {
-        let Some(frame) = Frame::of(id) else { return };
+    /// Adds the forests that it has changed to `touched`.
+    fn set(
+        &mut self,
+        id: AnchorId,
+        mut place: Option<Place>,
+        shard_time: Timestamp,
+        touched: &mut BTreeSet<ForestKey>,
+    ) {
+        if Frame::of(id).is_none() {
+            return;
+        }
         let tags = place.as_mut().map(|place| std::mem::take(&mut place.radio));
         self.radio.set(id.key(), tags.unwrap_or_default());
         let expire_time = place.as_ref().and_then(|place| place.expire_time);
         self.expiries.set(id, expire_time);
-        let visible = expire_time.is_none_or(|expire_time| shard_time < expire_time);
-        match place {
-            Some(place) if visible => {
-                self.projections.note(id, place.point.projection);
-                let is_projected = matches!(self.projections, Projections::Built);
-                let forests = self.forests.entry(frame);
-                let forest = forests.or_insert_with(|| Forest::new(self.config, is_projected));
-                if let Err(error) = forest.upsert(id, place.point) {
-                    // Positions are checked before they are stored: only a bug gets here.
-                    tracing::error!(%error, "a stored position cannot be indexed");
+        let place = place.filter(|_| expire_time.is_none_or(|time| shard_time < time));
+        if place.as_ref().is_none_or(|place| place.members.as_ref() != self.restricted.get(&id)) {
+            self.remove_point(id, touched);
+        }
+        let Some(Place { point, members, .. }) = place else { return };
+        let is_projected = matches!(self.projections, Projections::Built);
+        for key in ForestKey::all(id, &members) {
+            touched.insert(key);
+            self.projections.note(key, id, point.projection);
+            let forests = self.forests.entry(key);
+            let forest = forests.or_insert_with(|| Forest::new(self.config, is_projected));
+            if let Err(error) = forest.upsert(id, point) {
+                // Positions are checked before they are stored: only a bug gets here.
+                tracing::error!(%error, "a stored position cannot be indexed");
+            }
+        }
+        self.restricted.extend(members.map(|members| (id, members)));
+    }
+
+    fn remove_point(&mut self, id: AnchorId, touched: &mut BTreeSet<ForestKey>) {
+        for key in ForestKey::all(id, &self.restricted.remove(&id)) {
+            self.projections.note(key, id, None);
+            if let Some(forest) = self.forests.get_mut(&key) {
+                touched.insert(key);
+                forest.remove(id);
+                if forest.is_empty() {
+                    self.forests.remove(&key);
                 }
             }
-            Some(_) | None => self.remove_point(frame, id),
         }
     }
 
-    fn remove_point(&mut self, frame: Frame, id: AnchorId) {
-        self.projections.note(id, None);
-        if let Some(forest) = self.forests.get_mut(&frame) {
-            forest.remove(id);
-            if forest.is_empty() {
-                self.forests.remove(&frame);
-            }
-        }
-    }
-
-    /// Takes out what has expired; the frames that it was in.
-    fn hide_expired(&mut self, shard_time: Timestamp) -> BTreeSet<Frame> {
-        let mut touched = BTreeSet::new();
+    /// Takes out what has expired.
+    fn hide_expired(&mut self, shard_time: Timestamp, touched: &mut BTreeSet<ForestKey>) {
         for id in self.expiries.newly_past(shard_time) {
-            if let Some(frame) = Frame::of(id) {
-                self.remove_point(frame, id);
-                touched.insert(frame);
-            }
+            self.remove_point(id, touched);
         }
-        touched
     }
 
-    fn next_merge(&mut self, frame: Frame) -> Option<FrameMerge> {
-        let job = self.forests.get_mut(&frame)?.maintain()?;
-        Some(FrameMerge { frame, job })
+    fn next_merge(&mut self, forest: ForestKey) -> Option<FrameMerge> {
+        let job = self.forests.get_mut(&forest)?.maintain()?;
+        Some(FrameMerge { forest, job })
     }
 }
 
@@ -514,14 +582,18 @@ impl Loaded {
         config: ForestConfig,
         is_projected: bool,
     ) -> Result<Self, StateError> {
-        let mut points: BTreeMap<Frame, Vec<(AnchorId, Point)>> = BTreeMap::new();
-        let mut expiries = Expiries::default();
+        let mut points: BTreeMap<ForestKey, Vec<(AnchorId, Point)>> = BTreeMap::new();
+        let (mut expiries, mut restricted) = (Expiries::default(), BTreeMap::new());
         let (mut radio, mut operations) = (RadioIndex::default(), Vec::new());
         source.scan(
             &mut |anchor| {
-                if let Some(frame) = Frame::of(anchor.id) {
-                    let point = Point::of(&anchor.pose, is_projected);
-                    points.entry(frame).or_default().push((anchor.id, point));
+                if Frame::of(anchor.id).is_some() {
+                    let (point, members) =
+                        (Point::of(&anchor.pose, is_projected), members_of(&anchor));
+                    for key in ForestKey::all(anchor.id, &members) {
+                        points.entry(key).or_default().push((anchor.id, point));
+                    }
+                    restricted.extend(members.map(|members| (anchor.id, members)));
                     expiries.set(anchor.id, anchor.expire_time);
                     radio.set(anchor.id.key(), radio::tags_of(&anchor));
                 }
@@ -529,19 +601,19 @@ impl Loaded {
             &mut |id, operation, time| operations.push(KeptOperation::new(id, operation, time)),
         )?;
         let mut forests = BTreeMap::new();
-        for (frame, points) in points {
+        for (key, points) in points {
             let forest = Forest::from_points(config, points)
                 .map_err(|error| StateError::Damaged { reason: error.to_string() })?;
-            forests.insert(frame, forest);
+            forests.insert(key, forest);
         }
-        Ok(Self { forests, is_projected, expiries, radio, operations })
+        Ok(Self { forests, restricted, is_projected, expiries, radio, operations })
     }
 }
 
 impl Place {
     fn of(anchor: &Anchor, is_projected: bool) -> Self {
         let (point, radio) = (Point::of(&anchor.pose, is_projected), radio::tags_of(anchor));
-        Self { point, radio, expire_time: anchor.expire_time }
+        Self { point, members: members_of(anchor), radio, expire_time: anchor.expire_time }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The k-d forests of one account's anchors in one space.
+//! The k-d forests of those anchors of one account and space that have the same readers.
 //!
 //! One holds the positions. A second one, for shards that are searched horizontally, holds their
 //! projections onto the ellipsoid (onto the x-y plane in a local space). The first cannot serve those
@@ -8,7 +8,22 @@ use anchorhold_geometry::{Ecef, GeoPoint};
 use anchorhold_localization::{
     ForestConfig, MergeJob, MergedTree, PositionError, PositionIndex, PositionSnapshot,
 };
-use anchorhold_model::{AnchorId, Pose, Space};
+use anchorhold_model::{AnchorId, Key, Pose, Space};
+
+/// Fewer points get no tree, which takes more memory than they do.
+const TREE_POINTS_MIN: usize = 64;
+
+/// An index of these points.
+pub(super) fn index_of(
+    config: ForestConfig,
+    points: Vec<(AnchorId, Ecef)>,
+) -> Result<PositionIndex<AnchorId>, PositionError> {
+    if TREE_POINTS_MIN <= points.len() {
+        return PositionIndex::from_points(config, points);
+    }
+    let mut index = PositionIndex::new(config);
+    points.into_iter().try_for_each(|(id, at)| index.upsert(id, at)).map(|()| index)
+}
 
 /// Where an anchor is indexed.
 #[derive(Clone, Copy, Debug)]
@@ -49,9 +64,9 @@ impl Forest {
     ) -> Result<Self, PositionError> {
         let projections: Option<Vec<_>> =
             points.iter().map(|(id, point)| Some((*id, point.projection?))).collect();
-        let projections = projections.map(|all| PositionIndex::from_points(config, all));
+        let projections = projections.map(|all| index_of(config, all));
         let positions = points.into_iter().map(|(id, point)| (id, point.position)).collect();
-        let positions = PositionIndex::from_points(config, positions)?;
+        let positions = index_of(config, positions)?;
         Ok(Self { positions, projections: projections.transpose()? })
     }
 
@@ -70,6 +85,11 @@ impl Forest {
 
     pub(super) fn len(&self) -> usize {
         self.positions.len()
+    }
+
+    /// The first ids from a key on, ascending.
+    pub(super) fn ids_from(&self, start: Key, count_max: usize) -> Vec<AnchorId> {
+        self.positions.current().items_from(&|id| id.key() < start, count_max)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -17,8 +17,9 @@ use anchorhold_localization::{ForestConfig, PositionIndex};
 use anchorhold_model::AnchorId;
 use anchorhold_storage::StateError;
 
-use super::forest::{Forest, Snapshot};
-use super::{Frame, Source};
+use super::Source;
+use super::forest::{Forest, Snapshot, index_of};
+use super::readers::{ForestKey, members_of};
 
 /// Whether an index has projections.
 pub(super) enum Projections {
@@ -26,17 +27,17 @@ pub(super) enum Projections {
     /// The index is not built yet, and is to be built with them.
     Wanted,
     /// With what has changed since the build began; `None` for an anchor that has left its forest.
-    Building(BTreeMap<AnchorId, Option<Ecef>>),
+    Building(BTreeMap<(ForestKey, AnchorId), Option<Ecef>>),
     Built,
 }
 
-pub(super) type Scanned = BTreeMap<Frame, PositionIndex<AnchorId>>;
+pub(super) type Scanned = BTreeMap<ForestKey, PositionIndex<AnchorId>>;
 
 /// A build that has begun, to run off the lock.
 pub(super) struct ProjectionBuild {
     config: ForestConfig,
     /// The anchors that the forests held when it began: the records have expired ones too.
-    indexed: BTreeMap<Frame, Snapshot>,
+    indexed: BTreeMap<ForestKey, Snapshot>,
 }
 
 impl Projections {
@@ -45,9 +46,9 @@ impl Projections {
     }
 
     /// Notes a change of the forests for the build under way, if there is one.
-    pub(super) fn note(&mut self, id: AnchorId, projection: Option<Ecef>) {
+    pub(super) fn note(&mut self, key: ForestKey, id: AnchorId, projection: Option<Ecef>) {
         if let Self::Building(changed) = self {
-            changed.insert(id, projection);
+            changed.insert((key, id), projection);
         }
     }
 
@@ -55,13 +56,13 @@ impl Projections {
     pub(super) fn begin(
         &mut self,
         config: ForestConfig,
-        forests: &BTreeMap<Frame, Forest>,
+        forests: &BTreeMap<ForestKey, Forest>,
     ) -> Option<ProjectionBuild> {
         if self.is_used() {
             return None;
         }
         *self = Self::Building(BTreeMap::new());
-        let indexed = forests.iter().map(|(frame, forest)| (*frame, forest.snapshot())).collect();
+        let indexed = forests.iter().map(|(key, forest)| (*key, forest.snapshot())).collect();
         Some(ProjectionBuild { config, indexed })
     }
 
@@ -71,26 +72,25 @@ impl Projections {
         &mut self,
         config: ForestConfig,
         scanned: Option<Scanned>,
-        forests: &mut BTreeMap<Frame, Forest>,
+        forests: &mut BTreeMap<ForestKey, Forest>,
     ) -> bool {
         let (Self::Building(changed), Some(mut scanned)) =
             (std::mem::replace(self, Self::Unused), scanned)
         else {
             return false;
         };
-        for (id, projection) in changed {
-            let Some(frame) = Frame::of(id) else { continue };
-            let forest = scanned.entry(frame).or_insert_with(|| PositionIndex::new(config));
+        for ((key, id), projection) in changed {
+            let forest = scanned.entry(key).or_insert_with(|| PositionIndex::new(config));
             if projection.is_none_or(|projection| forest.upsert(id, projection).is_err()) {
                 forest.remove(id);
             }
         }
-        let count = |frame| scanned.get(frame).map_or(0, PositionIndex::len);
-        if forests.iter().any(|(frame, forest)| count(frame) != forest.len()) {
+        let count = |key| scanned.get(key).map_or(0, PositionIndex::len);
+        if forests.iter().any(|(key, forest)| count(key) != forest.len()) {
             return false;
         }
-        for (frame, forest) in forests {
-            forest.projections = scanned.remove(frame);
+        for (key, forest) in forests {
+            forest.projections = scanned.remove(key);
         }
         *self = Self::Built;
         true
@@ -100,21 +100,21 @@ impl Projections {
 impl ProjectionBuild {
     /// Scans all records of the shard.
     pub(super) fn run(self, source: &dyn Source) -> Result<Scanned, StateError> {
-        let mut points: BTreeMap<Frame, Vec<(AnchorId, Ecef)>> = BTreeMap::new();
+        let mut points: BTreeMap<ForestKey, Vec<(AnchorId, Ecef)>> = BTreeMap::new();
         source.scan(
             &mut |anchor| {
-                if let Some(frame) = Frame::of(anchor.id)
-                    && let Some(indexed) = self.indexed.get(&frame)
-                    && indexed.positions.position(anchor.id).is_some()
-                {
-                    points.entry(frame).or_default().push((anchor.id, anchor.pose.projection()));
+                for key in ForestKey::all(anchor.id, &members_of(&anchor)) {
+                    let indexed = self.indexed.get(&key);
+                    if indexed.is_some_and(|it| it.positions.position(anchor.id).is_some()) {
+                        points.entry(key).or_default().push((anchor.id, anchor.pose.projection()));
+                    }
                 }
             },
             &mut |_, _, _| {},
         )?;
-        let forest = |(frame, points)| {
-            let forest = PositionIndex::from_points(self.config, points);
-            Ok((frame, forest.map_err(|error| StateError::Damaged { reason: error.to_string() })?))
+        let forest = |(key, points)| {
+            let forest = index_of(self.config, points);
+            Ok((key, forest.map_err(|error| StateError::Damaged { reason: error.to_string() })?))
         };
         points.into_iter().map(forest).collect()
     }

@@ -10,7 +10,8 @@ use anchorhold_model::{Anchor, Key, KeyRange};
 
 use crate::protocol::radio::terms_of;
 
-/// The hashes of one anchor's radio tags and creator.
+/// The hashes of one anchor's radio tags, link targets and, last, its creator. One with links has the hash
+/// of an empty creator too.
 pub(super) type RadioTags = Box<[u64]>;
 
 #[derive(Default)]
@@ -29,7 +30,7 @@ pub(super) fn hash(tag: &str) -> u64 {
 
 pub(super) fn tags_of(anchor: &Anchor) -> RadioTags {
     let terms = terms_of(anchor).into_iter().map(|term| hash(&term));
-    let creator = Some(&anchor.creator).filter(|creator| !creator.is_empty());
+    let creator = Some(&anchor.creator).filter(|it| !it.is_empty() || !anchor.links.is_empty());
     terms.chain(creator.map(|creator| hash_creator(creator))).collect()
 }
 
@@ -49,6 +50,11 @@ impl RadioIndex {
             self.postings.extend(tags.iter().map(posting));
             self.of.insert(key, tags);
         }
+    }
+
+    /// The hash of the creator of an anchor that has links.
+    pub(super) fn creator_of(&self, key: Key) -> Option<u64> {
+        self.of.get(&key)?.last().copied()
     }
 
     /// The keys of a range that have a tag, ascending.

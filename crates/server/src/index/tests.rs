@@ -1,3 +1,4 @@
+mod audience;
 mod horizontal;
 
 use std::collections::BTreeMap;

@@ -168,5 +168,7 @@ fn stamped(data_dir: &Path) -> Option<Timestamp> {
 }
 
 fn show(time: Timestamp) {
-    gauge!(name::PURGED_BEFORE).set(Duration::from_millis(time.0).as_secs_f64());
+    // The record of a delete's request id names the anchor, until a sweep after its keep time.
+    let before_ms = time.0.saturating_sub(anchorhold_model::apply::OPERATION_KEEP_MS + 60_000);
+    gauge!(name::PURGED_BEFORE).set(Duration::from_millis(before_ms).as_secs_f64());
 }

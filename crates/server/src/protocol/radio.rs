@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anchorhold_model::{Anchor, AnchorId, KeyRange};
@@ -76,9 +76,25 @@ pub(crate) fn term(id: &str) -> Cow<'_, str> {
     term.into()
 }
 
-/// Keeps the `limit` matches with the most shared ids, best first, ties by id.
-pub(crate) fn keep_best(matches: &mut Vec<RadioMatch>, limit: usize) {
-    matches.sort_by_key(|found| (Reverse(found.shared), found.anchor.id));
+/// Keeps the `limit` best matches, best first: those with the most shared ids, ties by id. With `first`,
+/// those of these creators in their order, and then one of each other creator in turn.
+pub(crate) fn keep_best(matches: &mut Vec<RadioMatch>, first: Option<&[String]>, limit: usize) {
+    if let Some(first) = first {
+        matches.sort_by_key(|found| found.anchor.id);
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        let ranked = matches.drain(..).map(|found| {
+            let creator = &found.anchor.creator;
+            let place = first.iter().position(|it| it == creator).unwrap_or(first.len());
+            let turn = counts.entry(creator.clone()).or_default();
+            *turn += 1;
+            ((place, *turn), found)
+        });
+        let mut ranked: Vec<_> = ranked.collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        matches.extend(ranked.into_iter().map(|(_, found)| found));
+    } else {
+        matches.sort_by_key(|found| (Reverse(found.shared), found.anchor.id));
+    }
     matches.truncate(limit);
 }
 

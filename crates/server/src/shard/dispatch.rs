@@ -417,7 +417,11 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         ShardRequest::Merge(_) => left.min(TRY_TIMEOUT),
         // A leader here is never silent, only slow.
         ShardRequest::Write { .. } | ShardRequest::Tick { .. } if is_slow => left.min(TRY_TIMEOUT),
-        ShardRequest::Nearest(_) | ShardRequest::Radio(_) if may_read_all(request) => left,
+        ShardRequest::Nearest(_) | ShardRequest::Radio(_) | ShardRequest::Linked(..)
+            if may_read_all(request) =>
+        {
+            left
+        }
         ShardRequest::Localize(_) => left,
         ShardRequest::Write { .. }
         | ShardRequest::Tick { .. }
@@ -426,6 +430,8 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         | ShardRequest::GetClaims { .. }
         | ShardRequest::Usage { .. }
         | ShardRequest::CreatorUsage { .. }
+        | ShardRequest::CreatorRows { .. }
+        | ShardRequest::Linked(..)
         | ShardRequest::List(_)
         | ShardRequest::Radio(_)
         | ShardRequest::Nearest(_) => share(left),
@@ -452,7 +458,7 @@ pub(crate) fn share(left: Duration) -> Duration {
 /// Whether it looks at records until enough of them pass a filter, or searches maps. It cannot go on elsewhere.
 fn may_read_all(request: &ShardRequest) -> bool {
     matches!(request, ShardRequest::Nearest(query) if query.is_selective())
-        || matches!(request, ShardRequest::Radio(query) if !query.filter.is_empty())
+        || matches!(request, ShardRequest::Radio(query) | ShardRequest::Linked(query, _) if !query.filter.is_empty())
         || matches!(request, ShardRequest::Localize(_))
 }
 

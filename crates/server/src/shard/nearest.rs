@@ -67,12 +67,12 @@ impl Core {
                 return Err(ShardError::Behind);
             }
             let mut sight = self.sight(&view.shard, query.read.level);
-            let found =
-                self.search_past_hidden(replica, &index, query, effort, &mut sight, deadline)?;
-            if matches!(found, Searched::Crowded) {
-                (effort, searches) = (Effort { wanted: query.k, is_selective: true }, searches - 1);
-                continue;
-            }
+            let reads_few = !effort.is_selective && !index.is_inheriting();
+            let mut found = Err(ShardError::Behind);
+            self.read_records(if reads_few { effort.wanted } else { usize::MAX }, &mut || {
+                found = search(replica, &index, query, effort, &mut sight, deadline);
+            });
+            let found = found?;
             if searches < SEARCHES_MAX
                 && let Some(due) = sight.due
             {
@@ -90,31 +90,6 @@ impl Core {
             let level = query.read.level;
             let served = self.served(replica, &replica.state(), staleness, level);
             return Ok(ShardReply::Found { anchors, served });
-        }
-    }
-
-    /// Searches, and once more for several times as many if hidden anchors are among the nearest. So a
-    /// token's search costs no more than a key's where nothing is hidden, and little more where half is.
-    fn search_past_hidden(
-        &self,
-        replica: &Replica,
-        index: &ShardIndex,
-        query: &NearestQuery,
-        effort: Effort,
-        sight: &mut Sight,
-        deadline: &Deadline,
-    ) -> Result<Searched, ShardError> {
-        let reads_few = !effort.is_selective && !index.is_inheriting();
-        let mut search = |effort: Effort| {
-            let mut found = Err(ShardError::Behind);
-            self.read_records(if reads_few { effort.wanted } else { usize::MAX }, &mut || {
-                found = search(replica, index, query, effort, sight, deadline);
-            });
-            found
-        };
-        match search(effort)? {
-            Searched::Crowded => search(Effort { wanted: 3 * effort.wanted + 16, ..effort }),
-            done @ (Searched::Found(_) | Searched::Moved) => Ok(done),
         }
     }
 }
@@ -150,8 +125,6 @@ enum Searched {
     Found(Ranked),
     /// Records have changed since the index was searched.
     Moved,
-    /// Too many of those that the index named are hidden from the viewer.
-    Crowded,
 }
 
 /// Looks for the nearest anchors: `wanted` of them by the index.
@@ -173,7 +146,7 @@ fn search(
     // The index that a split's sides share for a moment does not hide what expires meanwhile.
     let looks_at_all = index.is_inheriting();
     let shard_time = sight.shard_time;
-    let view = index.view(frame);
+    let view = index.view_for(frame, query.filter.viewer.as_deref());
     if query.horizontal.is_some() && !view.has_projections() {
         return Ok(Searched::Moved); // It was built just now, without them.
     }
@@ -212,7 +185,6 @@ fn search(
     let horizon_m = neighbors.last().filter(|_| wanted <= neighbors.len());
     let horizon_m = horizon_m.map(|last| last.distance_m);
     let (mut found, mut has_moved) = (Vec::with_capacity(neighbors.len()), false);
-    let mut has_hidden = false;
     for neighbor in neighbors {
         if !has_moved && query.k <= found.len() {
             break;
@@ -221,11 +193,7 @@ fn search(
             Some(record) => Some(record),
             None => replica.anchor(neighbor.item).map_err(failed)?,
         };
-        if record.as_ref().is_some_and(|anchor| !query.filter.sees(anchor)) {
-            has_hidden = true;
-            continue;
-        }
-        let Some(anchor) = record.filter(|anchor| sight.sees(anchor)) else {
+        let Some(anchor) = record.filter(|it| query.filter.sees(it) && sight.sees(it)) else {
             has_moved = true;
             continue;
         };
@@ -239,8 +207,7 @@ fn search(
     if has_moved && wanted <= query.k {
         return Ok(Searched::Moved);
     }
-    let lacking = if has_hidden { Searched::Crowded } else { Searched::Moved };
-    Ok(rank(found, query.k, horizon_m).map_or(lacking, Searched::Found))
+    Ok(rank(found, query.k, horizon_m).map_or(Searched::Moved, Searched::Found))
 }
 
 /// How far two ways to compute one distance may differ, in meters.

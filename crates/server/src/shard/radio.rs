@@ -1,4 +1,4 @@
-//! Finds the anchors of one replica that share the most radio ids with a device.
+//! Finds the anchors of one replica that share the most radio ids with a device, or that link to some anchors.
 //!
 //! The index ranks the candidates, and records are read in that order until enough pass the filter.
 //! Only while the index is being built, after a start, a split or a merge, the records are scanned.
@@ -6,12 +6,12 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use anchorhold_consensus::Replica;
-use anchorhold_model::{Anchor, AnchorId};
+use anchorhold_model::{Anchor, AnchorId, Key};
 
 use super::Routed;
 use super::read::{Sight, TICKS_MAX, failed, is_fresh};
@@ -21,10 +21,12 @@ use crate::index::ShardIndex;
 use crate::protocol::radio::{RadioMatch, RadioQuery, keep_best, term, terms_of};
 use crate::protocol::{ShardError, ShardReply};
 
+/// `first` is as in [`keep_best`].
 pub(super) async fn search(
     core: &Core,
     replica: &Arc<Replica>,
     query: &RadioQuery,
+    first: Option<&[String]>,
     routed: &Routed,
     deadline: &Deadline,
 ) -> Result<ShardReply, ShardError> {
@@ -51,7 +53,8 @@ pub(super) async fn search(
         }
         let sight = core.sight(&view.shard, level);
         let terms = query.ids.iter().map(|id| term(id)).collect();
-        let mut search = Search { replica, query, terms, deadline, sight, found: Vec::new() };
+        let mut search =
+            Search { replica, query, first, terms, deadline, sight, found: Vec::new() };
         let mut result = Ok(());
         core.offload.in_place(&mut || {
             result = match &index {
@@ -66,7 +69,7 @@ pub(super) async fn search(
             core.ask_for_tick(replica, due, deadline).await?;
             continue;
         }
-        keep_best(&mut anchors, query.limit);
+        keep_best(&mut anchors, first, query.limit);
         let served = core.served(replica, &replica.state(), staleness, level);
         return Ok(ShardReply::FoundByRadio { anchors, served });
     }
@@ -75,6 +78,7 @@ pub(super) async fn search(
 struct Search<'a> {
     replica: &'a Replica,
     query: &'a RadioQuery,
+    first: Option<&'a [String]>,
     terms: BTreeSet<Cow<'a, str>>,
     deadline: &'a Deadline,
     sight: Sight,
@@ -88,18 +92,48 @@ impl Search<'_> {
             self.check_time()?;
             index.radio_keys(id, self.query.keys, &mut keys);
         }
+        index.remove_hidden(&mut keys, self.query.filter.viewer.as_deref());
         keys.sort();
+        if let Some(first) = self.first {
+            keys.dedup();
+            return self.in_turns(index.by_creator(&keys, first));
+        }
         let runs = keys.chunk_by(|a, b| a == b);
         let mut ranked: Vec<_> = runs.map(|run| (Reverse(run.len()), run[0])).collect();
         ranked.sort_unstable();
-        for id in ranked.into_iter().filter_map(|(_, key)| AnchorId::from_key(key).ok()) {
+        for (_, key) in ranked {
             if self.query.limit <= self.found.len() {
                 break;
             }
-            self.check_time()?;
-            if let Some(anchor) = self.replica.anchor(id).map_err(failed)? {
-                self.consider(anchor);
-            }
+            self.read(key)?;
+        }
+        Ok(())
+    }
+
+    /// Reads in the order of [`keep_best`], so that one creator's many anchors cost no reads.
+    fn in_turns(&mut self, mut queues: Vec<(usize, VecDeque<Key>)>) -> Result<(), ShardError> {
+        let creators = queues.len();
+        let mut next = |at: usize, turn: usize| {
+            let (place, queue) = &mut queues[at];
+            queue.pop_front().map(|key| Reverse((*place, turn, key, at)))
+        };
+        let mut heads: BinaryHeap<_> = (0..creators).filter_map(|at| next(at, 0)).collect();
+        while self.found.len() < self.query.limit
+            && let Some(Reverse((_, turn, key, at))) = heads.pop()
+        {
+            let count = self.found.len();
+            self.read(key)?;
+            heads.extend(next(at, turn + self.found.len() - count));
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, key: Key) -> Result<(), ShardError> {
+        self.check_time()?;
+        if let Ok(id) = AnchorId::from_key(key)
+            && let Some(anchor) = self.replica.anchor(id).map_err(failed)?
+        {
+            self.consider(anchor);
         }
         Ok(())
     }
@@ -110,7 +144,7 @@ impl Search<'_> {
         let scanned = replica.scan_anchors(keys, &mut |anchor| {
             self.consider(anchor);
             if limit.saturating_mul(2) < self.found.len() {
-                keep_best(&mut self.found, limit);
+                keep_best(&mut self.found, self.first, limit);
             }
             if self.deadline.has_passed() {
                 ControlFlow::Break(())

@@ -5,18 +5,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::{ReadView, Replica};
-use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardState, Timestamp};
+use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardState, Timestamp, Viewer};
 use anchorhold_storage::StateError;
 
 use super::{Routed, region};
 use crate::core::Core;
 use crate::deadline::Deadline;
+use crate::index::ShardIndex;
 use crate::limits::permits::{Bounds, Permit};
 use crate::protocol::{Level, ListQuery, Read, ShardCall, ShardError, ShardReply, ShardRequest};
 use crate::shard::dispatch;
 
-/// Listings of one subject that scan at once. A scan passes over all the anchors that are hidden from it.
+/// Listings of one subject that scan at once.
 const SUBJECT_LISTS_MAX: usize = 2;
+/// A token's listing follows the index if at least one in so many anchors is restricted. Otherwise a
+/// scan is faster.
+const RESTRICTED_ONE_IN: u64 = 16;
+/// Ids that a listing takes from the index at once.
+const INDEX_BATCH: usize = 256;
+/// How long a listing waits for the index to take in the last entries, at most.
+const INDEX_WAIT: Duration = Duration::from_millis(50);
 /// Hidden rows between two looks at the deadline.
 const HIDDEN_ROWS_PER_CHECK: usize = 1_024;
 /// How far a leader's clock may be ahead of the common one: an expiry that is that near is shown to the leader.
@@ -135,6 +143,10 @@ impl Core {
                 let (revision, shard_time) = (view.shard.revision, view.shard.shard_time);
                 let index = self.indexes.shard(replica.shard_id());
                 let index = index.filter(|index| index.has_reached(revision, shard_time));
+                let skips_hidden = |index: &&ShardIndex| {
+                    query.filter.viewer.is_some()
+                        && view.shard.anchors < index.restricted() * RESTRICTED_ONE_IN
+                };
                 let mut result = Ok((Vec::new(), None));
                 self.offload.in_place(&mut || {
                     let picked = match &index {
@@ -143,7 +155,10 @@ impl Core {
                     };
                     result = match picked {
                         Ok(Some(page)) => Ok(page),
-                        Ok(None) => scan(replica, range, query, sight, deadline),
+                        Ok(None) => {
+                            let index = index.as_deref().filter(skips_hidden);
+                            scan((replica, index), range, query, sight, deadline)
+                        }
                         Err(error) => Err(error),
                     };
                 });
@@ -205,6 +220,11 @@ impl Core {
                     taken = Some(self.wait_for_room(account, deadline).await?);
                     // What was seen before the wait is staler by that.
                     view = self.view(replica, read, routed, deadline).await?;
+                }
+                if let Some(index) =
+                    self.indexes.shard(replica.shard_id()).filter(|it| it.is_ready())
+                {
+                    index.reach(view.shard.revision, view.shard.shard_time, INDEX_WAIT).await;
                 }
             }
             let mut sight = self.sight(&view.shard, read.level);
@@ -312,13 +332,44 @@ pub(super) fn failed(error: StateError) -> ShardError {
 pub(super) type Listed = (Vec<Arc<Anchor>>, Option<anchorhold_model::Key>);
 
 /// Whether a full page may end before an anchor. For a token only before one that is meant: hidden anchors
-/// decide whether a region is scanned or picked from the index, and both must give the same pages.
+/// decide whether rows are scanned or named by the index, and both must give the same pages.
 pub(super) fn may_stop_at(query: &ListQuery, is_meant: bool) -> bool {
     is_meant || query.filter.viewer.as_ref().is_none_or(|viewer| viewer.is_nobody())
 }
 
-fn scan(
+/// Visits the rows of some ids. Returns whether the visitor wants more.
+pub(super) fn visit_ids(
     replica: &Replica,
+    ids: &[AnchorId],
+    visit: &mut dyn FnMut(Arc<Anchor>) -> ControlFlow<()>,
+) -> Result<bool, StateError> {
+    for id in ids {
+        if replica.anchor(*id)?.is_some_and(|anchor| visit(anchor).is_break()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Visits the rows of a range in order. With an index, only those that the viewer may see.
+fn visit_range(
+    (replica, index): (&Replica, Option<&ShardIndex>),
+    (mut range, viewer): (KeyRange, Option<&Viewer>),
+    visit: &mut dyn FnMut(Arc<Anchor>) -> ControlFlow<()>,
+) -> Result<(), StateError> {
+    let Some(index) = index else { return replica.scan_anchors(range, visit) };
+    loop {
+        let ids = index.visible_ids(range, viewer, INDEX_BATCH);
+        let wants_more = visit_ids(replica, &ids, visit)?;
+        match ids.get(INDEX_BATCH - 1).and_then(|last| last.key().next()) {
+            Some(next) if wants_more => range.start = next,
+            Some(_) | None => return Ok(()),
+        }
+    }
+}
+
+fn scan(
+    source: (&Replica, Option<&ShardIndex>),
     owned: KeyRange,
     query: &ListQuery,
     sight: &mut Sight,
@@ -328,36 +379,32 @@ fn scan(
     let (mut rows, mut bytes, mut hidden, mut is_late) = (0, 0, 0_usize, false);
     for range in &query.ranges {
         let mut next = None;
-        replica
-            .scan_anchors(range.intersect(&owned), &mut |anchor| {
-                // A page token tells where the scan has stopped, so that is never at a hidden anchor.
-                if !query.filter.sees(&anchor) {
-                    hidden += 1;
-                    is_late = hidden.is_multiple_of(HIDDEN_ROWS_PER_CHECK) && deadline.has_passed();
-                    return if is_late {
-                        ControlFlow::Break(())
-                    } else {
-                        ControlFlow::Continue(())
-                    };
-                }
-                let is_meant = query.space.is_none_or(|space| space == anchor.pose.space())
-                    && query.region.is_none_or(|region| region.holds(&anchor))
-                    && query.filter.passes(&anchor);
-                let is_full = query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes;
-                if LIST_ROWS_MAX <= rows
-                    || is_full && may_stop_at(query, is_meant && sight.sees(&anchor))
-                {
-                    next = Some(anchor.id.key());
-                    return ControlFlow::Break(());
-                }
-                rows += 1;
-                if is_meant && sight.sees(&anchor) {
-                    bytes += size(&anchor);
-                    anchors.push(anchor);
-                }
-                ControlFlow::Continue(())
-            })
-            .map_err(failed)?;
+        let keys = (range.intersect(&owned), query.filter.viewer.as_deref());
+        visit_range(source, keys, &mut |anchor| {
+            // A page token tells where the scan has stopped, so that is never at a hidden anchor.
+            if !query.filter.sees(&anchor) {
+                hidden += 1;
+                is_late = hidden.is_multiple_of(HIDDEN_ROWS_PER_CHECK) && deadline.has_passed();
+                return if is_late { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+            }
+            let is_meant = query.space.is_none_or(|space| space == anchor.pose.space())
+                && query.region.is_none_or(|region| region.holds(&anchor))
+                && query.filter.passes(&anchor);
+            let is_full = query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes;
+            if LIST_ROWS_MAX <= rows
+                || is_full && may_stop_at(query, is_meant && sight.sees(&anchor))
+            {
+                next = Some(anchor.id.key());
+                return ControlFlow::Break(());
+            }
+            rows += 1;
+            if is_meant && sight.sees(&anchor) {
+                bytes += size(&anchor);
+                anchors.push(anchor);
+            }
+            ControlFlow::Continue(())
+        })
+        .map_err(failed)?;
         if is_late {
             return Err(ShardError::TimeUp);
         }

@@ -94,6 +94,8 @@ pub(super) async fn verify(
         issuer: Some(issuer.url.clone()),
         expire_time: Some(timestamp(claims.exp)?),
         own: issuer.own,
+        known_ids: issuer.known_ids,
+        groups_claim: issuer.groups_claim.clone(),
         ..Grant::of_key(account, "", role).held_by(subject(&claims.sub)?, groups(issuer, &decoded))
     };
     let not_before = timestamp(claims.nbf.unwrap_or(0.0))?.0.saturating_sub(NOT_BEFORE_LEEWAY_MS);

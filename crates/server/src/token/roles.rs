@@ -29,7 +29,7 @@ pub(super) fn role(issuer: &Issuer, claims: &Value) -> Option<AccessRole> {
     named.or(issuer.default_role)
 }
 
-/// The names in the groups claim, which is a text or a list of texts. No audience can have the others.
+/// The names in the groups claim: a text, a whole number, a list of these, or the keys of an object.
 pub(super) fn groups(issuer: &Issuer, claims: &Value) -> BTreeSet<String> {
     let path = issuer.groups_claim.as_deref();
     let Some(claim) = path.and_then(|path| claims.get(path).or_else(|| member(claims, path)))
@@ -37,8 +37,19 @@ pub(super) fn groups(issuer: &Issuer, claims: &Value) -> BTreeSet<String> {
         return BTreeSet::new();
     };
     let values = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
-    let names = values.iter().filter_map(Value::as_str).filter(|name| is_group_name(name));
-    names.map(str::to_owned).collect()
+    let names = values.iter().flat_map(|value| match value {
+        Value::String(name) => vec![name.clone()],
+        Value::Number(number) if !number.is_f64() => vec![number.to_string()],
+        // In a list, an object describes one group, and its keys are no names.
+        Value::Object(members) if claim.is_object() => {
+            let held = members.iter().filter(|(_, value)| !value.is_null() && **value != false);
+            held.map(|(name, _)| name.clone()).collect()
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
+            Vec::new()
+        }
+    });
+    names.filter(|name| is_group_name(name)).collect()
 }
 
 /// The value at a path. Any dot may separate two names, or be part of one.

@@ -101,6 +101,7 @@ fn issuer(claim: &str) -> Issuer {
         own: false,
         role_map: [].into(),
         groups_claim: None,
+        known_ids: false,
     }
 }
 
@@ -175,14 +176,18 @@ fn keys_are_fetched_over_https_or_from_loopback_only() {
 }
 
 #[test]
-fn groups_are_a_text_or_a_list_of_texts_in_the_named_claim() {
+fn groups_are_the_texts_whole_numbers_or_keys_of_the_named_claim() {
     let groups = |claim: Option<&str>, claims| {
         let issuer = Issuer { groups_claim: claim.map(str::to_owned), ..issuer("role") };
         Vec::from_iter(roles::groups(&issuer, &claims))
     };
     assert_eq!(groups(Some("teams"), json!({"teams": "red team"})), ["red team"]);
-    let mixed = json!({"org": {"teams": ["b", 7, "", "a", "x".repeat(65), ["c"]]}});
-    assert_eq!(groups(Some("org.teams"), mixed), ["a", "b"]);
+    let mixed =
+        json!({"org": {"teams": ["b", 7, "", "a", "x".repeat(65), ["c"], 1.5, {"id": "d"}]}});
+    assert_eq!(groups(Some("org.teams"), mixed), ["7", "a", "b"]);
+    let claim = "urn:zitadel:iam:org:project:roles";
+    let keys = json!({claim: {"staff": {"1001": "m.example"}, "x": true, "y": false, "z": null}});
+    assert_eq!(groups(Some(claim), keys), ["staff", "x"]);
     assert!(groups(Some("teams"), json!({"groups": ["a"]})).is_empty());
     assert!(groups(None, json!({"groups": ["a"]})).is_empty());
 }

@@ -31,7 +31,7 @@ pub(crate) fn method(path: &str) -> MethodDescriptor {
     POOL.get_service_by_name(service).unwrap().methods().find(|it| it.name() == name).unwrap()
 }
 
-async fn post(
+pub(crate) async fn post(
     channel: Channel,
     path: &str,
     key: &str,
@@ -45,7 +45,7 @@ async fn post(
     channel.oneshot(request.body(Body::new(Full::from(body))).unwrap()).await.unwrap()
 }
 
-async fn whole(response: Response<Body>) -> Value {
+pub(crate) async fn whole(response: Response<Body>) -> Value {
     serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
 }
 

@@ -133,3 +133,54 @@ async fn a_link_needs_a_near_target_in_its_account_and_space_and_a_rigid_pose() 
         cluster.anchors(0, &key).update_anchor(v1::UpdateAnchorRequest::from(itself)).await;
     crate::hosting::assert_refused(refused, Reason::FieldInvalid, "another anchor");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_users_many_links_push_out_nobody_and_a_phone_lists_the_rest() {
+    let cluster = start(1).await;
+    let key = cluster.account("app", 1).await;
+    let (wall, _) = Device(&cluster, &key).host().await;
+    let phone = async |name: &str| {
+        let terms = v1::CreateTokenRequest { scope: known_ids(), ..own_terms(name) };
+        cluster.token(&key, terms).await.unwrap()
+    };
+    let note = anchor(0.0, vec![link(&wall, &Isometry3::identity())]);
+    for (name, count) in [("eve", 500), ("ann", 5), ("bob", 3), ("cyd", 60)] {
+        let notes = v1::BatchCreateAnchorsRequest::from(vec![note.clone(); count]);
+        cluster.anchors(0, &phone(name).await).batch_create_anchors(notes).await.unwrap();
+    }
+    let counts = |response: v1::LocalizeResponse| {
+        let creators =
+            Vec::from_iter(response.linked.into_iter().map(|it| it.anchor.unwrap().creator));
+        let count = |name| creators.iter().filter(|it| *it == name).count();
+        (["ann", "bob", "cyd", "eve"].map(count), response.linked_truncated)
+    };
+    let ann = phone("ann").await;
+    assert_eq!(counts(resolve(&cluster, &ann, &wall).await), ([5, 3, 46, 46], true));
+    assert_eq!(counts(resolve(&cluster, &phone("cyd").await, &wall).await), ([5, 3, 60, 32], true));
+    let request = v1::LocalizeRequest {
+        include_linked: true,
+        linked_filter: Some(v1::Filter { creator: "bob".to_owned(), ..Default::default() }),
+        ..resolve_request(frames(&session(-7.0), &[15.0]).remove(0), &wall)
+    };
+    let filtered = cluster.localizations(0, &ann).localize(request).await.unwrap().into_inner();
+    assert_eq!(counts(filtered), ([0, 3, 0, 0], false));
+
+    let list = async |target: &str| {
+        let filter = Some(v1::Filter { linked_to: target.to_owned(), ..Default::default() });
+        let (mut request, mut count) = (v1::ListAnchorsRequest { filter, ..Default::default() }, 0);
+        loop {
+            let page = cluster.anchors(0, &ann).list_anchors(request.clone()).await;
+            let page = page.map_err(crate::credentials::reason)?.into_inner();
+            (count, request.page_token) = (count + page.anchors.len(), page.next_page_token);
+            if request.page_token.is_empty() {
+                return Ok(count);
+            }
+        }
+    };
+    assert_eq!(list(&wall).await, Ok(568));
+    // A link shows the id of a hidden anchor, and that gives nothing.
+    let hidden =
+        v1::Anchor { id: wall.clone(), audience: texts(&["creator"]), ..Default::default() };
+    cluster.anchors(0, &key).update_anchor(v1::UpdateAnchorRequest::from(hidden)).await.unwrap();
+    assert_eq!(list(&wall).await, Err(Reason::AnchorNotFound));
+}

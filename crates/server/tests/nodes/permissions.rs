@@ -100,6 +100,14 @@ const ANCHOR_METHODS: &[Row] = &[
         let (subject, duration) = ("nobody".to_owned(), Some(prost_types::Duration::default()));
         v1::BlockSubjectRequest { subject, duration, ..Default::default() }.encode_to_vec()
     }),
+    ("EraseSubject", Key(Owner), Not, |_| {
+        v1::EraseSubjectRequest { subject: "gone".to_owned(), ..Default::default() }.encode_to_vec()
+    }),
+    ("ForgetErasure", Key(Owner), Not, |_| {
+        v1::ForgetErasureRequest { subject: "gone".to_owned(), ..Default::default() }
+            .encode_to_vec()
+    }),
+    ("ListSubjects", Key(Owner), Not, |_| Vec::new()),
     ("GetServerInfo", Anything, Not, |_| Vec::new()),
     ("WhoAmI", Anything, Not, |_| Vec::new()),
 ];
@@ -388,7 +396,7 @@ async fn every_unary_call_has_the_same_result_by_json_as_by_grpc() {
         let stable = |message: &[u8]| {
             let mut message = DynamicMessage::decode(method.output(), message).unwrap();
             // These tell the time. So do most responses to administrators.
-            for field in ["session_token", "token", "expire_time"] {
+            for field in ["session_token", "token", "expire_time", "block_expire_time"] {
                 message.clear_field_by_name(field);
             }
             (!is_admin).then_some(message)

@@ -14,7 +14,7 @@ use anchorhold_proto::{Reason, ReceivedFailure, admin_v1, v1};
 
 use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo, request_id};
 use crate::credentials::{known_ids, own_terms, reason, terms};
-use crate::{hosting, localize};
+use crate::{hosting, json, localize};
 
 pub(crate) fn texts(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
@@ -93,7 +93,7 @@ async fn only_the_creator_or_a_key_changes_an_audience_and_watches_follow_it() {
     assert_eq!(cluster.change(&bob, with(&[]), "audience").await, Err(Reason::AnchorNotFound));
     cluster.change(&ann, with(&["group:red"]), "audience").await.unwrap();
     assert_eq!(cluster.change(&bob, with(&[]), "audience").await, Err(Reason::PermissionDenied));
-    // What it has read it may write back, and `*` leaves the audience alone.
+    // What it has read it may write back, and `*` does not clear an audience.
     cluster.change(&bob, with(&["group:red"]), "audience").await.unwrap();
     for writer in [&bob, &key] {
         assert_eq!(cluster.change(writer, with(&[]), "*").await.unwrap().audience, ["group:red"]);
@@ -220,12 +220,23 @@ async fn audiences_wait_for_finalization_and_hold_through_a_split_a_merge_and_a_
     assert_eq!(cluster.put(&key, hidden.clone()).await, Err(Reason::NotFinalized));
     assert_eq!(cluster.change(&key, hidden.clone(), "audience").await, Err(Reason::NotFinalized));
     assert_eq!(cluster.token(&key, member("bob", &["red"])).await, Err(Reason::NotFinalized));
+    assert_eq!(cluster.change(&key, hidden.clone(), "*").await, Err(Reason::NotFinalized));
+    let has_new_fields = async |cluster: &Cluster| {
+        let get = serde_json::json!({"id": hidden.id}).to_string().into_bytes();
+        let path = "/anchorhold.v1.AnchorService/GetAnchor";
+        let got =
+            json::whole(json::post(cluster.channel(0), path, &key, "application/json", get).await)
+                .await;
+        ["tags", "audience", "links"].map(|field| got["anchor"].get(field).is_some())
+    };
+    assert_eq!(has_new_fields(&cluster).await, [true, false, false]);
     cluster.change(&eve, public, "tags").await.unwrap();
     assert_eq!([cluster.counts(&eve).await, cluster.counts(&key).await], [[1; 4]; 2]);
 
     let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
     admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await.unwrap();
     cluster.wait_healthy().await;
+    assert_eq!(has_new_fields(&cluster).await, [true; 3]);
     let bob = cluster.token(&key, member("bob", &["red"])).await.unwrap();
     let mut ids = Vec::new();
     for _ in 0..8 {
@@ -268,5 +279,54 @@ async fn audiences_wait_for_finalization_and_hold_through_a_split_a_merge_and_a_
     }
     cluster.wait_healthy().await;
     check(&cluster).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn searches_stay_exact_while_the_mask_of_all_parts_changes_audiences() {
+    let mut cluster = start(1).await;
+    let key = cluster.account("app", 1).await;
+    let bob = cluster.token(&key, member("bob", &["red", "blue"])).await.unwrap();
+    let mut anchors = Vec::new();
+    for at in 0..24 {
+        let anchor = geo(47.0 + f64::from(at) * 1e-5, 8.5, 0.0);
+        anchors.push(cluster.put(&key, anchor).await.unwrap());
+    }
+    // Bob always sees the odd ones, and from now on never the others.
+    let change = async |at: usize, audiences: [&[&str]; 2], round: usize| {
+        let audience = texts(audiences[round % 2]);
+        let changed =
+            v1::Anchor { audience: audience.clone(), etag: String::new(), ..anchors[at].clone() };
+        let path = if audience.is_empty() { "audience" } else { "*" };
+        assert_eq!(cluster.change(&key, changed, path).await.unwrap().audience, audience);
+    };
+    let change_all = async |round: usize| {
+        for at in (0..24).step_by(2) {
+            change(at, [&["creator"], &["group:green"]], round).await;
+            change(at + 1, [&["group:blue", "group:red"], &[]], round).await;
+        }
+    };
+    change_all(0).await;
+    let odd = Vec::from_iter(anchors.iter().skip(1).step_by(2).map(|it| it.id.clone()));
+    let searches = async {
+        loop {
+            let near = v1::LocateRequest::from(v1::NearPoint::on_earth(47.0, 8.5, 0.0, 5));
+            let found = cluster.locates(0, &bob).locate(near).await.unwrap().into_inner().anchors;
+            assert_eq!(Vec::from_iter(found.into_iter().map(|it| it.anchor.unwrap().id)), odd[..5]);
+            let listed =
+                cluster.anchors(0, &bob).list_anchors(v1::ListAnchorsRequest::default()).await;
+            let listed = listed.unwrap().into_inner().anchors;
+            assert!(listed.len() == 12 && listed.iter().all(|it| odd.contains(&it.id)));
+        }
+    };
+    let changes = async {
+        for round in 1..12 {
+            change_all(round).await;
+        }
+    };
+    tokio::select! {
+        () = searches => {}
+        () = changes => {}
+    }
     cluster.stop_all().await;
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use anchorhold_model::catalog::subject_hash;
+use anchorhold_proto::admin_v1::backup_service_client::BackupServiceClient;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::v1::AccessRole::Reader;
 use anchorhold_proto::v1::localize_request::Prior;
@@ -186,5 +188,122 @@ async fn a_block_refuses_one_subject_of_one_account_until_it_ends_or_is_lifted()
     assert!(now_s + 29 * 86_400 < end_s, "{now_s} {end_s}");
     cluster.pass(Duration::from_secs(601));
     eventually("the block ends", || async { cluster.who(0, &ann).await.ok() }).await;
+    cluster.stop_all().await;
+}
+
+async fn erase(cluster: &Cluster, node: usize, key: &str) -> Result<u32, Reason> {
+    let (mut tokens, mut removed) = (TokenServiceClient::new(cluster.authorized(node, key)), 0);
+    loop {
+        let request = v1::EraseSubjectRequest { subject: "ann".to_owned(), ..Default::default() };
+        let response = tokens.erase_subject(request).await.map_err(reason)?.into_inner();
+        removed += response.anchors_removed;
+        if response.complete {
+            return Ok(removed);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_waits_for_finalization_takes_expired_anchors_and_refuses_their_restore() {
+    // One of four nodes has no replica of each shard, and forwards.
+    let mut cluster = start(4).await;
+    let key = cluster.account("app", 2).await;
+    cluster.unfinalize(4).await;
+    eventually("the key is known", || async { cluster.who(0, &key).await.ok() }).await;
+    assert_eq!(erase(&cluster, 0, &key).await, Err(Reason::NotFinalized));
+    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await.unwrap();
+    cluster.wait_healthy().await;
+
+    let of = |creator: &str, latitude| v1::Anchor {
+        creator: creator.to_owned(),
+        ..geo(latitude, 8.5, 0.0)
+    };
+    let many = v1::BatchCreateAnchorsRequest::from(vec![of("ann", 47.0); 300]);
+    cluster.anchors(0, &key).batch_create_anchors(many).await.unwrap();
+    let anns = cluster.put(&key, of("ann", -80.0)).await.unwrap();
+    let bobs = cluster.put(&key, of("bob", 47.0)).await.unwrap();
+    let seconds = bobs.create_time.unwrap().seconds + 60;
+    let expire_time = Some(prost_types::Timestamp { seconds, nanos: 0 });
+    let expired = cluster.put(&key, v1::Anchor { expire_time, ..of("ann", 47.0) }).await.unwrap();
+    cluster.pass(Duration::from_secs(120));
+    eventually("it expires", || async {
+        let got =
+            cluster.anchors(0, &key).get_anchor(v1::GetAnchorRequest::from(&*expired.id)).await;
+        (got.map_err(reason).err() == Some(Reason::AnchorNotFound)).then_some(())
+    })
+    .await;
+    assert_eq!(erase(&cluster, 3, &key).await, Ok(302));
+    for node in 0..3 {
+        assert_eq!(erase(&cluster, node, &key).await, Ok(0));
+    }
+    assert_eq!(cluster.token(&key, own_terms("ann")).await, Err(Reason::SubjectBlocked));
+
+    // A restore that has begun before the erasure does not know of it.
+    let restore = async |include_erased| {
+        let item = |it: &v1::Anchor| admin_v1::AnchorToRestore {
+            anchor: Some(it.clone()),
+            ..Default::default()
+        };
+        let anchors = vec![item(&anns), item(&bobs)];
+        let request =
+            admin_v1::RestoreAnchorsRequest { anchors, include_erased, ..Default::default() };
+        let mut backups = BackupServiceClient::new(cluster.authorized(1, ADMIN_KEY));
+        Vec::from_iter(backups.restore_anchors(request).await.unwrap().into_inner().results())
+    };
+    use admin_v1::RestoreResult::{Changed, Erased, Expired, Restored};
+    assert_eq!(restore(None).await, [Expired, Changed]);
+    assert_eq!(restore(Some(false)).await, [Erased, Changed]);
+    assert_eq!(restore(Some(true)).await, [Restored, Changed]);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_most_erasures_of_an_account_are_restored_backed_up_and_listed() {
+    let mut cluster = start(1).await;
+    let key = cluster.account("app", 1).await;
+    cluster.account("next", 1).await;
+    let mut backups = BackupServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    let page = backups.list_backup_accounts(admin_v1::ListBackupAccountsRequest::default()).await;
+    let mut account = page.unwrap().into_inner().accounts.remove(0).account.unwrap();
+    let delete = admin_v1::DeleteAccountRequest { account: account.number, ..Default::default() };
+    cluster.accounts(0).delete_account(delete).await.unwrap();
+    let mut records = anchorhold_proto::convert::SubjectRecords::default();
+    let time = anchorhold_model::Timestamp(7);
+    let erasure = anchorhold_model::catalog::Erasure { time, is_forgotten: false };
+    records.merge((0..100_000).map(|number| (subject_hash(&number.to_string()), erasure)));
+    records.write_to(&mut account);
+    let (backup_time, accounts) = (account.create_time, vec![account.number]);
+    let begin = admin_v1::BeginRestoreRequest {
+        account: Some(account.clone()),
+        backup_time,
+        cuts: Vec::new(),
+    };
+    eventually("it is created", || async {
+        backups.clone().begin_restore(begin.clone()).await.ok()
+    })
+    .await;
+    backups.finish_restore(admin_v1::FinishRestoreRequest { accounts, backup_time }).await.unwrap();
+    let page = backups.list_backup_accounts(admin_v1::ListBackupAccountsRequest::default()).await;
+    let page = page.unwrap().into_inner().accounts;
+    assert!(page.len() == 1 && page[0].account == Some(account));
+
+    eventually("the key is known", || async { cluster.who(0, &key).await.ok() }).await;
+    assert_eq!(erase(&cluster, 0, &key).await, Ok(0));
+    let mut tokens = TokenServiceClient::new(cluster.authorized(0, &key));
+    let (mut request, mut listed) = (v1::ListSubjectsRequest::default(), Vec::new());
+    while listed.is_empty() || !request.page_token.is_empty() {
+        let page = tokens.list_subjects(request.clone()).await.unwrap().into_inner();
+        request.page_token = page.next_page_token;
+        listed.extend(page.subjects);
+    }
+    assert_eq!(listed.len(), 100_000);
+    assert_eq!(
+        listed
+            .iter()
+            .filter(|it| it.block_expire_time.is_some() && it.erase_time.is_some())
+            .count(),
+        1
+    );
     cluster.stop_all().await;
 }

@@ -352,6 +352,7 @@ class AsyncClient:
     create_token = _awaitable(Client.create_token)
     block_subject = _awaitable(Client.block_subject)
     unblock_subject = _awaitable(Client.unblock_subject)
+    erase_subject = _awaitable(Client.erase_subject)
 
 
 class AsyncSession(AsyncClient):

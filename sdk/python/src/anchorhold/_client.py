@@ -516,16 +516,22 @@ class Client:
         omit_inliers: bool = False,
         include_linked: bool = False,
         first_search_only: bool = False,
+        linked_filter: Filter | None = None,
     ) -> Localization:
         """As `localize`, for one tracked frame. `Resolver` does this for a whole session.
 
         `axes` is as in `host`. The results' `anchor_from_camera` has OpenCV's axes in any case.
-        `include_linked` fills the result's `linked`. `first_search_only` makes a miss cheaper, for
-        a frame that a larger one follows.
+        `include_linked` fills the result's `linked`, with the anchors that pass `linked_filter`.
+        `first_search_only` makes a miss cheaper, for a frame that a larger one follows.
         """
         request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
         request.include_linked = _check.instance("include_linked", include_linked, bool)
         request.first_search_only = _check.instance("first_search_only", first_search_only, bool)
+        request.MergeFrom(
+            localization_service_pb2.LocalizeRequest(
+                linked_filter=_wire.anchor_filter(linked_filter)
+            )
+        )
         seen = _hosting.observation(frame, axes)
         return self._localize(request, seen, filter, skip_ids, omit_inliers)
 
@@ -722,6 +728,21 @@ class Client:
     def unblock_subject(self, subject: str) -> None:
         """Lifts a subject's block, if it has one."""
         self._block(subject, timedelta())
+
+    def erase_subject(self, subject: str) -> int:
+        """Blocks a subject, and deletes its anchors so that no restore brings them back.
+
+        Returns how many it deleted. Needs an owner's API key and a finalized cluster of 0.4.0.
+        """
+        request = token_service_pb2.EraseSubjectRequest(subject=_check.text("subject", subject))
+        removed = 0
+        while True:
+            reply = Call(self._calls.transport).unary(
+                "TokenService/EraseSubject", request, token_service_pb2.EraseSubjectResponse
+            )
+            removed += reply.anchors_removed
+            if reply.complete:
+                return removed
 
     def _block(self, subject: str, duration: timedelta) -> None:
         request = token_service_pb2.BlockSubjectRequest(

@@ -102,9 +102,12 @@ class Resolver:
         include_linked: bool = True,
         place_by_space: bool = False,
         clock: Callable[[], float] | None = None,
+        linked_filter: Filter | None = None,
     ) -> None:
-        self._client, self._clock = client, clock
-        self._localize_by_ids = partial(client.localize_frame, axes=axes, filter=filter)
+        self._client, self._clock, self._linked_filter = client, clock, linked_filter
+        self._localize_by_ids = partial(
+            client.localize_frame, axes=axes, filter=filter, linked_filter=linked_filter
+        )
         self._localize_frame = partial(
             self._localize_by_ids,
             near=near,
@@ -250,10 +253,11 @@ class Resolver:
         return [id for id in state.found.anchors() if id not in skipped] or None
 
     def _list_linked(self, anchors: Iterable[Anchor]) -> dict[str, Anchor]:
-        """All anchors that link to these. A token for known ids may not list, and gets none."""
+        """All anchors that link to these. Release 0.3.0 lists none for a token for known ids."""
         listed: dict[str, Anchor] = {}
         for via in anchors:
-            region, linked = Sphere(via.pose, _LINKED_RADIUS_M), Filter(linked_to=via)
+            region = Sphere(via.pose, _LINKED_RADIUS_M)
+            linked = replace(self._linked_filter or Filter(), linked_to=via)
             with suppress(AnchorholdError):
                 found = self._client.list_anchors(region=region, filter=linked)
                 listed.update((it.id, it) for it in islice(found, _LISTED_MAX))

@@ -45,3 +45,26 @@ async fn an_anchor_stays_restricted_through_files_until_its_creator_is_erased() 
     run("subject unblock ann");
     assert_eq!(run(&get_other), other);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_becomes_public_or_unreachable_without_a_word() {
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let shell = Shell::new(&cluster, &cluster.account(1).await.unwrap());
+    let create = ["anchor", "create", "--lat=1", "--lon=2", "--alias=diary", "--audience"];
+    shell.fails(&[&create[..], &["group:day, group:night"]].concat(), 2, "each group by itself");
+    shell.fails(&["token", "create", "bob", "--group", " day"], 2, "space");
+    shell.json(&[&create[..], &["creator"]].concat());
+    let file = directory.path().join("names.csv").display().to_string();
+    std::fs::write(&file, "code,name,audience\ndiary,My diary,\n").unwrap();
+    let update = ["import", &file, "--column", "alias=code", "--update"];
+    let audience = || shell.json(&["anchor", "get", "alias:diary"])["audience"].clone();
+    shell.json(&[&update[..], &["--column", "audience="]].concat());
+    for flags in [&["--dry-run"][..], &[]] {
+        assert_eq!(audience(), json!(["creator"]));
+        shell.fails(
+            &[&update[..], flags].concat(),
+            0,
+            "makes 1 anchor public (the first is \"diary\"",
+        );
+    }
+}

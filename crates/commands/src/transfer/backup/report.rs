@@ -206,6 +206,7 @@ pub(super) fn restored(
             thousands(counts.kept),
             thousands(counts.expired),
             thousands(counts.changed + counts.alias_taken),
+            thousands(counts.erased),
         ]
     };
     let with_time = |account: &AccountReport| {
@@ -230,17 +231,35 @@ pub(super) fn restored(
             "KEPT",
             "EXPIRED",
             "CONFLICTS",
+            "ERASED",
         ];
         output::table(header, accounts.iter().map(row))
     })?;
     if dry_run {
         output::tell("dry run: nothing was written");
     }
+    tell_exceptions(accounts)
+}
+
+/// Says which anchors were not restored. Fails if one of them should have been.
+fn tell_exceptions(accounts: &[AccountReport]) -> anyhow::Result<()> {
+    let erased = accounts.iter().map(|account| account.counts.erased).sum();
+    if erased != 0 {
+        let anchors = counted(erased, "anchor");
+        output::tell(&format!(
+            "left out {anchors} of erased subjects; --include-erased restores such"
+        ));
+    }
     for (id, fate) in accounts.iter().flat_map(|account| &account.counts.differences) {
         match fate {
             Fate::Changed => output::tell(&format!("{id}: a client changed it during the restore")),
             Fate::AliasTaken => output::tell(&format!("{id}: another anchor has its alias")),
-            Fate::Restored | Fate::Overwritten | Fate::Unchanged | Fate::Kept | Fate::Expired => {}
+            Fate::Restored
+            | Fate::Overwritten
+            | Fate::Unchanged
+            | Fate::Kept
+            | Fate::Expired
+            | Fate::Erased => {}
         }
     }
     let conflicts = accounts.iter().map(|it| it.counts.changed + it.counts.alias_taken).sum();

@@ -34,6 +34,7 @@ fn route(entry: &Entry, parent: &MemoryShard, child: &MemoryShard) -> (Entry, En
             Write::Update { id, .. }
             | Write::Edit { id, .. }
             | Write::Delete { id, .. }
+            | Write::Erase { id, .. }
             | Write::SetHostedMap { id, .. }
             | Write::SetFeatureMap { id, .. } => shard.state.descriptor.range.contains_id(*id),
             Write::Tick
@@ -259,6 +260,7 @@ proptest! {
             Write::Create(anchor) | Write::CreateMapped { anchor, .. } => anchor.id,
             Write::Update { id, .. } | Write::Edit { id, .. }
             | Write::Delete { id, .. }
+            | Write::Erase { id, .. }
             | Write::SetHostedMap { id, .. }
             | Write::SetFeatureMap { id, .. } => *id,
             Write::Tick

@@ -44,6 +44,7 @@ fn issuer(audience: &str) -> AccessChange {
         own: false,
         role_map: [].into(),
         groups_claim: None,
+        known_ids: false,
     })
 }
 
@@ -113,4 +114,26 @@ fn named_keys_and_issuers_are_bounded() {
         rejection(change(&mut state, account, issuer("more"))),
         CatalogRejection::TooManyIssuers
     );
+}
+
+#[test]
+fn the_greater_erasure_holds_and_the_oldest_give_way_at_the_limit() {
+    let (mut state, one, two) = two_accounts();
+    let erasure = |number: usize, time: u64, is_forgotten| {
+        ((number as u128).to_be_bytes(), Erasure { time: Timestamp(time), is_forgotten })
+    };
+    let merge = |erasures| AccessChange::MergeSubjects { blocks: Vec::new(), erasures };
+    change(&mut state, two, merge(vec![erasure(0, 5, true)]));
+    change(&mut state, two, merge(vec![erasure(0, 5, false), erasure(1, 1, false)]));
+    let full = (0..ERASURES_MAX).map(|number| erasure(number, 10 + number as u64, false));
+    let later = vec![erasure(0, u64::MAX, false), erasure(ERASURES_MAX, 99, false)];
+    for change in [merge(full.collect()), merge(later)] {
+        run(&mut state, CatalogCommand::ChangeAccess { request_id: None, account: one, change });
+    }
+    let kept = Vec::from_iter(state.erasures_of(one));
+    assert_eq!(kept.len(), ERASURES_MAX);
+    assert_eq!(kept[..2], [erasure(0, u64::MAX, false), erasure(2, 12, false)]);
+    run(&mut state, CatalogCommand::DeleteAccount { request_id: RequestId(9), account: two });
+    let outlive = Vec::from_iter(state.erasures_of(two));
+    assert_eq!(outlive, [erasure(0, 5, true), erasure(1, 1, false)]);
 }

@@ -28,6 +28,7 @@ fn rows(number: u32, name: &str) -> (AccountRecord, AccountAccess) {
             own: false,
             role_map: [].into(),
             groups_claim: None,
+            known_ids: false,
         }],
     };
     (record, access)

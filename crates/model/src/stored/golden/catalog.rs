@@ -45,6 +45,7 @@ fn issuer() -> Issuer {
         own: false,
         role_map: [].into(),
         groups_claim: None,
+        known_ids: false,
     }
 }
 
@@ -55,8 +56,15 @@ fn access_changes() -> Vec<AccessChange> {
         AccessChange::SetIssuer(issuer()),
         AccessChange::DeleteIssuer { url: text("url"), audience: text("audience") },
         AccessChange::Block { subject: [9; 16], duration_ms: 5 },
+        AccessChange::MergeSubjects {
+            blocks: vec![([9; 16], Timestamp(5))],
+            erasures: vec![([8; 16], ERASURE)],
+        },
     ]
 }
+
+const ERASURE: crate::catalog::Erasure =
+    crate::catalog::Erasure { time: Timestamp(6), is_forgotten: true };
 
 fn operator() -> Operator {
     let (steps, reason) = (vec![Step::LeaveJoint], Reason::MissingVoter);
@@ -300,6 +308,7 @@ fn changes() -> Vec<CatalogChange> {
         }),
         C::Quota(crate::catalog::QuotaRecord { account: ACCOUNT, quota: QUOTA, revision: 4 }),
         C::Block(ACCOUNT, [9; 16], Some(time)),
+        C::Erasure(ACCOUNT, [9; 16], Some(ERASURE)),
     ]
 }
 
@@ -388,6 +397,9 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     let issuers = vec![Issuer { groups_claim: Some(text("teams")), ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+groups_claim", &CatalogChange::Access(access));
+    let issuers = vec![Issuer { known_ids: true, ..issuer() }];
+    let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
+    golden.record("Access+known_ids", &CatalogChange::Access(access));
     let quota = crate::catalog::Quota { creator_anchors: Some(5), creator_bytes: Some(6), ..QUOTA };
     let record = crate::catalog::QuotaRecord { account: ACCOUNT, quota, revision: 4 };
     golden.record("Quota+creators", &CatalogChange::Quota(record));

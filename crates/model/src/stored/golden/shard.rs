@@ -126,6 +126,7 @@ fn writes() -> Vec<Write> {
             quality: crate::MapQuality { landmarks: 7, view_arc_deg: 30 },
             if_version,
         },
+        Write::Erase { id, version: crate::Version { incarnation: 4, revision: 5 } },
     ]
 }
 

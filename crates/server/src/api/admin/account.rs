@@ -457,7 +457,8 @@ fn to_wire(catalog: &CatalogState, account: &AccountRecord) -> wire::Account {
     wire::Account {
         named_api_keys: named.collect(),
         issuers: access.clone().flat_map(|access| issuer::listed(access, false)).collect(),
-        own_issuers: access.flat_map(|access| issuer::listed(access, true)).collect(),
+        own_issuers: access.clone().flat_map(|access| issuer::listed(access, true)).collect(),
+        known_ids_issuers: access.flat_map(issuer::listed_for_known_ids).collect(),
         number: account.account.0,
         name: account.name.clone(),
         placement_class: class.map(|class| class.name.clone()).unwrap_or_default(),

@@ -528,6 +528,7 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
         groups: grant.viewer.iter().flat_map(|viewer| viewer.groups.clone()).collect(),
         issuer: grant.issuer.unwrap_or_default(),
         own: grant.own,
+        groups_claim: grant.groups_claim.unwrap_or_default(),
         ..Default::default()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4};
+use anchorhold_consensus::{FORMAT_3, FORMAT_4, FORMAT_5};
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{AccessChange, AccessRole, AccountAccess, CatalogCommand, Issuer};
 use anchorhold_proto::convert::{access_role_from_wire, access_role_to_wire, request_id_from_wire};
@@ -27,13 +27,17 @@ pub(super) async fn set(
     request: wire::SetIssuerRequest,
     key_sets: &KeySets,
 ) -> Result<wire::SetIssuerResponse, Failure> {
-    let issuer = match (request.issuer, request.own_issuer) {
-        (Some(issuer), None) => from_wire(issuer, false).map_err(|error| error.within("issuer")),
-        (None, Some(issuer)) => from_wire(issuer, true).map_err(|error| error.within("own_issuer")),
-        (None, None) => Err(FieldError::missing("issuer")),
-        (Some(_), Some(_)) => {
-            Err(FieldError::invalid("issuer", "must be unset if `own_issuer` is set"))
+    let issuer = match (request.issuer, request.own_issuer, request.known_ids_issuer) {
+        (Some(issuer), None, None) => from_wire(issuer, false).map_err(|it| it.within("issuer")),
+        (None, Some(issuer), None) => from_wire(issuer, true).map_err(|it| it.within("own_issuer")),
+        (None, None, Some(issuer)) => {
+            known_ids_from_wire(issuer).map_err(|it| it.within("known_ids_issuer"))
         }
+        (None, None, None) => Err(FieldError::missing("issuer")),
+        _ => Err(FieldError::invalid(
+            "issuer",
+            "set only one of `issuer`, `own_issuer` and `known_ids_issuer`",
+        )),
     }?;
     check_format(&call, &issuer)?;
     let change = AccessChange::SetIssuer(issuer.clone());
@@ -81,6 +85,9 @@ async fn propose(
 
 /// Refuses an issuer that the previous release cannot read, until the upgrade is finalized.
 pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> {
+    if issuer.known_ids {
+        require_finalized(&call.core, FORMAT_5, "Issuers with --known-ids")?;
+    }
     if issuer.groups_claim.is_some() {
         require_finalized(&call.core, FORMAT_4, "Issuers with --groups-claim")?;
     }
@@ -88,6 +95,12 @@ pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> 
         require_finalized(&call.core, FORMAT_3, "Issuers with --role-map")?;
     }
     if issuer.own { require_finalized(&call.core, FORMAT_3, "Issuers with --own") } else { Ok(()) }
+}
+
+pub(super) fn known_ids_from_wire(given: wire::KnownIdsIssuer) -> Result<Issuer, FieldError> {
+    let issuer = given.issuer.ok_or_else(|| FieldError::missing("issuer"))?;
+    let issuer = from_wire(issuer, given.own).map_err(|error| error.within("issuer"))?;
+    Ok(Issuer { known_ids: true, ..issuer })
 }
 
 pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, FieldError> {
@@ -145,6 +158,7 @@ pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, Field
         own,
         role_map,
         groups_claim,
+        known_ids: false,
     })
 }
 
@@ -174,7 +188,13 @@ fn role_map_from_wire(
 
 /// An account's issuers with or without the rule `own`, which the wire keeps in two lists.
 pub(super) fn listed(access: &AccountAccess, own: bool) -> Vec<wire::Issuer> {
-    access.issuers.iter().filter(|issuer| issuer.own == own).map(to_wire).collect()
+    access.issuers.iter().filter(|it| it.own == own && !it.known_ids).map(to_wire).collect()
+}
+
+/// Its issuers for known ids, which are in neither of those lists.
+pub(super) fn listed_for_known_ids(access: &AccountAccess) -> Vec<wire::KnownIdsIssuer> {
+    let chosen = access.issuers.iter().filter(|issuer| issuer.known_ids);
+    chosen.map(|it| wire::KnownIdsIssuer { issuer: Some(to_wire(it)), own: it.own }).collect()
 }
 
 fn to_wire(issuer: &Issuer) -> wire::Issuer {
@@ -186,6 +206,7 @@ fn to_wire(issuer: &Issuer) -> wire::Issuer {
         role_claim,
         default_role,
         own: _,
+        known_ids: _,
         role_map,
         groups_claim,
     } = issuer.clone();

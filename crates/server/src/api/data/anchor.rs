@@ -20,7 +20,7 @@ use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
 use super::batch_delete::batch_delete;
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
-use super::{confinement, feature_map, quota, visibility};
+use super::{confinement, feature_map, linked, quota, visibility};
 use crate::api::admin::require_finalized;
 use crate::api::middleware::audit_delete::Deletes;
 use crate::api::middleware::service::service;
@@ -467,6 +467,7 @@ async fn list(
 ) -> Result<v1::ListAnchorsResponse, Failure> {
     let account = call.account()?;
     let mut spec = list_from_wire(account.0, request)?;
+    linked::check_listing(&call, &spec.filter, &spec.read).await?;
     confinement::check_region(&call, spec.space, spec.region.as_ref())?;
     call.confine(&mut spec.filter)?;
     let mut query = PageQuery {
@@ -479,7 +480,8 @@ async fn list(
         read: spec.read,
         passes_over: false,
     };
-    let page = scoped_page(&call.core, &mut query, &call.deadline).await;
+    let is_confined = query.filter.scope.is_some() || call.caller.is_for_known_ids();
+    let page = scoped_page(&call.core, &mut query, is_confined, &call.deadline).await;
     call.check_unread()?;
     let next = match (page.next, page.failure) {
         (next, None) => next,

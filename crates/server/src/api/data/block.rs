@@ -1,34 +1,51 @@
-//! `TokenService.BlockSubject`.
+//! `TokenService.BlockSubject` and `ListSubjects`.
 //!
 //! Not here: refusing a blocked subject's calls (`token`, and `quota` for a write that was under way).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_consensus::FORMAT_4;
-use anchorhold_model::catalog::{AccessChange, CatalogCommand, OPERATIONS_MAX};
+use anchorhold_model::catalog::{
+    AccessChange, CatalogCommand, OPERATIONS_MAX, SubjectHash, subject_hash,
+};
 use anchorhold_proto::convert::{request_id_from_wire, time_to_wire};
+use anchorhold_proto::text::{array_from_hex, to_hex};
 use anchorhold_proto::{Failure, FieldError, v1};
 
 use crate::api::admin::catalog::{applied_everywhere, propose};
 use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
-use crate::auth::subject_hash;
 use crate::shard::millis;
 use crate::token::SUBJECT_BYTES_MAX;
 
 /// As long as the cluster's own tokens live at most.
 const DURATION_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// Subjects in one page, at most.
+const PAGE_SUBJECTS_MAX: usize = 1_000;
+
+pub(super) fn checked_hash(subject: &str) -> Result<SubjectHash, FieldError> {
+    if !(1..=SUBJECT_BYTES_MAX).contains(&subject.len()) {
+        return Err(FieldError::invalid("subject", "must have 1 to 255 bytes"));
+    }
+    Ok(subject_hash(subject))
+}
+
+pub(super) async fn block_subject(
+    call: Call,
+    request: v1::BlockSubjectRequest,
+) -> Result<v1::BlockSubjectResponse, Failure> {
+    block(&call, request).await
+}
 
 pub(super) async fn block(
-    call: Call,
+    call: &Call,
     request: v1::BlockSubjectRequest,
 ) -> Result<v1::BlockSubjectResponse, Failure> {
     let account = call.account()?;
     let request_id = request_id_from_wire(&request.request_id)?;
-    if !(1..=SUBJECT_BYTES_MAX).contains(&request.subject.len()) {
-        return Err(FieldError::invalid("subject", "must have 1 to 255 bytes").into());
-    }
+    let subject = checked_hash(&request.subject)?;
     let duration = request.duration.map_or(Ok(DURATION_DEFAULT), Duration::try_from).ok();
     let duration = duration
         .filter(|duration| *duration <= DURATION_MAX)
@@ -37,7 +54,6 @@ pub(super) async fn block(
     // An account must not fill the catalog's memory of request ids, which administrators need.
     let request_id =
         request_id.filter(|_| call.core.catalog().operations.len() < OPERATIONS_MAX / 2);
-    let subject = subject_hash(&request.subject);
     let mut duration_ms = millis(duration);
     if request.duration.is_none() {
         // Erasing a subject must not shorten its block.
@@ -46,9 +62,41 @@ pub(super) async fn block(
         duration_ms = duration_ms.max(end.saturating_sub(call.core.host.common_wall().0));
     }
     let change = AccessChange::Block { subject, duration_ms };
-    propose(&call, CatalogCommand::ChangeAccess { request_id, account, change }).await?;
+    propose(call, CatalogCommand::ChangeAccess { request_id, account, change }).await?;
     call.core.catch_up_with_catalog(&call.deadline).await?;
-    applied_everywhere(&call).await;
+    applied_everywhere(call).await;
     let end = call.core.catalog().blocks.get(&(account, subject)).copied();
     Ok(v1::BlockSubjectResponse { expire_time: end.map(time_to_wire) })
+}
+
+pub(super) async fn list_subjects(
+    call: Call,
+    request: v1::ListSubjectsRequest,
+) -> Result<v1::ListSubjectsResponse, Failure> {
+    let account = call.account()?;
+    let given = |text: &String| !text.is_empty();
+    let only = Some(request.subject).filter(given).map(|it| checked_hash(&it)).transpose()?;
+    let after = Some(request.page_token).filter(given).map(|token| {
+        array_from_hex(&token)
+            .ok_or_else(|| FieldError::invalid("page_token", "not of this method"))
+    });
+    let after: Option<SubjectHash> = after.transpose()?;
+    call.core.catch_up_with_catalog(&call.deadline).await?;
+    let (catalog, now) = (call.core.catalog(), call.core.host.corrected_wall());
+    let is_asked = |it: SubjectHash| after < Some(it) && only.is_none_or(|only| only == it);
+    let mut records: BTreeMap<SubjectHash, v1::SubjectRecord> = BTreeMap::new();
+    let blocks = catalog.blocks_of(account).filter(|(it, end)| is_asked(*it) && now < *end);
+    for (subject, end) in blocks.take(PAGE_SUBJECTS_MAX + 1) {
+        records.entry(subject).or_default().block_expire_time = Some(time_to_wire(end));
+    }
+    let erasures = catalog.erasures_of(account).filter(|it| is_asked(it.0) && !it.1.is_forgotten);
+    for (subject, erasure) in erasures.take(PAGE_SUBJECTS_MAX + 1) {
+        records.entry(subject).or_default().erase_time = Some(time_to_wire(erasure.time));
+    }
+    let has_more = PAGE_SUBJECTS_MAX < records.len();
+    let page = records.into_iter().take(PAGE_SUBJECTS_MAX);
+    let subjects =
+        Vec::from_iter(page.map(|(it, record)| v1::SubjectRecord { hash: to_hex(&it), ..record }));
+    let next_page_token = subjects.last().filter(|_| has_more).map(|last| last.hash.clone());
+    Ok(v1::ListSubjectsResponse { subjects, next_page_token: next_page_token.unwrap_or_default() })
 }

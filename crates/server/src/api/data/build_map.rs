@@ -49,7 +49,8 @@ pub(super) async fn build(
         stored = Some(decode(call, &got.feature_map.unwrap_or_default())?);
         etag = got.etag;
     }
-    match core.localizer.build_map(account, spec, stored, &call.deadline).await {
+    let subject = call.caller.subject_key().map(|(_, subject)| subject);
+    match core.localizer.build_map((account, subject), spec, stored, &call.deadline).await {
         Ok(response) => Ok(v1::BuildMapResponse { etag, ..response }),
         Err(BuildError::Pool(error)) => Err(core.failure(&error, None)),
         Err(BuildError::Input(failure)) => Err(failure),

@@ -1,13 +1,15 @@
 //! Places the anchors that are one link away from the trusted results of `Localize`.
 //!
 //! A result names its own links' targets, which are read by id. The anchors that link to it are found in the
-//! shards' inverted indexes. Each is judged alone, by the caller's scope and by its audience.
+//! shards' inverted indexes. Each is judged alone, by the caller's scope and by its audience. Anyone may
+//! link to an anchor, so creators take turns: no user pushes the others' anchors out of the response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_5;
 use anchorhold_model::link::SOURCES_RADIUS_M;
-use anchorhold_model::{Anchor, AnchorId, Link, cover};
+use anchorhold_model::{Anchor, AnchorId, Link, Rejection, cover};
 use anchorhold_proto::convert::{
     FilterSpec, ReadSpec, anchor_from_wire, anchor_to_wire, transform_from_wire, transform_to_wire,
 };
@@ -16,7 +18,9 @@ use anchorhold_proto::{Failure, v1};
 use nalgebra::{Isometry3, Quaternion, UnitQuaternion};
 
 use crate::api::middleware::Call;
+use crate::auth::own;
 use crate::coordinator::Contributions;
+use crate::coordinator::failure::refused;
 use crate::coordinator::radio::RadioSearch;
 use crate::protocol::radio::link_term;
 
@@ -26,7 +30,7 @@ type Resolved = (Anchor, Isometry3<f64>);
 /// Fills `linked` and `linked_truncated`. A shard that does not answer fails nothing.
 pub(super) async fn add_linked(
     call: &Call,
-    read: &ReadSpec,
+    (filter, read): (&FilterSpec, &ReadSpec),
     response: &mut v1::LocalizeResponse,
 ) -> Result<Contributions, Failure> {
     let trusted = response.anchors.iter().filter(|found| found.trusted);
@@ -38,29 +42,54 @@ pub(super) async fn add_linked(
     if resolved.is_empty() {
         return Ok(Contributions::default());
     }
-    let (account, mut filter) = (call.account()?, FilterSpec::default());
-    call.confine(&mut filter)?;
+    let account = call.account()?;
     let anchors = || resolved.iter().map(|(anchor, _)| anchor);
     let targets = anchors().flat_map(|anchor| &anchor.links).map(|link| link.target);
     let targets = Vec::from_iter(BTreeSet::from_iter(targets));
     let ids = &anchors().map(|anchor| link_term(anchor.id)).collect();
     let near = anchors().flat_map(|it| cover::cover_near(account, &it.pose, SOURCES_RADIUS_M));
-    let search = RadioSearch { account, ids, filter: &filter, limit: LINKED_MAX + 1, read };
+    let search = RadioSearch { account, ids, filter, limit: LINKED_MAX + 1, read };
+    let caller = call.caller.viewer().map(|viewer| &viewer.subject);
+    let first = caller.into_iter().chain(anchors().map(|anchor| &anchor.creator));
+    let first = Vec::from_iter(first.cloned());
+    let first = call.core.host.protocol().has_format(FORMAT_5).then_some(first.as_slice());
     // A silent shard must leave time to answer with the results.
     let deadline = call.core.deadline(call.deadline.remaining() / 2);
     let ((outgoing, mut contributions), incoming) = tokio::join!(
         call.core.get_all(&targets, read, &deadline),
-        search.run_within(cover::merged(near.collect()), &call.core, &deadline),
+        search.run_within(cover::merged(near.collect()), first, &call.core, &deadline),
     );
     contributions.merge(&incoming.contributions);
     let is_partial = !incoming.unanswered.is_empty() || outgoing.iter().any(Result::is_err);
     let outgoing = outgoing.into_iter().flatten().flatten().filter(|anchor| filter.passes(anchor));
     let found = outgoing.chain(incoming.anchors.into_iter().map(|found| found.anchor));
-    let mut linked = place(&resolved, found.map(|anchor| (anchor.id, anchor)).collect());
-    response.linked_truncated = is_partial || LINKED_MAX < linked.len();
-    linked.truncate(LINKED_MAX);
-    response.linked = linked;
+    let (mut kept, mut is_cut) = (BTreeMap::new(), false);
+    for anchor in found {
+        if kept.len() < LINKED_MAX {
+            kept.insert(anchor.id, anchor);
+        } else {
+            is_cut |= !kept.contains_key(&anchor.id);
+        }
+    }
+    (response.linked, response.linked_truncated) = (place(&resolved, kept), is_partial || is_cut);
     Ok(contributions)
+}
+
+/// Refuses a listing by a token for known ids, unless it asks what links to an anchor that the token sees.
+pub(super) async fn check_listing(
+    call: &Call,
+    filter: &FilterSpec,
+    read: &ReadSpec,
+) -> Result<(), Failure> {
+    let Some(target) = filter.linked_to.filter(|_| call.caller.is_for_known_ids()) else {
+        return call.caller.check_may_discover("ListAnchors without `filter.linked_to`");
+    };
+    own(call.account()?, target)?;
+    if call.get_all(&[target], read).await.0.pop().transpose()?.flatten().is_some() {
+        return Ok(());
+    }
+    call.charge_not_found(1);
+    Err(refused(&Rejection::AnchorNotFound))
 }
 
 /// Places each anchor by the first result that it is linked with.

@@ -74,6 +74,7 @@ async fn localize(
     let mut skipped_names = Replaced::within(account, &mut request.skip_ids, field)?;
     let mut spec = localize_from_wire(request)?;
     call.confine(&mut spec.filter)?;
+    call.confine(&mut spec.linked_filter)?;
     if !matches!(spec.prior, Prior::Anchors(_)) {
         call.caller.check_may_discover("Localize by position or radio ids")?;
     }
@@ -111,7 +112,8 @@ async fn localize(
     response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
     response.anchors.iter_mut().for_each(|it| finish(it, tracking_from_camera, spec.omit_inliers));
     if spec.include_linked && call.core.host.protocol().has_format(FORMAT_4) {
-        contributions.merge(&Box::pin(add_linked(&call, &spec.read, &mut response)).await?);
+        let linked = add_linked(&call, (&spec.linked_filter, &spec.read), &mut response);
+        contributions.merge(&Box::pin(linked).await?);
     }
     let result = if response.anchors.is_empty() { "not_found" } else { "found" };
     counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(1);

@@ -1,4 +1,4 @@
-//! `TokenService`: exchanges an API key for a short-lived token, and blocks subjects.
+//! `TokenService`: exchanges an API key for a short-lived token, and blocks and erases subjects.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use anchorhold_proto::v1::token_service_server::TokenService;
 use anchorhold_proto::{Credential, Failure, FieldError, Reason, v1};
 use tonic::{Request, Response, Status};
 
+use super::{block, erase};
 use crate::api::admin::catalog;
 use crate::api::admin::finalize::require_finalized;
 use crate::api::middleware::service::service;
-use crate::api::middleware::{Call, Door};
+use crate::api::middleware::{Call, Door, audit_target};
 use crate::auth::{check_unblocked, effective_role};
 use crate::token::SUBJECT_BYTES_MAX;
 use crate::token::own::{SigningKey, Terms};
@@ -41,7 +42,12 @@ service! {
     impl TokenService for Tokens {
         create_token(v1::CreateTokenRequest) -> v1::CreateTokenResponse = raw(create_token);
         block_subject(v1::BlockSubjectRequest) -> v1::BlockSubjectResponse
-            = super::block::block, target = crate::api::middleware::audit_target::block;
+            = block::block_subject, target = audit_target::block;
+        erase_subject(v1::EraseSubjectRequest) -> v1::EraseSubjectResponse
+            = erase::erase_subject, target = audit_target::erase;
+        forget_erasure(v1::ForgetErasureRequest) -> v1::ForgetErasureResponse
+            = erase::forget_erasure, target = audit_target::forget_erasure;
+        list_subjects(v1::ListSubjectsRequest) -> v1::ListSubjectsResponse = block::list_subjects;
     }
 }
 

@@ -61,7 +61,9 @@ pub(super) async fn take_turn(
     if calls_max == 0 {
         return Ok(None);
     }
-    let turn = core.limiters.subject_turns.enter((subject, rule.method), calls_max);
+    // `HostAnchor` and `BuildMap` do the same work.
+    let kind = if rule.is_slow { "BuildMap" } else { rule.method };
+    let turn = core.limiters.subject_turns.enter((subject, kind), calls_max);
     tokio::time::timeout(TURN_WAIT_MAX.min(time / 2), turn).await.map_err(|_| {
         let message =
             "the token's subject runs as many such calls as it may (limits.subject_localize_max)";

@@ -22,7 +22,10 @@ impl<'a> Deletes<'a> {
         let (log, attempt) = call.audit.as_ref()?;
         let first = &writes.first()?.write;
         let first = if let Write::Guarded { write, .. } = first { &**write } else { first };
-        if !matches!(first, Write::Delete { .. } | Write::SetFeatureMap { map: None, .. }) {
+        if !matches!(
+            first,
+            Write::Delete { .. } | Write::Erase { .. } | Write::SetFeatureMap { map: None, .. }
+        ) {
             return None;
         }
         let event = audit_event::event(*attempt, "CANCELLED", audit_event::caller(&call.caller));

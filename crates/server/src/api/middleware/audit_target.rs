@@ -45,6 +45,14 @@ pub(crate) fn block(request: &anchorhold_proto::v1::BlockSubjectRequest) -> Fiel
     fields!(subject: request.subject.as_str(), duration_s: request.duration.map(|it| it.seconds))
 }
 
+pub(crate) fn erase(request: &anchorhold_proto::v1::EraseSubjectRequest) -> Fields {
+    fields!(subject: request.subject.as_str())
+}
+
+pub(crate) fn forget_erasure(request: &anchorhold_proto::v1::ForgetErasureRequest) -> Fields {
+    fields!(subject: request.subject.as_str())
+}
+
 pub(crate) fn revoked_key(request: &wire::RevokeApiKeyRequest) -> Fields {
     // A whole key that is given by mistake is not logged.
     let key_id = Some(request.key_id.as_str()).filter(|id| id.len() <= KEY_ID_BYTES_MAX);
@@ -52,7 +60,9 @@ pub(crate) fn revoked_key(request: &wire::RevokeApiKeyRequest) -> Fields {
 }
 
 pub(crate) fn issuer(request: &wire::SetIssuerRequest) -> Fields {
-    let Some(issuer) = request.issuer.as_ref().or(request.own_issuer.as_ref()) else {
+    let known_ids = request.known_ids_issuer.as_ref();
+    let issuer = request.issuer.as_ref().or(request.own_issuer.as_ref());
+    let Some(issuer) = issuer.or(known_ids.and_then(|it| it.issuer.as_ref())) else {
         return Fields::new();
     };
     // One with a password is refused, and not logged.
@@ -69,7 +79,8 @@ pub(crate) fn issuer(request: &wire::SetIssuerRequest) -> Fields {
         role_claim: issuer.role_claim.as_str(),
         groups_claim: issuer.groups_claim.as_str(),
         default_role: role(issuer.default_role),
-        own: request.own_issuer.is_some().then_some(true),
+        own: (request.own_issuer.is_some() || known_ids.is_some_and(|it| it.own)).then_some(true),
+        known_ids: known_ids.map(|_| true),
     }
 }
 
@@ -94,7 +105,9 @@ pub(crate) fn begin_restore(request: &wire::BeginRestoreRequest) -> Fields {
 
 pub(crate) fn restore_anchors(request: &wire::RestoreAnchorsRequest) -> Fields {
     let first = request.anchors.first().and_then(|stored| stored.anchor.as_ref());
-    account_of(first.map(|anchor| &anchor.id))
+    let mut fields = account_of(first.map(|anchor| &anchor.id));
+    fields.extend(fields!(include_erased: request.include_erased.filter(|it| *it)));
+    fields
 }
 
 pub(crate) fn stored_anchors(request: &wire::GetStoredAnchorsRequest) -> Fields {

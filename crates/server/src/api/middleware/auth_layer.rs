@@ -173,7 +173,9 @@ where
                 // Inside the guard, which must count the bytes that are really sent.
                 let (unsent, holder) = (Arc::clone(&door.core.limiters.unsent), holder.clone());
                 let hold = move |bytes| response_budget::hold(&unsent, &holder, bytes);
-                answer = answer.map(|body| json.response(body, received, hold));
+                let core = Arc::clone(&door.core);
+                let format = move || core.host.protocol().format();
+                answer = answer.map(|body| json.response(body, received, hold, format));
             }
             Ok(answer.map(|body| Recipient { door, attempt, holder, authorization }.guard(body)))
         });

@@ -6,6 +6,7 @@
 //!
 //! Source: <https://connectrpc.com/docs/protocol>.
 
+mod added_fields;
 mod error;
 mod get;
 mod json;

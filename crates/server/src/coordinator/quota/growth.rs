@@ -38,6 +38,7 @@ pub(super) fn growth(write: &Write, stored: Option<&Anchor>) -> Usage {
         | Write::CreateMapped { .. }
         | Write::SetFeatureMap { map: None, .. }
         | Write::Delete { .. }
+        | Write::Erase { .. }
         | Write::Alias(_)
         | Write::Tick
         | Write::Retire { .. }

@@ -4,7 +4,7 @@ use anchorhold_proto::convert::HorizontalSpec;
 
 use super::*;
 
-const ANY_HEIGHT: HorizontalSpec = HorizontalSpec {
+pub(super) const ANY_HEIGHT: HorizontalSpec = HorizontalSpec {
     height_m_min: f64::NEG_INFINITY,
     height_m_max: f64::INFINITY,
     radius_m: f64::INFINITY,

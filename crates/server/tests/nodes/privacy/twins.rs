@@ -316,7 +316,8 @@ impl History {
             // Their events and calls are compared by themselves.
             "Watch" | "Multiplex" => Vec::new(),
             // They name no anchor.
-            "GetRoutes" | "CreateToken" | "BlockSubject" => Vec::new(),
+            "GetRoutes" | "CreateToken" | "BlockSubject" | "EraseSubject" | "ForgetErasure"
+            | "ListSubjects" => Vec::new(),
             _ if path.starts_with("/anchorhold.admin.") => Vec::new(),
             _ => panic!("{path} is not in this test"),
         }
@@ -329,8 +330,23 @@ impl History {
             let delete = v1::DeleteAnchorRequest::from(id_of(slot).as_str());
             drop(twin.cluster.anchors(0, key).delete_anchor(delete).await);
         } else {
-            let changed = v1::Anchor { id: id_of(slot), quality: Some(0.25), ..anchor_of(slot) };
+            let audience = texts(&[*["creator", "group:blue"].choose(&mut self.random).unwrap()]);
+            let changed =
+                v1::Anchor { id: id_of(slot), quality: Some(0.25), audience, ..anchor_of(slot) };
             let changed = twin.cluster.change(key, changed, "*").await;
+            assert!(matches!(changed, Ok(_) | Err(Reason::AnchorNotFound)), "{changed:?}");
+        }
+    }
+
+    /// Gives an anchor of both twins another audience, which may hide it or show it again.
+    async fn change_audience(&mut self, twins: [&Twin; 2]) {
+        let slot = self.random.random_range(SLOTS / 2..SLOTS) & !1;
+        let audiences: [&[&str]; 4] =
+            [&[], &["group:red"], &["group:blue", "group:red"], &["creator"]];
+        let audience = texts(audiences.choose(&mut self.random).unwrap());
+        let changed = v1::Anchor { id: id_of(slot), audience, ..Default::default() };
+        for twin in twins {
+            let changed = twin.cluster.change(&twin.key, changed.clone(), "audience").await;
             assert!(matches!(changed, Ok(_) | Err(Reason::AnchorNotFound)), "{changed:?}");
         }
     }
@@ -351,7 +367,7 @@ async fn run(seed: u64, rounds: usize) {
             without.fill(slot, &map).await;
         }
     }
-    // So many that the index does not serve a region, and a search must judge every candidate.
+    // So many that listings follow the index.
     for _ in 0..3 {
         let crowd = (0..1_000).map(|at| v1::Anchor {
             audience: texts(&["creator"]),
@@ -369,6 +385,7 @@ async fn run(seed: u64, rounds: usize) {
         paths.extend(Vec::from_iter(searches.cycle().take(8).cloned()));
         paths.shuffle(&mut history.random);
         history.change_hidden(&with).await;
+        history.change_audience([&with, &without]).await;
         for path in paths {
             let request = history.request(&path);
             let how = (

@@ -414,3 +414,67 @@ async fn a_restore_gives_an_alias_to_the_anchor_that_has_not_expired() {
     assert_eq!(backup("restore", &["--missing-only", "--at", &at])["accounts"][0]["restored"], 1);
     assert_eq!(shell.json(&["anchor", "get", "alias:hatch"])["id"], first["id"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_restore_brings_an_erased_user_back_unless_it_is_told_to() {
+    let one_node = || {
+        let mut topology = Topology::three_zones(1);
+        topology.regions[0].zones.truncate(1);
+        topology
+    };
+    let scene = Scene::start_topology(one_node(), "").await;
+    let run = |shell: &Shell, line: &str| {
+        tokio::task::block_in_place(|| shell.json(&Vec::from_iter(line.split(' '))))
+    };
+    let create = |creator: &str| {
+        run(&scene.shell, &format!("anchor create --lat=1 --lon=2 --creator={creator}"))
+    };
+    let location = scene.location.clone();
+    let restore = |shell: &Shell, flags: &str| {
+        let report = run(shell, format!("backup restore {location} {flags}").trim());
+        ["restored", "erased"].map(|count| number(&report["accounts"][0][count]))
+    };
+    let [_, _, bobs] = ["ann", "ann", "bob"].map(create);
+    let old = text(&scene.backup("create", &[])["name"]).to_owned();
+    assert_eq!(run(&scene.shell, "subject erase ann --yes")["recorded"], true);
+    run(&scene.shell, &format!("anchor rm {}", text(&bobs["id"])));
+    // Only the cluster knows of the erasure so far.
+    assert_eq!(restore(&scene.shell, "--missing-only --dry-run"), [1, 2]);
+    assert_eq!(restore(&scene.shell, "--overwrite"), [1, 2]);
+    let delete =
+        admin_v1::DeleteAccountRequest { account: scene.account.number, ..Default::default() };
+    scene.admin.delete_account(delete.clone()).await.unwrap();
+    assert_eq!(restore(&scene.shell, ""), [1, 2]);
+
+    // The location learns of it by an increment, after which the account is deleted.
+    let follower = scene.follow(&[]);
+    scene.next_point().await;
+    create("cyd");
+    let middle = time_text(scene.next_point().await);
+    for line in ["subject erase cyd --yes", "subject unblock cyd", "subject block eve"] {
+        run(&scene.shell, line);
+    }
+    create("cyd");
+    scene.next_point().await;
+    scene.admin.delete_account(delete.clone()).await.unwrap();
+    until("the deletion is recorded", || async {
+        let status = scene.backup("status", &[]);
+        if status["accounts"][0]["deleted"] == true { Ok(()) } else { Err(status) }
+    })
+    .await;
+    // A test may run only one cluster at a time.
+    drop((follower, scene.cluster));
+
+    let target = TestCluster::start_topology(one_node(), "").await.unwrap();
+    let shell = Shell::new(&target, &scene.account);
+    assert_eq!(restore(&shell, &old), [1, 2]);
+    assert_eq!(restore(&shell, &format!("--missing-only --at {middle}")), [0, 1]);
+    assert_eq!(restore(&shell, "--missing-only"), [1, 0], "what cyd stored after the block");
+    shell.fails(&["token", "create", "eve"], 1, "SUBJECT_BLOCKED");
+    assert_eq!(list(&run(&shell, "subject list")).len(), 3);
+    assert!(run(&shell, "subject list ann")[0]["erase_time"].is_string());
+
+    assert_eq!(restore(&shell, &format!("--missing-only --at {middle} --include-erased")), [1, 0]);
+    run(&shell, "subject forget-erasure ann");
+    assert_eq!(restore(&shell, &format!("{old} --missing-only")), [2, 0]);
+}

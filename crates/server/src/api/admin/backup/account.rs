@@ -3,27 +3,34 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use anchorhold_consensus::FORMAT_5;
 use anchorhold_model::catalog::{
-    AccountAccess, AccountRecord, AccountState, ApiKey, CatalogCommand, CatalogState, ClassRecord,
-    NamedKey,
+    AccessChange, AccountAccess, AccountRecord, AccountState, ApiKey, CatalogCommand, CatalogState,
+    ClassRecord, NamedKey,
 };
 use anchorhold_model::{AccountNumber, ClassId, Timestamp};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::convert::{
-    access_role_from_wire, access_role_to_wire, check_batch, time_from_wire, time_to_wire,
+    SubjectRecords, access_role_from_wire, access_role_to_wire, check_batch, time_from_wire,
+    time_to_wire,
 };
 use anchorhold_proto::{Failure, FieldError, Reason, text};
 use bytes::Bytes;
+use prost::Message as _;
 
 use crate::api::admin::account::{catalog_with_class, class_of, led, placements};
 use crate::api::admin::catalog::{propose, shown};
 use crate::api::admin::presplit::cuts_of;
 use crate::api::admin::region::status::policy;
-use crate::api::admin::{issuer, quota};
+use crate::api::admin::{issuer, quota, require_finalized};
 use crate::api::middleware::Call;
 
 /// Accounts in one page, at most: so many of the largest fit into a message.
 const PAGE_ACCOUNTS_MAX: usize = 50;
+/// A page takes no further account once it has so many bytes. Erasures add up to 2.4 MB to one.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// Erasures in one entry of the catalog, at most.
+const ENTRY_ERASURES_MAX: usize = 10_000;
 
 pub(super) async fn list(
     call: Call,
@@ -35,8 +42,14 @@ pub(super) async fn list(
     let records = catalog.accounts.range(later).map(|(_, record)| record).take(PAGE_ACCOUNTS_MAX);
     let regions = catalog.regions.keys().map(|name| region(name, catalog.class_of_region(name)));
     let cluster_id = catalog.cluster.as_ref().map_or(0, |cluster| cluster.cluster_id);
+    let (has_subjects, mut bytes) = (call.core.host.protocol().has_format(FORMAT_5), 0);
+    let accounts = records.map_while(|record| {
+        let account = (bytes < PAGE_BYTES_MAX).then(|| listed(&catalog, record, has_subjects))?;
+        bytes += account.encoded_len();
+        Some(account)
+    });
     Ok(wire::ListBackupAccountsResponse {
-        accounts: records.map(|record| listed(&catalog, record)).collect(),
+        accounts: accounts.collect(),
         cluster_id: text::uuid_text(cluster_id),
         time: Some(time_to_wire(time)),
         regions: regions.collect(),
@@ -54,6 +67,10 @@ pub(super) async fn begin(
     let limits = account.quota.map(quota::from_wire).transpose();
     let limits = limits.map_err(|error| error.within("account"))?;
     limits.iter().try_for_each(|limits| quota::check_format(&call, limits))?;
+    let subjects = SubjectRecords::of_account(&account).map_err(|it| it.within("account"))?;
+    if !subjects.is_empty() {
+        require_finalized(&call.core, FORMAT_5, "Blocks and erasures of a backup")?;
+    }
     let state = AccountState::Restoring { backup };
     let (mut record, access) =
         account_from_wire(account, state).map_err(|error| error.within("account"))?;
@@ -73,9 +90,25 @@ pub(super) async fn begin(
         propose(&call, CatalogCommand::SetQuota { request_id: None, account: number, limits })
             .await?;
     }
+    restore_subjects(&call, number, subjects).await?;
     shown(&call, |catalog| catalog.accounts.contains_key(&number)).await;
     led(&call, number).await;
     Ok(wire::BeginRestoreResponse {})
+}
+
+async fn restore_subjects(
+    call: &Call,
+    account: AccountNumber,
+    subjects: SubjectRecords,
+) -> Result<(), Failure> {
+    let mut blocks = Vec::from_iter(subjects.blocks);
+    let mut rest = subjects.erasures.into_iter();
+    while !blocks.is_empty() || rest.len() != 0 {
+        let erasures = rest.by_ref().take(ENTRY_ERASURES_MAX).collect();
+        let change = AccessChange::MergeSubjects { blocks: std::mem::take(&mut blocks), erasures };
+        propose(call, CatalogCommand::ChangeAccess { request_id: None, account, change }).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn finish(
@@ -89,7 +122,11 @@ pub(super) async fn finish(
     Ok(wire::FinishRestoreResponse {})
 }
 
-fn listed(catalog: &CatalogState, record: &AccountRecord) -> wire::ListedAccount {
+fn listed(
+    catalog: &CatalogState,
+    record: &AccountRecord,
+    has_subjects: bool,
+) -> wire::ListedAccount {
     let class = catalog.classes.get(&record.class);
     let empty = AccountAccess::empty(record.account);
     let access = catalog.access.get(&record.account).unwrap_or(&empty);
@@ -107,7 +144,7 @@ fn listed(catalog: &CatalogState, record: &AccountRecord) -> wire::ListedAccount
         name: named.name.clone(),
         role: access_role_to_wire(named.role).into(),
     };
-    let account = wire::BackupAccount {
+    let mut account = wire::BackupAccount {
         number: record.account.0,
         name: record.name.clone(),
         create_time: Some(time_to_wire(record.create_time)),
@@ -117,7 +154,15 @@ fn listed(catalog: &CatalogState, record: &AccountRecord) -> wire::ListedAccount
         own_issuers: issuer::listed(access, true),
         quota: quota::to_wire(catalog, record.account),
         region: Some(region(class.and_then(ClassRecord::region).unwrap_or_default(), class)),
+        known_ids_issuers: issuer::listed_for_known_ids(access),
+        ..Default::default()
     };
+    if has_subjects {
+        let mut subjects = SubjectRecords::default();
+        subjects.blocks = catalog.blocks_of(record.account).collect();
+        subjects.erasures = catalog.erasures_of(record.account).collect();
+        subjects.write_to(&mut account);
+    }
     let starts = catalog.shards_of(record.account).skip(1).map(|shard| shard.range.start);
     wire::ListedAccount {
         account: Some(account),
@@ -175,6 +220,10 @@ fn account_from_wire(
                 .issuers
                 .push(issuer::from_wire(issuer, own).map_err(|error| error.within(field))?);
         }
+    }
+    for issuer in account.known_ids_issuers {
+        let issuer = issuer::known_ids_from_wire(issuer);
+        access.issuers.push(issuer.map_err(|error| error.within("known_ids_issuers"))?);
     }
     let record = AccountRecord {
         account: access.account,

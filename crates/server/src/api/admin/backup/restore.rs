@@ -1,11 +1,11 @@
 //! Anchors of a backup on their way back into their shards.
 
 use anchorhold_consensus::FORMAT_4;
-use anchorhold_model::catalog::{AccountState, CatalogState};
+use anchorhold_model::catalog::{AccountState, CatalogState, subject_hash};
 use anchorhold_model::restore::revision_floor;
 use anchorhold_model::{
-    AccountNumber, AnchorId, OperationId, Outcome, Rejection, Restore, RestoreMode, Timestamp,
-    Write,
+    AccountNumber, Anchor, AnchorId, OperationId, Outcome, Rejection, Restore, RestoreMode,
+    Timestamp, Write,
 };
 use anchorhold_proto::admin_v1::{self as wire, RestoreResult};
 use anchorhold_proto::convert::{
@@ -66,15 +66,30 @@ pub(super) async fn write(
         restores.iter_mut().for_each(|restore| restore.anchor.map_quality = None);
     }
     check_state(&call, account, backup).await?;
-    let writes = (0..).zip(restores).map(|(item, restore)| {
+    // The client leaves out what it knows of. It does not know of an erasure during its run, nor of
+    // those of a deleted account.
+    let catalog = call.core.catalog();
+    let is_left_out =
+        |it: &Restore| request.include_erased != Some(true) && is_erased(&catalog, &it.anchor);
+    let left_out = Vec::from_iter(restores.iter().map(is_left_out));
+    let kept = (0..).zip(restores).zip(&left_out).filter(|(_, is_left_out)| !**is_left_out);
+    let writes = kept.map(|((item, restore), _)| {
         let (key, alias) = (restore.anchor.id.key(), restore.anchor.alias.clone());
         let (operation, write) = (OperationId { request_id, item }, Write::Restore(restore.into()));
         (RoutedWrite { key, operation, write }, alias)
     });
     let (outcomes, _) = Aliases::new(&call.core, &call.deadline).write_all(writes.collect()).await;
+    let erased = request.include_erased.map_or(RestoreResult::Expired, |_| RestoreResult::Erased);
+    let mut written = outcomes.into_iter().map(|outcome| result(outcome, backup.is_some()));
     let results =
-        outcomes.into_iter().map(|outcome| result(outcome, backup.is_some()).map(i32::from));
-    Ok(wire::RestoreAnchorsResponse { results: results.collect::<Result<_, _>>()? })
+        left_out.iter().map_while(|it| if *it { Some(Ok(erased)) } else { written.next() });
+    let results: Result<_, _> = results.map(|result| result.map(i32::from)).collect();
+    Ok(wire::RestoreAnchorsResponse { results: results? })
+}
+
+fn is_erased(catalog: &CatalogState, anchor: &Anchor) -> bool {
+    let erasure = || catalog.erasures.get(&(anchor.id.account(), subject_hash(&anchor.creator)));
+    !catalog.erasures.is_empty() && erasure().is_some_and(|it| it.covers(anchor.create_time))
 }
 
 /// Versions are kept in an account that is being restored from this backup, and only there.
