@@ -78,6 +78,8 @@ async fn a_caller_is_offered_exactly_the_anchors_that_it_sees_while_audiences_ch
     let mut records = stored(&bench, &anchors);
     bench.indexes.open(SHARD, Arc::clone(&records) as Arc<dyn Source>);
     bench.run_work();
+    // The projections are built from records that are out of date by then.
+    assert!(!bench.indexes.request_projections(&bench.indexes.shard(SHARD).unwrap()));
     for now in 1..=600 {
         let changed = random_anchor(&mut random, now);
         let after = random.random_ratio(5, 6).then(|| Arc::clone(&changed));
@@ -86,8 +88,6 @@ async fn a_caller_is_offered_exactly_the_anchors_that_it_sees_while_audiences_ch
         anchors.extend(after.map(|it| (it.id, it)));
         let index = bench.indexes.shard(SHARD).unwrap();
         match now {
-            // The projections are built from records that are out of date by then.
-            5 => assert!(!bench.indexes.request_projections(&index)),
             // The second split comes before the index of the first is built.
             200 | 230 => {
                 let child = ShardId(now);
