@@ -146,9 +146,9 @@ async fn the_newest_backup_is_finished_whatever_its_name_and_a_later_format_is_r
 
     let file = directory.path().join(path);
     let text = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(&file, text.replace("\"format\": 1", "\"format\": 3")).unwrap();
+    std::fs::write(&file, text.replace("\"format\": 1", "\"format\": 4")).unwrap();
     let refused = verify_newest(&location).await;
-    assert!(matches!(refused, Err(BackupError::UnknownFormat { found: 3, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(BackupError::UnknownFormat { found: 4, .. })), "{refused:?}");
 }
 
 #[tokio::test]
