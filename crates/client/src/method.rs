@@ -245,6 +245,7 @@ mod tests {
                 READ_SHARD_FEATURE_MAP,
                 BEGIN_RESTORE,
                 GET_STORED_ANCHORS,
+                ERASE_SUBJECT,
                 RESTORE_ANCHORS,
                 SET_QUOTA,
                 CLEAR_QUOTA,
