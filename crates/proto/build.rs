@@ -23,7 +23,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let mut config = Config::new();
-    config.bytes(["."]).btree_map(["."]).service_generator(Box::new(Services::new()));
+    config.bytes(["."]).btree_map(["."]);
+    if std::env::var_os("CARGO_FEATURE_SERVICES").is_some() {
+        config.service_generator(Box::new(Services::new()));
+    }
     // A release had these, and prost does not derive them beside a repeated message.
     for message in ["Issuer", "KnownIdsIssuer", "SetIssuerRequest"] {
         config.message_attribute(format!(".anchorhold.admin.v1.{message}"), "#[derive(Eq, Hash)]");

@@ -20,6 +20,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-model", &["geometry"]),
     ("anchorhold-placement", &["geometry", "model"]),
     ("anchorhold-proto", &["geometry", "localization", "model"]),
+    ("anchorhold-device", &["localization", "mapping", "model", "proto"]),
     ("anchorhold-files", &["model", "proto"]),
     ("anchorhold-tls", &[]),
     ("anchorhold-storage", &["model"]),
@@ -27,6 +28,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "anchorhold-server",
         &[
+            "device",
             "geometry",
             "localization",
             "mapping",

@@ -14,6 +14,7 @@
 //! (`consensus`).
 
 pub mod advice;
+#[cfg(feature = "services")]
 mod codec;
 mod compat;
 pub mod convert;
@@ -25,6 +26,7 @@ pub mod limits;
 pub mod page_token;
 pub mod reason;
 mod resume_token;
+#[cfg(feature = "services")]
 mod send_gate;
 pub mod session_token;
 mod shorthand;
@@ -37,6 +39,7 @@ pub use field::FieldError;
 pub use page_token::{PageToken, QueryHash};
 pub use reason::{NextMove, Reason};
 pub use resume_token::{ExpiryCursor, ResumeToken, WatchPosition};
+#[cfg(feature = "services")]
 pub use send_gate::{Gated, SendGate};
 pub use session_token::{Demand, Moment, SessionToken};
 

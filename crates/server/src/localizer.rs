@@ -5,12 +5,11 @@
 //! not delayed; work ends with its current step when its deadline passes or its caller leaves, and a
 //! localization within milliseconds; pixels are never stored, logged or sent to another node.
 //!
-//! Not here: matching and pose estimation (`localization`), features and triangulation (`mapping`), choosing
+//! Not here: the search and the steps of a build (`device`), choosing
 //! candidates (`coordinator`), the bound on waiting calls (`shard`, `api`).
 
 mod aliked;
 mod build;
-pub(crate) mod jpeg;
 mod loader;
 mod map_cache;
 mod pool;
@@ -18,35 +17,27 @@ mod pool;
 use std::sync::Arc;
 
 use anchorhold_consensus::{Offload, Replica};
-use anchorhold_localization::{
-    Camera, Candidate, Depth, FeatureError, Features, Localization, LocalizeConfig, Search, Trust,
-    Votes,
-};
-use anchorhold_mapping::{Aliked, GrayImage, root_sift};
-use anchorhold_model::{AccountNumber, Anchor, AnchorId};
+use anchorhold_device::build::Build;
+use anchorhold_device::frame::{FRAME_KEYPOINTS_MAX, extract, set_features};
+use anchorhold_device::search;
+use anchorhold_localization::{Camera, Candidate, Depth, LocalizeConfig};
+use anchorhold_mapping::Aliked;
+use anchorhold_model::{AccountNumber, Anchor};
 use anchorhold_proto::convert::{
-    BuildMapSpec, FilterSpec, kind_to_wire, localization_to_wire, miss_to_wire,
-    observation_from_wire,
+    BuildMapSpec, FilterSpec, MapParts, TrackedFrame, observation_from_wire,
 };
 use anchorhold_proto::v1;
-use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::aliked::Image;
-use self::build::Build;
-pub(crate) use self::build::{BuildError, StoredMap};
-use self::loader::{Loader, Mapped};
+pub(crate) use self::build::BuildError;
+use self::loader::Loader;
 use self::map_cache::MapCache;
 use self::pool::Pool;
 use crate::config::Limits;
 use crate::deadline::Deadline;
 use crate::protocol::ShardError;
-
-/// Equal requests get equal answers, on every replica.
-const SEED: u64 = 0;
-/// Keypoints of one frame that are extracted or triangulated, at most. It bounds the time of a step.
-const FRAME_KEYPOINTS_MAX: usize = 4_000;
 
 /// Options of a search. They follow the serialized `v1::Observation` as fields that it does not have, so
 /// a node of 0.2.0 skips them.
@@ -176,28 +167,14 @@ impl Localizer {
         &self,
         caller: (AccountNumber, Option<Arc<str>>),
         spec: BuildMapSpec,
-        stored: Option<StoredMap>,
+        stored: Option<MapParts>,
         deadline: &Deadline,
     ) -> Result<v1::BuildMapResponse, BuildError> {
-        let build = Build::new(spec, stored, self.aliked.clone())?;
-        build.run(&self.pool.enter_build(caller, deadline).await?).await
+        let has_image = |frame: &TrackedFrame| !frame.pixels.is_empty() || !frame.jpeg.is_empty();
+        let network = self.aliked.clone().filter(|_| spec.frames.iter().any(has_image));
+        let build = Build::new(spec, stored)?;
+        build::run(build, network, &self.pool.enter_build(caller, deadline).await?).await
     }
-}
-
-fn set_features(observation: &mut v1::Observation, features: &Features) {
-    observation.descriptor_kind = kind_to_wire(features.feature_kind());
-    observation.keypoints = features.keypoints().as_flattened().to_vec();
-    observation.descriptors = Bytes::copy_from_slice(features.descriptors());
-}
-
-/// The features of a camera's image; `None` if there are no pixels.
-fn extract(
-    camera: &Camera,
-    pixels: &[u8],
-    keypoints_max: usize,
-) -> Result<Option<Features>, FeatureError> {
-    let image = GrayImage::new(camera.width() as usize, camera.height() as usize, pixels);
-    image.map(|image| root_sift(image, keypoints_max)).transpose()
 }
 
 impl Job {
@@ -214,41 +191,19 @@ impl Job {
         let SearchOptions { is_thorough, share } =
             SearchOptions::decode(&*self.observation).unwrap_or_default();
         let depth = if is_thorough { Depth::Thorough } else { Depth::Quick };
-        let (config, mut response) = (LocalizeConfig::default(), v1::LocalizeResponse::default());
-        let search = Search::new(&query, &config, depth, SEED, should_stop).with_share(share);
+        let (config, mut unusable) = (LocalizeConfig::default(), Vec::new());
+        let search = search::begin(&query, &config, depth, should_stop).with_share(share);
         let (kind, mut notes) = (query.features().feature_kind(), SearchNotes::default());
-        let (misses, with_aliked) = (&mut response.misses, &mut notes.with_aliked);
+        let (misses, with_aliked) = (&mut unusable, &mut notes.with_aliked);
         let (replica, filter) = (&*self.replica, &self.filter);
         let mut loader = Loader { replica, filter, cache, should_stop, misses, kind, with_aliked };
-        let (maps, votes): (Vec<Mapped>, Vec<Votes>) =
-            loader.load_likeliest(&search, &self.anchors)?.into_iter().unzip();
-        let candidates =
-            maps.iter().map(|(_, one)| Candidate { map: &one.map, gravity: one.gravity });
-        let findings = search.run(&Vec::from_iter(candidates.zip(votes)));
-        if findings.stopped && findings.found.is_empty() {
-            return Err(ShardError::TimeUp);
-        }
-        let to_wire = |(at, found): &(usize, Localization)| {
-            let Trust { map_share_in_view, trusted, doubt, .. } =
-                Trust::of(&query, &maps[*at].1.map, found);
-            let warning = doubt.map(|doubt| doubt.to_string()).unwrap_or_default();
-            let found = localization_to_wire(&maps[*at].0, found);
-            let descriptor_kind = kind_to_wire(kind);
-            v1::LocalizedAnchor { map_share_in_view, trusted, warning, descriptor_kind, ..found }
-        };
-        // Judging the first pose in a map takes tens of milliseconds.
-        let in_time =
-            findings.found.iter().enumerate().take_while(|(at, _)| *at == 0 || !should_stop());
-        response.anchors = in_time.map(|(_, found)| to_wire(found)).collect();
-        response.complete = !findings.stopped && response.anchors.len() == findings.found.len();
-        response.truncated = !response.complete || findings.is_full;
-        let misses = findings.misses.iter().map(|(at, why)| miss_to_wire(maps[*at].0.id, why));
-        response.misses.splice(..0, misses);
+        let loaded = loader.load_likeliest(&search, &self.anchors)?;
+        let maps = Vec::from_iter(loaded.iter().map(|((anchor, one), votes)| {
+            (&**anchor, Candidate { map: &one.map, gravity: one.gravity }, *votes)
+        }));
+        let mut response =
+            search::run(&search, &query, &maps, should_stop).ok_or(ShardError::TimeUp)?;
+        response.misses.append(&mut unusable);
         Ok((response, notes))
     }
-}
-
-/// A miss for which no pose was tried.
-pub(crate) fn miss(id: AnchorId, reason: v1::MissReason, message: String) -> v1::LocalizeMiss {
-    v1::LocalizeMiss { anchor_id: id.to_string(), reason: reason.into(), message, inliers: 0 }
 }

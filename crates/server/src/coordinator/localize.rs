@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anchorhold_consensus::{FORMAT_4, FORMAT_5};
+use anchorhold_device::search::{blame_blank_image, general_miss, miss};
 use anchorhold_localization::FrameFault;
-use anchorhold_mapping::BLANK;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId};
 use anchorhold_proto::convert::{FilterSpec, NearSpec, Prior, ReadSpec};
 use anchorhold_proto::limits::{
@@ -25,7 +25,7 @@ use super::router::Router;
 use super::{Contributions, Near, Unanswered};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::localizer::{SearchOptions, miss};
+use crate::localizer::SearchOptions;
 use crate::protocol::LocalizeQuery;
 
 /// A second, thorough search begins only if this many times the first one's time is left.
@@ -88,13 +88,6 @@ impl Gathered {
         selected
     }
 
-    fn blame_blank_image(&mut self) {
-        let misses = self.response.misses.iter_mut();
-        for miss in misses.filter(|miss| miss.reason() == v1::MissReason::TooFewMatches) {
-            miss.message = format!("the image is {BLANK}");
-        }
-    }
-
     /// Those of `ids` that are neither a result nor a miss.
     fn untried(&self, ids: &[AnchorId]) -> Vec<AnchorId> {
         let found = self.response.anchors.iter().filter_map(|found| found.anchor.as_ref());
@@ -124,7 +117,7 @@ impl Localization<'_> {
         let are_too_many = gathered.response.truncated;
         self.search(&ids, &observation, &mut gathered).await;
         if is_blank {
-            gathered.blame_blank_image();
+            blame_blank_image(&mut gathered.response.misses);
         }
         if let Some(image) = image.filter(|_| !self.first_search_only) {
             Box::pin(self.try_aliked(&ids, image, &mut gathered)).await;
@@ -297,9 +290,4 @@ impl Localization<'_> {
         });
         asked.await;
     }
-}
-
-/// A miss that is about no one anchor.
-fn general_miss(reason: v1::MissReason, message: String) -> v1::LocalizeMiss {
-    v1::LocalizeMiss { reason: reason.into(), message, ..v1::LocalizeMiss::default() }
 }

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
+use anchorhold_device::aliked_part::{LANDMARKS_MIN, NO_ROOM};
 use anchorhold_localization::{
     Camera, FeatureError, FeatureKind, Features, Gravity, LandmarkMap, Query,
 };
-use anchorhold_mapping::{Aliked, GrayImage, Pair, View, extend_map, triangulate_part};
-use anchorhold_proto::convert::MapParts;
+use anchorhold_mapping::{Aliked, GrayImage, Pair, View, triangulate_part};
 use bytes::Bytes;
 use nalgebra::Isometry3;
 
@@ -18,8 +18,6 @@ use crate::protocol::ShardError;
 
 /// Keypoints of one frame, at most.
 const KEYPOINTS_MAX: usize = 2_000;
-/// A part with fewer landmarks rarely gives the inliers that trust needs.
-const LANDMARKS_MIN: usize = 200;
 
 /// What the network needs of a frame.
 pub(super) struct Image {
@@ -95,39 +93,5 @@ impl PartBuild {
     }
 }
 
-const NO_ROOM: &str = "the map is full, so it has no ALIKED part and is found less often in other \
-                       light: host from fewer frames, or map the place as several anchors";
 const NO_TIME: &str = "there was no time for the ALIKED part, so these frames are found less often in \
                        other light: host again, or extend the map, with more time or fewer frames";
-
-/// Adds landmarks to a map's ALIKED part, and cuts that to the room beside the first part. Returns how many
-/// of them it holds.
-pub(super) fn add_to_part(
-    parts: &mut MapParts,
-    added: Option<LandmarkMap>,
-    warnings: &mut Vec<String>,
-) -> Result<usize, FeatureError> {
-    let room = MapParts::aliked_max(parts.first.feature_kind(), parts.first.len());
-    let stored = parts.aliked.take();
-    if room < LANDMARKS_MIN {
-        if (stored.is_some() || added.is_some()) && !warnings.iter().any(|it| it == NO_ROOM) {
-            warnings.push(NO_ROOM.to_owned());
-        }
-        return Ok(0);
-    }
-    let (part, count) = match (stored, added) {
-        (Some(stored), Some(added)) => extend_map(&stored, &added, room)?,
-        (Some(stored), None) => (prefix(&stored, room)?, 0),
-        (None, Some(added)) => (prefix(&added, room)?, added.len().min(room)),
-        (None, None) => return Ok(0),
-    };
-    parts.aliked = Some(part);
-    Ok(count)
-}
-
-fn prefix(map: &LandmarkMap, count: usize) -> Result<LandmarkMap, FeatureError> {
-    let (kind, count) = (map.feature_kind(), count.min(map.len()));
-    let descriptors = map.descriptors()[..count * kind.size_bytes()].to_vec();
-    let directions = map.view_directions().iter().take(count).copied().collect();
-    LandmarkMap::of_kind(kind, map.positions()[..count].to_vec(), descriptors, directions)
-}

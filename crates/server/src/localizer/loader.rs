@@ -6,14 +6,13 @@
 use std::sync::Arc;
 
 use anchorhold_consensus::Replica;
+use anchorhold_device::search::{miss, unusable};
 use anchorhold_localization::{FeatureKind, PRESELECTED_MIN, Search, Votes};
 use anchorhold_model::Anchor;
 use anchorhold_proto::convert::FilterSpec;
-use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::v1;
 
 use super::map_cache::{CachedMap, MapCache};
-use super::miss;
 use crate::protocol::ShardError;
 
 /// An anchor and its decoded map, as they were at one moment.
@@ -105,16 +104,5 @@ impl Loader<'_> {
         // Only maps that were stored before this format was checked can fail here.
         let invalid = |error| format!("the feature map is not a valid LandmarkMap: {error}");
         Ok(self.cache.insert(&map, self.kind).map(|map| (anchor, map)).map_err(invalid))
-    }
-}
-
-fn unusable(anchor: &Anchor) -> Option<String> {
-    match &anchor.feature_map {
-        None => Some("the anchor has no feature map".to_owned()),
-        Some(summary) if summary.format != LANDMARK_MAP_FORMAT => Some(format!(
-            "the anchor's feature map has the format {:?}, not {LANDMARK_MAP_FORMAT:?}",
-            summary.format
-        )),
-        Some(_) => None,
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anchorhold_consensus::Replica;
+use anchorhold_device::search::miss;
 use anchorhold_proto::v1;
 use prost::Message as _;
 
@@ -10,7 +11,7 @@ use super::{Routed, turn};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::limits::permits::Bounds;
-use crate::localizer::{Job, miss};
+use crate::localizer::Job;
 use crate::protocol::{LocalizeQuery, ShardError, ShardReply};
 
 pub(super) async fn localize(

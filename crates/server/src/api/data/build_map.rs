@@ -1,6 +1,7 @@
 //! `LocalizationService.BuildMap`: a landmark map from tracked frames. It stores nothing.
 
-use anchorhold_proto::convert::{MapParts, build_map_from_wire};
+use anchorhold_device::build::check_request;
+use anchorhold_proto::convert::MapParts;
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::{Failure, FieldError, v1};
 
@@ -9,7 +10,7 @@ use super::localize::check_pixels;
 use crate::api::middleware::Call;
 use crate::limits::permits::Bounds;
 use crate::limits::{OVERLOAD_PAUSE, overloaded};
-use crate::localizer::{BuildError, StoredMap, jpeg};
+use crate::localizer::BuildError;
 
 pub(super) async fn build_map(
     call: Call,
@@ -34,12 +35,7 @@ pub(super) async fn build(
         overloaded("build_map_calls", message, 10 * OVERLOAD_PAUSE)
     })?;
     let mut spec = Err(FieldError::missing("frames"));
-    core.offload.in_place(&mut || {
-        let files = request.frames.iter().enumerate().try_for_each(|(at, frame)| {
-            jpeg::check(frame).map_err(|error| error.within(format_args!("frames[{at}]")))
-        });
-        spec = files.and_then(|()| build_map_from_wire(&request));
-    });
+    core.offload.in_place(&mut || spec = check_request(&request));
     request.frames.clear();
     let spec = spec?;
     let (mut stored, mut etag) = (None, String::new());
@@ -57,7 +53,7 @@ pub(super) async fn build(
     }
 }
 
-fn decode(call: &Call, map: &v1::FeatureMap) -> Result<StoredMap, FieldError> {
+fn decode(call: &Call, map: &v1::FeatureMap) -> Result<MapParts, FieldError> {
     let problem = "the anchor's feature map is not a LandmarkMap, so it cannot be extended";
     let mut decoded = None;
     if map.format == LANDMARK_MAP_FORMAT {

@@ -5,17 +5,14 @@
 //! link to an anchor, so creators take turns: no user pushes the others' anchors out of the response.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use anchorhold_consensus::FORMAT_5;
+use anchorhold_device::links::{place, resolved};
 use anchorhold_model::link::SOURCES_RADIUS_M;
-use anchorhold_model::{Anchor, AnchorId, Link, Rejection, cover};
-use anchorhold_proto::convert::{
-    FilterSpec, ReadSpec, anchor_from_wire, anchor_to_wire, transform_from_wire, transform_to_wire,
-};
+use anchorhold_model::{Rejection, cover};
+use anchorhold_proto::convert::{FilterSpec, ReadSpec};
 use anchorhold_proto::limits::LINKED_MAX;
 use anchorhold_proto::{Failure, v1};
-use nalgebra::{Isometry3, Quaternion, UnitQuaternion};
 
 use crate::api::middleware::Call;
 use crate::auth::own;
@@ -24,21 +21,13 @@ use crate::coordinator::failure::refused;
 use crate::coordinator::radio::RadioSearch;
 use crate::protocol::radio::link_term;
 
-/// A trusted result, and its `tracking_from_anchor`.
-type Resolved = (Anchor, Isometry3<f64>);
-
 /// Fills `linked` and `linked_truncated`. A shard that does not answer fails nothing.
 pub(super) async fn add_linked(
     call: &Call,
     (filter, read): (&FilterSpec, &ReadSpec),
     response: &mut v1::LocalizeResponse,
 ) -> Result<Contributions, Failure> {
-    let trusted = response.anchors.iter().filter(|found| found.trusted);
-    let resolved = trusted.filter_map(|found| {
-        let pose = transform_from_wire(found.tracking_from_anchor?);
-        Some((anchor_from_wire(found.anchor.clone()?).ok()?, pose))
-    });
-    let resolved: Vec<Resolved> = resolved.collect();
+    let resolved = resolved(response);
     if resolved.is_empty() {
         return Ok(Contributions::default());
     }
@@ -90,34 +79,4 @@ pub(super) async fn check_listing(
     }
     call.charge_not_found(1);
     Err(refused(&Rejection::AnchorNotFound))
-}
-
-/// Places each anchor by the first result that it is linked with.
-fn place(
-    resolved: &[Resolved],
-    mut open: BTreeMap<AnchorId, Arc<Anchor>>,
-) -> Vec<v1::LinkedAnchor> {
-    let mut linked = Vec::new();
-    for (via, tracking_from_via) in resolved {
-        open.retain(|id, anchor| {
-            let backward = || via.link_to(*id).map(|link| transform(link).inverse());
-            let via_from_anchor = anchor.link_to(via.id).map(transform).or_else(backward);
-            linked.extend(via_from_anchor.map(|via_from_anchor| v1::LinkedAnchor {
-                anchor: Some(anchor_to_wire(anchor)),
-                via_anchor_id: via.id.to_string(),
-                tracking_from_anchor: Some(transform_to_wire(
-                    &(tracking_from_via * via_from_anchor),
-                )),
-            }));
-            via_from_anchor.is_none()
-        });
-    }
-    linked
-}
-
-/// `target_from_anchor`.
-fn transform(link: &Link) -> Isometry3<f64> {
-    let [x, y, z, w] = link.orientation.xyzw();
-    let rotation = UnitQuaternion::new_normalize(Quaternion::new(w, x, y, z));
-    Isometry3::from_parts(link.position_m.into(), rotation)
 }

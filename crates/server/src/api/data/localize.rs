@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use anchorhold_consensus::FORMAT_4;
+use anchorhold_device::jpeg;
+use anchorhold_device::search::finish;
 use anchorhold_localization::{FrameFault, check_tracked_frame};
 use anchorhold_mapping::is_blank;
 use anchorhold_proto::convert::{
-    Prior, localize_from_wire, observation_from_wire, transform_from_wire, transform_to_wire,
+    Prior, localize_from_wire, observation_from_wire, transform_from_wire,
 };
 use anchorhold_proto::v1::localization_service_server::LocalizationService;
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 use metrics::counter;
-use nalgebra::Isometry3;
 use prost::Message as _;
 
 use super::build_map::build_map;
@@ -28,7 +29,6 @@ use crate::coordinator::Contributions;
 use crate::coordinator::localize::{Frame, Localization};
 use crate::limits::permits::Bounds;
 use crate::limits::{OVERLOAD_PAUSE, overloaded};
-use crate::localizer::jpeg;
 use crate::telemetry::name;
 
 /// The service.
@@ -122,20 +122,6 @@ async fn localize(
         session_token: session_token_of_read(&spec.read.session, &contributions),
         ..response
     })
-}
-
-/// Gives a shard's result the form that the request asks for.
-fn finish(
-    found: &mut v1::LocalizedAnchor,
-    tracking_from_camera: Option<Isometry3<f64>>,
-    omit_inliers: bool,
-) {
-    if omit_inliers {
-        (found.inlier_keypoints, found.inlier_landmarks) = (Vec::new(), Vec::new());
-    }
-    let pose = transform_from_wire(found.anchor_from_camera.unwrap_or_default());
-    found.tracking_from_anchor =
-        tracking_from_camera.map(|it| transform_to_wire(&(it * pose.inverse())));
 }
 
 /// Checks an observation and serializes it, with features in place of pixels. A frame with a fault is

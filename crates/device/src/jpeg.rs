@@ -1,11 +1,14 @@
-//! The JPEG files of frames, with errors on the field `jpeg`. A file never leaves the node.
+//! The JPEG files of frames, with errors on the field `jpeg`.
 
 use anchorhold_mapping::jpeg::Jpeg;
 use anchorhold_proto::limits::IMAGE_PIXELS_MAX;
 use anchorhold_proto::{FieldError, v1};
 
 /// Checks a frame's file, if it has one, without decoding it.
-pub(crate) fn check(frame: &v1::Observation) -> Result<(), FieldError> {
+///
+/// # Errors
+/// If it is no baseline JPEG of the camera's size.
+pub fn check(frame: &v1::Observation) -> Result<(), FieldError> {
     let Some(camera) = frame.camera.as_ref().filter(|_| !frame.jpeg.is_empty()) else {
         return Ok(());
     };
@@ -21,14 +24,17 @@ pub(crate) fn check(frame: &v1::Observation) -> Result<(), FieldError> {
 }
 
 /// Replaces a checked frame's file, if it has one, by its pixels.
-pub(crate) fn into_pixels(frame: &mut v1::Observation) -> Result<(), FieldError> {
+///
+/// # Errors
+/// If the file is damaged.
+pub fn into_pixels(frame: &mut v1::Observation) -> Result<(), FieldError> {
     if !frame.jpeg.is_empty() {
         frame.pixels = decode(&std::mem::take(&mut frame.jpeg))?.into();
     }
     Ok(())
 }
 
-pub(super) fn decode(file: &[u8]) -> Result<Vec<u8>, FieldError> {
+pub(crate) fn decode(file: &[u8]) -> Result<Vec<u8>, FieldError> {
     open(file)?.gray().map_err(|error| FieldError::invalid("jpeg", error))
 }
 

@@ -1,0 +1,44 @@
+//! Fits a map's ALIKED part beside its first one. Only a node computes such a part, but a device keeps it
+//! when it extends the map.
+
+use anchorhold_localization::{FeatureError, LandmarkMap};
+use anchorhold_mapping::extend_map;
+use anchorhold_proto::convert::MapParts;
+
+/// A part with fewer landmarks rarely gives the inliers that trust needs.
+pub const LANDMARKS_MIN: usize = 200;
+/// The warning for a map that has no room for the part.
+pub const NO_ROOM: &str = "the map is full, so it has no ALIKED part and is found less often in other \
+                       light: host from fewer frames, or map the place as several anchors";
+
+/// Adds landmarks to a map's ALIKED part, and cuts that to the room beside the first part. Returns how many
+/// of them it holds.
+pub(crate) fn add_to_part(
+    parts: &mut MapParts,
+    added: Option<LandmarkMap>,
+    warnings: &mut Vec<String>,
+) -> Result<usize, FeatureError> {
+    let room = MapParts::aliked_max(parts.first.feature_kind(), parts.first.len());
+    let stored = parts.aliked.take();
+    if room < LANDMARKS_MIN {
+        if (stored.is_some() || added.is_some()) && !warnings.iter().any(|it| it == NO_ROOM) {
+            warnings.push(NO_ROOM.to_owned());
+        }
+        return Ok(0);
+    }
+    let (part, count) = match (stored, added) {
+        (Some(stored), Some(added)) => extend_map(&stored, &added, room)?,
+        (Some(stored), None) => (prefix(&stored, room)?, 0),
+        (None, Some(added)) => (prefix(&added, room)?, added.len().min(room)),
+        (None, None) => return Ok(0),
+    };
+    parts.aliked = Some(part);
+    Ok(count)
+}
+
+fn prefix(map: &LandmarkMap, count: usize) -> Result<LandmarkMap, FeatureError> {
+    let (kind, count) = (map.feature_kind(), count.min(map.len()));
+    let descriptors = map.descriptors()[..count * kind.size_bytes()].to_vec();
+    let directions = map.view_directions().iter().take(count).copied().collect();
+    LandmarkMap::of_kind(kind, map.positions()[..count].to_vec(), descriptors, directions)
+}
