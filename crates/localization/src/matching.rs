@@ -62,7 +62,9 @@ impl DescriptorIndex {
     }
 
     pub(crate) fn of(targets: Descriptors) -> Self {
-        let forest = is_above(&targets, SCAN_TARGETS_MAX).then(|| Forest::new(&targets)).flatten();
+        // No stored map is that large, so the WebAssembly module does without the trees' code.
+        let is_large = !cfg!(target_family = "wasm") && is_above(&targets, SCAN_TARGETS_MAX);
+        let forest = if is_large { Forest::new(&targets) } else { None };
         let search = forest.map_or_else(OnceLock::new, |forest| Search::Forest(forest).into());
         Self { targets, search }
     }

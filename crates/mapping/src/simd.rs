@@ -40,3 +40,17 @@ pub(crate) fn to_bytes<S: Simd>(values: f32x8<S>) -> [u8; LANES] {
     let whole: i32x8<S> = (values + 0.5).max(0.0).min(255.0).to_int();
     whole.to_array().map(|whole| whole.to_le_bytes()[0])
 }
+
+/// The greater of each pair of numbers. WebAssembly's own `max` minds NaN, which takes eight instructions.
+#[inline(always)]
+pub(crate) fn greater<S: Simd>(a: f32x8<S>, b: impl SimdInto<f32x8<S>, S>) -> f32x8<S> {
+    let b = b.simd_into(a.simd);
+    if cfg!(target_family = "wasm") { a.simd_lt(b).select(b, a) } else { a.max(b) }
+}
+
+/// As [`greater`].
+#[inline(always)]
+pub(crate) fn lesser<S: Simd>(a: f32x8<S>, b: impl SimdInto<f32x8<S>, S>) -> f32x8<S> {
+    let b = b.simd_into(a.simd);
+    if cfg!(target_family = "wasm") { b.simd_lt(a).select(b, a) } else { a.min(b) }
+}

@@ -125,7 +125,11 @@ pub(super) fn squared_length(row: &[u8]) -> u32 {
     squared_distance(row, &[0; SIFT_BINS][..row.len()])
 }
 
+#[cfg(all(target_arch = "wasm32", target_feature = "simd128"))]
+pub(super) use super::scan::wasm::squared_distance;
+
 /// Of rows of 64 or 128 bins.
+#[cfg(not(all(target_arch = "wasm32", target_feature = "simd128")))]
 pub(super) fn squared_distance(a: &[u8], b: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if let Some(token) = fearless_simd::Level::new().as_avx2() {

@@ -10,7 +10,7 @@ use fearless_simd::{Level, f32x8, i32x8};
 use super::detect::Extremum;
 use super::gradients::{Gradients, Samples};
 use super::pyramid::Plane;
-use crate::simd::{LANES, with_simd};
+use crate::simd::{LANES, greater, lesser, with_simd};
 
 const ORIENTATION_BINS: usize = 36;
 /// A second peak of this height gives a keypoint of its own.
@@ -160,7 +160,7 @@ fn vote_for_cubes<S: Simd>(
 /// The whole parts of values, from 0 to `most`. Stores the rests.
 #[inline(always)]
 fn split<S: Simd>(values: f32x8<S>, most: usize, rests: &mut [f32; LANES]) -> i32x8<S> {
-    let whole: i32x8<S> = values.max(0.0).min(most as f32).to_int();
+    let whole: i32x8<S> = lesser(greater(values, 0.0), most as f32).to_int();
     (values - whole.to_float::<f32x8<S>>()).store_array(rests);
     whole
 }

@@ -6,7 +6,7 @@ use nalgebra::{Matrix3, Vector3};
 
 use super::pyramid::Octave;
 use super::{LAYERS, SIGMA};
-use crate::simd::{LANES, with_simd};
+use crate::simd::{LANES, greater, lesser, with_simd};
 
 /// In gray levels. Half of OpenCV's default, which finds too little on plaster and in shade.
 const CONTRAST_MIN: f32 = 0.02 * 255.0 / LAYERS as f32;
@@ -83,7 +83,7 @@ pub(super) fn find_peaks<S: Simd>(
             let mut low = -high;
             for pair in nearest {
                 let other = differences(simd, pair, at);
-                (high, low) = (high.max(other), low.min(other));
+                (high, low) = (greater(high, other), lesser(low, other));
             }
             let mut lanes = (value.simd_ge(high) | value.simd_le(low)).to_bitmask();
             while lanes != 0 {

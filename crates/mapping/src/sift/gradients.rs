@@ -8,7 +8,7 @@ use fearless_simd::f32x8;
 use fearless_simd::prelude::*;
 
 use super::pyramid::Plane;
-use crate::simd::LANES;
+use crate::simd::{LANES, greater, lesser};
 
 /// The pixels of one window, row by row. Kept between keypoints to save allocations.
 #[derive(Default)]
@@ -154,7 +154,7 @@ fn load<S: Simd>(simd: S, values: &[f32; LANES]) -> f32x8<S> {
 /// Source: Abramowitz and Stegun, "Handbook of Mathematical Functions", 4.4.47.
 #[inline(always)]
 pub(super) fn turns<S: Simd>(x: f32x8<S>, y: f32x8<S>) -> f32x8<S> {
-    let ratio = x.abs().min(y.abs()) / (x.abs().max(y.abs()) + f32::MIN_POSITIVE);
+    let ratio = lesser(x.abs(), y.abs()) / (greater(x.abs(), y.abs()) + f32::MIN_POSITIVE);
     let square = ratio * ratio;
     let series = 0.180_141 + square * (-0.085_133 + square * 0.020_835_1);
     let angle = ratio * (0.999_866 + square * (-0.330_299_5 + square * series)) * (1.0 / TAU);

@@ -11,7 +11,7 @@ const CAMERA_SIGMA: f32 = 0.5;
 /// A smaller octave has no pixel outside the border.
 const OCTAVE_SIDE_PX_MIN: usize = 12;
 /// Pixels of a row that are blurred together: their sums fill half of the registers.
-const TILE: usize = 8 * LANES;
+const TILE: usize = if cfg!(target_family = "wasm") { 4 * LANES } else { 8 * LANES };
 /// Rows that are blurred down one tile of columns before the next, which keeps their input in the cache.
 const BAND: usize = 4;
 /// Room for the mirrored pixels at each end of a row. The widest blur reaches 12.
