@@ -47,6 +47,7 @@ function showIdentity({ account, admin }: Session): void {
     scope?.case === "area" && `within ${distance(scope.value.radiusM)}`,
     scope?.case === "localSpace" && `space ${scope.value}`,
     scope?.case === "knownIds" && "known ids only",
+    scope?.case === "knownIdsWithMaps" && "known ids and their maps",
     admin && (admin.who.adminRole || "admin"),
   ];
   update(byId("identity"), parts.filter(Boolean).join(" · "));

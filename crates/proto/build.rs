@@ -1,11 +1,20 @@
 //! Compiles the `.proto` files at the top of the workspace, without protoc, and writes their
 //! descriptor set beside the code for reflection.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
 use prost_build::{Config, Service, ServiceGenerator};
+use prost_types::FileDescriptorSet;
+use prost_types::field_descriptor_proto::{Label, Type};
+
+/// The methods that a device answers or calls.
+const DEVICE_METHODS: [&str; 6] =
+    ["Localize", "BuildMap", "BatchGetAnchors", "Locate", "ListAnchors", "GetFeatureMap"];
+/// The fields that it has no use for.
+const DEVICE_SKIPS: [&str; 4] = ["read", "serving", "session_token", "completeness"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     // Read when it runs: a build script may have been compiled for another copy of the sources.
@@ -31,8 +40,61 @@ fn main() -> Result<(), Box<dyn Error>> {
     for message in ["Issuer", "KnownIdsIssuer", "SetIssuerRequest"] {
         config.message_attribute(format!(".anchorhold.admin.v1.{message}"), "#[derive(Eq, Hash)]");
     }
+    if std::env::var_os("CARGO_FEATURE_JSON").is_some() {
+        derive_json(&mut config, &descriptors);
+    }
     config.compile_fds(descriptors)?;
     Ok(())
+}
+
+/// Derives serde for the messages that a device exchanges, and those within them. Mapping them by their
+/// descriptors, as a node does, would make the WebAssembly module much larger.
+fn derive_json(config: &mut Config, descriptors: &FileDescriptorSet) {
+    const DERIVE: &str =
+        "#[derive(serde::Serialize, serde::Deserialize)] #[serde(rename_all = \"camelCase\")]";
+    let files = descriptors.file.iter().filter(|file| file.package() == "anchorhold.v1");
+    let messages = files.flat_map(|file| &file.message_type);
+    let mut left = BTreeMap::from_iter(messages.map(|message| (message.name(), message)));
+    let both = |method| [format!("{method}Request"), format!("{method}Response")];
+    let mut open = DEVICE_METHODS.map(both).concat();
+    while let Some(name) = open.pop() {
+        let Some(message) = left.remove(name.as_str()) else { continue };
+        config.type_attribute(format!(".anchorhold.v1.{name}"), DERIVE);
+        config.message_attribute(format!(".anchorhold.v1.{name}"), "#[serde(default)]");
+        for field in &message.field {
+            // Without the first dot, a path does not match the variants within it too.
+            let mut add = |field: &str, attribute: &str| {
+                let path = format!("anchorhold.v1.{name}.{field}");
+                config.field_attribute(path, format!("#[serde({attribute})]"));
+            };
+            let (kind, is_list) = (
+                field.type_name().rsplit('.').next().unwrap_or_default(),
+                field.label() == Label::Repeated,
+            );
+            if DEVICE_SKIPS.contains(&field.name()) {
+                add(field.name(), "skip");
+                continue;
+            }
+            open.push(kind.to_owned());
+            if let Some(at) = field.oneof_index.filter(|_| !field.proto3_optional()) {
+                if message.field.iter().find(|it| it.oneof_index == Some(at)) == Some(field) {
+                    add(message.oneof_decl[at.unsigned_abs() as usize].name(), "flatten");
+                }
+            } else if field.proto3_optional() || field.r#type() == Type::Message && !is_list {
+                add(field.name(), "skip_serializing_if = \"Option::is_none\"");
+            }
+            let module = match (field.r#type(), kind) {
+                (Type::Bytes, _) => "bytes",
+                (Type::Uint64, _) => "uint64",
+                (Type::Message, "Timestamp") => "time",
+                (Type::Enum, "MissReason") => "miss_reason",
+                (Type::Enum, "DescriptorKind") if is_list => "descriptor_kinds",
+                (Type::Enum, "DescriptorKind") => "descriptor_kind",
+                (_, _) => continue,
+            };
+            add(field.name(), &format!("with = \"crate::json::{module}\""));
+        }
+    }
 }
 
 /// Writes clients and servers. Servers that anyone with a key may ask have a codec of their own.

@@ -45,8 +45,9 @@ impl Client {
             return self.host_in_steps(build, anchor).await;
         }
         let v1::BuildMapRequest { frames, tracking_from_anchor, .. } = build;
-        let (anchor, request_id) = (Some(anchor), String::new());
-        let request = v1::HostAnchorRequest { anchor, frames, tracking_from_anchor, request_id };
+        let anchor = Some(anchor);
+        let request =
+            v1::HostAnchorRequest { anchor, frames, tracking_from_anchor, ..Default::default() };
         let v1::HostAnchorResponse { anchor, summary, .. } = self.host_anchor(request).await?;
         Ok(Hosted { anchor: anchor.unwrap_or_default(), summary: summary.unwrap_or_default() })
     }
@@ -134,7 +135,7 @@ fn unfinished_expiry() -> prost_types::Timestamp {
     prost_types::Timestamp { nanos: 0, ..(SystemTime::now() + UNFINISHED_LIFETIME).into() }
 }
 
-fn build_request(
+pub(crate) fn build_request(
     frames: Vec<v1::Observation>,
     axes: Axes,
     tracking_from_anchor: v1::RigidTransform,

@@ -15,6 +15,7 @@
 //! * A client follows its account through a switchover or failover between regions, and keeps to
 //!   the region of a pinned account once a node has named it.
 //! * [`Client::host`] makes an anchor from a device's tracked frames, and a [`Resolver`] finds it again.
+//! * With the feature `device`, a `Device` does both by itself: offline, and without sending images.
 //! * A [`Watch`] follows the changes of anchors, and resumes by itself when its node fails.
 //! * A [`ClientError`] says by a stable [`Reason`] what happened, and of a write whether it may have
 //!   been done.
@@ -59,6 +60,8 @@ mod cluster;
 mod codec;
 mod config;
 mod connection;
+#[cfg(feature = "device")]
+mod device;
 mod download;
 mod error;
 mod escape;
@@ -84,6 +87,8 @@ mod watch;
 pub use admin::AdminClient;
 pub use client::Client;
 pub use config::{ClientConfig, RetryConfig};
+#[cfg(feature = "device")]
+pub use device::{Device, DeviceConfig, DeviceMode, FolderStore, Store, session_file};
 pub use error::ClientError;
 pub use escape::{escape_controls, is_display_control};
 pub use frame::{Axes, ScreenOrientation, shrink_frame};

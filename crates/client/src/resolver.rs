@@ -5,6 +5,7 @@
 mod schedule;
 mod track;
 mod found;
+pub(crate) mod local;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use self::found::{Found, local_pose, trusted};
+use self::local::Local;
 use self::schedule::{Needs, Outcome, Plan, Schedule};
 use self::track::Track;
 use crate::frame::{compressed, isometry, shrink_frame, transform};
@@ -47,6 +49,10 @@ pub struct Resolver {
     started: Instant,
     schedule: Schedule,
     session: Session,
+    /// Set if frames are resolved on the device.
+    local: Option<Box<dyn Local>>,
+    /// The time of the last frame that was localized.
+    last_time: Duration,
 }
 
 /// What holds in one tracking frame.
@@ -78,6 +84,8 @@ impl Resolver {
             started: Instant::now(),
             schedule: Schedule::new(SEARCH_INTERVAL_S, REST_INTERVAL_S, is_by_ids),
             session: Session::default(),
+            local: None,
+            last_time: Duration::ZERO,
         }
     }
 
@@ -140,7 +148,11 @@ impl Resolver {
             let problem = "the frame has no tracking_from_camera";
             return Err(ClientError::local(Code::InvalidArgument, problem));
         };
+        if self.local.as_mut().is_some_and(|local| local.take_news()) {
+            self.schedule.ask();
+        }
         if let Some(plan) = self.schedule.plan(time.as_secs_f64(), pose, self.needs()) {
+            self.last_time = time;
             let request = self.request_for(&plan);
             let response = self.localize(self.axes.prepare(frame), &plan, &request).await?;
             let outcome = self.accept(response, &plan, &request);
@@ -149,6 +161,8 @@ impl Resolver {
                 let read = self.read_others(plan.is_refresh).await;
                 self.session.found.update(read);
             }
+        } else {
+            self.follow(frame, time).await?;
         }
         Ok(self.best())
     }
@@ -265,30 +279,41 @@ impl Resolver {
         plan: &Plan,
         request: &v1::LocalizeRequest,
     ) -> Result<v1::LocalizeResponse, ClientError> {
-        let takes_jpeg = match self.takes_jpeg {
-            Some(known) => known,
-            None => *self.takes_jpeg.insert(self.client.has_format_4().await?),
-        };
-        let send = |frame, is_first: bool| {
-            let observation = Some(if takes_jpeg { compressed(frame) } else { frame });
-            let first_search_only = request.first_search_only || is_first;
-            self.client.localize(v1::LocalizeRequest {
-                observation,
-                first_search_only,
-                ..request.clone()
-            })
+        let is_search = plan.is_search && !self.is_resting();
+        let request_of = |frame, is_first: bool| v1::LocalizeRequest {
+            observation: Some(frame),
+            first_search_only: request.first_search_only || is_first,
+            ..request.clone()
         };
         let small = shrink_frame(frame.clone(), SMALL_SIDE_PX);
         let shorter_px = small.camera.as_ref().map_or(0, |it| it.width.min(it.height));
         if small.pixels.len() < frame.pixels.len() && SMALL_SIDE_PX / 4 <= shorter_px {
-            let response = send(small, plan.is_search).await?;
+            let response = self.send(request_of(small, plan.is_search), is_search).await?;
             let is_near = !response.anchors.is_empty()
                 || response.misses.iter().any(|miss| NEAR_MISS_INLIERS <= miss.inliers);
             if !needs_larger_frame(&response) || !self.schedule.take_large(plan, is_near) {
                 return Ok(response);
             }
         }
-        send(frame, false).await
+        self.send(request_of(frame, false), is_search).await
+    }
+
+    async fn send(
+        &mut self,
+        mut request: v1::LocalizeRequest,
+        is_search: bool,
+    ) -> Result<v1::LocalizeResponse, ClientError> {
+        if let Some(local) = &self.local {
+            return local.localize(request, is_search).await;
+        }
+        let takes_jpeg = match self.takes_jpeg {
+            Some(known) => known,
+            None => *self.takes_jpeg.insert(self.client.has_format_4().await?),
+        };
+        if takes_jpeg {
+            request.observation = request.observation.map(compressed);
+        }
+        self.client.localize(request).await
     }
 
     fn accept(
@@ -341,6 +366,9 @@ impl Resolver {
         }
         let mut ids = if is_refresh { found.ids_missing_from(response) } else { Vec::new() };
         ids.retain(|id| !read.contains_key(id));
+        if let Some(local) = &self.local {
+            read.extend(local.take_known(&mut ids).into_iter().map(|id| (id, None)));
+        }
         for ids in ids.chunks(BATCH_ITEMS_MAX).map(<[String]>::to_vec) {
             let request = v1::BatchGetAnchorsRequest { ids, read: self.request.read.clone() };
             let Ok(response) = self.client.batch_get_anchors(request).await else { break };

@@ -17,7 +17,7 @@ use anchorhold_proto::convert::{
     BuildMapSpec, MapParts, TrackedFrame, build_map_from_wire, kind_to_wire, landmarks_max,
     vector_to_wire,
 };
-use anchorhold_proto::limits::BUILD_KEYPOINTS_MAX;
+use anchorhold_proto::limits::{BUILD_KEYPOINTS_MAX, FEATURE_MAP_BYTES_MAX, LANDMARK_MAP_FORMAT};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 use nalgebra::{Isometry3, Vector3};
 
@@ -151,6 +151,18 @@ impl Build {
             Stage::Done => return Err(Failure::new(Reason::FieldInvalid, "the build has ended")),
         };
         Ok(None)
+    }
+
+    /// Does all steps at once, and responds.
+    ///
+    /// # Errors
+    /// If the frames give no map.
+    pub fn run(mut self) -> Result<v1::BuildMapResponse, Failure> {
+        loop {
+            if let Some(built) = self.step()? {
+                return self.respond(built, None);
+            }
+        }
     }
 
     /// Roughly the share of the work that is done, from 0 to 1.
@@ -290,6 +302,17 @@ pub fn check_request(request: &v1::BuildMapRequest) -> Result<BuildMapSpec, Fiel
         jpeg::check(frame).map_err(|error| error.within(format_args!("frames[{at}]")))?;
     }
     build_map_from_wire(request)
+}
+
+/// Decodes the map that a build extends.
+///
+/// # Errors
+/// On `extend_anchor_id`, if it is no `LandmarkMap`.
+pub fn stored_map(map: &v1::FeatureMap) -> Result<MapParts, FieldError> {
+    let problem = "the anchor's feature map is not a LandmarkMap, so it cannot be extended";
+    let is_ours = map.format == LANDMARK_MAP_FORMAT && map.content.len() <= FEATURE_MAP_BYTES_MAX;
+    let decoded = is_ours.then(|| MapParts::from_wire(&map.content).ok()).flatten();
+    decoded.ok_or_else(|| FieldError::invalid("extend_anchor_id", problem))
 }
 
 /// Drops the frames of a session that did not track yet. Returns the indexes of the others.

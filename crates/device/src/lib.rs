@@ -1,8 +1,13 @@
 //! Builds landmark maps and resolves frames in them. A node and a device run this same code.
 //!
+//! Both use [`frame`], [`search`], [`links`] and [`build`]. A device also has a [`Cache`] of anchors and maps,
+//! which answers `Localize` as a node would, and a [`Download`] says which calls fill and check it. The SDKs
+//! make those calls, and store what they are given.
+//!
 //! Invariants: no network, clock or threads. Equal input gives an equal result.
 //!
-//! Not here: the algorithms (`localization`, `mapping`), a node's thread pool, its cache and ALIKED (`server`).
+//! Not here: the algorithms (`localization`, `mapping`), the C ABI (`device-ffi`), a node's thread pool and
+//! ALIKED (`server`).
 
 pub mod frame;
 pub mod jpeg;
@@ -10,3 +15,11 @@ pub mod search;
 pub mod links;
 pub mod build;
 pub mod aliked_part;
+mod cache;
+mod download;
+mod localize;
+
+pub use anchorhold_model::Timestamp;
+pub use cache::{Cache, INDEX_KEY, KEY_PREFIX, MAP_BYTES_MAX, MAX_AGE_MS_DEFAULT};
+pub use download::{Call, Download, Reply};
+pub use localize::Fallback;

@@ -35,6 +35,9 @@ const MISFIT_ERROR_DEG: f64 = 0.7;
 const MISFIT_TURN_DEG: f64 = 1.5;
 const MISFIT_SHIFT_SHARE: f64 = 0.04;
 
+/// How the warnings begin that blame the poses or the intrinsics.
+pub const MISPLACED: &str = "the anchor may be drawn in the wrong place";
+
 /// An error that all frames share.
 pub(crate) struct SharedError {
     /// What undoes it, and what to check: the text of a `MapError::WrongConvention`.
@@ -63,7 +66,7 @@ pub(crate) fn check(views: &[View], pairs: &[Pair]) -> Option<SharedError> {
         return None;
     };
     let warning = format!(
-        "the anchor may be drawn in the wrong place, because the poses fit the frames far better \
+        "{MISPLACED}, because the poses fit the frames far better \
          with {remedy} (off {size}). If those are right, tracking was poor: capture again"
     );
     Some(SharedError { remedy, warning })
@@ -89,7 +92,7 @@ pub(crate) fn misfit(
         format!(", and refining moved them by {:.0} cm and {turn_deg:.1} degrees", 100.0 * shift_m);
     is_misfit.then(|| {
         format!(
-            "the anchor may be drawn in the wrong place, because the poses miss the frames by \
+            "{MISPLACED}, because the poses miss the frames by \
              {error_deg:.1} degrees{}, far more than a tracker errs. Check that the intrinsics are the \
              color image's, the order of the quaternion, the axes, and that each pose is of its frame",
             if 0.0 < shift_m { moved.as_str() } else { "" }

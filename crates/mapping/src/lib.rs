@@ -25,6 +25,7 @@ mod adjust;
 mod calibration;
 pub mod jpeg;
 mod jump;
+mod lag;
 mod cut;
 mod summary;
 mod triangulate;
@@ -35,7 +36,9 @@ pub mod synthetic;
 mod tests;
 
 pub use aliked::{ALIKED_WEIGHTS_BYTES, ALIKED_WEIGHTS_SHA256, Aliked, WeightsError};
+pub use calibration::MISPLACED;
 pub use extend::extend_map;
+pub use lag::pose_lag;
 pub use pairs::{Pair, candidate_pairs, choose_pairs};
 pub use sift::{GrayImage, SIDE_PX_MIN, SIFT_SIDE_PX, root_sift};
 pub use summary::{MapSummary, ViewArc, first_few};

@@ -22,6 +22,8 @@ pub mod credential;
 pub mod etag;
 pub mod failure;
 mod field;
+#[cfg(feature = "json")]
+mod json;
 pub mod limits;
 pub mod page_token;
 pub mod reason;

@@ -73,6 +73,8 @@ pub struct Grant {
     pub own: bool,
     /// Whether a token reaches only the anchors whose ids it knows.
     pub known_ids: bool,
+    /// With `known_ids`: whether it may download their feature maps.
+    pub maps: bool,
     /// A token's subject and groups, which decide the restricted anchors that it sees.
     pub viewer: Option<Arc<Viewer>>,
     /// Where the groups of an issuer's token were looked for.
@@ -98,6 +100,7 @@ impl Grant {
             scope: None,
             own: false,
             known_ids: false,
+            maps: false,
             viewer: None,
             groups_claim: None,
         }
@@ -336,6 +339,15 @@ impl Caller {
             return Ok(());
         }
         let message = format!("a token for known ids cannot use {what}");
+        Err(Failure::new(Reason::PermissionDenied, message))
+    }
+
+    /// Refuses a token for known ids that may not download maps, which `what` hands out.
+    pub(crate) fn check_may_download(&self, what: &str) -> Result<(), Failure> {
+        if self.grant().is_none_or(|grant| !grant.known_ids || grant.maps) {
+            return Ok(());
+        }
+        let message = format!("a token for known ids cannot use {what} unless it has `--maps`");
         Err(Failure::new(Reason::PermissionDenied, message))
     }
 

@@ -16,7 +16,7 @@ use nalgebra::{Isometry3, Matrix4, Point3, Vector3};
 use serde_json::Value;
 
 /// Names the folder that holds `host`, `resolve` and `truth.json`.
-const CAPTURES_VARIABLE: &str = "ANCHORHOLD_ARKIT_FLOOR";
+pub(crate) const CAPTURES_VARIABLE: &str = "ANCHORHOLD_ARKIT_FLOOR";
 
 /// A frame as ARKit gives it, with keypoints and with pixels.
 fn frames(posed: &PosedPhoto) -> [v1::Observation; 2] {
@@ -34,7 +34,7 @@ fn frames(posed: &PosedPhoto) -> [v1::Observation; 2] {
     [keypoints, pixels]
 }
 
-fn capture(folder: &Path, step: usize) -> Vec<[v1::Observation; 2]> {
+pub(crate) fn capture(folder: &Path, step: usize) -> Vec<[v1::Observation; 2]> {
     Model::read(folder, None).unwrap().photos.iter().step_by(step).map(frames).collect()
 }
 

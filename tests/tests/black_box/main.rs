@@ -12,6 +12,7 @@ mod blocked;
 mod certificates;
 mod closed;
 mod commands;
+mod device;
 mod docs;
 mod expiry;
 mod faults;

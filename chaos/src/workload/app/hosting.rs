@@ -95,7 +95,13 @@ async fn host(
     let draft = Draft { value, position, expire: None };
     let write = Write::create_by(&mut user.task.rng, draft, |anchor, request_id| {
         let (anchor, tracking_from_anchor) = (Some(anchor), Some(tracking_from_anchor));
-        Request::Host(v1::HostAnchorRequest { anchor, frames, tracking_from_anchor, request_id })
+        Request::Host(v1::HostAnchorRequest {
+            anchor,
+            frames,
+            tracking_from_anchor,
+            request_id,
+            ..Default::default()
+        })
     });
     Ok(user.write(write).await?.map(|id| Known { id, position }))
 }

@@ -65,6 +65,9 @@ pub(super) struct SetArgs {
     /// Its tokens reach only the anchors whose ids they know, as with `token create --known-ids`
     #[arg(long)]
     known_ids: bool,
+    /// Let its tokens for known ids download their maps, to resolve on the device
+    #[arg(long, requires = "known_ids")]
+    maps: bool,
     /// URL of the issuer's signing keys [default: from its discovery document]
     #[arg(long, value_name = "URL")]
     jwks_url: Option<String>,
@@ -85,6 +88,7 @@ struct IssuerView {
     has_own_ca: bool,
     own: bool,
     known_ids: bool,
+    maps: bool,
 }
 
 #[derive(Serialize)]
@@ -108,6 +112,7 @@ pub(super) async fn run(
             let own = account.own_issuers.into_iter().map(|issuer| IssuerView::new(issuer, true));
             let for_known_ids = account.known_ids_issuers.into_iter().map(|it| IssuerView {
                 known_ids: true,
+                maps: it.maps,
                 ..IssuerView::new(it.issuer.unwrap_or_default(), it.own)
             });
             let views: Vec<IssuerView> = plain.chain(own).chain(for_known_ids).collect();
@@ -176,15 +181,21 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
         account,
         issuer: (!args.own && !args.known_ids).then(|| issuer.clone()),
         own_issuer: (args.own && !args.known_ids).then(|| issuer.clone()),
-        known_ids_issuer: args
-            .known_ids
-            .then(|| admin_v1::KnownIdsIssuer { issuer: Some(issuer.clone()), own: args.own }),
+        known_ids_issuer: args.known_ids.then(|| admin_v1::KnownIdsIssuer {
+            issuer: Some(issuer.clone()),
+            own: args.own,
+            maps: args.maps,
+        }),
         ..Default::default()
     };
     let reply = admin.set_issuer(request).await?;
     let fetch_error = given(reply.fetch_error);
     let trusted = Trusted {
-        issuer: IssuerView { known_ids: args.known_ids, ..IssuerView::new(issuer, args.own) },
+        issuer: IssuerView {
+            known_ids: args.known_ids,
+            maps: args.maps || !args.known_ids,
+            ..IssuerView::new(issuer, args.own)
+        },
         signing_keys: reply.signing_keys,
         fetch_error,
     };
@@ -211,7 +222,12 @@ fn table(issuers: &[IssuerView]) -> String {
             if issuer.own { "own anchors" } else { "any anchor" }.to_owned(),
             role_map.collect::<Vec<_>>().join(", "),
             issuer.groups_claim.clone().unwrap_or_default(),
-            if issuer.known_ids { "known ids" } else { "any anchor" }.to_owned(),
+            match (issuer.known_ids, issuer.maps) {
+                (true, true) => "known ids and their maps",
+                (true, false) => "known ids",
+                (false, _) => "any anchor",
+            }
+            .to_owned(),
         ]
     });
     let header = [
@@ -245,6 +261,7 @@ impl IssuerView {
             has_own_ca: !issuer.ca_pem.is_empty(),
             own,
             known_ids: false,
+            maps: true,
         }
     }
 }

@@ -60,9 +60,12 @@ struct CreateArgs {
     #[arg(long, value_name = "NUMBER", conflicts_with = "near")]
     space: Option<u32>,
     /// Restrict the token to the anchors whose ids it knows, and those linked with them: it cannot search,
-    /// watch, download maps or use aliases
+    /// watch or use aliases, and downloads maps only with --maps
     #[arg(long, conflicts_with_all = ["near", "space"])]
     known_ids: bool,
+    /// Let a token for known ids download their maps, to resolve on the device. A map can reveal a room
+    #[arg(long, requires = "known_ids")]
+    maps: bool,
     /// It sees the restricted anchors of this group; may be given several times
     #[arg(long, value_name = "NAME", value_parser = group_name)]
     group: Vec<String>,
@@ -124,6 +127,7 @@ struct Identity {
     space: Option<u32>,
     own: bool,
     known_ids: bool,
+    maps: bool,
     groups: Vec<String>,
     groups_claim: Option<String>,
 }
@@ -156,6 +160,7 @@ async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
         v1::token_scope::Kind::Area(v1::Circle { center: Some(center), radius_m })
     });
     let kind = area.or(args.space.map(v1::token_scope::Kind::LocalSpace));
+    let kind = kind.or(args.maps.then_some(v1::token_scope::Kind::KnownIdsWithMaps(true)));
     let kind = kind.or(args.known_ids.then_some(v1::token_scope::Kind::KnownIds(true)));
     let (subject, own_subject) =
         if args.own { (String::new(), args.subject) } else { (args.subject, String::new()) };
@@ -200,8 +205,13 @@ impl From<admin_v1::WhoAmIResponse> for Identity {
                 (Some(Area { latitude_deg, longitude_deg, radius_m }), None)
             }
             Some(v1::token_scope::Kind::LocalSpace(number)) => (None, Some(number)),
-            Some(v1::token_scope::Kind::KnownIds(_)) | None => (None, None),
+            Some(
+                v1::token_scope::Kind::KnownIds(_) | v1::token_scope::Kind::KnownIdsWithMaps(_),
+            )
+            | None => (None, None),
         };
+        let known_ids = kind == Some(v1::token_scope::Kind::KnownIds(true));
+        let with_maps = kind == Some(v1::token_scope::Kind::KnownIdsWithMaps(true));
         Self {
             admin: reply.admin,
             admin_role: given(reply.admin_role),
@@ -216,7 +226,8 @@ impl From<admin_v1::WhoAmIResponse> for Identity {
             area,
             space,
             own: reply.own,
-            known_ids: kind == Some(v1::token_scope::Kind::KnownIds(true)),
+            known_ids: known_ids || with_maps,
+            maps: !reply.admin && !known_ids,
             groups: reply.groups,
             groups_claim: given(reply.groups_claim),
         }
@@ -247,6 +258,7 @@ impl Identity {
             ("expires", self.expire_time.clone()),
             ("confined to", area.or(self.space.map(|number| format!("local space {number}")))),
             ("reaches", self.known_ids.then(|| "only anchors whose ids it knows".to_owned())),
+            ("downloads", (self.known_ids && self.maps).then(|| "their maps".to_owned())),
             ("groups", groups.or(no_groups)),
             ("changes", self.own.then(|| "only its own anchors".to_owned())),
         ];

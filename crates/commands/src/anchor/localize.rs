@@ -3,6 +3,7 @@
 //! Features are extracted here; only they travel. What no flag gives is taken from EXIF.
 
 mod report;
+mod session;
 
 use std::path::{Path, PathBuf};
 
@@ -27,7 +28,12 @@ pub struct LocalizeArgs {
     #[command(flatten)]
     client: ClientArgs,
     /// A JPEG or PNG file
-    photo: PathBuf,
+    #[arg(required_unless_present = "session")]
+    photo: Option<PathBuf>,
+    /// In place of a photo: check a session that an SDK has recorded, and name the mistake in its frames.
+    /// Needs no cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["photo", "anchors", "radio", "near", "camera", "draw"])]
+    session: Option<PathBuf>,
     /// Search this anchor's map, ignoring the position; may be given up to 64 times
     #[arg(long = "anchor", value_name = "ID")]
     anchors: Vec<String>,
@@ -83,7 +89,10 @@ pub struct LocalizeArgs {
 /// Exit code 4 if no anchor is recognized; 2 for a bad file or camera; else as the cluster says.
 pub(crate) async fn run(args: LocalizeArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
-    let photo = Photo::open(&args.photo).map_err(bad_input)?;
+    if let Some(path) = &args.session {
+        return tokio::task::block_in_place(|| session::check(path, context.output));
+    }
+    let photo = Photo::open(args.photo.as_deref().unwrap_or(Path::new(""))).map_err(bad_input)?;
     args.check_draw()?;
     let (prior, camera) = (args.prior(&photo)?, args.camera(&photo)?);
     let client = context.client().await?;
@@ -116,7 +125,9 @@ pub(crate) async fn run(args: LocalizeArgs) -> anyhow::Result<()> {
 impl LocalizeArgs {
     fn check_draw(&self) -> Result<(), Failure> {
         let target = self.draw.as_ref().and_then(|path| path.canonicalize().ok());
-        if target.is_some() && target == self.photo.canonicalize().ok() {
+        if target.is_some()
+            && target == self.photo.as_ref().and_then(|path| path.canonicalize().ok())
+        {
             return Err(Failure::new(
                 Exit::Usage,
                 "--draw would overwrite the photo",

@@ -79,6 +79,8 @@ pub struct Issuer {
     pub groups_claim: Option<String>,
     /// Whether its tokens reach only the anchors whose ids they know. Needs format 5.
     pub known_ids: bool,
+    /// With `known_ids`: whether they may download feature maps.
+    pub maps: bool,
 }
 
 /// The last position of an encoded [`Issuer`]. The first two variants have the bytes of the `Option` that
@@ -91,6 +93,7 @@ enum IssuerTail {
     Mapped { own: bool, default_role: Option<AccessRole>, role_map: BTreeMap<String, AccessRole> },
     Grouped(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
     KnownIds(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
+    KnownIdsWithMaps(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
 }
 
 impl Serialize for Issuer {
@@ -106,8 +109,15 @@ impl Serialize for Issuer {
             role_map,
             groups_claim,
             known_ids,
+            maps,
         } = self;
         let tail = match (*own, *default_role) {
+            (own, default_role) if *known_ids && *maps => IssuerTail::KnownIdsWithMaps(
+                own,
+                default_role,
+                role_map.clone(),
+                groups_claim.clone(),
+            ),
             (own, default_role) if *known_ids => {
                 IssuerTail::KnownIds(own, default_role, role_map.clone(), groups_claim.clone())
             }
@@ -129,14 +139,17 @@ impl<'de> Deserialize<'de> for Issuer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (url, audience, jwks_url, ca_pem, role_claim, tail) =
             Deserialize::deserialize(deserializer)?;
-        let (mut groups_claim, known_ids) = (None, matches!(tail, IssuerTail::KnownIds(..)));
+        let maps = matches!(tail, IssuerTail::KnownIdsWithMaps(..));
+        let (mut groups_claim, known_ids) =
+            (None, maps || matches!(tail, IssuerTail::KnownIds(..)));
         let (own, default_role, role_map) = match tail {
             IssuerTail::NoDefaultRole => (false, None, BTreeMap::new()),
             IssuerTail::DefaultRole(role) => (false, Some(role), BTreeMap::new()),
             IssuerTail::Own(role) => (true, role, BTreeMap::new()),
             IssuerTail::Mapped { own, default_role, role_map } => (own, default_role, role_map),
             IssuerTail::Grouped(own, default_role, role_map, claim)
-            | IssuerTail::KnownIds(own, default_role, role_map, claim) => {
+            | IssuerTail::KnownIds(own, default_role, role_map, claim)
+            | IssuerTail::KnownIdsWithMaps(own, default_role, role_map, claim) => {
                 groups_claim = claim;
                 (own, default_role, role_map)
             }
@@ -152,6 +165,7 @@ impl<'de> Deserialize<'de> for Issuer {
             role_map,
             groups_claim,
             known_ids,
+            maps,
         })
     }
 }

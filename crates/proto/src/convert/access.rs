@@ -39,11 +39,14 @@ impl Scope {
         match scope.kind {
             None => Err(FieldError::invalid(
                 "",
-                "must be set, one of `area`, `local_space`, `known_ids`",
+                "must be set, one of `area`, `local_space`, `known_ids`, `known_ids_with_maps`",
             )),
             // A scope of known ids is no place, and its caller takes it out first.
             Some(v1::token_scope::Kind::KnownIds(_)) => {
                 Err(FieldError::invalid("known_ids", "must be true if it is set"))
+            }
+            Some(v1::token_scope::Kind::KnownIdsWithMaps(_)) => {
+                Err(FieldError::invalid("known_ids_with_maps", "must be true if it is set"))
             }
             Some(v1::token_scope::Kind::Area(area)) => Self::of_area(area).within("area"),
             Some(v1::token_scope::Kind::LocalSpace(number)) => space_number(number)

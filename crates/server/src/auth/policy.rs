@@ -54,8 +54,10 @@ pub(crate) struct Rule {
     pub(crate) permission: Permission,
     /// Whether it carries anchors: a pinned account may then call it only in its own region.
     pub(crate) carries_anchors: bool,
-    /// Whether it finds anchors without their ids, or hands out a map: a token for known ids is refused.
+    /// Whether it finds anchors without their ids: a token for known ids is refused.
     pub(crate) discovers: bool,
+    /// Whether it hands out a stored map: a token for known ids needs the right to maps.
+    pub(crate) downloads_map: bool,
     /// How many calls it counts for in a subject's rate limit.
     pub(crate) cost: u32,
     /// Whether each call goes into the audit log.
@@ -90,6 +92,7 @@ const fn plain(permission: Permission) -> Rule {
         permission,
         carries_anchors: false,
         discovers: false,
+        downloads_map: false,
         cost: 1,
         is_audited: false,
         shape: Shape::Unary,
@@ -140,7 +143,7 @@ rules! {
         DeleteAnchor => anchors(Owner, 1),
         BatchDeleteAnchors => anchors(Owner, LARGE),
         SetFeatureMap => anchors(Contributor, LARGE),
-        GetFeatureMap => discovery(LARGE).when_fenced(Exports),
+        GetFeatureMap => Rule { downloads_map: true, fenced: Exports, ..anchors(Reader, LARGE) },
         DeleteFeatureMap => anchors(Owner, 1),
         // Its filter decides whether it discovers anchors.
         ListAnchors => anchors(Reader, LARGE).when_fenced(Exports),

@@ -95,6 +95,7 @@ pub(super) async fn verify(
         expire_time: Some(timestamp(claims.exp)?),
         own: issuer.own,
         known_ids: issuer.known_ids,
+        maps: issuer.maps,
         groups_claim: issuer.groups_claim.clone(),
         ..Grant::of_key(account, "", role).held_by(subject(&claims.sub)?, groups(issuer, &decoded))
     };

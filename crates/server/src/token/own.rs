@@ -45,6 +45,9 @@ struct Claims {
     own: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     known_ids: bool,
+    /// With `known_ids`: whether it may download feature maps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    maps: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     groups: BTreeSet<String>,
 }
@@ -56,6 +59,7 @@ pub(crate) struct Terms {
     pub(crate) scope: Option<Scope>,
     pub(crate) own: bool,
     pub(crate) known_ids: bool,
+    pub(crate) maps: bool,
     pub(crate) groups: BTreeSet<String>,
     /// Seconds since 1970.
     pub(crate) expire_time_s: u64,
@@ -102,6 +106,7 @@ impl SigningKey {
             space,
             own: terms.own,
             known_ids: terms.known_ids,
+            maps: terms.maps,
             groups: terms.groups,
         };
         let header = Header { kid: Some(self.key_id.clone()), ..Header::new(Algorithm::EdDSA) };
@@ -143,6 +148,7 @@ pub(super) fn verify(
         scope: scope.transpose().map_err(|_| malformed())?,
         own: claims.own,
         known_ids: claims.known_ids,
+        maps: claims.maps,
         ..Grant::of_key(account, key_id, role).held_by(subject(&claims.sub)?, claims.groups)
     };
     let signer = Signer::Key(*public_key);

@@ -102,6 +102,7 @@ fn issuer(claim: &str) -> Issuer {
         role_map: [].into(),
         groups_claim: None,
         known_ids: false,
+        maps: false,
     }
 }
 

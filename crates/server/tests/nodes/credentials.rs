@@ -21,6 +21,10 @@ pub(crate) fn own_terms(subject: &str) -> v1::CreateTokenRequest {
     v1::CreateTokenRequest { own_subject: subject.to_owned(), ..Default::default() }
 }
 
+pub(crate) fn known_ids_with_maps() -> Option<v1::TokenScope> {
+    Some(v1::TokenScope { kind: Some(v1::token_scope::Kind::KnownIdsWithMaps(true)) })
+}
+
 pub(crate) fn known_ids() -> Option<v1::TokenScope> {
     Some(v1::TokenScope { kind: Some(v1::token_scope::Kind::KnownIds(true)) })
 }

@@ -181,3 +181,44 @@ async fn a_copied_map_keeps_its_quality_once_the_cluster_is_finalized() {
     assert_eq!(anchor.unwrap().feature_map.unwrap().landmarks, 0);
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_map_that_the_device_has_built_is_hosted_once_on_a_node_that_takes_no_images() {
+    let (mut cluster, key) = start().await;
+    let built = Device(&cluster, &key).build(pixel_request()).await.unwrap();
+    cluster.reload(0, |it| it.limits.accept_pixels = false).unwrap();
+    let with_frames = jpeg_request(&[0.0, 9.0]);
+    let request = v1::HostAnchorRequest {
+        feature_map: built.feature_map,
+        view_arc_deg: 20,
+        frames: Vec::new(),
+        tracking_from_anchor: None,
+        ..with_frames.clone()
+    };
+    let device = Device(&cluster, &key);
+    let spoiled = |spoil: &dyn Fn(&mut v1::HostAnchorRequest, &mut v1::FeatureMap)| {
+        let (mut request, mut map) = (request.clone(), request.feature_map.clone().unwrap());
+        spoil(&mut request, &mut map);
+        v1::HostAnchorRequest { feature_map: Some(map), ..request }
+    };
+    for (bad, words) in [
+        (spoiled(&|it, _| it.frames = with_frames.frames.clone()), "together with"),
+        (spoiled(&|it, _| it.view_arc_deg = 181), "view_arc_deg"),
+        (spoiled(&|_, map| map.format = "other".to_owned()), "feature_map.format"),
+        (spoiled(&|_, map| map.content.truncate(99)), "feature_map.content"),
+    ] {
+        assert_refused(device.host_anchor(bad).await, Reason::FieldInvalid, words);
+    }
+    let large = spoiled(&|_, map| map.content = vec![0; (1 << 20) + 1].into());
+    assert_refused(device.host_anchor(large).await, Reason::FeatureMapTooLarge, "");
+    let hosted = device.host_anchor(request.clone()).await.unwrap();
+    assert_eq!(device.host_anchor(request.clone()).await.unwrap(), hosted);
+    let map = hosted.feature_map.unwrap();
+    assert_eq!((map.landmarks, map.view_arc_deg), (built.summary.unwrap().landmarks, 20));
+    let Some(v1::pose::Frame::Geo(pose)) = hosted.pose.unwrap().frame else { panic!() };
+    let upright =
+        transform_from_wire(v1::RigidTransform { position: None, orientation: pose.orientation });
+    assert!(0.999 < (upright * nalgebra::Vector3::y()).z, "{upright}");
+    cluster.unfinalize(FORMAT_4).await;
+    assert_refused(Device(&cluster, &key).host_anchor(request).await, Reason::NotFinalized, "");
+}

@@ -71,7 +71,7 @@ pub(crate) fn host_request(anchor: v1::Anchor) -> v1::HostAnchorRequest {
         anchor: Some(anchor),
         frames,
         tracking_from_anchor,
-        request_id: String::new(),
+        ..Default::default()
     }
 }
 

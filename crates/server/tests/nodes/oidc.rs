@@ -264,13 +264,14 @@ async fn the_own_rule_applies_to_tokens_in_use(
     assert_eq!(delete(&bob).await, Err(Reason::PermissionDenied));
     assert_eq!(delete(&ann).await, Ok(()));
     let settings = admin_v1::Issuer { groups_claim: "teams".to_owned(), ..issuer.settings() };
-    let known_ids_issuer = Some(admin_v1::KnownIdsIssuer { issuer: Some(settings), own: true });
+    let known_ids_issuer =
+        Some(admin_v1::KnownIdsIssuer { issuer: Some(settings), own: true, maps: true });
     let request = admin_v1::SetIssuerRequest { account, known_ids_issuer, ..Default::default() };
     cluster.accounts(0).set_issuer(request).await.unwrap();
     let who = cluster.who(0, &ann).await.unwrap();
     assert_eq!(
         (who.own, who.scope, &*who.groups_claim),
-        (true, crate::credentials::known_ids(), "teams")
+        (true, crate::credentials::known_ids_with_maps(), "teams")
     );
     let listed = cluster.anchors(0, &ann).list_anchors(v1::ListAnchorsRequest::default()).await;
     assert_eq!(listed.map_err(reason).err(), Some(Reason::PermissionDenied));

@@ -13,7 +13,7 @@ use anchorhold_proto::v1::watch_service_client::WatchServiceClient;
 use anchorhold_proto::{Reason, ReceivedFailure, admin_v1, v1};
 
 use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo, request_id};
-use crate::credentials::{known_ids, own_terms, reason, terms};
+use crate::credentials::{known_ids, known_ids_with_maps, own_terms, reason, terms};
 use crate::{hosting, json, localize};
 
 pub(crate) fn texts(texts: &[&str]) -> Vec<String> {
@@ -204,6 +204,42 @@ async fn a_token_for_known_ids_finds_nothing_and_pays_for_each_wrong_guess() {
         ReceivedFailure::of_status(&anchors.batch_get_anchors(guesses).await.unwrap_err());
     assert_eq!(failure.reason, Some(Reason::RateLimited));
     assert!(Some(Duration::from_secs(500)) < failure.retry_after, "{failure:?}");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_with_maps_gets_those_of_the_known_ids_that_it_sees_and_finds_nothing() {
+    let mut cluster = start(1).await;
+    let key = cluster.account("app", 1).await;
+    let with_maps = v1::CreateTokenRequest { scope: known_ids_with_maps(), ..own_terms("ann") };
+    let phone = cluster.token(&key, with_maps.clone()).await.unwrap();
+    assert_eq!(cluster.who(0, &phone).await.unwrap().scope, known_ids_with_maps());
+    let (owner, mut anchors) = (hosting::Device(&cluster, &key), cluster.anchors(0, &phone));
+    let door = v1::Anchor { alias: "door".to_owned(), ..restricted(&[]) };
+    let open = owner.host_anchor(hosting::host_request(door)).await.unwrap().id;
+    let hidden =
+        owner.host_anchor(hosting::host_request(restricted(&["group:kin"]))).await.unwrap().id;
+    let (missing, denied) = (Some(Reason::AnchorNotFound), Some(Reason::PermissionDenied));
+    for (name, refusal) in [(&*open, None), (&hidden, missing), ("alias:door", denied)] {
+        let got = anchors.get_feature_map(v1::GetFeatureMapRequest::from(name)).await;
+        let extend = v1::BuildMapRequest {
+            extend_anchor_id: name.to_owned(),
+            ..hosting::keypoint_request()
+        };
+        let extended = hosting::Device(&cluster, &phone).build(extend).await;
+        assert_eq!([got.err().map(reason), extended.err().map(reason)], [refusal; 2], "{name}");
+    }
+    let near = v1::LocateRequest::from(v1::NearPoint::on_earth(47.0, 8.5, 0.0, 1));
+    let refused = [
+        anchors.list_anchors(v1::ListAnchorsRequest::default()).await.err(),
+        cluster.locates(0, &phone).locate(near).await.err(),
+    ];
+    assert_eq!(refused.map(|status| status.map(reason)), [denied; 2]);
+    let unset = Some(v1::TokenScope { kind: Some(v1::token_scope::Kind::KnownIdsWithMaps(false)) });
+    let unset = v1::CreateTokenRequest { scope: unset, ..with_maps.clone() };
+    assert_eq!(cluster.token(&key, unset).await, Err(Reason::FieldInvalid));
+    cluster.unfinalize(anchorhold_consensus::FORMAT_4).await;
+    assert_eq!(cluster.token(&key, with_maps).await, Err(Reason::NotFinalized));
     cluster.stop_all().await;
 }
 

@@ -45,6 +45,7 @@ fn issuer(audience: &str) -> AccessChange {
         role_map: [].into(),
         groups_claim: None,
         known_ids: false,
+        maps: false,
     })
 }
 

@@ -29,6 +29,7 @@ fn rows(number: u32, name: &str) -> (AccountRecord, AccountAccess) {
             role_map: [].into(),
             groups_claim: None,
             known_ids: false,
+            maps: false,
         }],
     };
     (record, access)

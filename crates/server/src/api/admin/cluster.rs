@@ -515,7 +515,9 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
     };
     let catalog = call.core.catalog();
     let account = catalog.accounts.get(&grant.account);
-    let known_ids = TokenScope { kind: Some(token_scope::Kind::KnownIds(true)) };
+    let kind =
+        if grant.maps { token_scope::Kind::KnownIdsWithMaps } else { token_scope::Kind::KnownIds };
+    let known_ids = TokenScope { kind: Some(kind(true)) };
     wire::WhoAmIResponse {
         admin: false,
         account: grant.account.0,

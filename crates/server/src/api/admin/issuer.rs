@@ -100,7 +100,7 @@ pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> 
 pub(super) fn known_ids_from_wire(given: wire::KnownIdsIssuer) -> Result<Issuer, FieldError> {
     let issuer = given.issuer.ok_or_else(|| FieldError::missing("issuer"))?;
     let issuer = from_wire(issuer, given.own).map_err(|error| error.within("issuer"))?;
-    Ok(Issuer { known_ids: true, ..issuer })
+    Ok(Issuer { known_ids: true, maps: given.maps, ..issuer })
 }
 
 pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, FieldError> {
@@ -159,6 +159,7 @@ pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, Field
         role_map,
         groups_claim,
         known_ids: false,
+        maps: false,
     })
 }
 
@@ -194,7 +195,9 @@ pub(super) fn listed(access: &AccountAccess, own: bool) -> Vec<wire::Issuer> {
 /// Its issuers for known ids, which are in neither of those lists.
 pub(super) fn listed_for_known_ids(access: &AccountAccess) -> Vec<wire::KnownIdsIssuer> {
     let chosen = access.issuers.iter().filter(|issuer| issuer.known_ids);
-    chosen.map(|it| wire::KnownIdsIssuer { issuer: Some(to_wire(it)), own: it.own }).collect()
+    chosen
+        .map(|it| wire::KnownIdsIssuer { issuer: Some(to_wire(it)), own: it.own, maps: it.maps })
+        .collect()
 }
 
 fn to_wire(issuer: &Issuer) -> wire::Issuer {
@@ -207,6 +210,7 @@ fn to_wire(issuer: &Issuer) -> wire::Issuer {
         default_role,
         own: _,
         known_ids: _,
+        maps: _,
         role_map,
         groups_claim,
     } = issuer.clone();

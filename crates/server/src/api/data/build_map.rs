@@ -1,8 +1,7 @@
 //! `LocalizationService.BuildMap`: a landmark map from tracked frames. It stores nothing.
 
-use anchorhold_device::build::check_request;
+use anchorhold_device::build::{check_request, stored_map};
 use anchorhold_proto::convert::MapParts;
-use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::{Failure, FieldError, v1};
 
 use super::feature_map;
@@ -26,7 +25,7 @@ pub(super) async fn build(
 ) -> Result<v1::BuildMapResponse, Failure> {
     let (core, account) = (&call.core, call.account()?);
     if !request.extend_anchor_id.is_empty() {
-        call.caller.check_may_discover("`extend_anchor_id`")?;
+        call.caller.check_may_download("`extend_anchor_id`")?;
     }
     request.frames.iter().try_for_each(|frame| check_pixels(call, frame))?;
     let bounds = Bounds::three_quarters_of(core.current_limits().localize_queue_max);
@@ -54,10 +53,7 @@ pub(super) async fn build(
 }
 
 fn decode(call: &Call, map: &v1::FeatureMap) -> Result<MapParts, FieldError> {
-    let problem = "the anchor's feature map is not a LandmarkMap, so it cannot be extended";
-    let mut decoded = None;
-    if map.format == LANDMARK_MAP_FORMAT {
-        call.core.offload.in_place(&mut || decoded = MapParts::from_wire(&map.content).ok());
-    }
-    decoded.ok_or_else(|| FieldError::invalid("extend_anchor_id", problem))
+    let mut decoded = Err(FieldError::missing("extend_anchor_id"));
+    call.core.offload.in_place(&mut || decoded = stored_map(map));
+    decoded
 }

@@ -1,8 +1,12 @@
-//! `LocalizationService.HostAnchor`: builds a map, and creates an anchor with it in one write.
+//! `LocalizationService.HostAnchor`: builds or checks a map, and creates an anchor with it in one write.
 
-use anchorhold_consensus::FORMAT_4;
-use anchorhold_model::MapQuality;
-use anchorhold_proto::convert::{feature_map_from_wire, pose_from_wire, request_id_from_wire};
+use anchorhold_consensus::{FORMAT_4, FORMAT_5};
+use anchorhold_model::{FeatureMap, MapQuality};
+use anchorhold_proto::convert::{
+    MapParts, feature_map_from_wire, kind_to_wire, pose_from_wire, request_id_from_wire,
+    vector_to_wire,
+};
+use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::upright::{set_upright, tilt_warning};
 use anchorhold_proto::{Failure, FieldError, v1};
 
@@ -16,7 +20,14 @@ pub(super) async fn host_anchor(
     call: Call,
     request: v1::HostAnchorRequest,
 ) -> Result<v1::HostAnchorResponse, Failure> {
-    let v1::HostAnchorRequest { anchor, frames, tracking_from_anchor, request_id } = request;
+    let v1::HostAnchorRequest {
+        anchor,
+        frames,
+        tracking_from_anchor,
+        request_id,
+        feature_map,
+        view_arc_deg,
+    } = request;
     require_finalized(&call.core, FORMAT_4, "HostAnchor")?;
     let request_id = call.request_id(request_id_from_wire(&request_id)?);
     let mut pose = anchor.as_ref().and_then(|anchor| anchor.pose).unwrap_or_default();
@@ -24,8 +35,10 @@ pub(super) async fn host_anchor(
     let mut new = NewAnchor::from_wire(anchor)?.allowed(&call)?;
 
     let request = v1::BuildMapRequest { frames, tracking_from_anchor, ..Default::default() };
-    let v1::BuildMapResponse { mut feature_map, summary, .. } = build(&call, request).await?;
-    let mut summary = summary.unwrap_or_default();
+    let (map, mut summary) = match feature_map {
+        Some(given) => check_given(&call, &request, given, view_arc_deg)?,
+        None => built(&call, request).await?,
+    };
     if let Some(v1::Vector3 { x, y, z }) = summary.gravity {
         // Rounded, so that a retry with other frames of the same session asks for the same anchor.
         let down = [x, y, z].map(|it| (it * 1e6).round() / 1e6 + 0.0);
@@ -33,10 +46,7 @@ pub(super) async fn host_anchor(
         summary.warnings.extend(tilt_warning(&pose, down));
         new.draft.pose = pose_from_wire(Some(pose))?;
     }
-    let mut map = Err(FieldError::missing("feature_map"));
-    // It is hashed: not on a thread that others wait for.
-    call.core.offload.in_place(&mut || map = feature_map_from_wire(feature_map.take()));
-    new.map = Some((map?, quality(&summary)));
+    new.map = Some((map, quality(&summary)));
 
     let items = vec![Ok(new)];
     let (mut results, contributions) = create_all(&call, call.account()?, request_id, items).await;
@@ -46,6 +56,56 @@ pub(super) async fn host_anchor(
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token(&contributions),
     })
+}
+
+async fn built(
+    call: &Call,
+    request: v1::BuildMapRequest,
+) -> Result<(FeatureMap, v1::MapSummary), Failure> {
+    let v1::BuildMapResponse { mut feature_map, summary, .. } = build(call, request).await?;
+    let mut map = Err(FieldError::missing("feature_map"));
+    // It is hashed: not on a thread that others wait for.
+    call.core.offload.in_place(&mut || map = feature_map_from_wire(feature_map.take()));
+    Ok((map?, summary.unwrap_or_default()))
+}
+
+/// Checks a map that the device has built, and summarizes what it states.
+fn check_given(
+    call: &Call,
+    build: &v1::BuildMapRequest,
+    given: v1::FeatureMap,
+    view_arc_deg: u32,
+) -> Result<(FeatureMap, v1::MapSummary), Failure> {
+    require_finalized(&call.core, FORMAT_5, "HostAnchor with `feature_map`")?;
+    if !build.frames.is_empty() || build.tracking_from_anchor.is_some() {
+        let problem = "must not be set together with `frames` or `tracking_from_anchor`";
+        return Err(FieldError::invalid("feature_map", problem).into());
+    }
+    if given.format != LANDMARK_MAP_FORMAT {
+        let problem = format_args!("must be {LANDMARK_MAP_FORMAT:?}");
+        return Err(FieldError::invalid("feature_map.format", problem).into());
+    }
+    if 180 < view_arc_deg {
+        return Err(FieldError::invalid("view_arc_deg", "must be in [0, 180]").into());
+    }
+    let (mut given, mut checked) = (Some(given), Err(FieldError::missing("feature_map")));
+    call.core.offload.in_place(&mut || {
+        checked = feature_map_from_wire(given.take()).and_then(|map| {
+            let parts = MapParts::from_wire(map.content());
+            Ok((map, parts.map_err(|error| error.within("feature_map.content"))?))
+        });
+    });
+    let (map, parts) = checked?;
+    let landmarks = u32::try_from(parts.first.len()).unwrap_or(u32::MAX);
+    let summary = v1::MapSummary {
+        landmarks,
+        landmarks_added: landmarks,
+        view_arc_deg: view_arc_deg.into(),
+        gravity: parts.gravity.map(|gravity| vector_to_wire(&gravity.down())),
+        descriptor_kinds: parts.iter().map(|part| kind_to_wire(part.feature_kind())).collect(),
+        ..Default::default()
+    };
+    Ok((map, summary))
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "0 to 180 degrees")]

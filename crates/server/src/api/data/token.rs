@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4};
+use anchorhold_consensus::{FORMAT_3, FORMAT_4, FORMAT_5};
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::{AccessChange, AccessRole, CatalogCommand};
 use anchorhold_proto::convert::{Scope, access_role_from_wire, groups_from_wire, time_to_wire};
@@ -86,6 +86,9 @@ async fn create(
     if terms.known_ids || !terms.groups.is_empty() {
         require_finalized(&call.core, FORMAT_4, "Tokens with --group or --known-ids")?;
     }
+    if terms.maps {
+        require_finalized(&call.core, FORMAT_5, "Tokens with --maps")?;
+    }
     let catalog = call.core.catalog();
     check_unblocked(&catalog, (account, &terms.subject), call.core.host.corrected_wall())?;
     if catalog.token_key(&key.key_id) != Some((account, &key.public_key)) {
@@ -124,8 +127,9 @@ fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, Field
     let lifetime = lifetime
         .filter(|lifetime| (LIFETIME_MIN..=LIFETIME_MAX).contains(lifetime))
         .ok_or_else(|| FieldError::invalid("lifetime", "must be from 1 second to 24 hours"))?;
-    let known_ids =
-        request.scope.and_then(|it| it.kind) == Some(v1::token_scope::Kind::KnownIds(true));
+    let kind = request.scope.and_then(|it| it.kind);
+    let maps = kind == Some(v1::token_scope::Kind::KnownIdsWithMaps(true));
+    let known_ids = maps || kind == Some(v1::token_scope::Kind::KnownIds(true));
     let scope = request.scope.filter(|_| !known_ids).map(Scope::from_wire).transpose();
     Ok(Terms {
         role: access_role_from_wire("role", request.role)?.unwrap_or(default_role),
@@ -133,6 +137,7 @@ fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, Field
         subject,
         own,
         known_ids,
+        maps,
         groups: groups_from_wire(request.groups)?,
         expire_time_s: now.0.div_ceil(1_000) + lifetime.as_secs(),
     })

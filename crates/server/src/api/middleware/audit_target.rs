@@ -81,6 +81,7 @@ pub(crate) fn issuer(request: &wire::SetIssuerRequest) -> Fields {
         default_role: role(issuer.default_role),
         own: (request.own_issuer.is_some() || known_ids.is_some_and(|it| it.own)).then_some(true),
         known_ids: known_ids.map(|_| true),
+        maps: known_ids.and_then(|it| it.maps.then_some(true)),
     }
 }
 

@@ -32,6 +32,9 @@ pub(crate) struct Attempt {
 /// Decides whether a method's rule lets a caller in.
 fn check_rule(caller: &Caller, rule: Rule) -> Result<(), Failure> {
     caller.check(rule.permission)?;
+    if rule.downloads_map {
+        caller.check_may_download(rule.method)?;
+    }
     if rule.discovers { caller.check_may_discover(rule.method) } else { Ok(()) }
 }
 
