@@ -15,6 +15,7 @@ VERSIONS = [
     ("deploy/helm/anchorhold/Chart.yaml", r"^appVersion: (.*)"),
     ("sdk/csharp/DotNet~/Anchorhold.csproj", r"<Version>(.*)</Version>"),
     ("sdk/csharp/package.json", r'^  "version": "(.*)"'),
+    ("sdk/device/package.json", r'^  "version": "(.*)"'),
     ("sdk/python/src/anchorhold/__init__.py", r'^__version__ = "(.*)"'),
     ("sdk/typescript/package.json", r'^  "version": "(.*)"'),
 ]

@@ -15,6 +15,7 @@ from common import add_binary_option
 from demo import Demo, demo
 
 SEARCHES = 1_000
+PHONES = 10_000
 
 
 def write_anchors(path: pathlib.Path, count: int) -> None:
@@ -105,6 +106,35 @@ def hidden(options: argparse.Namespace) -> None:
             print(f"the 10 nearest for {name}: {used_us:,.0f} µs of the nodes' CPU", flush=True)
 
 
+def phones(options: argparse.Namespace) -> None:
+    """A minute of the calls of phones that follow a place with five notes on the device."""
+    with demo(options.binary) as cluster:
+        key, places = cluster.account("phones"), []
+        for number in range(PHONES // 10):
+            geo = {"latitudeDeg": 47.3 + number / 1e4, "longitudeDeg": 8.5}
+            anchor = {"pose": {"geo": geo}, "properties": {"text": "Hang the clock here"}}
+            place = cluster.call("AnchorService/CreateAnchor", {"anchor": anchor}, key)["anchor"]
+            notes = [anchor | {"links": [{"anchorId": place["id"]}]}] * 5
+            made = cluster.call("AnchorService/BatchCreateAnchors", {"anchors": notes}, key)
+            ids = [place["id"], *(it["anchor"]["id"] for it in made["results"])]
+            region = {"sphere": {"geo": geo, "radiusM": 300}}
+            listing = {"region": region, "filter": {"linkedTo": place["id"]}, "pageSize": 1000}
+            places.append(({"ids": ids}, listing))
+        scope = {"knownIdsWithMaps": True}
+        terms = ({"ownSubject": f"phone-{number}", "scope": scope} for number in range(PHONES))
+        tokens = [cluster.call("TokenService/CreateToken", it, key)["token"] for it in terms]
+        before_s, begun = cluster.cpu_s(), time.monotonic()
+        for check in range(6):
+            for number, token in enumerate(tokens):
+                read, listing = places[number % len(places)]
+                cluster.call("AnchorService/BatchGetAnchors", read, token)
+                if number % 6 == check:
+                    cluster.call("AnchorService/ListAnchors", listing, token)
+        used_s, seconds = cluster.cpu_s() - before_s, time.monotonic() - begun
+        print(f"a minute of {PHONES:,} phones took {seconds:.0f} s, and {used_s:.0f} s of CPU")
+        print(f"one core serves {PHONES * 60 / used_s:,.0f} phones", flush=True)
+
+
 def accounts(options: argparse.Namespace) -> None:
     for binary in filter(None, [options.binary, options.previous_binary]):
         with demo(options.binary, nodes_binary=binary) as cluster:
@@ -148,6 +178,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], None]] = {
     "import": imports,
     "search": searches_and_backup,
     "hidden": hidden,
+    "phones": phones,
     "accounts": accounts,
     "crowd": crowd,
     "watch": watch,

@@ -81,7 +81,7 @@ jobs:
           persist-credentials: false
       - name: Pack the Rust SDK
         run: |
-          cargo package --locked --package=anchorhold-{geometry,localization,model,proto,tls,client}
+          cargo package --locked --package=anchorhold-{geometry,localization,mapping,model,proto,device,tls,client}
           mkdir -p dist
           cp target/package/*.crate dist
       - name: Pack the Python SDK
@@ -92,6 +92,12 @@ jobs:
       - name: Pack the TypeScript SDK
         run: |
           cd sdk/typescript
+          npm install --ignore-scripts --no-audit --no-fund
+          npm pack --pack-destination ../../dist
+      - name: Pack the device's module
+        run: |
+          rustup target add wasm32-unknown-unknown
+          cd sdk/device
           npm install --ignore-scripts --no-audit --no-fund
           npm pack --pack-destination ../../dist
       - name: Pack the C# SDK for Unity and NuGet
@@ -112,9 +118,45 @@ jobs:
           path: dist
           if-no-files-found: error
 
+  # Only the library for x86-64 Linux has been run. CI checks that those for Android and iOS compile.
+  device:
+    needs: version
+    strategy:
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu }
+          - { runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-gnu }
+          - { runner: ubuntu-24.04, target: aarch64-linux-android }
+          - { runner: macos-15, target: aarch64-apple-ios }
+          - { runner: macos-15, target: aarch64-apple-darwin }
+          - { runner: windows-2025, target: x86_64-pc-windows-msvc }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Pack the device library
+        env:
+          TARGET: ${{ matrix.target }}
+        run: |
+          rustup target add "$TARGET"
+          export CARGO_TARGET_AARCH64_LINUX_ANDROID_LINKER=${ANDROID_NDK_HOME:-}/toolchains/llvm/prebuilt/linux-x86_64/bin/aarch64-linux-android24-clang
+          name=anchorhold-device-${GITHUB_REF_NAME#v}-$TARGET
+          mkdir -p dist "$name"
+          cp "$(sdk/device/build "$TARGET")" crates/device-ffi/include/anchorhold_device.h LICENSE "$name"
+          tar -czf "dist/$name.tar.gz" "$name"
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: dist-device-${{ matrix.target }}
+          path: dist
+          if-no-files-found: error
+
   # The only job that may write. It runs no code of the repository or of its dependencies.
   draft:
-    needs: [node, sdks]
+    needs: [node, sdks, device]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

@@ -45,6 +45,8 @@ def urls():
 def environment():
     """As after the demo's `export` lines."""
     added = {"ANCHORHOLD_ENDPOINTS": ",".join(urls()), "NODE_EXTRA_CA_CERTS": demo().ca_file}
+    if library := cluster.DEVICE_LIBRARY:
+        added |= {"ANCHORHOLD_DEVICE_LIBRARY": library, "LD_LIBRARY_PATH": os.path.dirname(library)}
     return demo().environment() | added
 
 

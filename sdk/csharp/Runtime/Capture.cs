@@ -50,6 +50,9 @@ namespace Anchorhold
         /// <summary>For the pose that <see cref="Wants"/> or <see cref="Add"/> got last.</summary>
         public CaptureHint Hint => Progress >= 1 ? CaptureHint.Done : isInView ? CaptureHint.MoveSideways : CaptureHint.LookAtAnchor;
 
+        /// <summary><see cref="Frames"/> as the file for `anchorhold localize --session`. It holds the images.</summary>
+        public string Record() => SessionFile(kept);
+
         /// <summary>Whether <see cref="Add"/> would keep a frame with this pose. Ask before acquiring the image.</summary>
         public bool Wants(UnityPose pose)
         {
@@ -68,6 +71,14 @@ namespace Anchorhold
             kept.Add(frame.CopyToSend());
             if (kept.Count > FramesMax) kept.RemoveAt(LeastUseful(Directions()));
             return true;
+        }
+
+        internal static string SessionFile(IEnumerable<Frame> frames)
+        {
+            var seen = frames.Select(Axes.ToApi).ToList();
+            var file = Json.Tree(new Api.BuildMapRequest { Frames = seen });
+            file["format"] = "anchorhold.session/1";
+            return System.Text.Encoding.UTF8.GetString(Json.Write(file));
         }
 
         private List<Vector3> Directions() => kept.ConvertAll(frame => frame.Pose.Position - at);

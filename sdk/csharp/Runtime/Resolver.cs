@@ -26,6 +26,12 @@ namespace Anchorhold
 
         /// <summary>For a recording: gives the time of the current frame.</summary>
         public Func<TimeSpan>? Clock { get; set; }
+
+        /// <summary>Resolves on this device, as its mode says.</summary>
+        public Device? Device { get; set; }
+
+        /// <summary>Keeps the last 32 frames that were localized, for <see cref="Resolver.Record"/>.</summary>
+        public bool KeepFrames { get; set; }
     }
 
     /// <summary>
@@ -35,7 +41,9 @@ namespace Anchorhold
     /// </summary>
     public sealed class Resolver
     {
-        private const int SmallSidePx = 320;
+        private const int SmallSidePx = 320, FramesKept = 32;
+        // Anchors whose maps a device holds are corrected this often.
+        private const double FollowIntervalS = 1;
         // With this many inliers, a miss is near.
         private const int NearMissInliers = 10;
         // The most that a node accepts.
@@ -46,15 +54,18 @@ namespace Anchorhold
         private readonly AnchorholdClient client;
         private readonly LocalizeRequest query;
         private readonly TimeSpan searchInterval, restInterval;
-        private readonly bool placesBySpace;
+        private readonly bool placesBySpace, keepsFrames;
+        private readonly Device? device;
         private readonly Func<TimeSpan> clock;
         private readonly object gate = new();
         private volatile State state;
+        private int news;
 
         internal Resolver(AnchorholdClient client, LocalizeRequest query, ResolverOptions options)
         {
             (this.client, this.query, searchInterval, restInterval) = (client, Json.Copy(query), options.SearchInterval, options.RestInterval);
             if (searchInterval < TimeSpan.Zero || restInterval < TimeSpan.Zero) throw new ArgumentException("SearchInterval and RestInterval must be 0 or more");
+            (device, news, keepsFrames) = (options.Device, options.Device?.News ?? 0, options.KeepFrames);
             var started = Stopwatch.StartNew();
             (placesBySpace, clock, state) = (options.PlaceBySpace, options.Clock ?? (() => started.Elapsed), NewState());
         }
@@ -102,7 +113,7 @@ namespace Anchorhold
         /// <summary>Whether <see cref="AddAsync"/> would send a frame with this pose. Ask before acquiring the image.</summary>
         public bool Wants(UnityPose pose)
         {
-            lock (gate) return PlanFor(pose) != null;
+            lock (gate) return PlanFor(pose) != null || DueIds() != null;
         }
 
         /// <summary>Has the next frame sent for all anchors, whatever its time and pose. Call it when tracking returns.</summary>
@@ -114,19 +125,24 @@ namespace Anchorhold
         /// <summary>Localizes the frame if <see cref="Wants"/> says so, and returns <see cref="Anchors"/>. The image is copied at once.</summary>
         public async Task<IReadOnlyList<Resolved>> AddAsync(Frame frame, CancellationToken cancel = default)
         {
-            Turn turn;
+            var (turn, due, it) = ((Turn?)null, (List<string>?)null, state);
             CancellationTokenSource dropped;
             lock (gate)
             {
-                if (PlanFor(frame.Pose) is not { } plan) return Anchors;
-                turn = new Turn(state, plan, IdsFor(plan));
+                if (PlanFor(frame.Pose) is { } plan) turn = new Turn(state, plan, IdsFor(plan));
+                else if ((due = DueIds()) == null) return Anchors;
+                it = state;
+                if (device != null) it.LastTimeS = clock().TotalSeconds;
                 // Not disposed: Reset may cancel it after the call, and it has no timer.
                 state.InFlight = dropped = new CancellationTokenSource();
             }
             try
             {
                 using var ended = CancellationTokenSource.CreateLinkedTokenSource(cancel, dropped.Token);
-                var response = await LocalizeAsync(frame.CopyToSend(), turn, ended.Token).ConfigureAwait(false);
+                var copy = frame.CopyToSend();
+                if (keepsFrames) it.Frames = it.Frames.Append(copy).TakeLast(FramesKept).ToList();
+                if (turn == null) return await FollowAsync(copy, due!, it).ConfigureAwait(false);
+                var response = await LocalizeAsync(copy, turn, ended.Token).ConfigureAwait(false);
                 lock (gate) Accept(response, turn);
                 if (turn.Plan.IsRefresh || turn.State.Schedule.HasAdded) await ReadOthersAsync(turn, response, ended.Token).ConfigureAwait(false);
             }
@@ -135,10 +151,13 @@ namespace Anchorhold
             }
             finally
             {
-                lock (gate) turn.State.InFlight = null;
+                lock (gate) it.InFlight = null;
             }
             return Anchors;
         }
+
+        /// <summary>With <see cref="ResolverOptions.KeepFrames"/>: the file for `anchorhold localize --session`. It holds the images.</summary>
+        public string Record() => keepsFrames ? Capture.SessionFile(state.Frames) : throw new InvalidOperationException("Record needs the option KeepFrames");
 
         /// <summary>Forgets all results, and drops the frame in flight. Call it when the AR session is reset.</summary>
         public void Reset()
@@ -161,7 +180,34 @@ namespace Anchorhold
 
         private State NewState() => new(new Schedule(searchInterval.TotalSeconds, restInterval.TotalSeconds, query.Anchors != null));
 
-        private Plan? PlanFor(UnityPose pose) => state.InFlight == null ? state.Schedule.Plan(clock().TotalSeconds, pose, state.Needs) : null;
+        private Plan? PlanFor(UnityPose pose)
+        {
+            if (device?.News is { } latest && latest != news)
+            {
+                news = latest;
+                state.Schedule.Ask();
+            }
+            return state.InFlight == null ? state.Schedule.Plan(clock().TotalSeconds, pose, state.Needs) : null;
+        }
+
+        /// <summary>The anchors that the device is to correct now, between the frames of the schedule. Null if none.</summary>
+        private List<string>? DueIds()
+        {
+            if (device is not { Mode: not DeviceMode.Keypoints } || state.InFlight != null || clock().TotalSeconds - state.LastTimeS < FollowIntervalS) return null;
+            return state.Found.Tracks.Keys.Where(device.HasMap).Take(IdsMax).ToList() is { Count: > 0 } ids ? ids : null;
+        }
+
+        private async Task<IReadOnlyList<Resolved>> FollowAsync(Frame frame, List<string> ids, State it)
+        {
+            var request = new LocalizeRequest { Anchors = new() { Ids = ids }, Filter = query.Filter, LinkedFilter = query.LinkedFilter, OmitInliers = true, IncludeLinked = true };
+            var response = await device!.LocalizeAsync(request, frame.ShrinkToSend(SmallSidePx), "never").ConfigureAwait(false);
+            lock (gate)
+            {
+                if (it.Found.Keep(response!, frame.Pose).HasJumped) it.Schedule.Ask();
+                UpdateNeeds(it);
+            }
+            return Anchors;
+        }
 
         /// <summary>The query's ids and aliases, without those of these anchors and without these names.</summary>
         private List<string>? IdsBut(Dictionary<string, Anchor> anchors, IEnumerable<string>? names = null)
@@ -183,16 +229,31 @@ namespace Anchorhold
         /// <summary>Sends the frame small, and then large if that may help and the schedule allows it.</summary>
         private async Task<LocalizeResponse> LocalizeAsync(Frame frame, Turn turn, CancellationToken cancel)
         {
-            var (info, request) = (await client.Cluster.InfoAsync(cancel).ConfigureAwait(false), Json.Copy(query));
-            if (turn.Ids != null && query.Anchors == null) (request.Position, request.Radio) = (null, null);
-            if (turn.Ids != null) request.Anchors = new() { Ids = turn.Ids };
-            else if (info.HasFormat4) request.SkipIds.AddRange(turn.State.SkippedBy(turn.Plan).Keys.Take(SkipIdsMax - query.SkipIds.Count));
-            if (info.HasFormat4) (request.OmitInliers, request.IncludeLinked) = (true, true);
+            var asked = Json.Copy(query);
+            if (turn.Ids != null && query.Anchors == null) (asked.Position, asked.Radio) = (null, null);
+            if (turn.Ids != null) asked.Anchors = new() { Ids = turn.Ids };
+            LocalizeRequest RequestFor(Frame sized, bool hasFormat4, bool hasFormat5)
+            {
+                var request = Json.Copy(asked);
+                if (hasFormat4 && turn.Ids == null) request.SkipIds.AddRange(turn.State.SkippedBy(turn.Plan).Keys.Take(SkipIdsMax - query.SkipIds.Count));
+                if (hasFormat4) (request.OmitInliers, request.IncludeLinked) = (true, true);
+                request.FirstSearchOnly |= hasFormat5 && turn.Plan.IsSearch && sized != frame;
+                return request;
+            }
             async Task<LocalizeResponse> CallAsync(Frame sized)
             {
-                request.Observation = await client.Cluster.ObservationAsync(sized, info, cancel).ConfigureAwait(false);
-                request.FirstSearchOnly = query.FirstSearchOnly || (info.HasFormat5 && turn.Plan.IsSearch && sized != frame);
-                return await client.CallAsync(Methods.Localize, request, cancel).ConfigureAwait(false);
+                if (device is { Mode: not DeviceMode.Keypoints })
+                {
+                    var fallback = turn.Plan.IsSearch && !Resting ? "always" : "if_maps_lack";
+                    if (await device.LocalizeAsync(RequestFor(sized, true, true), sized, fallback).ConfigureAwait(false) is { } own) return own;
+                }
+                var info = await client.Cluster.InfoAsync(cancel).ConfigureAwait(false);
+                var request = RequestFor(sized, info.HasFormat4, info.HasFormat5);
+                var seen = device is { Mode: not DeviceMode.Follow } ? device.ExtractAsync(sized) : client.Cluster.ObservationAsync(sized, info, cancel);
+                request.Observation = await seen.ConfigureAwait(false);
+                var answered = await client.CallAsync(Methods.Localize, request, cancel).ConfigureAwait(false);
+                device?.Follow(answered, query.LinkedFilter);
+                return answered;
             }
             var small = frame.ShrinkToSend(SmallSidePx);
             var response = await CallAsync(small).ConfigureAwait(false);
@@ -244,6 +305,13 @@ namespace Anchorhold
             var read = new List<BatchGetAnchorsResult>();
             foreach (var via in Trusted(response).Where(_ => response.LinkedTruncated)) await ListLinkedAsync(via, read, cancel).ConfigureAwait(false);
             var ids = turn.Plan.IsRefresh ? turn.State.Found.IdsMissingFrom(response).Except(read.Select(it => it.Id)).ToList() : new();
+            if (device?.Anchors is { } held)
+            {
+                var gone = new ItemError { Reason = Reasons.AnchorNotFound };
+                var known = ids.FindAll(id => held.ContainsKey(id) || device.Mode == DeviceMode.Local);
+                read.AddRange(known.Select(id => held.TryGetValue(id, out var anchor) ? new() { Id = id, Anchor = anchor } : new BatchGetAnchorsResult { Id = id, Error = gone }));
+                ids = device.MayReachNode ? ids.Except(known).ToList() : new();
+            }
             for (var start = 0; start < ids.Count; start += BatchIdsMax)
             {
                 var request = new BatchGetAnchorsRequest { Ids = ids.Skip(start).Take(BatchIdsMax).ToList(), Read = query.Read };
@@ -297,6 +365,9 @@ namespace Anchorhold
             // Whether the last search by position or radio ids had no candidate left.
             public bool IsExhausted;
             public CancellationTokenSource? InFlight;
+            // Of the last frame that was localized.
+            public double LastTimeS = double.NegativeInfinity;
+            public List<Frame> Frames = new();
 
             public State(Schedule schedule) => Schedule = schedule;
 

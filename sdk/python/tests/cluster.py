@@ -15,6 +15,10 @@ import anchorhold as ah
 BINARY = os.environ.get("ANCHORHOLD_BINARY", "anchorhold")
 ARKIT_FLOOR = os.environ.get("ANCHORHOLD_ARKIT_FLOOR")
 WALK = os.environ.get("ANCHORHOLD_WALK")
+REVISIT = os.environ.get("ANCHORHOLD_REVISIT")
+IS_LONG = bool(os.environ.get("ANCHORHOLD_LONG"))
+DEVICE_LIBRARY = os.environ.get("ANCHORHOLD_DEVICE_LIBRARY")
+DEVICE_MODULE = os.environ.get("ANCHORHOLD_DEVICE_MODULE")
 # No test may reach a cluster that the caller's environment names.
 for _name in [name for name in os.environ if name.startswith("ANCHORHOLD_")]:
     del os.environ[_name]

@@ -13,6 +13,8 @@ if (OldHandler.IsActive() != args is ["old-handler"]) throw new InvalidOperation
 AnchorholdClient client = null;
 Resolver resolver = null;
 AnchorMirror mirror = null;
+Device device = null;
+Capture capture = null;
 var calls = 0;
 var (clock, widths) = (TimeSpan.Zero, new System.Collections.Concurrent.ConcurrentQueue<int>());
 var watches = new Stack<IAsyncEnumerator<WatchResponse>>();
@@ -47,6 +49,8 @@ async Task<object> Run(Request it)
                 return Pillow.Encode(pixels, width, height, quality);
             };
             options.CaPem = it.CaPem ?? options.CaPem;
+            device?.Dispose();
+            device = null;
             if (!it.KeepOpen) client?.Dispose();
             client = new AnchorholdClient(options);
             return null;
@@ -84,6 +88,8 @@ async Task<object> Run(Request it)
             var query = new LocalizeRequest { Anchors = new() { Ids = { it.Id } } };
             var found = await Task.WhenAll(Enumerable.Range(0, it.Count).Select(_ => client.CreateResolver(query).AddAsync(Recording.LaterFrame)));
             return found.SelectMany(all => all).Select(one => NumbersOf(one.Pose));
+        case "hostFrames" when device != null:
+            return (await device.HostAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), anchor, it.RequestId)).Anchor.Id;
         case "hostFrames":
             return (await client.HostAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), anchor, new HostOptions { RequestId = it.RequestId })).Anchor.Id;
         case "resolveFrames":
@@ -105,7 +111,7 @@ async Task<object> RunPhone(Request it)
     switch (it.Command)
     {
         case "resolver":
-            resolver = client.CreateResolver(QueryOf(it), new() { Clock = () => clock, PlaceBySpace = true });
+            resolver = client.CreateResolver(QueryOf(it), new() { Clock = () => clock, PlaceBySpace = true, Device = device, KeepFrames = true });
             return null;
         case "add":
             if (it.Refresh) resolver.Refresh();
@@ -118,6 +124,19 @@ async Task<object> RunPhone(Request it)
             return resolver.SpacePose(it.Space) is { } origin ? NumbersOf(origin) : null;
         case "createAt":
             return (await client.CreateAnchorAsync(new() { Pose = new() { Local = resolver.PoseIn(it.Space, Recording.PoseOf(it.Placed)) } })).Id;
+        case "device":
+            device?.Dispose();
+            device = await Device.OpenAsync(client, new() { Mode = Enum.Parse<DeviceMode>(it.Mode, ignoreCase: true), Store = new FolderStore(it.Folder) });
+            return null;
+        case "download" or "check" or "dropMap":
+            await (it.Command == "download" ? device.DownloadAsync(QueryOf(it)) : it.Command == "check" ? device.CheckAsync() : device.DropMapAsync());
+            return null;
+        case "held":
+            return device.Anchors.Keys.ToDictionary(id => id, device.HasMap);
+        case "record":
+            return it.Key == "capture" ? capture.Record() : resolver.Record();
+        case "extendMap" when device != null:
+            return (await device.ExtendMapAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), it.Id)).Summary.LandmarksAdded;
         case "extendMap":
             return (await client.ExtendMapAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), it.Id)).Summary.LandmarksAdded;
         case "poseOf":
@@ -128,7 +147,7 @@ async Task<object> RunPhone(Request it)
         case "mirrored":
             return new { live = mirror.Live, ids = mirror.Anchors.Keys, calls };
         case "capture":
-            var capture = new Capture(Recording.PoseOf(it.Placed));
+            capture = new Capture(Recording.PoseOf(it.Placed));
             string[] hints = ["look_at_anchor", "move_sideways", "done"];
             var steps = it.Frames.Select(FrameOf).Select(one => new object[] { capture.Wants(one.Pose), capture.Add(one), capture.Progress, hints[(int)capture.Hint] });
             return new { steps = steps.ToList(), poses = capture.Frames.Select(one => NumbersOf(one.Pose)) };
@@ -160,4 +179,4 @@ record struct Shot(string Path, double[] Camera, float[] Pose, string Screen, do
 record struct Request(
     string Command, string Endpoints, Queue<string> Tokens, double TimeoutS, string CaPem, bool KeepOpen, uint Space, double X, string Id,
     string Key, string Value, uint PageSize, int Count, Shot[] Frames, float[] Placed, List<string> Ids, bool Alone,
-    string RequestId, string Other, float[] OtherPose, string LinkedTo, Shot Frame, bool Refresh, double TimeS);
+    string RequestId, string Other, float[] OtherPose, string LinkedTo, Shot Frame, bool Refresh, double TimeS, string Mode, string Folder);

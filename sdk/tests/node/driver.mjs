@@ -1,8 +1,8 @@
 // Runs the commands of the tests in sdk/tests with the TypeScript SDK.
 
-import { readFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { AnchorholdError, Capture, Client, link, shrink } from "anchorhold";
+import { AnchorholdError, Capture, Client, Device, link, shrink } from "anchorhold";
 import { encode } from "jpeg-js";
 import { frames, laterFrame, placed, poseOf } from "./capture.js";
 import { readView } from "./webxr.js";
@@ -27,12 +27,25 @@ async function frameOf({ path, camera, pose, screen, distortion, shrinkTo, proje
   return shrinkTo ? shrink(frame, shrinkTo) : frame;
 }
 
+function folderStore(folder) {
+  mkdirSync(folder, { recursive: true });
+  const keys = () => readdirSync(folder);
+  return {
+    keys,
+    get: (key) => (keys().includes(key) ? readFileSync(`${folder}/${key}`) : undefined),
+    put: (key, value) => writeFileSync(`${folder}/${key}`, value),
+    delete: (key) => rmSync(`${folder}/${key}`),
+  };
+}
+
+let device, instances, capture;
 let client, watch, events, resolver, mirror, calls;
 let [clockMs, widths] = [0, []];
 const commands = {
   connect({ endpoints, tokens, timeoutS, pixels }) {
     const token = async () => (tokens.length > 1 ? tokens.shift() : tokens[0]);
     mirror?.close();
+    device = device?.close();
     client = new Client({ endpoints, token, timeoutMs: timeoutS * 1000, encodeJpeg: pixels ? undefined : encodeJpeg });
   },
   create: async ({ space, x }) => (await client.createAnchor({ pose: { local: { space, xM: x } } })).id,
@@ -61,7 +74,7 @@ const commands = {
   },
   async hostFrames({ space, frames, requestId, ...given }) {
     const anchor = { pose: { local: { space } }, links: linksOf(given) };
-    return (await client.host(await Promise.all(frames.map(frameOf)), poseOf(given.placed), anchor, { requestId })).anchor.id;
+    return (await (device ?? client).host(await Promise.all(frames.map(frameOf)), poseOf(given.placed), anchor, { requestId })).anchor.id;
   },
   async resolveFrames({ frames, ids, space, alone }) {
     const [resolver, poses] = [client.resolver(queryOf({ ids, space }), { clockMs: () => 0 }), []];
@@ -72,7 +85,7 @@ const commands = {
     return poses;
   },
   resolver(query) {
-    resolver = client.resolver(queryOf(query), { clockMs: () => clockMs, placeBySpace: true });
+    resolver = client.resolver(queryOf(query), { clockMs: () => clockMs, placeBySpace: true, device, keepFrames: true });
   },
   async add({ frame, refresh, timeS = 0 }) {
     if (refresh) resolver.refresh();
@@ -81,9 +94,22 @@ const commands = {
     if (wanted) await resolver.add(await frameOf(frame));
     return { wanted, resting: resolver.resting, widths, anchors: byId(resolver.anchors), linked: byId(resolver.linked) };
   },
+  async device({ mode, folder }) {
+    device?.close();
+    const loaded = await (await import("anchorhold-device")).loadModule();
+    instances = [];
+    const module = { start: () => instances[instances.push(loaded.start()) - 1] };
+    device = await Device.open(client, { module, mode, store: folderStore(folder) });
+  },
+  download: (query) => device.download(queryOf(query)),
+  check: () => device.check(),
+  dropMap: () => device.dropMap(),
+  held: () => Object.fromEntries([...device.anchors.keys()].map((id) => [id, device.hasMap(id)])),
+  endModule: () => instances.forEach((it) => it.close()),
+  record: ({ key }) => (key === "capture" ? capture : resolver).record(),
   spacePose: ({ space }) => resolver.spacePose(space) && numbersOf(resolver.spacePose(space)),
   createAt: async ({ space, placed }) => (await client.createAnchor({ pose: { local: resolver.poseIn(space, poseOf(placed)) } })).id,
-  extendMap: async ({ id, frames, placed }) => (await client.extendMap(await Promise.all(frames.map(frameOf)), poseOf(placed), id)).summary.landmarksAdded,
+  extendMap: async ({ id, frames, placed }) => (await (device ?? client).extendMap(await Promise.all(frames.map(frameOf)), poseOf(placed), id)).summary.landmarksAdded,
   async note({ id, space, ...given }) {
     const links = linksOf(given);
     return (await (id ? client.updateAnchor({ id, links }, ["links"]) : client.createAnchor({ pose: { local: { space } }, links }))).id;
@@ -94,7 +120,7 @@ const commands = {
   },
   mirrored: () => ({ live: mirror.live, ids: [...mirror.anchors.keys()], calls }),
   async capture({ placed, frames }) {
-    const capture = new Capture(poseOf(placed));
+    capture = new Capture(poseOf(placed));
     const steps = (await Promise.all(frames.map(frameOf))).map((it) => [capture.wants(it.pose), capture.add(it), capture.progress, capture.hint]);
     return { steps, poses: capture.frames.map(({ pose }) => numbersOf(pose)) };
   },
@@ -105,7 +131,7 @@ for await (const line of createInterface({ input: process.stdin })) {
   try {
     console.log(JSON.stringify({ result: (await commands[request.command](request)) ?? null }));
   } catch (error) {
-    if (!(error instanceof AnchorholdError)) throw error;
+    if (!(error instanceof AnchorholdError) && error.name !== "ModuleEnded") throw error;
     console.log(JSON.stringify({ error: `${error.reason} ${error.message}` }));
   }
 }

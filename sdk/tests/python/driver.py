@@ -17,7 +17,7 @@ OPTIONAL = dict.fromkeys(["id", "ids", "other", "requestId", "linkedTo", "refres
     "direct": True
 }
 IS_ASYNC = sys.argv[1:] == ["asyncio"]
-client = watch = resolver = mirror = None
+client = watch = resolver = mirror = device = capture = None
 calls, widths, clock_s = [], [], [0.0]
 
 
@@ -79,11 +79,12 @@ async def resolve(id):
 
 
 async def run(it):
-    global client, watch
+    global client, watch, device
     match it.command:
         case "connect":
             if mirror:
                 mirror.close()
+            device = device and device.close()
             client = (ah.AsyncClient if IS_ASYNC else ah.Client)(
                 it.endpoints,
                 token=lambda: it.tokens.pop(0) if it.tokens[1:] else it.tokens[0],
@@ -119,7 +120,7 @@ async def run(it):
         case "hostFrames":
             given = map(frame_of, it.frames), pose_of(it.placed), ah.LocalPose(it.space, 0, 0)
             more = {"links": links_of(it), "request_id": it.requestId}
-            return (await done(client.host(*given, axes="opengl", **more))).anchor.id
+            return (await done((device or client).host(*given, axes="opengl", **more))).anchor.id
         case "resolveFrames":
             return [poses async for poses in resolve_frames(it)]
         case _:
@@ -127,11 +128,12 @@ async def run(it):
 
 
 async def run_phone(it):
-    global resolver, mirror
+    global resolver, mirror, capture
     match it.command:
         case "resolver":
             clock_s[0] = 0
-            resolver = make_resolver(**query_of(it), clock=lambda: clock_s[0], place_by_space=True)
+            more = {"place_by_space": True, "device": device, "keep_frames": True}
+            resolver = make_resolver(**query_of(it), clock=lambda: clock_s[0], **more)
         case "add":
             if it.refresh:
                 resolver.refresh()
@@ -147,7 +149,8 @@ async def run_phone(it):
             return (await done(client.create_anchor(pose))).id
         case "extendMap":
             given = map(frame_of, it.frames), pose_of(it.placed), it.id
-            return (await done(client.extend_map(*given, axes="opengl"))).summary.landmarks_added
+            extended = await done((device or client).extend_map(*given, axes="opengl"))
+            return extended.summary.landmarks_added
         case "note" if it.id:
             return (await done(client.update_anchor(it.id, links=links_of(it)))).id
         case "note":
@@ -174,6 +177,27 @@ async def run_phone(it):
             ]
             poses = [numbers_of(one.tracking_from_camera) for one in capture.frames]
             return {"steps": steps, "poses": poses}
+        case _:
+            return run_device(it)
+
+
+def run_device(it):
+    global device
+    match it.command:
+        case "device":
+            if device:
+                device.close()
+            device = ah.Device(client, mode=it.mode, store=ah.FolderStore(it.folder))
+        case "download":
+            device.download(**query_of(it))
+        case "check":
+            device.check()
+        case "dropMap":
+            device.drop_map()
+        case "held":
+            return {id: device.has_map(id) for id in device.anchors}
+        case "record":
+            return (capture if it.key == "capture" else resolver).record()
 
 
 async def main():

@@ -38,7 +38,7 @@ internal sealed class Phone
                 if (sample != null) Send("OnDisable");
                 if (sample != null) Send("OnDestroy");
                 camera.transform.parent = new Transform { parent = origin, localPosition = new(0, (float)it["cameraOffsetM"], 0) };
-                sample = new() { cameraManager = camera, marker = new(), endpoints = (string)it["endpoints"], token = (string)it["tokens"][0] };
+                sample = new() { source = new PhoneCamera { cameraManager = camera }, marker = new(), endpoints = (string)it["endpoints"], token = (string)it["tokens"][0] };
                 sample.caPem = (string)it["caPem"];
                 Debug.Logged.Clear();
                 Send("Awake");

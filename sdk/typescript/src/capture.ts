@@ -1,6 +1,7 @@
 import type { Vector3 } from "./api.gen.js";
 import { type AnyFrame, cameraOrientation, copyToSend, type Frame } from "./frames.js";
 import { conjugate, difference, plain, rotate, type XrPose } from "./poses.js";
+import { sessionFile } from "./session.js";
 
 /** What the user should do next. */
 export type CaptureHint = "look_at_anchor" | "move_sideways" | "done";
@@ -65,6 +66,11 @@ export class Capture {
     this.kept.push(copyToSend(frame));
     if (this.kept.length > FRAMES_MAX) this.kept.splice(leastUseful(this.directions()), 1);
     return true;
+  }
+
+  /** `frames` as the file for `anchorhold localize --session`. It holds the images. */
+  record(): string {
+    return sessionFile(this.kept);
   }
 
   private directions(): Vector3[] {

@@ -114,6 +114,6 @@ export class Client {
 
   /** Finds hosted anchors, and those that are linked to them, in the frames of one tracking session. */
   resolver(query: ResolverQuery, options: ResolverOptions = {}): Resolver {
-    return new Resolver(this, this.cluster, query, options);
+    return new (options.device?.resolverClass ?? Resolver)(this, this.cluster, query, options);
   }
 }

@@ -1,6 +1,6 @@
 // What a resolver has found. Linked anchors are placed from their links, so they move with their neighbor.
 
-import type { Anchor, BatchGetAnchorsResult, LocalizeResponse } from "./api.gen.js";
+import type { Anchor, LocalizeResponse } from "./api.gen.js";
 import { compose, distance, fromOffset, fromTransform, inverse, poseByLink, type XrPose } from "./poses.js";
 import type { Outcome } from "./schedule.js";
 import { type Change, type Resolved, Track } from "./track.js";
@@ -74,7 +74,7 @@ export class Found {
   }
 
   /** Drops the anchors that are gone or outside the token's scope, and neighbors that have lost their link. */
-  update(read: BatchGetAnchorsResult[]): void {
+  update(read: { id: string; anchor?: Anchor; error?: { reason: string } }[]): void {
     for (const { id, anchor, error } of read) {
       if (anchor) this.store(anchor);
       if (error?.reason !== "ANCHOR_NOT_FOUND" && error?.reason !== "OUTSIDE_SCOPE") continue;

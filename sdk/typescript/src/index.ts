@@ -4,6 +4,9 @@ export type * from "./api.gen.js";
 export { fromBase64, toBase64 } from "./base64.js";
 export { Capture, type CaptureHint } from "./capture.js";
 export { Client, type WriteOptions } from "./client.js";
+export { Device, type DeviceMode, type DeviceOptions, type DownloadOptions, type MapStore } from "./device.js";
+export type { BuildOptions } from "./device-host.js";
+export type { DeviceModule, ModuleInstance } from "./device-module.js";
 export { AnchorholdError } from "./error.js";
 export type { Linked } from "./found.js";
 export {

@@ -1,11 +1,13 @@
-import type { Anchor, LocalizeMiss, LocalizeRequest, LocalizeResponse, LocalPose, MissReason } from "./api.gen.js";
+import type { Anchor, LocalizeMiss, LocalizeRequest, LocalizeResponse, LocalPose, MissReason, Observation } from "./api.gen.js";
 import type { Client } from "./client.js";
+import type { Device } from "./device.js";
 import { AnchorholdError } from "./error.js";
 import type { Cluster } from "./features.js";
 import { Found, type Linked } from "./found.js";
 import { type AnyFrame, copyToSend, shrinkToSend } from "./frames.js";
 import { compose, fromOffset, inverse, plain, type XrPose } from "./poses.js";
 import { type Plan, Schedule } from "./schedule.js";
+import { sessionFile } from "./session.js";
 import type { Resolved } from "./track.js";
 import type { CallOptions, Init } from "./transport.js";
 
@@ -24,15 +26,30 @@ export interface ResolverOptions {
   placeBySpace?: boolean | undefined;
   /** For a recording: gives the time of the current frame in milliseconds. By default `performance.now`. */
   clockMs?: (() => number) | undefined;
+  /** Resolves on this device, as its mode says. */
+  device?: Device | undefined;
+  /** Keeps the last 32 frames that were localized, for `record`. */
+  keepFrames?: boolean | undefined;
+}
+
+/** One call of `Localize`, but for its frame. */
+export interface Question {
+  query: ResolverQuery;
+  /** The fields that need format 4. */
+  added: ResolverQuery;
+  isSearch: boolean;
+  /** A larger frame may follow. */
+  isFirst: boolean;
 }
 
 const SEARCH_INTERVAL_MS = 2000;
 const REST_INTERVAL_MS = 10_000;
-const SMALL_SIDE_PX = 320;
+const FRAMES_KEPT = 32;
+export const SMALL_SIDE_PX = 320;
 /** With this many inliers, a miss is near. */
 const NEAR_MISS_INLIERS = 10;
 /** The most that a node accepts. */
-const IDS_MAX = 64;
+export const IDS_MAX = 64;
 const SKIP_IDS_MAX = 256;
 /** For a result whose links do not fit a response, so many anchors are listed, within this distance. */
 const LISTED_MAX = 1000;
@@ -42,7 +59,7 @@ const ABSENT: MissReason[] = ["MISS_REASON_ANCHOR_NOT_FOUND", "MISS_REASON_NO_LA
 const SIZE_IS_IRRELEVANT: MissReason[] = [...ABSENT, "MISS_REASON_NO_CANDIDATES", "MISS_REASON_DESCRIPTOR_KIND", "MISS_REASON_INVALID_FRAME"];
 
 /** All that `reset` forgets. */
-class State {
+export class State {
   readonly found = new Found();
   /** By id, all anchors that were found, also those that are gone since. */
   readonly seen = new Map<string, Anchor>();
@@ -52,6 +69,7 @@ class State {
   readonly absent = new Set<string>();
   /** Whether the last search by position or radio ids had no candidate left. */
   isExhausted = false;
+  frames: AnyFrame[] = [];
   inFlight: AbortController | undefined;
 
   constructor(readonly schedule: Schedule) {}
@@ -73,10 +91,10 @@ export class Resolver {
   misses: LocalizeMiss[] = [];
   /** By anchor id: why a pose of the last frame was not trusted, and what the user can do. */
   warnings = new Map<string, string>();
-  private state: State;
-  private readonly options: ResolverOptions;
+  protected state: State;
+  protected readonly options: ResolverOptions;
 
-  constructor(private readonly client: Client, private readonly cluster: Cluster, private readonly query: ResolverQuery, options: ResolverOptions) {
+  constructor(private readonly client: Client, private readonly cluster: Cluster, protected readonly query: ResolverQuery, options: ResolverOptions) {
     this.options = { ...options };
     this.state = this.newState();
   }
@@ -132,18 +150,13 @@ export class Resolver {
   /** Localizes the frame if `wants` says so, and returns `anchors`. The image is copied at once. */
   async add(frame: AnyFrame, options?: CallOptions): Promise<Resolved[]> {
     const plan = this.plan(frame.pose);
-    if (!plan) return this.anchors;
-    const [copy, state] = [copyToSend(frame), this.state];
-    const call = (state.inFlight = new AbortController());
-    const signal = options?.signal ? AbortSignal.any([options.signal, call.signal]) : call.signal;
-    try {
-      await this.send(copy, plan, state, { ...options, signal });
-    } catch (error) {
-      if (!call.signal.aborted) throw error;
-    } finally {
-      state.inFlight = undefined;
-    }
-    return this.anchors;
+    return plan ? this.run(frame, options, (...given) => this.send(plan, ...given)) : this.anchors;
+  }
+
+  /** With `keepFrames`: the file for `anchorhold localize --session`. It holds the images. */
+  record(): string {
+    if (!this.options.keepFrames) throw new TypeError("record needs the option keepFrames");
+    return sessionFile(this.state.frames);
   }
 
   /** Forgets all results, and drops the frame in flight. Call it when the reference space is reset. */
@@ -152,23 +165,58 @@ export class Resolver {
     [this.state, this.misses, this.warnings] = [this.newState(), [], new Map<string, string>()];
   }
 
+  /** Works on a copy of the frame. No other frame is wanted meanwhile, and `reset` ends it. */
+  protected async run(
+    frame: AnyFrame, options: CallOptions | undefined, work: (copy: AnyFrame, state: State, options: CallOptions) => Promise<void>,
+  ): Promise<Resolved[]> {
+    const [copy, state] = [copyToSend(frame), this.state];
+    if (this.options.keepFrames) state.frames = [...state.frames, copy].slice(-FRAMES_KEPT);
+    const call = (state.inFlight = new AbortController());
+    const signal = options?.signal ? AbortSignal.any([options.signal, call.signal]) : call.signal;
+    try {
+      await work(copy, state, { ...options, signal });
+    } catch (error) {
+      if (!call.signal.aborted) throw error;
+    } finally {
+      state.inFlight = undefined;
+    }
+    return this.anchors;
+  }
+
+  protected timeS(): number {
+    return (this.options.clockMs?.() ?? performance.now()) / 1000;
+  }
+
+  /** Asks a node about the frame, or about `keypoints` in its place. */
+  protected async ask({ query, added, isFirst }: Question, frame: AnyFrame, options: CallOptions, keypoints?: Init<Observation>): Promise<LocalizeResponse> {
+    const features = await this.cluster.features(options);
+    const observation = keypoints ?? await this.cluster.observation(frame, features);
+    const first = features.hasFormat5 && isFirst && { firstSearchOnly: true };
+    return this.client.call("Localize", { ...query, ...(features.hasFormat4 && added), ...first, observation }, options);
+  }
+
+  /** Learns which of these anchors still exist. */
+  protected async read(ids: string[], found: Found, options: CallOptions): Promise<void> {
+    if (ids.length > 0) found.update((await this.client.call("BatchGetAnchors", { ids, read: this.query.read }, options)).results);
+  }
+
   private newState(): State {
     const { searchIntervalMs = SEARCH_INTERVAL_MS, restIntervalMs = REST_INTERVAL_MS } = this.options;
     if (!(searchIntervalMs >= 0 && restIntervalMs >= 0)) throw new RangeError("searchIntervalMs and restIntervalMs must be 0 or more");
     return new State(new Schedule(searchIntervalMs / 1000, restIntervalMs / 1000, this.query.anchors !== undefined));
   }
 
-  private plan(pose: XrPose): Plan | undefined {
+  protected plan(pose: XrPose): Plan | undefined {
     const { state } = this;
     if (state.inFlight) return undefined;
     const [tracks, ids] = [[...state.found.tracks.values()], this.idsBut(state.settled(), state.absent)];
     const hasAnchors = tracks.length > 0;
     const hasCandidates = ids ? ids.length > 0 : !hasAnchors || !state.isExhausted || tracks.some((it) => it.isStale);
     const needs = { hasAnchors, hasCandidates, hasDoubts: tracks.some((it) => it.doubted) };
-    return state.schedule.plan((this.options.clockMs?.() ?? performance.now()) / 1000, plain(pose), needs);
+    return state.schedule.plan(this.timeS(), plain(pose), needs);
   }
 
-  private async send(frame: AnyFrame, plan: Plan, state: State, options: CallOptions): Promise<void> {
+  private async send(plan: Plan, frame: AnyFrame, state: State, options: CallOptions): Promise<void> {
     const skipped = plan.isRefresh ? state.round : state.settled();
     const ids = this.idsFor(plan, skipped, state);
     const response = await this.localize(frame, plan, state, { ids, skipped }, options);
@@ -187,8 +235,7 @@ export class Resolver {
     if (plan.isRefresh) this.continueRound(state.round, trusted, isCut);
     const mayList = response.linkedTruncated && (plan.isRefresh || outcome.hasAdded);
     const listed = mayList ? await this.listLinked(trusted, state.found, options) : new Set<string>();
-    const others = plan.isRefresh ? state.found.idsMissingFrom(response).filter((id) => !listed.has(id)) : [];
-    if (others.length > 0) state.found.update((await this.client.call("BatchGetAnchors", { ids: others, read: this.query.read }, options)).results);
+    if (plan.isRefresh) await this.read(state.found.idsMissingFrom(response).filter((id) => !listed.has(id)), state.found, options);
   }
 
   /** The ids that a frame is sent for. Unset means the query's position or radio ids. */
@@ -203,16 +250,12 @@ export class Resolver {
   private async localize(
     frame: AnyFrame, plan: Plan, state: State, { ids, skipped }: { ids: string[] | undefined; skipped: Map<string, Anchor> }, options: CallOptions,
   ): Promise<LocalizeResponse> {
-    const features = await this.cluster.features(options);
     const given = this.query.skipIds ?? [];
     const skipIds = [...given, ...(ids ? [] : skipped.keys())].slice(0, Math.max(SKIP_IDS_MAX, given.length));
-    const added = features.hasFormat4 ? { skipIds, omitInliers: true, includeLinked: this.query.includeLinked ?? true } : {};
+    const added = { skipIds, omitInliers: true, includeLinked: this.query.includeLinked ?? true };
     const prior = ids && (this.query.anchors ? { anchors: { ids } } : { anchors: { ids }, position: undefined, radio: undefined });
-    const call = async (sized: AnyFrame): Promise<LocalizeResponse> => {
-      const observation = await this.cluster.observation(sized, features);
-      const first = features.hasFormat5 && plan.isSearch && sized !== frame ? { firstSearchOnly: true } : {};
-      return this.client.call("Localize", { ...this.query, ...added, ...prior, ...first, observation }, options);
-    };
+    const [query, { isSearch }] = [{ ...this.query, ...prior }, plan];
+    const call = (sized: AnyFrame): Promise<LocalizeResponse> => this.ask({ query, added, isSearch, isFirst: isSearch && sized !== frame }, sized, options);
     const small = shrinkToSend(frame, SMALL_SIDE_PX);
     const response = await call(small);
     const isNear = response.anchors.length > 0 || response.misses.some(({ inliers }) => inliers >= NEAR_MISS_INLIERS);

@@ -1,13 +1,9 @@
-// Hosts and resolves an anchor with AR Foundation 5 on a phone or tablet. It is tested against stand-ins for Unity's
-// types, and has not been run in Unity.
-//
-// Do not use it on a headset, where the camera's transform is the head's. There, give each Frame the pose of the
-// camera that took the image, at the time of that image, and no screen orientation.
+// Hosts and resolves an anchor with AR Foundation 5, from the frames of a FrameSource. It is tested against stand-ins for
+// Unity's types, and has not been run in Unity.
 using System;
 using System.Threading;
 using System.Threading.Tasks;
 using Anchorhold;
-using Unity.Collections;
 using UnityEngine;
 using UnityEngine.Experimental.Rendering;
 using UnityEngine.XR.ARFoundation;
@@ -16,10 +12,9 @@ using Api = Anchorhold.Api;
 
 public sealed class SharedAnchor : MonoBehaviour
 {
-    private const int ImageWidthMax = 640;
     private const int ErrorPauseMs = 1000;
 
-    public ARCameraManager cameraManager;
+    [Tooltip("A PhoneCamera, or your headset's.")] public FrameSource source;
     [Tooltip("Where the user put the anchor, and where it is drawn.")] public Transform marker;
     public string endpoints = "https://anchors.example:6480";
     [Tooltip("From your backend. Never ship an API key.")] public string token;
@@ -45,11 +40,7 @@ public sealed class SharedAnchor : MonoBehaviour
     private static bool IsInterrupted => ARSession.state == ARSessionState.SessionInitializing && ARSession.notTrackingReason
         is NotTrackingReason.ExcessiveMotion or NotTrackingReason.InsufficientLight or NotTrackingReason.InsufficientFeatures;
 
-    // Frames and anchors are in session space, which is in meters with y up however the XR Origin is moved or scaled.
-    // It is the space of the camera's parent.
-    private Transform SessionSpace => cameraManager.transform.parent;
-
-    private UnityPose CameraPose => PoseOf(cameraManager.transform.localPosition, cameraManager.transform.localRotation);
+    private Transform SessionSpace => source.SessionSpace;
 
     /// <summary>Call it once the marker is placed. Frames are then picked while the user walks around it.</summary>
     public void StartCapture()
@@ -111,8 +102,8 @@ public sealed class SharedAnchor : MonoBehaviour
         if (!IsTracking || !errorPause.IsCompleted) return;
         try
         {
-            if (Capture != null && Capture.Wants(CameraPose) && CurrentFrame() is { } view) Capture.Add(view);
-            if (resolver != null && resolver.Wants(CameraPose) && CurrentFrame() is { } frame) await resolver.AddAsync(frame, destroyed.Token);
+            if (Capture != null && Capture.Wants(source.Pose) && source.Take() is { } view) Capture.Add(view);
+            if (resolver != null && resolver.Wants(source.Pose) && source.Take() is { } frame) await resolver.AddAsync(frame, destroyed.Token);
         }
         catch (OperationCanceledException)
         {
@@ -153,11 +144,9 @@ public sealed class SharedAnchor : MonoBehaviour
         return ImageConversion.EncodeArrayToJPG(flipped, GraphicsFormat.R8_UNorm, (uint)width, (uint)height, 0, quality);
     }
 
-    private static UnityPose PoseOf(Vector3 p, Quaternion q) => new(new(p.x, p.y, p.z), new(q.x, q.y, q.z, q.w));
-
     private UnityPose MarkerPose() => SessionSpace == null
-        ? PoseOf(marker.position, marker.rotation)
-        : PoseOf(SessionSpace.InverseTransformPoint(marker.position), Quaternion.Inverse(SessionSpace.rotation) * marker.rotation);
+        ? FrameSource.PoseOf(marker.position, marker.rotation)
+        : FrameSource.PoseOf(SessionSpace.InverseTransformPoint(marker.position), Quaternion.Inverse(SessionSpace.rotation) * marker.rotation);
 
     private void PlaceMarker(UnityPose pose)
     {
@@ -166,22 +155,5 @@ public sealed class SharedAnchor : MonoBehaviour
         if (SessionSpace != null) (position, rotation) = (SessionSpace.TransformPoint(position), SessionSpace.rotation * rotation);
         marker.SetPositionAndRotation(position, rotation);
         IsResolved = true;
-    }
-
-    private Frame CurrentFrame()
-    {
-        if (!cameraManager.TryGetIntrinsics(out var lens) || !cameraManager.TryAcquireLatestCpuImage(out var image)) return null;
-        using (image)
-        {
-            var width = Math.Min(ImageWidthMax, image.width);
-            var size = new Vector2Int(width, width * image.height / image.width);
-            var conversion = new XRCpuImage.ConversionParams(image, TextureFormat.R8) { outputDimensions = size };
-            using var gray = new NativeArray<byte>(size.x * size.y, Allocator.Temp);
-            image.Convert(conversion, gray);
-            var (focal, center) = (lens.focalLength, lens.principalPoint);
-            var camera = new Intrinsics(lens.resolution.x, lens.resolution.y, focal.x, focal.y, center.x, center.y);
-            // The image keeps the sensor's orientation, and the camera's transform turns with the screen.
-            return new Frame(gray.ToArray(), size.x, size.y, camera, CameraPose, (UnityScreenOrientation)Screen.orientation);
-        }
     }
 }

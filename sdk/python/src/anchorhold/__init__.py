@@ -3,6 +3,7 @@
 from anchorhold._async import AsyncClient, AsyncResolver, AsyncSession, AsyncWatch
 from anchorhold._capture import Capture
 from anchorhold._client import Client, Session
+from anchorhold._device import Device
 from anchorhold._errors import (
     AliasExists,
     AlreadyExists,
@@ -36,6 +37,7 @@ from anchorhold._localization import (
 )
 from anchorhold._mirror import Mirror
 from anchorhold._resolver import Resolver
+from anchorhold._store import FolderStore
 from anchorhold._types import (
     Accuracy,
     Anchor,
@@ -85,6 +87,7 @@ __all__ = [
     "ChangesLost",
     "Circle",
     "Client",
+    "Device",
     "EtagMismatch",
     "Event",
     "FailedPrecondition",
@@ -92,6 +95,7 @@ __all__ = [
     "FeatureMapNotFound",
     "FeatureMapSummary",
     "Filter",
+    "FolderStore",
     "Frame",
     "GeoPose",
     "HostProgress",

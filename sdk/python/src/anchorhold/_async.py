@@ -177,6 +177,10 @@ class AsyncResolver:
         """As `Resolver.pose_in`."""
         return self._resolver.pose_in(space, at)
 
+    def record(self) -> str:
+        """As `Resolver.record`."""
+        return self._resolver.record()
+
     def refresh(self) -> None:
         """As `Resolver.refresh`."""
         self._resolver.refresh()

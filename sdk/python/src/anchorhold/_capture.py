@@ -5,7 +5,7 @@ from dataclasses import replace
 from itertools import combinations
 from typing import Literal, TypeAlias
 
-from anchorhold import _hosting, _rigid
+from anchorhold import _hosting, _recording, _rigid
 from anchorhold._hosting import Axes, Frame
 from anchorhold._localization import Array, Camera, Transform
 from anchorhold._rigid import Vector
@@ -82,6 +82,10 @@ class Capture:
             index = _least_useful(self._directions)
             del self._frames[index], self._directions[index]
         return True
+
+    def record(self) -> str:
+        """`frames` as the file for `anchorhold localize --session`. It holds the images."""
+        return _recording.session_file(self._frames, self._axes)
 
 
 def _angle_deg(a: Vector, b: Vector) -> float:

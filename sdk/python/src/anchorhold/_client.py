@@ -10,7 +10,16 @@ from functools import partial
 from typing import Literal, TypeAlias, TypeVar
 from uuid import UUID
 
-from anchorhold import _batch, _check, _features, _hosting, _jpeg, _localization, _wire
+from anchorhold import (
+    _batch,
+    _check,
+    _features,
+    _hosting,
+    _jpeg,
+    _localization,
+    _localize_request,
+    _wire,
+)
 from anchorhold._calls import Calls
 from anchorhold._credential import Credential, TokenSource
 from anchorhold._errors import AnchorholdError, AnchorNotFound, make_error
@@ -498,7 +507,8 @@ class Client:
         seen = _localization.observation(
             keypoints, descriptors, camera, kind, pixel_offset, gravity
         )
-        return self._localize(request, seen, filter, skip_ids, omit_inliers)
+        request = _localize_request.complete(request, seen, filter, skip_ids, omit_inliers)
+        return self._localize(request)
 
     def localize_frame(
         self,
@@ -524,33 +534,18 @@ class Client:
         `include_linked` fills the result's `linked`, with the anchors that pass `linked_filter`.
         `first_search_only` makes a miss cheaper, for a frame that a larger one follows.
         """
-        request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
-        request.include_linked = _check.instance("include_linked", include_linked, bool)
-        request.first_search_only = _check.instance("first_search_only", first_search_only, bool)
-        request.MergeFrom(
-            localization_service_pb2.LocalizeRequest(
-                linked_filter=_wire.anchor_filter(linked_filter)
-            )
+        request = _localize_request.of_frame(
+            *(frame, axes, near, anchors, radio, accuracy_m, range_m, heights),
+            filter=filter,
+            skip_ids=skip_ids,
+            omit_inliers=omit_inliers,
+            include_linked=include_linked,
+            first_search_only=first_search_only,
+            linked_filter=linked_filter,
         )
-        seen = _hosting.observation(frame, axes)
-        return self._localize(request, seen, filter, skip_ids, omit_inliers)
+        return self._localize(request)
 
-    def _localize(
-        self,
-        request: localization_service_pb2.LocalizeRequest,
-        seen: localization_service_pb2.Observation,
-        filter: Filter | None,
-        skip_ids: Iterable[AnchorRef],
-        omit_inliers: bool,
-    ) -> Localization:
-        request.MergeFrom(
-            localization_service_pb2.LocalizeRequest(
-                observation=seen,
-                filter=_wire.anchor_filter(filter),
-                skip_ids=[_wire.anchor_id(anchor) for anchor in _check.items("skip_ids", skip_ids)],
-                omit_inliers=_check.instance("omit_inliers", omit_inliers, bool),
-            )
-        )
+    def _localize(self, request: localization_service_pb2.LocalizeRequest) -> Localization:
         self._encode([request.observation])
         method, reply = "LocalizationService/Localize", localization_service_pb2.LocalizeResponse
         return _localization.read_response(self._calls.read(method, request, reply))
@@ -696,6 +691,7 @@ class Client:
         own: bool = False,
         groups: Sequence[str] = (),
         known_ids: bool = False,
+        maps: bool = False,
     ) -> Token:
         """Signs a token for a user or device, valid for `lifetime` seconds. Needs an API key.
 
@@ -704,6 +700,7 @@ class Client:
         and no others; that needs an owner's key. `role` is reader by default, or contributor with
         `own`. It sees the anchors that are restricted to one of `groups`. With `known_ids`, in
         place of a scope, it cannot list or search, and reaches only anchors whose ids it knows.
+        `maps` lets such a token download their maps, which a `Device` needs.
         """
         subject = _check.text("subject", subject)
         if role is None:
@@ -712,7 +709,7 @@ class Client:
             subject="" if own else subject,
             own_subject=subject if own else "",
             role=_check.choice("role", role, _ROLES),
-            scope=_wire.scope(scope, known_ids),
+            scope=_wire.scope(scope, known_ids, maps),
             groups=_check.texts("groups", groups),
         )
         request.lifetime.FromTimedelta(_check.duration("lifetime", lifetime))

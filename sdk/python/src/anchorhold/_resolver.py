@@ -3,15 +3,28 @@
 Here are the requests. `_schedule` decides which frames are sent, `_track` which result is drawn.
 """
 
+import math
 import time
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
+from typing import Any
 
-from anchorhold import _batch, _check, _features, _hosting, _links, _wire
+from anchorhold import (
+    _batch,
+    _check,
+    _features,
+    _hosting,
+    _links,
+    _localize_request,
+    _recording,
+    _wire,
+)
 from anchorhold._client import Client
+from anchorhold._device import Device, Fallback
 from anchorhold._errors import AnchorholdError
 from anchorhold._found import Found
 from anchorhold._hosting import Axes, Frame
@@ -32,6 +45,9 @@ from anchorhold._types import (
 from anchorhold.v1 import anchor_service_pb2 as pb
 
 _SMALL_SIDE_PX = 320
+_FRAMES_KEPT = 32
+# Anchors whose maps a device holds are corrected this often.
+_FOLLOW_INTERVAL_S = 1
 # With this many inliers, a miss is near.
 _NEAR_MISS_INLIERS = 10
 # The most that a node accepts.
@@ -61,6 +77,9 @@ class _State:
     # Whether the last search by position or radio ids had no candidate left.
     is_exhausted: bool = False
     last_result: Localization | None = None
+    # Of the last frame that was localized.
+    last_time_s: float = -math.inf
+    frames: deque[Frame] = field(default_factory=partial(deque, maxlen=_FRAMES_KEPT))
 
     def settled(self) -> Mapping[str, Anchor]:
         """The anchors that a search skips."""
@@ -83,6 +102,8 @@ class Resolver:
         place_by_space: Lets `pose_of` place any anchor of a local space by its pose. The resolved
             anchors of that space must have their true orientation, as from `pose_in` or a survey.
         clock: For a recording: gives the time of the current frame in seconds.
+        device: Resolves on this device, as its mode says.
+        keep_frames: Keeps the last 32 frames that were localized, for `record`.
     """
 
     def __init__(
@@ -103,19 +124,20 @@ class Resolver:
         place_by_space: bool = False,
         clock: Callable[[], float] | None = None,
         linked_filter: Filter | None = None,
+        device: Device | None = None,
+        keep_frames: bool = False,
     ) -> None:
         self._client, self._clock, self._linked_filter = client, clock, linked_filter
-        self._localize_by_ids = partial(
-            client.localize_frame, axes=axes, filter=filter, linked_filter=linked_filter
-        )
-        self._localize_frame = partial(
-            self._localize_by_ids,
-            near=near,
-            radio=None if radio is None else _check.texts("radio", radio),
-            accuracy_m=accuracy_m,
-            range_m=range_m,
-            heights=heights,
-        )
+        self._device = device and _check.instance("device", device, Device)
+        self._news = device._news if device else 0
+        self._axes, self._filter, self._keep_frames = axes, filter, keep_frames
+        self._prior: dict[str, Any] = {
+            "near": near,
+            "radio": None if radio is None else _check.texts("radio", radio),
+            "accuracy_m": accuracy_m,
+            "range_m": range_m,
+            "heights": heights,
+        }
         self._ids: list[str] | None = None
         if anchors is not None:
             self._ids = [_wire.anchor_id(anchor) for anchor in _check.items("anchors", anchors)]
@@ -130,14 +152,26 @@ class Resolver:
     def wants(self, tracking_from_camera: Transform | Array) -> bool:
         """Whether `add` would send a frame with this pose."""
         pose = _hosting.transform("tracking_from_camera", tracking_from_camera)
-        return self._plan(pose, self._state) is not None
+        return self._plan(pose, self._state) is not None or bool(self._due_ids(self._state))
 
     def add(self, frame: Frame) -> LocalizedAnchor | None:
         """Localizes the frame if `wants` says so, and returns `best`."""
         state = self._state
         if plan := self._plan(_hosting.pose_of(frame), state):
             self._send(frame, plan, state)
+        elif ids := self._due_ids(state):
+            small = _hosting.shrunk_to_send(self._take(frame, state), _SMALL_SIDE_PX)
+            result = self._call(small, "never", anchors=ids)
+            result = _scaled(result, _longer_side(frame) / _longer_side(small))
+            if state.found.keep(result, _hosting.pose_of(small)).has_jumped:
+                state.schedule.ask()
         return self.best
+
+    def record(self) -> str:
+        """With `keep_frames`: the file for `anchorhold localize --session`. It holds the images."""
+        if not self._keep_frames:
+            raise ValueError("record needs keep_frames=True")
+        return _recording.session_file(list(self._state.frames), self._axes)
 
     def refresh(self) -> None:
         """Has the next frame sent for all anchors. Call it when tracking returns."""
@@ -212,11 +246,47 @@ class Resolver:
             return len(state.found) > 0 and not state.schedule.has_added
         return bool(state.seen or state.absent) and not self._ids_but(state.seen, state.absent)
 
+    def _time_s(self) -> float:
+        return (self._clock or time.monotonic)()
+
+    def _due_ids(self, state: _State) -> list[str]:
+        """The anchors that the device is to correct now, between the frames of the schedule."""
+        device = self._device
+        if not device or device.mode == "keypoints":
+            return []
+        is_due = self._time_s() - state.last_time_s >= _FOLLOW_INTERVAL_S
+        return [id for id in state.found.anchors() if is_due and device.has_map(id)][:_IDS_MAX]
+
+    def _take(self, frame: Frame, state: _State) -> Frame:
+        """A copy of a frame that is to be localized."""
+        copy = _hosting.copy_to_send(frame)
+        if self._device:
+            state.last_time_s = self._time_s()
+        if self._keep_frames:
+            state.frames.append(copy)
+        return copy
+
+    def _call(self, frame: Frame, fallback: Fallback, **options: Any) -> Localization:
+        device = self._device
+        is_asked = device is None or device.mode == "keypoints"
+        has_links = not is_asked or (
+            self._include_linked and _features.FORMAT_4 in self._client._features()
+        )
+        options |= {"axes": self._axes, "filter": self._filter}
+        options |= {"linked_filter": self._linked_filter}
+        options["include_linked"] = self._include_linked and has_links
+        if device is None:
+            return self._client.localize_frame(frame, **options)
+        return device._localize(_localize_request.of_frame(frame, **options), fallback)
+
     def _plan(self, pose: Transform, state: _State) -> Plan | None:
+        if self._device and self._news != self._device._news:
+            self._news = self._device._news
+            state.schedule.ask()
         found, ids = state.found, self._ids_but(state.settled(), state.absent)
         is_open = not found or not state.is_exhausted or bool(found.stale_ids())
         needs = Needs(bool(found), is_open if ids is None else bool(ids), bool(found.doubted_ids()))
-        return state.schedule.plan((self._clock or time.monotonic)(), pose, needs)
+        return state.schedule.plan(self._time_s(), pose, needs)
 
     def _send(self, frame: Frame, plan: Plan, state: _State) -> None:
         skipped = state.round if plan.is_refresh else state.settled()
@@ -267,6 +337,10 @@ class Resolver:
         """`None` is gone or outside the token's scope. One whose shard is silent is left out."""
         method, kind = "AnchorService/BatchGetAnchors", pb.BatchGetAnchorsResponse
         read: dict[str, Anchor | None] = {}
+        if device := self._device:
+            held = device.anchors
+            read = {id: held.get(id) for id in ids if id in held or device.mode == "local"}
+            ids = [id for id in ids if id not in read and device._may_reach_node]
         for start in range(0, len(ids), _batch.ITEMS_MAX):
             request = pb.BatchGetAnchorsRequest(ids=ids[start : start + _batch.ITEMS_MAX])
             for item in self._client._calls.read(method, request, kind).results:
@@ -285,16 +359,16 @@ class Resolver:
         state: _State,
     ) -> Localization:
         """Sends the frame small, and then large if that may help and the schedule allows it."""
-        large = _hosting.copy_to_send(frame)
-        has_links = self._include_linked and _features.FORMAT_4 in self._client._features()
-        is_as_given = ids is None or self._ids is not None
+        large = self._take(frame, state)
+        prior = self._prior if ids is None or self._ids is not None else {}
 
         def call(sized: Frame) -> Localization:
-            result = (self._localize_frame if is_as_given else self._localize_by_ids)(
+            result = self._call(
                 sized,
+                "always" if plan.is_search and not self.resting else "if_maps_lack",
+                **prior,
                 anchors=ids,
                 skip_ids=list(skipped)[:_SKIP_IDS_MAX] if ids is None else [],
-                include_linked=has_links,
                 first_search_only=plan.is_search and sized is not large,
             )
             return _scaled(result, _longer_side(frame) / _longer_side(sized))

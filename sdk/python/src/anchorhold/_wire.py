@@ -180,10 +180,14 @@ def nearest(
     )
 
 
-def scope(value: Circle | int | None, known_ids: bool) -> token_pb.TokenScope | None:
+def scope(value: Circle | int | None, known_ids: bool, maps: bool) -> token_pb.TokenScope | None:
+    if _check.instance("maps", maps, bool) and not known_ids:
+        raise ValueError("maps needs known_ids: any other token may download maps")
     if _check.instance("known_ids", known_ids, bool):
         if value is not None:
             raise ValueError("pass scope or known_ids, not both")
+        if maps:
+            return token_pb.TokenScope(known_ids_with_maps=True)
         return token_pb.TokenScope(known_ids=True)
     if value is None:
         return None

@@ -1,0 +1,258 @@
+"""Hosting and resolving on the device: TypeScript runs the module, and the others the library.
+
+The drivers' commands, beside those of test_walk.py: `device(mode, folder)` opens one, which
+`hostFrames`, `extendMap` and later resolvers use until `connect`; `download(ids or space)`,
+`check`, `dropMap`; `held`, which says for each anchor whether the device has its map; and
+`record(key)`, the file of the last `capture` or `resolver`.
+"""
+
+import json
+import os
+import sys
+import tempfile
+import threading
+import unittest
+from functools import partial
+from pathlib import Path
+from unittest import mock
+
+import harness
+import numpy as np
+from harness import ANCHOR, HOSTING, PROJECTS, ROOT, Driver, Refused, demo, rigid
+from PIL import Image
+from proxy import Proxy
+from test_frames import frame, numbers, wall_shot
+from test_phone import NOTE, SPACES, Phone, jpeg_frame, until
+from test_walk import JUMP, Walker, elsewhere, first_wall
+
+import anchorhold as ah
+import cluster
+from anchorhold import _library
+
+NAMES = ["python", "csharp-mono" if harness.HAS_MONO else "csharp"] * bool(cluster.DEVICE_LIBRARY)
+NAMES += ["typescript"] * bool(cluster.DEVICE_MODULE)
+# More than a request without a frame, and less than any frame.
+SMALL_BYTES = 4000
+
+
+@unittest.skipUnless(NAMES, "no device library and no module")
+class Devices(Phone):
+    names = NAMES
+
+    @classmethod
+    def start(cls, name):
+        driver = Driver(name)
+        cls.addClassCleanup(driver.close)
+        driver.proxy = cls.enterClassContext(Proxy())
+        return driver
+
+    def open(self, driver, mode, folder=None, **token):
+        """Returns the folder of the store."""
+        tokens = [self.client.create_token("ann", own=True, **token).secret]
+        driver.connect(tokens, [driver.proxy.url], direct=False, timeout_s=20)
+        folder = folder or self.enterContext(tempfile.TemporaryDirectory())
+        driver("device", mode=mode, folder=folder)
+        return folder
+
+    def maps_in(self, folder):
+        return {it for it in os.listdir(folder) if it.startswith("anchorhold-map-")}
+
+    def test_local_hosts_resolves_offline_and_drops_what_has_changed(self):
+        def case(driver):
+            space, proxy = next(SPACES), driver.proxy
+            folder = self.open(driver, "local")
+            id = self.host_wall(driver, space)
+            placed = {"otherPose": numbers(driver, ANCHOR), "placed": numbers(driver, NOTE)}
+            note = driver("note", space=space, other=id, **placed)
+            walker, before = Walker(driver, space=space), proxy.bytes_up
+            walker.see(first_wall(8))
+            self.assertIsNone(walker.drawn(id))
+            driver("download", space=space)
+            self.assertEqual(driver("held"), {id: True, note: False})
+            self.assertEqual(walker.until_drawn(first_wall(8), id, ANCHOR)[1], 1)
+            self.assertLess(proxy.bytes_up - before, SMALL_BYTES)
+
+            proxy.cut()
+            self.open(driver, "local", folder)
+            walker = Walker(driver, ids=[id])
+            while walker.time_s < 12:
+                walker.see(first_wall(8))
+            self.assertLess(walker.error_m(id, ANCHOR), 0.03)
+            self.check(driver, walker.state["linked"][note], NOTE)
+            driver("resolver", ids=[id])
+            found = driver("add", frame=jpeg_frame(driver, self.later))["anchors"]
+            self.check(driver, found[id], ANCHOR)
+
+            (old,), proxy.is_cut = self.maps_in(folder), False
+            frames = [frame(driver, wall_shot(HOSTING, degrees)) for degrees in (25, 35, 45)]
+            placed = numbers(driver, HOSTING @ ANCHOR)
+            self.assertGreater(driver("extendMap", id=id, frames=frames, placed=placed), 0)
+            driver("check")
+            (new,) = self.maps_in(folder)
+            self.assertNotEqual(new, old)
+            self.client.delete_anchor(id)
+            # As after a start, nobody calls `check`.
+            self.open(driver, "local", folder)
+            until(lambda: not self.maps_in(folder) and not driver("held"))
+
+        self.each(case)
+
+    def test_follow_sends_frames_only_until_found_and_corrects_a_jump_in_two_seconds(self):
+        def case(driver):
+            folder = self.open(driver, "follow", known_ids=True, maps=True)
+            id = self.host_wall(driver, next(SPACES))
+            walker = Walker(driver, ids=[id])
+            walker.until_drawn(first_wall(8), id, ANCHOR)
+            until(lambda: driver("held") == {id: True})
+            walker.widths.clear()
+            for shot in first_wall(8), elsewhere():
+                sent = sum(walker.see(shot) for _ in range(120))
+                self.assertIn(sent, range(10, 15))
+            walker.tracking = walker.tracking @ JUMP
+            self.assertLessEqual(walker.until_drawn(first_wall(8), id, ANCHOR)[0], 2.1)
+            self.assertEqual(walker.widths, [])
+            self.client.delete_anchor(id)
+            driver("check")
+            walker.see(first_wall(8))
+            self.assertEqual((walker.drawn(id), self.maps_in(folder)), (None, set()))
+
+        self.each(case)
+
+    def test_without_the_right_to_maps_a_node_resolves_from_jpeg_or_keypoints(self):
+        def case(driver):
+            for mode in "follow", "keypoints":
+                folder = self.open(driver, mode, known_ids=True)
+                id = self.host_wall(driver, next(SPACES))
+                walker = Walker(driver, ids=[id])
+                with mock.patch.object(driver.proxy, "count") as count:
+                    self.assertEqual(walker.until_drawn(first_wall(8), id, ANCHOR)[1], 1)
+                # Keypoints take more bytes than a JPEG file.
+                sent = sum(len(it.args[0]) for it in count.mock_calls if it.kwargs["is_upload"])
+                self.assertEqual(sent > 50_000, mode == "keypoints", sent)
+                with self.assertRaisesRegex(Refused, "^PERMISSION_DENIED.*--maps"):
+                    driver("download", ids=[id])
+                self.assertEqual((driver("held"), self.maps_in(folder)), ({}, set()))
+
+        self.each(case)
+
+    def test_a_damaged_store_is_filled_again_and_signing_out_empties_it(self):
+        def case(driver):
+            folder = Path(self.open(driver, "local"))
+            id = self.host_wall(driver, next(SPACES))
+            driver("download", ids=[id])
+            (name,), mine = self.maps_in(folder), folder / "the app's"
+            whole = (folder / name).read_bytes()
+            for path in folder / name, folder / "anchorhold-map-orphan", mine:
+                path.write_bytes(whole[:99])
+            self.open(driver, "local", str(folder))
+            driver("check")
+            self.assertEqual((self.maps_in(folder), (folder / name).read_bytes()), ({name}, whole))
+            if driver.name == "typescript":
+                driver("endModule")
+                with self.assertRaisesRegex(Refused, "module has ended"):
+                    driver("check")
+                walker = Walker(driver, ids=[id])
+                self.assertEqual(walker.until_drawn(first_wall(8), id, ANCHOR)[1], 1)
+            driver("dropMap")
+            self.assertEqual((driver("held"), self.maps_in(folder)), ({}, set()))
+            self.assertTrue(mine.exists())
+
+        self.each(case)
+
+
+class Recordings(Phone):
+    names = ["python", "typescript", "csharp"]
+
+    def test_a_capture_and_a_resolver_record_a_session_that_passes(self):
+        def case(driver):
+            frames = [frame(driver, wall_shot(HOSTING, degrees)) for degrees in range(-15, 20, 6)]
+            driver("capture", placed=numbers(driver, HOSTING), frames=frames)
+            driver("resolver", space=next(SPACES))
+            for it in frames:
+                driver("add", frame=it, refresh=True)
+            for key in "capture", "resolver":
+                (PROJECTS / "session.json").write_text(driver("record", key=key))
+                line = "localize", "--session", PROJECTS / "session.json", "-o", "json"
+                checked = json.loads(demo().command(*line))
+                self.assertEqual((checked["frames"], checked["trusted"]), (6, 3))
+
+        self.each(case)
+
+
+class Module(_library.Instance):
+    """Lets the Python SDK, which takes any gravity, run the WebAssembly module."""
+
+    def __init__(self, _):
+        sys.path.append(str(ROOT / "benches"))
+        import device
+
+        self.send, self.lock = device.webassembly(cluster.DEVICE_MODULE), threading.Lock()
+
+    def exchange(self, call, raw=b"", **fields):
+        header = json.dumps({"call": call, "nowMs": 1, **fields}).encode()
+        with self.lock:
+            reply = self.send(len(header).to_bytes(4, "little") + header + raw)
+        end = 4 + int.from_bytes(reply[:4], "little")
+        return json.loads(reply[4:end]), reply[end:]
+
+    def close(self):
+        pass
+
+
+@unittest.skipUnless(cluster.DEVICE_MODULE and cluster.REVISIT and cluster.WALK, "no real photos")
+class RealPhotos(unittest.TestCase):
+    """Each frame alone, through a resolver with the module and one with a node."""
+
+    def setUp(self):
+        self.client = self.enterContext(demo().client(timeout=120))
+        # Both get the same pixels.
+        self.enterContext(mock.patch("anchorhold._jpeg.encoder", lambda: None))
+        self.enterContext(mock.patch("anchorhold._library.load"))
+        self.enterContext(mock.patch("anchorhold._device.Instance", Module))
+        self.device = self.enterContext(ah.Device(self.client, mode="local"))
+
+    def frame(self, folder, down, listed, name):
+        camera, pose = listed[name]["camera"], np.array(listed[name]["world_from_camera"])
+        with Image.open(folder / name) as photo:
+            pixels = np.asarray(photo)
+        return ah.Frame(ah.Camera(**camera), pose, pixels, gravity=down and pose[:3, :3].T @ down)
+
+    def is_right(self, anchor, truth, seen, is_elsewhere, device):
+        found = ah.Resolver(self.client, anchors=[anchor], device=device).add(seen)
+        if found is None:
+            return False
+        at = found.tracking_from_anchor
+        distance_m = np.linalg.norm(seen.tracking_from_camera[:3, 3] - truth)
+        share = np.linalg.norm(np.subtract(at.position, truth)) / distance_m
+        degrees = np.degrees(2 * np.arccos(min(abs(at.orientation.w), 1)))
+        self.assertTrue(share <= 0.2 and degrees <= 20 and not is_elsewhere, (share, degrees))
+        return share <= 0.05 and degrees <= 5
+
+    def compare(self, *scenes):
+        shown, right = 0, np.zeros(2, int)
+        for folder, down, short in scenes:
+            visits = json.loads((folder / "visits.json").read_text())
+            frame_of = partial(self.frame, folder, down, visits["frames"])
+            for it in (it for it in visits["anchors"] if cluster.IS_LONG or it["name"] == short):
+                frames, truth = map(frame_of, it["host"]), it["position"]
+                anchor = self.client.host(frames, rigid(truth), ah.LocalPose(8, 0, 0)).anchor
+                self.device.download(anchors=[anchor])
+                for group, names in it["queries"].items():
+                    is_elsewhere = group == "away" and folder.name == "roads"
+                    for seen in map(frame_of, names):
+                        judge = partial(self.is_right, anchor, truth, seen, is_elsewhere)
+                        shown += group != "away"
+                        right += np.multiply([judge(self.device), judge(None)], group != "away")
+        print(f"of {shown} frames, the module has {right[0]} right, and the node {right[1]}")
+        self.assertTrue(right[1] > 0 and abs(right[0] - right[1]) <= 2)
+
+    def test_revisit(self):
+        folder = Path(cluster.REVISIT)
+        self.compare(
+            (folder / "roads", (0, 1, 0), "2701"),
+            (folder / "office", (0, 0, -1), "from 8"),
+            (folder / "buddha", None, ""),
+        )
+
+    def test_walk(self):
+        self.compare((Path(cluster.WALK, "lounge"), (0, -1, 0), "at 364"))
