@@ -1,19 +1,25 @@
 // The app's backend: it serves the page, and gives each user a token. Only it knows the API key.
 //
-// Usage: npm start -- [SCENE_FOLDER], with ANCHORHOLD_ENDPOINTS, ANCHORHOLD_API_KEY and optionally PORT set.
+// Usage: npm start, with ANCHORHOLD_ENDPOINTS, ANCHORHOLD_API_KEY and optionally PORT set.
 
 import { readFile } from "node:fs/promises";
 import { createServer, type IncomingMessage } from "node:http";
 import type { AddressInfo } from "node:net";
-import { extname, join } from "node:path";
+import { extname } from "node:path";
 import { json } from "node:stream/consumers";
+import { gzipSync } from "node:zlib";
 import { Client } from "anchorhold";
 
-type Reply = [status: number, type: string, body: string | Buffer];
+type Reply = [status: number, type: string, body: string | Buffer, headers?: Record<string, string>];
 
 const TEXT = "text/plain; charset=utf-8";
-const TYPES: Record<string, string> = { ".html": "text/html; charset=utf-8", ".js": "text/javascript", ".json": "application/json" };
-const PAGE = new Map([["/", "dist/index.html"], ["/notes.js", "dist/notes.js"]]);
+const TYPES: Record<string, string> = { ".html": "text/html; charset=utf-8", ".js": "text/javascript", ".wasm": "application/wasm" };
+const FILES = new Map([
+  ["/", "dist/index.html"],
+  ...["notes.js", "worker.js", "offline.js"].map((name) => [`/${name}`, `dist/${name}`] as const),
+  // `sdk/device/build` makes it. The page works without.
+  ["/anchorhold-device.wasm", process.env.ANCHORHOLD_DEVICE_MODULE ?? "../../sdk/device/dist/anchorhold-device.wasm"],
+]);
 const BODY_BYTES_MAX = 1024;
 
 const { ANCHORHOLD_ENDPOINTS, ANCHORHOLD_API_KEY, PORT = "8080" } = process.env;
@@ -23,7 +29,6 @@ if (!ANCHORHOLD_ENDPOINTS || !ANCHORHOLD_API_KEY) {
 }
 const endpoints = ANCHORHOLD_ENDPOINTS.split(",");
 const client = new Client({ endpoints, token: ANCHORHOLD_API_KEY });
-const sceneFolder = process.argv[2];
 
 /** Believes the name that the page sends. Your app checks its own login here. */
 async function userOf(request: IncomingMessage): Promise<string | undefined> {
@@ -41,11 +46,9 @@ async function token(request: IncomingMessage): Promise<Reply> {
 }
 
 async function file(path: string): Promise<Reply> {
-  // No name may begin with a dot, so none leads out of the folder.
-  const recorded = /^\/scene((?:\/\w[\w.-]*)+)$/.exec(path)?.[1];
-  const name = recorded && sceneFolder ? join(sceneFolder, recorded) : PAGE.get(path);
+  const name = FILES.get(path);
   const content = name && await readFile(name).catch(() => undefined);
-  return content ? [200, TYPES[extname(name)] ?? "application/octet-stream", content] : [404, TEXT, "There is no such file."];
+  return content ? [200, TYPES[extname(name)] ?? "application/octet-stream", gzipSync(content), { "content-encoding": "gzip" }] : [404, TEXT, "There is no such file."];
 }
 
 const server = createServer((request, response) => {
@@ -55,7 +58,7 @@ const server = createServer((request, response) => {
       console.error(String(error));
       return [502, TEXT, "The backend got no token from Anchorhold. Its log says why."];
     })
-    .then(([status, type, body]) => response.writeHead(status, { "content-type": type, "cache-control": "no-store" }).end(body));
+    .then(([status, type, body, headers]) => response.writeHead(status, { ...headers, "content-type": type, "cache-control": "no-store" }).end(body));
 });
 // Phones need HTTPS, so they come through your reverse proxy.
 server.listen(Number(PORT), "127.0.0.1", () => console.log(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`));

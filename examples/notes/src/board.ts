@@ -1,9 +1,12 @@
 // The places and notes around the user. All use of Anchorhold is here.
 //
 // A place is an anchor with a map, which a camera can find. A note is an anchor with a text and a link to a place.
-// The mirror says which exist, and the resolver says where they are.
+// The mirror says which exist, and the resolver says where they are. A device keeps the places that were found, with
+// their notes, and draws them without a network.
 
-import { type Anchor, Capture, type Client, link, type Mirror, type Resolved, type Resolver, sleep, type Vector3, type XrPose } from "anchorhold";
+import {
+  type Anchor, AnchorholdError, Capture, type Client, type Device, link, type Mirror, type Resolved, type Resolver, sleep, type Vector3, type XrPose,
+} from "anchorhold";
 import { distance, type View } from "./view.js";
 
 /** From GPS. */
@@ -30,7 +33,12 @@ export function isPlace(anchor: Anchor): boolean {
   return anchor.featureMap !== undefined;
 }
 
+/** For users, who can do nothing with a reason. */
 export function messageOf(error: unknown): string {
+  if (error instanceof AnchorholdError) {
+    if (error.failure.retry !== "never") return error.reason ? "The server is busy. Try again in a moment." : "There is no connection to the server.";
+    return error.failure.message.replace(/^./, (first) => first.toUpperCase());
+  }
   return error instanceof Error ? error.message : String(error);
 }
 
@@ -47,18 +55,28 @@ export class Board {
   readonly saving: string[] = [];
   private placeIds = "";
   private isPaused = false;
+  private hasBeenLive = false;
+  /** Whether the message is about the last frame. */
+  private hasFailed = false;
 
-  constructor(private readonly client: Client, private readonly here: Position, private readonly listener: BoardListener) {
+  constructor(
+    private readonly client: Client, private readonly device: Device | undefined, private readonly here: Position, private readonly listener: BoardListener,
+  ) {
     const { accuracyM, ...geo } = here;
     const filter = { tagsAll: [TAG] };
-    this.resolver = client.resolver({ position: { geo, accuracyM, rangeM: RANGE_M }, filter });
+    this.resolver = client.resolver({ position: { geo, accuracyM, rangeM: RANGE_M }, filter, linkedFilter: filter }, { device });
     // Other users' private notes never arrive: the cluster hides them from this token.
     this.mirror = client.mirror({ region: { sphere: { horizontal: { geo }, radiusM: accuracyM + RANGE_M } }, filter }, () => this.changed());
   }
 
+  /** By id. Until a node has answered, they are those of earlier visits. */
+  get anchors(): ReadonlyMap<string, Anchor> {
+    return this.device && !this.hasBeenLive ? this.device.anchors : this.mirror.anchors;
+  }
+
   /** The places that the camera has found, and that still exist. */
   get found(): Resolved[] {
-    return this.resolver.anchors.filter(({ anchor }) => this.mirror.anchors.has(anchor.id));
+    return this.resolver.anchors.filter(({ anchor }) => this.anchors.has(anchor.id));
   }
 
   /** Call it for every view. It reads few of the images, since the capture and the resolver want few. */
@@ -66,9 +84,13 @@ export class Board {
     if (this.scan) {
       if (this.scan.capture.wants(view.pose)) this.scan.capture.add(view.read());
       if (this.scan.capture.hint === "done") this.hostPlace();
-    } else if (this.placeIds !== "" && this.mirror.live && !this.isPaused && this.resolver.wants(view.pose)) {
-      this.resolver.add(view.read()).catch(async (error: unknown) => {
-        if (this.mirror.live) this.listener.onMessage(messageOf(error));
+    } else if (this.mayFind() && !this.isPaused && this.resolver.wants(view.pose)) {
+      this.resolver.add(view.read()).then(() => {
+        if (this.hasFailed) this.listener.onMessage("");
+        this.hasFailed = false;
+      }, async (error: unknown) => {
+        this.hasFailed = this.mirror.live;
+        if (this.hasFailed) this.listener.onMessage(messageOf(error));
         this.isPaused = true;
         await sleep(ERROR_PAUSE_MS);
         this.isPaused = false;
@@ -123,7 +145,21 @@ export class Board {
       .finally(() => this.saving.splice(this.saving.indexOf(label), 1));
   }
 
+  private mayFind(): boolean {
+    return this.mirror.live ? this.placeIds !== "" : this.storedPlaceIds().length > 0;
+  }
+
+  private storedPlaceIds(): string[] {
+    return [...this.device?.anchors.keys() ?? []].filter((id) => this.device?.hasMap(id));
+  }
+
   private changed(): void {
+    this.hasBeenLive ||= this.mirror.live;
+    const ids = this.storedPlaceIds();
+    // The device would learn of a change within a minute, and the network may be gone by then.
+    if (this.mirror.live && ids.length > 0) {
+      this.device?.download({ anchors: { ids: ids.slice(0, 64) }, linkedFilter: { tagsAll: [TAG] } }).catch(() => undefined);
+    }
     const placeIds = [...this.mirror.anchors.values()].filter(isPlace).map(({ id }) => id).join();
     // A resolver that rests would take up to 10 s to look for a new place.
     if (placeIds !== this.placeIds) this.resolver.refresh();

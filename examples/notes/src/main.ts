@@ -1,6 +1,7 @@
 // The start screen: signs the user in, and runs the overlay on the phone's camera or on a recording.
 
 import { messageOf, type Position } from "./board.js";
+import { openDevice } from "./device.js";
 import { byId, inputById, setText } from "./dom.js";
 import { Overlay } from "./overlay.js";
 import { playRecording, RECORDED_AT } from "./recording.js";
@@ -13,12 +14,16 @@ async function run(source: string | undefined): Promise<void> {
   const recording = source === "host" || source === "resolve" ? source : undefined;
   const [user, here] = [inputById("user").value.trim(), recording ? RECORDED_AT : gps];
   if (!here) return;
-  const overlay = new Overlay(await signIn(user), user, here);
+  const [client, changes] = [await signIn(user), new EventTarget()];
+  const device = await openDevice(client, user, () => changes.dispatchEvent(new Event("change")));
+  const overlay = new Overlay(client, device, user, here);
+  changes.addEventListener("change", () => overlay.list());
   document.body.className = recording ? "playing" : "live";
   try {
     await (recording ? playRecording(recording, byId("picture") as HTMLCanvasElement, overlay) : runWebXr(byId("overlay"), overlay));
   } finally {
     overlay.close();
+    device?.close();
     document.body.className = "";
   }
 }

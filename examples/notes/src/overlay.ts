@@ -1,6 +1,6 @@
 // What lies over the camera's picture: the notes where they belong, a hint, and the controls.
 
-import type { Anchor, CaptureHint, Client, Vector3 } from "anchorhold";
+import type { Anchor, CaptureHint, Client, Device, Vector3 } from "anchorhold";
 import { Board, isPlace, type Position } from "./board.js";
 import { byId, el, inputById, setText } from "./dom.js";
 import { type CameraListener, project, type View } from "./view.js";
@@ -20,8 +20,8 @@ export class Overlay implements CameraListener {
   /** Where the note goes that is being written. */
   private draftAt: Vector3 | undefined;
 
-  constructor(client: Client, private readonly user: string, here: Position) {
-    const board = (this.board = new Board(client, here, { onChange: () => this.list(), onMessage: (text) => setText("message", text) }));
+  constructor(client: Client, device: Device | undefined, private readonly user: string, here: Position) {
+    const board = (this.board = new Board(client, device, here, { onChange: () => this.list(), onMessage: (text) => setText("message", text) }));
     byId("message").onclick = () => setText("message", "");
     byId("add-place").onclick = () => {
       setText("message", "");
@@ -70,13 +70,13 @@ export class Overlay implements CameraListener {
   }
 
   private hint(view: View | undefined): string {
-    const { scan, saving, found, mirror, resolver } = this.board;
+    const { scan, saving, found, anchors, resolver } = this.board;
     if (scan?.capture.hint === "move_sideways" && scan.capture.progress >= PROGRESS_MIN) return "Walk further, or save now.";
     if (scan) return SCAN_HINTS[scan.capture.hint];
     if (saving[0]) return saving[0];
     if (!view) return "Move the phone slowly, until it knows where it is.";
     if (found.length > 0) return this.draftAt ? "The note goes to the marked spot." : "Aim at where a note should go.";
-    if (![...mirror.anchors.values()].some(isPlace)) return "Aim at a surface with a pattern, and add a place.";
+    if (![...anchors.values()].some(isPlace)) return "Aim at a surface with a pattern, and add a place.";
     return [...resolver.warnings.values()][0] ?? "Look around: there is a place nearby.";
   }
 
@@ -86,9 +86,9 @@ export class Overlay implements CameraListener {
     if (at) byId("text").focus();
   }
 
-  private list(): void {
-    const { mirror } = this.board;
-    const anchors = [...mirror.anchors.values()];
+  list(): void {
+    const { mirror, anchors: byIds } = this.board;
+    const anchors = [...byIds.values()];
     const places = anchors.filter(isPlace).length;
     const counted = (count: number, noun: string): string => `${count} ${noun}${count === 1 ? "" : "s"}`;
     setText("live", mirror.live ? "Live" : mirror.error ? "Offline" : "Connecting");
@@ -98,7 +98,8 @@ export class Overlay implements CameraListener {
     byId("pins").replaceChildren(...this.pins.values());
     byId("list").replaceChildren(...anchors.map((anchor) => {
       const remove = Object.assign(el("button", "", "Delete"), { onclick: () => this.board.remove(anchor) });
-      return el("li", "", card(anchor), anchor.creator === this.user ? remove : "");
+      const isLost = anchor.links.some(({ anchorId }) => !byIds.has(anchorId));
+      return el("li", "", card(anchor), isLost ? el("small", "muted", "Its place was deleted") : "", anchor.creator === this.user ? remove : "");
     }));
   }
 }

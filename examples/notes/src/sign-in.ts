@@ -18,7 +18,13 @@ async function fetchGrant(user: string): Promise<Grant> {
 }
 
 export async function signIn(user: string): Promise<Client> {
-  const { token, endpoints } = await fetchGrant(user);
+  const remembered = localStorage.getItem("endpoints");
+  const { token, endpoints } = await fetchGrant(user).catch((error: unknown): Partial<Grant> & Pick<Grant, "endpoints"> => {
+    // Without a network the app starts on what it has stored, and gets its token later.
+    if (error instanceof TypeError && remembered) return { endpoints: JSON.parse(remembered) as string[] };
+    throw error;
+  });
+  localStorage.setItem("endpoints", JSON.stringify(endpoints));
   const unused = [token];
   return new Client({
     endpoints: endpoints.length > 0 ? endpoints : location.origin,

@@ -22,7 +22,7 @@ export interface CameraListener {
   onReset: () => void;
 }
 
-export function product(a: Quaternion, b: Quaternion): Quaternion {
+function product(a: Quaternion, b: Quaternion): Quaternion {
   return {
     x: a.w * b.x + a.x * b.w + a.y * b.z - a.z * b.y,
     y: a.w * b.y - a.x * b.z + a.y * b.w + a.z * b.x,
@@ -35,7 +35,7 @@ function inverse({ x, y, z, w }: Quaternion): Quaternion {
   return { x: -x, y: -y, z: -z, w };
 }
 
-export function rotate(turn: Quaternion, vector: Vector3): Vector3 {
+function rotate(turn: Quaternion, vector: Vector3): Vector3 {
   const { x, y, z } = product(product(turn, { ...vector, w: 0 }), inverse(turn));
   return { x, y, z };
 }

@@ -45,7 +45,7 @@ export class Link {
     for (const server of this.servers) server.close();
   }
 
-  private cut(): void {
+  cut(): void {
     this.isCut = true;
     for (const socket of this.sockets) socket.destroy();
   }

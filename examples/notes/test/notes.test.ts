@@ -12,8 +12,9 @@ import { test, type TestContext } from "node:test";
 import { type Anchor, Client, sleep } from "anchorhold";
 import type { Browser, Page } from "playwright-core";
 import { type Demo, launchBrowser, shows, startDemo } from "../../../console/test/demo.js";
+import { rayOf, stanceOf, type Xyz } from "../src/room.js";
+import { LENS } from "./lens.js";
 import { Link } from "./link.js";
-import { LENS, rayOf, stanceOf, type Xyz } from "./room.js";
 
 interface App {
   url: string;
@@ -27,6 +28,7 @@ interface App {
 }
 
 const CUT_MS = process.env.ANCHORHOLD_LONG ? 60_000 : 4000;
+const MODULE = process.env.ANCHORHOLD_DEVICE_MODULE;
 const GPS = { latitude: 46.948, longitude: 7.4474, accuracy: 12 };
 const SCREEN = { width: LENS.width * 0.44, height: LENS.height * 0.44 };
 /** Both notes are on the wall. */
@@ -34,8 +36,8 @@ const [PLACE, SHARED, PRIVATE]: [Xyz, Xyz, Xyz] = [[0, 1.1, 0], [0.22, 1.8, 0], 
 const MARKUP = "<img src=x onerror=alert(1)><b>bold</b>";
 
 async function startBackend(context: TestContext, demo: Demo, endpoint: string): Promise<string> {
-  const env = { ANCHORHOLD_ENDPOINTS: endpoint, ANCHORHOLD_API_KEY: demo.apiKey, PORT: "0" };
-  const backend = spawn(process.execPath, [".build/backend.js", join(demo.data_dir, "scene")], { env, stdio: ["ignore", "pipe", "inherit"] });
+  const env = { ANCHORHOLD_ENDPOINTS: endpoint, ANCHORHOLD_API_KEY: demo.apiKey, PORT: "0", ANCHORHOLD_DEVICE_MODULE: MODULE };
+  const backend = spawn(process.execPath, [".build/backend.js"], { env, stdio: ["ignore", "pipe", "inherit"] });
   context.after(() => backend.kill());
   const [line] = await Promise.race([once(backend.stdout, "data"), once(backend, "close")]) as [unknown];
   return new URL(String(line).trim()).href;
@@ -54,12 +56,14 @@ async function startApp(context: TestContext): Promise<App> {
   return { url, backend, link, browser, client: new Client({ endpoints: node.origin, token: demo.apiKey }), complaints: [] };
 }
 
-async function openPage(app: App, kind: "phone" | "laptop", user: string): Promise<Page> {
-  const viewport = kind === "phone" ? { width: Math.round(SCREEN.width), height: Math.round(SCREEN.height) } : { width: 960, height: 640 };
+/** Only the kind `device` gets the module. An `iphone` has no WebXR. */
+async function openPage(app: App, kind: "phone" | "device" | "iphone" | "laptop", user: string): Promise<Page> {
+  const viewport = kind !== "laptop" ? { width: Math.round(SCREEN.width), height: Math.round(SCREEN.height) } : { width: 960, height: 640 };
   const page = await app.browser.newPage({ viewport, geolocation: GPS, permissions: ["geolocation"] });
   page.setDefaultTimeout(60_000);
   page.on("pageerror", (error) => app.complaints.push(String(error)));
-  if (kind === "phone") await page.addInitScript(`(() => { ${readFileSync(".build/phone.js", "utf8")} })()`);
+  if (kind !== "device") await page.route("**/*.wasm", (route) => route.fulfill({ status: 404 }));
+  if (kind === "phone" || kind === "device") await page.addInitScript(`(() => { ${readFileSync(".build/phone.js", "utf8")} })()`);
   await page.goto(`${app.url}/?secret=1`);
   await page.getByLabel("Your name").fill(user);
   return page;
@@ -100,7 +104,7 @@ async function errorOf(page: Page, text: string, truth: Xyz): Promise<number> {
   const ray = async (eye: Xyz): Promise<Xyz> => {
     await look(page, eye, PLACE);
     const [left, top] = await pinOf(page, text);
-    return rayOf(stanceOf(eye, PLACE), left * LENS.width, top * LENS.height);
+    return rayOf(stanceOf(eye, PLACE), LENS, left * LENS.width, top * LENS.height);
   };
   const [a, b]: [Xyz, Xyz] = [[-1, 1.5, 2.3], [1, 1.3, 2.3]];
   const [u, v] = [await ray(a), await ray(b)];
@@ -120,7 +124,7 @@ async function mirrors(page: Page, count: string, cards: string[]): Promise<void
   assert.deepEqual((await page.locator("#list .card").allTextContents()).sort(), cards.toSorted());
 }
 
-async function stored({ client }: App): Promise<Anchor[]> {
+async function anchorsOf({ client }: App): Promise<Anchor[]> {
   const anchors = [];
   for await (const anchor of client.listAnchors({ filter: { tagsAll: ["notes"] } })) anchors.push(anchor);
   return anchors;
@@ -156,7 +160,7 @@ async function hostThroughACut(app: App, alice: Page, bob: Page, context: TestCo
   app.link.restore();
   await shows(alice, "#hint", "Aim at where a note should go");
   assert.ok(app.link.hostings >= 2);
-  assert.deepEqual((await stored(app)).filter((it) => it.featureMap).map((it) => it.creator), ["alice"]);
+  assert.deepEqual((await anchorsOf(app)).filter((it) => it.featureMap).map((it) => it.creator), ["alice"]);
   for (const page of [alice, bob]) await mirrors(page, "1 place · 1 note", ["Place by alice", `${MARKUP}carol`]);
   assert.equal(await bob.locator("img, b").count(), 0);
 }
@@ -189,7 +193,7 @@ async function shareNotes(app: App, alice: Page, bob: Page, context: TestContext
   await mirrors(bob, "1 place · 3 notes", common);
   const seen = [...await everShown.jsonValue(), ...await Promise.all(received)].join();
   assert.ok(seen.includes('"linked":[{') && !seen.includes("spare key"));
-  assert.deepEqual((await stored(app)).filter((it) => it.audience.length > 0).map((it) => it.properties.text), ["The spare key is behind this"]);
+  assert.deepEqual((await anchorsOf(app)).filter((it) => it.audience.length > 0).map((it) => it.properties.text), ["The spare key is behind this"]);
 }
 
 async function resetAndDelete(alice: Page, bob: Page): Promise<void> {
@@ -211,28 +215,70 @@ async function resetAndDelete(alice: Page, bob: Page): Promise<void> {
   await shows(bob, ".pin:visible", "Hang the clock here");
 }
 
+async function goOffline(app: App, context: TestContext): Promise<void> {
+  const page = await openPage(app, "device", "alice");
+  const [eye, stored]: [Xyz, () => Promise<string>] = [[0.5, 1.6, 2.5], () => page.evaluate(async () => {
+    const cache = await caches.open("notes-maps-alice");
+    return (await cache.keys()).map(({ url }) => url).join() + (await (await cache.match("/anchorhold-index"))?.text() ?? "");
+  })];
+  const until = async (condition: (text: string) => boolean): Promise<void> => {
+    while (!condition(await stored())) await sleep(100, context.signal).then(() => context.signal.throwIfAborted());
+  };
+  await page.evaluate(async () => void await navigator.serviceWorker.ready);
+  await press(page, "Start the camera");
+  await look(page, eye, PLACE);
+  await until((text) => text.includes("anchorhold-map-") && text.includes("spare key"));
+  app.link.cut();
+  await page.reload();
+  await page.evaluate(() => phone.setOrigin(1.1, [2, -1, 3]));
+  await page.getByLabel("Your name").fill("alice");
+  await press(page, "Start the camera");
+  await look(page, eye, PLACE);
+  await shows(page, ".pin:visible", "The spare key");
+  await shows(page, "summary", "Offline1 place · 2 notes");
+  assert.ok(await errorOf(page, "Hang the clock", SHARED) < 0.03);
+  await screenshot(page, "without-network");
+  await app.client.deleteAnchor((await anchorsOf(app)).find((it) => it.featureMap)?.id ?? "");
+  app.link.restore();
+  await until((text) => !text.includes("anchorhold-map-") && !text.includes("spare key"));
+  await page.locator("#list li", { hasText: /Hang the clock.*Its place was deleted/ }).waitFor({ state: "attached" });
+  assert.equal(await page.locator(".pin:visible").count(), 0);
+  await page.close();
+}
+
 async function playRecordings(app: App): Promise<void> {
-  const [first, second] = [await openPage(app, "laptop", "<ann>"), await openPage(app, "laptop", "ben")];
+  const [first, second] = [await openPage(app, "iphone", "<ann>"), await openPage(app, "laptop", "ben")];
   await press(first, "First visit");
   await shows(first, "#problem", "A name has 1 to 32 letters");
   await first.getByLabel("Your name").fill("ann");
-  await Promise.all([first.waitForRequest("**/token?secret=1"), first.keyboard.press("Enter"), press(second, "Second visit")]);
+  await Promise.all([first.waitForRequest("**/token?secret=1"), first.keyboard.press("Enter")]);
+  // The scan ends, and the place is saved, by itself.
   await press(first, "Add a place");
-  await first.locator("#progress[value='0.75']").waitFor();
-  await press(first, "Save now");
-  await leaveNote(first, "Mind the step", false);
-  await shows(second, ".pin:visible", "Mind the step");
-  // Each recording aims at the same spot of the floor, until the user clicks elsewhere.
+  await shows(first, "#hint", "Aim at where a note should go");
+  assert.deepEqual(await first.locator("#picture").boundingBox(), { x: 0, y: 0, ...first.viewportSize() });
+  await leaveNote(first, "Hang the clock here", false);
+  // The second visit's first frame gets an error, which is told in plain words until a frame succeeds.
+  const busy = { code: "unavailable", reason: "OVERLOADED", message: "too much waits for the shard", retry: "any_node", retryAfterMs: 600_000, outcome: "not_applied" };
+  await second.route("**/Localize", (route) => route.fulfill({ status: 503, json: busy, headers: { "access-control-allow-origin": "*" } }), { times: 1 });
+  await press(second, "Second visit");
+  await shows(second, "#message", /^The server is busy/);
+  await shows(second, ".pin:visible", "Hang the clock here");
+  assert.equal(await second.locator("#message").textContent(), "");
+  // Each recording aims at the same spot of the wall, until the user clicks elsewhere.
   const apartPx = (): Promise<number> => second.locator("#aim, .pin:has(.shared)").evaluateAll((both) => {
     const [a, b] = both.map((it) => it.getBoundingClientRect()).map(({ x, y, width, height }) => [x + width / 2, y + height / 2] as const);
     return a && b ? Math.hypot(a[0] - b[0], a[1] - b[1]) : NaN;
   });
   assert.ok(await apartPx() < 5);
-  await second.locator("#picture").click({ position: { x: 130, y: 380 } });
-  await second.waitForFunction(() => parseFloat(document.getElementById("aim")?.style.left ?? "") < 35);
-  await leaveNote(second, "A puddle", false);
-  await mirrors(first, "1 place · 2 notes", ["Place by ann", "Mind the stepann", "A puddleben"]);
-  await screenshot(second, "recording");
+  await second.locator("#picture").click({ position: { x: 400, y: 470 } });
+  await second.waitForFunction(() => parseFloat(document.getElementById("aim")?.style.top ?? "") > 65);
+  await leaveNote(second, "Cups are in here", false);
+  await first.locator("#picture").click({ position: { x: 230, y: 250 } });
+  await first.waitForFunction(() => parseFloat(document.getElementById("aim")?.style.top ?? "") < 40);
+  await leaveNote(first, "The spare key is behind this", true);
+  await mirrors(second, "1 place · 2 notes", ["Place by ann", "Hang the clock hereann", "Cups are in hereben"]);
+  await screenshot(first, "recording-phone");
+  await screenshot(second, "recording-laptop");
 }
 
 async function askTheBackend(app: App): Promise<void> {
@@ -241,12 +287,12 @@ async function askTheBackend(app: App): Promise<void> {
     assert.equal((await post(body)).status, 400, body);
   }
   // Not with `fetch`, which would remove the dots.
-  for (const path of ["/scene/../demo.key", "/scene/frames", "/backend.ts"]) {
+  for (const path of ["/../package.json", "/dist/notes.js", "/backend.ts"]) {
     const [response] = await once(get(app.backend, { path }), "response") as [IncomingMessage];
     assert.equal(response.resume().statusCode, 404, path);
   }
   const client = new Client(await (await post('{"user": "eve"}')).json() as { token: string; endpoints: string[] });
-  const place = (await stored(app)).find((it) => it.featureMap) ?? assert.fail("no place");
+  const place = (await anchorsOf(app)).find((it) => it.featureMap) ?? assert.fail("no place");
   await assert.rejects(client.deleteAnchor(place.id), { code: "permission_denied" });
 }
 
@@ -261,7 +307,12 @@ await test("the notes app", { timeout: 600_000 }, async (context) => {
     ["a place is hosted once through a cut, and both mirrors catch up", (step) => hostThroughACut(app, alice, bob, step)],
     ["the other phone draws a shared note within 30 mm, and never gets a private one", (step) => shareNotes(app, alice, bob, step)],
     ["notes come back after a reset and in a new session, and go when deleted", () => resetAndDelete(alice, bob)],
-    ["without WebXR, the recordings share notes", () => Promise.all([alice.close(), bob.close()]).then(() => playRecordings(app))],
+    ["with the module, notes are drawn after a reload without a network, and a deleted place leaves the cache", async (step) => {
+      await Promise.all([alice.close(), bob.close()]);
+      if (MODULE) await goOffline(app, step);
+      else console.log("SKIPPED: the example without a network: no module");
+    }],
+    ["without WebXR, the recordings share notes", () => playRecordings(app)],
     ["the backend refuses bad requests, and its tokens change only their own anchors", () => askTheBackend(app)],
   ];
   const state = { hasFailed: false };

@@ -3,7 +3,8 @@
 // Like Chromium's, it gives only the features that were asked for, and the camera's image only during a frame, as a
 // texture whose first row is the bottom one. Each phone has a reference space of its own.
 
-import { hit, LENS, render, type Stance, stanceOf, type Xyz } from "./room.js";
+import { hit, pointIn, poseIn, render, type Stance, stanceOf, type Xyz } from "../src/room.js";
+import { LENS } from "./lens.js";
 
 export interface Phone {
   /** Resolves after the next frame. */
@@ -36,15 +37,12 @@ let session: Session | undefined;
 let isInFrame = false;
 const [space, shown] = [new EventTarget(), new EventTarget()];
 
-function pointOf([x, y, z]: Xyz): DOMPointReadOnly {
-  const [sin, cos, shift] = [Math.sin(origin.yaw), Math.cos(origin.yaw), origin.shift];
-  return new DOMPointReadOnly(cos * x + sin * z + shift[0], y + shift[1], cos * z - sin * x + shift[2], 1);
+function pointOf(point: Xyz): DOMPointReadOnly {
+  return DOMPointReadOnly.fromPoint(pointIn(origin, point));
 }
 
-function transformOf({ eye, yaw, pitch }: Stance): object {
-  const [turn, tilt] = [(yaw + origin.yaw) / 2, pitch / 2];
-  const [sy, cy, sp, cp] = [Math.sin(turn), Math.cos(turn), Math.sin(tilt), Math.cos(tilt)];
-  return { position: pointOf(eye), orientation: new DOMPointReadOnly(cy * sp, sy * cp, -sy * sp, cy * cp) };
+function transformOf(at: Stance): object {
+  return { position: pointOf(at.eye), orientation: DOMPointReadOnly.fromPoint(poseIn(origin, at).orientation) };
 }
 
 class Session extends EventTarget {
@@ -81,7 +79,7 @@ class Session extends EventTarget {
 
   private frame(): object {
     const camera = this.features.includes("camera-access") ? { width, height } : null;
-    const aim = stance && hit(stance.eye, stance.axes[2].map((it) => -it) as Xyz)?.point;
+    const aim = stance && hit(stance.eye, stance.axes[2].map((it) => -it) as Xyz);
     return {
       getViewerPose: () => (stance ? { emulatedPosition: false, views: [{ transform: transformOf(stance), projectionMatrix: PROJECTION, camera }] } : null),
       getHitTestResults: () => (aim ? [{ getPose: () => ({ transform: { position: pointOf(aim) } }) }] : []),
@@ -98,7 +96,7 @@ class Binding {
 
   getCameraImage(): WebGLTexture {
     if (!isInFrame || !stance) throw new DOMException("the frame is not active", "InvalidStateError");
-    if (image?.stance !== stance) image = { stance, rgba: render(stance, "bottom-up") };
+    if (image?.stance !== stance) image = { stance, rgba: render(stance, LENS, "bottom-up") };
     const { gl, texture } = this;
     gl.bindTexture(gl.TEXTURE_2D, texture);
     gl.texImage2D(gl.TEXTURE_2D, 0, gl.RGBA, width, height, 0, gl.RGBA, gl.UNSIGNED_BYTE, new Uint8Array(image.rgba.buffer));
@@ -131,7 +129,7 @@ globalThis.phone = {
   },
   showPicture: () => {
     const canvas = Object.assign(document.querySelector<HTMLCanvasElement>("body > canvas") ?? document.createElement("canvas"), { width, height });
-    if (stance) canvas.getContext("2d")?.putImageData(new ImageData(render(stance, "top-down"), width), 0, 0);
+    if (stance) canvas.getContext("2d")?.putImageData(new ImageData(render(stance, LENS, "top-down"), width), 0, 0);
     canvas.style.cssText = "position: fixed; width: 100vw; height: 100vh; pointer-events: none";
     document.body.prepend(canvas);
   },
