@@ -52,10 +52,13 @@ def native(path: str) -> Call:
     return call
 
 
-def webassembly(path: str) -> Call:
+def start_node(path: str) -> subprocess.Popen[bytes]:
+    """It ends with its input."""
     pipe = subprocess.PIPE
-    node = subprocess.Popen(["node", "-e", NODE_SCRIPT, path], stdin=pipe, stdout=pipe)
+    return subprocess.Popen(["node", "-e", NODE_SCRIPT, path], stdin=pipe, stdout=pipe)
 
+
+def webassembly(node: subprocess.Popen[bytes]) -> Call:
     def call(message: bytes) -> bytes:
         assert node.stdin and node.stdout
         node.stdin.write(len(message).to_bytes(4, "little") + message)
@@ -124,7 +127,11 @@ def host(call: Call) -> float:
 def main(library: str, module: str) -> None:
     size = len(gzip.compress(Path(module).read_bytes()))
     print(f"the module has {Path(module).stat().st_size / 1e3:.0f} kB, {size / 1e3:.0f} gzipped")
-    calls = native(library), webassembly(module)
+    with start_node(module) as node:
+        compare([native(library), webassembly(node)])
+
+
+def compare(calls: list[Call]) -> None:
     own_s, module_s = map(host, calls)
     print(f"a map: {own_s:.2f} s native, {module_s:.2f} s module, {module_s / own_s:.2f} times")
     for width in 320, 640:

@@ -41,7 +41,7 @@ class Devices(Phone):
 
     @classmethod
     def start(cls, name):
-        driver = Driver(name)
+        driver = Driver(name, ANCHORHOLD_CA_FILE="")
         cls.addClassCleanup(driver.close)
         driver.proxy = cls.enterClassContext(Proxy())
         return driver
@@ -186,7 +186,8 @@ class Module(_library.Instance):
         sys.path.append(str(ROOT / "benches"))
         import device
 
-        self.send, self.lock = device.webassembly(cluster.DEVICE_MODULE), threading.Lock()
+        self.node = device.start_node(cluster.DEVICE_MODULE)
+        self.send, self.lock = device.webassembly(self.node), threading.Lock()
 
     def exchange(self, call, raw=b"", **fields):
         header = json.dumps({"call": call, "nowMs": 1, **fields}).encode()
@@ -196,7 +197,8 @@ class Module(_library.Instance):
         return json.loads(reply[4:end]), reply[end:]
 
     def close(self):
-        pass
+        with self.lock:
+            self.node.communicate()
 
 
 @unittest.skipUnless(cluster.DEVICE_MODULE and cluster.REVISIT and cluster.WALK, "no real photos")
@@ -239,7 +241,7 @@ class RealPhotos(unittest.TestCase):
                 self.device.download(anchors=[anchor])
                 for group, names in it["queries"].items():
                     is_elsewhere = group == "away" and folder.name == "roads"
-                    for seen in map(frame_of, names):
+                    for seen in map(frame_of, names[:: 1 if cluster.IS_LONG else 4]):
                         judge = partial(self.is_right, anchor, truth, seen, is_elsewhere)
                         shown += group != "away"
                         right += np.multiply([judge(self.device), judge(None)], group != "away")

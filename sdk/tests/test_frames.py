@@ -23,6 +23,7 @@ from arkit_floor import SCREENS, Shot
 from harness import DRIVERS, PROJECTS, ROOT, Driver, demo, rigid
 
 import anchorhold as ah
+from cluster import IS_LONG
 
 SPACES, FILES = itertools.count(500), itertools.count()
 # OpenCV's k1, k2, p1, p2 and k3. They move the image's corners by 30 pixels.
@@ -217,6 +218,7 @@ class Floor(WithDrivers):
     def test_python_resolves_in_each_screen_orientation(self):
         self.check_each_screen(self.python, arkit_floor.shots("resolve"), display_frame, 1)
 
+    @unittest.skipUnless(IS_LONG, "in the long tier")
     def test_typescript_resolves_in_each_screen_orientation(self):
         self.check_each_screen(self.typescript, arkit_floor.shots("resolve"), display_frame, 2)
 
@@ -228,6 +230,7 @@ class Floor(WithDrivers):
         frames = [frame(driver, shot) for shot in arkit_floor.shots("resolve")]
         arkit_floor.check(self.resolve_each(driver, id, frames))
 
+    @unittest.skipUnless(IS_LONG, "in the long tier")
     def test_webxr_resolves_in_each_screen_orientation(self):
         self.check_each_screen(self.typescript, arkit_floor.shots("resolve", 960), webxr_frame, 3)
 

@@ -20,7 +20,7 @@ from test_frames import Shot, enlarged, frame, numbers, wall_shot
 from test_phone import SPACES, Phone, pose_of
 
 import anchorhold as ah
-from cluster import WALK
+from cluster import IS_LONG, WALK
 
 TICKS_A_SECOND = 10
 # The second wall is another part of the texture, and stands behind the user.
@@ -272,6 +272,7 @@ class RealWalks(Phone):
 
         self.each(lambda driver: self.assertLess(self.bytes_of(lambda: walk(driver)), 200_000))
 
+    @unittest.skipUnless(IS_LONG, "in the long tier")
     @unittest.skipUnless(WALK, "no real walk: ANCHORHOLD_WALK is not set")
     def test_no_anchor_of_the_lounge_is_drawn_in_a_wrong_place(self):
         visits = json.loads(Path(WALK, "lounge/visits.json").read_text())

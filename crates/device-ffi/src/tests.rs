@@ -18,6 +18,13 @@ use super::*;
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const DAY_MS: u64 = 86_400_000;
+/// A place and a note, as release 0.4.0 stores them.
+const INDEX_1: &str = "\
+    CAESiAEKfwokMDAwMDAwMDEtYzAwMC04MDAwLThjMDAtMDM0MGI5NDQ4NjJkEg8SDQgBKgkhAAAAAAAA8D86AEIAUgMx\
+    LTFYAYIBOgokMDAwMDAwMDEtYzAwMC04MDAwLThjMDAtMDNjODNiZjVmZjQzEQAAAAAAAOA/KgkhAAAAAAAA8D8QgKDx\
+    wrE0Er4BCqkBCiQwMDAwMDAwMS1jMDAwLTgwMDAtOGMwMC0wM2M4M2JmNWZmNDMSGBIWCAERAAAAAAAA8D8qCSEAAAAA\
+    AADwPyoHcmFkaW86YToMCIDZ29kGEIDKte4BQgBSAzEtMVgBaj4KFmFuY2hvcmhvbGQubGFuZG1hcmtzLzEQgp0CGiDJ\
+    u6mlvHZviMKdcnO/QYwG3NMytogZe4P09jffahgs0XIHcGxhY2UtMRCAoPHCsTQaCQgBGICg8cKxNA==";
 
 fn frame(angle_deg: f64) -> Value {
     let (camera, pose) = (camera(160, 120), orbit(angle_deg, 1.0));
@@ -341,14 +348,9 @@ fn a_refused_or_invalid_map_is_not_asked_for_again_and_a_silent_shard_drops_noth
 #[test]
 fn an_index_of_format_1_loads_and_a_damaged_or_later_one_is_empty() {
     let mut app = App::default();
-    let index = STANDARD.decode("CAE=").unwrap();
+    let index = STANDARD.decode(INDEX_1).unwrap();
     app.exchange(json!({"call": "load"}), &index);
-    assert_eq!(
-        app.held(),
-        [2, 0, 1],
-        "{}",
-        STANDARD.encode(downloaded().0.exchange(json!({"call": "save"}), &[]).1)
-    );
+    assert_eq!(app.held(), [2, 0, 1]);
     for unreadable in [&index[..index.len() - 1], &[&index[..], &[8, 2]].concat()] {
         app.exchange(json!({"call": "load"}), unreadable);
         assert_eq!(app.held(), [0; 3]);

@@ -79,6 +79,12 @@ export class Board {
     return this.resolver.anchors.filter(({ anchor }) => this.anchors.has(anchor.id));
   }
 
+  /** Where to draw a place or a note. The resolver learns later than the mirror that a place is gone. */
+  positionOf(anchor: Anchor): Vector3 | undefined {
+    const hasPlace = isPlace(anchor) || anchor.links.some(({ anchorId }) => this.anchors.has(anchorId));
+    return hasPlace ? this.resolver.poseOf(anchor)?.position : undefined;
+  }
+
   /** Call it for every view. It reads few of the images, since the capture and the resolver want few. */
   see(view: View): void {
     if (this.scan) {

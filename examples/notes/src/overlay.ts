@@ -52,7 +52,7 @@ export class Overlay implements CameraListener {
     // Tracking may return with a jump.
     else board.resolver.refresh();
     this.aim = view?.aim;
-    for (const [anchor, pin] of this.pins) moveTo(pin, view, board.resolver.poseOf(anchor)?.position);
+    for (const [anchor, pin] of this.pins) moveTo(pin, view, board.positionOf(anchor));
     moveTo(byId("aim"), view, board.scan?.at ?? this.draftAt ?? this.aim);
     setText("hint", this.hint(view));
     const progress = board.scan?.capture.progress ?? 0;

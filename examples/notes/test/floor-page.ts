@@ -37,7 +37,7 @@ const commands = {
   },
 
   /** Where each frame alone draws the anchor. */
-  async resolve(token: string, id: string, shots: Shot[]): Promise<(XrPose | undefined)[]> {
+  async resolve(token: string, id: string, shots: readonly Shot[]): Promise<(XrPose | undefined)[]> {
     const [[client, device], poses] = [await open(token), [] as (XrPose | undefined)[]];
     for (const shot of shots) poses.push((await client.resolver({ anchors: { ids: [id] } }, { device }).add(await frameOf(shot)))[0]?.pose);
     device.close();

@@ -224,7 +224,7 @@ async function goOffline(app: App, context: TestContext): Promise<void> {
   const until = async (condition: (text: string) => boolean): Promise<void> => {
     while (!condition(await stored())) await sleep(100, context.signal).then(() => context.signal.throwIfAborted());
   };
-  await page.evaluate(async () => void await navigator.serviceWorker.ready);
+  await page.evaluate(() => navigator.serviceWorker.ready.then(() => true));
   await press(page, "Start the camera");
   await look(page, eye, PLACE);
   await until((text) => text.includes("anchorhold-map-") && text.includes("spare key"));

@@ -599,12 +599,16 @@ namespace Anchorhold.Api
     {
         /// <summary>As for CreateAnchor. A pose without an orientation gets the one that is upright by the frames' gravity.</summary>
         [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
-        /// <summary>As for BuildMap.</summary>
+        /// <summary>As for BuildMap. Required unless `feature_map` is set.</summary>
         [Preserve, JsonProperty("frames")] public List<Observation> Frames { get; set; } = new();
         /// <summary>Where the user put the anchor, in the tracking frame. Unset means its origin.</summary>
         [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
         /// <summary>As for CreateAnchor.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        /// <summary>A LandmarkMap that the device has built, in place of `frames` and `tracking_from_anchor`. The summary then has only what the map states. Needs the feature `format-5`.</summary>
+        [Preserve, JsonProperty("featureMap")] public FeatureMap? FeatureMap { get; set; }
+        /// <summary>With `feature_map`: the `view_arc_deg` of its summary, [0, 180].</summary>
+        [Preserve, JsonProperty("viewArcDeg")] public uint ViewArcDeg { get; set; }
     }
 
     /// <summary>Response of HostAnchor.</summary>
@@ -1256,12 +1260,14 @@ namespace Anchorhold.Api
     /// <summary>The only anchors that a token can see and change.</summary>
     public sealed class TokenScope
     {
-        /// <summary>Those in an area on Earth, at any height. Only one of area, localSpace, knownIds is set.</summary>
+        /// <summary>Those in an area on Earth, at any height. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
         [Preserve, JsonProperty("area")] public Circle? Area { get; set; }
-        /// <summary>Those in the local space with this number. Only one of area, localSpace, knownIds is set.</summary>
+        /// <summary>Those in the local space with this number. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
         [Preserve, JsonProperty("localSpace")] public uint? LocalSpace { get; set; }
-        /// <summary>Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds is set.</summary>
+        /// <summary>Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
         [Preserve, JsonProperty("knownIds")] public bool? KnownIds { get; set; }
+        /// <summary>As `known_ids`, but it may also download and extend those anchors' feature maps, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Must be true. Needs the feature `format-5`. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
+        [Preserve, JsonProperty("knownIdsWithMaps")] public bool? KnownIdsWithMaps { get; set; }
     }
 
     /// <summary>A part of the key space that a query could not see.</summary>

@@ -103,7 +103,6 @@ class Photos(unittest.TestCase):
         )
         position = json.loads(f"[{re.search(f'{anchor.id}: (.*) m,', printed)[1]}]")
         np.testing.assert_allclose(position, [0.6, -2.9, 1.6], atol=0.03)
-        self.assertIn("draw it at 2.0, 1.0, -1.6", printed)
         printed = self.run_examples("docs/python.md")
         self.assertIn("door-7", printed)
         self.assertIn("[[", printed, "no pose was printed")

@@ -536,12 +536,16 @@ export interface HorizontalPoint {
 export interface HostAnchorRequest {
   /** As for CreateAnchor. A pose without an orientation gets the one that is upright by the frames' gravity. */
   anchor?: Anchor;
-  /** As for BuildMap. */
+  /** As for BuildMap. Required unless `feature_map` is set. */
   frames: Observation[];
   /** Where the user put the anchor, in the tracking frame. Unset means its origin. */
   trackingFromAnchor?: RigidTransform;
   /** As for CreateAnchor. */
   requestId: string;
+  /** A LandmarkMap that the device has built, in place of `frames` and `tracking_from_anchor`. The summary then has only what the map states. Needs the feature `format-5`. */
+  featureMap?: FeatureMap;
+  /** With `feature_map`: the `view_arc_deg` of its summary, [0, 180]. */
+  viewArcDeg: number;
 }
 
 /** Response of HostAnchor. */
@@ -1131,12 +1135,14 @@ export interface SubjectRecord {
 
 /** The only anchors that a token can see and change. */
 export interface TokenScope {
-  /** Those in an area on Earth, at any height. Only one of area, localSpace, knownIds is set. */
+  /** Those in an area on Earth, at any height. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
   area?: Circle;
-  /** Those in the local space with this number. Only one of area, localSpace, knownIds is set. */
+  /** Those in the local space with this number. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
   localSpace?: number;
-  /** Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds is set. */
+  /** Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
   knownIds?: boolean;
+  /** As `known_ids`, but it may also download and extend those anchors' feature maps, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Must be true. Needs the feature `format-5`. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
+  knownIdsWithMaps?: boolean;
 }
 
 /** A part of the key space that a query could not see. */
@@ -1316,94 +1322,94 @@ export interface Methods {
   Watch: [WatchRequest, WatchResponse];
 }
 
-/** Each method's path, and its effect. A `write` has a request id; `once` has none. */
+/** Each method's service, and its effect. A `write` has a request id; `once` has none. */
 export const METHODS = {
-  ClearQuota: ["/anchorhold.admin.v1.AccountService/ClearQuota", "write"],
-  CreateAccount: ["/anchorhold.admin.v1.AccountService/CreateAccount", "write"],
-  CreateApiKey: ["/anchorhold.admin.v1.AccountService/CreateApiKey", "write"],
-  CreateNamedApiKey: ["/anchorhold.admin.v1.AccountService/CreateNamedApiKey", "write"],
-  DeleteAccount: ["/anchorhold.admin.v1.AccountService/DeleteAccount", "write"],
-  DeleteIssuer: ["/anchorhold.admin.v1.AccountService/DeleteIssuer", "write"],
-  GetAccount: ["/anchorhold.admin.v1.AccountService/GetAccount", "read"],
-  GetQuota: ["/anchorhold.admin.v1.AccountService/GetQuota", "read"],
-  LayOutAccount: ["/anchorhold.admin.v1.AccountService/LayOutAccount", "write"],
-  ListAccounts: ["/anchorhold.admin.v1.AccountService/ListAccounts", "read"],
-  RepairAliases: ["/anchorhold.admin.v1.AccountService/RepairAliases", "once"],
-  RevokeApiKey: ["/anchorhold.admin.v1.AccountService/RevokeApiKey", "write"],
-  RotateApiKey: ["/anchorhold.admin.v1.AccountService/RotateApiKey", "write"],
-  SetIssuer: ["/anchorhold.admin.v1.AccountService/SetIssuer", "write"],
-  SetQuota: ["/anchorhold.admin.v1.AccountService/SetQuota", "write"],
-  BeginRestore: ["/anchorhold.admin.v1.BackupService/BeginRestore", "once"],
-  FinishRestore: ["/anchorhold.admin.v1.BackupService/FinishRestore", "once"],
-  GetStoredAnchors: ["/anchorhold.admin.v1.BackupService/GetStoredAnchors", "read"],
-  ListBackupAccounts: ["/anchorhold.admin.v1.BackupService/ListBackupAccounts", "read"],
-  ListChangedShards: ["/anchorhold.admin.v1.BackupService/ListChangedShards", "read"],
-  ReadShard: ["/anchorhold.admin.v1.BackupService/ReadShard", "read"],
-  ReadShardFeatureMap: ["/anchorhold.admin.v1.BackupService/ReadShardFeatureMap", "read"],
-  RestoreAnchors: ["/anchorhold.admin.v1.BackupService/RestoreAnchors", "write"],
-  CompareReplicas: ["/anchorhold.admin.v1.ClusterService/CompareReplicas", "read"],
-  FinalizeCluster: ["/anchorhold.admin.v1.ClusterService/FinalizeCluster", "once"],
-  GetCallStats: ["/anchorhold.admin.v1.ClusterService/GetCallStats", "read"],
-  GetClusterStatus: ["/anchorhold.admin.v1.ClusterService/GetClusterStatus", "read"],
-  GetReplicaDigest: ["/anchorhold.admin.v1.ClusterService/GetReplicaDigest", "read"],
-  GetServerInfo: ["/anchorhold.admin.v1.ClusterService/GetServerInfo", "read"],
-  ListNodes: ["/anchorhold.admin.v1.ClusterService/ListNodes", "read"],
-  ListShards: ["/anchorhold.admin.v1.ClusterService/ListShards", "read"],
-  ListZones: ["/anchorhold.admin.v1.ClusterService/ListZones", "read"],
-  RecoverCluster: ["/anchorhold.admin.v1.ClusterService/RecoverCluster", "once"],
-  ReleaseBallast: ["/anchorhold.admin.v1.ClusterService/ReleaseBallast", "once"],
-  SplitShard: ["/anchorhold.admin.v1.ClusterService/SplitShard", "once"],
-  WhoAmI: ["/anchorhold.admin.v1.ClusterService/WhoAmI", "read"],
-  ListLogEntries: ["/anchorhold.admin.v1.DebugService/ListLogEntries", "read"],
-  ListLogGroups: ["/anchorhold.admin.v1.DebugService/ListLogGroups", "read"],
-  ListSnapshotFiles: ["/anchorhold.admin.v1.DebugService/ListSnapshotFiles", "read"],
-  VerifyLogGroup: ["/anchorhold.admin.v1.DebugService/VerifyLogGroup", "read"],
-  VerifyReplica: ["/anchorhold.admin.v1.DebugService/VerifyReplica", "read"],
-  VerifySnapshotFile: ["/anchorhold.admin.v1.DebugService/VerifySnapshotFile", "read"],
-  CancelOperator: ["/anchorhold.admin.v1.PlacementService/CancelOperator", "once"],
-  DecommissionNode: ["/anchorhold.admin.v1.PlacementService/DecommissionNode", "once"],
-  DrainNode: ["/anchorhold.admin.v1.PlacementService/DrainNode", "once"],
-  ExplainNode: ["/anchorhold.admin.v1.PlacementService/ExplainNode", "read"],
-  ExplainPlan: ["/anchorhold.admin.v1.PlacementService/ExplainPlan", "read"],
-  ExplainShard: ["/anchorhold.admin.v1.PlacementService/ExplainShard", "read"],
-  GetHeadroom: ["/anchorhold.admin.v1.PlacementService/GetHeadroom", "read"],
-  GetScheduler: ["/anchorhold.admin.v1.PlacementService/GetScheduler", "read"],
-  ListOperators: ["/anchorhold.admin.v1.PlacementService/ListOperators", "read"],
-  MaintainNode: ["/anchorhold.admin.v1.PlacementService/MaintainNode", "once"],
-  MergeShard: ["/anchorhold.admin.v1.PlacementService/MergeShard", "once"],
-  MoveShard: ["/anchorhold.admin.v1.PlacementService/MoveShard", "once"],
-  ResumeNode: ["/anchorhold.admin.v1.PlacementService/ResumeNode", "once"],
-  TransferShard: ["/anchorhold.admin.v1.PlacementService/TransferShard", "once"],
-  UpdateScheduler: ["/anchorhold.admin.v1.PlacementService/UpdateScheduler", "once"],
-  FailOverRegion: ["/anchorhold.admin.v1.RegionService/FailOverRegion", "once"],
-  ListRegions: ["/anchorhold.admin.v1.RegionService/ListRegions", "read"],
-  PairRegions: ["/anchorhold.admin.v1.RegionService/PairRegions", "once"],
-  PinRegion: ["/anchorhold.admin.v1.RegionService/PinRegion", "once"],
-  SpanRegions: ["/anchorhold.admin.v1.RegionService/SpanRegions", "once"],
-  SwitchOverRegion: ["/anchorhold.admin.v1.RegionService/SwitchOverRegion", "once"],
-  UnsetRegion: ["/anchorhold.admin.v1.RegionService/UnsetRegion", "once"],
-  BatchCreateAnchors: ["/anchorhold.v1.AnchorService/BatchCreateAnchors", "write"],
-  BatchDeleteAnchors: ["/anchorhold.v1.AnchorService/BatchDeleteAnchors", "write"],
-  BatchGetAnchors: ["/anchorhold.v1.AnchorService/BatchGetAnchors", "read"],
-  CreateAnchor: ["/anchorhold.v1.AnchorService/CreateAnchor", "write"],
-  DeleteAnchor: ["/anchorhold.v1.AnchorService/DeleteAnchor", "write"],
-  DeleteFeatureMap: ["/anchorhold.v1.AnchorService/DeleteFeatureMap", "write"],
-  GetAnchor: ["/anchorhold.v1.AnchorService/GetAnchor", "read"],
-  GetFeatureMap: ["/anchorhold.v1.AnchorService/GetFeatureMap", "read"],
-  ListAnchors: ["/anchorhold.v1.AnchorService/ListAnchors", "read"],
-  SetFeatureMap: ["/anchorhold.v1.AnchorService/SetFeatureMap", "write"],
-  UpdateAnchor: ["/anchorhold.v1.AnchorService/UpdateAnchor", "write"],
-  BuildMap: ["/anchorhold.v1.LocalizationService/BuildMap", "read"],
-  HostAnchor: ["/anchorhold.v1.LocalizationService/HostAnchor", "write"],
-  Localize: ["/anchorhold.v1.LocalizationService/Localize", "read"],
-  Locate: ["/anchorhold.v1.LocateService/Locate", "read"],
-  GetRoutes: ["/anchorhold.v1.RoutingService/GetRoutes", "read"],
-  BlockSubject: ["/anchorhold.v1.TokenService/BlockSubject", "write"],
-  CreateToken: ["/anchorhold.v1.TokenService/CreateToken", "read"],
-  EraseSubject: ["/anchorhold.v1.TokenService/EraseSubject", "write"],
-  ForgetErasure: ["/anchorhold.v1.TokenService/ForgetErasure", "write"],
-  ListSubjects: ["/anchorhold.v1.TokenService/ListSubjects", "read"],
-  Watch: ["/anchorhold.v1.WatchService/Watch", "read"],
+  ClearQuota: ["admin.v1.AccountService", "write"],
+  CreateAccount: ["admin.v1.AccountService", "write"],
+  CreateApiKey: ["admin.v1.AccountService", "write"],
+  CreateNamedApiKey: ["admin.v1.AccountService", "write"],
+  DeleteAccount: ["admin.v1.AccountService", "write"],
+  DeleteIssuer: ["admin.v1.AccountService", "write"],
+  GetAccount: ["admin.v1.AccountService", "read"],
+  GetQuota: ["admin.v1.AccountService", "read"],
+  LayOutAccount: ["admin.v1.AccountService", "write"],
+  ListAccounts: ["admin.v1.AccountService", "read"],
+  RepairAliases: ["admin.v1.AccountService", "once"],
+  RevokeApiKey: ["admin.v1.AccountService", "write"],
+  RotateApiKey: ["admin.v1.AccountService", "write"],
+  SetIssuer: ["admin.v1.AccountService", "write"],
+  SetQuota: ["admin.v1.AccountService", "write"],
+  BeginRestore: ["admin.v1.BackupService", "once"],
+  FinishRestore: ["admin.v1.BackupService", "once"],
+  GetStoredAnchors: ["admin.v1.BackupService", "read"],
+  ListBackupAccounts: ["admin.v1.BackupService", "read"],
+  ListChangedShards: ["admin.v1.BackupService", "read"],
+  ReadShard: ["admin.v1.BackupService", "read"],
+  ReadShardFeatureMap: ["admin.v1.BackupService", "read"],
+  RestoreAnchors: ["admin.v1.BackupService", "write"],
+  CompareReplicas: ["admin.v1.ClusterService", "read"],
+  FinalizeCluster: ["admin.v1.ClusterService", "once"],
+  GetCallStats: ["admin.v1.ClusterService", "read"],
+  GetClusterStatus: ["admin.v1.ClusterService", "read"],
+  GetReplicaDigest: ["admin.v1.ClusterService", "read"],
+  GetServerInfo: ["admin.v1.ClusterService", "read"],
+  ListNodes: ["admin.v1.ClusterService", "read"],
+  ListShards: ["admin.v1.ClusterService", "read"],
+  ListZones: ["admin.v1.ClusterService", "read"],
+  RecoverCluster: ["admin.v1.ClusterService", "once"],
+  ReleaseBallast: ["admin.v1.ClusterService", "once"],
+  SplitShard: ["admin.v1.ClusterService", "once"],
+  WhoAmI: ["admin.v1.ClusterService", "read"],
+  ListLogEntries: ["admin.v1.DebugService", "read"],
+  ListLogGroups: ["admin.v1.DebugService", "read"],
+  ListSnapshotFiles: ["admin.v1.DebugService", "read"],
+  VerifyLogGroup: ["admin.v1.DebugService", "read"],
+  VerifyReplica: ["admin.v1.DebugService", "read"],
+  VerifySnapshotFile: ["admin.v1.DebugService", "read"],
+  CancelOperator: ["admin.v1.PlacementService", "once"],
+  DecommissionNode: ["admin.v1.PlacementService", "once"],
+  DrainNode: ["admin.v1.PlacementService", "once"],
+  ExplainNode: ["admin.v1.PlacementService", "read"],
+  ExplainPlan: ["admin.v1.PlacementService", "read"],
+  ExplainShard: ["admin.v1.PlacementService", "read"],
+  GetHeadroom: ["admin.v1.PlacementService", "read"],
+  GetScheduler: ["admin.v1.PlacementService", "read"],
+  ListOperators: ["admin.v1.PlacementService", "read"],
+  MaintainNode: ["admin.v1.PlacementService", "once"],
+  MergeShard: ["admin.v1.PlacementService", "once"],
+  MoveShard: ["admin.v1.PlacementService", "once"],
+  ResumeNode: ["admin.v1.PlacementService", "once"],
+  TransferShard: ["admin.v1.PlacementService", "once"],
+  UpdateScheduler: ["admin.v1.PlacementService", "once"],
+  FailOverRegion: ["admin.v1.RegionService", "once"],
+  ListRegions: ["admin.v1.RegionService", "read"],
+  PairRegions: ["admin.v1.RegionService", "once"],
+  PinRegion: ["admin.v1.RegionService", "once"],
+  SpanRegions: ["admin.v1.RegionService", "once"],
+  SwitchOverRegion: ["admin.v1.RegionService", "once"],
+  UnsetRegion: ["admin.v1.RegionService", "once"],
+  BatchCreateAnchors: ["v1.AnchorService", "write"],
+  BatchDeleteAnchors: ["v1.AnchorService", "write"],
+  BatchGetAnchors: ["v1.AnchorService", "read"],
+  CreateAnchor: ["v1.AnchorService", "write"],
+  DeleteAnchor: ["v1.AnchorService", "write"],
+  DeleteFeatureMap: ["v1.AnchorService", "write"],
+  GetAnchor: ["v1.AnchorService", "read"],
+  GetFeatureMap: ["v1.AnchorService", "read"],
+  ListAnchors: ["v1.AnchorService", "read"],
+  SetFeatureMap: ["v1.AnchorService", "write"],
+  UpdateAnchor: ["v1.AnchorService", "write"],
+  BuildMap: ["v1.LocalizationService", "read"],
+  HostAnchor: ["v1.LocalizationService", "write"],
+  Localize: ["v1.LocalizationService", "read"],
+  Locate: ["v1.LocateService", "read"],
+  GetRoutes: ["v1.RoutingService", "read"],
+  BlockSubject: ["v1.TokenService", "write"],
+  CreateToken: ["v1.TokenService", "read"],
+  EraseSubject: ["v1.TokenService", "write"],
+  ForgetErasure: ["v1.TokenService", "write"],
+  ListSubjects: ["v1.TokenService", "read"],
+  Watch: ["v1.WatchService", "read"],
 } as const;
 
 /** The reasons of errors. A newer node may give others. */

@@ -50,6 +50,10 @@ const PAUSE_MS_MIN = 20;
 const PAUSE_MS_MAX = 1000;
 const CLUSTER_ID = "anchorhold-cluster-id";
 
+export function pathOf(method: keyof Methods): string {
+  return `/anchorhold.${METHODS[method][0]}/${method}`;
+}
+
 /** Resolves after `ms`, or as soon as `signal` is aborted. */
 export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
@@ -167,7 +171,7 @@ export class Transport {
 
   /** Runs `attempt` with one node after another until it returns. */
   async run<T>(method: keyof Methods, options: CallOptions, attempt: (send: Send) => Promise<T>): Promise<T> {
-    const [path, effect] = METHODS[method];
+    const [path, effect] = [pathOf(method), METHODS[method][1]];
     const { signal, timeoutMs = this.timeoutMs ?? TIMEOUT_MS } = options;
     const leftMs = countdown(timeoutMs);
     const tried = new Attempts();

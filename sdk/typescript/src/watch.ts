@@ -1,8 +1,8 @@
 // A watch that resumes at another node when its stream breaks.
 
-import { METHODS, type WatchRequest, type WatchResponse } from "./api.gen.js";
+import type { WatchRequest, WatchResponse } from "./api.gen.js";
 import { AnchorholdError, isFailure, unanswered } from "./error.js";
-import { type CallOptions, finiteNumbers, type Init, sleep, type Transport } from "./transport.js";
+import { type CallOptions, finiteNumbers, type Init, pathOf, sleep, type Transport } from "./transport.js";
 
 /** Silence after which a stream counts as broken. A node sends a progress mark after 5 s. */
 const SILENCE_MS_MAX = 15_000;
@@ -20,7 +20,7 @@ class Stream {
   private rest: Uint8Array = new Uint8Array();
 
   constructor(response: Response) {
-    this.endpoint = response.url.slice(0, -METHODS.Watch[0].length);
+    this.endpoint = response.url.slice(0, -pathOf("Watch").length);
     this.reader = (response.body ?? new ReadableStream<Uint8Array>()).getReader();
   }
 

@@ -101,11 +101,12 @@ fn the_typescript_sdk_has_the_messages_methods_and_reasons() {
         let types = if is_public(&method) { [input.name(), output.name()] } else { ["object"; 2] };
         writeln!(code, "  {}: [{}];", method.name(), types.join(", ")).unwrap();
     }
-    code += "}\n\n/** Each method's path, and its effect. A `write` has a request id; `once` has none. */\n";
+    code += "}\n\n/** Each method's service, and its effect. A `write` has a request id; `once` has none. */\n";
     code += "export const METHODS = {\n";
     for method in methods() {
-        let (name, path, effect) = (method.name(), path(&method), effect(&method));
-        writeln!(code, "  {name}: [\"{path}\", \"{effect}\"],").unwrap();
+        let (name, effect) = (method.name(), effect(&method));
+        let service = method.parent_service().full_name().replace("anchorhold.", "");
+        writeln!(code, "  {name}: [\"{service}\", \"{effect}\"],").unwrap();
     }
     code += "} as const;\n\n/** The reasons of errors. A newer node may give others. */\nexport type Reason =";
     code.extend(Reason::ALL.iter().map(|reason| format!("\n  | \"{reason}\"")));
