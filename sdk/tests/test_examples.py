@@ -10,6 +10,8 @@ import harness
 import numpy as np
 from harness import PROJECTS, ROOT
 
+import cluster
+
 
 def blocks(page, language):
     return re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
@@ -50,10 +52,26 @@ class Examples(unittest.TestCase):
         self.write_example("python", "python", "python/example.py")
         self.check("python", self.run_in("python", sys.executable, "example.py"))
 
-    def test_the_first_example_of_the_repository(self):
-        harness.write_captures()
-        (code,) = blocks("README.md", "python")
-        self.check_drawn("python", self.run_in("python", sys.executable, "-c", code))
+    def test_the_quickstart_and_the_first_example_of_the_repository(self):
+        page, demo = "docs/quickstart.md", harness.demo()
+        (PROJECTS / "checkout/target/debug").mkdir(parents=True, exist_ok=True)
+        shutil.copy(cluster.BINARY, PROJECTS / "checkout/target/debug/anchorhold")
+        (install, kill), (readme,) = blocks(page, "sh"), blocks("README.md", "python")
+        # An interactive session, as the page offers, needs the empty line after each block.
+        pasted = "\n".join(blocks(page, "python"))
+        script = (
+            f"set -e\nexport ANCHORHOLD_DEMO={demo.data_dir}\n{install}cd {demo.data_dir}/scene\n"
+            f"python -i <<'END'\n{pasted}END\npython - <<'END'\n{readme}END\n{kill}"
+        )
+        with demo.client() as client:
+            try:
+                printed = self.run_in("checkout", "bash", "-c", script)
+            finally:
+                client.delete_anchors(client.list_anchors(space="earth"))
+        for shown in [*blocks(page, "text"), "Yard", "Spare key  "]:
+            self.assertIn(shown, printed)
+        position = re.findall(r"-?\d+\.\d+", printed.split("draw it at (")[1])[:3]
+        np.testing.assert_allclose(list(map(float, position)), (2, 1, -1.6), atol=0.05)
 
     def test_typescript(self):
         self.write_example("typescript", "ts", "node/example.mts")
