@@ -111,10 +111,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
     if let Some(name) = missing.filter(|_| options.includes("figures")) {
         bail!("the figures need {name}: see docs/internals/testing.md");
     }
-    let target = root.join("target");
-    let target = [("CARGO_TARGET_DIR", &*target.to_string_lossy())];
-    command(root, "cargo", &["build", "--locked", "--release"], &target)?;
-    command(root, "cargo", &["build", "--locked", "--workspace", "--bin", "anchorhold"], &target)?;
+    build(root, options)?;
     let (mut report, seed) = (Report::default(), options.seed.to_string());
     let runs = Runs { root, directory: format!("target/release-check/{seed}"), seed };
     if options.includes("figures") {
@@ -142,6 +139,22 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
         report.run("long tier", || command(root, ".ci/run", &[], &[("ANCHORHOLD_LONG", "1")]));
     }
     Ok(report)
+}
+
+/// Builds the binaries that the parts need. `.ci/run` builds its own.
+fn build(root: &Path, options: &Options) -> anyhow::Result<()> {
+    let target = root.join("target");
+    let target = ("CARGO_TARGET_DIR", &*target.to_string_lossy());
+    if options.includes("figures") || options.includes("scenarios") {
+        command(root, "cargo", &["build", "--locked", "--release"], &[target])?;
+    }
+    if options.includes("scenarios") || options.includes("soak") {
+        // The build of `.ci/run`, which optimizes the server, and which the part `long` then reuses.
+        let line = "build --workspace --locked --profile test --lib --bins --tests";
+        let line: Vec<&str> = line.split(' ').collect();
+        command(root, "cargo", &line, &[target, ("RUSTFLAGS", "--cfg tokio_unstable")])?;
+    }
+    Ok(())
 }
 
 /// Replaces `$NAME` at the start of a path by that environment variable.
