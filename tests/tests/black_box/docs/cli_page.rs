@@ -1,5 +1,6 @@
 //! Generates `docs/cli.md` from what `--help` prints for every command of the binary.
 
+use std::cmp::Reverse;
 use std::fmt::Write as _;
 use std::process::Command;
 
@@ -21,11 +22,13 @@ const SHARED: &str = "Cluster";
 /// What `--help` says of each `--output`. The page says it once.
 const FORMATS: &str = "Possible values: table: Human-readable. May change between versions; json: JSON. \
     Fields are added, never renamed or removed; yaml: YAML, with the same fields as JSON";
+/// A flag that this many commands have is described once.
+const COMMON_USES_MIN: usize = 3;
 /// An item begins at most this far from the margin; its description goes on further right.
 const ITEM_INDENT_MAX: usize = 6;
 
 /// What `--help` says of one command.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Help {
     about: String,
     usage: String,
@@ -44,33 +47,76 @@ struct Section {
 #[test]
 fn the_page_of_commands_lists_every_one_with_its_flags() {
     let shared = Help::of("anchorhold cluster").section(SHARED).unwrap().clone();
+    let mut commands = Vec::new();
+    collect(&mut commands, "anchorhold", &Help::default());
+    let common = common_flags(&commands);
     let mut page = String::from(HEAD);
-    write_command(&mut page, "anchorhold", &shared, &Help::default());
+    for (command, help) in &commands {
+        write_command(&mut page, command, help, &shared, &common);
+    }
+    page.push_str("\n## Common flags\n\nA command takes those that it names.\n");
+    write_table(&mut page, "anchorhold", &common);
     page.push_str("\n## Connection flags\n\nEvery command that talks to a cluster takes these.\n");
     write_table(&mut page, "anchorhold", &shared);
     check_generated("docs/cli.md", &page);
 }
 
-/// Writes a command without the flags that its parent has, then those below it.
-fn write_command(page: &mut String, command: &str, shared: &Section, parent: &Help) {
+/// Adds a command without the flags that its parent has, then those below it.
+fn collect(commands: &mut Vec<(String, Help)>, command: &str, parent: &Help) {
     let help = Help::of(command);
+    let mut own = help.clone();
+    for section in own.sections.iter_mut().filter(|it| it.heading != "Commands") {
+        let inherited = parent.section(&section.heading);
+        section.items.retain(|item| !inherited.is_some_and(|it| it.items.contains(item)));
+    }
+    commands.push((command.to_owned(), own));
+    for (name, _) in help.section("Commands").into_iter().flat_map(|section| &section.items) {
+        collect(commands, &subcommand(command, name), &help);
+    }
+}
+
+/// The flags that several commands describe alike. Of those with one name, it is the most frequent.
+fn common_flags(commands: &[(String, Help)]) -> Section {
+    let sections = commands.iter().flat_map(|(_, help)| &help.sections);
+    let flags = sections.filter(|it| it.heading != SHARED).flat_map(|it| &it.items);
+    let flags: Vec<_> = flags.filter(|(name, _)| name.starts_with('-')).collect();
+    let uses = |flag: &(String, String)| flags.iter().filter(|it| **it == flag).count();
+    let frequent = flags.iter().copied().filter(|flag| uses(flag) >= COMMON_USES_MIN);
+    let mut items: Vec<_> = frequent.cloned().collect();
+    items.sort_by_key(|flag| (long_name(flag).to_owned(), Reverse(uses(flag))));
+    items.dedup_by_key(|flag| long_name(flag).to_owned());
+    Section { heading: "Options".to_owned(), items }
+}
+
+/// `--output` of `-o, --output <FORM>`.
+fn long_name((names, _): &(String, String)) -> &str {
+    names.split(' ').find(|word| word.starts_with("--")).unwrap_or(names)
+}
+
+fn write_command(
+    page: &mut String,
+    command: &str,
+    help: &Help,
+    shared: &Section,
+    common: &Section,
+) {
     let level = "#".repeat(command.split(' ').count().max(2));
     let (about, usage) = (escaped(help.about.trim()), help.usage.trim());
     write!(page, "\n{level} {command}\n\n{about}\n\n```text\n{usage}\n```\n").unwrap();
-    for section in help.sections.iter().filter(|section| *section != shared) {
-        let mut own = section.clone();
-        let inherited = parent.section(&section.heading).filter(|it| it.heading != "Commands");
-        own.items.retain(|item| !inherited.is_some_and(|it| it.items.contains(item)));
-        write_table(page, command, &own);
+    let mut named = Vec::new();
+    for Section { heading, items } in help.sections.iter().filter(|section| *section != shared) {
+        let (known, items) = items.iter().cloned().partition(|item| common.items.contains(item));
+        write_table(page, command, &Section { heading: heading.clone(), items });
+        named.extend(known.iter().map(|flag| format!("`{}`", long_name(flag))));
     }
-    if help.sections.contains(shared) && !parent.sections.contains(shared) {
+    if !named.is_empty() {
+        write!(page, "\n[Common flags](#common-flags): {}.\n", named.join(", ")).unwrap();
+    }
+    if help.sections.contains(shared) {
         page.push_str("\nTakes the [connection flags](#connection-flags).\n");
     }
     if !help.epilogue.is_empty() {
         write!(page, "\n```text\n{}```\n", help.epilogue).unwrap();
-    }
-    for (name, _) in help.section("Commands").into_iter().flat_map(|section| &section.items) {
-        write_command(page, &subcommand(command, name), shared, &help);
     }
 }
 
