@@ -64,6 +64,7 @@ fn a_scenario_of_an_ordinary_user_is_run_judged_and_added_up() {
     let report: serde_json::Value =
         serde_json::from_slice(&std::fs::read(run.join("report.json")).unwrap()).unwrap();
     assert_eq!(report["totals"]["faults"], 1, "{}", words(&ran));
+    assert!(words(&ran).contains("checking the history"), "{}", words(&ran));
     assert!(500 < report["totals"]["acknowledged_writes"].as_u64().unwrap());
     let page = std::fs::read_to_string(run.join("report.html")).unwrap();
     assert!(page.contains("anchorhold chaos run calm --seed 5"), "it says how to run it again");

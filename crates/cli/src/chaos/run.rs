@@ -411,6 +411,7 @@ fn finish(
         Err(error) => tell_lines(&format!("error: {}", error_text(&error))),
     }
     let judged = RunDirectory::open(directory).and_then(|run| {
+        tell("checking the history, which takes minutes after a long run");
         let report = judge::check(&run)?;
         judge::write(&report, &run)?;
         Ok((report, run))
