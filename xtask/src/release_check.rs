@@ -15,7 +15,7 @@ use crate::step::{Done, Report, command, output};
 pub(crate) const USAGE: &str = "usage: cargo xtask release-check [--seed N] [PART...]
 
   figures    the benchmarks; benches/README.md says what they need. Leave the machine idle
-  scenarios  one round of every fault scenario
+  scenarios  one round of every fault scenario. Leave the machine idle
   soak       an hour of random faults
   long       .ci/run with the long tier
 
