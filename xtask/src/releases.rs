@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use crate::step::{Done, command, optional_command};
 
 /// The commit of the release that a cluster can be upgraded from node by node.
-const PREVIOUS: &str = "187d487";
+const PREVIOUS: &str = "faa8318";
 
 /// Runs `buf breaking` against each recorded descriptor set.
 ///

@@ -48,7 +48,7 @@ mod suite_tests;
 pub use config::{ConsensusConfig, Identity};
 pub use error::LeaderHint;
 pub use error::{CallError, FailoverError, ProposeError, ReadError};
-pub use format::protocol::{FORMAT_3, FORMAT_4, FORMAT_5};
+pub use format::protocol::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6};
 pub use health::{FitnessReport, Trouble};
 pub use host::catalog_recovery::node_of_catalog_replica;
 pub use host::failover::{Inspection, TakeoverError};

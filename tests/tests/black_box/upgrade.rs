@@ -220,7 +220,7 @@ async fn check_data(directory: &Path) {
     }
     run(&["cluster", "finalize"]).unwrap();
     for node in &nodes {
-        assert_eq!(stamp(&node.name), 5, "{}", node.name);
+        assert_eq!(stamp(&node.name), 6, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
         assert!(!log.contains("damaged"), "{log}");
     }

@@ -9,7 +9,7 @@ use anchorhold_proto::peer_v1::ProtocolRange;
 /// The protocol versions that this build speaks. Version 1 has no fence, so a node that speaks it
 /// would let a failed-over region back in. A node offers those from its format stamp on, so one
 /// with the data of release 0.1.0 offers 2. A peer that has no later version is refused.
-pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: 5 };
+pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: 6 };
 
 /// The format of release 0.2.0. A feature names the format that brought it, never the newest one: it
 /// must go on working while a later upgrade is not finalized.
@@ -18,6 +18,8 @@ pub const FORMAT_3: u32 = 3;
 pub const FORMAT_4: u32 = 4;
 /// The format of release 0.4.0.
 pub const FORMAT_5: u32 = 5;
+/// The format of release 0.5.0.
+pub const FORMAT_6: u32 = 6;
 
 /// Why two nodes cannot talk. The text reads the same in the logs of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -14,9 +14,9 @@ use crate::support::{TestCluster, eventually};
 
 /// The call that asks for a node's health.
 const HEALTH_CALL: u32 = 3;
-const PREVIOUS_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 4 });
-const NOT_FINALIZED: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 5 });
-const NEXT_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 6 });
+const PREVIOUS_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 5 });
+const NOT_FINALIZED: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 6 });
+const NEXT_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 7 });
 const FAR_AHEAD: Option<ProtocolRange> = Some(ProtocolRange { min: 90, max: 99 });
 
 async fn connect(cluster: &TestCluster) -> PeerClient<Channel> {
@@ -60,13 +60,13 @@ async fn join(cluster: &TestCluster, protocol: Option<ProtocolRange>) -> Result<
 async fn a_handshake_needs_a_protocol_version_in_common() {
     let cluster = TestCluster::start(2).await;
     let host = cluster.nodes[0].host();
-    assert_eq!(eventually("both are heard", || host.cluster_protocol()).await, 5);
+    assert_eq!(eventually("both are heard", || host.cluster_protocol()).await, 6);
     call(&cluster, NEXT_RELEASE).await.unwrap();
-    assert_eq!(host.cluster_protocol(), Some(5));
+    assert_eq!(host.cluster_protocol(), Some(6));
     call(&cluster, PREVIOUS_RELEASE).await.unwrap();
     assert!(!host.protocol().is_finalized());
     let refused = call(&cluster, FAR_AHEAD).await.unwrap_err();
-    assert!(refused.message().contains("one speaks 2-5, the other 90-99"), "{refused}");
+    assert!(refused.message().contains("one speaks 2-6, the other 90-99"), "{refused}");
     let refused = call(&cluster, None).await.unwrap_err();
     assert!(refused.message().contains("stop all nodes, replace the binary"), "{refused}");
 }
@@ -107,16 +107,16 @@ async fn finalizing_waits_for_every_node_and_then_shuts_the_previous_release_out
     cluster.write(shard, 0).await;
     let finalized = cluster.nodes[0].host().protocol().finalize().await.unwrap();
     assert_eq!((finalized.nodes, finalized.pending), (ids(&cluster, &[0, 1, 2]), Vec::new()));
-    assert_eq!(stamps(&cluster), [5, 5, 5]);
+    assert_eq!(stamps(&cluster), [6, 6, 6]);
     assert!(cluster.nodes.iter().all(|node| node.host().protocol().is_finalized()));
     cluster.write(shard, 1).await;
 
     let refused = call(&cluster, PREVIOUS_RELEASE).await.unwrap_err();
-    assert!(refused.message().contains("one speaks 5-5, the other 2-4"), "{refused}");
+    assert!(refused.message().contains("one speaks 6-6, the other 2-5"), "{refused}");
     join(&cluster, PREVIOUS_RELEASE).await.unwrap_err();
     // The response may be in the new format, so it tells a caller that is not finalized yet.
     let hello = PeerHello::decode(call(&cluster, NOT_FINALIZED).await.unwrap().hello).unwrap();
-    assert_eq!(hello.protocol, Some(ProtocolRange { min: 5, max: 5 }));
+    assert_eq!(hello.protocol, Some(ProtocolRange { min: 6, max: 6 }));
     let new = cluster.add_node("local", 1).await;
     assert!(cluster.nodes[new].host().protocol().is_finalized());
 }
@@ -142,5 +142,5 @@ async fn a_node_receives_no_entry_of_a_finalized_cluster_before_its_stamp_is_dur
 
     cluster.nodes[full].disk.format.is_full.store(false, Ordering::SeqCst);
     eventually("it catches up", || (replica.state().anchors == 20).then_some(())).await;
-    assert_eq!(stamps(&cluster), [5, 5, 5]);
+    assert_eq!(stamps(&cluster), [6, 6, 6]);
 }

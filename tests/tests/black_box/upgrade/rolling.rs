@@ -186,7 +186,7 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
         upgrade.roll(binary).await;
     }
     terminal.stdout("scheduler resume");
-    assert_eq!(terminal.json("cluster finalize")["data_format"], 5);
+    assert_eq!(terminal.json("cluster finalize")["data_format"], 6);
     upgrade.check_features().await;
 
     is_done.store(true, Ordering::Relaxed);
