@@ -36,6 +36,7 @@ use crate::format::wire::{
     VoteMessage,
 };
 use crate::health::Fitness;
+use crate::health::liveness::Verdict;
 use crate::replica::NodeParts;
 use crate::replica::read_index::RoundsUnderWay;
 use crate::seams::Offload;
@@ -62,6 +63,10 @@ const APPEND_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The same if its disk is full: it refuses them until it has room, and each attempt carries megabytes.
 const FULL_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The same if its node is down. The election worker ends this wait when the node responds again.
+const DOWN_RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// How long the response to a request for a vote counts.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest transfer of one snapshot file.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// A transfer in which nothing moves for longer is over.
@@ -87,6 +92,7 @@ impl PeerCall for SnapshotHeldCall {
 }
 
 /// Makes one group's clients.
+#[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) group: GroupId,
     pub(crate) peers: Arc<Peers>,
@@ -97,8 +103,6 @@ pub(crate) struct Network {
     pub(crate) births: Arc<Births>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) offload: Arc<dyn Offload>,
-    /// The leader's lease: openraft counts the response to a heartbeat for so long.
-    pub(crate) lease: Duration,
 }
 
 /// One group's client to one replica.
@@ -115,7 +119,6 @@ pub(crate) struct ReplicaClient {
     births: Arc<Births>,
     snapshots: Arc<SnapshotStore>,
     offload: Arc<dyn Offload>,
-    lease: Duration,
 }
 
 impl Network {
@@ -131,7 +134,6 @@ impl Network {
             births: parts.births.clone(),
             snapshots: parts.seams.snapshots.clone(),
             offload: parts.seams.offload.clone(),
-            lease: Duration::from_millis(parts.config.election_timeout_ms_max),
         }
     }
 
@@ -149,7 +151,6 @@ impl Network {
             births: self.births.clone(),
             snapshots: self.snapshots.clone(),
             offload: self.offload.clone(),
-            lease: self.lease,
         }
     }
 }
@@ -164,6 +165,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_heartbeat_client(&mut self, target: u64, node: &PeerNode) -> ReplicaClient {
         self.client(target, node, true)
     }
+}
+
+/// A pre-vote that only asks for a replica's vote and last log id. Its term is too low to be granted,
+/// and its log too long to make the replica campaign.
+pub(super) fn log_query() -> VoteRequest {
+    VoteRequest::new(Vote::new(0, 0), Some(log_id(u64::MAX, 0)))
 }
 
 fn unreachable(reason: impl ToString) -> RPCError<TypeConfig> {
@@ -188,14 +195,24 @@ impl ReplicaClient {
         &self,
         kind: MessageKind,
         rpc: &VoteRequest,
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Rpc<VoteResponse> {
         let message = wire::encode(&VoteMessage::new(self.target, rpc));
         let peer = self.peer()?;
         let question = self.question(kind, message, false);
-        let answer = self.ask(&peer.control, question, option.hard_ttl()).await?;
+        let answer = self.ask(&peer.control, question, timeout).await?;
         let answer: VoteAnswer = wire::decode("a vote's answer", &answer).map_err(unreachable)?;
         Ok(answer.into())
+    }
+
+    /// Asks for a pre-vote. `None` if it is rejected or the node is lost.
+    pub(super) async fn request_pre_vote(&self, request: &VoteRequest) -> Option<VoteResponse> {
+        let (peer, timeout) = (self.peer().ok()?, HELD_TIMEOUT + self.fitness.slack());
+        tokio::select! {
+            biased;
+            response = self.ask_for_vote(MessageKind::PreVote, request, timeout) => response.ok(),
+            () = peer.liveness().until_suspected() => None,
+        }
     }
 
     /// Asks the replica whether it has a log. `false` also if its node refuses the question, as one
@@ -206,12 +223,8 @@ impl ReplicaClient {
 
     /// Asks the replica for its vote and where its log ends. `Some(None)` if its node refuses the
     /// question, as it does for a replica that may not vote; `None` if there is no answer.
-    ///
-    /// The question is a pre-vote, which changes nothing and is answered with the last log id. Its
-    /// term is too low to be granted, and its log too long to make the replica campaign.
     pub(crate) async fn query_log(&self) -> Option<Option<VoteResponse>> {
-        let request = VoteRequest::new(Vote::new(0, 0), Some(log_id(u64::MAX, 0)));
-        let message = wire::encode(&VoteMessage::new(self.target, &request));
+        let message = wire::encode(&VoteMessage::new(self.target, &log_query()));
         let question = self.question(MessageKind::PreVote, message, false);
         let answer = self.peer().ok()?.control.ask(question).ok()?;
         let (kind, content) = answer.receive(HELD_TIMEOUT).await.ok()?;
@@ -223,7 +236,7 @@ impl ReplicaClient {
     }
 
     /// Tells the replica to campaign in the place of a leader, once its log reaches `last`.
-    async fn ask_to_take_over(
+    pub(super) async fn ask_to_take_over(
         &self,
         leader: &Vote,
         last: Option<&LogId>,
@@ -314,8 +327,11 @@ fn content(answer: Result<(MessageKind, Bytes), String>) -> Rpc<Bytes> {
 
 impl NetBackoff<TypeConfig> for ReplicaClient {
     fn backoff(&self) -> Option<Backoff> {
-        let (fitness, node) = (self.fitness.clone(), self.node);
+        let (fitness, peers, node) = (self.fitness.clone(), self.peers.clone(), self.node);
         Some(Backoff::new(std::iter::repeat_with(move || {
+            if peers.get(node).is_some_and(|peer| Verdict::Down <= peer.liveness().verdict()) {
+                return DOWN_RETRY_PAUSE;
+            }
             let is_full = fitness.other(node).is_some_and(|other| other.disk == DiskState::Full);
             if is_full { FULL_RETRY_PAUSE } else { RETRY_PAUSE }
         })))
@@ -334,8 +350,7 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
         async move {
             let peer = self.peer()?;
             let session = self.sessions.fetch_add(1, Ordering::Relaxed);
-            let timeout_min = if self.heartbeat { self.lease } else { APPEND_TIMEOUT_MIN };
-            let timeout = option.hard_ttl().max(timeout_min);
+            let timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN) + self.fitness.slack();
             let client: &'s ReplicaClient = self;
             let input = if self.heartbeat {
                 input.left_stream()
@@ -367,12 +382,12 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
 }
 
 impl NetVote<TypeConfig> for ReplicaClient {
-    async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Rpc<VoteResponse> {
-        self.ask_for_vote(MessageKind::Vote, &rpc, &option).await
+    async fn vote(&mut self, rpc: VoteRequest, _option: RPCOption) -> Rpc<VoteResponse> {
+        self.ask_for_vote(MessageKind::Vote, &rpc, VOTE_TIMEOUT).await
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Rpc<VoteResponse> {
-        self.ask_for_vote(MessageKind::PreVote, &rpc, &option).await
+    async fn pre_vote(&mut self, rpc: VoteRequest, _option: RPCOption) -> Rpc<VoteResponse> {
+        self.ask_for_vote(MessageKind::PreVote, &rpc, VOTE_TIMEOUT).await
     }
 }
 
@@ -476,6 +491,9 @@ impl ReplicaClient {
         let peer = peer.ok_or_else(|| "no address of the node is known".to_owned())?;
         let permit = self.peers.fencing.permit(self.node).map_err(|error| error.to_string())?;
         let held = self.held_bytes(&file).await?;
+        if permit.clone().unless_revoked(self.holds_snapshot(vote, &file)).await == Some(true) {
+            return Ok(SnapshotResponse::new(vote));
+        }
         let channel = peer.bulk_channel(self.peers.dialer())?;
         let mut client = PeerClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
         tracing::info!(
@@ -515,6 +533,31 @@ impl ReplicaClient {
         let vote: wire::WireVote =
             wire::decode("a snapshot's answer", &reply.content).map_err(|e| e.to_string())?;
         Ok(SnapshotResponse::new(vote.into()))
+    }
+
+    /// Whether the replica durably holds the log up to a snapshot's last entry, and so needs no file.
+    ///
+    /// The end of its log is only a hint: those entries may be another leader's, or not synced yet. An
+    /// empty append decides, as it does for a snapshot that has arrived.
+    async fn holds_snapshot(&self, vote: Vote, file: &SnapshotFile) -> bool {
+        let last = file.header.position.map(|at| log_id(at.term, at.index));
+        // openraft must not get an append in its own name.
+        if last.is_none() || vote.leader_id.voted_for == self.target {
+            return false;
+        }
+        if self.query_log().await.flatten().and_then(|response| response.last_log_id) < last {
+            return false;
+        }
+        let Ok(peer) = self.peer() else { return false };
+        let request =
+            AppendRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
+        let session = self.sessions.fetch_add(1, Ordering::Relaxed);
+        let message = AppendMessage { to: self.target, session, request }.encode();
+        let question = self.question(MessageKind::Append, message, false);
+        let answer = self.ask(&peer.data, question, HELD_TIMEOUT).await;
+        answer.is_ok_and(|answer| {
+            matches!(wire::decode("an append's answer", &answer), Ok(AppendAnswer::Flushed(_)))
+        })
     }
 
     /// How much of a file an earlier transfer has left there.
