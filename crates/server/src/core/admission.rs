@@ -5,12 +5,16 @@
 //! account's queue, which holds as many calls as the share. A call is refused if that is full, or if it
 //! has waited for half of its time.
 //!
-//! Invariants: a call that is refused has not begun. An account below its share, or without an open
-//! call, is never refused. An account with waiting calls has an open one, whose end lets the next begin.
+//! Shares do not bound many accounts with one call each. So before all that, a call is refused if the
+//! open calls of many accounts would make it late ([`backlog`]).
+//!
+//! Invariants: a call that is refused has not begun. An account below its share is refused only for its
+//! deadline. An account with waiting calls has an open one, whose end lets the next begin.
 //!
 //! Not here: a call's cost, and what a client is told (`api::middleware::admit`).
 
 mod limit;
+mod backlog;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,6 +25,7 @@ use anchorhold_model::AccountNumber;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use self::backlog::{AccountCounts, Backlog};
 use self::limit::AdaptiveLimit;
 pub(crate) use self::limit::Kind;
 use crate::config::Limits;
@@ -31,6 +36,8 @@ const RETRY_AFTER_MIN: Duration = Duration::from_millis(100);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
 /// Between the retries of an account's refused calls, for each unit of cost. Refusals take CPU time too.
 const RETRY_SPACING: Duration = Duration::from_micros(500);
+/// When a call that would have been late may come back: after a stall, it still has time then.
+const LATE_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The open and waiting calls of one node.
 pub(crate) struct Admission {
@@ -44,6 +51,8 @@ pub(crate) struct Cost {
     /// At least 1.
     pub(crate) units: usize,
     pub(crate) kind: Kind,
+    /// It may take seconds on an idle node, so the rate of the other calls predicts nothing about it.
+    pub(crate) is_long: bool,
 }
 
 struct State {
@@ -52,6 +61,10 @@ struct State {
     accounts: BTreeMap<AccountNumber, Account>,
     open_calls: usize,
     next_ticket: u64,
+    /// Without the long calls.
+    backlog: Backlog,
+    /// The requests that wait for a shard without a leader.
+    leaderless: AccountCounts,
 }
 
 #[derive(Default)]
@@ -80,18 +93,42 @@ pub(crate) struct Permit<'a> {
     ticket: Option<u64>,
     /// Whether its latency says something about the node's load.
     pub(crate) is_measured: bool,
+    /// Whether it has got a final answer in time.
+    pub(crate) is_answered: bool,
 }
 
-/// The node is at its limit, and the account has its share.
+/// A request that waits for a shard without a leader, until this is dropped.
+pub(crate) struct LeaderWait<'a> {
+    admission: &'a Admission,
+    account: AccountNumber,
+}
+
+/// A call that has not begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
+    pub(crate) cause: RefusalCause,
     pub(crate) retry_after: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RefusalCause {
+    /// The node is at its limit, and the account has its share.
+    Share,
+    /// The open calls would make it late.
+    Deadline,
 }
 
 impl Admission {
     pub(crate) fn new(limits: &Limits, clock: Arc<dyn Clock>) -> Self {
         let limit = AdaptiveLimit::new(limits);
-        let state = State { limit, accounts: BTreeMap::new(), open_calls: 0, next_ticket: 0 };
+        let state = State {
+            limit,
+            accounts: BTreeMap::new(),
+            open_calls: 0,
+            next_ticket: 0,
+            backlog: Backlog::default(),
+            leaderless: AccountCounts::default(),
+        };
         Self { clock, state: Mutex::new(state) }
     }
 
@@ -107,33 +144,35 @@ impl Admission {
         limits: &Limits,
     ) -> Result<Permit<'_>, Refused> {
         let begun = self.clock.monotonic();
+        let permit = |ticket| Permit {
+            admission: self,
+            account,
+            cost,
+            begun,
+            ticket,
+            is_measured: true,
+            is_answered: false,
+        };
         let (ticket, turn) = {
             let mut state = self.state.lock();
             state.limit.configure(limits);
             state.limit.adapt(begun);
             state.begin_waiting(account, begun);
+            let State { backlog, leaderless, .. } = &mut *state;
+            if !cost.is_long && backlog.refuses(account, cost.kind, time, leaderless, begun) {
+                return Err(Refused {
+                    cause: RefusalCause::Deadline,
+                    retry_after: LATE_RETRY_AFTER,
+                });
+            }
             if state.has_room(account) {
                 state.begin(account, cost, begun);
-                return Ok(Permit {
-                    admission: self,
-                    account,
-                    cost,
-                    begun,
-                    ticket: None,
-                    is_measured: true,
-                });
+                return Ok(permit(None));
             }
             let queued = (WAITING_TIME_MIN <= time).then(|| state.enqueue(account, cost));
             queued.flatten().ok_or_else(|| state.refuse(account, cost, begun))?
         };
-        let mut permit = Permit {
-            admission: self,
-            account,
-            cost,
-            begun,
-            ticket: Some(ticket),
-            is_measured: true,
-        };
+        let mut permit = permit(Some(ticket));
         let has_begun = tokio::time::timeout(time / 2, turn).await.is_ok();
         let now = self.clock.monotonic();
         if !has_begun {
@@ -145,6 +184,12 @@ impl Admission {
         }
         (permit.begun, permit.ticket) = (now, None);
         Ok(permit)
+    }
+
+    /// Notes that a request waits for a leader, so that its call counts against no other account.
+    pub(crate) fn wait_for_leader(&self, account: AccountNumber) -> LeaderWait<'_> {
+        self.state.lock().leaderless.increment(account);
+        LeaderWait { admission: self, account }
     }
 
     /// The current limit of the open calls' cost.
@@ -166,12 +211,23 @@ impl State {
     fn has_room(&self, account: AccountNumber) -> bool {
         !self.limit.is_reached()
             || self.accounts.get(&account).is_none_or(|own| own.open < self.share())
+            || self.leaderless.get(account) == 0
+                && !self.limit.is_reached_without(self.leaderless_cost())
+    }
+
+    /// The cost of the open calls that wait for a leader, counting one for each request.
+    fn leaderless_cost(&self) -> usize {
+        let open = |account| self.accounts.get(account).map_or(0, |own| own.open);
+        self.leaderless.0.iter().map(|(account, waiting)| open(account).min(*waiting)).sum()
     }
 
     fn begin(&mut self, account: AccountNumber, cost: Cost, now: Duration) {
         self.accounts.entry(account).or_default().open += cost.units;
         self.open_calls += 1;
         self.limit.begin(cost, now);
+        if !cost.is_long {
+            self.backlog.begin(account, cost.kind, now);
+        }
     }
 
     /// Begins an account's waiting calls, oldest first, while there is room.
@@ -207,13 +263,13 @@ impl State {
     /// Gives each refused call a later time than the last, so that they do not come back at once.
     fn refuse(&mut self, account: AccountNumber, cost: Cost, now: Duration) -> Refused {
         let Some(own) = self.accounts.get_mut(&account) else {
-            return Refused { retry_after: RETRY_AFTER_MIN };
+            return Refused { cause: RefusalCause::Share, retry_after: RETRY_AFTER_MIN };
         };
         let spacing = RETRY_SPACING.saturating_mul(u32::try_from(cost.units).unwrap_or(u32::MAX));
         let retry_after = own.retry_at.saturating_sub(now).saturating_add(spacing);
         let retry_after = retry_after.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
         own.retry_at = now + retry_after;
-        Refused { retry_after }
+        Refused { cause: RefusalCause::Share, retry_after }
     }
 }
 
@@ -232,10 +288,24 @@ impl Drop for Permit<'_> {
             state.accounts.remove(&account);
         }
         state.open_calls -= 1;
-        let took = self.is_measured.then(|| now.saturating_sub(self.begun));
-        state.limit.end(self.cost, took, now);
+        let took = now.saturating_sub(self.begun);
+        if !self.cost.is_long {
+            let is_fast = state.limit.meets_target(took);
+            state.backlog.end(account, self.cost.kind);
+            // An invalid call fails at once, however busy the node is.
+            if self.is_answered && (self.is_measured || !is_fast) {
+                state.backlog.note_served(self.cost.kind, is_fast, now);
+            }
+        }
+        state.limit.end(self.cost, self.is_measured.then_some(took), now);
         state.limit.adapt(now);
         state.begin_waiting(account, now);
+    }
+}
+
+impl Drop for LeaderWait<'_> {
+    fn drop(&mut self) {
+        self.admission.state.lock().leaderless.decrement(self.account);
     }
 }
 

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
 use metrics::counter;
 
+use crate::core::admission::LeaderWait;
 use crate::core::call_stats::Outcome;
 use crate::core::{Core, Place, isolation, slow_calls};
 use crate::deadline::Deadline;
@@ -124,11 +125,12 @@ struct Dispatch<'a> {
     preferred: Option<NodeId>,
 }
 
-impl Dispatch<'_> {
+impl<'a> Dispatch<'a> {
     async fn run(self) -> Result<ShardReply, ShardError> {
         let Self { core, shard, request, deadline, .. } = self;
-        let mut tries = Tries::default();
+        let (mut tries, mut leader_wait) = (Tries::default(), None);
         while !deadline.has_passed() && !tries.is_region_down && !self.is_cut_off(&mut tries) {
+            leader_wait = leader_wait.or_else(|| self.leader_wait(&tries));
             let Some(node) = self.choose(&tries.failed) else {
                 self.end_round(&mut tries).await?;
                 continue;
@@ -199,6 +201,20 @@ impl Dispatch<'_> {
             tries.note(error);
         }
         Err(tries.into_error(request.is_write()))
+    }
+
+    /// Tells admission if the shard seems to have no leader: the replica here knows none, its node is
+    /// silent, or every replica has been asked in vain.
+    fn leader_wait(self, tries: &Tries) -> Option<LeaderWait<'a>> {
+        let Self { core, shard, .. } = self;
+        let is_silent = |node| core.host.is_silent(node);
+        let is_leaderless = match core.host.replica(shard.shard_id) {
+            Some(replica) => replica.leader().is_none_or(|leader| is_silent(leader.node_id)),
+            None => core.routes.leader(shard.shard_id).is_some_and(is_silent),
+        };
+        let has_asked_all = PAUSE_MIN < tries.pause && !tries.is_busy && !tries.is_slow;
+        let account = shard.range.start.account();
+        (is_leaderless || has_asked_all).then(|| core.admission.wait_for_leader(account))
     }
 
     /// Whether a write should fail at once, so that its client has the time to try another node.

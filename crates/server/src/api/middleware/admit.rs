@@ -12,7 +12,7 @@ use super::service::ServiceRequest;
 use crate::auth::Caller;
 use crate::auth::policy::Rule;
 use crate::core::Core;
-use crate::core::admission::{Cost, Kind, Permit, Refused};
+use crate::core::admission::{Cost, Kind, Permit, RefusalCause, Refused};
 use crate::limits::permits::{self, Bounds};
 use crate::limits::{OVERLOAD_PAUSE, overloaded};
 
@@ -31,11 +31,14 @@ impl Admitted<'_> {
     /// Ends the call. One that is refused for what it asks does not count as a sign of a fast node.
     pub(super) fn end(self, failure: Option<&Failure>) {
         if let Self::Account(mut permit) = self {
-            permit.is_measured &= failure.is_none_or(|failure| {
-                failure.reason.is_transient()
-                    || [Reason::CommitUnknown, Reason::AnchorNotFound].contains(&failure.reason)
-                    || failure.reason.code() == tonic::Code::DeadlineExceeded
+            let reason = failure.map(|failure| failure.reason);
+            permit.is_answered = !reason.is_some_and(|reason| {
+                reason.is_transient()
+                    || reason == Reason::CommitUnknown
+                    || reason.code() == tonic::Code::DeadlineExceeded
             });
+            permit.is_measured &=
+                !permit.is_answered || reason.is_none_or(|it| it == Reason::AnchorNotFound);
         }
     }
 }
@@ -90,13 +93,17 @@ pub(super) async fn admit(
         return Ok(Admitted::Administrator { _permit: permit });
     };
     let kind = if rule.is_write() { Kind::Write } else { Kind::Read };
-    let cost = Cost { units, kind };
+    let cost = Cost { units, kind, is_long: rule.is_slow || rule.takes_turns };
     match core.admission.admit(account, cost, time, &core.current_limits()).await {
         Ok(mut permit) => {
             permit.is_measured &= !rule.is_slow;
             Ok(Admitted::Account(permit))
         }
-        Err(Refused { retry_after }) => {
+        Err(Refused { cause: RefusalCause::Deadline, retry_after }) => {
+            let message = "the node has too many open calls to answer this one before its deadline";
+            Err(overloaded("deadline", message, retry_after))
+        }
+        Err(Refused { cause: RefusalCause::Share, retry_after }) => {
             let message = "the node is at its limit, and this account is using its share";
             Err(overloaded("account_requests", message, retry_after))
         }

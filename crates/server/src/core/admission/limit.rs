@@ -82,7 +82,16 @@ impl AdaptiveLimit {
         self.get() <= self.open
     }
 
-    pub(super) fn begin(&mut self, Cost { units, kind }: Cost, now: Duration) {
+    /// Whether it is reached even without so much of the open calls' cost.
+    pub(super) fn is_reached_without(&self, units: usize) -> bool {
+        self.get() + units <= self.open
+    }
+
+    pub(super) fn meets_target(&self, took: Duration) -> bool {
+        took <= self.latency_target
+    }
+
+    pub(super) fn begin(&mut self, Cost { units, kind, .. }: Cost, now: Duration) {
         let progress = &mut self.progress[kind as usize];
         if progress.open == 0 {
             progress.at = now;
@@ -97,7 +106,7 @@ impl AdaptiveLimit {
     /// `took` is `None` for a call that says nothing about the load, such as an invalid one.
     pub(super) fn end(
         &mut self,
-        Cost { units, kind }: Cost,
+        Cost { units, kind, .. }: Cost,
         took: Option<Duration>,
         now: Duration,
     ) {
@@ -147,7 +156,7 @@ mod tests {
     const SLOW: Duration = Duration::from_millis(251);
 
     fn write(units: usize) -> Cost {
-        Cost { units, kind: Kind::Write }
+        Cost { units, kind: Kind::Write, is_long: false }
     }
 
     struct Node {
@@ -209,7 +218,9 @@ mod tests {
 
     #[test]
     fn fast_reads_and_invalid_writes_do_not_hide_writes_that_are_slow_or_stalled() {
-        for (cost, took) in [(Cost { units: 1, kind: Kind::Read }, Some(FAST)), (write(1), None)] {
+        for (cost, took) in
+            [(Cost { units: 1, kind: Kind::Read, is_long: false }, Some(FAST)), (write(1), None)]
+        {
             let mut node = Node::new(8_192);
             let noise = |node: &mut Node| {
                 for _ in 0..2_000 {
@@ -230,7 +241,8 @@ mod tests {
 
     #[test]
     fn a_few_slow_reads_do_not_limit_fast_writes() {
-        let (mut node, read) = (Node::new(8_192), Cost { units: 5, kind: Kind::Read });
+        let (mut node, read) =
+            (Node::new(8_192), Cost { units: 5, kind: Kind::Read, is_long: false });
         node.limit.begin(read, node.now);
         node.limit.end(read, Some(SLOW), node.now);
         assert_eq!(node.after(&[(512, FAST)]), 537);

@@ -1,3 +1,5 @@
+mod rush;
+
 use anchorhold_model::Timestamp;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -35,7 +37,7 @@ impl Node {
     }
 
     fn ask(&self, account: u32, cost: usize, time: Duration) -> Asked<'_> {
-        let cost = Cost { units: cost, kind: Kind::Write };
+        let cost = Cost { units: cost, kind: Kind::Write, is_long: false };
         self.admission.admit(AccountNumber(account), cost, time, &self.limits).boxed()
     }
 
@@ -60,6 +62,7 @@ impl Node {
     fn assert_empty(&self) {
         let state = self.admission.state.lock();
         assert!(state.accounts.is_empty() && state.open_calls == 0 && !state.limit.is_reached());
+        assert!(state.leaderless.0.is_empty());
     }
 }
 
@@ -140,4 +143,17 @@ fn the_more_calls_are_refused_the_later_they_come_back() {
     assert_eq!([1, 2, 100].map(|cost| retry_ms(LOUD, cost)), [100, 101, 151]);
     assert_eq!((0..100).map(|_| retry_ms(LOUD, 100)).max(), Some(2_000));
     assert_eq!(retry_ms(QUIET, 1), 100);
+}
+
+#[test]
+fn calls_that_wait_for_a_leader_leave_the_limit_to_other_accounts() {
+    let node = Node::new(12);
+    let wait = |account| {
+        (node.now(account, 1).unwrap(), node.admission.wait_for_leader(AccountNumber(account)))
+    };
+    let stuck: Vec<_> = (100..200).map(wait).collect();
+    assert_eq!(node.fill(QUIET, 1).len(), 12);
+    assert!(node.now(100, 1).is_err(), "their own accounts are held to their shares");
+    drop(stuck);
+    node.assert_empty();
 }
