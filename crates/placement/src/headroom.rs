@@ -15,6 +15,8 @@ pub const NAMED_MAX: usize = 10;
 /// Entries that a voter may lack and still count in a quorum: it gets them while a write waits. A follower of
 /// a busy leader lacks a few hundred now and then.
 pub const VOTER_LAG_ENTRIES_MAX: u64 = 1_000;
+/// The same in bytes: a few hundred entries with feature maps take longer than a write waits.
+pub const VOTER_LAG_BYTES_MAX: u64 = 32 << 20;
 
 /// Why a zone cannot be lost without anybody noticing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,8 +73,9 @@ pub fn headroom(view: &ClusterView, config: &PlacementConfig) -> Vec<ZoneHeadroo
             if replica.role == ReplicaRole::Voter {
                 voters += 1;
                 // Without a leader nobody can tell what it lacks.
-                let is_close =
-                    entry.status.leader.is_none() || replica.lag_entries <= VOTER_LAG_ENTRIES_MAX;
+                let is_close = entry.status.leader.is_none()
+                    || replica.lag_entries <= VOTER_LAG_ENTRIES_MAX
+                        && replica.lag_bytes <= VOTER_LAG_BYTES_MAX;
                 let is_live = replica.is_live && is_close && !site.is_dead && !site.is_silent;
                 live.extend(is_live.then_some(site.zone));
             }

@@ -247,6 +247,9 @@ impl<'a> Shard<'a> {
     /// Whether it should be two. What cannot be cut is not too large.
     pub(crate) fn split_need(&self) -> Option<Reason> {
         let (status, config) = (&self.entry.status, self.survey.config);
+        if self.survey.view.is_split_postponed(status.shard_id) {
+            return None;
+        }
         let is_large = config.split_bytes < status.bytes || config.split_anchors < status.anchors;
         // Aliases are not counted as anchors: they show as more bytes than one anchor can have.
         let has_aliases = || {
@@ -509,4 +512,27 @@ impl<'a> Shard<'a> {
 
 pub(crate) fn is_live(replica: &ReplicaStatus, site: &Site) -> bool {
     replica.is_live && !site.is_dead && !site.is_silent
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_model::{ShardId, Timestamp};
+
+    use super::*;
+    use crate::plan::tests::SIX;
+    use crate::testing::view_of;
+    use crate::{PlacementConfig, plan};
+
+    #[test]
+    fn a_shard_whose_split_is_postponed_is_still_repaired() {
+        let reasons = |nodes: &str| {
+            let config = PlacementConfig::default();
+            let mut view = view_of(&format!("{SIX}{nodes}s1 c1 n1* n2 n3 anchors=200001"), &config);
+            view.postpone_split(ShardId(1));
+            let operators = plan(&view, &config, Timestamp(1_000_000_000), 1).operators;
+            operators.iter().map(|operator| operator.reason).collect::<Vec<_>>()
+        };
+        assert_eq!(reasons(""), []);
+        assert_eq!(reasons("n3 down\n"), [Reason::DeadReplica(NodeId(3))]);
+    }
 }

@@ -246,5 +246,6 @@ fn read_replica(shard: &mut ShardStatus, word: &str) {
         is_live: !word.ends_with('!'),
         is_lost: word.ends_with('!'),
         lag_entries: 0,
+        lag_bytes: 0,
     });
 }

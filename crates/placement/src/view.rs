@@ -71,6 +71,8 @@ pub struct ReplicaStatus {
     pub is_lost: bool,
     /// Entries that it lacks.
     pub lag_entries: u64,
+    /// An estimate of the bytes of those entries.
+    pub lag_bytes: u64,
 }
 
 /// A shard as its leader, or failing that its replicas, report it.
@@ -164,6 +166,8 @@ pub struct ClusterView {
     in_flight: BTreeMap<ShardId, Operator>,
     /// Nodes, and others that leaders there avoid.
     avoided: BTreeSet<(NodeId, NodeId)>,
+    /// Shards for which no split is planned.
+    postponed_splits: BTreeSet<ShardId>,
 }
 
 impl ClusterView {
@@ -177,6 +181,7 @@ impl ClusterView {
             shards: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             avoided: BTreeSet::new(),
+            postponed_splits: BTreeSet::new(),
         }
     }
 
@@ -234,6 +239,15 @@ impl ClusterView {
     /// elsewhere.
     pub fn avoid(&mut self, from: NodeId, to: NodeId) {
         self.avoided.insert((from, to));
+    }
+
+    /// Plans no split of a shard. Its repairs and moves are planned as usual.
+    pub fn postpone_split(&mut self, shard_id: ShardId) {
+        self.postponed_splits.insert(shard_id);
+    }
+
+    pub(crate) fn is_split_postponed(&self, shard_id: ShardId) -> bool {
+        self.postponed_splits.contains(&shard_id)
     }
 
     /// A node.

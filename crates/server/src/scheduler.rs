@@ -13,6 +13,7 @@
 //! Not here: what to do (`placement`), how a step is taken ([`executor`]).
 
 mod observe;
+mod lag;
 mod slow_disks;
 mod disk_gauges;
 pub(crate) mod headroom;
@@ -73,8 +74,8 @@ const TRANSFER_MS_MAX: u64 = 15_000;
 const CANCELED_REST_MS: u64 = 60_000;
 /// How long a shard whose operator was given up is left alone.
 const REST_MS: u64 = 5_000;
-/// How long a shard is left alone for which a step was found impossible.
-const IMPOSSIBLE_REST_MS: u64 = 60_000;
+/// How long a split that was found impossible is not planned again.
+const SPLIT_RETRY_MS: u64 = 60_000;
 /// How long leaders on a node avoid another one on which they could build no replica.
 const BROKEN_LINK_MS: u64 = 3_600_000;
 /// How long a shard stays whole of which no split would relieve either side.
@@ -97,6 +98,8 @@ struct Scheduler {
     ends: Arc<Ends>,
     /// From which node no replica came to which other one, and until when that counts.
     broken_links: BTreeMap<(NodeId, NodeId), Timestamp>,
+    /// Shards that could not be split, and until when that is not tried again.
+    postponed_splits: BTreeMap<ShardId, Timestamp>,
     rounds: u64,
     headroom: HeadroomGauges,
     disks: DiskGauges,
@@ -128,6 +131,7 @@ impl Scheduler {
             term: 0,
             ends: Arc::default(),
             broken_links: BTreeMap::new(),
+            postponed_splits: BTreeMap::new(),
             rounds: 0,
             headroom: HeadroomGauges::default(),
             disks: DiskGauges::default(),
@@ -165,6 +169,7 @@ impl Scheduler {
             tracing::info!("the process was paused or the clock jumped; restarting node timers");
             self.observer = listen(&self.core, &self.settings);
             self.broken_links.clear();
+            self.postponed_splits.clear();
             return;
         }
         let changes = self.observer.look(&survey, now);
@@ -216,16 +221,7 @@ impl Scheduler {
         now: Timestamp,
     ) -> ClusterView {
         for (shard_id, reason) in std::mem::take(&mut *self.ends.hopeless.lock()) {
-            if reason == Reason::SplitLoad {
-                // It may need something else at any time: only this is not tried again soon.
-                let until = Timestamp(now.0.saturating_add(WHOLE_MS));
-                self.observer.leave_whole(shard_id, until);
-                continue;
-            }
-            // A merge fails because a neighbour changed, so it is not planned again. A long rest would
-            // only hold up the shard's repairs.
-            let rest_ms = if reason == Reason::Merge { REST_MS } else { IMPOSSIBLE_REST_MS };
-            self.observer.rest(shard_id, Timestamp(now.0.saturating_add(rest_ms)));
+            note_impossible(&mut self.observer, &mut self.postponed_splits, shard_id, reason, now);
         }
         let seen = self.observer.seen(survey, &self.settings, config.split_load, now);
         self.core.seen.lock().clone_from(seen);
@@ -233,6 +229,8 @@ impl Scheduler {
         let mut view = view::cluster_view(survey, catalog, &self.settings, seen);
         self.broken_links.retain(|_, until| now < *until);
         self.broken_links.keys().for_each(|(from, to)| view.avoid(*from, *to));
+        self.postponed_splits.retain(|_, until| now < *until);
+        self.postponed_splits.keys().for_each(|shard_id| view.postpone_split(*shard_id));
         view
     }
 
@@ -356,6 +354,26 @@ impl Scheduler {
     }
 }
 
+/// Keeps an impossible split or merge from being planned again at once, without delaying repairs for long.
+fn note_impossible(
+    observer: &mut Observer,
+    postponed_splits: &mut BTreeMap<ShardId, Timestamp>,
+    shard_id: ShardId,
+    reason: Reason,
+    now: Timestamp,
+) {
+    let after = |ms| Timestamp(now.0.saturating_add(ms));
+    if reason == Reason::SplitLoad {
+        observer.leave_whole(shard_id, after(WHOLE_MS));
+    } else if reason == Reason::Merge {
+        // A merge fails because a neighbour changed, so it is not planned again. A long rest would
+        // only hold up the shard's repairs.
+        observer.rest(shard_id, after(REST_MS));
+    } else {
+        postponed_splits.insert(shard_id, after(SPLIT_RETRY_MS));
+    }
+}
+
 fn log_state_change(node_id: NodeId, from: NodeState, to: NodeState, settings: &PlacementSettings) {
     match to {
         NodeState::Suspect => tracing::warn!(
@@ -433,6 +451,19 @@ impl Drop for Scheduler {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_impossible_split_is_postponed_and_its_shard_does_not_rest() {
+        let (settings, shard_id, now) =
+            (PlacementSettings::default(), ShardId(1), Timestamp(1_000));
+        let clock = Arc::new(crate::node::system::SystemClock::start());
+        let mut observer = Observer::new(clock, now, settings.lifecycle());
+        let mut postponed = BTreeMap::new();
+        note_impossible(&mut observer, &mut postponed, shard_id, Reason::SplitSize, now);
+        assert_eq!(postponed, [(shard_id, Timestamp(61_000))].into());
+        let seen = observer.seen(&cluster_status::tests::survey(&[1, 2, 3]), &settings, 100, now);
+        assert_eq!(seen.shards[&shard_id].rest_until, Timestamp(0));
+    }
 
     #[test]
     fn an_operator_that_nobody_ended_was_canceled() {

@@ -266,6 +266,7 @@ fn add_learner(status: &mut ShardStatus, node_id: NodeId) {
         is_live: true,
         is_lost: false,
         lag_entries: u64::MAX,
+        lag_bytes: 0,
     });
     status.epoch.conf_version += 1;
 }

@@ -205,6 +205,7 @@ fn shard(number: u64, count: u64, region: u64, nodes: &[NodeId], bytes: u64) -> 
         is_live: true,
         is_lost: false,
         lag_entries: 0,
+        lag_bytes: 0,
     });
     ShardStatus {
         shard_id: ShardId(number + 1),

@@ -125,6 +125,7 @@ fn shard_status(shard: &ShardSurvey<'_>, seen: ShardPast, absent_ms: u64) -> Sha
                 None => seen.is_absent(replica.replica_id, absent_ms),
             },
             lag_entries: shard.lag_entries(replica).unwrap_or(u64::MAX),
+            lag_bytes: shard.lag_bytes(replica),
         }
     });
     ShardStatus {
