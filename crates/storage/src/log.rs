@@ -425,6 +425,12 @@ impl LogStore for SegmentedLog {
         room.rewrites_done < room.rewrites_asked
     }
 
+    fn range_bytes(&self, group: GroupId, indexes: Range<u64>) -> Option<u64> {
+        let state = self.shared.state.lock();
+        let slots = memory::live(state.index.groups.get(&group), &indexes).ok()?;
+        Some(slots.map(|slot| u64::from(slot.length)).sum())
+    }
+
     fn group_bytes(&self, group: GroupId) -> u64 {
         self.shared.state.lock().index.bytes_of(group)
     }

@@ -250,6 +250,9 @@ pub trait LogStore: Send + Sync + 'static {
     /// Bytes of a group's live entries: whom to ask for a snapshot.
     fn group_bytes(&self, group: GroupId) -> u64;
 
+    /// Bytes of the entries of `indexes`, without reading them. `None` if the log lacks the first.
+    fn range_bytes(&self, group: GroupId, indexes: Range<u64>) -> Option<u64>;
+
     /// Counters since the log was opened.
     fn stats(&self) -> LogStats;
 }
@@ -328,6 +331,10 @@ impl<L: LogLayer> LogStore for L {
 
     fn is_rewriting(&self) -> bool {
         self.inner().is_rewriting()
+    }
+
+    fn range_bytes(&self, group: GroupId, indexes: Range<u64>) -> Option<u64> {
+        self.inner().range_bytes(group, indexes)
     }
 
     fn group_bytes(&self, group: GroupId) -> u64 {

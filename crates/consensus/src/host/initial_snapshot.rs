@@ -31,11 +31,17 @@ use crate::transport::call::PeerCall;
 const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between two looks whether it is.
 const BUILD_LOOK: Duration = Duration::from_millis(50);
+/// How long a replica that does not begin its build keeps the others waiting.
+const BUILD_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// So many entries may always follow the snapshot that is sent.
 const TAIL_ENTRIES_MIN: Limit = Limit::new(256, 4);
 /// And one for so many of its rows: a large file is dear to make, and its transfer worth going on with.
 const ROWS_PER_TAIL_ENTRY: u64 = 8;
+/// The entries that follow the snapshot may always have so many bytes.
+const TAIL_BYTES_MIN: Limit = Limit::new(8 << 20, 64 << 10);
+/// Or one byte for so many bytes of the file, if that is more.
+const FILE_BYTES_PER_TAIL_BYTE: u64 = 8;
 /// Looks for a newer snapshot before an old one is sent after all.
 const FRESH_LOOKS_MAX: u32 = 40;
 
@@ -178,8 +184,11 @@ async fn current_snapshot(
 ) -> Result<SnapshotFile, String> {
     let applied = replica.status().applied_index.unwrap_or(0);
     let is_fresh = |file: &SnapshotFile| {
-        let tail = applied.saturating_sub(file.header.position.map_or(0, |at| at.index));
-        tail <= (TAIL_ENTRIES_MIN.get() as u64).max(file.rows / ROWS_PER_TAIL_ENTRY)
+        let index = file.header.position.map_or(0, |at| at.index);
+        let entries_max = (TAIL_ENTRIES_MIN.get() as u64).max(file.rows / ROWS_PER_TAIL_ENTRY);
+        let bytes_max = (TAIL_BYTES_MIN.get() as u64).max(file.bytes / FILE_BYTES_PER_TAIL_BYTE);
+        let bytes = || replica.shared().log.range_bytes(replica.group(), index + 1..applied + 1);
+        applied.saturating_sub(index) <= entries_max && bytes().is_some_and(|it| it <= bytes_max)
     };
     let mut fresh_looks = 0..FRESH_LOOKS_MAX;
     let build = async {
@@ -199,12 +208,26 @@ async fn current_snapshot(
                 // openraft ends over a first snapshot that cannot be written.
                 return Err("the disk has no room for its snapshot".to_owned());
             }
-            replica.raft().trigger().snapshot().await.map_err(|error| error.to_string())?;
+            build_in_turn(replica).await?;
             tokio::time::sleep(BUILD_LOOK).await;
         }
     };
     let built = tokio::time::timeout(BUILD_TIMEOUT, build).await;
     built.unwrap_or_else(|_| Err("its snapshot takes too long".to_owned()))
+}
+
+/// Asks for a snapshot once the node builds none for another new replica, and waits until it is built
+/// or refused.
+async fn build_in_turn(replica: &Replica) -> Result<(), String> {
+    let shared = replica.shared();
+    let _turn = shared.bulk.initial_snapshot.lock().await;
+    let mut builds = shared.builds.subscribe();
+    let start = async {
+        replica.raft().trigger().snapshot().await.map_err(|error| error.to_string())?;
+        builds.changed().await.map_err(|error| error.to_string())
+    };
+    tokio::time::timeout(BUILD_START_TIMEOUT, start).await.unwrap_or(Ok(()))?;
+    builds.wait_for(|builds| *builds == 0).await.map(drop).map_err(|error| error.to_string())
 }
 
 fn version_of(file: &SnapshotFile) -> Option<u32> {

@@ -73,13 +73,22 @@ pub(crate) struct Bulk {
     turns: Arc<Semaphore>,
     /// One permit for each async thread. See [`Self::yield_in_line`].
     line: Semaphore,
+    /// Held while a snapshot is built for a new replica. A rebuild asks for several at once, and their
+    /// threads would leave the async threads too little CPU time.
+    pub(crate) initial_snapshot: tokio::sync::Mutex<()>,
 }
 
 impl Bulk {
     /// `rests`: how many times as long as it has worked whoever has a turn rests.
     pub(crate) fn new(clock: Arc<dyn Clock>, rests: u32) -> Self {
         let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-        Self { clock, rests, turns: Arc::new(Semaphore::new(1)), line: Semaphore::new(threads) }
+        Self {
+            clock,
+            rests,
+            turns: Arc::new(Semaphore::new(1)),
+            line: Semaphore::new(threads),
+            initial_snapshot: tokio::sync::Mutex::new(()),
+        }
     }
 
     /// Lets all other tasks run before the caller takes an async thread for some milliseconds. Callers

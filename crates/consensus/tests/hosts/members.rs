@@ -6,8 +6,8 @@ use std::time::Duration;
 use anchorhold_consensus::{ConsensusConfig, MemberChange, MemberError, ReadLevel, Replica};
 use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome};
 use anchorhold_model::{
-    AccountNumber, Command, Epoch, FeatureMap, Key, NodeId, OperationId, ReplicaId, RequestId,
-    ShardId, Write,
+    AccountNumber, AnchorId, Command, Epoch, FeatureMap, Key, NodeId, OperationId, ReplicaId,
+    RequestId, ShardId, Write,
 };
 use anchorhold_storage::{GroupId, LogStore as _};
 
@@ -483,4 +483,41 @@ async fn replicas_that_are_gone_leave_no_tasks_behind() {
     lay_out(&cluster, &many, Vec::new()).await;
     // Each follower had two tasks at least.
     eventually("as few tasks as before", || (tasks() < before + SHARDS).then_some(())).await;
+}
+
+/// Replaces an anchor's map of 1 MB ten times: few entries, and many bytes.
+pub(crate) async fn write_maps(cluster: &TestCluster, shard: ShardId, id: AnchorId) {
+    let map = Some(FeatureMap::new("test".to_owned(), &vec![7; 1_000_000]));
+    for request in 1_000..1_010 {
+        let operation = OperationId { request_id: RequestId(request), item: 0 };
+        loop {
+            let leader = cluster.leader_of(shard).await;
+            let write = Write::SetFeatureMap { id, map: map.clone(), if_version: None };
+            let command = Command { operation, epoch: epoch(cluster, leader, shard), write };
+            let leading = replica(cluster, leader, shard).unwrap();
+            if leading.propose(vec![command], PATIENCE).await.is_ok() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_that_lacks_a_few_large_entries_gets_no_vote_until_it_has_them() {
+    let (mut cluster, shard) = with_a_shard().await;
+    change(&cluster, shard, &add(&cluster, 3, NEW_ID)).await;
+    let id = cluster.write(shard, 20).await;
+    eventually("it follows", || replica(&cluster, 3, shard)?.anchor(id).unwrap()).await;
+    cluster.nodes[3].crash(false).await;
+    write_maps(&cluster, shard, id).await;
+
+    let learner = node(&cluster, 3);
+    let promote = MemberChange::ChangeVoters { add: vec![learner], remove: Vec::new() };
+    let leader = cluster.leader_of(shard).await;
+    let (host, expected) = (cluster.nodes[leader].host(), epoch(&cluster, leader, shard));
+    let refused = MemberError::Refused(format!("{learner} has not caught up"));
+    assert_eq!(host.change_members(shard, expected, &promote).await, Err(refused));
+    cluster.restart(3).await;
+    change(&cluster, shard, &promote).await;
 }

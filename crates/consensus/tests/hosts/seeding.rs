@@ -18,6 +18,7 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::fencing::failover;
+use crate::members::write_maps;
 use crate::support::{PATIENCE, TestCluster, anchor, eventually};
 
 const NEW_ID: ReplicaId = ReplicaId(1 << 48 | 16);
@@ -446,4 +447,81 @@ async fn a_new_replica_begins_with_a_recent_snapshot_and_holds_no_other_task_up(
     let rows = latest_file(&cluster, 3, shard).unwrap().rows;
     assert!(ANCHORS < rows, "it began with {rows} rows");
     assert_eq!(blocking(), blocking_before);
+}
+
+/// As when the answer to the first transfer is lost, or the leader changes before the learner is added.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_is_not_sent_to_a_replica_that_has_it_already() {
+    let (cluster, shard) = with_a_large_shard(ConsensusConfig::default()).await;
+    let near = replica(&cluster, 0, shard);
+    eventually("it has applied all", || (near.state().anchors == ANCHORS).then_some(())).await;
+    near.renew_snapshot().await;
+    eventually("it has a file", || latest_file(&cluster, 0, shard)?.header.position).await;
+    let leader = cluster.leader_of(shard).await;
+    let status = replica(&cluster, leader, shard).status();
+    create_empty(&cluster, (leader, 3), shard, NEW_ID).await;
+    // These bytes do not pass the counted wires.
+    let vote = (status.term, status.replica_id.0, true);
+    send_file(&cluster, (0, 3), shard, NEW_ID, vote).await.unwrap();
+
+    let node = cluster.nodes[3].identity.node_id;
+    change(&cluster, shard, &MemberChange::AddLearner { node, replica_id: NEW_ID }).await;
+    let id = cluster.write(shard, ANCHORS).await;
+    eventually("it follows", || replica(&cluster, 3, shard).anchor(id).unwrap()).await;
+    assert_eq!(replica(&cluster, 3, shard).state().anchors, ANCHORS + 1);
+    let bytes: u64 = (0..3).map(|from| sent(&cluster, from, 3)).sum();
+    assert!(bytes < PAYLOAD / 2, "{bytes} bytes were sent");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_a_few_large_entries_follow_is_rebuilt_for_a_new_replica() {
+    let cluster = TestCluster::start(4).await;
+    let shard = cluster.create_account("one", Vec::new()).await[0];
+    let id = cluster.write(shard, 0).await;
+    for number in 0..3 {
+        let held = eventually("it is open", || cluster.nodes[number].host().replica(shard)).await;
+        eventually("it has the anchor", || held.anchor(id).unwrap()).await;
+        held.renew_snapshot().await;
+        eventually("it has a file", || latest_file(&cluster, number, shard)?.header.position).await;
+    }
+    write_maps(&cluster, shard, id).await;
+    let last = cluster.write(shard, 1).await;
+    eventually("the sender has all", || replica(&cluster, 0, shard).anchor(last).unwrap()).await;
+    let node = cluster.nodes[3].identity.node_id;
+    change(&cluster, shard, &MemberChange::AddLearner { node, replica_id: NEW_ID }).await;
+    let bytes = latest_file(&cluster, 3, shard).unwrap().bytes;
+    assert!(1_000_000 < bytes, "it began with {bytes} bytes, and so without the map");
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_builds_the_snapshots_for_new_replicas_one_after_another() {
+    const WRITTEN: &str = "snapshot.written";
+    let mut cluster = TestCluster::start(4).await;
+    // The first build on node 0 does not end before `release` is dropped.
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let released = parking_lot::Mutex::new(released);
+    let hooks =
+        anchorhold_consensus::hooks::Hooks::new(move |_| released.lock().recv().unwrap_or(()));
+    cluster.nodes[0].crash(false).await;
+    cluster.nodes[0].disk.hooks = hooks.clone();
+    cluster.restart(0).await;
+    let [sender, node] = [0, 3].map(|number| cluster.nodes[number].identity.node_id);
+    let mut shards = Vec::new();
+    for name in ["one", "two"] {
+        let shard = cluster.create_account(name, Vec::new()).await[0];
+        change(&cluster, shard, &MemberChange::TransferLeader { node: sender }).await;
+        shards.push(shard);
+    }
+    let built = || hooks.hits().get(WRITTEN).copied().unwrap_or(0);
+    let before = built();
+    hooks.end_at(Some(WRITTEN));
+    let add = MemberChange::AddLearner { node, replica_id: NEW_ID };
+    let watch = async {
+        eventually("a snapshot is written", || (before < built()).then_some(())).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert_eq!(built(), before + 1);
+        drop(release);
+    };
+    tokio::join!(change(&cluster, shards[0], &add), change(&cluster, shards[1], &add), watch);
 }

@@ -206,6 +206,12 @@ impl LogStore for MemoryLog {
         false
     }
 
+    fn range_bytes(&self, group: GroupId, indexes: Range<u64>) -> Option<u64> {
+        let state = self.shared.state.lock();
+        let slots = live(state.visible.get(&group), &indexes).ok()?;
+        Some(slots.map(|entry| entry.content.len() as u64).sum())
+    }
+
     fn group_bytes(&self, group: GroupId) -> u64 {
         let state = self.shared.state.lock();
         let slots = state.visible.get(&group).into_iter().flat_map(|group| &group.slots);

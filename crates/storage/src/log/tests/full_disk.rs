@@ -82,6 +82,8 @@ fn the_logs_own_bound_works_like_a_full_disk() {
     ));
     write(&log, vote(group(1), 1, 1)).unwrap();
     assert_eq!(log.group_bytes(group(1)), next * 300);
+    let ranges = [1..3, 2..2, next..next + 1].map(|indexes| log.range_bytes(group(1), indexes));
+    assert_eq!(ranges, [Some(600), Some(0), None]);
 }
 
 #[test]
