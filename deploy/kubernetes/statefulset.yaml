@@ -89,7 +89,7 @@ spec:
           lifecycle:
             preStop:
               exec: { command: [anchorhold-node, drain] }
-          # No CPU limit: a throttled leader misses its heartbeats.
+          # No CPU limit: a throttled node delays every call.
           resources:
             requests: { cpu: "1", memory: 4Gi }
             limits: { memory: 4Gi }

@@ -18,14 +18,16 @@ pub struct Identity {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConsensusConfig {
-    /// Heartbeat interval in milliseconds.
+    /// Milliseconds after which an unanswered heartbeat of a read is repeated. Nodes of release 0.4.0 get
+    /// heartbeats at this interval.
     pub heartbeat_ms: u64,
-    /// Shortest election timeout in milliseconds.
+    /// Milliseconds that the target of a leadership transfer waits for the leader's last entries.
     pub election_timeout_ms_min: u64,
-    /// Longest election timeout in milliseconds; also the leader's lease.
+    /// Milliseconds without a response from a quorum's nodes after which a leader resigns, and without one
+    /// from its target after which a leadership transfer is canceled.
     pub election_timeout_ms_max: u64,
     /// Milliseconds of silence, beyond the usual round trip, after which a node's leaders are replaced;
-    /// 0: only after the lease and an election timeout.
+    /// 0: the sum of the two election timeouts.
     pub liveness_timeout_ms: u64,
     /// Commands carried by one entry, at most.
     pub entry_commands_max: usize,
@@ -63,8 +65,8 @@ pub struct ConsensusConfig {
     pub bulk_rests: u32,
     /// Milliseconds between two checkpoints of the state.
     pub checkpoint_interval_ms: u64,
-    /// Milliseconds without a write or a read after which a shard's replicas stop their timers until
-    /// something happens; 0: never.
+    /// Milliseconds without a write or a read after which a shard counts as quiesced, and background
+    /// jobs check it less often; 0: never.
     pub quiesce_after_ms: u64,
     /// Milliseconds that the log may owe an answer before the node counts as unfit to lead.
     pub log_stall_ms: u64,

@@ -7,7 +7,6 @@ pub(crate) mod header;
 pub(crate) mod keys;
 pub(crate) mod protocol;
 pub(crate) mod replica_record;
-pub(crate) mod runtime;
 pub(crate) mod types;
 pub(crate) mod wire;
 

@@ -12,6 +12,7 @@
 //! Not here: how full the disk is (`server::core::disk`), what a replica does about it (`policy`).
 
 pub(crate) mod clock;
+pub(crate) mod leadership;
 pub(crate) mod liveness;
 mod pause;
 pub(crate) mod policy;
@@ -20,7 +21,7 @@ pub(crate) mod window;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_model::{NodeId, Timestamp};
@@ -36,7 +37,7 @@ use crate::log::stall_detector::WatchedLog;
 use crate::seams::Clock;
 
 /// What a node says of itself counts for this long.
-pub(crate) const HEARD_MAX: Duration = Duration::from_secs(4);
+const HEARD_MAX: Duration = Duration::from_secs(4);
 /// A log that did not answer must do without another stall for this long.
 const STALL_REST: Duration = Duration::from_secs(5);
 /// A link that was slow must be fast for this long: leaders must not move back and forth.
@@ -90,8 +91,9 @@ pub(crate) struct Fitness {
     /// Whether it is to lead nothing for now, though nothing ails it: it is drained, leaves, or has
     /// just come back.
     is_withdrawn: AtomicBool,
-    /// Monotonic time at which this node began to ask.
-    began: Duration,
+    /// Whether it was fit to lead at the last health check.
+    is_healthy: AtomicBool,
+    slack_ms: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -110,6 +112,8 @@ struct State {
     others: BTreeMap<NodeId, Other>,
     delays: Delays,
     pauses: Pauses,
+    /// How much longer the log's writer may take, because this node is short of CPU.
+    own_slack: Duration,
 }
 
 struct Other {
@@ -126,7 +130,8 @@ impl Fitness {
         config: &ConsensusConfig,
     ) -> Self {
         Self {
-            began: clock.monotonic(),
+            is_healthy: AtomicBool::new(true),
+            slack_ms: AtomicU64::default(),
             clock,
             log,
             stall_max: Duration::from_millis(config.log_stall_ms),
@@ -157,10 +162,24 @@ impl Fitness {
         self.state.lock().pauses.tick(now);
     }
 
-    /// Whether this process has just resumed after a pause, so that expired timers prove nothing.
-    pub(crate) fn has_just_resumed(&self) -> bool {
-        let now = self.clock.monotonic();
-        self.state.lock().pauses.is_in_grace(now)
+    /// What is added to the timeouts of Raft messages and elections while this node or a watched peer
+    /// is short of CPU. It is at most 5 s.
+    pub(crate) fn slack(&self) -> Duration {
+        Duration::from_millis(self.slack_ms.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_slack(&self, own: Duration, with_peers: Duration) {
+        self.state.lock().own_slack = own;
+        let ms = u64::try_from(with_peers.as_millis()).unwrap_or(u64::MAX);
+        self.slack_ms.store(ms, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_healthy.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_healthy(&self, is_healthy: bool) {
+        self.is_healthy.store(is_healthy, Ordering::Relaxed);
     }
 
     /// What this node responds to a probe with.
@@ -209,7 +228,7 @@ impl Fitness {
         let wall = self.clock.wall();
         let mut state = self.state.lock();
         state.median = state.median_wall(wall, now).map(|median| (median, now)).or(state.median);
-        if self.stall_max < silent && !state.pauses.is_in_grace(now) {
+        if self.stall_max + state.own_slack < silent && !state.pauses.is_in_grace(now) {
             state.stalled_at = Some(now);
         }
         let offsets = state.heard(now).filter_map(|(_, other)| other.clock_offset_ms);
@@ -260,13 +279,6 @@ impl Fitness {
         let (median, at) = self.state.lock().median?;
         let since = now.saturating_sub(at);
         (since <= BOUND_MAX).then(|| later(median, since))
-    }
-
-    /// Whether a node has answered within that while, or could not have yet.
-    pub(crate) fn has_heard(&self, node: NodeId, within: Duration) -> bool {
-        let now = self.clock.monotonic();
-        let heard = self.state.lock().others.get(&node).map_or(self.began, |other| other.heard);
-        now.saturating_sub(heard) <= within
     }
 
     /// What was heard of another node lately.

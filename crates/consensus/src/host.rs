@@ -12,6 +12,7 @@ pub(crate) mod identity_check;
 pub(crate) mod initial_snapshot;
 pub(crate) mod join;
 mod lifecycle;
+pub(crate) mod liveness;
 pub(crate) mod membership;
 pub(crate) mod merge;
 mod open;
@@ -43,7 +44,8 @@ use crate::error::{CallError, ProposeError};
 use crate::format::damaged;
 use crate::format::keys::{self, CATALOG_GROUP};
 use crate::health::clock::Stamper;
-use crate::health::{Fitness, FitnessReport, HEARD_MAX};
+use crate::health::liveness::Verdict;
+use crate::health::{Fitness, FitnessReport};
 use crate::host::catalog::CatalogAnswer;
 use crate::host::catalog_recovery::Told;
 use crate::host::membership::MemberCall;
@@ -193,6 +195,7 @@ impl Host {
             listener,
             node_bytes: Arc::new(AtomicUsize::new(0)),
             sessions: Arc::default(),
+            elections: Arc::default(),
             births: Arc::default(),
             merges: Arc::default(),
             catalog: Arc::default(),
@@ -281,7 +284,8 @@ impl Host {
     }
 
     pub(crate) fn set_catalog(&self, replica: Arc<Replica>) {
-        self.inner.registry.catalog.store(replica);
+        self.inner.registry.catalog.store(Arc::clone(&replica));
+        replica.request_check();
     }
 
     /// The addresses, locality and version that this node was started with.
@@ -320,13 +324,14 @@ impl Host {
 
     /// Whether another node has answered within the last seconds.
     pub fn is_heard(&self, node: NodeId) -> bool {
-        self.fitness().other(node).is_some()
+        self.peers().get(node).is_some_and(|peer| peer.liveness().has_responded())
+            && !self.is_silent(node)
     }
 
     /// Whether another node has not answered for some seconds. Unlike the opposite of
     /// [`Host::is_heard`], this is false right after the start, before anybody could answer.
     pub fn is_silent(&self, node: NodeId) -> bool {
-        node != self.identity().node_id && !self.fitness().has_heard(node, HEARD_MAX)
+        node != self.identity().node_id && self.peers().verdict(node) == Verdict::Silent
     }
 
     /// The nodes that vote in the catalog, as the replica here knows its membership.
@@ -557,7 +562,7 @@ async fn open_catalog(parts: &NodeParts, identity: &Identity) -> Result<Arc<Repl
     let replica_id =
         catalog_recovery::settled_id(&seams.log, &seams.snapshots, identity.node_id, member)
             .await?;
-    Replica::open(parts, CATALOG_GROUP, replica_id, false).await
+    Replica::open(parts, CATALOG_GROUP, replica_id).await
 }
 
 /// Lets the next replica of the catalog here begin with nothing. None may be open.

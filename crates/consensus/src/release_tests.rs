@@ -14,7 +14,7 @@ use crate::health::liveness::Delays;
 use crate::host::{failover, initial_snapshot, membership, recovery};
 use crate::replica::network;
 use crate::transport::call::PeerCall;
-use crate::worker::{fast_failover, health_check, quiescence};
+use crate::worker::{health_check, leader_poll, legacy_peers};
 
 fn message<T: Serialize + DeserializeOwned>(recording: &mut Recording, name: &str) {
     recording.check(name, |bytes| wire::decode::<T>("a sample", bytes), wire::encode);
@@ -36,14 +36,14 @@ fn recorded_peer_messages_keep_their_bytes() {
     call::<CatalogCommand>(&mut all);
     call::<health_check::VitalsCall>(&mut all);
     call::<membership::MemberCall>(&mut all);
-    call::<quiescence::QuiesceCall>(&mut all);
-    call::<quiescence::RouseCall>(&mut all);
-    call::<quiescence::LeadsCall>(&mut all);
+    call::<legacy_peers::QuiesceCall>(&mut all);
+    call::<leader_poll::HeartbeatCall>(&mut all);
+    call::<leader_poll::LeadsCall>(&mut all);
     call::<network::SnapshotHeldCall>(&mut all);
     call::<initial_snapshot::Seed>(&mut all);
     call::<failover::FailoverCall>(&mut all);
     call::<recovery::call::RecoveryCall>(&mut all);
-    call::<fast_failover::LeaderLostCall>(&mut all);
+    call::<legacy_peers::LeaderLostCall>(&mut all);
     message::<Delays>(&mut all, "Delays");
     message::<wire::VoteMessage>(&mut all, "VoteMessage");
     message::<wire::VoteAnswer>(&mut all, "VoteAnswer");

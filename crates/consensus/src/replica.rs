@@ -3,15 +3,14 @@
 pub(crate) mod alias;
 pub(crate) mod batcher;
 mod campaign;
-pub(crate) mod candidacy;
 mod digest;
+pub(crate) mod election;
 mod feature_map;
 pub(crate) mod leader;
 pub(crate) mod listener;
 pub(crate) mod network;
 mod progress;
 pub(crate) mod proposer;
-pub(crate) mod quiescence;
 mod raft_config;
 mod read_barrier;
 mod read_index;
@@ -21,10 +20,9 @@ pub(crate) mod stored_state;
 mod transfer_leader;
 pub(crate) mod view;
 
-use self::candidacy::Candidacy;
+use self::election::{ElectionState, Elections};
 pub use self::feature_map::MappedAnchor;
 pub use self::progress::{AppliedMembership, Replay};
-use self::quiescence::Quiescence;
 pub use self::status::{ReplicaStatus, Role};
 pub use crate::error::LeaderHint;
 
@@ -40,7 +38,7 @@ use anchorhold_model::{
     Anchor, AnchorId, Command, Key, KeyRange, OperationId, Outcome, ReplicaId, ShardDescriptor,
     ShardId, ShardState, Stamp, Timestamp, Write, row,
 };
-use anchorhold_storage::{Glance, GroupId, LogStore, StateError};
+use anchorhold_storage::{Glance, GroupId, StateError};
 use arc_swap::ArcSwap;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
@@ -49,11 +47,9 @@ use tokio::sync::{oneshot, watch};
 use crate::config::ConsensusConfig;
 use crate::error::ProposeError;
 use crate::format::damaged;
-use crate::format::header::{membership_of, normal_payload};
+use crate::format::header::normal_payload;
 use crate::format::keys;
-use crate::format::runtime;
 use crate::format::types::{Reply, TypeConfig};
-use crate::format::wire::{self, TransferMessage};
 use crate::health::Fitness;
 use crate::health::clock::Stamper;
 use crate::health::policy::{Admission, Conduct};
@@ -98,8 +94,6 @@ pub struct Replica {
     /// Which writes it takes as leader: an [`Admission`].
     admission: AtomicU8,
     takes_entries: AtomicBool,
-    campaigns: AtomicBool,
-    candidacy: Candidacy,
     /// Its log is longer than one shard's may be: no data until it has shrunk.
     log_full: AtomicBool,
     /// Why the replica no longer serves; empty while it does.
@@ -110,11 +104,22 @@ pub struct Replica {
     caught_up: AtomicBool,
     /// The indexes that were in the log and not applied when it was opened.
     unapplied_at_open: Range<u64>,
-    /// A leader that no quorum has acknowledged for so long leads nobody any more.
-    leader_lease: Duration,
-    quiescence: Quiescence,
-    /// Heartbeats of a leader without a quorum.
-    silence: Mutex<leader::Silence>,
+    /// Whether Raft waits for the disk.
+    stalled: watch::Receiver<bool>,
+    network: Network,
+    /// How long each of the two steps of a leadership transfer may hold up writes.
+    transfer_timeout: Duration,
+    /// Taken before Raft's metrics are borrowed, never after.
+    election: Mutex<ElectionState>,
+    elections: Arc<Elections>,
+    /// The term in which it has led and lost its quorum; 0 once a quorum has confirmed it again.
+    quorum_lost_in: AtomicU64,
+    /// The latest term of the appends that have arrived.
+    appended_term: AtomicU64,
+    /// Whether it has had a request or a Raft message since the last sweep.
+    is_active: AtomicBool,
+    /// Whether it had been idle for `quiesce_after_ms` at the last sweep.
+    is_idle: AtomicBool,
 }
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
@@ -135,6 +140,7 @@ pub(crate) struct NodeParts {
     pub(crate) snapshot_pace: Arc<Pace>,
     pub(crate) bulk: Arc<Bulk>,
     pub(crate) sessions: Arc<AtomicU64>,
+    pub(crate) elections: Arc<Elections>,
     pub(crate) births: Arc<Births>,
     pub(crate) merges: Arc<Merges>,
     /// The catalog as applied here, whichever replica applies it.
@@ -216,12 +222,6 @@ fn durable(parts: &NodeParts, log: &GroupLogStorage) -> watch::Receiver<u64> {
     durable
 }
 
-/// Whether a replica's last vote is that of a leader.
-fn had_a_leader(log: &dyn LogStore, group: GroupId) -> bool {
-    let vote = log.group(group).and_then(|log| log.hard_state);
-    vote.is_some_and(|vote| vote.committed)
-}
-
 /// Whether a command makes the shard larger. Everything else is how a full disk gets room.
 fn adds_data(command: &Command) -> bool {
     write_adds_data(&command.write)
@@ -253,13 +253,11 @@ fn write_adds_data(write: &Write) -> bool {
 }
 
 impl Replica {
-    /// Opens a replica and starts its Raft instance. It begins at rest if it may, and its group had
-    /// a leader when it was last heard of.
+    /// Opens a replica and starts its Raft instance.
     pub(crate) async fn open(
         parts: &NodeParts,
         group: GroupId,
         replica_id: ReplicaId,
-        may_rest: bool,
     ) -> Result<Arc<Self>, StateError> {
         // Even an empty replica takes two checkpoints, and all others here go on meanwhile.
         let shared = Arc::new(parts.seams.offload.blocking(|| open_shared(parts, group))?);
@@ -281,24 +279,18 @@ impl Replica {
         let read_rounds = Arc::new(RoundsUnderWay::default());
         let network = Network::of(parts, group, read_rounds.clone());
         let config = raft_config(&parts.config).validate().map_err(damaged)?;
-        // Each replica, and each start of it, draws other election timeouts.
-        let seed = parts.seams.seed ^ group.shard.rotate_left(32) ^ replica_id.0;
-        let build = Raft::build(replica_id.0, Arc::new(config), network, log, machine);
-        let raft = runtime::seeded(seed, build).await.map_err(damaged)?;
+        let build = Raft::build(replica_id.0, Arc::new(config), network.clone(), log, machine);
+        let raft = build.await.map_err(damaged)?;
         let shard_id = ShardId(group.shard);
         let fence = fence::of(&*parts.seams.log, group);
         if let Some(fence) = &fence {
             tracing::error!(shard = group.shard, replica = replica_id.0, "{fence}");
         }
-        let rests = may_rest
-            && fence.is_none()
-            && parts.config.quiesce_after_ms != 0
-            && had_a_leader(&*parts.seams.log, group);
         let replica = Arc::new(Self {
             group,
             replica_id,
             proposer: Proposer::start(shard_id, raft.clone(), parts),
-            rounds: ReadRounds::start(raft.clone(), read_rounds),
+            rounds: ReadRounds::start(raft.clone(), read_rounds, parts),
             freshness: Freshness::new(parts.seams.clock.clone()),
             applied: shared.applied.subscribe(),
             raft: raft.clone(),
@@ -311,22 +303,25 @@ impl Replica {
             fitness: parts.fitness.clone(),
             admission: AtomicU8::default(),
             takes_entries: AtomicBool::new(true),
-            campaigns: AtomicBool::new(true),
-            candidacy: Candidacy::default(),
             log_full: AtomicBool::new(false),
             stopped: ArcSwap::default(),
             fenced: AtomicBool::new(fence.is_some()),
             caught_up: AtomicBool::new(false),
             unapplied_at_open,
-            leader_lease: Duration::from_millis(parts.config.election_timeout_ms_max),
-            quiescence: Quiescence::new(rests, stalled),
-            silence: Mutex::default(),
+            stalled,
+            network,
+            transfer_timeout: Duration::from_millis(parts.config.election_timeout_ms_max),
+            election: Mutex::new(ElectionState::new(parts.seams.clock.monotonic())),
+            elections: parts.elections.clone(),
+            quorum_lost_in: AtomicU64::default(),
+            appended_term: AtomicU64::default(),
+            is_active: AtomicBool::default(),
+            is_idle: AtomicBool::default(),
         });
         if shard_id != ShardId::CATALOG {
             replica.tell_of_replacements(parts.listener.clone(), replacements);
         }
-        replica.refresh_timers();
-        runtime::seeded(seed, async { raft.run() }).await;
+        raft.run();
         Ok(replica)
     }
 
@@ -393,7 +388,7 @@ impl Replica {
     pub(crate) fn lift_fence(&self) {
         if self.fenced.load(Ordering::Acquire) && self.fence().is_none() {
             self.fenced.store(false, Ordering::Release);
-            self.refresh_timers();
+            self.request_check();
             tracing::info!(shard = self.group.shard, "the log has again all that it had lost");
         }
     }
@@ -401,16 +396,6 @@ impl Replica {
     /// Takes part in nothing from now on: its log says that it is lost.
     pub(crate) fn close(&self) {
         self.fenced.store(true, Ordering::Release);
-        self.refresh_timers();
-    }
-
-    /// Founds the group, if nobody has yet: every voter may do this, with the same members.
-    pub(crate) async fn found(&self) {
-        let descriptor = self.state().descriptor.clone();
-        let members = membership_of(&descriptor).nodes;
-        if let Err(error) = self.raft.initialize(members).await {
-            tracing::debug!(shard = self.group.shard, %error, "the group was founded before");
-        }
     }
 
     /// The shard.
@@ -474,16 +459,13 @@ impl Replica {
     }
 
     /// Takes over what the node's fitness demands of it.
-    pub(crate) fn set_conduct(&self, conduct: &Conduct) {
+    pub(crate) fn set_conduct(&self, conduct: &Conduct, transfer_to: Option<ReplicaId>) {
         self.admission.store(conduct.admission.number(), Ordering::Relaxed);
         self.takes_entries.store(conduct.takes_entries, Ordering::Relaxed);
-        self.campaigns.store(conduct.campaigns, Ordering::Relaxed);
-        self.refresh_timers();
-    }
-
-    /// Whether it may try to lead.
-    pub(crate) fn may_campaign(&self) -> bool {
-        self.campaigns.load(Ordering::Relaxed) && self.fence().is_none()
+        let target = transfer_to.map(|id| id.0);
+        if std::mem::replace(&mut self.election.lock().transfer_to, target) != target {
+            self.request_check();
+        }
     }
 
     /// Whether its log is longer than one shard's may be.
@@ -530,8 +512,8 @@ impl Replica {
     ) -> Result<Vec<Outcome>, ProposeError> {
         let shard = self.shard_id();
         self.check_stopped().map_err(|reason| ProposeError::Stopped { shard, reason })?;
-        self.rouse().await;
         if !self.is_leader() {
+            self.note_waiting_call();
             return Err(ProposeError::NotLeader { shard, leader: self.leader() });
         }
         let state = self.state();
@@ -547,9 +529,11 @@ impl Replica {
         // Reads need ticks to judge expiry, during salvage too.
         let is_tick = commands.iter().all(|command| matches!(command.write, Write::Tick));
         let is_allowed = || is_tick || !self.peers.fencing.is_fenced();
-        if !is_allowed() {
+        let deadline = self.freshness.now() + timeout;
+        if self.while_leading(timeout, self.ready_to_write()).await.is_none() || !is_allowed() {
             return Err(ProposeError::NotLeader { shard, leader: None });
         }
+        let timeout = deadline.saturating_sub(self.freshness.now());
         let receiver = self.proposer.submit(commands)?;
         match self.while_leading(timeout, receiver).await.filter(|_| is_allowed()) {
             Some(Ok(answer)) => answer,
@@ -580,7 +564,8 @@ impl Replica {
         timeout: Duration,
     ) -> Result<CatalogOutcome, ProposeError> {
         let shard = self.shard_id();
-        if self.peers.fencing.is_fenced() {
+        let is_ready = self.while_leading(timeout, self.ready_to_write()).await.is_some();
+        if !is_ready || self.peers.fencing.is_fenced() {
             return Err(ProposeError::NotLeader { shard, leader: None });
         }
         let stamp = Stamp { time: self.stamper.now() };
@@ -601,33 +586,15 @@ impl Replica {
 
     /// One read round on the leader; what a follower's question gets.
     pub(crate) async fn lead_read_round(&self) -> Result<u64, String> {
-        self.rouse().await;
-        if self.has_lost_quorum() {
-            // Its question to the followers would renew their leases.
-            return Err("no quorum".to_owned());
+        if !self.is_leader() {
+            return Err("not the leader".to_owned());
         }
+        self.note_activity();
         self.rounds.confirm().await.map_err(|failure| match failure {
             RoundFailure::NotLeader => "not the leader".to_owned(),
             RoundFailure::NoQuorum => "no quorum".to_owned(),
             RoundFailure::Stopped(reason) => reason,
         })
-    }
-
-    /// Hands leadership to this replica if the leader says so.
-    pub(crate) async fn take_over(&self, transfer: TransferMessage) -> Result<(), String> {
-        let request = openraft::raft::TransferLeaderRequest::<TypeConfig>::new(
-            transfer.from_leader.into(),
-            transfer.to,
-            transfer.last.map(wire::from_wire_log_id),
-        );
-        let handled = self.raft.handle_transfer_leader(request).await;
-        // Not before: see `replace_leader`.
-        self.stir();
-        match handled {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(refused)) => Err(refused.to_string()),
-            Err(fatal) => Err(fatal.to_string()),
-        }
     }
 
     /// Shard time as this replica may use it to judge expiry: the applied shard time.

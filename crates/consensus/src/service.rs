@@ -15,7 +15,6 @@ use anchorhold_proto::peer_v1::{
 use anchorhold_storage::{DiskState, GroupId, Limit};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use openraft::async_runtime::WatchReceiver as _;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -33,9 +32,9 @@ use crate::replica::Replica;
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
 use crate::transport::{CallKind, FENCED_OFF};
-use crate::worker::fast_failover;
 use crate::worker::health_check::VitalsCall;
-use crate::worker::quiescence;
+use crate::worker::lift_fence::pair;
+use crate::worker::{leader_poll, legacy_peers};
 
 /// Answers waiting to be sent on one link, at most.
 const ANSWERS_MAX: usize = 16_384;
@@ -129,7 +128,6 @@ async fn serve_link(
         if host.check_raft_peer(from).is_err() {
             return;
         }
-        host.peers().note_heard(from);
         for message in frame.messages {
             if message.kind == MessageKind::Probe.number() {
                 let delays = wire::encode(&host.fitness().delays());
@@ -155,9 +153,9 @@ async fn serve_link(
                         .await;
                 }
                 Some(kind) => {
-                    let (host, answers) = (host.clone(), answers.clone());
+                    let answers = answers.clone();
                     tokio::spawn(permit.clone().unless_outdated(async move {
-                        let answered = answer_question(&host, from, &replica, kind, &message).await;
+                        let answered = answer_question(&replica, kind, &message).await;
                         let answer = match answered {
                             Ok(content) => answer_to(&message, MessageKind::Answer, content),
                             Err(reason) => refusal(&message, &reason),
@@ -222,6 +220,7 @@ async fn hand_on_append(
         drop(answers.try_send(refusal(&question, "the disk of this node is full")));
         return;
     }
+    replica.note_append(append.request.vote.leader_id.term);
     let current = sessions.get(&group).is_some_and(|session| session.number == append.session);
     if !current {
         let (requests, queue) = mpsc::channel(SESSION_MAX.get());
@@ -269,11 +268,6 @@ async fn run_session(
     // When the sender is done, what it sent is still answered.
     let mut results = std::pin::pin!(raft.stream_append(requests));
     while let Some(result) = results.next().await {
-        if let Some(replica) = replica.upgrade() {
-            // Not before: its lease lapsed while it rested, and it would campaign at once.
-            replica.stir();
-            replica.note_leaders_word();
-        }
         let Some(question) = asked.recv().await else { return };
         let answer = match &result {
             Ok(result) => {
@@ -289,8 +283,6 @@ async fn run_session(
 }
 
 async fn answer_question(
-    host: &Host,
-    from: NodeId,
     replica: &Arc<Replica>,
     kind: MessageKind,
     message: &LinkMessage,
@@ -303,23 +295,12 @@ async fn answer_question(
             let vote: VoteMessage =
                 wire::decode("a vote", &message.content).map_err(|e| e.to_string())?;
             addressed(vote.to)?;
-            replica.may_vote()?;
-            let raft = replica.raft();
-            let request = vote.request(raft.metrics().borrow_watched().vote);
-            let last_log_id = request.last_log_id;
+            replica.may_vote_for(&vote.request())?;
             let response = if kind == MessageKind::PreVote {
-                quiescence::may_be_replaced(host.registry(), replica, from).await?;
-                replica.may_pre_vote(from)?;
-                raft.pre_vote(request).await
+                replica.answer_pre_vote(vote.request()).await?
             } else {
-                let response = raft.vote(request).await;
-                replica.stir();
-                response
+                replica.answer_vote(vote.request()).await?
             };
-            let response = response.map_err(|error| error.to_string())?;
-            if !response.vote_granted && last_log_id < response.last_log_id {
-                replica.note_needed();
-            }
             Ok(wire::encode(&VoteAnswer::from(&response)))
         }
         MessageKind::TransferLeader => {
@@ -361,11 +342,13 @@ async fn dispatch(
         CallKind::Catalog => serve(&content, |command| host.answer_catalog_call(command)).await,
         CallKind::Member => serve(&content, |call| host.answer_member_call(from, call)).await,
         CallKind::Quiesce => {
-            serve(&content, |call| ready(quiescence::answer_quiesce(registry, call))).await
+            serve(&content, |call| ready(legacy_peers::answer_quiesce(registry, call))).await
         }
-        CallKind::Rouse => serve(&content, |call| quiescence::answer_rouse(registry, call)).await,
+        CallKind::Rouse => {
+            serve(&content, |call| ready(leader_poll::answer_heartbeat(registry, call))).await
+        }
         CallKind::Leads => {
-            serve(&content, |call| ready(quiescence::answer_leads(registry, call))).await
+            serve(&content, |call| ready(leader_poll::answer_leads(registry, call))).await
         }
         CallKind::SnapshotHeld => {
             serve(&content, |call| ready(initial_snapshot::answer_held(host, call))).await
@@ -376,8 +359,9 @@ async fn dispatch(
         CallKind::Failover => serve(&content, |call| failover::answer(host, call)).await,
         CallKind::Recovery => serve(&content, |call| recovery::call::answer(host, call)).await,
         CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
+        CallKind::PairLog => serve(&content, |call| ready(pair::answer(registry, call))).await,
         CallKind::LeaderLost => {
-            serve(&content, |call| ready(fast_failover::answer_leader_lost(registry, call))).await
+            serve(&content, |call| ready(legacy_peers::answer_leader_lost(registry, call))).await
         }
     }
 }
@@ -420,6 +404,7 @@ impl PeerService for PeerEndpoint {
             .ok_or_else(|| Status::invalid_argument("the link began without a handshake"))?;
         let (peer, permit) = self.check_hello(&decode_hello(hello.content.clone())?)?;
         self.host.check_raft_peer(peer)?;
+        self.host.peers().redial(peer);
         let own = self.host.peers().hello(peer).encode_to_vec().into();
         let hello = answer_to(&hello, MessageKind::Hello, own);
         let (answers, queue) = mpsc::channel(ANSWERS_MAX);

@@ -14,8 +14,8 @@ use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
 use crate::transport::MESSAGE_BYTES_MAX;
 use crate::worker::{
-    catalog_voters, fast_failover, health_check, lift_fence, log_compaction, probe, quiescence,
-    replica_repair, shard_report,
+    catalog_voters, election, health_check, leader_poll, legacy_peers, lift_fence, log_compaction,
+    probe, replica_repair, shard_report,
 };
 
 impl Host {
@@ -88,8 +88,9 @@ impl Host {
         host.spawn(|host| health_check::ask_others(Arc::clone(host.registry())));
         host.spawn(|host| health_check::act(Arc::clone(host.registry())));
         host.spawn(|host| probe::keep(Arc::clone(host.registry())));
-        host.spawn(|host| fast_failover::replace_gone(Arc::clone(host.registry())));
-        host.spawn(|host| quiescence::keep(Arc::clone(host.registry())));
+        host.spawn(|host| election::run(Arc::clone(host.registry())));
+        host.spawn(|host| leader_poll::run(Arc::clone(host.registry())));
+        host.spawn(|host| legacy_peers::run(Arc::clone(host.registry())));
         host.spawn_until_fenced(replica_repair::keep);
         host.spawn_until_fenced(lift_fence::run);
         host.spawn(|host| host.open_forever());

@@ -61,8 +61,8 @@ pub(crate) struct Peers {
     dial: Arc<dyn Dial>,
     messages_max: usize,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
-    /// Told when a peer begins to refuse connections, or becomes suspected.
-    lost: Notify,
+    /// Told when the verdict on a peer changes, or whether it refuses connections.
+    changed: Notify,
     /// What they say of this node.
     pub(crate) belonging: Belonging,
     /// Which of them this node may talk to.
@@ -121,7 +121,7 @@ impl Peers {
             dial,
             messages_max,
             peers: RwLock::default(),
-            lost: Notify::new(),
+            changed: Notify::new(),
             belonging: Belonging::default(),
             fencing,
             stamp,
@@ -285,8 +285,8 @@ impl Peers {
 
     /// Notes how an attempt to connect to a peer went.
     fn note_refusal(&self, place: &Place, refuses: bool) {
-        if !place.refuses.swap(refuses, Ordering::AcqRel) && refuses {
-            self.lost.notify_one();
+        if place.refuses.swap(refuses, Ordering::AcqRel) != refuses {
+            self.changed.notify_one();
         }
     }
 
@@ -422,7 +422,7 @@ pub(crate) enum CallKind {
     Member,
     /// Whether replicas here may rest: nothing is asked of their shards.
     Quiesce,
-    /// That a shard is not to rest, and whether the node's replica leads it.
+    /// That the node's leaders of some shards send a heartbeat.
     Rouse,
     /// Which of some shards are led by this node's replicas.
     Leads,
@@ -436,10 +436,12 @@ pub(crate) enum CallKind {
     Recovery,
     /// Whether a leader's node is lost to the node too, and how long its logs are.
     LeaderLost,
+    /// Where the log of the other of two voters ends.
+    PairLog,
 }
 
 impl CallKind {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Server,
         Self::Catalog,
         Self::Vitals,
@@ -452,6 +454,7 @@ impl CallKind {
         Self::Failover,
         Self::Recovery,
         Self::LeaderLost,
+        Self::PairLog,
     ];
 
     pub(crate) fn number(self) -> u32 {
@@ -469,6 +472,7 @@ impl CallKind {
             Self::Failover => 11,
             Self::Recovery => 12,
             Self::LeaderLost => 13,
+            Self::PairLog => 14,
         }
     }
 

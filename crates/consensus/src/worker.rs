@@ -5,11 +5,12 @@
 //! Not here: starting them (`start`), dispatching the calls that they send to peers (`service`).
 
 pub(crate) mod catalog_voters;
-pub(crate) mod fast_failover;
+pub(crate) mod election;
 pub(crate) mod health_check;
+pub(crate) mod leader_poll;
+pub(crate) mod legacy_peers;
 pub(crate) mod lift_fence;
 pub(crate) mod log_compaction;
 pub(crate) mod probe;
-pub(crate) mod quiescence;
 pub(crate) mod replica_repair;
 pub(crate) mod shard_report;

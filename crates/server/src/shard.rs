@@ -337,6 +337,7 @@ fn revision_of(outcome: &Outcome) -> Option<u64> {
 
 /// The refusal of a replica that does not lead.
 pub fn not_leader(replica: &Replica) -> ShardError {
+    replica.note_waiting_call();
     let leader: Option<NodeId> = replica.leader().map(|leader| leader.node_id);
     ShardError::NotLeader { leader }
 }

@@ -22,7 +22,7 @@ storage:
   # Empty: the default class. It needs `volumeBindingMode: WaitForFirstConsumer`.
   className: ""
 
-# Of each node. No CPU limit: a throttled leader misses its heartbeats.
+# Of each node. No CPU limit: a throttled node delays every call.
 resources:
   requests: { cpu: "1", memory: 4Gi }
   limits: { memory: 4Gi }

@@ -18,7 +18,7 @@ openraft::declare_raft_types!(
         Node = PeerNode,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = crate::format::runtime::NodeRuntime,
+        AsyncRuntime = openraft_rt_tokio::TokioRuntime,
 );
 
 pub(crate) type Committed =

@@ -371,12 +371,9 @@ impl VoteMessage {
         }
     }
 
-    /// The request for a voter whose vote is `own`. The message does not say which leader has
-    /// authorized a transfer, so it overrides the lease of the leader that the voter follows.
-    pub(crate) fn request(&self, own: Vote) -> VoteRequest {
-        let mut request = VoteRequest::new(self.vote.into(), self.last.map(from_wire_log_id));
-        request.leadership_transfer_from = self.leadership_transfer.then_some(own);
-        request
+    /// Only voters of release 0.4.0 and earlier read `leadership_transfer`.
+    pub(crate) fn request(&self) -> VoteRequest {
+        VoteRequest::new(self.vote.into(), self.last.map(from_wire_log_id))
     }
 }
 
@@ -442,15 +439,14 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_is_one_flag_on_the_wire_and_overrides_the_voters_lease() {
-        let own = Vote::new_committed(5, 3);
+    fn a_transfer_is_one_flag_on_the_wire() {
         for (from, flag) in [(None, 0), (Some(Vote::new_committed(4, 2)), 1)] {
             let mut request = VoteRequest::new(Vote::new(6, 1), Some(log_id(4, 9)));
             request.leadership_transfer_from = from;
             let bytes = encode(&VoteMessage::new(7, &request));
             assert_eq!(bytes[..], [7, 6, 1, 0, 1, 4, 9, flag]);
-            let received = decode::<VoteMessage>("a vote", &bytes).unwrap().request(own);
-            assert_eq!(received.leadership_transfer_from, from.map(|_| own));
+            let received = decode::<VoteMessage>("a vote", &bytes).unwrap().request();
+            assert_eq!((received.vote, received.last_log_id), (request.vote, request.last_log_id));
         }
     }
 

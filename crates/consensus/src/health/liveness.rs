@@ -1,14 +1,15 @@
-//! Decides when a silent peer is suspected. Pure.
+//! The failure detector: decides what the silence of a peer means. Pure.
 //!
 //! ```text
-//! heard ── silent for the timeout, while watched ──▶ suspected ── any message ──▶ heard
+//! Alive ── liveness timeout ──▶ Suspected ── election timeout ──▶ Down ── 4 s ──▶ Silent
+//!   ▲───────────────────────────────┴────────── any response ──────┴────────────────┘
 //! ```
 //!
 //! Three rules keep a busy machine from suspecting a live peer. Time in which this node's own timer
 //! ran late is no silence. The timeout grows with the timer lag of either node. And a suspicion that
 //! proves wrong within a second doubles the timeout for a minute.
 //!
-//! Not here: sending probes (`worker::probe`), acting on a suspicion (`worker::fast_failover`).
+//! Not here: sending probes (`worker::probe`), acting on a suspicion (`worker::election`).
 
 use std::time::Duration;
 
@@ -26,6 +27,27 @@ const STALL_PER_LAG: u32 = 20;
 const WRONG_WITHIN: Duration = Duration::from_secs(1);
 /// How long a doubled timeout lasts.
 const DOUBLED_FOR: Duration = Duration::from_secs(60);
+/// After this long without a response a peer is silent. The health poll asks eight times as often, so
+/// this holds for peers that are not watched too.
+const SILENT_AFTER: Duration = Duration::from_secs(4);
+
+/// What follows from the time for which a peer has not responded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    #[default]
+    Alive,
+    /// Its leaders are replaced, and forwarded calls go elsewhere.
+    Suspected,
+    /// It counts for no leader's quorum, and appends to it wait for its return.
+    Down,
+    /// The server reports it as unreachable, and routes around it.
+    Silent,
+}
+
+/// What is added to a timeout at this timer lag.
+pub(crate) fn slack(timer_lag: Duration) -> Duration {
+    STALL_PER_LAG * timer_lag
+}
 
 /// What a node says about its own delays in the response to a probe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,9 +65,9 @@ pub(crate) struct Observation {
     pub(crate) now: Duration,
     /// Time since the previous tick.
     pub(crate) elapsed: Duration,
-    /// Whether anything has arrived from the peer in that time.
+    /// Whether a response has arrived from the peer in that time.
     pub(crate) is_heard: bool,
-    /// Whether the peer is probed as soon as it is silent. Otherwise its silence means nothing.
+    /// Whether the peer is probed as soon as it is silent. Otherwise only a long silence counts.
     pub(crate) is_watched: bool,
     /// The usual round trip to it.
     pub(crate) round_trip: Duration,
@@ -56,40 +78,56 @@ pub(crate) struct Observation {
 /// The failure detector for one peer.
 #[derive(Default)]
 pub(crate) struct Detector {
+    verdict: Verdict,
     silence: Duration,
+    /// The part of the silence in which the peer was probed.
+    watched_silence: Duration,
     suspected_at: Option<Duration>,
     /// The timeout after wrong suspicions, and when it ends.
     doubled: Option<(Duration, Duration)>,
 }
 
 impl Detector {
-    /// Takes in one tick. Returns whether the peer is suspected.
-    pub(crate) fn observe(&mut self, seen: Observation, config: &ConsensusConfig) -> bool {
-        let configured = Duration::from_millis(config.liveness_timeout_ms);
+    /// Takes in one tick.
+    pub(crate) fn observe(&mut self, seen: Observation, config: &ConsensusConfig) -> Verdict {
+        let election_timeout = Duration::from_millis(config.election_timeout_ms_max);
+        let configured = match config.liveness_timeout_ms {
+            0 => election_timeout + Duration::from_millis(config.election_timeout_ms_min),
+            ms => Duration::from_millis(ms),
+        };
+        let down_after = election_timeout.max(configured);
         let doubled = self.doubled.filter(|(_, until)| seen.now < *until);
         let timeout = doubled.map_or(configured, |(timeout, _)| timeout);
         if seen.is_heard {
-            let suspected_at = self.suspected_at.take();
-            if suspected_at.is_some_and(|at| seen.now.saturating_sub(at) <= WRONG_WITHIN) {
-                let lease = Duration::from_millis(config.election_timeout_ms_max);
-                let timeout = (2 * timeout).min(lease).max(configured);
-                self.doubled = Some((timeout, seen.now + DOUBLED_FOR));
+            if self.suspected_at.is_some_and(|at| seen.now.saturating_sub(at) <= WRONG_WITHIN) {
+                self.doubled = Some(((2 * timeout).min(down_after), seen.now + DOUBLED_FOR));
             }
+            *self = Self { doubled: self.doubled, ..Self::default() };
+            return self.verdict;
         }
-        if seen.is_heard || !seen.is_watched || configured.is_zero() {
-            self.silence = Duration::ZERO;
+        let elapsed = seen.elapsed.min(TICK + TIMER_SLACK);
+        self.silence += elapsed;
+        self.watched_silence += if seen.is_watched { elapsed } else { Duration::ZERO };
+        let allowance = seen.round_trip + slack(seen.timer_lag);
+        let verdict = if SILENT_AFTER.max(down_after + allowance) <= self.silence {
+            Verdict::Silent
+        } else if down_after + allowance <= self.watched_silence {
+            Verdict::Down
+        } else if timeout + allowance <= self.watched_silence {
+            Verdict::Suspected
         } else {
-            self.silence += seen.elapsed.min(TICK + TIMER_SLACK);
-            if timeout + seen.round_trip + STALL_PER_LAG * seen.timer_lag <= self.silence {
-                self.suspected_at.get_or_insert(seen.now);
-            }
+            return self.verdict;
+        };
+        if self.verdict == Verdict::Alive {
+            self.suspected_at = Some(seen.now);
         }
-        self.suspected_at.is_some()
+        self.verdict = self.verdict.max(verdict);
+        self.verdict
     }
 
-    /// Forgets the silence: the peer's process has ended, so no suspicion of it was wrong.
-    pub(crate) fn reset(&mut self) {
-        (self.silence, self.suspected_at) = (Duration::ZERO, None);
+    /// The peer's process has ended, so no suspicion of it was wrong.
+    pub(crate) fn confirm_suspicion(&mut self) {
+        self.suspected_at = None;
     }
 }
 
@@ -118,6 +156,7 @@ mod tests {
         fn tick(&mut self, seen: Observation) -> bool {
             self.now += seen.elapsed;
             self.detector.observe(Observation { now: self.now, ..seen }, &self.config)
+                != Verdict::Alive
         }
 
         /// Such ticks until it is suspected.
@@ -132,9 +171,20 @@ mod tests {
         let far = Observation { round_trip: Duration::from_millis(100), ..SILENT };
         assert_eq!(Peer::default().ticks(far), Some(7));
         assert_eq!(Peer::default().ticks(HEARD), None);
-        assert_eq!(Peer::default().ticks(Observation { is_watched: false, ..SILENT }), None);
+        assert_eq!(Peer::default().ticks(Observation { is_watched: false, ..SILENT }), Some(80));
         let config = ConsensusConfig { liveness_timeout_ms: 0, ..ConsensusConfig::default() };
-        assert_eq!(Peer { config, ..Peer::default() }.ticks(SILENT), None);
+        assert_eq!(Peer { config, ..Peer::default() }.ticks(SILENT), Some(24));
+    }
+
+    #[test]
+    fn the_verdict_grows_with_the_silence_and_only_a_response_ends_it() {
+        let (mut detector, config) = (Detector::default(), ConsensusConfig::default());
+        let verdicts: Vec<_> = (0..80).map(|_| detector.observe(SILENT, &config)).collect();
+        let ticks = |verdict| 1 + verdicts.iter().position(|it| *it == verdict).unwrap();
+        assert_eq!([Verdict::Suspected, Verdict::Down, Verdict::Silent].map(ticks), [5, 15, 80]);
+        let busy = Observation { timer_lag: Duration::from_millis(250), ..SILENT };
+        assert_eq!(detector.observe(busy, &config), Verdict::Silent);
+        assert_eq!(detector.observe(HEARD, &config), Verdict::Alive);
     }
 
     #[test]

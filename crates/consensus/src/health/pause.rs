@@ -1,9 +1,8 @@
 //! Notices that this process did not run: it was stopped, swapped out, or its machine was suspended.
 //! Pure.
 //!
-//! All timers expire together after a pause, before any message can renew them. So for a grace period
-//! a leader keeps its quorum, a voter refuses pre-votes, and the log counts as not stalled. A pause of
-//! all nodes then causes no election. No safety depends on this.
+//! The log's writer did not run either, so for a grace period the log counts as not stalled. A pause of
+//! all nodes then moves no leader. No safety depends on this.
 
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ impl Pauses {
     pub(super) fn tick(&mut self, now: Duration) {
         let ran_at = self.ran_at.unwrap_or(now);
         self.ran_at = Some(now.max(ran_at));
-        // Grace periods do not follow each other at once: a starved node must still vote.
+        // Grace periods do not follow each other at once: the disk of a starved node may stall too.
         let is_due = self.resumed_at.is_none_or(|at| 2 * self.grace <= now.saturating_sub(at));
         if is_due && self.gap_min <= now.saturating_sub(ran_at) {
             self.resumed_at = Some(now);

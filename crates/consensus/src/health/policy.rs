@@ -21,14 +21,6 @@ pub(crate) struct GroupView {
     /// Whether this replica is a voter.
     pub(crate) votes: bool,
     pub(crate) leads: bool,
-    /// Whether it leads and hears no quorum: what it says may still reach the others.
-    pub(crate) has_lost_quorum: bool,
-    /// Whether nobody has led for longer than an election should take.
-    pub(crate) is_orphaned: bool,
-    /// Whether a candidate was turned away lately because this replica has entries that it lacks.
-    pub(crate) is_needed: bool,
-    /// Who leads, as far as this replica knows; not itself.
-    pub(crate) led_by: Option<NodeId>,
     /// The other voters: what was heard of them lately, and the index that they match if this
     /// replica leads and they lack little of what it has.
     pub(crate) others: Vec<(NodeId, Option<NodeFitness>, Option<u64>)>,
@@ -70,26 +62,21 @@ pub(crate) struct Conduct {
     pub(crate) admission: Admission,
     /// Whether it stores entries that a leader sends.
     pub(crate) takes_entries: bool,
-    /// Whether it tries to lead when nobody does.
-    pub(crate) campaigns: bool,
     /// Whom it gives its leadership to.
     pub(crate) hand_over_to: Option<NodeId>,
 }
 
 /// Decides.
 ///
-/// A node that nobody heard of lately counts neither as fit nor as short of room. Somebody always
-/// campaigns: an unfit replica does when no other is fit, and when those that are do not win. Whoever
-/// led until now does not count among them: nobody else campaigns as long as it does.
+/// A node that nobody heard of lately counts neither as fit nor as short of room.
 pub(crate) fn conduct(group: &GroupView) -> Conduct {
     let quorum = group.others.len().div_ceil(2) + 1;
     let heard = || group.others.iter().filter_map(|(_, fitness, _)| *fitness);
     let roomy = heard().filter(|fitness| fitness.disk == DiskState::Normal).count();
     let is_short = heard().any(|fitness| fitness.disk != DiskState::Normal);
     let fit = || group.others.iter().filter(|(_, heard, _)| heard.is_some_and(|one| one.is_fit));
-    let has_heir = fit().any(|(node, ..)| Some(*node) != group.led_by);
     // Who never said what it has may have nothing, not even a replica: the offer would only make
-    // the others vote. And until the heir has everything, openraft takes neither writes nor reads.
+    // the others vote. And until the heir has everything, the leader holds all writes.
     let heir = fit().filter(|(_, _, matched)| matched.is_some());
     let heir = heir.max_by_key(|(node, _, matched)| (*matched, std::cmp::Reverse(*node)));
     // A node must be able to stop and get a larger disk, also when no voter has room.
@@ -113,10 +100,9 @@ pub(crate) fn conduct(group: &GroupView) -> Conduct {
         takes_entries: group.is_catalog
             || group.own.disk != DiskState::Full
             || (group.votes && roomy < quorum),
-        campaigns: group.own.is_fit || !has_heir || group.is_orphaned || group.is_needed,
         hand_over_to: heir
             .or(stand_in)
-            .filter(|_| group.leads && (!group.own.is_fit || group.has_lost_quorum))
+            .filter(|_| group.leads && !group.own.is_fit)
             .map(|(node, _, _)| *node),
     }
 }
@@ -142,10 +128,6 @@ mod tests {
         own: NORMAL,
         votes: true,
         leads: false,
-        has_lost_quorum: false,
-        is_orphaned: false,
-        is_needed: false,
-        led_by: None,
         others: Vec::new(),
         undrained: Vec::new(),
     };
@@ -169,12 +151,8 @@ mod tests {
     #[test]
     fn a_healthy_group_does_everything() {
         let all = leader(NORMAL, &[Some(NORMAL), Some(NORMAL)]);
-        let expected = Conduct {
-            admission: Admission::All,
-            takes_entries: true,
-            campaigns: true,
-            hand_over_to: None,
-        };
+        let expected =
+            Conduct { admission: Admission::All, takes_entries: true, hand_over_to: None };
         assert_eq!(all, expected);
         // Also before anybody was heard of, and all alone.
         assert_eq!(leader(NORMAL, &[None, None]), expected);
@@ -189,20 +167,6 @@ mod tests {
         assert_eq!(to(UNFIT, &[None, Some(NORMAL)]), Some(NodeId(3)));
         assert_eq!(to(SHORT, &[Some(SHORT), None]), None);
         assert_eq!(to(NORMAL, &[Some(NORMAL), Some(NORMAL)]), None);
-    }
-
-    #[test]
-    fn a_leader_that_hears_no_quorum_hands_over_while_it_may_still_be_heard() {
-        let to = |others: Vec<_>| {
-            let view = GroupView { leads: true, has_lost_quorum: true, others, ..QUIET };
-            conduct(&view).hand_over_to
-        };
-        let (two, three) = (NodeId(2), NodeId(3));
-        let both = vec![(two, Some(NORMAL), Some(7)), (three, Some(NORMAL), Some(9))];
-        assert_eq!(to(both), Some(three));
-        // Nobody was heard of lately: the heartbeats stop, and that must do.
-        assert_eq!(to(vec![(two, None, Some(7)), (three, None, Some(9))]), None);
-        assert_eq!(to(vec![(two, Some(NORMAL), Some(7)), (three, None, Some(9))]), Some(two));
     }
 
     #[test]
@@ -246,29 +210,5 @@ mod tests {
             let view = GroupView { is_catalog, own: FULL, votes: false, ..QUIET };
             assert_eq!(conduct(&view).takes_entries, is_catalog);
         }
-    }
-
-    #[test]
-    fn an_unfit_replica_campaigns_where_only_the_leader_is_fit_or_the_fit_one_lacks_entries() {
-        let others = vec![(NodeId(2), Some(NORMAL), None), (NodeId(3), Some(UNFIT), None)];
-        let view = GroupView { own: UNFIT, led_by: Some(NodeId(3)), others, ..QUIET };
-        assert!(!conduct(&view).campaigns);
-        assert!(conduct(&GroupView { led_by: Some(NodeId(2)), ..view.clone() }).campaigns);
-        assert!(conduct(&GroupView { is_needed: true, ..view }).campaigns);
-    }
-
-    #[test]
-    fn somebody_always_campaigns() {
-        let campaigns = |own, others: Vec<Option<NodeFitness>>, is_orphaned| {
-            let others = others.into_iter().zip(2..).map(|(one, id)| (NodeId(id), one, None));
-            let others = others.collect();
-            conduct(&GroupView { own, is_orphaned, others, ..QUIET }).campaigns
-        };
-        assert!(!campaigns(UNFIT, vec![Some(NORMAL), Some(UNFIT)], false));
-        assert!(campaigns(UNFIT, vec![Some(UNFIT), Some(UNFIT)], false));
-        assert!(campaigns(UNFIT, vec![None, None], false));
-        // The fit one may lack entries, and then it cannot win.
-        assert!(campaigns(UNFIT, vec![Some(NORMAL), None], true));
-        assert!(campaigns(NORMAL, vec![Some(NORMAL), Some(NORMAL)], false));
     }
 }

@@ -188,7 +188,7 @@ impl Host {
         }
         let node = self.identity().node_id;
         let replica_id = settled_id(&seams.log, &seams.snapshots, node, None).await?;
-        self.set_catalog(Replica::open(self.parts(), CATALOG_GROUP, replica_id, false).await?);
+        self.set_catalog(Replica::open(self.parts(), CATALOG_GROUP, replica_id).await?);
         Ok(())
     }
 }

@@ -204,7 +204,7 @@ impl Forcer<'_> {
         let commands = vec![CatalogCommand::FailOver { failover: failover.clone() }];
         let marker = row::encode_catalog_entry(&CatalogEntry { stamp: self.stamp(), commands });
         let appended = self.append_forced(&old, force, failover, normal_payload(&marker)).await;
-        match Replica::open(self.host.parts(), CATALOG_GROUP, old.replica_id(), false).await {
+        match Replica::open(self.host.parts(), CATALOG_GROUP, old.replica_id()).await {
             Ok(replica) => {
                 self.host.set_catalog(Arc::clone(&replica));
                 if appended.is_ok() {
@@ -283,7 +283,7 @@ impl Forcer<'_> {
     }
 }
 
-/// Saves a forced replica the wait for its election timeout.
+/// Saves a forced replica the wait for its turn.
 async fn campaign_when_open(host: Host, shard: ShardId) {
     for _ in 0..OPEN_POLLS_MAX {
         if let Some(replica) = host.replica(shard) {

@@ -56,14 +56,15 @@ impl Host {
         group: GroupId,
         replica_id: ReplicaId,
         may_found: bool,
-        may_rest: bool,
     ) -> Result<(), StateError> {
         if may_found && has_only_voted(&*self.parts().seams.log, group) {
             begin_founded_log(self.parts(), group).await?;
         }
-        let replica = Replica::open(self.parts(), group, replica_id, may_rest).await?;
+        let replica = Replica::open(self.parts(), group, replica_id).await?;
         self.forget_broken(ShardId(group.shard));
         self.inner.registry.replicas.write().insert(ShardId(group.shard), replica.clone());
+        replica.request_check();
+        replica.doubt_leader();
         if may_found {
             tokio::spawn(self.clone().found_if_nobody_did(replica));
         }
@@ -85,10 +86,9 @@ impl Host {
         }
         let lacks_entries = || has_only_voted(&*self.parts().seams.log, replica.group());
         while lacks_entries() && !replica.is_stopped() {
-            let words = replica.leaders_words();
             tokio::time::sleep(LEADER_SILENT_AFTER).await;
             // A snapshot may take long to come and to be loaded, and a full disk takes no entries.
-            let is_led = words != replica.leaders_words() || !replica.loads().is_multiple_of(2);
+            let is_led = replica.has_leader_hint() || !replica.loads().is_multiple_of(2);
             if is_led || !lacks_entries() {
                 continue;
             }
@@ -483,7 +483,7 @@ impl Host {
             card.write(&parts.seams.snapshots, group)?;
             write_founding_file(parts, group, Some(ShardState::new(descriptor.clone())))
         })?;
-        match self.open(group, replica_id, may_found, false).await {
+        match self.open(group, replica_id, may_found).await {
             // It has begun, and goes on from its file.
             Err(StateError::NoSpace) => {
                 self.inner.waiting.lock().insert(group);

@@ -38,6 +38,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Entries that a voter-to-be or leader-to-be may lack, at most.
 const LAG_ENTRIES_MAX: Limit = Limit::new(128, 4);
+/// Bytes of applied entries that it may lack, at most: one entry can hold megabytes of maps.
+const LAG_BYTES_MAX: Limit = Limit::new(8 << 20, 64 << 10);
 
 /// One change of a shard's members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -321,7 +323,7 @@ pub(crate) async fn change_from(
     seen: &StoredMembership,
     change: ChangeMembers<u64, PeerNode>,
 ) -> Result<(), MemberError> {
-    replica.rouse().await;
+    replica.ready_to_write().await;
     let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id: *seen.log_id() }];
     let made = replica.raft().change_membership_if(change, true, unchanged);
     match tokio::time::timeout(CHANGE_TIMEOUT, made).await {
@@ -355,9 +357,22 @@ fn member_error(replica: &Replica, error: &ChangeError) -> MemberError {
 
 /// Whether a follower has what the leader has, but for what is on its way.
 pub(crate) fn is_close(replica: &Replica, id: u64) -> bool {
-    let metrics = replica.raft().metrics();
-    let metrics = metrics.borrow_watched();
-    let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)).copied().flatten();
-    let last = metrics.last_log_index.unwrap_or(0);
-    matched.is_some_and(|matched| last <= matched.index + LAG_ENTRIES_MAX.get() as u64)
+    let (matched, last) = {
+        let metrics = replica.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)).copied().flatten();
+        (matched, metrics.last_log_index.unwrap_or(0))
+    };
+    matched.is_some_and(|matched| {
+        last <= matched.index + LAG_ENTRIES_MAX.get() as u64
+            && lacks_few_bytes(replica, matched.index)
+    })
+}
+
+/// Counts only applied entries, so that the fastest follower passes however much is in flight.
+fn lacks_few_bytes(replica: &Replica, matched: u64) -> bool {
+    let shared = replica.shared();
+    let lacking = matched + 1..shared.applied.borrow().end;
+    let is_few = |bytes| bytes <= LAG_BYTES_MAX.get() as u64;
+    lacking.is_empty() || shared.log.range_bytes(shared.group, lacking).is_some_and(is_few)
 }

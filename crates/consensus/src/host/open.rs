@@ -391,7 +391,7 @@ impl Host {
         }
         fence::close_if_forgotten(&parts.seams.log, group).await?;
         let may_found = card.is_some_and(|card| card.may_found);
-        self.open(group, replica_id, may_found, true).await
+        self.open(group, replica_id, may_found).await
     }
 
     /// Notes that a replica here cannot be opened. The node serves all others; who places replicas
@@ -607,10 +607,10 @@ impl Host {
         pending_splits::begin_log(&parts.seams.log, birth).await?;
         self.settle_if_filed(group)?;
         let parent = self.replica(birth.parent);
-        self.open(group, own.replica_id, false, false).await?;
+        self.open(group, own.replica_id, false).await?;
         self.inner.waiting.lock().remove(&group);
         let Some(child) = self.replica(shard) else { return Ok(()) };
-        child.end_lease(birth.vote()).await;
+        child.begin_after_split(birth.vote());
         if let Some(parent) = parent.filter(|parent| parent.is_leader())
             && child.fence().is_none()
         {

@@ -51,6 +51,13 @@ impl Registry {
         self.replicas.read().values().cloned().collect()
     }
 
+    /// All replicas on this node, the catalog's last.
+    pub(crate) fn replicas_and_catalog(&self) -> Vec<Arc<Replica>> {
+        let mut all = self.replicas();
+        all.push(self.catalog_replica());
+        all
+    }
+
     /// The catalog's replica on this node.
     pub(crate) fn catalog_replica(&self) -> Arc<Replica> {
         self.catalog.load_full()

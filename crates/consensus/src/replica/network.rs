@@ -113,6 +113,8 @@ pub(crate) struct ReplicaClient {
     peers: Arc<Peers>,
     fitness: Arc<Fitness>,
     heartbeat: bool,
+    /// Time between two attempts while the node is down.
+    down_pause: Duration,
     read_rounds: Arc<RoundsUnderWay>,
     sessions: Arc<AtomicU64>,
     snapshot_pace: Arc<Pace>,
@@ -145,6 +147,7 @@ impl Network {
             peers: self.peers.clone(),
             fitness: self.fitness.clone(),
             heartbeat,
+            down_pause: DOWN_RETRY_PAUSE,
             read_rounds: self.read_rounds.clone(),
             sessions: self.sessions.clone(),
             snapshot_pace: self.snapshot_pace.clone(),
@@ -160,6 +163,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, node: &PeerNode) -> ReplicaClient {
         self.client(target, node, false)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &PeerNode) -> ReplicaClient {
+        // Nothing can end the backoff of a snapshot early.
+        ReplicaClient { down_pause: FULL_RETRY_PAUSE, ..self.client(target, node, false) }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &PeerNode) -> ReplicaClient {
@@ -328,9 +336,10 @@ fn content(answer: Result<(MessageKind, Bytes), String>) -> Rpc<Bytes> {
 impl NetBackoff<TypeConfig> for ReplicaClient {
     fn backoff(&self) -> Option<Backoff> {
         let (fitness, peers, node) = (self.fitness.clone(), self.peers.clone(), self.node);
+        let down_pause = self.down_pause;
         Some(Backoff::new(std::iter::repeat_with(move || {
             if peers.get(node).is_some_and(|peer| Verdict::Down <= peer.liveness().verdict()) {
-                return DOWN_RETRY_PAUSE;
+                return down_pause;
             }
             let is_full = fitness.other(node).is_some_and(|other| other.disk == DiskState::Full);
             if is_full { FULL_RETRY_PAUSE } else { RETRY_PAUSE }

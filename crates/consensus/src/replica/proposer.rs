@@ -13,7 +13,7 @@ use std::time::Duration;
 use anchorhold_model::{Command, Entry, Outcome, ShardId, Stamp, row};
 use openraft::errors::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{RwLock, Semaphore, mpsc, oneshot};
 
 use crate::error::{LeaderHint, ProposeError};
 use crate::format::header::normal_payload;
@@ -67,6 +67,7 @@ pub(crate) struct Proposer {
     queue: mpsc::UnboundedSender<Waiting>,
     load: Load,
     batcher: Arc<Batcher>,
+    gate: Arc<RwLock<()>>,
     shard_bytes_max: usize,
     node_bytes_max: usize,
 }
@@ -76,7 +77,9 @@ impl Proposer {
         let config = &parts.config;
         let (queue, waiting) = mpsc::unbounded_channel();
         let load = Load { shard: Arc::default(), node: Arc::clone(&parts.node_bytes) };
+        let gate = Arc::new(RwLock::new(()));
         let rounds = Rounds {
+            gate: Arc::clone(&gate),
             shard_id,
             raft,
             stamper: Arc::clone(&parts.stamper),
@@ -91,11 +94,22 @@ impl Proposer {
         Self {
             shard_id,
             queue,
+            gate,
             load,
             batcher: Arc::clone(&parts.batcher),
             shard_bytes_max: config.shard_bytes_in_flight_max,
             node_bytes_max: config.node_bytes_in_flight_max,
         }
+    }
+
+    /// Nothing is proposed while this is locked for writing.
+    pub(crate) fn gate(&self) -> &RwLock<()> {
+        &self.gate
+    }
+
+    /// Whether any command waits or is in flight.
+    pub(crate) fn has_work(&self) -> bool {
+        self.load.shard.load(Ordering::Relaxed) != 0
     }
 
     /// Queues commands; the receiver gets their outcomes.
@@ -127,6 +141,7 @@ impl Proposer {
 }
 
 struct Rounds {
+    gate: Arc<RwLock<()>>,
     shard_id: ShardId,
     raft: Raft,
     stamper: Arc<Stamper>,
@@ -202,6 +217,7 @@ impl Rounds {
         }
         let entry = Entry { stamp: Stamp { time: self.stamper.now() }, commands };
         let payload = normal_payload(&row::encode_entry(&entry));
+        drop(self.gate.read().await);
         let began = self.clock.monotonic();
         let result = self.raft.client_write(payload).await;
         *self.last_round.lock() = self.clock.monotonic().saturating_sub(began);

@@ -6,23 +6,28 @@ use crate::config::ConsensusConfig;
 
 /// Entries in one append, at most.
 const APPEND_ENTRIES_MAX: Limit = Limit::new(64, 2);
+/// openraft's lease, which must never end: it refuses writes then, and no heartbeats renew the lease of
+/// an idle shard. No read uses it, and every request for a vote overrides it.
+const LEASE_MS: u64 = 20 * 365 * 24 * 3_600_000;
 
 pub(super) fn raft_config(config: &ConsensusConfig) -> openraft::Config {
     openraft::Config {
         cluster_name: "anchorhold".into(),
         heartbeat_interval: config.heartbeat_ms,
         heartbeat_min_interval: Some(heartbeat_min_interval_ms(config)),
+        // The target of a transfer waits this long for the leader's last entries.
         election_timeout_min: config.election_timeout_ms_min,
-        election_timeout_max: config.election_timeout_ms_max,
+        election_timeout_max: LEASE_MS.max(config.election_timeout_ms_max),
+        // A group has no timers: `worker::election` starts its elections.
+        enable_tick: false,
+        enable_elect: false,
         install_snapshot_timeout: 600_000,
         max_payload_entries: APPEND_ENTRIES_MAX.get() as u64,
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: config.snapshot_entries_kept,
         replication_lag_threshold: config.snapshot_entries,
-        enable_pre_vote: Some(true),
         // A leader that comes back proves itself anew: what it remembers may be long over.
         enable_leader_restore: Some(false),
-        // `Replica::keep_silence` does that: this would keep a leader that has rested silent too.
         quorum_loss_probe_interval: None,
         // A follower whose disk lost entries gets them again; `fence` keeps it from doing harm.
         allow_log_reversion: Some(true),

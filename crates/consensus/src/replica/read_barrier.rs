@@ -19,22 +19,31 @@ use crate::transport::stream::Question;
 
 /// Wait between attempts to reach a leader within one read.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// How long a read waits for an election before it tries the last known leader again.
+const ELECTION_WAIT: Duration = Duration::from_millis(200);
 /// How long a follower waits for a commit before it fetches it.
 const COMMIT_PATIENCE: Duration = Duration::from_millis(2);
 
 impl Replica {
     /// One confirmed index: from this replica if it leads, else from the leader.
     async fn confirm(&self, timeout: Duration) -> Result<u64, RoundFailure> {
-        self.rouse().await;
+        self.note_activity();
         #[cfg(debug_assertions)]
         if self.seams.hooks.has(Mutant::ReadWithoutQuorum) && self.calls_itself_leader() {
             return Ok(self.applied.borrow().end.saturating_sub(1));
         }
+        if !self.has_live_leader() {
+            self.note_waiting_call();
+            let known = self.leader_and_term();
+            let elected = self.until(|metrics| {
+                let leader = self.leader_of(metrics);
+                leader.is_some() && (leader, metrics.current_term) != known
+            });
+            drop(tokio::time::timeout(ELECTION_WAIT, elected).await);
+        }
         if self.is_leader() {
-            return match tokio::time::timeout(timeout, self.rounds.confirm()).await {
-                Ok(result) => result,
-                Err(_) => Err(RoundFailure::NoQuorum),
-            };
+            let confirmed = self.while_leading(timeout, self.rounds.confirm()).await;
+            return confirmed.unwrap_or(Err(RoundFailure::NoQuorum));
         }
         let leader = self.leader().ok_or(RoundFailure::NotLeader)?;
         let peer = self.peers.get(leader.node_id).ok_or(RoundFailure::NotLeader)?;
@@ -53,7 +62,10 @@ impl Replica {
             Ok((MessageKind::Answer, content)) => {
                 wire::decode("a read index", &content).map_err(|_| RoundFailure::NoQuorum)
             }
-            Ok(_) | Err(_) => Err(RoundFailure::NotLeader),
+            Ok(_) | Err(_) => {
+                self.doubt_leader();
+                Err(RoundFailure::NotLeader)
+            }
         }
     }
 
@@ -191,7 +203,7 @@ impl Replica {
     /// Lets the followers of a leader know at once how far it has committed: the heartbeats of a read
     /// round say it, and are not held back.
     pub(crate) async fn tell_commit(&self) {
-        self.rouse().await;
+        self.note_activity();
         drop(self.rounds.confirm().await);
     }
 
@@ -256,9 +268,8 @@ async fn retry_until<Attempt: Future<Output = Result<u64, RoundFailure>>>(
         if left.is_zero() {
             return Err(RoundFailure::NoQuorum);
         }
-        // One try never takes all of the time: the leader that was asked may be dead. Waking the
-        // shard comes before the try, and may take a lease.
-        match tokio::time::timeout(left, confirm(left.min(Duration::from_secs(1)))).await {
+        // A try is not repeated only because it is slow: it ends by itself if its leader is replaced.
+        match tokio::time::timeout(left, confirm(left)).await {
             Ok(Ok(index)) => return Ok(Confirmed { asked, index }),
             Ok(Err(stopped @ RoundFailure::Stopped(_))) => return Err(stopped),
             Ok(Err(RoundFailure::NotLeader | RoundFailure::NoQuorum)) => {

@@ -2,20 +2,20 @@
 //!
 //! The leader confirms with a quorum that it still leads (ReadIndex) and gives the index that must
 //! be applied. Reads that arrived before a round starts share it; later ones wait for the next
-//! one. A follower asks the leader. No lease is trusted: a fast failover overrides it, and
+//! one. A follower asks the leader. No lease is trusted: an election overrides it, and
 //! no clock may decide what is true.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{LinearizerOption, ReadPolicy};
 use parking_lot::Mutex;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::replica::Raft;
+use crate::replica::{NodeParts, Raft};
 use crate::seams::Clock;
 
 /// Longest round: a heartbeat takes far less, and who waits may ask again.
@@ -65,24 +65,45 @@ impl RoundsUnderWay {
 /// Runs the rounds of one replica while it leads.
 pub(crate) struct ReadRounds {
     waiting: mpsc::UnboundedSender<oneshot::Sender<RoundResult>>,
+    has_failed: Arc<AtomicBool>,
 }
 
 impl ReadRounds {
-    pub(crate) fn start(raft: Raft, under_way: Arc<RoundsUnderWay>) -> Self {
+    pub(crate) fn start(raft: Raft, under_way: Arc<RoundsUnderWay>, parts: &NodeParts) -> Self {
+        let has_failed = Arc::new(AtomicBool::new(false));
+        let (failed, fitness) = (Arc::clone(&has_failed), Arc::clone(&parts.fitness));
+        let heartbeat = Duration::from_millis(parts.config.heartbeat_ms);
         let (waiting, mut queue) = mpsc::unbounded_channel::<oneshot::Sender<RoundResult>>();
         tokio::spawn(async move {
             let mut round = Vec::new();
             while 0 < queue.recv_many(&mut round, usize::MAX).await {
                 under_way.begin();
-                let result = tokio::time::timeout(ROUND_TIMEOUT, run_round(&raft)).await;
-                let result = result.unwrap_or(Err(RoundFailure::NoQuorum));
+                let slack = fitness.slack();
+                let timeout = ROUND_TIMEOUT + slack;
+                let result = tokio::select! {
+                    biased;
+                    result = run_round(&raft, timeout) => result,
+                    _ = tokio::time::timeout(timeout, repeat_heartbeat(&raft, heartbeat + slack)) => {
+                        Err(RoundFailure::NoQuorum)
+                    }
+                };
+                failed.store(matches!(result, Err(RoundFailure::NoQuorum)), Ordering::Relaxed);
                 under_way.end();
                 for waiting in round.drain(..) {
                     drop(waiting.send(result.clone()));
                 }
             }
         });
-        Self { waiting }
+        Self { waiting, has_failed }
+    }
+
+    /// Whether no quorum has answered the last round.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn forget_failure(&self) {
+        self.has_failed.store(false, Ordering::Relaxed);
     }
 
     /// An index that makes a read linearizable once it is applied.
@@ -94,8 +115,19 @@ impl ReadRounds {
     }
 }
 
-async fn run_round(raft: &Raft) -> RoundResult {
-    match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+/// Sends the heartbeats of a round again, at growing intervals: a link may have been down. Never ends.
+async fn repeat_heartbeat(raft: &Raft, mut interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        drop(raft.trigger().heartbeat().await);
+        interval *= 2;
+    }
+}
+
+async fn run_round(raft: &Raft, timeout: Duration) -> RoundResult {
+    // By default openraft would keep the read for as long as its lease.
+    let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
+    match raft.get_read_linearizer(option).await {
         Ok(linearizer) => Ok(linearizer.read_log_id().index()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
             Err(RoundFailure::NotLeader)

@@ -1,8 +1,7 @@
 //! Gives a leadership away (Ongaro, *Consensus: Bridging Theory and Practice*, §3.10).
 //!
-//! Only one voter is told to campaign at a time (`network`): two that do so at once get in each
-//! other's way, and among four voters nobody wins then. A leader that has begun to hand over takes no
-//! writes any more and cannot take that back, so it asks the next voter when nothing comes of it.
+//! The leader holds new writes, tells one voter to campaign, and resumes if nothing follows.
+//! openraft's own transfer is not used, because only an election timer can cancel it.
 //!
 //! Not here: whether and to whom (`health::policy`, `host::membership`). No safety depends on any of this.
 
@@ -10,43 +9,66 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use anchorhold_model::{NodeId, ReplicaId};
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
 
 use super::Replica;
+use crate::format::types::Vote;
+use crate::format::wire::{self, TransferMessage};
+use crate::health::leadership::ElectionCause;
 
-/// A lease holds so many turns: a second voter has had its own before anybody's timer runs out.
-const TURNS_PER_LEASE: u32 = 3;
-/// Time between two looks at whether the voter has campaigned.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// How long Raft may take to append the writes that it has already been given.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long an unhealthy leader serves writes after a failed transfer before it tries again.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 impl Replica {
-    /// If it leads, hands over to the voter that lacks least among those on suitable nodes.
+    /// If it leads, transfers to a voter on a suitable node. Those that lack least are asked first.
     pub(crate) async fn hand_over(&self, is_suitable: impl Fn(NodeId) -> bool) {
-        let heir = self.heirs().into_iter().find(|(_, node)| is_suitable(*node));
-        if let Some((heir, _)) = heir.filter(|_| self.is_leader()) {
-            self.hand_over_to(heir).await;
+        for (target, node) in self.heirs() {
+            if self.is_leader() && is_suitable(node) {
+                self.hand_over_to(target).await;
+            }
         }
     }
 
-    /// Hands over to a voter, or to another one if that does not take over in time. Returns when this
-    /// replica leads no more, or all have been asked. One that has lost its quorum asks only the heir: it
-    /// would not hear what comes of that, and falls silent, so that an election follows if nothing does.
-    pub(crate) async fn hand_over_to(&self, heir: ReplicaId) {
-        self.rouse().await;
-        let others = self.heirs().into_iter().map(|(id, _)| id).filter(|id| *id != heir);
-        for voter in std::iter::once(heir).chain(others) {
-            if self.raft.trigger().transfer_leader(voter.0).await.is_err() {
-                return;
-            }
-            let taken = async {
-                while self.is_leader() {
-                    tokio::time::sleep(LOOK_INTERVAL).await;
-                }
-            };
-            if tokio::time::timeout(self.leader_lease / TURNS_PER_LEASE, taken).await.is_ok() {
-                return;
-            }
+    /// Transfers to a voter. Returns when this replica leads no more, or takes writes again.
+    pub(crate) async fn hand_over_to(&self, target: ReplicaId) {
+        self.note_activity();
+        let _writes_held = self.proposer.gate().write().await;
+        let last_log = match self.query_raft(DRAIN_TIMEOUT).await {
+            Some(own) => own.last_log_id,
+            None => self.raft.data_metrics().borrow_watched().last_log,
+        };
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let node = metrics.membership_config.membership().get_node(&target.0);
+        let Some(node) = node.filter(|_| metrics.state == ServerState::Leader) else { return };
+        let client = self.network.client(target.0, node, false);
+        let timeout = self.transfer_timeout + self.fitness.slack();
+        if client.ask_to_take_over(&metrics.vote, last_log.as_ref(), timeout).await.is_ok() {
+            self.while_leading(timeout, self.until(|it| it.state != ServerState::Leader)).await;
         }
+        if self.calls_itself_leader() {
+            self.election.lock().backoff_until = self.freshness.now() + RETRY_PAUSE;
+        }
+    }
+
+    /// Campaigns at the leader's request, once the log has reached the leader's.
+    ///
+    /// # Errors
+    /// Why it does not.
+    pub(crate) async fn take_over(&self, transfer: TransferMessage) -> Result<(), String> {
+        let last_log = transfer.last.map(wire::from_wire_log_id);
+        let vote = Vote::from(transfer.from_leader);
+        let request = TransferLeaderRequest::new(vote, transfer.to, last_log);
+        let handled = self.raft.handle_transfer_leader(request).await;
+        handled.map_err(|fatal| fatal.to_string())?.map_err(|refused| refused.to_string())?;
+        self.note_own_vote(&mut self.election.lock(), vote.leader_id.term + 1);
+        self.elections.count(ElectionCause::Transfer);
+        self.note_activity();
+        self.request_check();
+        Ok(())
     }
 
     /// A leader's other voters with their nodes, those that lack least first.

@@ -1,5 +1,7 @@
 //! What the links know about a peer's liveness, and the probe that asks for a sign of life.
 //!
+//! Only responses count. A request would not show that the peer can receive.
+//!
 //! Not here: when to probe (`worker::probe`), when silence becomes suspicion (`health::liveness`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,55 +10,85 @@ use std::time::Duration;
 use anchorhold_model::NodeId;
 use anchorhold_storage::GroupId;
 use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::stream::Question;
 use super::{Peer, Peers};
 use crate::format::wire::MessageKind;
+use crate::health::liveness::Verdict;
 
 /// What a probe is addressed to. No node has this group.
 const NO_GROUP: GroupId = GroupId { shard: u64::MAX, incarnation: 0 };
 /// How often a call that is in flight looks whether its peer is suspected.
 const CALL_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The flags of one peer that the links share with the probing worker.
+/// What the links to one peer share with the workers. Each `take_` method has one caller.
 #[derive(Default)]
 pub(crate) struct Liveness {
+    /// Whether a response has arrived since the last verdict.
     is_heard: AtomicBool,
-    is_awaited: AtomicBool,
-    is_suspected: AtomicBool,
+    has_responded: AtomicBool,
+    is_watched: AtomicBool,
+    has_connected: AtomicBool,
+    has_returned: AtomicBool,
+    verdict: Mutex<Verdict>,
+    /// Ends the backoff of links that are down.
+    pub(super) redial: Notify,
 }
 
 impl Liveness {
-    /// Something has arrived from the peer.
-    pub(crate) fn note_heard(&self) {
+    /// A response has arrived from the peer.
+    pub(super) fn note_heard(&self) {
         self.is_heard.store(true, Ordering::Relaxed);
+        self.has_responded.store(true, Ordering::Relaxed);
     }
 
-    /// Whether anything has arrived since the last call.
-    pub(crate) fn take_heard(&self) -> bool {
-        self.is_heard.swap(false, Ordering::Relaxed)
+    pub(super) fn note_connected(&self) {
+        self.note_heard();
+        self.has_connected.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a call has waited for the peer since the last call of this.
-    pub(crate) fn take_awaited(&self) -> bool {
-        self.is_awaited.swap(false, Ordering::Relaxed)
+    /// Whether the peer has responded since this process began.
+    pub(crate) fn has_responded(&self) -> bool {
+        self.has_responded.load(Ordering::Relaxed)
+    }
+
+    /// Has the peer probed for a while whenever it is silent.
+    pub(crate) fn watch(&self) {
+        self.is_watched.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_watched(&self) -> bool {
+        self.is_watched.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether a link was made, or the peer has returned, since the last call.
+    pub(crate) fn take_connected(&self) -> bool {
+        self.has_connected.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether the peer was down and has responded again since the last call.
+    pub(crate) fn take_returned(&self) -> bool {
+        self.has_returned.swap(false, Ordering::Relaxed)
     }
 
     /// Has the peer watched, and ends when it is suspected. A call that is answered before the first
     /// check causes no probe, and succeeds even if its peer is suspected.
-    pub(super) async fn until_suspected(&self) {
+    pub(crate) async fn until_suspected(&self) {
         loop {
             tokio::time::sleep(CALL_CHECK_INTERVAL).await;
-            self.is_awaited.store(true, Ordering::Relaxed);
-            if self.is_suspected() {
+            self.watch();
+            if self.verdict() != Verdict::Alive {
                 return;
             }
         }
     }
 
-    /// Whether the peer was silent for too long, and still is.
-    fn is_suspected(&self) -> bool {
-        self.is_suspected.load(Ordering::Acquire) && !self.is_heard.load(Ordering::Relaxed)
+    /// The detector's last verdict, unless the peer has responded since.
+    pub(crate) fn verdict(&self) -> Verdict {
+        let verdict = self.verdict.lock();
+        if self.is_heard.load(Ordering::Relaxed) { Verdict::Alive } else { *verdict }
     }
 }
 
@@ -70,6 +102,11 @@ impl Peer {
         self.place.refuses.load(Ordering::Acquire)
     }
 
+    /// Whether it refuses connections or is suspected.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.refuses() || self.liveness().verdict() != Verdict::Alive
+    }
+
     /// Sends a probe on the control stream. Returns the response; `None` if there is none in time.
     pub(crate) async fn probe(&self, timeout: Duration) -> Option<Bytes> {
         let (kind, content) = (MessageKind::Probe, Bytes::new());
@@ -80,34 +117,45 @@ impl Peer {
 }
 
 impl Peers {
-    /// Something has arrived from a node.
-    pub(crate) fn note_heard(&self, node: NodeId) {
-        if let Some(peer) = self.peers.read().get(&node) {
-            peer.liveness().note_heard();
+    /// A node has connected to this one, so links to it that are down try again at once.
+    pub(crate) fn redial(&self, node: NodeId) {
+        if let Some(peer) = self.get(node) {
+            peer.liveness().redial.notify_waiters();
         }
     }
 
-    pub(crate) fn set_suspected(&self, peer: &Peer, is_suspected: bool) {
-        if !peer.liveness().is_suspected.swap(is_suspected, Ordering::AcqRel) && is_suspected {
-            self.lost.notify_one();
+    /// Replaces the verdict on a peer. `judge` is told whether the peer has responded since the last
+    /// one, and that is returned too.
+    pub(crate) fn judge(&self, peer: &Peer, judge: impl FnOnce(bool) -> Verdict) -> bool {
+        let liveness = peer.liveness();
+        let mut verdict = liveness.verdict.lock();
+        let is_heard = liveness.is_heard.swap(false, Ordering::Relaxed);
+        let after = judge(is_heard);
+        let before = std::mem::replace(&mut *verdict, after);
+        drop(verdict);
+        if is_heard && Verdict::Down <= before {
+            liveness.has_returned.store(true, Ordering::Relaxed);
+            liveness.has_connected.store(true, Ordering::Relaxed);
         }
+        if before != after {
+            tracing::info!(node = %peer.place.node_id, ?before, ?after, "a peer's liveness changed");
+            self.changed.notify_one();
+        }
+        is_heard
     }
 
-    /// Whether a node refuses connections or is suspected.
+    /// The verdict on another node. One without an address is silent.
+    pub(crate) fn verdict(&self, node: NodeId) -> Verdict {
+        self.peers.read().get(&node).map_or(Verdict::Silent, |peer| peer.liveness().verdict())
+    }
+
+    /// Whether another node refuses connections, is suspected or has no address.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
-        self.get(node).is_some_and(|peer| peer.refuses() || peer.liveness().is_suspected())
+        self.peers.read().get(&node).is_none_or(|peer| peer.is_lost())
     }
 
-    /// All nodes that refuse connections or are suspected.
-    pub(crate) fn lost(&self) -> Vec<NodeId> {
-        let peers = self.peers.read();
-        let lost =
-            peers.iter().filter(|(_, peer)| peer.refuses() || peer.liveness().is_suspected());
-        lost.map(|(node, _)| *node).collect()
-    }
-
-    /// Waits until another node is lost.
-    pub(crate) async fn next_lost(&self) {
-        self.lost.notified().await;
+    /// Waits until a peer is lost, is down or has returned. For the election worker only.
+    pub(crate) async fn verdict_changed(&self) {
+        self.changed.notified().await;
     }
 }

@@ -161,6 +161,7 @@ async fn run(
     while !queue.is_closed() {
         // Read before the handshake is made, so that a stamp which it lacks ends the link.
         let stamp = peers.stamp.version();
+        let redial = place.liveness.redial.notified();
         let connected = connect(&peers, &place).await;
         match connected {
             Ok((permit, frames, answers)) => {
@@ -169,7 +170,7 @@ async fn run(
                     peers.note_refusal(&place, false);
                 }
                 let is_current = || peers.stamp.version() == stamp;
-                place.liveness.note_heard();
+                place.liveness.note_connected();
                 let exchange = exchange(&mut queue, frames, answers, &pending, &place, is_current);
                 let closed = permit.unless_outdated(exchange).await;
                 pending.lock().clear();
@@ -185,7 +186,9 @@ async fn run(
                 // Nobody waits for what cannot be sent: openraft tries again by itself.
                 while queue.try_recv().is_ok() {}
                 pending.lock().clear();
-                tokio::time::sleep(backoff).await;
+                // The shortest wait always passes, or two nodes that reject each other would spin.
+                tokio::time::sleep(BACKOFF.0).await;
+                drop(tokio::time::timeout(backoff - BACKOFF.0, redial).await);
                 backoff = (backoff * 2).min(BACKOFF.1);
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anchorhold_model::catalog::{NodeState, Wish};
 use anchorhold_model::{NodeId, ReplicaId, ShardId};
-use futures::future::join_all;
+use anchorhold_storage::DiskState;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use serde::{Deserialize, Serialize};
@@ -26,15 +26,9 @@ const ASK_INTERVAL: Duration = Duration::from_millis(500);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often this node looks at itself.
 const ACT_INTERVAL: Duration = Duration::from_millis(50);
-/// Every so many looks it looks at all its replicas, else only at those that may be in trouble.
-const LOOKS_PER_ROUND: u32 = 4;
-/// Every so many at those that rest: nothing is asked of them, and waking them looks soon enough.
-const LOOKS_PER_LONG_ROUND: u32 = 20;
-/// A leadership that was offered in vain is not offered again before.
-const OFFER_PAUSE: Duration = Duration::from_secs(3);
-/// Without a word of a leader for as long, a group is led by whoever can: three times what an election
-/// takes whose candidate is fit and has all entries.
-const ORPHANED_AFTER: Duration = Duration::from_secs(2);
+/// While this node is unhealthy or a disk is short of room, the replicas that are not quiesced are
+/// updated every so many checks, and all of them every second figure.
+const CHECKS_PER_UPDATE: (u32, u32) = (4, 20);
 
 /// Asks a node for its health report. The request is empty on the wire.
 #[derive(Serialize, Deserialize)]
@@ -72,7 +66,7 @@ pub(crate) async fn ask_others(registry: Arc<Registry>) {
 
 async fn ask(registry: &Registry, node: NodeId) {
     let asked = registry.parts().seams.clock.monotonic();
-    match registry.peers().ask(node, &VitalsCall, ASK_TIMEOUT).await {
+    match registry.peers().ask(node, &VitalsCall, ASK_TIMEOUT + registry.fitness().slack()).await {
         Ok(vitals) => registry.fitness().note(node, vitals, asked),
         Err(AskError::Call(_)) => {}
         Err(AskError::Decode(error)) => {
@@ -81,51 +75,32 @@ async fn ask(registry: &Registry, node: NodeId) {
     }
 }
 
-/// What is remembered between two looks.
-#[derive(Default)]
-struct Memory {
-    troubles: Vec<Trouble>,
-    /// Of each group, how much its leader had said, and when there was more of it.
-    led: BTreeMap<ReplicaKey, (u64, Duration)>,
-    offered: BTreeMap<ReplicaKey, Duration>,
-}
-
-pub(crate) type ReplicaKey = (u64, ReplicaId);
-
-/// Lets the replicas act as this node's fitness demands, for ever.
+/// Lets the replicas act as this node's fitness demands, for ever. While all is well they are not
+/// looked at.
 pub(crate) async fn act(registry: Arc<Registry>) {
-    let mut memory = Memory::default();
-    let mut look = 0_u32;
-    loop {
+    let mut troubles = Vec::new();
+    let mut known = None;
+    for check in (0..CHECKS_PER_UPDATE.1).cycle() {
         tokio::time::sleep(ACT_INTERVAL).await;
-        registry.fitness().set_withdrawn(is_withdrawn(&registry));
-        let report = registry.fitness().report();
-        let mut is_round = look.is_multiple_of(LOOKS_PER_ROUND);
-        let mut is_long_round = look.is_multiple_of(LOOKS_PER_LONG_ROUND);
-        look = look.wrapping_add(1);
-        if report.troubles != memory.troubles {
-            say(&memory.troubles, &report.troubles);
-            memory.troubles.clone_from(&report.troubles);
-            (is_round, is_long_round) = (true, true);
+        let fitness = registry.fitness();
+        fitness.set_withdrawn(is_withdrawn(&registry));
+        let report = fitness.report();
+        let own = NodeFitness { disk: report.disk, is_fit: fitness.may_lead(&report) };
+        fitness.set_healthy(own.is_fit);
+        if report.troubles != troubles {
+            say(&troubles, &report.troubles);
+            troubles = report.troubles;
         }
-        let own = NodeFitness { disk: report.disk, is_fit: registry.fitness().may_lead(&report) };
-        let mut replicas = registry.replicas();
-        replicas.push(registry.catalog_replica());
-        if is_long_round {
-            memory.forget_all_but(&replicas);
-        } else {
-            replicas.retain(|replica| !replica.is_quiesced());
+        let mut others = registry.peers().all().into_keys().filter_map(|node| fitness.other(node));
+        let is_well = own.is_fit && others.all(|other| other.disk == DiskState::Normal);
+        let has_changed = known.replace((own, is_well)) != Some((own, is_well));
+        if has_changed || !is_well && check.is_multiple_of(CHECKS_PER_UPDATE.0) {
+            for replica in registry.replicas_and_catalog() {
+                if has_changed || check == 0 || !replica.is_quiesced() {
+                    update(&registry, &replica, own);
+                }
+            }
         }
-        for replica in replicas.iter().filter(|replica| !replica.is_quiesced()) {
-            replica.keep_silence().await;
-        }
-        let urgent = |replica: &&Arc<Replica>| is_round || replica.has_lost_quorum();
-        let offers = replicas.iter().filter(urgent).filter_map(|replica| {
-            let heir = memory.look(&registry, replica, own)?;
-            Some(replica.hand_over_to(heir))
-        });
-        let offers: Vec<_> = offers.collect();
-        join_all(offers).await;
     }
 }
 
@@ -163,73 +138,39 @@ fn say(before: &[Trouble], now: &[Trouble]) {
     }
 }
 
-/// What was heard of another node lately, unless its process has ended since.
+/// What was heard of another node lately, unless it is lost since.
 fn heard_of(registry: &Registry, node: NodeId) -> Option<NodeFitness> {
-    registry.fitness().other(node).filter(|_| !registry.peers().refuses(node))
+    registry.fitness().other(node).filter(|_| !registry.peers().is_lost(node))
 }
 
-impl Memory {
-    fn forget_all_but(&mut self, replicas: &[Arc<Replica>]) {
-        let here: BTreeSet<ReplicaKey> = replicas.iter().map(|replica| key(replica)).collect();
-        self.led.retain(|key, _| here.contains(key));
-        self.offered.retain(|key, _| here.contains(key));
-    }
-
-    /// Sets what a replica does, and says to whom it should give its leadership now.
-    fn look(
-        &mut self,
-        registry: &Registry,
-        replica: &Replica,
-        own: NodeFitness,
-    ) -> Option<ReplicaId> {
-        let now = registry.parts().seams.clock.monotonic();
-        let own_id = replica.replica_id();
-        let metrics = replica.raft().metrics().borrow_watched().clone();
-        let leads = metrics.state == ServerState::Leader;
-        let words = replica.leaders_words();
-        let (known, since) = self.led.entry(key(replica)).or_insert((words, now));
-        if leads || replica.is_quiesced() || *known != words {
-            (*known, *since) = (words, now);
-        }
-        let is_orphaned = ORPHANED_AFTER < now.saturating_sub(*since);
-        let membership = metrics.membership_config.membership();
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let nodes: BTreeMap<NodeId, ReplicaId> = membership
-            .nodes()
-            .filter(|(id, _)| voters.contains(id) && **id != own_id.0)
-            .map(|(id, node)| (NodeId(node.node_id), ReplicaId(*id)))
-            .collect();
-        let matched = |id: &ReplicaId| {
-            let matched = metrics.replication.as_ref()?.get(&id.0)?.as_ref()?;
-            is_close(replica, id.0).then_some(matched.index)
-        };
-        let group = GroupView {
-            is_catalog: replica.shard_id() == ShardId::CATALOG,
-            own,
-            votes: voters.contains(&own_id.0),
-            leads,
-            has_lost_quorum: replica.has_lost_quorum(),
-            is_orphaned,
-            is_needed: replica.is_needed(),
-            led_by: replica.led().map(|led| led.leader.node_id),
-            others: nodes
-                .iter()
-                .map(|(node, id)| (*node, heard_of(registry, *node), matched(id)))
-                .collect(),
-            undrained: undrained(registry, nodes.keys()),
-        };
-        let wanted = conduct(&group);
-        replica.set_conduct(&wanted);
-        let heir = *nodes.get(&wanted.hand_over_to?)?;
-        let offered = self.offered.get(&key(replica));
-        if offered.is_some_and(|at| now.saturating_sub(*at) < OFFER_PAUSE) {
-            return None;
-        }
-        self.offered.insert(key(replica), now);
-        Some(heir)
-    }
-}
-
-pub(crate) fn key(replica: &Replica) -> ReplicaKey {
-    (replica.shard_id().0, replica.replica_id())
+/// Sets which writes and entries a replica takes, and to whom it should transfer its leadership.
+fn update(registry: &Registry, replica: &Replica, own: NodeFitness) {
+    let own_id = replica.replica_id();
+    let metrics = replica.raft().metrics().borrow_watched().clone();
+    let leads = metrics.state == ServerState::Leader;
+    let membership = metrics.membership_config.membership();
+    let voters: BTreeSet<u64> = membership.voter_ids().collect();
+    let nodes: BTreeMap<NodeId, ReplicaId> = membership
+        .nodes()
+        .filter(|(id, _)| voters.contains(id) && **id != own_id.0)
+        .map(|(id, node)| (NodeId(node.node_id), ReplicaId(*id)))
+        .collect();
+    let matched = |id: &ReplicaId| {
+        let matched = metrics.replication.as_ref()?.get(&id.0)?.as_ref()?;
+        is_close(replica, id.0).then_some(matched.index)
+    };
+    let group = GroupView {
+        is_catalog: replica.shard_id() == ShardId::CATALOG,
+        own,
+        votes: voters.contains(&own_id.0),
+        leads,
+        others: nodes
+            .iter()
+            .map(|(node, id)| (*node, heard_of(registry, *node), matched(id)))
+            .collect(),
+        undrained: undrained(registry, nodes.keys()),
+    };
+    let wanted = conduct(&group);
+    let target = wanted.hand_over_to.and_then(|node| nodes.get(&node).copied());
+    replica.set_conduct(&wanted, target);
 }

@@ -5,9 +5,11 @@
 //! every entry of its term, so its last log id is a tighter bound.
 //!
 //! Invariant: that bound comes from a response to a request of this process, and from a leader whose term
-//! is at least the replica's own.
+//! is at least the replica's own, or from the only other voter (`pair`).
 //!
 //! Not here: what a fenced replica may do (`log::fence`).
+
+pub(crate) mod pair;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +27,6 @@ use crate::log::fence::Fence;
 use crate::log::write::write;
 use crate::replica::Replica;
 use crate::replica::network::Network;
-use crate::worker::health_check::key;
 
 /// Time between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -41,10 +42,14 @@ pub(crate) async fn run(host: Host) {
         replicas.insert(0, host.catalog_replica());
         for replica in replicas {
             if matches!(replica.fence(), Some(Fence::CatchingUp { .. })) {
-                // Asked in every round, because that wakes a quiesced group.
-                let newest = leaders_last(&host, &replica).await;
-                let Some(bound) = known.get(&key(&replica)).copied().or(newest) else { continue };
-                bounds.insert(key(&replica), bound);
+                let key = (replica.shard_id(), replica.replica_id());
+                // Asked in every round, because that makes the leader send a heartbeat.
+                let newest = match leaders_last(&host, &replica).await {
+                    Some(last) => Some(last),
+                    None => pair::trust_other_voter(host.registry(), &replica).await,
+                };
+                let Some(bound) = known.get(&key).copied().or(newest) else { continue };
+                bounds.insert(key, bound);
                 let log = host.parts().seams.log.group(replica.group());
                 if log.is_some_and(|log| Some(bound) <= log.last) {
                     replica.set_caught_up();
@@ -84,7 +89,7 @@ async fn leaders_last(host: &Host, replica: &Replica) -> Option<LogPosition> {
         let peer = membership.get_node(&id).filter(|peer| host.is_heard(NodeId(peer.node_id)))?;
         let client = network.client(id, peer, false);
         Some(async move {
-            // A quiesced leader rejects the request that wakes it.
+            // A quiesced leader of release 0.4.0 rejects the request that wakes it.
             let response = match client.query_log().await? {
                 Some(response) => response,
                 None => client.query_log().await??,

@@ -330,6 +330,8 @@ async fn shrink(host: &Host, replica: &Replica, wish: Wish, is_wanted: impl Fn()
     if purged < up_to && (wish.may_purge || !is_catching_up()) {
         // Who lags behind that gets the snapshot. Errors: the replica has stopped.
         drop(replica.raft().trigger().purge_log(up_to).await);
+        // An append that waits for a node that is down holds up the purge.
+        replica.retry_appends(|_| true);
         return false;
     }
     let since = applied.saturating_sub(snapshot);

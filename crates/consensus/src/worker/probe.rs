@@ -1,14 +1,14 @@
 //! Probes peers: marks those that stay silent as suspected, and notices a slow link of this node.
 //!
-//! A node *watches* the nodes that lead a shard which is in use and votes here, and those that a forwarded
-//! call waits for. Every message is a sign of life, so a watched node gets a probe only after a tick
+//! A node *watches* the other voters of the groups in which it votes, and the nodes that a call waits
+//! for. Every response is a sign of life, so a watched node gets a probe only after a tick
 //! without one, and every 250 ms to measure the round trip. At most one probe to a peer is in flight.
 //! From format 3 on the round trips to all nodes of the region are measured too.
 //!
 //! Invariant: no read and no acknowledgement depends on a probe.
 //!
 //! Not here: the timeout (`health::liveness`), what is slow (`health::slow_link`), replacing
-//! leaders (`fast_failover`).
+//! leaders (`election`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 
 use crate::format::{protocol, wire};
-use crate::health::liveness::{Delays, Detector, Observation, TICK, TIMER_SLACK};
+use crate::health::liveness::{Delays, Detector, Observation, TICK, TIMER_SLACK, slack};
 use crate::health::slow_link::RegionLinks;
 use crate::health::window::Window;
 use crate::host::registry::Registry;
 use crate::transport::Peer;
 
-/// Time between two measurements of a round trip, and between two looks at who leads.
+/// Time between two measurements of a round trip.
 const ROUND: Duration = Duration::from_millis(250);
 /// A probe that takes longer met an outage, and measures nothing.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node stays watched after the last reason for it.
-const WATCHED_FOR: Duration = Duration::from_secs(1);
+const WATCHED_FOR: Duration = Duration::from_secs(5);
 /// The most that one late tick adds to the timer lag.
 const LAG_CAP: Duration = Duration::from_millis(250);
 /// A tick that is this late follows a pause of the process, which says nothing about its load.
@@ -58,7 +58,7 @@ struct Tick {
     elapsed: Duration,
     /// Whether a [`ROUND`] has passed.
     is_round: bool,
-    /// This node's mean timer lag.
+    /// This node's timer lag: the mean, or that of the last ticks if it is greater.
     timer_lag: Duration,
 }
 
@@ -66,25 +66,33 @@ struct Tick {
 pub(crate) async fn keep(registry: Arc<Registry>) {
     let clock = &registry.parts().seams.clock;
     let mut targets: BTreeMap<NodeId, Target> = BTreeMap::new();
-    let mut lags = Window::default();
+    let (mut lags, mut recent_lag) = (Window::default(), Duration::ZERO);
     let (mut before, mut round_at) = (clock.monotonic(), Duration::ZERO);
     loop {
         tokio::time::sleep(TICK).await;
         let now = clock.monotonic();
         let elapsed = now.saturating_sub(std::mem::replace(&mut before, now));
         registry.fitness().tick(now);
-        let timer_lag = note_lag(&mut lags, now, elapsed);
+        let mean_lag = note_lag(&mut lags, now, elapsed);
+        // The mean takes seconds to follow a sudden shortage of CPU.
+        recent_lag = (3 * recent_lag + elapsed.saturating_sub(TICK + TIMER_SLACK).min(LAG_CAP)) / 4;
+        let timer_lag = mean_lag.max(recent_lag);
         let tick = Tick { now, elapsed, is_round: round_at <= now, timer_lag };
         let peers = registry.peers().all();
         if tick.is_round {
             round_at = now + ROUND;
             targets.retain(|node, _| peers.contains_key(node));
-            watch_leaders(&registry, &mut targets, now);
-            judge_link(&registry, &mut targets, tick.timer_lag);
+            judge_link(&registry, &mut targets, mean_lag);
         }
+        let mut lag_max = timer_lag;
         for (node, peer) in &peers {
-            targets.entry(*node).or_default().tick(&registry, peer, tick);
+            let target = targets.entry(*node).or_default();
+            target.tick(&registry, peer, tick);
+            if now < target.watched_until && !peer.is_lost() {
+                lag_max = lag_max.max(target.timer_lag());
+            }
         }
+        registry.fitness().set_slack(slack(timer_lag), slack(lag_max));
     }
 }
 
@@ -94,17 +102,6 @@ fn note_lag(lags: &mut Window, now: Duration, elapsed: Duration) -> Duration {
         lags.push(now, elapsed.saturating_sub(TICK + TIMER_SLACK));
     }
     lags.mean(LAG_CAP)
-}
-
-/// Watches the nodes that lead a shard which is in use and votes here.
-fn watch_leaders(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, now: Duration) {
-    let own = registry.identity().node_id;
-    let mut replicas = registry.replicas();
-    replicas.push(registry.catalog_replica());
-    let used = replicas.iter().filter(|replica| replica.is_in_use());
-    for led in used.filter_map(|replica| replica.led()).filter(|led| led.voters.contains(&own)) {
-        targets.entry(led.leader.node_id).or_default().watched_until = now + WATCHED_FOR;
-    }
 }
 
 /// Chooses the peers to measure, and reports this node's delays and whether its link is slow.
@@ -128,25 +125,29 @@ fn judge_link(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, timer
 }
 
 impl Target {
+    /// The timer lag that the peer last reported.
+    fn timer_lag(&self) -> Duration {
+        self.delays.unwrap_or_default().timer_lag.min(LAG_CAP)
+    }
+
     /// Updates the peer's suspicion, and sends a probe if one is due.
     fn tick(&mut self, registry: &Registry, peer: &Arc<Peer>, tick: Tick) {
         let Tick { now, elapsed, .. } = tick;
         let config = &registry.parts().config;
         self.collect_probe(now);
-        let is_heard = peer.liveness().take_heard();
-        if peer.refuses() {
-            self.detector.reset();
-            registry.peers().set_suspected(peer, false);
-            return;
-        }
-        if peer.liveness().take_awaited() {
+        if peer.liveness().take_watched() {
             self.watched_until = now + WATCHED_FOR;
         }
-        let is_watched = now < self.watched_until && config.liveness_timeout_ms != 0;
-        let timer_lag = tick.timer_lag.max(self.delays.unwrap_or_default().timer_lag.min(LAG_CAP));
+        let is_watched = now < self.watched_until;
+        let timer_lag = tick.timer_lag.max(self.timer_lag());
         let round_trip = self.round_trips.mean(PROBE_TIMEOUT);
-        let seen = Observation { now, elapsed, is_heard, is_watched, round_trip, timer_lag };
-        registry.peers().set_suspected(peer, self.detector.observe(seen, config));
+        let is_heard = registry.peers().judge(peer, |is_heard| {
+            let seen = Observation { now, elapsed, is_heard, is_watched, round_trip, timer_lag };
+            self.detector.observe(seen, config)
+        });
+        if peer.refuses() {
+            return self.detector.confirm_suspicion();
+        }
         let is_due = is_watched && !is_heard || tick.is_round && (is_watched || self.is_measured);
         if is_due && self.probe.is_none() {
             let (peer, clock) = (Arc::clone(peer), Arc::clone(&registry.parts().seams.clock));

@@ -107,7 +107,6 @@ async fn a_shard_whose_heir_does_not_hear_that_it_should_lead_is_led_all_the_sam
     deafen(&cluster, heir);
     let refused = host.change_members(shard, expected, &transfer).await.unwrap_err();
     assert!(matches!(refused, MemberError::Refused(_)), "{refused}");
-    // Who was to give the lead away takes no writes any more: somebody else has to.
     let written = tokio::time::timeout(PATIENCE, cluster.write(shard, 2)).await;
     let id = written.expect("nobody takes writes");
     cluster.wires.heal();
@@ -116,21 +115,22 @@ async fn a_shard_whose_heir_does_not_hear_that_it_should_lead_is_led_all_the_sam
     cluster.write(shard, 3).await;
 }
 
-/// No timer runs out within the test: the third voter leads only if it is asked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_voter_is_asked_when_the_heir_does_not_take_over() {
-    let cluster = TestCluster::start_with(3, members::no_elections()).await;
+async fn a_leader_resumes_in_its_term_when_the_target_does_not_take_over() {
+    let cluster = TestCluster::start_with(3, slow_elections()).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let leader = cluster.leader_of(shard).await;
-    let (heir, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let heir = (leader + 1) % 3;
     let (host, node) = (cluster.nodes[leader].host(), cluster.nodes[heir].identity.node_id);
     members::make_ready(&cluster, shard, (leader, heir), 1).await;
     let expected = host.replica(shard).unwrap().state().descriptor.epoch;
+    let term = host.replica(shard).unwrap().status().term;
     deafen(&cluster, heir);
     let transfer = MemberChange::TransferLeader { node };
     let refused = host.change_members(shard, expected, &transfer).await.unwrap_err();
     assert!(matches!(refused, MemberError::Refused(_)), "{refused}");
-    assert!(cluster.nodes[third].host().replica(shard).unwrap().is_leader());
+    propose_at(&cluster, leader, shard, 2, PATIENCE).await.unwrap();
+    assert_eq!(host.replica(shard).unwrap().status().term, term);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -367,6 +367,54 @@ async fn one_of_two_voters_and_a_learner_beside_one_voter_get_rid_of_their_fence
     check_everywhere(&cluster, shard, &[anchor(0).id, anchor(9).id, id]).await;
 }
 
+/// A shard with two voters and ten anchors, whose second voter leads and stops. Each of the `damaged`
+/// nodes comes back with an unreadable frame.
+async fn two_voters_without_a_leader(damaged: &[usize]) -> (TestCluster, ShardId) {
+    let config = ConsensusConfig::default();
+    let mut cluster = TestCluster::start_on(2, config, || Some(DurableDisk::new())).await;
+    cluster.nodes[0].host().protocol().finalize().await.unwrap();
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    let node = cluster.nodes[1].identity.node_id;
+    change(&cluster, shard, &MemberChange::TransferLeader { node }).await;
+    for item in 0..10 {
+        cluster.write(shard, item).await;
+    }
+    for node in [0, 1] {
+        crash(&mut cluster, node).await;
+    }
+    for node in damaged {
+        lose_a_frame(&disk(&mut cluster, *node).fs, shard);
+    }
+    for node in [1, 0] {
+        cluster.restart(node).await;
+        let replica = replica_on(&cluster.nodes[node], shard).unwrap();
+        assert_eq!(replica.fence().is_some(), damaged.contains(&node));
+    }
+    (cluster, shard)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_voters_elect_a_leader_although_one_has_lost_entries() {
+    let (cluster, shard) = two_voters_without_a_leader(&[1]).await;
+    cluster.write(shard, 10).await;
+    let ids: Vec<_> = (0..=10).map(|item| anchor(item).id).collect();
+    check_everywhere(&cluster, shard, &ids).await;
+    let replica = replica_on(&cluster.nodes[1], shard).unwrap();
+    eventually("the fence is gone", || replica.fence().is_none().then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_voters_that_have_both_lost_entries_elect_nobody() {
+    let (cluster, shard) = two_voters_without_a_leader(&[0, 1]).await;
+    catalog_leader(&cluster).await;
+    // Several rounds in which each asks the other.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for node in &cluster.nodes {
+        let replica = replica_on(node, shard).unwrap();
+        assert!(replica.fence().is_some() && !replica.is_leader());
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lifted_fence_outlives_a_restart_only_in_a_finalized_cluster() {
     for is_finalized in [true, false] {

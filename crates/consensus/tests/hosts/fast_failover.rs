@@ -89,7 +89,6 @@ async fn the_silent_leader_of_a_shard_that_has_just_quiesced_is_replaced_within_
         eventually("it follows", || replica.anchor(id).unwrap()).await;
     }
     eventually("they quiesce after the write", quiesced).await;
-    assert!(followers.iter().all(|replica| replica.is_in_use()));
     cut(&cluster, leader, (leader + 1) % 3);
     cut(&cluster, leader, (leader + 2) % 3);
     let next = cluster.led_by_another(shard, leader).await;

@@ -92,7 +92,12 @@ async fn heartbeats_that_a_follower_cannot_answer_yet_do_not_pile_up_there() {
     let id = cluster.write(shard, 2).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let before = follower.tasks();
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    // Each read sends a heartbeat.
+    let leader = cluster.nodes[cluster.leader_of(shard).await].host().replica(shard).unwrap();
+    for _ in 0..80 {
+        leader.read_barrier(ReadLevel::Linearizable, PATIENCE).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     let after = follower.tasks();
     assert!(after < before + TASKS_MORE_MAX, "{before} tasks have become {after}");
     follower.disk.stall.end();

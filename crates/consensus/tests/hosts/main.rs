@@ -9,6 +9,7 @@ mod catalog;
 mod cuts;
 mod damage;
 mod digests;
+mod elections;
 mod failover;
 mod fast_failover;
 mod faults;

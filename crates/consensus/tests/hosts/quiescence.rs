@@ -118,7 +118,7 @@ async fn the_leader_of_a_resting_shard_is_replaced_when_its_node_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_of_a_resting_shard_is_replaced_when_its_node_falls_silent() {
-    // Without probes, as for shards that have been idle for long.
+    // The election timeouts then say when a node is lost.
     let config = ConsensusConfig { liveness_timeout_ms: 0, ..restful() };
     let cluster = TestCluster::start_with(3, config).await;
     let cuts = (1..8).map(|n| Key((1 << 96) + (n << 90))).collect();
@@ -149,7 +149,8 @@ async fn a_follower_that_starts_again_disturbs_no_leader_that_rests() {
     for _ in 0..3 {
         cluster.nodes[follower].crash(false).await;
         cluster.restart(follower).await;
-        // Several times as long as until it would campaign: nobody has to be woken.
+        rests(&cluster, shard, 3).await;
+        // Longer than the time between two polls of the leader: nobody has to be woken.
         for _ in 0..100 {
             assert!(replicas(&cluster, shard).iter().all(|replica| replica.is_quiesced()));
             tokio::time::sleep(Duration::from_millis(30)).await;

@@ -1,0 +1,24 @@
+//! What the failure detector and the elections of a node show to its server.
+
+use anchorhold_model::NodeId;
+
+use crate::health::leadership::ElectionCause;
+use crate::host::Host;
+
+/// A node's view of its peers, and the elections that it has started.
+#[derive(Clone, Copy)]
+pub struct NodeLiveness<'a>(pub &'a Host);
+
+impl NodeLiveness<'_> {
+    /// Whether a peer has failed. One that is only short of CPU has not. The peer is probed for a
+    /// while after this call, so a failure is noticed within the liveness timeout.
+    pub fn is_lost(self, node: NodeId) -> bool {
+        let peer = self.0.peers().get(node).inspect(|peer| peer.liveness().watch());
+        peer.is_none_or(|peer| peer.is_lost())
+    }
+
+    /// The elections that replicas of this node have started for a cause since the process began.
+    pub fn elections(self, cause: ElectionCause) -> u64 {
+        self.0.parts().elections.started(cause)
+    }
+}
