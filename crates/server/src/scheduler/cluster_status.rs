@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, Trouble, node_of_catalog_replica};
+use anchorhold_consensus::{FORMAT_4, NodeLiveness, Trouble, node_of_catalog_replica};
 use anchorhold_model::catalog::{
     CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState, Wish,
 };
@@ -36,6 +36,11 @@ const VOTERS: usize = 3;
 pub(crate) const SPANNED_VOTERS: usize = 5;
 /// How long a node may take to say how it is.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it may take while it responds to probes. A node that is only short of CPU must not become
+/// suspect, because it would then transfer all its leaders.
+const BUSY_REPORT_TIMEOUT: Duration = Duration::from_secs(8);
+/// How often the failure detector is consulted while a report is late.
+const LIVENESS_CHECK: Duration = Duration::from_millis(250);
 
 /// The cluster at one moment, as seen from one node.
 pub struct Survey {
@@ -178,7 +183,21 @@ impl Core {
     async fn ask_report(&self, node: NodeId) -> Option<NodeReport> {
         let asked = self.known_reports.ask(node);
         let question = NodeRequest::Status { known: asked.mark() };
-        match self.ask_node(node, &question, REPORT_TIMEOUT).await {
+        let lost = async {
+            for checks in 1.. {
+                tokio::time::sleep(LIVENESS_CHECK).await;
+                let is_lost = NodeLiveness(&self.host).is_lost(node);
+                if is_lost && REPORT_TIMEOUT <= LIVENESS_CHECK * checks {
+                    break;
+                }
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = self.ask_node(node, &question, BUSY_REPORT_TIMEOUT) => response,
+            () = lost => return None,
+        };
+        match response {
             Ok(NodeReply::Status(difference)) => self.known_reports.answer(&asked, *difference),
             Ok(_) | Err(_) => None,
         }
