@@ -102,6 +102,27 @@ tests:
         eval_time: 6m
         exp_samples: []
 
+  - name: one burst of elections at 2m, steady transfers, and repeated elections from 21m on
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_elections_total{job="anchorhold", instance="a", cause="transfer"}'
+        values: 0+5x60
+      - series: 'anchorhold_elections_total{job="anchorhold", instance="a", cause="leader_lost"}'
+        values: 0 0 300x18 301+1x19 320x19
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 38m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdFrequentElections"}' }
+      - expr: *firing
+        eval_time: 50m
+        exp_samples: []
+
   - name: a pair lags from 3m to 6m, after a spike at 1m
     interval: 1m
     input_series:

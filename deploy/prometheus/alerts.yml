@@ -32,6 +32,18 @@ groups:
             ports.
           runbook: docs/troubleshooting.md#a-shard-has-no-leader
 
+      # One lost zone causes one burst, which leaves the window before the alert fires.
+      - alert: AnchorholdFrequentElections
+        expr: sum by (job) (increase(anchorhold_elections_total{cause!~"transfer|new_shard"}[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Shards have kept losing their leaders for 15 minutes."
+          remedy: >-
+            The label `cause` of anchorhold_elections_total says why. `anchorhold cluster status` names nodes
+            that are unreachable or unhealthy.
+          runbook: docs/troubleshooting.md#elections-keep-happening
+
       - alert: AnchorholdNoNodeScraped
         expr: absent(up{job=~"anchorhold.*"} == 1)
         for: 2m

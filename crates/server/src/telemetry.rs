@@ -196,6 +196,8 @@ pub mod name {
     pub const LEADERS: &str = "anchorhold_raft_leaders";
     /// Gauge.
     pub const LEADERLESS: &str = "anchorhold_raft_groups_without_leader";
+    /// Counter by cause.
+    pub const ELECTIONS_TOTAL: &str = "anchorhold_elections_total";
     /// Gauge.
     pub const LAG_MAX: &str = "anchorhold_raft_peer_lag_entries_max";
     /// Gauge.
@@ -335,13 +337,7 @@ fn describe() {
     gauge!(name::MAP_CACHE_BYTES, "Memory of the decoded landmark maps that are cached");
     gauge!(name::INDEX_POINTS, "Points in the position indexes of this node");
     gauge!(name::INDEX_BUILDS, "Position indexes being built");
-    gauge!(name::REPLICAS, "Replicas on this node");
-    gauge!(name::QUIESCED, "Replicas whose timers stand still because nothing is asked of them");
-    gauge!(name::FENCED, "Replicas that may not vote because the disk lost part of their log");
-    gauge!(name::LEADERS, "Replicas on this node that lead");
-    gauge!(name::LEADERLESS, "Replicas on this node that know no leader");
-    gauge!(name::WITHOUT_QUORUM, "Shards of which this node hears no majority of the voters");
-    gauge!(name::LAG_MAX, "Log entries that the slowest follower of a leader here is behind");
+    describe_raft();
     gauge!(name::ANCHORS, "Anchors in the replicas of this node");
     gauge!(name::STATE_BYTES, "Bytes of the state on disk");
     gauge!(name::LOG_BYTES, "Bytes of the shared log on disk");
@@ -391,6 +387,18 @@ fn describe() {
         name::CLUSTER_PROTOCOL_VERSION,
         "Highest protocol version that all nodes speak; 0 until all are heard"
     );
+}
+
+fn describe_raft() {
+    use metrics::{describe_counter as counter, describe_gauge as gauge};
+    gauge!(name::REPLICAS, "Replicas on this node");
+    gauge!(name::QUIESCED, "Replicas whose shard has a leader and has had no request lately");
+    gauge!(name::FENCED, "Replicas that may not vote because the disk lost part of their log");
+    gauge!(name::LEADERS, "Replicas on this node that lead");
+    gauge!(name::LEADERLESS, "Replicas on this node that know no leader");
+    counter!(name::ELECTIONS_TOTAL, "Elections that replicas on this node have started");
+    gauge!(name::WITHOUT_QUORUM, "Shards of which this node hears no majority of the voters");
+    gauge!(name::LAG_MAX, "Log entries that the slowest follower of a leader here is behind");
 }
 
 /// The series in base units, and those that Prometheus' own clients give every process.

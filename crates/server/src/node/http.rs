@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anchorhold_consensus::Trouble;
+use anchorhold_consensus::{ElectionCause, NodeLiveness, Trouble};
 use anchorhold_model::NodeId;
 use axum::Router;
 use axum::extract::State;
@@ -184,6 +184,10 @@ impl Core {
         gauge!(name::QUIESCED).set(quiesced.count() as f64);
         gauge!(name::LEADERS).set(leads.count() as f64);
         gauge!(name::LEADERLESS).set(leaderless.count() as f64);
+        for cause in ElectionCause::ALL {
+            let started = NodeLiveness(&self.host).elections(cause);
+            counter!(name::ELECTIONS_TOTAL, "cause" => cause.label()).absolute(started);
+        }
         gauge!(name::LAG_MAX).set(lag as f64);
         gauge!(name::ANCHORS).set(anchors as f64);
         gauge!(name::INDEX_POINTS).set(self.indexes.points() as f64);
