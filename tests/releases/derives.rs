@@ -71,6 +71,7 @@ implement! {
     admin_v1::GetStoredAnchorsResponse: Clone, PartialEq;
     admin_v1::Health: Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd;
     admin_v1::Issuer: Clone, Eq, Hash, PartialEq;
+    admin_v1::KnownIdsIssuer: Eq, Hash;
     admin_v1::KnownShard: Clone, Eq, Hash, PartialEq;
     admin_v1::LayOutAccountRequest: Clone, Eq, Hash, PartialEq;
     admin_v1::LayOutAccountResponse: Clone, Eq, Hash, PartialEq;
@@ -215,9 +216,13 @@ implement! {
     v1::DescriptorKind: Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd;
     v1::EarthSpace: Clone, Copy, Eq, Hash, PartialEq;
     v1::Epoch: Clone, Copy, Eq, Hash, PartialEq;
+    v1::EraseSubjectRequest: Clone, Eq, Hash, PartialEq;
+    v1::EraseSubjectResponse: Clone, Copy, Eq, Hash, PartialEq;
     v1::FeatureMap: Clone, Eq, Hash, PartialEq;
     v1::FeatureMapSummary: Clone, Eq, Hash, PartialEq;
     v1::Filter: Clone, PartialEq;
+    v1::ForgetErasureRequest: Clone, Eq, Hash, PartialEq;
+    v1::ForgetErasureResponse: Clone, Copy, Eq, Hash, PartialEq;
     v1::GeoPoint: Clone, Copy, PartialEq;
     v1::GeoPose: Clone, Copy, PartialEq;
     v1::GeoRectangle: Clone, Copy, PartialEq;
@@ -239,6 +244,8 @@ implement! {
     v1::LinkedAnchor: Clone, PartialEq;
     v1::ListAnchorsRequest: Clone, PartialEq;
     v1::ListAnchorsResponse: Clone, PartialEq;
+    v1::ListSubjectsRequest: Clone, Eq, Hash, PartialEq;
+    v1::ListSubjectsResponse: Clone, PartialEq;
     v1::LocalBox: Clone, Copy, PartialEq;
     v1::LocalPoint: Clone, Copy, PartialEq;
     v1::LocalPose: Clone, Copy, PartialEq;
@@ -275,6 +282,7 @@ implement! {
     v1::ShardServing: Clone, Copy, Eq, Hash, PartialEq;
     v1::Space: Clone, Copy, Eq, Hash, PartialEq;
     v1::Sphere: Clone, Copy, PartialEq;
+    v1::SubjectRecord: Clone, Eq, Hash, PartialEq;
     v1::TokenScope: Clone, Copy, PartialEq;
     v1::UnansweredRange: Clone, PartialEq;
     v1::UpdateAnchorRequest: Clone, PartialEq;

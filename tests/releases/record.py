@@ -4,10 +4,12 @@
 usage: record.py BINARY PROTO_DIR OUT_DIR
 
 BINARY and PROTO_DIR are the release's; `buf` must be on the PATH, and ANCHORHOLD_ALIKED_WEIGHTS
-must name the weights. Writes into OUT_DIR:
+must name the weights. The release's Python SDK and Pillow must be installed, and
+ANCHORHOLD_DEVICE_LIBRARY must name its device library. Writes into OUT_DIR:
 
   data.tar.gz       data directories of two paired regions, the account's keys, its export, a
-                    continuous backup, and a rendered photo that its landmark maps localize
+                    continuous backup, a rendered photo that its landmark maps localize, a
+                    device's store and a recorded session
   descriptor.binpb  the protos, for `buf breaking`
   commands.txt      every command with its flags
   config.toml       every setting with its default
@@ -29,11 +31,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+# The recorded release's SDK, which is not installed where this file's types are checked.
+import anchorhold  # type: ignore[import-not-found, unused-ignore]
+
 # a0 is decommissioned, so that its replicas move to a1.
 SOUTH = ["d1", "e1", "f1"]
 NODES = ["a0", "b1", "c1", "a1", *SOUTH]
 KEPT = ["a1", "b1", "c1", *SOUTH]
 OTHER_FILES = ["api.key", "reader.key", "anchors.ndjson", "maps", "backups", "query.png"]
+DEVICE_FILES = ["device", "session.json"]
 ADMIN_KEY = "aha_" + "0" * 64
 RADIO_TAG = "radio:wifi:a4:2b:b0:11:22:33"
 WAIT_SECONDS_MAX = 120
@@ -188,6 +194,29 @@ def write_private_anchors(cluster: Cluster) -> None:
     cluster.run("subject", "block", "mallory", "--for=365d")
 
 
+def write_device_files(cluster: Cluster) -> None:
+    """Downloads `alias:hall` and its notes into a device's store, and records a session there."""
+    store = anchorhold.FolderStore(cluster.root / "device")
+    with (
+        anchorhold.Client(cluster.clients["b1"], api_key=cluster.api_key) as client,
+        anchorhold.Device(client, mode="local", store=store) as device,
+    ):
+        device.download(anchors=["alias:hall"])
+
+    def pose(described: Any) -> anchorhold.Transform:
+        orientation = anchorhold.Quaternion(*described["orientation"])
+        return anchorhold.Transform(position=tuple(described["position"]), orientation=orientation)
+
+    scene = cluster.root / "demo/scene"
+    session = json.loads((scene / "frames.json").read_text())["host"]
+    capture = anchorhold.Capture(pose(session["tracking_from_anchor"]))
+    for frame in session["frames"]:
+        camera, pixels = anchorhold.Camera(**frame["camera"]), (scene / frame["file"]).read_bytes()
+        capture.add(anchorhold.Frame(camera, pose(frame["tracking_from_camera"]), pixels))
+    (cluster.root / "session.json").write_text(capture.record())
+    cluster.run("localize", "--session=session.json")
+
+
 def follow_until_increment(cluster: Cluster) -> None:
     """Adds what was written since the full backup to it."""
     command = [cluster.binary, "backup", "follow", "backups", "--interval=1s"]
@@ -224,7 +253,11 @@ def record_data(cluster: Cluster) -> None:
     write_landmark_map(cluster)
     write_private_anchors(cluster)
     write_anchors(cluster, rng, 150)
+    write_device_files(cluster)
+    # The full backup has the anchor, and only its increment has the erasure.
+    cluster.run("anchor", "put", "--lat=45", "--lon=6", "--alias=erased", "--creator=erin")
     cluster.run("backup", "create", "backups")
+    cluster.run("subject", "erase", "erin", "--yes")
     cluster.stop("c1", signal.SIGKILL)
     write_anchors(cluster, rng, 15)
     cluster.run("export", "anchors.ndjson", "--feature-maps=maps")
@@ -272,7 +305,7 @@ def main() -> None:
             for name in list(cluster.processes):
                 cluster.stop(name, signal.SIGKILL)
         with tarfile.open(out / "data.tar.gz", "w:gz") as archive:
-            for name in [*KEPT, *OTHER_FILES]:
+            for name in [*KEPT, *OTHER_FILES, *DEVICE_FILES]:
                 archive.add(cluster.root / name, name, filter=packed)
 
 

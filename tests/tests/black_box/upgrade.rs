@@ -1,6 +1,7 @@
 //! This build against what earlier releases stored and offered, as recorded in `tests/releases`.
 
 mod derives;
+mod device;
 mod rolling;
 mod sdk_0_1;
 mod two_parts;
@@ -189,6 +190,21 @@ fn check_block(cluster: &ProcessCluster, directory: &Path) {
     assert!(refused.as_ref().is_err_and(|error| error.contains("blocked")), "{refused:?}");
 }
 
+/// The cluster knows the recorded erasure, and a restore of the backup from before it obeys it.
+fn check_erasure(cluster: &ProcessCluster, directory: &Path) {
+    let json = |line: &str| {
+        let words: Vec<&str> = line.split(' ').chain(["-ojson"]).collect();
+        let printed = run_with_key(cluster, directory, "api.key", &words).unwrap();
+        serde_json::from_str::<Value>(&printed).unwrap()
+    };
+    let listed = json("subject list erin");
+    assert!(listed[0]["erase_time"].is_string(), "{listed}");
+    let full = json("backup list backups")[0]["name"].as_str().unwrap().to_owned();
+    let restored = json(&format!("backup restore backups {full} --missing-only --creator=erin"));
+    let account = &restored["accounts"][0];
+    assert!(account["erased"] == 1 && account["restored"] == 0, "{restored}");
+}
+
 /// Starts the recorded nodes, compares each one's own copy with the release's export, writes, and
 /// finalizes the upgrade.
 async fn check_data(directory: &Path) {
@@ -217,6 +233,9 @@ async fn check_data(directory: &Path) {
     if 4 <= recorded {
         check_format_4(&cluster, directory);
         check_block(&cluster, directory);
+    }
+    if 5 <= recorded {
+        check_erasure(&cluster, directory);
     }
     run(&["cluster", "finalize"]).unwrap();
     for node in &nodes {
@@ -262,6 +281,15 @@ async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) 
     run_with_key(&cluster, directory.path(), "api.key", &["backup", "restore", "backups"]).unwrap();
     check_account(&cluster, directory.path()).await;
     (cluster, directory)
+}
+
+#[tokio::test]
+async fn the_continuous_backup_of_release_0_4_restores_with_its_blocks_and_erasures() {
+    let (cluster, directory) = restore_backup_of("faa8318").await;
+    check_format_4(&cluster, directory.path());
+    check_block(&cluster, directory.path());
+    check_erasure(&cluster, directory.path());
+    drop(cluster);
 }
 
 #[tokio::test]

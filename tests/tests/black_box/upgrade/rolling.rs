@@ -60,8 +60,6 @@ impl Upgrade {
         let tagged = text(&put, "id");
         terminal.api_key = api_key;
         terminal.stdout("account quota set limited --anchors 1");
-        // The changelog's step for 0.3.0.
-        terminal.stdout("scheduler pause");
         Self { terminal, tagged, limited_key }
     }
 
@@ -76,7 +74,7 @@ impl Upgrade {
     }
 
     /// Restarts each node with a binary, by the steps of the manual; `None` is this build.
-    async fn roll(&self, binary: Option<&Path>) {
+    async fn roll(&self, binary: Option<&Path>, kills_leaders: bool) {
         let terminal = &self.terminal;
         for (done, node) in terminal.state().nodes.into_iter().enumerate() {
             if 0 < done {
@@ -96,10 +94,30 @@ impl Upgrade {
             terminal.stdout(&format!("node resume {name}"));
             terminal.eventually("cluster status --check").await;
             self.check_features().await;
+            if kills_leaders && done < 2 {
+                // Once with a majority of each release: the first node is upgraded, the last is not.
+                self.kill_leader("a1").await;
+                self.kill_leader("c1").await;
+            }
         }
     }
 
-    /// Each node serves the features of formats 3 and 4, and the backup goes on.
+    /// Kills a node that leads a busy and an idle shard. Both must serve before it starts again.
+    async fn kill_leader(&self, name: &str) {
+        let terminal = &self.terminal;
+        for account in ["limited", "app"] {
+            let shard = &terminal.json(&format!("shard list --account {account}"))[0]["shard_id"];
+            terminal.eventually(&format!("shard transfer {shard} --to {name} --wait")).await;
+        }
+        assert!(terminal.cluster().kill_node(name).unwrap());
+        for key in [&self.limited_key, &terminal.api_key] {
+            terminal.eventually(&format!("export --api-key {key}")).await;
+        }
+        terminal.cluster().start_node(name).unwrap();
+        terminal.eventually("cluster status --check").await;
+    }
+
+    /// Each node serves the features of formats 3 to 5, and the backup goes on.
     async fn check_features(&self) {
         let terminal = &self.terminal;
         for endpoint in terminal.state().endpoints() {
@@ -115,6 +133,9 @@ impl Upgrade {
             assert_eq!(refused.reason(), Some(Reason::PermissionDenied), "{refused}");
 
             self.check_private_note(&endpoint, &own).await;
+            run("token create ann --known-ids --maps");
+            run("anchor put --lat 5 --lon 6 --creator erin");
+            run("subject erase erin --yes");
 
             run("account quota set limited --anchors 1");
             let limited = client(vec![endpoint.clone()], &self.limited_key).await;
@@ -182,12 +203,13 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
         written
     });
 
-    for binary in [None, Some(previous.as_path()), None] {
-        upgrade.roll(binary).await;
+    for (binary, kills_leaders) in [(None, true), (Some(previous.as_path()), false), (None, false)]
+    {
+        upgrade.roll(binary, kills_leaders).await;
     }
-    terminal.stdout("scheduler resume");
     assert_eq!(terminal.json("cluster finalize")["data_format"], 6);
     upgrade.check_features().await;
+    upgrade.kill_leader("b1").await;
 
     is_done.store(true, Ordering::Relaxed);
     let written = writing.await.unwrap() as usize;
