@@ -27,8 +27,6 @@ use crate::world::{NODES, Phase, World};
 
 /// Clients at work at once.
 const WORKERS: u64 = 6;
-/// Shards of the account, beside the catalog.
-const SHARDS: u32 = 4;
 /// How long one try may take.
 const TRY_TIMEOUT: Duration = Duration::from_millis(900);
 /// How long a client tries before it leaves a write for later.
@@ -102,7 +100,7 @@ struct Clients {
 pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
     let channels = (0..NODES).map(|node| seams::channel(&client_address(node)));
     let channels = channels.collect::<Result<Vec<_>, _>>()?;
-    let key = found(&channels).await;
+    let key = found(&channels, world.sizes.shards).await;
     let clients =
         Arc::new(Clients { world: Arc::clone(&world), channels, key, left: Mutex::default() });
     world.enter(Phase::Faults);
@@ -118,6 +116,9 @@ pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
     }
     splitter.await?;
     merger.await?;
+    while world.phase() < Phase::Resolving {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     clients.resolve().await;
     clients.read_back().await;
     world.enter(Phase::Settled);
@@ -125,11 +126,11 @@ pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
 }
 
 /// Makes the account and waits until every shard leads.
-async fn found(channels: &[Channel]) -> Key {
+async fn found(channels: &[Channel], shards: u32) -> Key {
     let admin = Key(ADMIN_KEY.into());
     let request = CreateAccountRequest {
         name: "simulated".to_owned(),
-        shards: SHARDS,
+        shards,
         request_id: text::uuid_text(1),
         ..CreateAccountRequest::default()
     };
@@ -191,13 +192,17 @@ impl Clients {
         AnchorServiceClient::with_interceptor(self.channels[node].clone(), self.key.clone())
     }
 
+    /// Sleeps, and returns whether faults still run. After them no call may help a shard to a leader.
+    async fn pause(&self, millis: u64) -> bool {
+        tokio::time::sleep(Duration::from_millis(millis)).await;
+        self.world.phase() == Phase::Faults
+    }
+
     async fn work(self: Arc<Self>, worker: u64, mut random: StdRng) {
         let mut count = 0;
-        while self.world.phase() == Phase::Faults {
+        while self.pause(random.random_range(5..60)).await {
             count += 1;
             let number = worker * 1_000_000 + count;
-            let pause = Duration::from_millis(random.random_range(5..60));
-            tokio::time::sleep(pause).await;
             let known = self.pick(&mut random);
             match (known, random.random_range(0..100)) {
                 (None, _) | (_, 0..20) => {
@@ -249,8 +254,7 @@ impl Clients {
     async fn merge(self: Arc<Self>, mut random: StdRng) {
         let admin = Key(ADMIN_KEY.into());
         let mut merges = 0;
-        while self.world.phase() == Phase::Faults && merges < MERGES_MAX {
-            tokio::time::sleep(Duration::from_millis(random.random_range(200..1_500))).await;
+        while merges < MERGES_MAX && self.pause(random.random_range(200..1_500)).await {
             let channel = self.channels[random.random_range(0..NODES)].clone();
             let Some(shard) = self.some_shard(channel.clone(), &mut random).await else { continue };
             let mut placement = PlacementServiceClient::with_interceptor(channel, admin.clone());
@@ -268,8 +272,7 @@ impl Clients {
     async fn split(self: Arc<Self>, mut random: StdRng) {
         let admin = Key(ADMIN_KEY.into());
         let mut splits = 0;
-        while self.world.phase() == Phase::Faults && splits < SPLITS_MAX {
-            tokio::time::sleep(Duration::from_millis(random.random_range(200..1_500))).await;
+        while splits < SPLITS_MAX && self.pause(random.random_range(200..1_500)).await {
             let channel = self.channels[random.random_range(0..NODES)].clone();
             let Some(shard) = self.some_shard(channel.clone(), &mut random).await else { continue };
             let mut cluster = ClusterServiceClient::with_interceptor(channel, admin.clone());
@@ -279,7 +282,7 @@ impl Clients {
                 ..admin_v1::SplitShardRequest::default()
             };
             // Sent again while nobody answers, as an operator would; then left as it is.
-            for _ in 0..4 {
+            for _ in (0..4).take_while(|_| self.world.phase() == Phase::Faults) {
                 let asked =
                     tokio::time::timeout(2 * TRY_TIMEOUT, cluster.split_shard(request.clone()));
                 let asked =
@@ -331,12 +334,13 @@ impl Clients {
             if self.try_write(&write, random.random_range(0..NODES)).await {
                 return;
             }
-            if PATIENCE < self.world.now().saturating_sub(begun) {
+            if PATIENCE < self.world.now().saturating_sub(begun)
+                || !self.pause(random.random_range(10..120)).await
+            {
                 self.world.note(format_args!("write {number} is left for later"));
                 self.left.lock().push(write);
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(random.random_range(10..120))).await;
         }
     }
 

@@ -12,7 +12,8 @@ use anchorhold_server::{DiskConfig, NodeError, Stores};
 use anchorhold_storage::fs::{FileSystem, MemoryFs};
 use anchorhold_storage::snapshot::SnapshotStore;
 use anchorhold_storage::{
-    Completion, LogLayer, LogStepper, LogStore, LogWrite, MemoryState, SegmentedLog, StateStore,
+    Completion, LogError, LogLayer, LogStepper, LogStore, LogWrite, MemoryState, SegmentedLog,
+    StateStore,
 };
 use parking_lot::Mutex;
 use rand::Rng;
@@ -196,6 +197,31 @@ struct SimLog {
     way: Arc<dyn LogStore>,
 }
 
+impl SimLog {
+    /// Submits a change. A stepped log refuses an append for which the real log would wait, and its
+    /// replica would take the disk for full. So the writer makes room, and the append is submitted again.
+    fn submit_with_room(&self, write: LogWrite, done: Completion) {
+        let (refuse, refused) = std::sync::mpsc::channel();
+        let first: Completion = Box::new(move |result| {
+            if !matches!(result, Err(LogError::NoSpace)) {
+                done(result);
+            } else if let Err(too_late) = refuse.send(done) {
+                too_late.0(result);
+            }
+        });
+        self.way.submit(write.clone(), first);
+        // An accepted append shows in the log at once. A refusal waits for the writer.
+        if let LogWrite::Append { group, entries } = &write
+            && self.log.group(*group).and_then(|it| it.last) != entries.last().map(|it| it.position)
+        {
+            self.world.sites[self.node].disk.write_log(usize::MAX);
+        }
+        if let Ok(done) = refused.try_recv() {
+            self.way.submit(write, done);
+        }
+    }
+}
+
 impl LogLayer for SimLog {
     fn inner(&self) -> &dyn LogStore {
         &*self.way
@@ -232,7 +258,7 @@ impl LogLayer for SimLog {
         });
         // Half of what is surely free.
         self.world.sites[self.node].disk.make_room(self.world.sizes.log.segment_bytes / 2);
-        self.way.submit(write, done);
+        self.submit_with_room(write, done);
         self.waiting.notify_one();
     }
 }

@@ -28,6 +28,16 @@ pub enum Change {
     Jump(usize, i64),
     /// A node's syncs take so many milliseconds longer.
     SlowSync(usize, u64),
+    /// Each message takes a node so many milliseconds longer.
+    Starve(usize, u64),
+    /// The data stream from one node to another breaks at every entry. The control stream works.
+    CutData(usize, usize),
+    /// It carries entries again.
+    RestoreData(usize, usize),
+    /// One replica on a node, a leader if it has one, neither sends nor receives Raft messages.
+    StickGroup(usize),
+    /// It does again.
+    ReleaseGroup(usize),
 }
 
 /// Who sends and receives.
@@ -54,6 +64,12 @@ pub fn plan(random: &mut StdRng, length: Duration) -> Plan {
         let begin = random.random_range(0..millis_max * 3 / 4);
         let end = (begin + random.random_range(200..4_000)).min(millis_max);
         draw(random, (begin, end), &mut free_at, &mut plan);
+    }
+    // Many of these last until the clients stop, so that no call repairs what they leave behind.
+    for _ in 0..random.random_range(0..=2) {
+        let begin = random.random_range(millis_max / 2..millis_max);
+        let end = (begin + random.random_range(200..4_000)).min(millis_max);
+        draw_undetected(random, (begin, end), &mut free_at, &mut plan);
     }
     plan.sort_by_key(|(at, _)| *at);
     plan
@@ -96,6 +112,37 @@ fn draw(random: &mut StdRng, span: (u64, u64), free_at: &mut [u64; NODES], plan:
         _ => {
             let millis = random.random_range(20..600);
             during(Change::SlowSync(node, millis), Change::SlowSync(node, 0));
+        }
+    }
+}
+
+/// Draws a fault during which the node still looks alive to its peers.
+fn draw_undetected(
+    random: &mut StdRng,
+    span: (u64, u64),
+    free_at: &mut [u64; NODES],
+    plan: &mut Plan,
+) {
+    let node = random.random_range(0..NODES);
+    let mut during = |first, last| {
+        plan.push((Duration::from_millis(span.0), first));
+        plan.push((Duration::from_millis(span.1), last));
+    };
+    match random.random_range(0..4) {
+        0 => crash(&[node], (span.1 - random.random_range(1..40), span.1), free_at, plan),
+        1 => during(Change::StickGroup(node), Change::ReleaseGroup(node)),
+        2 => {
+            for step in 1..=random.random_range(1..NODES) {
+                let peer = (node + step) % NODES;
+                during(Change::CutData(node, peer), Change::RestoreData(node, peer));
+            }
+        }
+        _ => {
+            let millis = random.random_range(2..20);
+            for step in 0..random.random_range(1..=NODES) {
+                let starved = (node + step) % NODES;
+                during(Change::Starve(starved, millis), Change::Starve(starved, 0));
+            }
         }
     }
 }
@@ -171,7 +218,15 @@ impl Links {
             Change::Deliver(from, to) => (&mut self.drops, from, to, false),
             Change::Hold(a, b) => (&mut self.holds, a.min(b), a.max(b), true),
             Change::Release(a, b) => (&mut self.holds, a.min(b), a.max(b), false),
-            Change::Crash(_) | Change::Start(_) | Change::Jump(..) | Change::SlowSync(..) => {
+            Change::Crash(_)
+            | Change::Start(_)
+            | Change::Jump(..)
+            | Change::SlowSync(..)
+            | Change::Starve(..)
+            | Change::CutData(..)
+            | Change::RestoreData(..)
+            | Change::StickGroup(_)
+            | Change::ReleaseGroup(_) => {
                 return None;
             }
         };
@@ -207,12 +262,18 @@ mod tests {
             assert!(plan.is_sorted_by_key(|(at, _)| *at));
             let (mut links, mut down) = (Links::default(), [false; NODES]);
             let (mut slow, mut ahead) = ([0; NODES], [0; NODES]);
+            let (mut starved, mut cuts, mut stuck) = ([0; NODES], 0, 0);
             for (_, change) in plan {
                 links.take(change);
                 match change {
                     Change::Crash(node) => assert!(!std::mem::replace(&mut down[node], true)),
                     Change::Start(node) => assert!(std::mem::replace(&mut down[node], false)),
                     Change::SlowSync(node, millis) => slow[node] = millis,
+                    Change::Starve(node, millis) => starved[node] = millis,
+                    Change::CutData(..) => cuts += 1,
+                    Change::RestoreData(..) => cuts -= 1,
+                    Change::StickGroup(_) => stuck += 1,
+                    Change::ReleaseGroup(_) => stuck -= 1,
                     Change::Drop(..)
                     | Change::Deliver(..)
                     | Change::Hold(..)
@@ -222,6 +283,7 @@ mod tests {
             }
             let whole = ([false; NODES], [0; NODES], [0; NODES]);
             assert_eq!((down, slow, ahead), whole, "seed {seed}");
+            assert_eq!((starved, cuts, stuck), ([0; NODES], 0, 0), "seed {seed}");
             assert!(links.drops.values().chain(links.holds.values()).all(|count| *count == 0));
         }
     }

@@ -23,6 +23,7 @@ mod client;
 mod disk;
 pub mod faults;
 pub mod history;
+mod inbox;
 pub mod invariants;
 mod moves;
 mod node;

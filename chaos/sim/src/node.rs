@@ -86,7 +86,7 @@ pub(crate) async fn live(world: Arc<World>, node: usize) -> turmoil::Result {
             waiting,
             hooks: hooks.clone(),
         }),
-        listen: Arc::new(SimListen),
+        listen: Arc::new(SimListen { world: Arc::clone(&world), node }),
         hooks,
     };
     let running = Node::build(config(&world, node), seams).await?;

@@ -1,5 +1,7 @@
 //! One run: from a seed to a verdict.
 
+mod recovery;
+
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -16,12 +18,13 @@ use anchorhold_storage::{GroupId, Limit};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 
 use crate::disk::Disk;
 use crate::faults::{self, Change, Host, LinkState, Links, Plan};
 use crate::invariants::leader_completeness::Seen;
 use crate::invariants::{self, key_coverage, liveness, staleness};
-use crate::sizes::Sizes;
+use crate::sizes::{SHARDS_FEW, Sizes};
 use crate::trace::Trace;
 use crate::world::{NODES, Phase, Site, World};
 use crate::{client, node};
@@ -32,6 +35,10 @@ const FAULTS_LAST: Duration = Duration::from_secs(8);
 const STEP: Duration = Duration::from_millis(1);
 /// Simulated time between two looks at the digests of all replicas.
 const DIGEST_INTERVAL: Duration = Duration::from_millis(500);
+/// Looks at logs are so much rarer with many shards, and after the clients have finished.
+const SPARSE_LOOK_STEPS: u32 = 25;
+/// One of so many seeds ends with a stuck leader, which takes more simulated time than all faults.
+const STUCK_LEADER_EVERY: u64 = 5;
 /// The host of all clients.
 const CLIENTS: &str = "clients";
 
@@ -168,6 +175,7 @@ fn make_world(seed: u64, options: Options) -> Arc<World> {
     let drift = i64::try_from(staleness::DRIFT_PPM_MAX).unwrap_or(i64::MAX);
     let site = |_| Site {
         disk: Arc::new(Disk::new().expect("a place for temporary files")),
+        inbox: Mutex::default(),
         core: Mutex::new(Weak::new()),
         clock_offset_ms: AtomicI64::new(0),
         clock_drift_ppm: random.random_range(-drift..=drift),
@@ -175,7 +183,7 @@ fn make_world(seed: u64, options: Options) -> Arc<World> {
         starts: AtomicU64::new(0),
     };
     let sites = (0..NODES).map(site).collect();
-    let sizes = Sizes::draw(&mut random);
+    let sizes = Sizes::draw(seed, &mut random);
     World::new(seed, options.mutant, sizes, sites, Trace::new(options.prints_events))
 }
 
@@ -187,6 +195,7 @@ struct Run {
     links: Links,
     random: StdRng,
     digests_at: Duration,
+    steps: u32,
     /// The last field: what the others do when they are dropped is simulated, too.
     clock: SimulatedClock,
 }
@@ -212,7 +221,7 @@ impl Run {
         let plan = faults::plan(&mut random, FAULTS_LAST);
         let links = Links::default();
         let digests_at = Duration::ZERO;
-        Self { world, sim, plan, done: 0, links, random, digests_at, clock }
+        Self { world, sim, plan, done: 0, links, random, digests_at, steps: 0, clock }
     }
 
     fn live(&mut self) -> Result<(), String> {
@@ -227,10 +236,18 @@ impl Run {
             }
             self.step()?;
         }
+        self.world.enter(Phase::Electing);
+        self.wait_for_leaders()?;
         self.world.enter(Phase::Resolving);
         self.until(Phase::Settled, "answering", liveness::ANSWERED_WITHIN)?;
         self.settle()?;
-        invariants::judge_history(&self.world.history.lock())
+        self.send_by_an_old_route()?;
+        invariants::judge_history(&self.world.history.lock())?;
+        if self.world.seed % STUCK_LEADER_EVERY == 2 {
+            self.replace_stuck_leader()?;
+        }
+        self.wait_for_silence()?;
+        self.settle()
     }
 
     /// Steps until a phase begins.
@@ -245,18 +262,11 @@ impl Run {
 
     /// Steps until all replicas of each group have applied the same, then compares them.
     fn settle(&mut self) -> Result<(), String> {
-        let begun = self.world.now();
-        loop {
-            self.step()?;
-            let taken = self.world.now() - begun;
-            liveness::check("catching up", taken, liveness::SETTLED_WITHIN)
-                .map_err(|late| format!("{late}: {}", self.levels()))?;
-            if self.are_level() {
-                self.check_coverage()?;
-                self.compare_states()?;
-                return self.send_by_an_old_route();
-            }
-        }
+        self.wait_for("catching up", liveness::SETTLED_WITHIN, |run| {
+            if run.are_level() { Ok(()) } else { Err("replicas differ".to_owned()) }
+        })?;
+        self.check_coverage()?;
+        self.compare_states()
     }
 
     /// Puts a write with another epoch into a shard's log: what was routed before the shard changed
@@ -294,7 +304,12 @@ impl Run {
             return Err(what);
         }
         stepped.map_err(|error| format!("a node or a client ended: {error}"))?;
-        self.look()?;
+        self.steps += 1;
+        let is_idle = self.world.phase() == Phase::Settled;
+        let is_sparse = is_idle || SHARDS_FEW < self.world.sizes.shards;
+        if !is_sparse || self.steps.is_multiple_of(SPARSE_LOOK_STEPS) {
+            self.look()?;
+        }
         if self.digests_at <= self.world.now() {
             self.digests_at = self.world.now() + DIGEST_INTERVAL;
             self.compare_states()?;
@@ -319,8 +334,31 @@ impl Run {
             Change::SlowSync(number, millis) => {
                 self.world.sites[number].sync_delay_ms.store(millis, Ordering::Relaxed);
             }
+            Change::Starve(number, millis) => {
+                self.world.sites[number].inbox.lock().extra_service_time =
+                    Duration::from_millis(millis);
+            }
+            Change::CutData(from, to) => {
+                self.world.sites[to].inbox.lock().data_cut_from.insert(from);
+            }
+            Change::RestoreData(from, to) => {
+                self.world.sites[to].inbox.lock().data_cut_from.remove(&from);
+            }
+            Change::StickGroup(number) => {
+                let core = self.world.sites[number].core.lock().upgrade();
+                let mut all = core.map(|core| replicas(&core)).unwrap_or_default();
+                all.shuffle(&mut self.random);
+                let chosen = all.iter().max_by_key(|replica| replica.is_leader());
+                self.set_stuck(number, chosen.map(|replica| replica.shard_id()));
+            }
+            Change::ReleaseGroup(number) => self.set_stuck(number, None),
             Change::Drop(..) | Change::Deliver(..) | Change::Hold(..) | Change::Release(..) => {}
         }
+    }
+
+    fn set_stuck(&self, number: usize, shard: Option<ShardId>) {
+        self.world.note(format_args!("stuck on n{}: {shard:?}", number + 1));
+        self.world.sites[number].inbox.lock().stuck_shard = shard.map(|shard| shard.0);
     }
 
     fn set_link(&self, a: Host, b: Host) {
@@ -406,9 +444,11 @@ impl Run {
                 let (applied, leader) = (status.applied_index, replica.leader());
                 let leader = leader.map(|leader| leader.node_id.counter());
                 text.push_str(&format!(
-                    "\n  n{number} {}: {role:?} of term {term}, log {last:?}, applied {applied:?}, \
+                    "\n  n{} {}: {role:?} of term {term}, log {last:?}, applied {applied:?}, \
                      leader {leader:?}, {:?}",
-                    status.shard_id, status.fence
+                    number + 1,
+                    status.shard_id,
+                    status.fence
                 ));
             }
         }

@@ -9,12 +9,13 @@ use std::time::Duration;
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_consensus::{Clock, Dial, Exit, Offload};
 use anchorhold_model::{NodeId, Timestamp};
-use anchorhold_server::{Connection, Listen, Listening};
+use anchorhold_server::{Listen, Listening};
 use futures::{StreamExt, stream};
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
+use crate::inbox;
 use crate::world::World;
 
 /// Wall-clock time at which every run begins, in milliseconds since 1970: 2026-01-01.
@@ -50,7 +51,10 @@ impl Dial for SimDial {
 }
 
 /// Listens on the simulated network.
-pub(crate) struct SimListen;
+pub(crate) struct SimListen {
+    pub(crate) world: Arc<World>,
+    pub(crate) node: usize,
+}
 
 impl Listen for SimListen {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Listening>> {
@@ -58,9 +62,12 @@ impl Listen for SimListen {
             let listener = turmoil::net::TcpListener::bind(address).await?;
             let address = listener.local_addr()?;
             let connections = stream::unfold(listener, |listener| async move {
-                let accepted = listener.accept().await.map(|(stream, _)| Connection::new(stream));
+                let accepted = listener.accept().await.map(|(stream, _)| stream);
                 Some((accepted, listener))
             });
+            let (world, node) = (Arc::clone(&self.world), self.node);
+            let connections =
+                connections.map(move |stream| Ok(inbox::accept(Arc::clone(&world), node, stream?)));
             Ok(Listening { address, connections: connections.boxed() })
         })
     }

@@ -2,15 +2,27 @@
 //!
 //! Not here: the limits that are constants in the product (`anchorhold_storage::Limit`).
 
+use std::time::Duration;
+
 use anchorhold_consensus::ConsensusConfig;
 use anchorhold_storage::LogConfig;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
+/// Shards that the account begins with in most runs.
+pub(crate) const SHARDS_FEW: u32 = 4;
+const SHARDS_MANY: u32 = 100;
+/// One of so many seeds has many shards. It is not drawn, so that a range of seeds has a known cost.
+const MANY_SHARDS_EVERY: u64 = 25;
+
 /// What all nodes and clients of a run share.
 #[derive(Clone, Debug)]
 pub(crate) struct Sizes {
+    /// Shards that the account begins with.
+    pub(crate) shards: u32,
+    /// How long a node works on one message.
+    pub(crate) service_time: Duration,
     /// Bytes of the largest feature map.
     pub(crate) map_bytes_max: usize,
     pub(crate) log: LogConfig,
@@ -22,7 +34,7 @@ fn one_of<T: Copy>(random: &mut StdRng, values: &[T]) -> T {
 }
 
 impl Sizes {
-    pub(crate) fn draw(random: &mut StdRng) -> Self {
+    pub(crate) fn draw(seed: u64, random: &mut StdRng) -> Self {
         let map_bytes_max = one_of(random, &[3_200, 3_200, 20_000, 100_000]);
         // Small, so that segments are filled, left behind and written again within seconds. In some runs
         // the largest maps need a segment of their own.
@@ -48,7 +60,10 @@ impl Sizes {
             snapshot_log_bytes: one_of(random, &[16 << 10, consensus.snapshot_log_bytes]),
             ..consensus
         };
-        Self { map_bytes_max, log, consensus }
+        let has_many = seed % MANY_SHARDS_EVERY == MANY_SHARDS_EVERY - 1;
+        let shards = if has_many { SHARDS_MANY } else { SHARDS_FEW };
+        let service_time = Duration::from_micros(one_of(random, &[20, 100, 400]));
+        Self { shards, service_time, map_bytes_max, log, consensus }
     }
 
     /// The bytes of the map that a write stores: the largest size, or that halved up to five times.

@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 
 use crate::disk::Disk;
 use crate::history::History;
+use crate::inbox::Inbox;
 use crate::invariants::Invariants;
 use crate::sizes::Sizes;
 use crate::trace::Trace;
@@ -29,7 +30,9 @@ pub(crate) enum Phase {
     Founding,
     /// Faults run, clients work.
     Faults,
-    /// Everything is healed; clients find out what became of their writes.
+    /// Everything is healed; clients wait until every shard has a leader.
+    Electing,
+    /// Clients find out what became of their writes.
     Resolving,
     /// Clients have finished.
     Settled,
@@ -38,6 +41,7 @@ pub(crate) enum Phase {
 /// One node's place: what outlives its processes.
 pub(crate) struct Site {
     pub(crate) disk: Arc<Disk>,
+    pub(crate) inbox: Mutex<Inbox>,
     /// The running node; dead while it is down.
     pub(crate) core: Mutex<Weak<Core>>,
     /// Milliseconds by which the wall clock is ahead.
@@ -122,7 +126,8 @@ impl World {
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        let phases = [Phase::Founding, Phase::Faults, Phase::Resolving, Phase::Settled];
+        let phases =
+            [Phase::Founding, Phase::Faults, Phase::Electing, Phase::Resolving, Phase::Settled];
         phases[usize::from(self.phase.load(Ordering::Relaxed))]
     }
 

@@ -5,10 +5,16 @@ use std::time::Duration;
 
 /// From the first start until the account is made and every shard leads.
 pub const FOUNDED_WITHIN: Duration = Duration::from_secs(60);
-/// From the heal until every write is answered for good and every anchor is read back.
+/// From the heal until every shard has a leader, without a call. Also for replacing a stuck leader.
+pub const ELECTED_WITHIN: Duration = Duration::from_secs(15);
+/// From there until every write is answered for good and every anchor is read back.
 pub const ANSWERED_WITHIN: Duration = Duration::from_secs(40);
 /// From there until all replicas of a shard have applied the same index.
 pub const SETTLED_WITHIN: Duration = Duration::from_secs(20);
+/// From there until no node has received a Raft message for [`SILENT_FOR`].
+pub const SILENT_WITHIN: Duration = Duration::from_secs(20);
+/// Longer than the interval at which nodes ask each other what they lead.
+pub const SILENT_FOR: Duration = Duration::from_secs(4);
 
 /// Judges how long something takes that must end.
 ///
