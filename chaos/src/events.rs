@@ -146,6 +146,9 @@ pub struct Resources {
     pub disk_bytes: u64,
     /// File descriptors.
     pub open_files: u64,
+    /// The part of the memory that holds decoded landmark maps.
+    #[serde(default)]
+    pub map_cache_bytes: u64,
 }
 
 /// A node's log before and after a power cut.

@@ -19,6 +19,7 @@ const MEASURES: [Measure; 3] = [
     ("MiB of disk", 1 << 20, |sample| sample.disk_bytes),
     ("open files", 1, |sample| sample.open_files),
 ];
+const MAP_CACHE: Measure = ("KiB of cached maps", 1 << 10, |sample| sample.map_cache_bytes);
 
 /// Compares the medians of the middle and the last third of the samples, which are ordered by time.
 pub(super) fn judge(samples: &[(u64, Resources)], findings: &mut Findings) {
@@ -26,17 +27,17 @@ pub(super) fn judge(samples: &[(u64, Resources)], findings: &mut Findings) {
         return;
     };
     let node = &last.node;
+    // The cache has a limit of its own, so it is only reported: it explains a part of the memory.
+    let (_, cache) = thirds(node, samples, MAP_CACHE);
+    findings.notes.push(cache);
     if last_ns - first_ns < DURATION_MIN_NS {
         let minutes = DURATION_MIN_NS / 60_000_000_000;
         findings.notes.push(format!("{ResourcesLevelOff} needs a run of {minutes} minutes"));
         return;
     }
-    let third = samples.len().div_ceil(3);
-    for (name, unit, read) in MEASURES {
-        let medians: Vec<u64> = samples.chunks(third).map(|part| median(part, read)).collect();
+    for measure in MEASURES {
+        let (medians, text) = thirds(node, samples, measure);
         let [.., middle, end] = medians[..] else { return };
-        let shown: Vec<String> = medians.iter().map(|it| (it / unit).to_string()).collect();
-        let text = format!("{node} had {} {name} in the thirds of the run", shown.join(", "));
         findings.check(ResourcesLevelOff, 1);
         if end * 100 <= middle * (100 + GROWTH_PERCENT_MAX) {
             findings.notes.push(text);
@@ -44,6 +45,15 @@ pub(super) fn judge(samples: &[(u64, Resources)], findings: &mut Findings) {
             findings.violate(ResourcesLevelOff, || text, Vec::new);
         }
     }
+}
+
+/// The median of a measure in each third of the samples, and a sentence that gives them.
+fn thirds(node: &str, samples: &[(u64, Resources)], measure: Measure) -> (Vec<u64>, String) {
+    let (name, unit, read) = measure;
+    let parts = samples.chunks(samples.len().div_ceil(3));
+    let medians: Vec<u64> = parts.map(|part| median(part, read)).collect();
+    let shown: Vec<String> = medians.iter().map(|it| (it / unit).to_string()).collect();
+    (medians, format!("{node} had {} {name} in the thirds of the run", shown.join(", ")))
 }
 
 fn median(samples: &[(u64, Resources)], read: fn(&Resources) -> u64) -> u64 {
@@ -56,15 +66,22 @@ fn median(samples: &[(u64, Resources)], read: fn(&Resources) -> u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// The checks and the violations of a run with one sample a minute.
-    fn judged(minutes: u64, at_minute: impl Fn(u64) -> [u64; 3]) -> (u64, u64) {
+    /// Judges a run with one sample a minute, whose map cache grows by 1 KiB a minute.
+    fn findings(minutes: u64, at_minute: impl Fn(u64) -> [u64; 3]) -> Findings {
         let sample = |minute| {
             let [memory_bytes, disk_bytes, open_files] = at_minute(minute);
-            let node = "a1".to_owned();
-            (minute * 60_000_000_000, Resources { node, memory_bytes, disk_bytes, open_files })
+            let (node, map_cache_bytes) = ("a1".to_owned(), minute << 10);
+            let used = Resources { node, memory_bytes, disk_bytes, open_files, map_cache_bytes };
+            (minute * 60_000_000_000, used)
         };
         let mut findings = Findings::default();
         judge(&(0..minutes).map(sample).collect::<Vec<_>>(), &mut findings);
+        findings
+    }
+
+    /// The checks and the violations of such a run.
+    fn judged(minutes: u64, at_minute: impl Fn(u64) -> [u64; 3]) -> (u64, u64) {
+        let findings = findings(minutes, at_minute);
         let checked = findings.checked.get(&ResourcesLevelOff).copied().unwrap_or_default();
         (checked, findings.count(ResourcesLevelOff))
     }
@@ -80,6 +97,12 @@ mod tests {
         assert_eq!(judged(60, |minute| [100 + 2 * minute, 200, 50]), (3, 1));
         assert_eq!(judged(60, |minute| [100, 200 + 4 * minute, 50]), (3, 1));
         assert_eq!(judged(60, |minute| [100, 200, 50 + minute]), (3, 1));
+    }
+
+    #[test]
+    fn the_map_cache_is_reported_also_in_a_short_run() {
+        let expected = "a1 had 1, 4, 7 KiB of cached maps in the thirds of the run";
+        assert_eq!(findings(9, |_| [1; 3]).notes[0], expected);
     }
 
     #[test]

@@ -140,6 +140,8 @@ async fn resources(run: &Run, node: &str) -> Option<Resources> {
         memory_bytes: metrics.sum("process_resident_memory_bytes")?,
         disk_bytes: metrics.sum("anchorhold_disk_used_bytes")?,
         open_files: metrics.sum("process_open_fds")?,
+        // The gauge appears with the first map that is cached.
+        map_cache_bytes: metrics.sum("anchorhold_map_cache_bytes").unwrap_or_default(),
     })
 }
 
