@@ -10,6 +10,7 @@
 //! * [`mutants`]: bugs put in on purpose, and what must find each.
 //! * [`etcd`]: the same faults on etcd, to compare with.
 //! * [`failover`] kills the node that leads most shards, round after round; [`idle`] lets shards rest.
+//! * [`busy`] overloads a cluster with hundreds of accounts, and counts its elections.
 //!
 //! Everything random follows from a seed that is part of every report. Processes are real, all
 //! traffic stays on loopback.
@@ -31,6 +32,7 @@ pub mod mutants;
 pub mod run;
 pub mod failover;
 pub mod idle;
+pub mod busy;
 pub mod ledger;
 pub mod load;
 pub mod workload;

@@ -33,6 +33,7 @@ mod wire;
 
 pub(crate) use self::access::{Clients, client_config, make_key, revoke_key};
 pub use self::access::{ClusterAccess, NodeAccess};
+pub(crate) use self::app::hosting::render as render_sessions;
 pub use self::config::{
     AppConfig, CLIENTS_MAX, ExpiryConfig, ListConfig, NearestConfig, RegisterConfig, SessionConfig,
     SetConfig, WatchConfig, WorkloadConfig,

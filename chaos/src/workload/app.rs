@@ -5,7 +5,7 @@
 //!
 //! Not here: what values mean (`history::app`), judging (`checker::app`).
 
-mod hosting;
+pub(super) mod hosting;
 mod maps;
 
 use std::collections::VecDeque;

@@ -1,5 +1,6 @@
 //! `anchorhold chaos`: breaks a cluster of its own, under load, and says what was lost.
 
+mod busy;
 mod doctor;
 mod idle;
 mod interrupt;
@@ -72,6 +73,11 @@ enum Command {
     ///
     /// Starts three zones as real processes in a temporary directory.
     Idle(idle::IdleArgs),
+    /// Overload a cluster with hundreds of accounts, and count its elections and served calls
+    ///
+    /// Starts three zones as real processes, and holds them to a CPU quota that is derived from
+    /// their load. Needs Linux.
+    Busy(busy::BusyArgs),
     /// Check a recorded run again, using only its recorded history
     ///
     /// Exit codes: 0 passed, 1 an invariant was violated, 2 a budget was missed, 3 inconclusive, 4
@@ -110,6 +116,7 @@ pub(crate) async fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::Run(args) => return run::run(args).await,
         Command::Replay(args) => return run::replay(args).await,
+        Command::Busy(args) => return busy::run(args).await,
         Command::Sum(args) => return sum::run(&args),
         Command::Check(args) => return judge::check(&args),
         Command::Mutants(args) => mutants::run(args).await,

@@ -20,12 +20,12 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
 const RESOLVES_PER_ANCHOR: usize = 15;
 
 /// The frames of the session that hosts, and of one that resolves. Both track in the scene's frame.
-struct Sessions {
-    host: Vec<v1::Observation>,
-    resolve: Vec<v1::Observation>,
+pub(crate) struct Sessions {
+    pub(crate) host: Vec<v1::Observation>,
+    pub(crate) resolve: Vec<v1::Observation>,
 }
 
-fn render() -> anyhow::Result<Sessions> {
+pub(crate) fn render() -> anyhow::Result<Sessions> {
     let (scene, camera) = (Scene::new(1), Scene::camera());
     let intrinsics = v1::Camera {
         model: camera.model().to_string(),
