@@ -127,7 +127,7 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             Mutant::EpochUnchecked => (0, &["old routes"]),
             Mutant::OperationsForgotten => (1, &["state equality"]),
             Mutant::StateTrusted => (6, &["state equality"]),
-            Mutant::VoteNotPersisted => (8, &["election safety"]),
+            Mutant::VoteNotPersisted => (28, &["election safety"]),
             Mutant::SnapshotHalf => (3, &["state equality"]),
             Mutant::StalenessUnchecked => (0, &["staleness"]),
             Mutant::MembershipPlaceholder => (0, &["panicked"]),
