@@ -47,6 +47,9 @@ const BOUND_MAX: Duration = Duration::from_secs(60);
 /// A clock is not compared by an answer that took longer: half of it is the error.
 const CLOCK_ROUND_MAX: Duration = Duration::from_millis(250);
 
+/// Slack up to the first figure delays no periodic scan, and none is delayed by more than the second.
+const STARVATION_DELAY: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(3));
+
 /// Why a node should not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Trouble {
@@ -166,6 +169,12 @@ impl Fitness {
     /// is short of CPU. It is at most 5 s.
     pub(crate) fn slack(&self) -> Duration {
         Duration::from_millis(self.slack_ms.load(Ordering::Relaxed))
+    }
+
+    /// What is added to the interval of periodic scans of all replicas. On starved nodes they would
+    /// otherwise take most of the CPU time that is left for calls.
+    pub(crate) fn starvation_delay(&self) -> Duration {
+        (2 * self.slack().saturating_sub(STARVATION_DELAY.0)).min(STARVATION_DELAY.1)
     }
 
     pub(crate) fn set_slack(&self, own: Duration, with_peers: Duration) {

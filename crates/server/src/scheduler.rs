@@ -46,6 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anchorhold_consensus::NodeLiveness;
 use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogState, NodeState, OperatorRecord, Reason, Wish,
 };
@@ -144,7 +145,7 @@ impl Scheduler {
         let interval = Duration::from_millis(self.settings.interval_ms);
         while self.core.host.catalog_replica().is_leader() {
             self.look().await;
-            tokio::time::sleep(interval).await;
+            tokio::time::sleep(interval + NodeLiveness(&self.core.host).starvation_delay()).await;
         }
     }
 
@@ -172,6 +173,8 @@ impl Scheduler {
             self.postponed_splits.clear();
             return;
         }
+        let liveness = NodeLiveness(&self.core.host);
+        self.observer.excuse_late_reports(&survey, |node| liveness.is_lost(node), now);
         let changes = self.observer.look(&survey, now);
         for (node_id, from, state) in changes {
             log_state_change(node_id, from, state, &self.settings);

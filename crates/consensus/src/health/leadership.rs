@@ -194,7 +194,7 @@ pub(crate) fn resignation(view: &View) -> Option<Resignation> {
     let has_successor = others().any(|voter| voter.has_disk_space && !voter.is_lost);
     if !view.has_quorum(|voter| !voter.is_down) {
         Some(Resignation::QuorumLost)
-    } else if view.is_stalled && others().next().is_some() {
+    } else if view.is_stalled && view.is_waiting() && others().next().is_some() {
         Some(Resignation::Stalled)
     } else {
         (STUCK_AFTER + view.slack <= view.waited && has_successor).then_some(Resignation::Stuck)
@@ -203,12 +203,11 @@ pub(crate) fn resignation(view: &View) -> Option<Resignation> {
 
 fn lead(view: &View) -> Action {
     let is_backing_off = view.now < view.backoff_until;
-    let is_waiting = CONFIRM_AFTER + view.slack <= view.waited;
     match (resignation(view), view.transfer_to) {
         // A failed ReadIndex counts as waiting work until another one succeeds.
         (Some(Resignation::Stuck), _) if !is_backing_off => Action::Confirm,
         (Some(reason), _) => Action::Resign(reason),
-        (None, None) if !view.is_unconfirmed && !is_waiting => Action::Stay,
+        (None, None) if !view.is_unconfirmed && !view.is_waiting() => Action::Stay,
         (None, _) if is_backing_off => Action::WaitUntil(view.backoff_until),
         (None, Some(target)) if !view.is_unconfirmed => Action::Transfer(target),
         (None, _) => Action::Confirm,
@@ -256,18 +255,28 @@ fn respond(view: &View, request: PreVote) -> Action {
     };
     let has_voted_for_another =
         view.open_grant().is_some_and(|it| !it.is_pre_vote && it.candidate != request.candidate);
-    // Of two voters that ask each other at once exactly one yields, so their votes do not split.
-    let comes_first = view.is_campaigning
-        && (request.last_log, Reverse(request.candidate)) < (view.last_log, Reverse(view.id));
     if has_leader && !is_from_later_term {
         Action::Reject(Rejection::HasLeader)
     } else if request.last_log < view.last_log {
         Action::Reject(Rejection::ShortLog)
-    } else if has_voted_for_another || comes_first {
+    } else if has_voted_for_another || comes_first(view, request) {
         Action::Reject(Rejection::OtherCandidate)
     } else {
         Action::Grant
     }
+}
+
+/// Whether this replica should be elected instead of a candidate. Of two voters that ask each other
+/// at once one yields, so their votes do not split.
+fn comes_first(view: &View, request: PreVote) -> bool {
+    let is_healthy = |id| view.voters().any(|voter| voter.id == id && voter.is_healthy);
+    let own = (view.last_log, is_healthy(view.id));
+    let other = (request.last_log, is_healthy(request.candidate));
+    if view.is_campaigning {
+        return (other, Reverse(request.candidate)) < (own, Reverse(view.id));
+    }
+    // Its campaign only waits for a permit, and an unhealthy winner would transfer at once.
+    other < own && matches!(decide(view, None), Action::Campaign(_))
 }
 
 impl View {
@@ -279,6 +288,10 @@ impl View {
     /// Whether the voters that count are a majority of every set.
     pub(crate) fn has_quorum(&self, counts: impl Fn(&Voter) -> bool) -> bool {
         self.voter_sets.iter().all(|set| set.len() / 2 < set.iter().filter(|it| counts(it)).count())
+    }
+
+    fn is_waiting(&self) -> bool {
+        CONFIRM_AFTER + self.slack <= self.waited
     }
 
     /// The last grant, if its candidate may still win.

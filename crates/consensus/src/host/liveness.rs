@@ -1,5 +1,7 @@
 //! What the failure detector and the elections of a node show to its server.
 
+use std::time::Duration;
+
 use anchorhold_model::NodeId;
 
 use crate::health::leadership::ElectionCause;
@@ -15,6 +17,12 @@ impl NodeLiveness<'_> {
     pub fn is_lost(self, node: NodeId) -> bool {
         let peer = self.0.peers().get(node).inspect(|peer| peer.liveness().watch());
         peer.is_none_or(|peer| peer.is_lost())
+    }
+
+    /// What to add to the interval of a periodic scan, and to a timeout after which a call is repeated
+    /// elsewhere. It is zero unless nodes are starved of CPU, and at most 3 s.
+    pub fn starvation_delay(self) -> Duration {
+        self.0.fitness().starvation_delay()
     }
 
     /// The elections that replicas of this node have started for a cause since the process began.

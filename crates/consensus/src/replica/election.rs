@@ -167,8 +167,10 @@ impl Replica {
         } else {
             state.leaderless_since.get_or_insert(view.now);
         }
-        if action == Action::Resign(Resignation::QuorumLost) {
+        if matches!(action, Action::Resign(Resignation::QuorumLost | Resignation::Stalled)) {
             self.quorum_lost_in.store(view.term, Ordering::Relaxed);
+        }
+        if action == Action::Resign(Resignation::QuorumLost) {
             state.waited = Duration::ZERO;
         }
         if action != Action::Stay {
@@ -271,6 +273,7 @@ impl Replica {
                 self.rounds.forget_failure();
             }
             let has_work = Some(applied_end) <= metrics.last_log_index
+                || self.is_stalled()
                 || self.proposer.has_work()
                 || self.rounds.has_failed();
             let is_joint = 1 < metrics.membership_config.membership().get_joint_config().len();

@@ -64,7 +64,6 @@ impl Replica {
         metrics.state == ServerState::Leader
             && !self.has_lost_quorum_in(metrics.current_term)
             && self.appended_term.load(Ordering::Relaxed) <= metrics.current_term
-            && !(self.is_stalled() && 1 < metrics.membership_config.voter_ids().count())
     }
 
     /// Whether it was elected and has heard of no other leader since, however long it has heard nobody.

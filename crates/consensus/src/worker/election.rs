@@ -54,7 +54,7 @@ pub(crate) async fn run(registry: Arc<Registry>) {
     let mut swept_at = clock.monotonic();
     worker.sweep(Duration::ZERO);
     loop {
-        let sweep_at = swept_at + SWEEP_INTERVAL;
+        let sweep_at = swept_at + SWEEP_INTERVAL + registry.fitness().starvation_delay();
         let wake_at = worker.timers.first().map_or(sweep_at, |(at, _)| sweep_at.min(*at));
         tokio::select! {
             biased;

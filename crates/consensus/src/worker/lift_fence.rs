@@ -36,7 +36,7 @@ pub(crate) async fn run(host: Host) {
     // A replica keeps its first bound: under load it is always behind the newest.
     let mut bounds = BTreeMap::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(INTERVAL + host.fitness().starvation_delay()).await;
         let known = std::mem::take(&mut bounds);
         let mut replicas = host.replicas();
         replicas.insert(0, host.catalog_replica());

@@ -30,7 +30,7 @@ const ROUND: Duration = Duration::from_millis(250);
 /// A probe that takes longer met an outage, and measures nothing.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node stays watched after the last reason for it.
-const WATCHED_FOR: Duration = Duration::from_secs(5);
+const WATCHED_FOR: Duration = Duration::from_secs(10);
 /// The most that one late tick adds to the timer lag.
 const LAG_CAP: Duration = Duration::from_millis(250);
 /// A tick that is this late follows a pause of the process, which says nothing about its load.

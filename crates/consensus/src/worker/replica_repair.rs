@@ -35,7 +35,7 @@ pub(crate) async fn keep(host: Host) {
     let mut memory = Memory::default();
     let mut look = 0_u32;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(INTERVAL + host.fitness().starvation_delay()).await;
         look = look.wrapping_add(1);
         let is_round = look.is_multiple_of(LOOKS_PER_ROUND);
         let mut led = host.replicas();

@@ -25,7 +25,8 @@ const DESCRIPTORS_MAX: usize = 256;
 pub(crate) async fn keep(host: Host) {
     let mut look = 0_u32;
     loop {
-        drop(tokio::time::timeout(INTERVAL, host.births().told.notified()).await);
+        let interval = INTERVAL + host.fitness().starvation_delay();
+        drop(tokio::time::timeout(interval, host.births().told.notified()).await);
         look = look.wrapping_add(1);
         tell(&host, look.is_multiple_of(LOOKS_PER_ROUND)).await;
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::{Host, Offload};
+use anchorhold_consensus::{Host, NodeLiveness, Offload};
 use anchorhold_storage::fs::FileSystem;
 use anchorhold_storage::{Ballast, DiskState, SpaceRules};
 use parking_lot::Mutex;
@@ -215,7 +215,7 @@ impl Disk {
     /// Looks at the disk for ever and tells the host.
     pub async fn watch(self: Arc<Self>, host: Host, offload: Arc<dyn Offload>) {
         // Side by side: the disk may run full while a million files are counted.
-        tokio::join!(self.look_forever(&host, &*offload), self.count_forever(&*offload));
+        tokio::join!(self.look_forever(&host, &*offload), self.count_forever(&host, &*offload));
     }
 
     async fn look_forever(self: &Arc<Self>, host: &Host, offload: &dyn Offload) {
@@ -226,7 +226,7 @@ impl Disk {
         }
     }
 
-    async fn count_forever(self: &Arc<Self>, offload: &dyn Offload) {
+    async fn count_forever(self: &Arc<Self>, host: &Host, offload: &dyn Offload) {
         let interval = Duration::from_millis(self.config.check_interval_ms);
         loop {
             let (disk, begun) = (Arc::clone(self), Instant::now());
@@ -234,6 +234,7 @@ impl Disk {
                 disk.count();
             };
             offload.spawn(Box::new(count)).await;
+            let interval = interval + NodeLiveness(host).starvation_delay();
             tokio::time::sleep(interval.max(COUNT_RESTS * begun.elapsed())).await;
         }
     }

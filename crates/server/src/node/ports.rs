@@ -227,6 +227,8 @@ pub(super) async fn serve_peers(core: Arc<Core>, listener: Listening) {
         .initial_stream_window_size(PEER_WINDOW_BYTES)
         .initial_connection_window_size(PEER_WINDOW_BYTES)
         .max_concurrent_streams(PEER_STREAMS_MAX)
+        // By default 20 calls that time out before a busy node has read them close the connection.
+        .http2_max_pending_accept_reset_streams(Some(PEER_STREAMS_MAX as usize))
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .add_service(core.host.peer_service())

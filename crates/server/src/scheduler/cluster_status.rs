@@ -20,7 +20,7 @@ use anchorhold_model::catalog::{
 use anchorhold_model::{
     ClassId, KeyRange, NodeId, Replica, ReplicaId, ReplicaRole, ShardDescriptor, ShardId,
 };
-use anchorhold_placement::headroom::VOTER_LAG_ENTRIES_MAX;
+use anchorhold_placement::headroom::{VOTER_LAG_BYTES_MAX, VOTER_LAG_ENTRIES_MAX};
 use futures::future::join_all;
 
 use crate::core::Core;
@@ -113,7 +113,9 @@ impl ShardSurvey<'_> {
     /// Whether a voter would count in a quorum now: it answers, and lacks next to nothing.
     fn counts(&self, voter: &Replica) -> bool {
         let answers = self.replicas.get(&voter.node_id).is_some_and(|replica| !replica.stopped);
-        answers && self.lag_entries(voter).is_none_or(|lag| lag <= VOTER_LAG_ENTRIES_MAX)
+        answers
+            && self.lag_entries(voter).is_none_or(|lag| lag <= VOTER_LAG_ENTRIES_MAX)
+            && self.lag_bytes(voter) <= VOTER_LAG_BYTES_MAX
     }
 }
 

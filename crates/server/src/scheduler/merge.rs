@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{MergeError, Replica};
+use anchorhold_consensus::{MergeError, NodeLiveness, Replica};
 use anchorhold_model::catalog::Step;
 use anchorhold_model::{MergeStep, Merged, Merging, RequestId, ShardDescriptor, ShardId};
 use anchorhold_placement::WhyNot;
@@ -218,7 +218,7 @@ impl Core {
     pub async fn settle_merges_forever(self: Arc<Self>) {
         let mut awaiting: BTreeMap<(ShardId, RequestId), Duration> = BTreeMap::new();
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(INTERVAL + NodeLiveness(&self.host).starvation_delay()).await;
             let replicas = self.host.replicas();
             // Nearly none takes part in a merge: who leads is asked of those alone.
             let parts = replicas.into_iter().filter_map(|replica| {

@@ -24,6 +24,8 @@ const LEARNER_LAG_ENTRIES_MAX: u64 = 1_000;
 /// passed under earlier ones: after a blackout some nodes start later than others.
 const LISTENING_PART: u64 = 10;
 
+/// How long a node that answers probes may send no report before it counts as silent, in milliseconds.
+const REPORT_GAP_MS_MAX: u64 = 30_000;
 /// No look takes so long, in milliseconds, however busy the machine is.
 const SLEEP_MS_MIN: u64 = 60_000;
 /// Wall clocks are corrected by less all the time, in milliseconds.
@@ -92,6 +94,8 @@ pub(super) struct Observer {
     last_look: Timestamp,
     /// Whether it has looked at the shards before.
     has_seen: bool,
+    /// When each node last sent a report.
+    reported: BTreeMap<NodeId, Timestamp>,
     epochs: BTreeMap<ShardId, Epoch>,
     seen: Seen,
     disks: Disks,
@@ -114,6 +118,7 @@ impl Observer {
             away_ms: BTreeMap::new(),
             last_look: began.0,
             has_seen: false,
+            reported: BTreeMap::new(),
             epochs: BTreeMap::new(),
             seen: Seen::default(),
             disks: Disks::default(),
@@ -141,6 +146,20 @@ impl Observer {
     pub(super) fn is_off(&mut self, now: Timestamp, wall: Timestamp) -> bool {
         let is_off = CLOCK_STEP_MS_MIN < wall.0.abs_diff(now.0);
         std::mem::replace(&mut self.was_off, is_off) && is_off
+    }
+
+    /// Counts a node as heard although its report is missing, if it has not been lost since its last one.
+    pub(super) fn excuse_late_reports(
+        &mut self,
+        survey: &Survey,
+        is_lost: impl Fn(NodeId) -> bool,
+        now: Timestamp,
+    ) {
+        self.reported.extend(survey.reports.keys().map(|node| (*node, now)));
+        self.reported.retain(|node, at| {
+            survey.is_up(*node) || now.0.saturating_sub(at.0) < REPORT_GAP_MS_MAX && !is_lost(*node)
+        });
+        self.heard.extend(self.reported.keys().map(|node| (*node, now)));
     }
 
     /// Leaves a shard alone until then.
@@ -359,6 +378,22 @@ mod tests {
         let clock = Arc::new(SystemClock::start());
         let wall = clock.wall();
         Observer::new(clock, wall, LifecycleConfig::default())
+    }
+
+    #[test]
+    fn a_node_that_answers_probes_is_not_suspect_until_it_has_sent_no_report_for_long() {
+        for (is_lost, gap_ms, expected) in
+            [(false, 9_000, false), (true, 9_000, true), (false, REPORT_GAP_MS_MAX, true)]
+        {
+            let mut observer = observer();
+            let begun = observer.now();
+            let mut look = |found: &Survey, now| {
+                observer.excuse_late_reports(found, |_| is_lost, now);
+                observer.look(found, now).iter().any(|(_, _, state)| *state == NodeState::Suspect)
+            };
+            assert!(!look(&survey(&[1, 2, 3]), begun));
+            assert_eq!(look(&survey(&[1, 2]), Timestamp(begun.0 + gap_ms)), expected, "{gap_ms}");
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::Replica;
+use anchorhold_consensus::{NodeLiveness, Replica};
 use anchorhold_model::catalog::NodeState;
 use metrics::gauge;
 
@@ -21,7 +21,7 @@ const CHECKS_PER_WARNING: u64 = 60;
 pub(crate) async fn run(core: Arc<Core>) {
     let mut checks_lost = 0_u64;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(INTERVAL + NodeLiveness(&core.host).starvation_delay()).await;
         match loss(&core).describe() {
             Some(loss) => {
                 if checks_lost.is_multiple_of(CHECKS_PER_WARNING) {

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::CallError;
+use anchorhold_consensus::{CallError, NodeLiveness};
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
@@ -320,6 +320,9 @@ impl<'a> Dispatch<'a> {
         let Self { core, shard, deadline, .. } = self;
         let is_here = node == core.place.node;
         let timeout = try_time(&request, is_here || is_slow, deadline.remaining());
+        // Between busy nodes another try would only add to the load.
+        let timeout =
+            deadline.remaining().min(timeout + NodeLiveness(&core.host).starvation_delay());
         let (is_write, needs_leader) = (request.is_write(), request.needs_leader());
         let (kind, answer_bytes) = (request.kind(), answer_bytes(&request));
         let is_long = may_read_all(&request)

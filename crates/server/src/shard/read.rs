@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{ReadView, Replica};
+use anchorhold_consensus::{NodeLiveness, ReadView, Replica};
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardState, Timestamp, Viewer};
 use anchorhold_storage::StateError;
 
@@ -249,7 +249,8 @@ impl Core {
         deadline: &Deadline,
     ) -> Result<ReadView, ShardError> {
         // What a follower lacks its leader has: whoever asks gets it there.
-        let lag_max = if replica.is_leader() { Duration::MAX } else { dispatch::TRY_TIMEOUT_MIN };
+        let lag_max = dispatch::TRY_TIMEOUT_MIN + NodeLiveness(&self.host).starvation_delay();
+        let lag_max = if replica.is_leader() { Duration::MAX } else { lag_max };
         let (level, left) = (read.level.to_read_level(), deadline.remaining());
         let mut view = replica.read_barrier_within(level, left, lag_max).await?;
         let viewed = self.clock.monotonic();

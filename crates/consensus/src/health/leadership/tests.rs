@@ -75,8 +75,9 @@ fn a_leader_resigns_only_without_a_quorum_of_nodes_or_without_progress() {
         (view(Own, "l.l"), Stay),
         (view(Own, "d.d"), Resign(QuorumLost)),
         (view(Own, "d.. d.-d"), Resign(QuorumLost)),
-        (View { is_stalled: true, ..well() }, Resign(Stalled)),
-        (View { is_stalled: true, ..view(Own, "-.") }, Stay),
+        (View { is_stalled: true, ..well() }, Stay),
+        (View { is_stalled: true, waited: SECOND, ..well() }, Resign(Stalled)),
+        (View { is_stalled: true, waited: SECOND, ..view(Own, "-.") }, Confirm),
         (View { waited: SECOND, ..well() }, Confirm),
         (View { waited: SECOND, slack: SECOND, ..well() }, Stay),
         (stuck("..."), Resign(Stuck)),
@@ -114,6 +115,10 @@ fn a_pre_vote_is_granted_only_if_the_leader_is_gone_here_too() {
         // A later term has begun elsewhere.
         (view(Live, "..."), from(3, 7, 9), Action::Grant),
         (view(Own, "..."), from(3, 7, 9), Action::Grant),
+        // An unhealthy candidate wins only if the healthy voter cannot.
+        (view(Lost, "l.u"), usual, Reject(OtherCandidate)),
+        (view(Lost, "l.u"), from(3, 6, 10), Action::Grant),
+        (View { backoff_until: SECOND, ..view(Lost, "l.u") }, usual, Action::Grant),
         // Two candidates meet.
         (campaigning(), usual, Reject(OtherCandidate)),
         (campaigning(), from(1, 6, 9), Action::Grant),
