@@ -254,11 +254,15 @@ impl<'a> Base<'a> {
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
-    /// Whether a replica's node was heard of lately.
+    /// Whether a replica has acknowledged this leader, and its node was heard of lately. A member that
+    /// has missed its shard's beginning has a live node and no replica.
     fn is_member_heard(&self, id: u64) -> bool {
         let node = self.nodes.iter().find(|(_, other)| **other == id).map(|(node, _)| *node);
+        let matched = self.replica.status().matched;
+        let has_acknowledged = matched.iter().any(|(other, at)| other.0 == id && at.is_some());
         node.is_some_and(|node| {
-            node == self.host.identity().node_id || self.host.fitness().other(node).is_some()
+            node == self.host.identity().node_id
+                || has_acknowledged && self.host.fitness().other(node).is_some()
         })
     }
 
