@@ -23,6 +23,7 @@ use crate::host::Host;
 use crate::host::membership::{MemberCall, is_close};
 use crate::replica::Replica;
 use crate::replica::network::{Network, SNAPSHOT_TIMEOUT, SnapshotHeldCall};
+use crate::seams::Clock;
 use crate::state_machine::snapshot::{self, SnapshotContent};
 use crate::transport::CallKind;
 use crate::transport::call::PeerCall;
@@ -135,9 +136,11 @@ impl Host {
             return Err("children of its split have no snapshot files yet".to_owned());
         }
         // On a disk that is well the room is not even looked at.
-        let is_short = self.fitness().report().disk != DiskState::Normal
-            && self.fitness().spare_bytes() <= replica.state().bytes;
-        let file = current_snapshot(replica, seed, is_short).await?;
+        let is_short = || {
+            self.fitness().report().disk != DiskState::Normal
+                && self.fitness().spare_bytes() <= replica.state().bytes
+        };
+        let file = current_snapshot(replica, seed, &*self.parts().seams.clock, is_short).await?;
         let term = file.header.position.map_or(0, |at| at.term).max(replica.status().term);
         if seed.vote.term() < term {
             // That leader may lack what was committed since, and openraft takes it for impossible that it has
@@ -180,7 +183,8 @@ fn distance(catalog: &CatalogState, one: NodeId, other: NodeId) -> u8 {
 async fn current_snapshot(
     replica: &Arc<Replica>,
     seed: &Seed,
-    lacks_room: bool,
+    clock: &dyn Clock,
+    lacks_room: impl Fn() -> bool,
 ) -> Result<SnapshotFile, String> {
     let applied = replica.status().applied_index.unwrap_or(0);
     let is_fresh = |file: &SnapshotFile| {
@@ -191,37 +195,46 @@ async fn current_snapshot(
         applied.saturating_sub(index) <= entries_max && bytes().is_some_and(|it| it <= bytes_max)
     };
     let mut fresh_looks = 0..FRESH_LOOKS_MAX;
-    let build = async {
-        loop {
-            let file = snapshot::current(replica.shared()).map_err(|error| error.to_string())?;
-            if seed.version < replica.state().descriptor.epoch.version {
-                return Err("the shard was split meanwhile".to_owned());
-            }
-            if let Some(found) = file
-                && version_of(&found.snapshot) == Some(seed.version)
-                && found.meta.last_log_id.map_or(0, |id| id.index) >= seed.index_min
-                && (lacks_room || is_fresh(&found.snapshot) || fresh_looks.next().is_none())
-            {
-                return Ok(found.snapshot);
-            }
-            if lacks_room {
-                // openraft ends over a first snapshot that cannot be written.
-                return Err("the disk has no room for its snapshot".to_owned());
-            }
-            build_in_turn(replica).await?;
-            tokio::time::sleep(BUILD_LOOK).await;
+    let mut usable = || {
+        let file = snapshot::current(replica.shared()).map_err(|error| error.to_string())?;
+        if seed.version < replica.state().descriptor.epoch.version {
+            return Err("the shard was split meanwhile".to_owned());
         }
+        let lacks_room = lacks_room();
+        if let Some(found) = file
+            && version_of(&found.snapshot) == Some(seed.version)
+            && found.meta.last_log_id.map_or(0, |id| id.index) >= seed.index_min
+            && (lacks_room || is_fresh(&found.snapshot) || fresh_looks.next().is_none())
+        {
+            return Ok(Some(found.snapshot));
+        }
+        // openraft ends over a first snapshot that cannot be written.
+        if lacks_room { Err("the disk has no room for its snapshot".to_owned()) } else { Ok(None) }
     };
-    let built = tokio::time::timeout(BUILD_TIMEOUT, build).await;
-    built.unwrap_or_else(|_| Err("its snapshot takes too long".to_owned()))
+    // The wait for other shards' builds does not count.
+    let mut time_left = BUILD_TIMEOUT;
+    loop {
+        if let Some(file) = usable()? {
+            return Ok(file);
+        }
+        let turn = replica.shared().bulk.initial_snapshot.lock().await;
+        // Those builds may have used up the room.
+        if let Some(file) = usable()? {
+            return Ok(file);
+        }
+        let begun = clock.monotonic();
+        let built = tokio::time::timeout(time_left, build(replica)).await;
+        drop(turn);
+        built.unwrap_or(Ok(()))?;
+        tokio::time::sleep(BUILD_LOOK).await;
+        let took = clock.monotonic().saturating_sub(begun);
+        time_left = time_left.checked_sub(took).ok_or("its snapshot takes too long")?;
+    }
 }
 
-/// Asks for a snapshot once the node builds none for another new replica, and waits until it is built
-/// or refused.
-async fn build_in_turn(replica: &Replica) -> Result<(), String> {
-    let shared = replica.shared();
-    let _turn = shared.bulk.initial_snapshot.lock().await;
-    let mut builds = shared.builds.subscribe();
+/// Asks for a snapshot, and waits until it is built or refused.
+async fn build(replica: &Replica) -> Result<(), String> {
+    let mut builds = replica.shared().builds.subscribe();
     let start = async {
         replica.raft().trigger().snapshot().await.map_err(|error| error.to_string())?;
         builds.changed().await.map_err(|error| error.to_string())
