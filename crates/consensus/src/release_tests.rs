@@ -31,7 +31,8 @@ fn recorded_peer_messages_keep_their_bytes() {
     let mut all = Recording::new(concat!(
         include_str!("../../../tests/releases/5c42b09/consensus.tsv"),
         include_str!("../../../tests/releases/30087d7/consensus.tsv"),
-        include_str!("../../../tests/releases/187d487/consensus.tsv")
+        include_str!("../../../tests/releases/187d487/consensus.tsv"),
+        include_str!("../../../tests/releases/faa8318/consensus.tsv")
     ));
     call::<CatalogCommand>(&mut all);
     call::<health_check::VitalsCall>(&mut all);
