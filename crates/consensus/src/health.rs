@@ -171,10 +171,10 @@ impl Fitness {
         Duration::from_millis(self.slack_ms.load(Ordering::Relaxed))
     }
 
-    /// What is added to the interval of periodic scans of all replicas. On starved nodes they would
+    /// What is added to the interval of periodic scans of all replicas. On a starved node they would
     /// otherwise take most of the CPU time that is left for calls.
     pub(crate) fn starvation_delay(&self) -> Duration {
-        (2 * self.slack().saturating_sub(STARVATION_DELAY.0)).min(STARVATION_DELAY.1)
+        (2 * self.state.lock().own_slack.saturating_sub(STARVATION_DELAY.0)).min(STARVATION_DELAY.1)
     }
 
     pub(crate) fn set_slack(&self, own: Duration, with_peers: Duration) {

@@ -161,9 +161,11 @@ impl Scheduler {
 
     /// One look, and what follows from it.
     async fn look(&mut self) {
+        let delay = NodeLiveness(&self.core.host).starvation_delay();
+        let timeout = cluster_status::REPORT_TIMEOUT + delay;
         let survey = match self.headroom.is_due() {
             true => links::survey(&self.core).await,
-            false => self.core.survey().await,
+            false => cluster_status::survey_within(&self.core, timeout).await,
         };
         let now = self.observer.now();
         if self.observer.has_slept(now) || self.observer.is_off(now, self.core.host.common_wall()) {
@@ -367,12 +369,11 @@ fn note_impossible(
 ) {
     let after = |ms| Timestamp(now.0.saturating_add(ms));
     if reason == Reason::SplitLoad {
-        observer.leave_whole(shard_id, after(WHOLE_MS));
-    } else if reason == Reason::Merge {
-        // A merge fails because a neighbour changed, so it is not planned again. A long rest would
-        // only hold up the shard's repairs.
-        observer.rest(shard_id, after(REST_MS));
-    } else {
+        return observer.leave_whole(shard_id, after(WHOLE_MS));
+    }
+    observer.rest(shard_id, after(REST_MS));
+    // A merge fails because a neighbour changed, so it is not planned again.
+    if reason != Reason::Merge {
         postponed_splits.insert(shard_id, after(SPLIT_RETRY_MS));
     }
 }
@@ -456,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_impossible_split_is_postponed_and_its_shard_does_not_rest() {
+    fn an_impossible_split_is_postponed_and_its_shard_rests_as_after_any_failed_operator() {
         let (settings, shard_id, now) =
             (PlacementSettings::default(), ShardId(1), Timestamp(1_000));
         let clock = Arc::new(crate::node::system::SystemClock::start());
@@ -465,7 +466,7 @@ mod tests {
         note_impossible(&mut observer, &mut postponed, shard_id, Reason::SplitSize, now);
         assert_eq!(postponed, [(shard_id, Timestamp(61_000))].into());
         let seen = observer.seen(&cluster_status::tests::survey(&[1, 2, 3]), &settings, 100, now);
-        assert_eq!(seen.shards[&shard_id].rest_until, Timestamp(0));
+        assert_eq!(seen.shards[&shard_id].rest_until, Timestamp(now.0 + REST_MS));
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(crate) struct IdleArgs {
     /// Time without a read or a write after which a shard is quiesced: seconds, or a duration such as 500ms
     #[arg(long, default_value = "5", value_name = "SECONDS", value_parser = run_time)]
     quiesce_after: Duration,
-    /// Disable quiescence, for comparison
+    /// Disable quiescence, so that background jobs check idle shards as often as busy ones
     #[arg(long, conflicts_with = "quiesce_after")]
     awake: bool,
     /// How long CPU time is measured: seconds, or a duration such as 5m; at most 7d

@@ -20,7 +20,7 @@ impl NodeLiveness<'_> {
     }
 
     /// What to add to the interval of a periodic scan, and to a timeout after which a call is repeated
-    /// elsewhere. It is zero unless nodes are starved of CPU, and at most 3 s.
+    /// elsewhere. It is zero unless this node is starved of CPU, and at most 3 s.
     pub fn starvation_delay(self) -> Duration {
         self.0.fitness().starvation_delay()
     }

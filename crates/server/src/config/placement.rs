@@ -14,7 +14,7 @@ use super::{ConfigError, wrong};
 pub struct PlacementSettings {
     /// Between two looks at the cluster.
     pub interval_ms: u64,
-    /// A node silent for this long is suspect: it gets nothing new.
+    /// A node silent for this long is suspect: it gets nothing new. One that still answers probes has 30 s more.
     pub suspect_ms: u64,
     /// A node silent for this long is down: its replicas are rebuilt elsewhere.
     pub down_ms: u64,

@@ -19,6 +19,7 @@ use metrics::counter;
 use crate::core::Core;
 use crate::error::with_causes;
 use crate::protocol::{HeldDigest, NoDigest, NodeReply, NodeRequest};
+use crate::scheduler::cluster_status::REPORT_TIMEOUT;
 use crate::telemetry::name;
 
 /// How long a replica may take until it has applied the index.
@@ -182,7 +183,7 @@ impl Core {
             let members = catalog.shards.get(&shard)?.replicas.iter();
             let others = members.map(|replica| replica.node_id).filter(|id| *id != self.place.node);
             let others = others.collect();
-            survey = self.survey_of(catalog, others).await;
+            survey = self.survey_of(catalog, others, REPORT_TIMEOUT).await;
             survey.shards().into_iter().find(|one| one.descriptor.shard_id == shard)?
         };
         let applied = found.replicas.values().filter_map(|replica| replica.applied_index).max();

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, NodeLiveness, Trouble, node_of_catalog_replica};
+use anchorhold_consensus::{FORMAT_4, Trouble, node_of_catalog_replica};
 use anchorhold_model::catalog::{
     CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState, Wish,
 };
@@ -35,12 +35,7 @@ const VOTERS: usize = 3;
 /// Voters that a shard of a spanned class should have.
 pub(crate) const SPANNED_VOTERS: usize = 5;
 /// How long a node may take to say how it is.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it may take while it responds to probes. A node that is only short of CPU must not become
-/// suspect, because it would then transfer all its leaders.
-const BUSY_REPORT_TIMEOUT: Duration = Duration::from_secs(8);
-/// How often the failure detector is consulted while a report is late.
-const LIVENESS_CHECK: Duration = Duration::from_millis(250);
+pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cluster at one moment, as seen from one node.
 pub struct Survey {
@@ -145,16 +140,21 @@ pub enum Health {
     Unavailable,
 }
 
+/// Asks every node how it is, and waits so long for the reports.
+pub(super) async fn survey_within(core: &Core, timeout: Duration) -> Survey {
+    let catalog = core.catalog();
+    let is_other =
+        |node: &NodeRecord| node.state != NodeState::Removed && node.node_id != core.place.node;
+    core.known_reports.keep(|node_id| catalog.nodes.get(&node_id).is_some_and(is_other));
+    let others = catalog.nodes.values().filter(|node| is_other(node));
+    let others = others.map(|node| node.node_id).collect();
+    core.survey_of(catalog, others, timeout).await
+}
+
 impl Core {
     /// Asks every node how it is.
     pub async fn survey(&self) -> Survey {
-        let catalog = self.catalog();
-        let is_other =
-            |node: &NodeRecord| node.state != NodeState::Removed && node.node_id != self.place.node;
-        self.known_reports.keep(|node_id| catalog.nodes.get(&node_id).is_some_and(is_other));
-        let others = catalog.nodes.values().filter(|node| is_other(node));
-        let others = others.map(|node| node.node_id).collect();
-        self.survey_of(catalog, others).await
+        survey_within(self, REPORT_TIMEOUT).await
     }
 
     /// Asks only these of the other nodes how they are.
@@ -162,8 +162,10 @@ impl Core {
         &self,
         catalog: Arc<CatalogState>,
         others: Vec<NodeId>,
+        timeout: Duration,
     ) -> Survey {
-        let asked = others.into_iter().map(|node| async move { self.ask_report(node).await });
+        let asked =
+            others.into_iter().map(|node| async move { self.ask_report(node, timeout).await });
         let answers = join_all(asked).await;
         let own = self.report();
         let reports = answers.into_iter().flatten().chain([own]);
@@ -182,24 +184,10 @@ impl Core {
         }
     }
 
-    async fn ask_report(&self, node: NodeId) -> Option<NodeReport> {
+    async fn ask_report(&self, node: NodeId, timeout: Duration) -> Option<NodeReport> {
         let asked = self.known_reports.ask(node);
         let question = NodeRequest::Status { known: asked.mark() };
-        let lost = async {
-            for checks in 1.. {
-                tokio::time::sleep(LIVENESS_CHECK).await;
-                let is_lost = NodeLiveness(&self.host).is_lost(node);
-                if is_lost && REPORT_TIMEOUT <= LIVENESS_CHECK * checks {
-                    break;
-                }
-            }
-        };
-        let response = tokio::select! {
-            biased;
-            response = self.ask_node(node, &question, BUSY_REPORT_TIMEOUT) => response,
-            () = lost => return None,
-        };
-        match response {
+        match self.ask_node(node, &question, timeout).await {
             Ok(NodeReply::Status(difference)) => self.known_reports.answer(&asked, *difference),
             Ok(_) | Err(_) => None,
         }

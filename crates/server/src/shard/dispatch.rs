@@ -128,9 +128,9 @@ struct Dispatch<'a> {
 impl<'a> Dispatch<'a> {
     async fn run(self) -> Result<ShardReply, ShardError> {
         let Self { core, shard, request, deadline, .. } = self;
-        let (mut tries, mut leader_wait) = (Tries::default(), None);
+        let mut tries = Tries::default();
         while !deadline.has_passed() && !tries.is_region_down && !self.is_cut_off(&mut tries) {
-            leader_wait = leader_wait.or_else(|| self.leader_wait(&tries));
+            let _leader_wait = self.leader_wait(&tries);
             let Some(node) = self.choose(&tries.failed) else {
                 self.end_round(&mut tries).await?;
                 continue;
@@ -320,7 +320,7 @@ impl<'a> Dispatch<'a> {
         let Self { core, shard, deadline, .. } = self;
         let is_here = node == core.place.node;
         let timeout = try_time(&request, is_here || is_slow, deadline.remaining());
-        // Between busy nodes another try would only add to the load.
+        // On a starved node another try would only add to the load.
         let timeout =
             deadline.remaining().min(timeout + NodeLiveness(&core.host).starvation_delay());
         let (is_write, needs_leader) = (request.is_write(), request.needs_leader());
