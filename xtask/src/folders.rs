@@ -57,8 +57,8 @@ const CONSENSUS: Table = Table {
     ],
     layers: &[
         ("log", &[]),
-        ("transport", &[]),
         ("health", &["log"]),
+        ("transport", &["health"]),
         ("state_machine", &["log"]),
         ("replica", &["log", "transport", "health", "state_machine"]),
         ("host", &["log", "transport", "health", "state_machine", "replica"]),
