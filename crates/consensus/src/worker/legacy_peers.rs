@@ -38,6 +38,7 @@ struct QuiesceRequest {
     incarnation: u32,
     /// The replica that is asked.
     to: u64,
+    #[serde(rename = "rest")]
     position: LeaderPosition,
 }
 
