@@ -27,6 +27,9 @@ use crate::health::leadership::{
 const CANDIDATE_WAIT: Duration = Duration::from_millis(500);
 /// How long a voter waits for the candidate that has its vote.
 const VOTER_WAIT: Duration = Duration::from_secs(1);
+/// How long a response waits for Raft, which may be loading a snapshot. The sender must have given up
+/// by then, because it takes a rejected [`log_query`] for a replica without a log.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Replica {
     /// Bootstraps the group, if nobody has yet. Every voter may do this, with the same members.
@@ -168,7 +171,7 @@ impl Replica {
             self.judge_pre_vote(&request).map_err(|rejection| rejection.to_string())?;
         }
         // Through Raft's queue, so that the response does not overtake that to an earlier vote.
-        let own = self.query_raft(VOTER_WAIT).await.ok_or("the replica does not respond")?;
+        let own = self.query_raft(RESPONSE_TIMEOUT).await.ok_or("the replica does not respond")?;
         Ok(VoteResponse::new(own.vote, own.last_log_id, !is_query && own.last_log_id <= last_log))
     }
 

@@ -391,11 +391,22 @@ async fn a_founder_that_comes_late_is_left_alone_while_it_loads() {
     hold.release();
     eventually("it loads", || hold.is_holding().then_some(())).await;
     let late = replica(&cluster, 2, shard);
-    // Others than the preferred first leader found a shard after five seconds.
+    let leads = replica(&cluster, leader, shard);
+    let is_heard = || cluster.nodes[leader].host().may_lead(cluster.nodes[2].identity.node_id);
+    eventually("the leader hears it", || is_heard().then_some(())).await;
+    let before = leads.status();
+    for item in 300..600 {
+        cluster.write(shard, item).await;
+    }
+    // After five seconds, others than the preferred first leader found a shard, and its leader asks a
+    // member that has acknowledged nothing whether it has a log.
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert!(!late.is_stopped(), "it was made to begin again");
+    let after = leads.status();
+    let is_same = after.snapshot_index < Some(500) || after.term != before.term;
+    assert!(is_same, "a second snapshot was built for it");
     hold.release();
-    eventually("it has everything", || (late.state().anchors == 300).then_some(())).await;
+    eventually("it has everything", || (late.state().anchors == 600).then_some(())).await;
 }
 
 /// A leader tries for ever to send a snapshot to who is down, some ten times a second.
