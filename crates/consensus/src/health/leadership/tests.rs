@@ -49,7 +49,13 @@ fn a_voter_campaigns_in_its_turn_once_the_leader_is_gone() {
         (view(Lost, "lu."), WaitUntil(UNHEALTHY_DELAY)),
         (View { now: UNHEALTHY_DELAY, ..view(Lost, "lu.") }, Campaign(LeaderLost)),
         (view(Lost, "luu"), Campaign(LeaderLost)),
+        // Five voters.
+        (view(Lost, "l..l."), Campaign(LeaderLost)),
+        (View { shard: 1, ..view(Lost, "l....") }, WaitUntil(3 * TURN)),
+        (View { shard: 2, ..view(Lost, "l....") }, WaitUntil(2 * TURN)),
         // It cannot win.
+        (view(Lost, "l."), Abstain),
+        (view(Lost, "l..l"), Abstain),
         (view(Lost, "l.l"), Abstain),
         (view(Lost, "l.. l.-l"), Abstain),
         (View { is_eligible: false, ..lost() }, Abstain),
