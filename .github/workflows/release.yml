@@ -186,4 +186,4 @@ jobs:
           files=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
           gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --draft --verify-tag \
             --title "Anchorhold ${GITHUB_REF_NAME#v}" \
-            --notes "Read the [changelog]($files/CHANGELOG.md) before you upgrade, and [verify]($files/docs/install.md#verify-a-download) what you download."
+            --notes "Read the [changelog]($files/CHANGELOG.md) before you upgrade, and [verify]($files/docs/operate/install.md#verify-a-download) what you download."

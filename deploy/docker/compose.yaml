@@ -1,4 +1,4 @@
-# Three zones on one machine, with TLS. See docs/deploy.md.
+# Three zones on one machine, with TLS. See docs/operate/deploy.md.
 name: anchorhold
 
 x-environment: &environment
@@ -11,7 +11,7 @@ x-environment: &environment
   ANCHORHOLD_TLS_KEY_FILE: /etc/anchorhold/node.key
   ANCHORHOLD_TLS_CA_FILE: /etc/anchorhold/ca.crt
   ANCHORHOLD_ADMIN_KEY_FILE: /etc/anchorhold/admin.key
-  # To find anchors in other light; see docs/deploy.md.
+  # To find anchors in other light; see docs/operate/deploy.md.
   # ANCHORHOLD_ALIKED_WEIGHTS: /etc/anchorhold/aliked-t16.pth
   # For commands that run in the container.
   ANCHORHOLD_ENDPOINTS: a:6480,b:6480,c:6480

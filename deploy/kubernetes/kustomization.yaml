@@ -1,4 +1,4 @@
-# Three nodes in three zones. Needs Kubernetes 1.35, two secrets and the CA: see docs/deploy.md.
+# Three nodes in three zones. Needs Kubernetes 1.35, two secrets and the CA: see docs/operate/deploy.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: anchorhold

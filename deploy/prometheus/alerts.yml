@@ -17,7 +17,7 @@ groups:
             `anchorhold cluster status` names the missing nodes. Restart them on their data directories, or
             restore the network. Do not empty their directories. If they are gone for good,
             `anchorhold cluster recover` shows what can be saved.
-          runbook: docs/troubleshooting.md#a-shard-has-no-leader
+          runbook: docs/operate/troubleshooting.md#a-shard-has-no-leader
 
       - alert: AnchorholdShardWithoutLeader
         expr: |-
@@ -30,7 +30,7 @@ groups:
           remedy: >-
             `anchorhold shard list` shows the shards. Check that their nodes run and reach each other's peer
             ports.
-          runbook: docs/troubleshooting.md#a-shard-has-no-leader
+          runbook: docs/operate/troubleshooting.md#a-shard-has-no-leader
 
       # One lost zone causes one burst, which leaves the window before the alert fires.
       - alert: AnchorholdFrequentElections
@@ -42,7 +42,7 @@ groups:
           remedy: >-
             The label `cause` of anchorhold_elections_total says why. `anchorhold cluster status` names nodes
             that are unreachable or unhealthy.
-          runbook: docs/troubleshooting.md#elections-keep-happening
+          runbook: docs/operate/troubleshooting.md#elections-keep-happening
 
       - alert: AnchorholdNoNodeScraped
         expr: absent(up{job=~"anchorhold.*"} == 1)
@@ -53,7 +53,7 @@ groups:
           remedy: >-
             Run `anchorhold cluster status`. If the cluster answers, check the scrape job's name, targets and CA
             file.
-          runbook: docs/deploy.md#prometheus
+          runbook: docs/operate/monitoring.md#prometheus
 
       - alert: AnchorholdZoneLost
         expr: max by (job, node_region, node_zone) (up{job=~"anchorhold.*", node_zone!=""}) == 0
@@ -64,7 +64,7 @@ groups:
           remedy: >-
             Restart the zone's nodes on their data directories, or restore its network. Until then restart no
             other node.
-          runbook: docs/operations.md#when-a-node-or-zone-fails
+          runbook: docs/operate/operations.md#when-a-node-or-zone-fails
 
       - alert: AnchorholdNodeDown
         expr: up{job=~"anchorhold.*"} == 0
@@ -75,7 +75,7 @@ groups:
           remedy: >-
             Read the end of its log and start it again. If its disk is lost, start it on an empty one with
             `--join`.
-          runbook: docs/operations.md#add-replace-and-remove-nodes
+          runbook: docs/operate/operations.md#add-replace-and-remove-nodes
 
       - alert: AnchorholdNodeCutOff
         expr: anchorhold_node_isolated > 0
@@ -86,7 +86,7 @@ groups:
           remedy: >-
             If the other nodes run, check its network and its certificate. Do not run `cluster recover` while
             `anchorhold cluster status` at another node shows no lost quorum.
-          runbook: docs/troubleshooting.md#a-node-is-not-ready
+          runbook: docs/operate/troubleshooting.md#a-node-is-not-ready
 
       # Both ends are scraped, and reach other nodes.
       - alert: AnchorholdLinkCut
@@ -100,7 +100,7 @@ groups:
           summary: "Node {{ $labels.node_id }} does not reach node {{ $labels.peer_id }}, although both run."
           remedy: >-
             Check the network and the firewalls between their peer ports. Until then stop no other node.
-          runbook: docs/operations.md#when-a-node-or-zone-fails
+          runbook: docs/operate/operations.md#when-a-node-or-zone-fails
 
       - alert: AnchorholdNodeNotJoined
         expr: anchorhold_waiting_to_join > 0
@@ -111,7 +111,7 @@ groups:
           remedy: >-
             Its log says what the `join` addresses answer. For a new cluster, run `anchorhold init` on one
             node.
-          runbook: docs/operations.md#add-replace-and-remove-nodes
+          runbook: docs/operate/operations.md#add-replace-and-remove-nodes
 
       - alert: AnchorholdConfigReloadFailing
         expr: anchorhold_config_reload_failing > 0
@@ -121,7 +121,7 @@ groups:
           summary: "{{ $labels.instance }} cannot use its changed configuration, and would not start with it."
           remedy: >-
             Its log and `anchorhold config check` say why. Correct the file, and reload it again.
-          runbook: docs/operations.md#reload-the-configuration
+          runbook: docs/operate/operations.md#reload-the-configuration
 
       - alert: AnchorholdZoneLossNotSurvivable
         expr: min by (job, region, zone) (anchorhold_zone_survivable) == 0
@@ -132,7 +132,7 @@ groups:
           remedy: >-
             `anchorhold cluster headroom` says what is missing. Bring back the nodes that are down, or add nodes
             or disk space in the other zones.
-          runbook: docs/operations.md#when-a-node-or-zone-fails
+          runbook: docs/operate/operations.md#when-a-node-or-zone-fails
 
       - alert: AnchorholdCallsFailing
         expr: |-
@@ -145,7 +145,7 @@ groups:
           remedy: >-
             If `anchorhold cluster status` is healthy, the nodes are overloaded or an account is at a limit. Add
             nodes, raise the limit or slow the client.
-          runbook: docs/troubleshooting.md#a-client-or-command-fails
+          runbook: docs/operate/troubleshooting.md#a-client-or-command-fails
 
   - name: anchorhold-regions
     rules:
@@ -158,7 +158,7 @@ groups:
           remedy: >-
             `anchorhold region status --accounts` shows what lags. Check the link between the regions and the
             disks of the copy. If the region is lost, decide on a failover.
-          runbook: docs/regions.md#runbook-a-paired-region-is-lost
+          runbook: docs/operate/regions.md#runbook-a-paired-region-is-lost
 
       - alert: AnchorholdShardWithoutCopy
         expr: max by (job, region) (anchorhold_region_shards_without_copy) > 0
@@ -169,7 +169,7 @@ groups:
           remedy: >-
             `anchorhold plan explain` says what is in the way. Bring back or add nodes in the pair, or free disk
             space there.
-          runbook: docs/regions.md#paired-regions
+          runbook: docs/operate/regions.md#paired-regions
 
   - name: anchorhold-nodes
     rules:
@@ -181,7 +181,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is almost full, and the node leads nothing."
           remedy: >-
             Enlarge the disk, remove other files from it, or add nodes.
-          runbook: docs/troubleshooting.md#a-disk-is-full
+          runbook: docs/operate/troubleshooting.md#a-disk-is-full
 
       - alert: AnchorholdDiskFull
         expr: anchorhold_disk_state == 2
@@ -191,7 +191,7 @@ groups:
           remedy: >-
             Enlarge the disk. `anchorhold node release-ballast NODE` frees room for deletes. Never delete files
             in the data directory.
-          runbook: docs/troubleshooting.md#a-disk-is-full
+          runbook: docs/operate/troubleshooting.md#a-disk-is-full
 
       - alert: AnchorholdDiskSlow
         expr: rate(anchorhold_log_fsync_seconds_total[5m]) / rate(anchorhold_log_fsyncs_total[5m]) > 0.1
@@ -201,7 +201,7 @@ groups:
           summary: "An fsync on {{ $labels.instance }} takes {{ $value | humanizeDuration }} on average."
           remedy: >-
             Check the kernel log and other users of the disk, or replace it.
-          runbook: docs/troubleshooting.md#a-node-leads-nothing
+          runbook: docs/operate/troubleshooting.md#a-node-leads-nothing
 
       - alert: AnchorholdNodeUnhealthy
         expr: anchorhold_node_unfit{trouble!~"disk_almost_full|disk_full"} > 0
@@ -212,7 +212,7 @@ groups:
           remedy: >-
             For clock_off, check its time service. For disk_stalled, check the kernel log and other users of the
             disk. For link_slow, check its network for delay and packet loss.
-          runbook: docs/troubleshooting.md#a-node-leads-nothing
+          runbook: docs/operate/troubleshooting.md#a-node-leads-nothing
 
       - alert: AnchorholdOpenFilesHigh
         expr: process_open_fds{job=~"anchorhold.*"} / process_max_fds > 0.3
@@ -222,7 +222,7 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open files; a port refuses connections at a third."
           remedy: >-
             Raise the hard limit (systemd: `LimitNOFILE=`), or find the client that leaks connections.
-          runbook: docs/operations.md#size-a-cluster
+          runbook: docs/operate/sizing.md#size-a-cluster
 
       # A short-lived certificate counts only once half of the time for its renewal has passed.
       - alert: AnchorholdCertificateExpiring
@@ -235,7 +235,7 @@ groups:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} is overdue for renewal, or has expired."
           remedy: >-
             Renew it with `anchorhold cert issue NAME --force`, or rotate the CA. The node needs no restart.
-          runbook: docs/tls.md#renew-a-certificate
+          runbook: docs/operate/tls.md#renew-a-certificate
 
       - alert: AnchorholdCertificateReloadFailing
         expr: anchorhold_tls_reload_failing > 0
@@ -245,7 +245,7 @@ groups:
           summary: "{{ $labels.instance }} cannot use its changed TLS files, and would not start with them."
           remedy: >-
             Its log says why. Give it a readable certificate and the key that matches it.
-          runbook: docs/tls.md#renew-a-certificate
+          runbook: docs/operate/tls.md#renew-a-certificate
 
   - name: anchorhold-accounts
     rules:
@@ -259,7 +259,7 @@ groups:
           remedy: >-
             At 100 % its writes that add fail. Ask its owner to delete anchors, or raise the limit with
             `anchorhold account quota set`.
-          runbook: docs/quotas.md#when-a-quota-is-used-up
+          runbook: docs/operate/quotas.md#when-a-quota-is-used-up
 
   - name: anchorhold-backup
     rules:
@@ -277,7 +277,7 @@ groups:
           summary: "An account has no recent backup in {{ $labels.location }}, or `backup follow` does not run."
           remedy: >-
             `anchorhold backup status LOCATION` names the accounts, and the log of `backup follow` the cause.
-          runbook: docs/backup.md#monitor
+          runbook: docs/operate/backup.md#monitor
 
       - alert: AnchorholdBackupFailing
         expr: increase(anchorhold_backup_failures_total{task!="increment"}[1h]) > 0
@@ -286,7 +286,7 @@ groups:
           summary: "The task {{ $labels.task }} of {{ $labels.job }} has failed in the last hour."
           remedy: >-
             Read the log of `backup follow`. If it names a damaged file, run `anchorhold backup verify`.
-          runbook: docs/backup.md#monitor
+          runbook: docs/operate/backup.md#monitor
 
   - name: anchorhold-data
     rules:
@@ -300,7 +300,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} returned damaged data in its {{ $labels.part }}."
           remedy: >-
             The node repairs its data from other replicas. Replace the disk.
-          runbook: docs/troubleshooting.md#data-is-damaged
+          runbook: docs/operate/troubleshooting.md#data-is-damaged
 
       # Not increase(), which misses the first difference: the series begins at 1.
       - alert: AnchorholdReplicasDiffer
@@ -314,7 +314,7 @@ groups:
           remedy: >-
             Its log names the shard, and `anchorhold shard compare SHARD` the node that disagrees. Stop that
             node, keep its directory for a bug report, and replace it.
-          runbook: docs/troubleshooting.md#data-is-damaged
+          runbook: docs/operate/troubleshooting.md#data-is-damaged
 
       - alert: AnchorholdPurgeFailing
         expr: anchorhold_purge_failing > 0
@@ -325,7 +325,7 @@ groups:
           remedy: >-
             `anchorhold cluster status` says why, and how much space is missing. The node tries again when it is
             there.
-          runbook: docs/troubleshooting.md#a-disk-is-full
+          runbook: docs/operate/troubleshooting.md#a-disk-is-full
 
       - alert: AnchorholdReplicaWithoutVote
         expr: anchorhold_raft_replicas_without_vote > 0
@@ -336,4 +336,4 @@ groups:
           remedy: >-
             `anchorhold cluster status` names the shards; they need a quorum to recover. If it happens again,
             replace the disk.
-          runbook: docs/troubleshooting.md#a-replica-is-lost-or-has-no-vote
+          runbook: docs/operate/troubleshooting.md#a-replica-is-lost-or-has-no-vote

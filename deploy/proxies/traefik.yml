@@ -1,4 +1,4 @@
-# /etc/traefik/traefik.yml: one address for gRPC, JSON and the console. See docs/deploy.md.
+# /etc/traefik/traefik.yml: one address for gRPC, JSON and the console. See docs/operate/deploy.md.
 global:
   checkNewVersion: false
   sendAnonymousUsage: false

@@ -88,7 +88,7 @@ class Examples(unittest.TestCase):
 
     def test_the_curl_lines_print_what_the_manual_shows(self):
         script, shown = "set -eo pipefail\n", []
-        for line in "".join(blocks("docs/json.md", "console")).splitlines():
+        for line in "".join(blocks("docs/apps/json.md", "console")).splitlines():
             if line.startswith("$ ") or script.endswith("\\\n"):
                 script += line.removeprefix("$ ") + "\n"
             else:

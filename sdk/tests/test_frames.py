@@ -198,7 +198,8 @@ class Floor(WithDrivers):
     @classmethod
     def setUpClass(cls):
         harness.write_captures()
-        (example,) = re.findall(r"```js\n(.*?)```", (ROOT / "docs/devices.md").read_text(), re.S)
+        page = (ROOT / "docs/apps/devices.md").read_text()
+        (example,) = re.findall(r"```js\n(.*?)```", page, re.S)
         (PROJECTS / "node/read-frame.js").write_text(example)
         cls.python, cls.typescript = cls.start("python"), cls.start("typescript")
         cls.ids = {}

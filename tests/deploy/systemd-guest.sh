@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs as root in the guest of test_systemd.py, once in each of two boots. It follows docs/install.md.
+# Runs as root in the guest of test_systemd.py, once in each of two boots. It follows docs/operate/install.md.
 [ -e /opt/systemd-guest.sh ] || { echo "this script is for the test's guest only" && exit 2; }
 exec >/dev/ttyS0 2>&1
 trap 'journalctl --no-pager --lines=40 --unit="anchorhold*"' ERR

@@ -1,4 +1,4 @@
-"""Operates deploy/kubernetes under the real controllers, as docs/deploy.md says, in a drill."""
+"""Operates deploy/kubernetes under the real controllers, by docs/operate/deploy.md, in a drill."""
 
 import re
 import urllib.request

@@ -30,7 +30,7 @@ class Kubernetes(EngineTest):
         self.secrets = self.create_secrets()
 
     def create_secrets(self):
-        """As docs/deploy.md does."""
+        """As docs/operate/deploy.md does."""
         binary, certs = self.image.files["/usr/local/bin/anchorhold"], self.engine.directory / "ca"
         run(binary, "cert", "init", "--dir", certs)
         run(binary, "cert", "issue", "tls", "--dir", certs, f"--host=*.{DOMAIN},{CLIENT_SERVICE}")

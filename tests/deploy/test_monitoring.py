@@ -44,7 +44,7 @@ class Monitoring(unittest.TestCase):
             self.assertTrue(any(rule["alert"] not in it for it in checks), rule["alert"])
 
     def test_each_rule_has_a_remedy_and_a_section_of_the_manual(self):
-        manual = (ROOT / "docs/deploy.md").read_text()
+        manual = (ROOT / "docs/operate/monitoring.md").read_text()
         for rule in RULES:
             self.assertTrue(rule["annotations"]["remedy"])
             self.assertIn(f"`{rule['alert']}`", manual)

@@ -1,7 +1,7 @@
 //! `cargo xtask release-check`: everything that is run once before a release, which takes hours.
 //!
 //! The runs and their reports are kept in `target/release-check/SEED`. What the parts `figures`,
-//! `scenarios` and `soak` print is what `docs/measurements.md` quotes.
+//! `scenarios` and `soak` print is what `docs/reference/measurements.md` quotes.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;

@@ -57,7 +57,7 @@ service:
 
 clusterDomain: cluster.local
 
-# The nodes' anchorhold.toml: see docs/configuration.md. A change restarts the pods one at a time.
+# The nodes' anchorhold.toml: see docs/reference/configuration.md. A change restarts the pods one at a time.
 # No pod starts with a wrong setting, so check the file first (`anchorhold config check FILE`), and
 # pass it with `--set-file config=FILE`.
 config: |
@@ -71,7 +71,7 @@ tls:
   # Further DNS names of the certificate.
   extraHosts: []
   # With a name, this issuer of cert-manager fills and renews the secret. Its CA must serve this
-  # cluster alone: see docs/tls.md.
+  # cluster alone: see docs/operate/tls.md.
   issuer:
     name: ""
     kind: Issuer
@@ -80,13 +80,13 @@ adminKey:
   # The secret with admin.key. Empty: NAME-admin.
   secret: ""
 
-# Finds anchors in other light: see docs/localization.md.
+# Finds anchors in other light: see docs/reference/localization.md.
 aliked:
   enabled: false
   # The config map with aliked-t16.pth. Empty: NAME-aliked.
   configMap: ""
 
-# Continuous backups: see docs/backup.md.
+# Continuous backups: see docs/operate/backup.md.
 backup:
   enabled: false
   # s3://, gs:// or az://BUCKET/PREFIX. Required with `enabled`.

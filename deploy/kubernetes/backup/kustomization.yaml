@@ -1,4 +1,4 @@
-# Continuous backups of the cluster in the directory above. Needs a secret: see docs/backup.md.
+# Continuous backups of the cluster in the directory above. Needs a secret: see docs/operate/backup.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: anchorhold

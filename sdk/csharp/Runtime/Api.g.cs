@@ -645,7 +645,7 @@ namespace Anchorhold.Api
     {
         /// <summary>The gRPC status code, never 0.</summary>
         [Preserve, JsonProperty("code")] public int Code { get; set; }
-        /// <summary>The stable reason, such as ANCHOR_NOT_FOUND. Listed in docs/errors.md.</summary>
+        /// <summary>The stable reason, such as ANCHOR_NOT_FOUND. Listed in docs/reference/errors.md.</summary>
         [Preserve, JsonProperty("reason")] public string Reason { get; set; } = "";
         /// <summary>For people. May change.</summary>
         [Preserve, JsonProperty("message")] public string Message { get; set; } = "";

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from anchorhold import AnchorholdError, _retry
 
-ERRORS_PAGE = Path(__file__).parents[3] / "docs" / "errors.md"
+ERRORS_PAGE = Path(__file__).parents[3] / "docs/reference/errors.md"
 
 
 class TransientReasons(unittest.TestCase):

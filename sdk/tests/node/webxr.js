@@ -1,4 +1,5 @@
-// Stands for WebGL and WebXR under read-frame.js, which test_frames.py takes from docs/devices.md.
+// Stands for WebGL and WebXR under read-frame.js, which test_frames.py takes from
+// docs/apps/devices.md.
 
 export async function readView(gray, [width, height], projectionMatrix, transform) {
   const { readFrame } = await import("./read-frame.js");

@@ -578,7 +578,7 @@ export interface HostAnchorResponse {
 export interface ItemError {
   /** The gRPC status code, never 0. */
   code: number;
-  /** The stable reason, such as ANCHOR_NOT_FOUND. Listed in docs/errors.md. */
+  /** The stable reason, such as ANCHOR_NOT_FOUND. Listed in docs/reference/errors.md. */
   reason: string;
   /** For people. May change. */
   message: string;

@@ -64,7 +64,7 @@ export interface Downloaded {
   truncated: boolean;
 }
 
-/** The module's `status`: see docs/offline.md. */
+/** The module's `status`: see docs/apps/offline.md. */
 interface Status {
   news: number;
   clears: number;

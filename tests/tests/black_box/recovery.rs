@@ -15,7 +15,7 @@ use crate::regions::terminal::Terminal;
 
 const NOT_FOUND: i32 = 4;
 const CONFLICT: i32 = 5;
-const MANUAL: &str = include_str!("../../../docs/troubleshooting.md");
+const MANUAL: &str = include_str!("../../../docs/operate/troubleshooting.md");
 
 /// The commands of the runbook, in order.
 fn runbook() -> Vec<&'static str> {

@@ -1,4 +1,4 @@
-//! Upgrades, rolls back and finalizes a cluster by the steps of `docs/upgrading.md`.
+//! Upgrades, rolls back and finalizes a cluster by the steps of `docs/operate/upgrading.md`.
 //!
 //! Whenever an upgraded node is stopped, the previous release is tried on its data.
 

@@ -1,7 +1,8 @@
 //! Decides which frames a resolver sends, what for, and when a large frame follows a small one.
 //!
 //! A pure state machine: [`Schedule::plan`] before a frame, [`Schedule::record`] after it. Times are
-//! seconds. The other SDKs have the same one under the same names, and `docs/sdks.md` states its rules.
+//! seconds. The other SDKs have the same one under the same names, and
+//! `docs/reference/localization.md` states its rules.
 //!
 //! Invariant: once nothing has been found for 9 s, any minute has at most one frame a second and 10 large
 //! ones, unless the camera moves faster than a person. `sdk/traces` specifies the rules for all SDKs.

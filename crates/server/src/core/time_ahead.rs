@@ -16,7 +16,7 @@ use anchorhold_proto::{Failure, Reason};
 use super::Core;
 use super::quorum::name_shards;
 
-const REMEDY: &str = "see \"A clock was ahead\" in docs/troubleshooting.md";
+const REMEDY: &str = "see \"A clock was ahead\" in docs/operate/troubleshooting.md";
 
 /// A problem for `cluster status`, if shards that this node leads are ahead.
 pub(super) fn of_shards(core: &Core) -> Option<String> {

@@ -12,7 +12,7 @@ use crate::report::{NodeReport, ReplicaReport, Seen, ShardPast};
 use crate::scheduler::cluster_status::{ShardSurvey, Survey};
 
 /// Bytes that a byte of rows takes on disk: 3.4 were measured, log and state engine together
-/// (docs/measurements.md).
+/// (docs/reference/measurements.md).
 const DISK_BYTES_PER_ROW_BYTE: u64 = 4;
 
 /// What the planner knows; `seen` is what was seen over time.

@@ -20,7 +20,7 @@ _TLS = re.compile(r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|[Vv]erificati
 
 
 def _advice(error: AnchorholdError) -> tuple[str, str]:
-    """Where to retry, and the outcome, in the words of docs/json.md."""
+    """Where to retry, and the outcome, in the words of docs/apps/json.md."""
     if error.reason:
         newer = "any_node" if error.code == "UNAVAILABLE" else "never"
         return ADVICE.get(error.reason, (newer, "not_applied"))

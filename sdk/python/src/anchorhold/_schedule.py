@@ -1,7 +1,7 @@
 """Decides which frames a resolver sends, what for, and when a large frame follows a small one.
 
 A pure state machine: `plan` before a frame, `record` after it. Times are seconds. The other SDKs
-have the same one under the same names, and `docs/sdks.md` states its rules.
+have the same one under the same names, and `docs/reference/localization.md` states its rules.
 
 Invariant: once nothing has been found for 9 s, any minute has at most one frame a second and 10
 large ones, unless the camera moves faster than a person. `sdk/traces` specifies the rules.

@@ -1,4 +1,4 @@
-//! Generates `docs/cli.md` from what `--help` prints for every command of the binary.
+//! Generates `docs/reference/cli.md` from what `--help` prints for every command of the binary.
 
 use std::cmp::Reverse;
 use std::fmt::Write as _;
@@ -14,7 +14,7 @@ const HEAD: &str = "\
 One binary runs a node, administers a cluster, and reads and writes anchors. Results go to standard
 output, progress and hints to standard error. `--help` prints the same text as this page.
 A subcommand also takes the flags of the command above it.
-[Concepts](concepts.md#terms) explains the terms.
+[Concepts](../concepts.md#terms) explains the terms.
 ";
 
 /// The heading in `--help` of the flags that all commands share which talk to a cluster.
@@ -58,7 +58,7 @@ fn the_page_of_commands_lists_every_one_with_its_flags() {
     write_table(&mut page, "anchorhold", &common);
     page.push_str("\n## Connection flags\n\nEvery command that talks to a cluster takes these.\n");
     write_table(&mut page, "anchorhold", &shared);
-    check_generated("docs/cli.md", &page);
+    check_generated("docs/reference/cli.md", &page);
 }
 
 /// Adds a command without the flags that its parent has, then those below it.

@@ -1,4 +1,4 @@
-//! Generates `docs/errors.md` from the list of reasons.
+//! Generates `docs/reference/errors.md` from the list of reasons.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ const HEAD: &str = "\
 
 Every error that a node returns carries a `google.rpc.ErrorInfo` of domain `anchorhold.dev` with one of
 these reasons. Decide by the reason, not by the message. Errors of proxies and of gRPC itself have no
-reason: go by their code. The [API guide](api.md#errors-and-retries) shows how to retry.
+reason: go by their code. The [API guide](../apps/api.md#errors-and-retries) shows how to retry.
 
 | reason | gRPC code | what to do | meaning |
 |---|---|---|---|
@@ -34,7 +34,7 @@ fn the_page_of_errors_lists_every_reason() {
         let (code, meaning) = (reason.code(), reason.explanation());
         writeln!(page, "| `{reason}` | {code:?} | {next} | {meaning} |").unwrap();
     }
-    check_generated("docs/errors.md", &page);
+    check_generated("docs/reference/errors.md", &page);
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn the_api_guide_retries_the_transient_reasons() {
     let by_code =
         |reason: &Reason| matches!(reason.code(), Code::Unavailable | Code::DeadlineExceeded);
     assert!(Reason::ALL.iter().all(|reason| reason.is_transient() || !by_code(reason)));
-    let guide = read("docs/api.md");
+    let guide = read("docs/apps/api.md");
     let start = "| any other reason of code `UNAVAILABLE`";
     let line = guide.lines().find(|line| line.starts_with(start)).unwrap();
     for reason in Reason::ALL.iter().filter(|reason| !by_code(reason)) {

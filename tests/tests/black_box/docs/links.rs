@@ -15,7 +15,7 @@ const SOURCE_ENDINGS: [&str; 3] = [".rs", ".md", ".proto"];
 #[test]
 fn links_and_paths_in_all_pages_resolve() {
     let (pages, paths) = (pages(), paths());
-    assert!(pages.iter().any(|page| page == "docs/api.md"), "{pages:?}");
+    assert!(pages.iter().any(|page| page == "docs/apps/api.md"), "{pages:?}");
     let mut broken = Vec::new();
     for page in &pages {
         let found = problems(page, &paths, &read);

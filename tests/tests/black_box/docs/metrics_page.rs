@@ -1,4 +1,4 @@
-//! Generates `docs/metrics.md` from the names and help texts in the server's `telemetry` module.
+//! Generates `docs/reference/metrics.md` from the names and help texts in the server's `telemetry` module.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ const HEAD: &str = "\
 
 Each node serves these at `/metrics` on its HTTP port, in the Prometheus text format and without a key.
 They describe that node, unless the meaning says otherwise. A series appears when it gets its first
-value. [Deploy](deploy.md#prometheus) has the alert rules, and [Concepts](concepts.md#terms)
+value. [Monitoring](../operate/monitoring.md#prometheus) has the alert rules, and [Concepts](../concepts.md#terms)
 explains the terms.
 
 | metric | type | labels | meaning |
@@ -38,7 +38,7 @@ fn the_page_of_metrics_lists_every_one() {
     for (name, Metric { kind, labels, help }) in metrics() {
         writeln!(page, "| `{name}` | {kind} | {} | {help} |", labels.join(", ")).unwrap();
     }
-    check_generated("docs/metrics.md", &page);
+    check_generated("docs/reference/metrics.md", &page);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn every_metric_that_a_page_names_is_measured() {
     let is_crate =
         |word: &str| read("Cargo.lock").contains(&format!("name = \"{}\"", word.replace('_', "-")));
     let mut count = 0;
-    for path in pages().iter().filter(|path| *path != "docs/metrics.md") {
+    for path in pages().iter().filter(|path| *path != "docs/reference/metrics.md") {
         let page = read(path);
         let words = page.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         // A name that ends in `_` stands before a `*`, for a family of metrics.

@@ -87,10 +87,10 @@ fn error_schema() -> Value {
     json!({ "type": "object", "properties": {
         "code": text("The gRPC code in lower case, such as `not_found`."),
         "message": text("For people. May change."),
-        "reason": text("The stable reason, such as ANCHOR_NOT_FOUND. Listed in docs/errors.md."),
-        "retry": text("Whether and where to send the request again. Listed in docs/json.md."),
+        "reason": text("The stable reason, such as ANCHOR_NOT_FOUND. Listed in docs/reference/errors.md."),
+        "retry": text("Whether and where to send the request again. Listed in docs/apps/json.md."),
         "retryAfterMs": { "type": "integer", "description": "The shortest pause before a retry." },
-        "outcome": text("Whether a write was applied. Listed in docs/json.md."),
+        "outcome": text("Whether a write was applied. Listed in docs/apps/json.md."),
         "metadata": texts("Facts for programs. The keys belong to the reason."),
         "violations": texts("What is wrong with each invalid field, by its path."),
         "details": { "type": "array", "items": { "type": "object" }, "description": "Connect's error details." },

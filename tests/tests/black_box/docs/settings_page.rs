@@ -1,4 +1,4 @@
-//! Generates `docs/configuration.md` from the structs of settings and the defaults that the binary
+//! Generates `docs/reference/configuration.md` from the structs of settings and the defaults that the binary
 //! prints.
 
 use std::collections::BTreeMap;
@@ -16,10 +16,10 @@ A node reads its settings from the TOML file of `anchorhold start --config FILE`
 `--set SECTION.NAME=VALUE` gives any of them on the command line, and the usual ones have
 [flags and `ANCHORHOLD_*` variables](cli.md#anchorhold-start) of their own. Flags override variables, and
 variables override the file. `--print-config` checks and prints the result. A change takes effect at the next start;
-SIGHUP [reloads some settings](operations.md#reload-the-configuration).
+SIGHUP [reloads some settings](../operate/operations.md#reload-the-configuration).
 Names hold their unit: `_ms` is milliseconds, `_s` seconds. Such a setting also takes a whole number with a unit of its
 own (`ms`, `s`, `m`, `h`, `d`), as in `down_ms = \"10m\"`. Times are at most 10^9 seconds, sizes 2^60 bytes, `bulk_rests`
-and `renew_factor` 10^6, and other numbers 10^9. A larger value stands for the largest, but for `scans_max` and `localize_threads`, which refuse it. [Concepts](concepts.md#terms) explains the terms.
+and `renew_factor` 10^6, and other numbers 10^9. A larger value stands for the largest, but for `scans_max` and `localize_threads`, which refuse it. [Concepts](../concepts.md#terms) explains the terms.
 ";
 
 /// Each section of the file, with the struct that it is read into and the source file of that.
@@ -80,5 +80,5 @@ fn the_page_of_settings_lists_every_one_with_its_default() {
         }
     }
     assert!(defaults.is_empty(), "not on the page: {defaults:?}");
-    check_generated("docs/configuration.md", &page);
+    check_generated("docs/reference/configuration.md", &page);
 }

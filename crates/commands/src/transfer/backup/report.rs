@@ -265,7 +265,7 @@ fn tell_omissions(omissions: &Omissions) -> anyhow::Result<()> {
          because a node's clock is or was wrong",
         time_text(time.0)
     );
-    let next = "follow \"A clock was ahead\" in docs/troubleshooting.md";
+    let next = "follow \"A clock was ahead\" in docs/operate/troubleshooting.md";
     Err(Failure::new(Exit::Conflict, problem, next).into())
 }
 

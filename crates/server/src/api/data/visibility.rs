@@ -3,7 +3,7 @@
 //! Invariant: for such a token the anchor does not exist. Every answer is that of a missing anchor.
 //! `Viewer::sees` decides, and each path reaches it in one of three ways: a read by id through
 //! [`Call::get_all`], a search through the filter of [`Call::confine`], a write through its guard
-//! (`confinement`). `docs/privacy.md` lists what a token can still learn.
+//! (`confinement`). `docs/apps/privacy.md` lists what a token can still learn.
 
 use std::sync::Arc;
 

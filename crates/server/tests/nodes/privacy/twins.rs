@@ -22,7 +22,7 @@ const PLACES: [(f64, f64); 2] = [(47.0, 8.5), (-33.9, -70.7)];
 /// The anchors that calls name. The odd ones are hidden.
 const SLOTS: u32 = 24;
 const RADIO: &str = "radio:wifi:a4:2b:b0:c1:7e:10";
-/// What differs between any two clusters, and what `docs/privacy.md` lists as remaining: ids, times and
+/// What differs between any two clusters, and what `docs/apps/privacy.md` lists as remaining: ids, times and
 /// revisions.
 const UNEQUAL: &str = "etag revision current_etag sessionToken session_token resumeToken createTime \
                        updateTime eventTime expireTime startTime keyId clusterId address";

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{CONFLICT, Scene, UNHEALTHY, USAGE, written};
 
-const TROUBLESHOOTING: &str = include_str!("../../../../../docs/troubleshooting.md");
+const TROUBLESHOOTING: &str = include_str!("../../../../../docs/operate/troubleshooting.md");
 /// From today, well past the year 2100.
 const CENTURY_DAYS: i64 = 36_500;
 const EXPIRING: &str = "anchor create --lat 1 --lon 2 --expire-time 2100-01-01T00:00:00Z";
