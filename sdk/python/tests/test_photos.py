@@ -99,7 +99,7 @@ class Photos(unittest.TestCase):
         self.cluster.command("anchor", "map", "build", anchor.id, *folders)
 
         printed = self.run_examples(
-            "docs/apps/host-and-resolve.md", "queries/query-1.png", "47.377", "8.5417"
+            "docs/apps/photos.md", "queries/query-1.png", "47.377", "8.5417"
         )
         position = json.loads(f"[{re.search(f'{anchor.id}: (.*) m,', printed)[1]}]")
         np.testing.assert_allclose(position, [0.6, -2.9, 1.6], atol=0.03)

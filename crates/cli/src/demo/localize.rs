@@ -2,7 +2,7 @@
 //! another session's.
 //!
 //! The anchor is deleted afterwards, so the demo's account holds only what was loaded. The photos and
-//! frames stay in the data directory, for the examples of `docs/apps/host-and-resolve.md`.
+//! frames stay in the data directory, for the examples of `docs/apps/photos.md`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
