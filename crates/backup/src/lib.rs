@@ -3,7 +3,7 @@
 //! [`create()`] copies accounts, anchors and feature maps to a [`Location`] while the cluster serves,
 //! [`verify()`] reads a backup back, and [`restore()`] writes it into a cluster. [`follow()`] adds an
 //! increment every few seconds, [`Point`] turns those into a backup of any moment, and [`prune()`] removes
-//! old ones. `docs/operate/backup.md` describes the files.
+//! old ones. `docs/reference/backups.md` describes the files.
 //!
 //! Invariants: a manifest is written after every file that it names, and only a backup with a manifest
 //! is read; every byte is checked against a SHA-256 before it is used; a restore writes nothing until all

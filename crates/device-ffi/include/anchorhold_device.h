@@ -1,4 +1,4 @@
-/* Hosts and resolves anchors on a device. docs/apps/offline.md describes the calls.
+/* Hosts and resolves anchors on a device. docs/reference/device.md describes the calls.
  *
  * A message, in either direction, is the length of a JSON header as four little-endian bytes, the header,
  * and then raw bytes, if the call has any. The library owns both buffers of a handle.

@@ -64,7 +64,7 @@ export interface Downloaded {
   truncated: boolean;
 }
 
-/** The module's `status`: see docs/apps/offline.md. */
+/** The module's `status`: see docs/reference/device.md. */
 interface Status {
   news: number;
   clears: number;
