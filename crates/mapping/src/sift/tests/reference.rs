@@ -3,6 +3,8 @@
 use std::f64::consts::TAU;
 
 use fearless_simd::Level;
+// Only on x86-64 does `with_simd!` call a method of these traits.
+#[cfg(target_arch = "x86_64")]
 use fearless_simd::prelude::*;
 
 use crate::numbers::Random;
