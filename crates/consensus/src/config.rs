@@ -18,65 +18,70 @@ pub struct Identity {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConsensusConfig {
-    /// Milliseconds after which an unanswered heartbeat of a read is repeated. Nodes of release 0.4.0 get
-    /// heartbeats at this interval.
+    /// A leader repeats the heartbeat that confirms a read if it gets no answer for this long. Nodes of
+    /// release 0.4.0 get heartbeats at this interval.
     pub heartbeat_ms: u64,
-    /// Milliseconds that the target of a leadership transfer waits for the leader's last entries.
+    /// The target of a leadership transfer waits this long for the leader's last log entries.
     pub election_timeout_ms_min: u64,
-    /// Milliseconds without a response from a quorum's nodes after which a leader resigns, and without one
-    /// from its target after which a leadership transfer is canceled.
+    /// A leader resigns if the nodes of a quorum have not responded for this long. A leadership transfer
+    /// is canceled if its target has not responded for this long.
     pub election_timeout_ms_max: u64,
-    /// Milliseconds of silence, beyond the usual round trip, after which a node's leaders are replaced;
-    /// 0: the sum of the two election timeouts.
+    /// If a node is silent for this long, in addition to the usual round trip, the shards that it leads
+    /// elect new leaders. 0 means the sum of the two election timeouts.
     pub liveness_timeout_ms: u64,
-    /// Commands carried by one entry, at most.
+    /// One log entry holds at most this many commands.
     pub entry_commands_max: usize,
-    /// Bytes of commands carried by one entry, at most.
+    /// Commands are batched into one log entry up to this many bytes.
     pub entry_bytes_max: usize,
-    /// Entries of one shard proposed and not yet applied, at most.
+    /// A shard has at most this many log entries that are proposed but not yet applied.
     pub entries_in_flight_max: usize,
-    /// Milliseconds that a write on a loaded node waits for others to share its round, at most; 0: never.
+    /// On a busy node, a write waits at most this long to be batched with other writes. 0 turns the wait
+    /// off.
     pub proposal_delay_ms_max: u64,
-    /// Bytes of one shard's commands waiting or in flight, at most.
+    /// A shard holds at most this many bytes of commands that are queued or being replicated.
     pub shard_bytes_in_flight_max: usize,
-    /// Bytes of this node's commands waiting or in flight, at most; the last quarter is for shards that have
-    /// little of them.
+    /// The node holds at most this many bytes of commands that are queued or being replicated. The last
+    /// quarter is reserved for shards that hold few.
     pub node_bytes_in_flight_max: usize,
-    /// Messages queued to one peer, at most; beyond it the peer counts as unreachable.
+    /// The node queues at most this many messages for one peer. While the queue is full, the peer counts
+    /// as unreachable.
     pub link_messages_max: usize,
-    /// Entries after which a snapshot is taken.
+    /// A replica takes a snapshot after this many log entries.
     pub snapshot_entries: u64,
-    /// Entries kept behind a snapshot for followers that lag a little.
+    /// A replica keeps this many log entries from before its snapshot, so that a follower that lags a
+    /// little can catch up from the log.
     pub snapshot_entries_kept: u64,
-    /// Bytes of one shard's log after which a snapshot is taken and everything before it purged,
-    /// however few the entries are.
+    /// When a shard's log reaches this size, the replica takes a snapshot and removes all entries before
+    /// it, however few they are.
     pub snapshot_log_bytes: u64,
-    /// Bytes of one shard's log at which its writes of data are refused until it has shrunk.
+    /// When a shard's log reaches this size, the shard refuses new data until the log has shrunk.
     pub shard_log_bytes_max: u64,
-    /// Entries of all shards' logs on this node beyond which the longer logs are made shorter, however few
-    /// entries they have: each takes about 100 bytes of memory.
+    /// When all logs on the node have more than this many entries together, it shortens the longer logs
+    /// without waiting for `snapshot_entries`. Each entry takes about 100 bytes of memory.
     pub node_log_entries: u64,
-    /// Snapshots built at once on this node.
+    /// The node builds at most this many snapshots at once.
     pub snapshot_builds_max: usize,
-    /// Bytes per second of all snapshots that this node sends, at most.
+    /// The node sends at most this many bytes of snapshots per second, to all peers together.
     pub snapshot_bytes_per_second_max: u64,
-    /// A snapshot is loaded in small pieces, one shard after another, with rests between them that are so
-    /// many times as long as a piece took; 0: without.
+    /// The node loads snapshots in small pieces, one shard at a time. After each piece it pauses this
+    /// many times as long as the piece took. 0 turns the pauses off.
     pub bulk_rests: u32,
-    /// Milliseconds between two checkpoints of the state.
+    /// The node makes its applied state durable at this interval.
     pub checkpoint_interval_ms: u64,
-    /// Milliseconds without a write or a read after which a shard counts as quiesced, and background
-    /// jobs check it less often; 0: never.
+    /// A shard that has had no write or read for this long counts as quiesced, and background jobs check
+    /// it less often. 0 turns this off.
     pub quiesce_after_ms: u64,
-    /// Milliseconds that the log may owe an answer before the node counts as unfit to lead.
+    /// If a write to the log takes longer than this, the node counts as unhealthy and gives up leading
+    /// shards.
     pub log_stall_ms: u64,
-    /// Milliseconds that the node's clock may be off the median of all before it counts as unfit to
-    /// lead.
+    /// If the node's clock differs from the median of all nodes' clocks by more than this, the node
+    /// counts as unhealthy and gives up leading shards.
     pub clock_offset_ms_max: u64,
-    /// Milliseconds of mean round trip to most nodes of its region, beyond what is usual among them, at
-    /// which the node counts as unfit to lead; 0: never.
+    /// If the node's mean round trip to most nodes of its region is this much longer than is usual among
+    /// them, it counts as unhealthy and gives up leading shards. 0 turns this check off.
     pub slow_link_ms: u64,
-    /// Seconds for which a node with an empty data directory tries to join before it exits; 0 means no limit.
+    /// A node with an empty data directory exits if it has not joined a cluster after this long. 0 means
+    /// no limit.
     pub join_timeout_s: u64,
 }
 

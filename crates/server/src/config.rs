@@ -27,72 +27,83 @@ pub use self::tls::{TlsConfig, TlsMode};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeConfig {
-    /// Where log, state, snapshots and the node's identity are kept.
+    /// The directory that holds the node's log, state, snapshots and identity.
     pub data_dir: PathBuf,
-    /// Geography that the node stands in.
+    /// The geographic region in which the node runs.
     pub region: String,
-    /// Failure domain within the region.
+    /// The node's failure domain within its region, such as an availability zone.
     pub zone: String,
-    /// Where clients are listened to, `ip:port`. Port 0 takes any free one.
+    /// The node listens for clients at this `ip:port`. Port 0 picks a free port.
     pub client_address: SocketAddr,
-    /// Where other nodes are listened to, `ip:port`. Port 0 takes any free one.
+    /// The node listens for other nodes at this `ip:port`. Port 0 picks a free port.
     pub peer_address: SocketAddr,
-    /// Where `/metrics`, `/livez` and `/readyz` are served, `ip:port`.
+    /// The node serves `/metrics`, `/livez` and `/readyz` at this `ip:port`.
     pub http_address: Option<SocketAddr>,
-    /// Where clients reach this node, `host:port`; unset means `client_address`.
+    /// Clients reach this node at this `host:port`. If it is unset, they use `client_address`.
     pub client_advertised: Option<String>,
-    /// Where other nodes reach this node, `host:port`; unset means `peer_address`.
+    /// Other nodes reach this node at this `host:port`. If it is unset, they use `peer_address`.
     pub peer_advertised: Option<String>,
-    /// Where this node connects to instead of an announced peer address, `host:port` each.
+    /// Maps a peer's advertised `host:port` to the one that this node connects to instead, such as a
+    /// proxy's.
     pub peer_dial: BTreeMap<String, String>,
-    /// Peer addresses of members to ask for admission, `host:port`; later for where the others are, if all
-    /// have moved.
+    /// The peer addresses (`host:port`) of members through which a new node joins the cluster. A member
+    /// also uses them to find the other nodes if all their addresses have changed.
     pub join: Vec<String>,
-    /// Create a cluster with this name whenever the data directory is empty, so also after a disk is lost.
-    /// Prefer `anchorhold init`.
+    /// The node creates a cluster with this name whenever its data directory is empty, even after it has
+    /// lost its disk. Prefer `anchorhold init`.
     pub bootstrap: Option<String>,
-    /// Answer reads on a node that a region failover or a recovery has fenced, to export the writes that
-    /// were lost. A node that is not fenced refuses to start with it.
+    /// Lets a node that a region failover or a recovery has fenced answer reads, so that you can export
+    /// the lost writes. A node that is not fenced refuses to start with this setting.
     pub salvage: bool,
-    /// Listen beyond loopback although plaintext is accepted: without TLS, or while `tls.mode` is not
-    /// `required`. For test networks, and for moving a cluster to TLS.
+    /// Lets the node listen on other addresses than loopback although it accepts plaintext, as it does
+    /// without TLS or while `tls.mode` is not `required`. Use it on test networks, and while you move a
+    /// cluster to TLS.
     pub insecure: bool,
-    /// Origins of web pages that may call the client port from a browser (gRPC-web), such as
-    /// `https://maps.example`; `*` is any. Unset, pages must come from behind the same proxy.
+    /// Web pages from these origins, such as `https://maps.example`, may call the client port from a
+    /// browser. `*` allows any origin. If the list is empty, a page must have the same origin as the
+    /// API, as it does behind the same proxy.
     pub cors_origins: Vec<String>,
-    /// Raster tiles for the web console's map, such as `https://tiles.example/{z}/{x}/{y}.png`. Anyone who
-    /// reaches the client port can read it. Unset, the console asks nothing of other hosts.
+    /// The web console loads its map's raster tiles from this URL, such as
+    /// `https://tiles.example/{z}/{x}/{y}.png`. Anyone who reaches the client port can read the URL. If
+    /// it is unset, the console contacts no other host.
     pub console_tiles_url: Option<String>,
     /// The credit that the web console shows for those tiles, as plain text.
     pub console_tiles_attribution: Option<String>,
-    /// The key that opens the admin services, given at most one way. It is `aha_` and at least 16 letters and
-    /// digits, the same on all nodes: one without it keeps these services closed.
+    /// The admin key gives access to the admin services. It is `aha_` followed by at least 16 letters
+    /// and digits, and must be the same on all nodes. Give it in only one of these three ways. A node
+    /// without any admin key refuses admin calls.
     pub admin_key: AdminKey,
-    /// Further admin keys, each a section `[admin_keys.NAME]` with a `role` (`viewer`, `backup` or `admin`) and
-    /// either `sha256` or `file`, as in `admin_key`.
+    /// Defines further admin keys. Each is a section `[admin_keys.NAME]` with a `role` (`viewer`,
+    /// `backup` or `admin`) and either `sha256` or `file`, as in `admin_key`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub admin_keys: BTreeMap<String, NamedAdminKey>,
-    /// File to which administrators' actions, deletes and refused credentials are appended, as JSON lines. Unset,
-    /// there is no audit log.
+    /// The node appends administrators' actions, deletes and refused credentials to this file, as JSON
+    /// lines. If it is unset, there is no audit log.
     pub audit_log: Option<PathBuf>,
-    /// The file `aliked-t16.pth`, with which anchors are also found in other light. Set it on all nodes. Unset,
-    /// the node extracts only SIFT features from images.
+    /// The path of `aliked-t16.pth`, the weights of the ALIKED features, which help to find anchors
+    /// after the lighting has changed. Set it on all nodes. If it is unset, the node extracts only SIFT
+    /// features from images.
     pub aliked_weights: Option<PathBuf>,
-    /// TLS on all ports, and mutual TLS between nodes, from PEM files. Changed files are in use within about
-    /// a second, without a restart; files that cannot work leave the last good ones in use, with a warning.
+    /// These PEM files turn on TLS on all ports, and mutual TLS between nodes. The node loads changed
+    /// files within about a second, without a restart. If the new files are invalid, it logs a warning
+    /// and keeps the last valid ones.
     pub tls: TlsConfig,
-    /// What the log looks like.
+    /// The format of log lines: `pretty` or `json`.
     pub log_format: LogFormat,
-    /// Which log lines are written: an `EnvFilter` directive.
+    /// Selects the log lines to write, in the syntax of `EnvFilter`, such as
+    /// `anchorhold_consensus=debug,info`.
     pub log_filter: String,
-    /// Timers and bounds of the consensus layer.
+    /// These settings control Raft replication, snapshots and failure detection.
     pub consensus: ConsensusConfig,
-    /// When the disk counts as full, and what is kept in reserve.
+    /// These settings control when the disk counts as full, and how the node checks and compacts its
+    /// files.
     pub disk: DiskConfig,
-    /// Timers and limits of moving replicas and leaders. Keep them equal on all nodes: only those of the node
-    /// that leads the catalog count, and any may come to lead it.
+    /// These settings control how the scheduler moves replicas and leaders, and splits and merges
+    /// shards. Keep them equal on all nodes: the values of the catalog's leader apply, and any node may
+    /// become that leader.
     pub placement: PlacementSettings,
-    /// Bounds of what clients may ask.
+    /// These settings limit what clients may ask of one node. A subject is the user or device that a
+    /// token names.
     pub limits: Limits,
 }
 
@@ -100,34 +111,39 @@ pub struct NodeConfig {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DiskConfig {
-    /// Below this many free bytes the node gives its leaderships away and takes no new data.
+    /// With less free space than this, the node transfers its leaders to other nodes and accepts no new
+    /// data as a leader.
     pub almost_full_bytes: u64,
-    /// Below this many free bytes the node stores nothing that the others can store without it.
+    /// With less free space than this, the node also stops storing what the other replicas can commit
+    /// without it.
     pub full_bytes: u64,
-    /// Bytes of the file that `node release-ballast` gives back; 0 for none.
+    /// The size of the ballast file, which reserves space that `node release-ballast` frees on a full
+    /// disk. 0 means no ballast.
     pub ballast_bytes: u64,
-    /// Bytes that the data directory may take before the disk counts as full; unset for all that
-    /// the disk has.
+    /// The node treats its data directory as if it were on a disk of at most this size. If it is unset,
+    /// the node may use the whole disk.
     pub bytes_max: Option<u64>,
-    /// Milliseconds between two looks at the free space.
+    /// The node checks its free space at this interval.
     pub check_interval_ms: u64,
-    /// Bytes per second, at most, that are read again to find damage before it is needed.
+    /// The scrub, which rereads stored data to find damage early, reads at most this many bytes per
+    /// second.
     pub scrub_bytes_per_second: u64,
-    /// Seconds between two rounds of reading everything again.
+    /// The node waits this long between two complete scrubs.
     pub scrub_pause_s: u64,
-    /// Seconds between two looks at whether the state takes far more room than its rows need.
+    /// The node checks at this interval whether its state needs a compaction.
     pub renew_interval_s: u64,
-    /// Seconds between two purges, which rewrite log, snapshots and state without what was deleted; 0 for
-    /// never.
+    /// At this interval the node rewrites its log, snapshots and state, so that deleted data leaves its
+    /// files. 0 turns these periodic purges off.
     pub purge_interval_s: u64,
-    /// Bytes of the state's files from which on it is looked at.
+    /// The periodic check does not compact a state whose files are smaller than this.
     pub renew_bytes_min: u64,
-    /// Bytes of files for each byte of rows beyond which the state is compacted. At least 4: a
-    /// fresh state takes up to three times its rows.
+    /// The state is compacted when its files are more than this many times as large as its rows. The
+    /// minimum is 4, because a freshly compacted state takes up to three times the size of its rows.
     pub renew_factor: u64,
-    /// Bytes of rows per second, at most, that a compaction copies.
+    /// A compaction copies at most this many bytes of rows per second.
     pub renew_bytes_per_second: u64,
-    /// Bytes of the state's pages that are cached. They take two to three times as much memory.
+    /// The node caches at most this many bytes of the state's pages. The cache takes two to three times
+    /// as much memory.
     pub state_cache_bytes_max: u64,
 }
 
@@ -135,11 +151,12 @@ pub struct DiskConfig {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AdminKey {
-    /// The key itself.
+    /// The key itself, in plain text.
     pub plain: Option<String>,
-    /// SHA-256 of the key, 64 hexadecimal digits.
+    /// The SHA-256 hash of the key, as 64 hexadecimal digits.
     pub sha256: Option<String>,
-    /// A file whose first line is the key. Further lines that begin with `aha_` are valid keys too, for a rotation.
+    /// A file whose first line is the key. Further lines that begin with `aha_` are valid keys too,
+    /// which lets you rotate the key.
     pub file: Option<PathBuf>,
 }
 
@@ -158,58 +175,69 @@ pub enum LogFormat {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Bytes of one request, at most.
+    /// One request may have at most this many bytes.
     pub message_bytes_max: usize,
-    /// Requests that one connection may have open, and calls that one multiplexed stream may, at most.
+    /// One connection may have at most this many open requests, and one multiplexed stream this many
+    /// open calls.
     pub connection_requests_max: usize,
-    /// Upper bound of the node's adaptive limit of calls that are worked on at once; a batch counts one for
-    /// each 10 items. At the limit, an account that has its share waits or gets OVERLOADED.
+    /// The node adapts the number of calls that it works on at once, up to this value. A batch counts as
+    /// one call for each 10 items. At the limit, the calls of an account that already uses its share
+    /// wait or fail with OVERLOADED.
     pub requests_max: usize,
-    /// Milliseconds that the median call may take under load. Above it, the node works on fewer calls at once.
+    /// If the median call takes longer than this under load, the node works on fewer calls at once.
     pub latency_target_ms: u64,
-    /// Milliseconds from which an account's call is logged as slow, ten calls a second at most; 0 logs none.
+    /// An account's call that takes at least this long is logged as slow. The node logs at most ten such
+    /// calls per second. 0 turns this off.
     pub slow_call_ms: u64,
-    /// Bytes of responses that clients have yet to read, and an eighth of it for the subject of a token; beyond
-    /// it RESOURCE_EXHAUSTED for each account or subject that has left more than a 64th of it unread.
+    /// The node buffers this many bytes of responses that clients have not yet read, and an eighth of
+    /// that for one subject. When the buffer is full, calls fail with OVERLOADED for each account or
+    /// subject that holds more than a 64th of it.
     pub unsent_bytes_max: usize,
-    /// Bytes of requests over 16 KiB, after inflating, that are received or worked on at once; shared as
-    /// `unsent_bytes_max` is.
+    /// The node holds this many bytes of requests that it is receiving or working on. Only requests over
+    /// 16 KiB after decompression count. Accounts and subjects share it as they share
+    /// `unsent_bytes_max`.
     pub received_bytes_max: usize,
-    /// Calls a second with an invalid credential from one address, and twice as many at once; beyond it they
-    /// are delayed or RATE_LIMITED. Valid credentials are served regardless. 0 means no limit.
+    /// One address may make this many calls per second with an invalid credential, or twice as many in a
+    /// burst. Further ones are delayed or fail with RATE_LIMITED. Calls with valid credentials are still
+    /// served. 0 means no limit.
     pub auth_failures_per_second: u64,
-    /// Calls a second that the subject of a token may make on this node, and twice as many at once; beyond it
-    /// RATE_LIMITED. A batch, list, feature map, Localize or BuildMap counts for 10. 0 means no limit.
+    /// One subject may make this many calls per second on this node, or twice as many in a burst.
+    /// Further ones fail with RATE_LIMITED. A batch, a list, a watch, a feature map's upload or
+    /// download, Localize, BuildMap and HostAnchor each count as 10 calls. 0 means no limit.
     pub subject_calls_per_second: u64,
-    /// Shards that one request talks to at once, at most; eight times as many for a batch of writes.
+    /// One request is sent to at most this many shards at once. A batch of writes is sent to eight times
+    /// as many.
     pub fan_out_max: usize,
-    /// Lists, filtered searches and radio searches that read shards of this node at once, at most, and half of it
-    /// for one account; others wait.
+    /// At most this many lists, filtered searches and radio searches read the node's shards at once, and
+    /// half as many for one account. Further ones wait.
     pub scans_max: usize,
-    /// Threads that localize photos, extract features and build maps; 0 means half of the cores. Leave cores for Raft.
+    /// This many threads localize photos, extract features and build maps. 0 means half of the cores.
+    /// Leave some cores free for Raft.
     pub localize_threads: usize,
-    /// Photos that are localized or wait for a thread, at most, and three quarters of it for one account;
-    /// beyond it RESOURCE_EXHAUSTED. As many calls of BuildMap.
+    /// At most this many photos are being localized or wait for a thread, and three quarters as many for
+    /// one account. Further ones fail with OVERLOADED. The same limit applies separately to calls that
+    /// build a map.
     pub localize_queue_max: usize,
-    /// Calls of Localize that the subject of a token runs at once, and as many of BuildMap and HostAnchor together. Further ones
-    /// wait for up to 2 s; 0 for no limit.
+    /// One subject may run this many calls of Localize at once, and as many of BuildMap and HostAnchor
+    /// together. Further ones wait for up to 2 s, and then fail with OVERLOADED. 0 means no limit.
     pub subject_localize_max: usize,
-    /// Whether Localize and BuildMap take gray images in place of keypoints. If false, such a request
-    /// still reaches the node, and fails with PIXELS_DISABLED.
+    /// If this is true, Localize, BuildMap and HostAnchor accept images as well as keypoints. If it is
+    /// false, a request with an image still reaches the node, but fails with PIXELS_DISABLED.
     pub accept_pixels: bool,
-    /// Bytes of decoded landmark maps and their samples that are kept in memory.
+    /// The node keeps at most this many bytes of decoded landmark maps and their samples in memory.
     pub map_cache_bytes_max: usize,
-    /// Watch streams that this node serves at once, at most, three quarters of it for one account and an
-    /// eighth for the subject of a token; beyond it RESOURCE_EXHAUSTED.
+    /// The node serves at most this many watch streams at once. One account may have three quarters of
+    /// them, and one subject an eighth. Further ones fail with OVERLOADED.
     pub watches_max: usize,
-    /// Bytes of recent changes that this node keeps in memory for watches that lag or resume.
+    /// The node keeps at most this many bytes of recent changes in memory, for watches that lag or
+    /// resume.
     pub watch_history_bytes_max: usize,
-    /// Seconds that a change is kept for watches, at most.
+    /// The node keeps a change for watches for at most this long.
     pub watch_history_s: u64,
-    /// Milliseconds that a request may take if the client sets no deadline. Building a map may take
-    /// `deadline_ms_max`.
+    /// A request may take this long if the client sets no deadline. BuildMap, HostAnchor, EraseSubject
+    /// and ConfirmAccess may then take `deadline_ms_max`.
     pub deadline_ms_default: u64,
-    /// Milliseconds that a request may take, whatever the client says.
+    /// A request may take at most this long, even if the client sets a later deadline.
     pub deadline_ms_max: u64,
 }
 

@@ -12,67 +12,78 @@ use super::{ConfigError, wrong};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PlacementSettings {
-    /// Between two looks at the cluster.
+    /// The scheduler checks the cluster and plans changes at this interval.
     pub interval_ms: u64,
-    /// A node silent for this long is suspect: it gets nothing new. One that still answers probes has 30 s more.
+    /// A node that has not reported for this long is suspect, and gets no new replicas or leaders. A
+    /// node that still answers probes gets 30 s more.
     pub suspect_ms: u64,
-    /// A node silent for this long is down: its replicas are rebuilt elsewhere.
+    /// A node that has been silent for this long is down, and its replicas are rebuilt on other nodes.
     pub down_ms: u64,
-    /// The same for a node whose whole zone went quiet.
+    /// This applies instead of `down_ms` to nodes that fell silent in an outage of their zone.
     pub zone_down_ms: u64,
-    /// How long a node that is back is heard and caught up before it gets anything.
+    /// A node that has returned must be reachable and caught up for this long before it gets new
+    /// replicas or leaders.
     pub steady_ms: u64,
-    /// A replica that its node does not have, though the node answers, is replaced after this long.
+    /// If a reachable node lacks a replica that it should have, that replica is replaced after this
+    /// long.
     pub absent_ms: u64,
-    /// How long a shard that was moved is not moved for balance.
+    /// After a shard has moved, balancing does not move it again for this long.
     pub settle_ms: u64,
-    /// How long a shard whose leader changed keeps it, as far as balance is concerned.
+    /// After a shard's leader has changed, balancing does not change it again for this long.
     pub leader_settle_ms: u64,
-    /// Zones that should lead the shards of their region, the best first. Leaders are spread over all zones if none is
-    /// named, and over the others while these are away.
+    /// These zones should lead the shards of their region, in order of preference. While they are
+    /// unavailable, leaders are spread over the other zones. If the list is empty, leaders are spread
+    /// over all zones.
     pub leader_zones: Vec<String>,
-    /// How long an operator may take before it is given up.
+    /// An operator (a scheduled change of a shard) is canceled if it takes longer than this.
     pub operator_ms_max: u64,
-    /// Operators at once, at most.
+    /// At most this many operators run at once.
     pub operators_max: usize,
-    /// Replicas that are built on a node at once, at most.
+    /// At most this many new replicas are built on one node at once.
     pub incoming_max: usize,
-    /// Replicas that are built from a leader on a node at once, at most.
+    /// The leaders on one node send data to at most this many new replicas at once.
     pub outgoing_max: usize,
-    /// Leaderships that a node gives or takes at once for balance, at most.
+    /// Balancing transfers at most this many leaders to or from one node at once.
     pub leader_transfers_max: usize,
-    /// A node whose log's fsyncs take longer than this on average, and four times as long as on most
-    /// nodes, leads nothing; 0 if none leads less for that.
+    /// A node's leaders move away if the fsyncs of its log take longer than this on average, and four
+    /// times as long as on most nodes. 0 turns this check off.
     pub slow_fsync_ms: u64,
-    /// How long they do before its leaders leave, and no longer do before it leads again.
+    /// A node's fsyncs must be slow for this long before its leaders move away, and normal for this long
+    /// before they return.
     pub slow_disk_ms: u64,
-    /// Requests per second that a node can lead.
+    /// The requests per second that one node can serve as a leader. The scheduler uses it to compute the
+    /// cluster's headroom. It does not limit requests.
     pub load_max: u64,
-    /// A shard with more bytes of records is split; 0 if none is for that.
+    /// A shard is split when its records take more than this many bytes. 0 turns splitting by size off.
     pub split_bytes: u64,
-    /// A shard with more anchors is split; 0 if none is for that.
+    /// A shard is split when it has more than this many anchors. 0 turns splitting by count off.
     pub split_anchors: u64,
-    /// A shard that is asked more often per second is split; 0 if none is for that.
+    /// A shard is split when it gets more than this many requests per second. 0 turns splitting by load
+    /// off.
     pub split_load: u64,
-    /// How long it is asked so often before it is split.
+    /// A shard's load must stay above `split_load` for this long before the shard is split.
     pub split_load_ms: u64,
-    /// A shard with fewer anchors is not split for its load.
+    /// A shard with fewer anchors than this is not split because of its load.
     pub split_load_anchors_min: u64,
-    /// How long a shard that was split or moved is not split.
+    /// After a shard was split or moved, the scheduler does not split it for this long.
     pub split_settle_ms: u64,
-    /// Splits at once, at most.
+    /// At most this many splits run at once.
     pub splits_max: usize,
-    /// Shards that switch over to the paired region at once, at most. More finish sooner, and pause longer.
+    /// At most this many shards switch over to the paired region at once. With a higher value a
+    /// switchover finishes sooner, but each shard pauses longer.
     pub switchovers_max: usize,
-    /// Whether small neighbours are merged. Nothing depends on it but the number of shards.
+    /// If this is true, the scheduler merges small adjacent shards. Merging only reduces the number of
+    /// shards, and no other feature needs it.
     pub merges: bool,
-    /// Both are smaller than this to be merged, in bytes of records.
+    /// Two shards are merged only if the records of each take fewer bytes than this, and than half of
+    /// `split_bytes`.
     pub merge_bytes_max: u64,
-    /// Both are asked less often than this per second to be merged.
+    /// Two shards are merged only if each gets fewer requests per second than this, and than half of
+    /// `split_load`.
     pub merge_load_max: u64,
-    /// How long both were neither split, merged nor moved to be merged.
+    /// Two shards are merged only if neither was split, merged or moved for this long.
     pub merge_settle_ms: u64,
-    /// Merges at once, at most.
+    /// At most this many merges run at once.
     pub merges_max: usize,
 }
 

@@ -12,24 +12,27 @@ use super::{ConfigError, NodeConfig, wrong};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsConfig {
-    /// The node certificate, followed by its intermediates. Its extended key usage must name both
-    /// serverAuth and clientAuth, and its subject alternative names the advertised hosts.
+    /// The node's certificate, followed by its intermediates. Its extended key usage must include both
+    /// serverAuth and clientAuth. Its subject alternative names must include the host of
+    /// `peer_advertised`, and that of `client_advertised` unless `client_port_cert_file` names it.
     pub cert_file: Option<PathBuf>,
-    /// Its private key, unencrypted: PKCS #8, PKCS #1 or SEC1; RSA of 2048 to 4096 bits, ECDSA P-256 or
-    /// P-384, or Ed25519.
+    /// The private key of `cert_file`, unencrypted, in PKCS #8, PKCS #1 or SEC1 form. It may be RSA of
+    /// 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519.
     pub key_file: Option<PathBuf>,
-    /// The cluster's CA; several during a rotation. Any node certificate that one of them has signed
-    /// opens the peer port, so use a CA for this cluster alone. Removing a CA closes the peer
+    /// The cluster's CA, or several CAs during a rotation. The peer port accepts every node certificate
+    /// that one of them has signed, so use a CA for this cluster alone. Removing a CA closes the peer
     /// connections that depend on it.
     pub ca_file: Option<PathBuf>,
-    /// A certificate, with its intermediates, for the client and HTTP ports in place of `cert_file`,
-    /// such as a publicly trusted one. It must name the host of `client_advertised`.
+    /// A second certificate with its intermediates, such as a publicly trusted one. The client and HTTP
+    /// ports present it, unless the caller asks for a host that only `cert_file` names. One of the two
+    /// certificates must name the host of `client_advertised`.
     pub client_port_cert_file: Option<PathBuf>,
     /// The private key of `client_port_cert_file`.
     pub client_port_key_file: Option<PathBuf>,
-    /// `required`: TLS only. `preferred`: all ports accept plaintext too, and peers are dialled with
-    /// TLS. `allowed`: the same, but peers are dialled in plaintext. A running cluster moves to TLS by
-    /// three rolling restarts, from `allowed` to `required`. The first two need `insecure` beyond
+    /// With `required`, the node uses only TLS. With `preferred`, all ports also accept plaintext, and
+    /// the node connects to its peers with TLS. With `allowed`, all ports accept both, and it connects
+    /// in plaintext. To move a running cluster to TLS, do three rolling restarts: with `allowed`,
+    /// `preferred` and `required`. The first two need `insecure` unless the node listens only on
     /// loopback.
     pub mode: TlsMode,
 }

@@ -13,13 +13,18 @@ const HEAD: &str = "\
 # Configuration
 
 A node reads its settings from the TOML file of `anchorhold start --config FILE`.
-`--set SECTION.NAME=VALUE` gives any of them on the command line, and the usual ones have
+`--set SECTION.NAME=VALUE` sets any of them on the command line, and the common ones have
 [flags and `ANCHORHOLD_*` variables](cli.md#anchorhold-start) of their own. Flags override variables, and
-variables override the file. `--print-config` checks and prints the result. A change takes effect at the next start;
-SIGHUP [reloads some settings](../operate/operations.md#reload-the-configuration).
-Names hold their unit: `_ms` is milliseconds, `_s` seconds. Such a setting also takes a whole number with a unit of its
-own (`ms`, `s`, `m`, `h`, `d`), as in `down_ms = \"10m\"`. Times are at most 10^9 seconds, sizes 2^60 bytes, `bulk_rests`
-and `renew_factor` 10^6, and other numbers 10^9. A larger value stands for the largest, but for `scans_max` and `localize_threads`, which refuse it. [Concepts](../concepts.md#terms) explains the terms.
+variables override the file. `--print-config` checks and prints the result. A change takes effect at the next start,
+but SIGHUP [reloads some settings](../operate/operations.md#reload-the-configuration).
+
+A setting's name gives its unit: `_ms` is milliseconds, and `_s` is seconds. Such a setting also accepts a whole number
+followed by `ms`, `s`, `m`, `h` or `d`, as in `down_ms = \"10m\"`.
+
+The maximum is 10^9 seconds for times, 2^60 bytes for sizes, 10^6 for `bulk_rests` and `renew_factor`, and 10^9 for other
+numbers. The node lowers a larger value to the maximum, except that it refuses one for `scans_max` and `localize_threads`.
+
+[Concepts](../concepts.md#terms) explains the terms.
 ";
 
 /// Each section of the file, with the struct that it is read into and the source file of that.
