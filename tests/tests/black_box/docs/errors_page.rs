@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use anchorhold_proto::advice::Retry;
 use anchorhold_proto::{NextMove, Reason};
 use tonic::Code;
 
@@ -14,25 +15,40 @@ Every error that a node returns carries a `google.rpc.ErrorInfo` of domain `anch
 these reasons. Decide by the reason, not by the message. Errors of proxies and of gRPC itself have no
 reason: go by their code. The [API guide](../apps/api.md#errors-and-retries) shows how to retry.
 
-| reason | gRPC code | what to do | meaning |
-|---|---|---|---|
+The `retry` column has the advice that a node sends with the error. It says whether and where to send the same
+request again. A write keeps its request id in every attempt.
+
+| retry | what to do |
+|---|---|
 ";
+
+/// What each advice asks of a client.
+const ADVICE: [(Retry, &str); 6] = [
+    (Retry::Never, "Do not retry automatically. The reason's meaning says what to do first."),
+    (Retry::SameNode, "Retry at the same node after a pause."),
+    (Retry::AnyNode, "Retry at any node after a pause."),
+    (Retry::OtherNode, "Retry at another node at once, or at the same node after a pause."),
+    (Retry::OtherRegion, "This node will never serve the request. Retry at another endpoint."),
+    (Retry::NewCredential, "Retry with another key or token."),
+];
 
 #[test]
 fn the_page_of_errors_lists_every_reason() {
     let mut page = String::from(HEAD);
+    for (retry, text) in ADVICE {
+        writeln!(page, "| `{}` | {text} |", retry.as_str()).unwrap();
+    }
+    page.push_str("\n## Reasons\n\n| reason | gRPC code | retry | meaning |\n|---|---|---|---|\n");
     for reason in Reason::ALL {
+        let retry = Retry::of(*reason);
+        assert!(ADVICE.iter().any(|(known, _)| *known == retry), "{retry:?} is not explained");
         let next = match reason.next_move() {
-            NextMove::RefreshRoutes if reason.is_transient() => {
-                "Retry after refreshing cached routes"
-            }
-            _ if reason.is_transient() => "Retry after a pause, with the same request id",
-            NextMove::RefreshRoutes => "Send it to a node that the error names",
-            NextMove::Reread => "Read again, then decide",
-            NextMove::Retry | NextMove::Change => "Do not retry unchanged",
+            NextMove::RefreshRoutes if reason.is_transient() => ", after refreshing cached routes",
+            NextMove::Reread if retry == Retry::Never => "; read again, then decide",
+            NextMove::RefreshRoutes | NextMove::Reread | NextMove::Retry | NextMove::Change => "",
         };
-        let (code, meaning) = (reason.code(), reason.explanation());
-        writeln!(page, "| `{reason}` | {code:?} | {next} | {meaning} |").unwrap();
+        let (code, retry, meaning) = (reason.code(), retry.as_str(), reason.explanation());
+        writeln!(page, "| `{reason}` | {code:?} | `{retry}`{next} | {meaning} |").unwrap();
     }
     check_generated("docs/reference/errors.md", &page);
 }
