@@ -23,6 +23,7 @@ use crate::node::{config, debug, init, start};
 mod admin;
 mod chaos;
 mod demo;
+mod examples;
 mod man;
 mod node;
 
@@ -32,9 +33,9 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+chaos");
 #[cfg(not(debug_assertions))]
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Anchorhold: a store for spatial anchors that loses nothing when a zone is lost.
+/// Anchorhold is a replicated store for spatial anchors, which AR apps find by position or by camera
 #[derive(Parser, Debug)]
-#[command(name = "anchorhold", version = VERSION, about, after_help = exit::HELP, max_term_width = 100)]
+#[command(name = "anchorhold", version = VERSION, after_help = exit::HELP, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -116,7 +117,7 @@ async fn main() -> ExitCode {
 }
 
 fn parse() -> Result<Cli, clap::Error> {
-    let command = Cli::command();
+    let command = examples::add(Cli::command());
     let misspelt = admin::variables::misspelt(&command);
     let mut command = without_empty_variables(command);
     let mut matches = command.try_get_matches_from_mut(std::env::args_os())?;
@@ -179,7 +180,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Plan(args) => plan::run(&args).await,
         Command::Chaos(args) => return chaos::run(args).await,
         Command::Debug(args) => debug::run(args).await,
-        Command::Man(args) => man::run(&args, Cli::command()),
+        Command::Man(args) => man::run(&args, examples::add(Cli::command())),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "anchorhold", &mut script);
