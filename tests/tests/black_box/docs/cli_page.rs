@@ -55,9 +55,9 @@ fn the_page_of_commands_lists_every_one_with_its_flags() {
         write_command(&mut page, command, help, &shared, &common);
     }
     page.push_str("\n## Common flags\n\nA command takes those that it names.\n");
-    write_table(&mut page, "anchorhold", &common);
+    write_table(&mut page, &common);
     page.push_str("\n## Connection flags\n\nEvery command that talks to a cluster takes these.\n");
-    write_table(&mut page, "anchorhold", &shared);
+    write_table(&mut page, &shared);
     check_generated("docs/reference/cli.md", &page);
 }
 
@@ -105,8 +105,12 @@ fn write_command(
     write!(page, "\n{level} {command}\n\n{about}\n\n```text\n{usage}\n```\n").unwrap();
     let mut named = Vec::new();
     for Section { heading, items } in help.sections.iter().filter(|section| *section != shared) {
+        if heading == "Commands" {
+            write_subcommands(page, command, items);
+            continue;
+        }
         let (known, items) = items.iter().cloned().partition(|item| common.items.contains(item));
-        write_table(page, command, &Section { heading: heading.clone(), items });
+        write_table(page, &Section { heading: heading.clone(), items });
         named.extend(known.iter().map(|flag| format!("`{}`", long_name(flag))));
     }
     if !named.is_empty() {
@@ -125,17 +129,27 @@ fn subcommand(command: &str, names: &str) -> String {
     format!("{command} {}", names.split_once(',').map_or(names, |(name, _)| name))
 }
 
-fn write_table(page: &mut String, command: &str, Section { heading, items }: &Section) {
+/// Lists only the names, because each links to a section that begins with its summary.
+fn write_subcommands(page: &mut String, command: &str, items: &[(String, String)]) {
+    let links = items.iter().map(|(name, summary)| {
+        let link = format!("[`{name}`](#{})", subcommand(command, name).replace(' ', "-"));
+        // A command's own help does not name its aliases.
+        match summary.split_once("[alias").and_then(|(_, rest)| rest.split_once(": ")) {
+            Some((_, aliases)) => format!("{link} (or `{}`)", aliases.trim_end_matches(']')),
+            None => link,
+        }
+    });
+    write!(page, "\nCommands: {}.\n", links.collect::<Vec<_>>().join(", ")).unwrap();
+}
+
+fn write_table(page: &mut String, Section { heading, items }: &Section) {
     if items.is_empty() {
         return;
     }
     let column = if heading == SHARED { "options" } else { heading };
     write!(page, "\n| {} | meaning |\n|---|---|\n", column.to_lowercase()).unwrap();
     for (name, description) in items {
-        let name = match heading.as_str() {
-            "Commands" => format!("[`{name}`](#{})", subcommand(command, name).replace(' ', "-")),
-            _ => format!("`{name}`"),
-        };
+        let name = format!("`{name}`");
         // `--help` shows the value of a variable after its name, and here there is none.
         let mut description = description.replace("=]", "]");
         if heading != SHARED {
@@ -179,7 +193,7 @@ impl Help {
             let heading = line.strip_suffix(':').filter(|words| words.split(' ').count() <= 3);
             match (help.epilogue.is_empty(), is_indented, heading) {
                 (true, true, _) => help.sections.last_mut().unwrap().add(line),
-                (true, false, Some(heading)) => {
+                (true, false, Some(heading)) if heading != "Examples" => {
                     help.sections.push(Section { heading: heading.to_owned(), items: Vec::new() });
                 }
                 _ => writeln!(help.epilogue, "{line}").unwrap(),
