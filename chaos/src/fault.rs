@@ -281,7 +281,7 @@ async fn wipe(driver: &ProcessDriver, nodes: &[String]) -> anyhow::Result<Seen> 
         driver.wipe(node)?;
         driver.start_node(node).await?;
     }
-    seen.detail.push_str("; disk emptied, started as nobody");
+    seen.detail.push_str("; disk emptied, restarted with a new node id");
     Ok(seen)
 }
 

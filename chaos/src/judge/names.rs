@@ -31,43 +31,43 @@ macro_rules! invariants {
 }
 
 invariants! {
-    NothingLost "nothing_lost" "What was acknowledged is there: through the API, during faults and after them.";
-    NothingResurrected "nothing_resurrected" "What was deleted stays deleted, and nothing is there that nobody wrote.";
-    NothingDoubled "nothing_doubled" "One request has one effect, however often it was sent.";
-    ReplicasComplete "replicas_complete" "Every replica, read by itself after the heal, holds what was acknowledged.";
-    Linearizable "linearizable" "Reads, writes and compare-and-set of an anchor follow one order that agrees with real time; checked for all operations by version.";
-    LinearizableSampled "linearizable_sampled" "The same, judged by values alone, without trusting versions; checked for sampled windows.";
-    StalenessBounded "staleness_bounded" "A read is never staler than it asked for, nor than the reply says.";
-    SessionsKept "sessions_kept" "A session reads its own writes and never goes back in time, on any replica.";
-    NearestExact "nearest_exact" "The nearest anchors are those that a search of every anchor finds.";
-    ExpiryOnTime "expiry_on_time" "An anchor is visible until it expires and not afterwards, within the stated tolerance of clocks.";
-    ListedOnce "listed_once" "A list by page holds everything that was there throughout exactly once.";
-    WatchComplete "watch_complete" "A watch delivers every acknowledged change, or ends with an error that says to start again.";
-    WatchOrdered "watch_ordered" "A watch delivers each change once, in order for its anchor, and none that nobody made.";
-    WatchMirrorEqual "watch_mirror_equal" "After the heal a mirror that was built from a watch equals the store.";
-    MapsWhole "maps_whole" "Every acknowledged feature map reads back whole, until it is replaced or deleted.";
-    HiddenStaysHidden "hidden_stays_hidden" "No call shows a user an anchor whose audience leaves the user out.";
-    ResolvesRight "resolves_right" "A trusted pose is that of the anchor that was asked for, within 5 cm.";
-    RevokedStaysOut "revoked_stays_out" "No node goes on serving a revoked key or an erased user for more than 15 s.";
-    OneLeader "one_leader" "After the heal each shard has one leader and all its replicas.";
-    ReplicasEqual "replicas_equal" "After the heal all replicas of a shard hold the same state, bit by bit.";
-    KeysCoveredOnce "keys_covered_once" "After the heal each key of every account belongs to exactly one shard.";
-    ZonesDistinct "zones_distinct" "After the heal the voters of a shard stand in different zones.";
-    PromisesKept "promises_kept" "After a power cut a node's log reaches the last term in which it voted and the last entry that it applied.";
-    NodesRunOn "nodes_run_on" "No node ends by itself, unless a fault gives it a reason: an error of its disk, damage to its files, a failpoint.";
+    NothingLost "nothing_lost" "Every acknowledged write can be read through the API, during faults and after them.";
+    NothingResurrected "nothing_resurrected" "A deleted anchor stays deleted, and no anchor appears that no client wrote.";
+    NothingDoubled "nothing_doubled" "A request takes effect at most once, however often it is sent.";
+    ReplicasComplete "replicas_complete" "After the faults end, each replica holds every acknowledged write.";
+    Linearizable "linearizable" "The reads, writes and compare-and-sets of an anchor follow one order that agrees with real time. All operations are checked, by their versions.";
+    LinearizableSampled "linearizable_sampled" "Sampled parts of the history are linearizable when checked by their values alone, without trusting versions.";
+    StalenessBounded "staleness_bounded" "A read is never staler than its request allows, or than its response states.";
+    SessionsKept "sessions_kept" "On any replica, a session reads its own writes, and never reads an older state than it has already seen.";
+    NearestExact "nearest_exact" "A search for the nearest anchors returns the same anchors as a brute-force search.";
+    ExpiryOnTime "expiry_on_time" "An anchor is visible until it expires and not afterwards, within the allowed clock offset.";
+    ListedOnce "listed_once" "A paged list returns each anchor exactly once, if the anchor existed during the whole listing.";
+    WatchComplete "watch_complete" "A watch delivers every acknowledged change, or ends with an error that tells the client to start again.";
+    WatchOrdered "watch_ordered" "A watch delivers each change once and in order for its anchor, and delivers only changes that happened.";
+    WatchMirrorEqual "watch_mirror_equal" "After the faults end, a mirror that was built from a watch equals the stored anchors.";
+    MapsWhole "maps_whole" "Every acknowledged feature map can be read back byte for byte, until it is replaced or deleted.";
+    HiddenStaysHidden "hidden_stays_hidden" "No call shows an anchor to a user outside its audience.";
+    ResolvesRight "resolves_right" "Every trusted pose belongs to the requested anchor, and is accurate to 5 cm.";
+    RevokedStaysOut "revoked_stays_out" "No node keeps serving a revoked key or an erased user for more than 15 s.";
+    OneLeader "one_leader" "After the faults end, each shard has one leader and all its replicas.";
+    ReplicasEqual "replicas_equal" "After the faults end, all replicas of a shard hold identical state.";
+    KeysCoveredOnce "keys_covered_once" "After the faults end, the key ranges of each account's shards have no gap and no overlap.";
+    ZonesDistinct "zones_distinct" "After the faults end, the voters of each shard are in different zones.";
+    PromisesKept "promises_kept" "After a power cut, a node's log still has the last term in which it voted and the last entry that it applied.";
+    NodesRunOn "nodes_run_on" "No node exits by itself, except after an injected disk error, file damage or failpoint.";
     QuietAccountServed "quiet_account_served" "No call of a workload fails while another account floods the cluster.";
-    RefusedWritesAbsent "refused_writes_absent" "A write of a flood that was refused as OVERLOADED has no effect.";
-    NoElectionByLoad "no_election_by_load" "During a flood a shard keeps its term, unless a fault hits its leader.";
-    FailoverCompletes "failover_completes" "A failover that is applied while its pair is up comes to an end: every shard takes writes.";
+    RefusedWritesAbsent "refused_writes_absent" "During a flood, a write that is refused with OVERLOADED has no effect.";
+    NoElectionByLoad "no_election_by_load" "During a flood, a shard holds no election unless a fault hits its leader.";
+    FailoverCompletes "failover_completes" "If the paired region is up, a failover finishes and every shard accepts writes again.";
     EtagsKept "etags_kept" "An anchor that survives a failover keeps its etag.";
-    AliasesRepaired "aliases_repaired" "After a failover every anchor that has an alias is found by it, and no two have the same.";
-    FencedNodesSilent "fenced_nodes_silent" "A node that a failover removed answers no client after its first contact with the other side, also after a restart.";
-    SalvageComplete "salvage_complete" "Every anchor that a lost region created is in its pair or in the salvage export.";
+    AliasesRepaired "aliases_repaired" "After a failover, every anchor that has an alias is found by it, and no two anchors have the same alias.";
+    FencedNodesSilent "fenced_nodes_silent" "A node that a failover removed serves no client once it has reached a surviving node, even after a restart.";
+    SalvageComplete "salvage_complete" "Every anchor that the lost nodes created is in the surviving cluster or in the salvage export.";
     SwitchoverCopiesNothing "switchover_copies_nothing" "A switchover without faults sends no snapshot.";
-    PinnedStaysHome "pinned_stays_home" "No other region serves a pinned anchor, or has any field of it in a file or log.";
+    PinnedStaysHome "pinned_stays_home" "No node outside a pinned region serves that region's anchors, or has any of their fields in a file or log.";
     RollbackUntilFinalized "rollback_until_finalized" "The previous release reads an upgraded node's data until the cluster is finalized, and refuses it afterwards.";
-    UpgradeKeepsServing "upgrade_keeps_serving" "In a run that upgrades nodes, no call fails that may use any node.";
-    ResourcesLevelOff "resources_level_off" "The memory, disk space and open files of a node that swarms spare stop growing.";
+    UpgradeKeepsServing "upgrade_keeps_serving" "During a rolling upgrade no call fails, except reads that are sent to one chosen node.";
+    ResourcesLevelOff "resources_level_off" "Memory, disk usage and the number of open files stop growing on the node that gets no faults.";
 }
 
 impl Invariant {
@@ -180,48 +180,60 @@ pub const BUDGETS: &[Budget] = &[
     },
     Budget {
         name: "unaffected_shard_gap_ms",
-        text: "longest time without an acknowledged write in a shard that no hit node led",
+        text: "longest time without an acknowledged write in a shard whose leader got no fault",
     },
-    Budget { name: "leaders_ms", text: "until every shard had a leader again" },
-    Budget { name: "leaders_moved_ms", text: "until nodes with a slow or lossy link led nothing" },
-    Budget { name: "replication_ms", text: "from the heal until no replica was missing" },
+    Budget { name: "leaders_ms", text: "time until every shard had a leader again" },
+    Budget {
+        name: "leaders_moved_ms",
+        text: "time until the nodes with a slow or lossy link led no shard",
+    },
+    Budget {
+        name: "replication_ms",
+        text: "time from the end of a fault until no replica was missing",
+    },
     Budget {
         name: "rebuilt_ms",
-        text: "until no replica was missing, the fault being on: the rest stood in for it",
+        text: "time until other nodes had rebuilt all missing replicas, while the fault lasted",
     },
     Budget {
         name: "spread_ms",
-        text: "from the heal of such a fault until every zone led its share again, within a tenth or \
-               as nearly as it can; as long as was looked, if it never did",
+        text: "time from the end of a fault that caused a rebuild until every zone led its share \
+               again, within a tenth or as nearly as possible; if that never happened, the time observed",
     },
     Budget {
         name: "before_p99_ms",
-        text: "99th percentile of the writes in the 8 s before such a fault",
+        text: "write p99 in the 8 s before a fault that caused a rebuild",
     },
     Budget {
         name: "spreading_p99_ms",
-        text: "the same from its heal until every zone led its share again",
+        text: "write p99 while leaders were rebalanced after a fault",
     },
-    Budget { name: "spreading_p99_percent", text: "the one in percent of the other" },
-    Budget { name: "write_ms", text: "time that one acknowledged write took, of the whole run" },
-    Budget { name: "read_ms", text: "time that one answered read took, of the whole run" },
+    Budget {
+        name: "spreading_p99_percent",
+        text: "write p99 during rebalancing, in percent of that before the fault",
+    },
+    Budget { name: "write_ms", text: "latency of acknowledged writes over the whole run" },
+    Budget { name: "read_ms", text: "latency of answered reads over the whole run" },
     Budget {
         name: "quiet_write_ms",
-        text: "time that a workload's write took, in the worst flood",
+        text: "latency of the workloads' writes during the worst flood",
     },
     Budget {
         name: "flood_rate_loss_percent",
         text: "how far a flood's rate was below the best of the floods with fewer writers",
     },
     Budget { name: "sync_lag_ms", text: "lag of the last sync time under load, without faults" },
-    Budget { name: "failover_ms", text: "from applying a failover until every shard took a write" },
+    Budget {
+        name: "failover_ms",
+        text: "time from applying a failover until every shard accepted a write",
+    },
     Budget {
         name: "switchover_pause_ms",
         text: "longest pause of a shard in a switchover without faults",
     },
     Budget {
         name: "region_gap_ms",
-        text: "until writes resumed after the death of a spanned region",
+        text: "time until writes resumed after the loss of a spanned region",
     },
 ];
 

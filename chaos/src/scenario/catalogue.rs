@@ -165,35 +165,35 @@ macro_rules! rows {
 }
 
 rows! {
-    Kill "kill" [] false false "SIGKILL, started again";
-    PowerLoss "power_loss" [] true false "links silent, then SIGKILL; unsynced writes are gone";
-    Pause "pause" [] false true "SIGSTOP, SIGCONT";
-    Starve "starve" ["share" "period_ms"] false true "SIGSTOP and SIGCONT in turn: a share of its processor time is left";
-    Stop "stop" [] false false "told to stop, started again";
-    Roll "roll" [] false false "stopped and started one after the other, each when the one before is ready";
-    Wipe "wipe" [] false false "killed, disk emptied, started as nobody";
-    BitFlip "bit_flip" ["count" "file"] false false "killed, bits of a file flipped, started again";
-    TornTail "torn_tail" ["count" "file"] false false "killed, the end of a file cut off, started again; of the log only what was not synced, which takes a node that can be broken";
-    Isolate "isolate" [] false true "silence to and from everybody";
-    OneWayIn "one_way_in" [] false true "silence from everybody: it can speak and not hear";
-    OneWayOut "one_way_out" [] false true "silence to everybody: it can hear and not speak";
-    Halves "halves" [] false true "the targets and the others do not hear each other; clients hear both";
-    Bridge "bridge" [] false true "two halves that do not hear each other, and one node that hears both";
-    Ring "ring" [] false true "each node hears only its neighbours";
-    Flap "flap" ["period_ms"] false true "isolated and not, in turn";
-    ClientsOnly "clients_only" [] false true "silence between it and clients";
-    PeersOnly "peers_only" [] false true "silence between it and the other nodes";
-    Refuse "refuse" [] false true "new connections are refused, open ones stay";
-    Reset "reset" ["period_ms"] false true "all its connections are reset, over and over";
-    Slow "slow" ["delay_ms" "jitter_ms" "bytes_per_second"] false true "delay, jitter, little bandwidth";
-    Lossy "lossy" ["loss"] false true "lost packets, as a stream feels them: waits for a retransmission";
-    ClockJump "clock_jump" ["by_ms"] true true "the wall clock jumps, and back";
-    ClockDrift "clock_drift" ["rate"] true true "both clocks run fast";
-    DiskFull "disk_full" [] true true "no space left for the log";
-    DiskWriteError "disk_write_error" [] true true "writes of the log fail: the node must end itself";
-    DiskSyncError "disk_sync_error" [] true true "syncs of the log fail: the node must end itself";
-    DiskStall "disk_stall" ["stall_ms"] true true "each write and sync takes longer";
-    CrashAt "crash_at" ["point"] true false "ends itself when its code next reaches a failpoint, started again";
+    Kill "kill" [] false false "The node is killed with SIGKILL, and later restarted.";
+    PowerLoss "power_loss" [] true false "The node's links go silent, it is killed, and its unsynced writes are lost. It is later restarted.";
+    Pause "pause" [] false true "The node is frozen with SIGSTOP, and later resumed with SIGCONT.";
+    Starve "starve" ["share" "period_ms"] false true "The node is repeatedly frozen and resumed, so that it gets only a share of its CPU time.";
+    Stop "stop" [] false false "The node is shut down gracefully, and later restarted.";
+    Roll "roll" [] false false "The nodes are restarted one at a time, each when the previous one is ready.";
+    Wipe "wipe" [] false false "The node is killed, its data is deleted, and it is restarted with a new node id.";
+    BitFlip "bit_flip" ["count" "file"] false false "The node is killed, bits in one of its files are flipped, and it is restarted.";
+    TornTail "torn_tail" ["count" "file"] false false "The node is killed, one of its files is truncated, and it is restarted. The log loses only unsynced data, which needs a dev or chaos build.";
+    Isolate "isolate" [] false true "The node is partitioned from all other nodes and from clients.";
+    OneWayIn "one_way_in" [] false true "The node can send, but receives nothing.";
+    OneWayOut "one_way_out" [] false true "The node can receive, but nothing that it sends arrives.";
+    Halves "halves" [] false true "The targets are partitioned from the other nodes. Clients reach both sides.";
+    Bridge "bridge" [] false true "Two groups of nodes are partitioned from each other, but one node reaches both.";
+    Ring "ring" [] false true "The nodes form a ring, in which each reaches only its neighbors. Three nodes form a line.";
+    Flap "flap" ["period_ms"] false true "The node is repeatedly isolated and reconnected.";
+    ClientsOnly "clients_only" [] false true "The node is partitioned from clients, but other nodes still reach it.";
+    PeersOnly "peers_only" [] false true "The node is partitioned from the other nodes, but clients still reach it.";
+    Refuse "refuse" [] false true "New connections to the node are refused. Open connections keep working.";
+    Reset "reset" ["period_ms"] false true "All of the node's connections are reset repeatedly.";
+    Slow "slow" ["delay_ms" "jitter_ms" "bytes_per_second"] false true "The node's links get a delay, jitter or a bandwidth limit.";
+    Lossy "lossy" ["loss"] false true "The node's links lose packets, so that its connections wait for retransmissions.";
+    ClockJump "clock_jump" ["by_ms"] true true "The node's wall clock jumps, and jumps back when the fault ends.";
+    ClockDrift "clock_drift" ["rate"] true true "The node's wall clock and monotonic clock run fast.";
+    DiskFull "disk_full" [] true true "The node's disk has no space left for the log.";
+    DiskWriteError "disk_write_error" [] true true "Writes to the node's log fail. The node must exit.";
+    DiskSyncError "disk_sync_error" [] true true "Fsyncs of the node's log fail. The node must exit.";
+    DiskStall "disk_stall" ["stall_ms"] true true "Each of the node's disk writes and fsyncs is delayed.";
+    CrashAt "crash_at" ["point"] true false "The node crashes when it next reaches the given failpoint, and is later restarted.";
 }
 
 impl FaultKind {
