@@ -359,4 +359,12 @@ async fn an_alias_that_a_backup_holds_twice_goes_to_the_later_anchor() {
     let conflict = format!("{}: another anchor has its alias", text(&deleted["id"]));
     shell.fails(&["backup", "restore", location], CONFLICT, &conflict);
     assert_eq!(shell.json(&["anchor", "get", "alias:door"])["id"], successor["id"]);
+
+    // The steps that the error advises give the alias back to the earlier anchor.
+    let id = format!("--id={}", text(&deleted["id"]));
+    let again = ["backup", "restore", location, "--overwrite", &id];
+    shell.fails(&again, CONFLICT, "anchorhold anchor rm alias:TEXT");
+    shell.json(&["anchor", "rm", "alias:door"]);
+    shell.json(&again);
+    assert_eq!(shell.json(&["anchor", "get", "alias:door"])["id"], deleted["id"]);
 }

@@ -295,6 +295,8 @@ fn tell_exceptions(accounts: &[AccountReport]) -> anyhow::Result<()> {
         return Ok(());
     }
     let problem = format!("the restore has finished with {}", counted(conflicts, "conflict"));
-    let next = "free the alias if one is taken, and restore with --overwrite --id ID";
+    let next = "to get the backup's version of an anchor, restore again with --overwrite --id ID. An \
+                alias cannot be changed: if another anchor has it, keep that anchor, or delete it first \
+                with `anchorhold anchor rm alias:TEXT`";
     Err(Failure::new(Exit::Conflict, problem, next).into())
 }
