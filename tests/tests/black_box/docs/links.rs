@@ -1,9 +1,13 @@
-//! Checks that relative links and the paths in code spans resolve, in every Markdown file.
+//! Checks that relative links and the paths in code spans resolve, in every Markdown file; that
+//! messages, alerts and comments name only pages and headings that exist; and that the index is
+//! complete.
 //!
 //! The files are found by walking the directories, so that a source archive without git passes too.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::path::Path;
+use std::process::Command;
 
 use super::{read, root};
 
@@ -11,6 +15,7 @@ use super::{read, root};
 const FOREIGN: [&str; 6] = [".git", "target", "node_modules", "chaos-runs", "venv", ".venv"];
 /// A name that ends like this is a file of the repository, whatever it begins with.
 const SOURCE_ENDINGS: [&str; 3] = [".rs", ".md", ".proto"];
+const INDEX: &str = "docs/README.md";
 
 #[test]
 fn links_and_paths_in_all_pages_resolve() {
@@ -35,6 +40,95 @@ fn broken_links_anchors_and_paths_are_found() {
         problems("docs/a.md", &paths, &|_| page.to_owned()),
         ["link c.md", "link #bottom", "link ../../outside.md", "path src/gone", "path gone.rs"]
     );
+}
+
+#[test]
+fn messages_alerts_and_comments_name_only_pages_and_headings_that_exist() {
+    // This needs no repository, and leaves out build products, which may be of an older commit.
+    let search = ["grep", "--no-index", "--exclude-standard", "--no-color", "-Ilz", r"docs/.*\.md"];
+    let output = match Command::new("git").args(search).current_dir(root()).output() {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            eprintln!("skipped: git is not installed");
+            return;
+        }
+        output => output.unwrap(),
+    };
+    let (files, paths) = (String::from_utf8_lossy(&output.stdout), paths());
+    assert!(files.contains("deploy/prometheus/alerts.yml"), "{output:?}");
+    let mut broken = Vec::new();
+    // This file has broken examples.
+    for file in files.split('\0').filter(|file| paths.contains(*file) && *file != file!()) {
+        let links = mentions(&read(file));
+        let links = links.iter().filter(|link| !link_resolves("README.md", link, &paths, &read));
+        broken.extend(links.map(|link| format!("{file}: {link}")));
+    }
+    assert!(broken.is_empty(), "\n{}", broken.join("\n"));
+}
+
+#[test]
+fn mentions_of_pages_are_found_with_their_headings() {
+    let text = r#"See docs/a.md. runbook: docs/b/c.md#the-top, include_str!("../docs/d.md")
+        "see \"A disk is full\" in docs/e.md" `docs/` https://example.org/docs/f.md"#;
+    assert_eq!(
+        mentions(text),
+        ["docs/a.md", "docs/b/c.md#the-top", "docs/d.md", "docs/e.md#a-disk-is-full"]
+    );
+}
+
+#[test]
+fn every_page_of_the_manual_is_in_an_index() {
+    for page in pages().iter().filter(|page| page.starts_with("docs/") && *page != INDEX) {
+        let (index, link) = match page.strip_prefix("docs/internals/") {
+            Some(name) if name != "README.md" => ("docs/internals/README.md", name),
+            _ => (INDEX, page.trim_start_matches("docs/")),
+        };
+        assert!(read(index).contains(&format!("]({link})")), "{index} does not list {page}");
+    }
+}
+
+#[test]
+fn the_index_links_common_questions_to_their_answers() {
+    let index = read(INDEX);
+    for (question, answer) in [
+        ("Why is my anchor not found?", "TOO_FEW_MATCHES"),
+        ("Which token does a phone get?", "--own --known-ids"),
+        ("How many nodes do I need?", "three nodes"),
+        ("What do I do when a zone is down?", "No action is needed"),
+        ("What do I do when a region is lost?", "failover"),
+        ("How do I erase a user?", "subject erase"),
+        ("How do I upgrade?", "cluster finalize"),
+    ] {
+        let (_, rest) = index.split_once(&format!("[{question}](")).expect(question);
+        let (link, _) = rest.split_once(')').unwrap();
+        let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let page = read(&beside(INDEX, file).unwrap());
+        let section = page.split("\n## ").find(|section| {
+            anchor.is_empty() || anchor_of(section.lines().next().unwrap()) == anchor
+        });
+        assert!(section.is_some_and(|text| text.contains(answer)), "{link} lacks `{answer}`");
+    }
+}
+
+/// The pages of the manual that a text names, as links from the top directory.
+///
+/// A heading follows the page after `#`, or precedes it as in `"Heading" in PAGE`.
+fn mentions(text: &str) -> Vec<String> {
+    let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || "/._-#".contains(*letter);
+    let mut links = Vec::new();
+    for (start, _) in text.match_indices("docs/") {
+        let (before, rest) = text.split_at(start);
+        let name: String = rest.chars().take_while(is_plain).collect();
+        let name = name.trim_end_matches('.');
+        let is_url = before.trim_end_matches(|letter: char| is_plain(&letter)).ends_with("https:");
+        if is_url || !name.contains(".md") {
+            continue;
+        }
+        links.push(match before.strip_suffix("\" in ").and_then(|text| text.rsplit_once('"')) {
+            Some((_, heading)) => format!("{name}#{}", anchor_of(heading)),
+            None => name.to_owned(),
+        });
+    }
+    links
 }
 
 /// Every Markdown file, by its path from the top directory.
@@ -140,9 +234,7 @@ fn prose(page: &str) -> String {
 fn anchors(page: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     for line in prose(page).lines().filter(|line| line.starts_with('#')) {
-        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        let is_kept = |letter: &char| letter.is_alphanumeric() || "-_".contains(*letter);
-        let plain: String = heading.chars().filter(is_kept).collect();
+        let plain = anchor_of(line);
         let (mut anchor, mut repeats) = (plain.clone(), 0);
         while !anchors.insert(anchor) {
             repeats += 1;
@@ -150,4 +242,9 @@ fn anchors(page: &str) -> BTreeSet<String> {
         }
     }
     anchors
+}
+
+fn anchor_of(heading: &str) -> String {
+    let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    words.chars().filter(|letter| letter.is_alphanumeric() || "-_".contains(*letter)).collect()
 }
