@@ -13,7 +13,7 @@ pub(crate) mod plan;
 pub(crate) mod send;
 mod subjects;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 use anchorhold_client::{AdminClient, admin_v1};
@@ -86,6 +86,8 @@ pub struct Omissions {
     pub without_map: u64,
     /// The ids of up to 100 of them.
     pub without_map_ids: Vec<String>,
+    /// The aliases of up to 100 anchors that met [`Fate::AliasTaken`], by anchor id.
+    pub taken_aliases: BTreeMap<String, String>,
     /// The time of a shard that is ahead of the clocks, and refused anchors as expired.
     pub shard_time: Option<Timestamp>,
 }
@@ -154,7 +156,7 @@ pub struct Counts {
     /// See [`Fate::Erased`].
     pub erased: u64,
     /// Up to 100 ids for which the cluster held something else than the backup.
-    pub differences: std::collections::BTreeMap<String, Fate>,
+    pub differences: BTreeMap<String, Fate>,
 }
 
 /// Restores a backup. After an error, accounts that it has created refuse their keys until it is run

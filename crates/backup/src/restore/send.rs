@@ -67,6 +67,7 @@ impl Sender<'_> {
                 let fate = self.prepare(account, &mut anchor, stored);
                 if fate == Fate::Restored && self.superseded.contains(&anchor.id) {
                     counts.note(&anchor.id, Fate::AliasTaken);
+                    self.note_taken_alias(&anchor);
                     if self.options.dry_run || account.target == Target::InUse {
                         settled += 1;
                     } else {
@@ -196,6 +197,9 @@ impl Sender<'_> {
                 }
             };
             counts.note(item.anchor.as_ref().map_or("", |anchor| &anchor.id), fate);
+            if let (Fate::AliasTaken, Some(anchor)) = (fate, &item.anchor) {
+                self.note_taken_alias(anchor);
+            }
             // An interrupted restore by an earlier release may have given the alias to the older anchor.
             if fate == Fate::AliasTaken && account.target != Target::InUse {
                 let anchor = item.anchor.iter().filter(|anchor| !anchor.alias.is_empty());
@@ -205,6 +209,13 @@ impl Sender<'_> {
         }
         (self.observer)(Event::Advance((request.anchors.len() - without_alias.len()) as u64));
         Box::pin(self.write(account, without_alias, &mut Counts::default())).await
+    }
+
+    fn note_taken_alias(&self, anchor: &v1::Anchor) {
+        let mut omissions = self.omissions.lock().unwrap_or_else(PoisonError::into_inner);
+        if omissions.taken_aliases.len() < NAMED_MAX {
+            omissions.taken_aliases.insert(anchor.id.clone(), anchor.alias.clone());
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anchorhold_client::v1::batch_create_anchors_result::Result as Created;
@@ -37,6 +38,8 @@ pub struct Sender {
     /// Whether every row has an alias, by which its anchor is found.
     is_by_alias: bool,
     order: Order,
+    /// How many alias conflicts all clones of this sender have met.
+    conflicts_seen: Arc<AtomicU64>,
 }
 
 /// What was sent.
@@ -105,6 +108,8 @@ const ITEMS_DEADLINE: Duration = Duration::from_secs(60);
 const MAP_DEADLINE: Duration = Duration::from_secs(180);
 /// Between two tries of a batch.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How many alias conflicts of one import are named. The rest are only counted.
+const CONFLICTS_NAMED_MAX: u64 = 100;
 
 impl Sender {
     /// A sender for the import with this digest.
@@ -121,6 +126,7 @@ impl Sender {
             keeps_ids: false,
             is_by_alias: false,
             order: Order::default(),
+            conflicts_seen: Arc::default(),
         })
     }
 
@@ -323,6 +329,7 @@ impl Sender {
                 bail!("{}: the node answered for other anchors", lines(batch));
             }
             let (mut failed, mut sent, mut stored) = (None, Sent::default(), Vec::new());
+            let mut alias_taken = Vec::new();
             let rows = reply.results.iter().zip(&batch.lines).zip(&batch.anchors);
             for ((result, line), anchor) in rows {
                 let Some(Created::Error(error)) = &result.result else { continue };
@@ -336,6 +343,7 @@ impl Sender {
                 }
                 if error.reason() == Some(Reason::AliasExists) {
                     sent.note_alias(self.keeps_ids);
+                    alias_taken.push(anchor);
                     continue;
                 }
                 if has_expired(&error) {
@@ -354,6 +362,9 @@ impl Sender {
                     return Err(error).with_context(|| format!("line {line}"));
                 }
                 failed = Some(error);
+            }
+            if self.keeps_ids && failed.is_none() {
+                self.tell_alias_conflicts(&alias_taken);
             }
             match failed {
                 None if self.keeps_ids && !stored.is_empty() => {
@@ -374,6 +385,14 @@ impl Sender {
                 None => return Ok(sent),
                 // The items that are stored get their first answer again.
                 Some(error) => sleep(error.retry_after().unwrap_or(PAUSE)).await,
+            }
+        }
+    }
+
+    fn tell_alias_conflicts(&self, anchors: &[&v1::Anchor]) {
+        for v1::Anchor { id, alias, .. } in anchors {
+            if self.conflicts_seen.fetch_add(1, Ordering::Relaxed) < CONFLICTS_NAMED_MAX {
+                output::tell(&format!("{id}: another anchor has its alias {alias:?}"));
             }
         }
     }
