@@ -356,7 +356,7 @@ async fn an_alias_that_a_backup_holds_twice_goes_to_the_later_anchor() {
     take_first_shard_from(&older, &back_up());
     let request = admin_v1::DeleteAccountRequest { account: account.number, ..Default::default() };
     operator(&cluster).delete_account(request).await.unwrap();
-    let conflict = format!("{}: another anchor has its alias", text(&deleted["id"]));
+    let conflict = format!("{}: another anchor has its alias \"door\"", text(&deleted["id"]));
     shell.fails(&["backup", "restore", location], CONFLICT, &conflict);
     assert_eq!(shell.json(&["anchor", "get", "alias:door"])["id"], successor["id"]);
 

@@ -247,7 +247,7 @@ pub(super) fn restored(
     if dry_run {
         output::tell("dry run: nothing was written");
     }
-    let exceptions = tell_exceptions(accounts);
+    let exceptions = tell_exceptions(accounts, omissions);
     tell_omissions(omissions).and(exceptions)
 }
 
@@ -270,7 +270,7 @@ fn tell_omissions(omissions: &Omissions) -> anyhow::Result<()> {
 }
 
 /// Says which anchors were not restored. Fails if one of them should have been.
-fn tell_exceptions(accounts: &[AccountReport]) -> anyhow::Result<()> {
+fn tell_exceptions(accounts: &[AccountReport], omissions: &Omissions) -> anyhow::Result<()> {
     let erased = accounts.iter().map(|account| account.counts.erased).sum();
     if erased != 0 {
         let anchors = counted(erased, "anchor");
@@ -279,16 +279,12 @@ fn tell_exceptions(accounts: &[AccountReport]) -> anyhow::Result<()> {
         ));
     }
     for (id, fate) in accounts.iter().flat_map(|account| &account.counts.differences) {
-        match fate {
-            Fate::Changed => output::tell(&format!("{id}: a client changed it during the restore")),
-            Fate::AliasTaken => output::tell(&format!("{id}: another anchor has its alias")),
-            Fate::Restored
-            | Fate::Overwritten
-            | Fate::Unchanged
-            | Fate::Kept
-            | Fate::Expired
-            | Fate::Erased => {}
+        if *fate == Fate::Changed {
+            output::tell(&format!("{id}: a client changed it during the restore"));
         }
+    }
+    for (id, alias) in &omissions.taken_aliases {
+        output::tell(&format!("{id}: another anchor has its alias {alias:?}"));
     }
     let conflicts = accounts.iter().map(|it| it.counts.changed + it.counts.alias_taken).sum();
     if conflicts == 0 {
