@@ -158,7 +158,7 @@ groups:
           remedy: >-
             `anchorhold region status --accounts` shows what lags. Check the link between the regions and the
             disks of the copy. If the region is lost, decide on a failover.
-          runbook: docs/operate/regions.md#runbook-a-paired-region-is-lost
+          runbook: docs/operate/disaster-recovery.md#a-paired-region-is-lost
 
       - alert: AnchorholdShardWithoutCopy
         expr: max by (job, region) (anchorhold_region_shards_without_copy) > 0

@@ -1,4 +1,8 @@
-//! The runbook for a lost quorum, with its commands taken from the manual. With `ANCHORHOLD_LONG=1` only.
+//! The disaster runbooks, with their commands taken from the manual. This file has the one for a lost
+//! quorum, which runs only with `ANCHORHOLD_LONG=1`.
+
+mod page;
+mod region;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,27 +12,23 @@ use anchorhold_cluster::{LaunchConfig, NodeExtras, ProcessCluster, Topology};
 use anchorhold_tests::binary;
 use anchorhold_tests::cluster::own_turn;
 use anchorhold_tests::rpc::geo_anchor;
-use anchorhold_tests::wait::{LIVENESS_MAX, until};
+use anchorhold_tests::wait::LIVENESS_MAX;
 use serde_json::Value;
 
+use self::page::{Runbook, SpareKey};
 use crate::regions::terminal::Terminal;
 
+const FAILED: i32 = 1;
 const NOT_FOUND: i32 = 4;
 const CONFLICT: i32 = 5;
-const MANUAL: &str = include_str!("../../../docs/operate/troubleshooting.md");
 
-/// The commands of the runbook, in order.
-fn runbook() -> Vec<&'static str> {
-    let section = MANUAL.split("\n## ").find(|it| it.starts_with("Runbook: a quorum is lost"));
-    section.unwrap().lines().filter_map(|it| it.trim().strip_prefix("$ anchorhold ")).collect()
-}
-
-async fn start(nodes_per_zone: u32) -> Terminal {
+/// Starts a cluster with the account `my-app`.
+async fn start(topology: Topology, shards: u32) -> Terminal {
     let directory = tempfile::tempdir().unwrap();
     let settings = ["interval_ms=200", "steady_ms=500", "settle_ms=500"];
     let launch = LaunchConfig {
         binary: binary::anchorhold().unwrap(),
-        topology: Topology::three_zones(nodes_per_zone),
+        topology,
         data_dir: directory.path().to_owned(),
         node_arguments: settings.map(|it| format!("--set=placement.{it}")).to_vec(),
         node_environment: Vec::new(),
@@ -39,7 +39,7 @@ async fn start(nodes_per_zone: u32) -> Terminal {
     fs::write(directory.path().join("api.key"), "none").unwrap();
     let mut terminal = Terminal::new(cluster, directory);
     terminal.eventually("cluster status --check").await;
-    let account = terminal.json("account create my-app --shards 6");
+    let account = terminal.json(&format!("account create my-app --shards {shards}"));
     terminal.api_key = account["api_key"].as_str().unwrap().to_owned();
     terminal.eventually("cluster status --check").await;
     terminal
@@ -55,24 +55,57 @@ fn map_of(id: &str) -> v1::FeatureMap {
     v1::FeatureMap { format: "test/1".to_owned(), content: id.repeat(100).into() }
 }
 
-/// Creates anchors all over the world, each with an alias, an audience and a map.
-async fn create(client: &Client, name: &str) -> Vec<String> {
-    let mut ids = Vec::new();
+/// Creates anchors all over the world, each with an alias, an audience and a map. Returns their aliases
+/// by id.
+async fn create(client: &Client, name: &str) -> BTreeMap<String, String> {
+    let mut aliases = BTreeMap::new();
     for latitude in [-70.0, 0.0, 70.0] {
         for longitude in [-170.0, -80.0, 10.0, 100.0] {
             let alias = format!("{name}{latitude}{longitude}");
             let audience = vec!["creator".to_owned()];
             let anchor = v1::Anchor { alias, audience, ..geo_anchor(latitude, longitude, 0.0) };
             let made = client.create_anchor(anchor).await;
-            let id = made.unwrap().anchor.unwrap().id;
+            let v1::Anchor { id, alias, .. } = made.unwrap().anchor.unwrap();
             let feature_map = Some(map_of(&id));
             let request =
                 v1::SetFeatureMapRequest { id: id.clone(), feature_map, ..Default::default() };
             client.set_feature_map(request).await.unwrap();
-            ids.push(id);
+            aliases.insert(id, alias);
         }
     }
-    ids
+    aliases
+}
+
+/// Gives the alias of a lost one of these anchors to a new anchor. Returns the lost id and the alias.
+async fn reuse_lost_alias<'a>(
+    terminal: &Terminal,
+    aliases: &'a BTreeMap<String, String>,
+) -> (&'a str, &'a str) {
+    let now = stored(terminal);
+    let (id, alias) = aliases.iter().find(|(id, _)| !now.contains(*id)).unwrap();
+    let create = "anchor create --lat=1 --lon=2 --creator app --audience creator";
+    terminal.eventually(&format!("{create} --alias {alias}")).await;
+    (id, alias)
+}
+
+/// Checks that each anchor has its map, and is found by its alias.
+async fn check_complete(client: &Client, aliases: &BTreeMap<String, String>) {
+    for (id, alias) in aliases {
+        let request = v1::GetFeatureMapRequest { id: id.clone(), read: None };
+        assert_eq!(client.get_feature_map(request).await.unwrap().feature_map, Some(map_of(id)));
+        let found = client.get_anchor(format!("alias:{alias}").as_str()).await.unwrap();
+        assert_eq!(found.anchor.unwrap().id, *id);
+    }
+}
+
+/// Checks that the previous release, if there is one, exports the same from the fenced nodes.
+fn check_previous_export(terminal: &Terminal, export: &str) {
+    let Some(previous) = std::env::var_os("ANCHORHOLD_PREVIOUS_BINARY") else { return };
+    let line = export.replace("lost", "previous");
+    let mut command = std::process::Command::new(previous);
+    command.args(line.split(' ')).current_dir(terminal.cluster().data_dir()).env_clear();
+    assert!(command.env("ANCHORHOLD_API_KEY", &terminal.api_key).status().unwrap().success());
+    assert_eq!(terminal.read("previous.ndjson"), terminal.read("lost.ndjson"));
 }
 
 fn stored(terminal: &Terminal) -> BTreeSet<String> {
@@ -125,9 +158,23 @@ impl Disaster {
         (node.name, node.client_address.to_string())
     }
 
-    fn filled(&self, command: &str) -> String {
-        let command = command.replace("n2,n3", &self.ids());
-        command.replace("SURVIVOR", &self.node(false).1).replace("OLD_NODE", &self.node(true).1)
+    /// Runs the page's commands that plan and apply the recovery. Returns the printed plan.
+    async fn recover(&self, plan: &str, apply: &str, has_missing: bool) -> String {
+        let terminal = &self.terminal;
+        let [plan, apply] = [plan, apply].map(|it| it.replace("n2,n3", &self.ids()));
+        let printed = terminal.eventually(&plan).await;
+        assert_eq!(printed.contains(" missing "), has_missing, "{printed}");
+        assert!(terminal.stdout("cluster status").contains("anchorhold cluster recover"));
+        let one = self.lost.values().next().unwrap();
+        terminal.fails(&format!("cluster recover --lost {one}"), CONFLICT, "not answer");
+        if has_missing {
+            terminal.fails(&apply.replace(" --allow-missing", ""), CONFLICT, "--allow-missing");
+        }
+        let done = terminal.json(&apply);
+        assert!(done["applied"] == true && done["epoch"] == 2, "{done}");
+        assert_eq!(done["removed_node_ids"].as_array().unwrap().len(), self.lost.len());
+        assert_eq!(terminal.json(&apply)["epoch"], 2, "a second run changes nothing");
+        printed
     }
 
     /// Stops one of the nodes for a while, and checks the refusals that need no lost quorum.
@@ -153,17 +200,6 @@ impl Disaster {
             self.terminal.cluster().set_extras(name, extras);
             self.terminal.cluster().start_node(name).unwrap();
         }
-    }
-
-    /// Starts the old nodes for salvage. Returns the time that their log says to export from.
-    async fn start_for_salvage(&self) -> String {
-        self.restart_lost(&["--salvage"]);
-        until("the advice of a fenced node", || async {
-            let name = self.node(true).0;
-            let log = self.terminal.cluster().log(&name).unwrap();
-            word_after(&log, "--changed-since").map(str::to_owned).ok_or(log.clone())
-        })
-        .await
     }
 
     /// With fenced nodes among the endpoints, commands reach the survivor; with no other, they fail.
@@ -198,12 +234,14 @@ async fn check_runbook(nodes_per_zone: u32) {
         return;
     }
     let _turn = own_turn().await.unwrap();
-    let disaster = Disaster::new(start(nodes_per_zone).await);
+    let disaster = Disaster::new(start(Topology::three_zones(nodes_per_zone), 6).await);
     let (terminal, has_missing) = (&disaster.terminal, 1 < nodes_per_zone);
     let client = sdk(terminal).await;
     let (early, deleted) = (create(&client, "early").await, create(&client, "deleted").await);
+    let key = SpareKey::create(terminal);
+    terminal.stdout("anchor create --lat=0 --lon=10 --creator ann");
     terminal.stdout("backup create vault");
-    for id in &deleted {
+    for id in deleted.keys() {
         client.delete_anchor(id.as_str()).await.unwrap();
     }
     disaster.check_refusals().await;
@@ -211,56 +249,48 @@ async fn check_runbook(nodes_per_zone: u32) {
     let survivor = disaster.node(false).0;
     terminal.cluster().kill_node(&survivor).unwrap();
     let late = create(&client, "late").await;
+    terminal.eventually("subject erase ann --yes").await;
+    // Of six nodes, a survivor may hold the catalog and keep the revocation.
+    if !has_missing {
+        terminal.stdout(&format!("account key revoke my-app {}", key.id));
+    }
     terminal.cluster().kill_nodes(&disaster.names()).unwrap();
     terminal.cluster().start_node(&survivor).unwrap();
 
-    let [plan, apply, restore, repair, export, import, check] = runbook()[..] else { panic!() };
-    let printed = terminal.eventually(&disaster.filled(plan)).await;
-    assert_eq!(printed.contains(" missing "), has_missing, "{printed}");
-    assert!(terminal.stdout("cluster status").contains("anchorhold cluster recover"));
-    let one = disaster.lost.values().next().unwrap();
-    terminal.fails(&format!("cluster recover --lost {one}"), CONFLICT, "not answer");
-    let apply = disaster.filled(apply);
+    let runbook = Runbook { terminal, survivor: disaster.node(false).1 };
+    let [plan, apply, restore, repair, revoke, erase, check] =
+        runbook.commands("A quorum is lost for good");
+    let printed = disaster.recover(&plan, &apply, has_missing).await;
     if has_missing {
-        terminal.fails(&apply.replace(" --allow-missing", ""), CONFLICT, "--allow-missing");
+        let (_, ranges) = printed.lines().find_map(|line| line.split_once(" --range ")).unwrap();
+        let ranges = ranges.split(" --endpoint").next().unwrap();
+        let restore = restore.replace("LOCATION", "vault").replace("START..END", ranges);
+        let restore = restore.replace("TIME", word_after(&printed, "--at").unwrap());
+        let (id, alias) = reuse_lost_alias(terminal, &early).await;
+        runbook.run_with_taken_alias(&restore, id, alias);
+    } else {
+        assert!(runbook.has_anchors_of("ann"), "the erasure was not lost");
     }
-    let done = terminal.json(&apply);
-    assert!(done["applied"] == true && done["epoch"] == 2, "{done}");
-    assert_eq!(done["removed_node_ids"].as_array().unwrap().len(), disaster.lost.len());
-    assert_eq!(terminal.json(&apply)["epoch"], 2, "a second run changes nothing");
-    if let Some(ranges) = printed.lines().find_map(|line| line.split_once(" --range ")) {
-        let ranges = ranges.1.split(" --endpoint").next().unwrap();
-        let time = word_after(&printed, "--at").unwrap();
-        terminal.stdout(&restore.replace("TIME", time).replace("START..END", ranges));
-    }
-    terminal.stdout(repair);
+    terminal.stdout(&repair);
+    runbook.revoke(&revoke, &key).await;
+    runbook.erase(&erase, "ann").await;
     let now = stored(terminal);
-    assert!(early.iter().all(|id| now.contains(id)) && !late.iter().all(|id| now.contains(id)));
-    assert!(!deleted.iter().all(|id| now.contains(id)), "the restore has left its ranges");
+    assert!(early.keys().all(|id| now.contains(id)) && !late.keys().all(|id| now.contains(id)));
+    assert!(!deleted.keys().all(|id| now.contains(id)), "the restore has left its ranges");
 
-    let since = disaster.start_for_salvage().await;
-    terminal.eventually(&disaster.filled(export).replace("TIME", &since)).await;
-    if let Some(previous) = std::env::var_os("ANCHORHOLD_PREVIOUS_BINARY") {
-        let line = disaster.filled(export).replace("TIME", &since).replace("lost", "previous");
-        let mut command = std::process::Command::new(previous);
-        command.args(line.split(' ')).current_dir(terminal.cluster().data_dir()).env_clear();
-        assert!(command.env("ANCHORHOLD_API_KEY", &terminal.api_key).status().unwrap().success());
-        assert_eq!(terminal.read("previous.ndjson"), terminal.read("lost.ndjson"));
-    }
-    terminal.stdout(&disaster.filled(import));
+    let (id, alias) = reuse_lost_alias(terminal, &late).await;
+    disaster.restart_lost(&["--salvage"]);
+    let export = runbook.salvage(&disaster.node(true).0, id, alias).await;
+    check_previous_export(terminal, &export);
     if !has_missing {
-        disaster.check_beside_salvage(&early[0]);
+        disaster.check_beside_salvage(early.keys().next().unwrap());
     }
     disaster.replace_lost();
-    terminal.eventually(check).await;
+    terminal.eventually(&check).await;
     let client = sdk(terminal).await;
-    for id in early.iter().chain(&late) {
-        let request = v1::GetFeatureMapRequest { id: id.clone(), read: None };
-        assert_eq!(client.get_feature_map(request).await.unwrap().feature_map, Some(map_of(id)));
-        let alias = client.get_anchor(id.as_str()).await.unwrap().anchor.unwrap().alias;
-        let found = client.get_anchor(format!("alias:{alias}").as_str()).await.unwrap();
-        assert_eq!(found.anchor.unwrap().id, *id);
-    }
+    check_complete(&client, &early).await;
+    check_complete(&client, &late).await;
+    assert!(!runbook.has_anchors_of("ann"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,7 +28,7 @@ const CONFLICT: i32 = 5;
 const IMPATIENT: &str = "[placement]\ninterval_ms = 200\nsteady_ms = 500\nsettle_ms = 500\n";
 
 /// The recorded nodes' region, `local`, and others with a node in each of their zones.
-fn topology(others: &[(&str, &[&str])]) -> Topology {
+pub(crate) fn topology(others: &[(&str, &[&str])]) -> Topology {
     let mut topology = Topology::three_zones(1);
     topology.regions.extend(others.iter().map(|(name, zones)| Region {
         name: (*name).to_owned(),
@@ -326,44 +326,4 @@ async fn the_demo_of_two_regions_keeps_its_promise() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_demo_of_three_regions_loses_nothing() {
     check_demo("3").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_erasure_outlasts_a_failover_and_the_salvage_or_says_that_it_may_not() {
-    let _turn = own_turn().await.unwrap();
-    let terminal = grown(&[("south", &["d", "e", "f"])]).await;
-    terminal.eventually("cluster finalize").await;
-    let create = |name: &str| format!("anchor create --lat=1 --lon=2 --creator {name}");
-    let erase = |name: &str| format!("subject erase {name} --yes");
-    let is_gone = |name: &str| terminal.stdout(&format!("export --creator {name}")).is_empty();
-    terminal.stdout(&create("ann"));
-    terminal.stdout(&create("bob"));
-    terminal.stdout("region pair local south --wait");
-    until("the catalog's voters are at home", || async {
-        let status = terminal.json("region status");
-        if status["catalog_regions"] == serde_json::json!(["local"]) { Ok(()) } else { Err(status) }
-    })
-    .await;
-
-    terminal.eventually(&erase("ann")).await;
-    terminal.stdout("region kill south");
-    terminal.fails(&erase("bob"), CONFLICT, "ERASURE_NOT_COPIED");
-    assert!(is_gone("bob"));
-    terminal.stdout(&create("cyd"));
-    terminal.stdout("region kill local");
-    terminal.start_without_waiting("south");
-    fail_over(&terminal).await;
-    assert!(is_gone("ann") && !is_gone("bob"));
-    terminal.fails("token create ann", 1, "SUBJECT_BLOCKED");
-
-    // Only the lost disks have cyd's anchor.
-    terminal.eventually(&erase("bob")).await;
-    terminal.eventually(&erase("cyd")).await;
-    let advice = terminal.stderr("region start local --salvage");
-    let (since, old) = (word_after(&advice, "--changed-since"), word_after(&advice, "--endpoint"));
-    terminal
-        .eventually(&format!("export lost.ndjson --changed-since {since} --endpoint {old}"))
-        .await;
-    assert_eq!(terminal.json("import lost.ndjson --keep-ids")["erased"], 1);
-    assert!(["ann", "bob", "cyd"].into_iter().all(is_gone));
 }
