@@ -13,7 +13,8 @@ class TransientReasons(unittest.TestCase):
     def test_they_are_those_of_the_errors_page(self) -> None:
         page = ERRORS_PAGE.read_text(encoding="utf-8")
         rows = re.findall(r"^\| `(\w+)` \| (\w+) \| ([^|]+) \|", page, re.MULTILINE)
-        documented = {reason for reason, _, advice in rows if advice.startswith("Retry")}
+        transient = ("`same_node`", "`any_node`", "`other_node`")
+        documented = {reason for reason, _, advice in rows if advice.startswith(transient)}
         self.assertIn("OVERLOADED", documented)
         for reason, code, _ in rows:
             name = re.sub(r"\B([A-Z])", r"_\1", code).upper()
