@@ -377,7 +377,7 @@ async fn damage(
                 driver.wipe(node)?;
                 driver.start_node(node).await?;
                 spared.push(node.clone());
-                detail.push("wiped, and started as nobody".to_owned());
+                detail.push("wiped, and restarted with a new node id".to_owned());
             }
         }
     }
