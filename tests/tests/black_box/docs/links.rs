@@ -94,7 +94,7 @@ fn the_index_links_common_questions_to_their_answers() {
         ("Which token does a phone get?", "--own --known-ids"),
         ("How many nodes do I need?", "three nodes"),
         ("What do I do when a zone is down?", "No action is needed"),
-        ("What do I do when a region is lost?", "failover"),
+        ("What do I do when a region is lost?", "#a-paired-region-is-lost"),
         ("How do I erase a user?", "subject erase"),
         ("How do I upgrade?", "cluster finalize"),
     ] {
