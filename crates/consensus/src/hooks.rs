@@ -78,6 +78,10 @@ mutants! {
     ForceBeforeFence "force-before-fence";
     /// openraft gets a placeholder for a membership entry behind a large write.
     MembershipPlaceholder "membership-placeholder";
+    /// A learner counts itself towards the quorum that confirms its read.
+    ReadCountsLearner "read-counts-learner";
+    /// A voter confirms a read whatever term the replica that asks is in.
+    ReadIgnoresTerm "read-ignores-term";
 }
 
 impl Mutant {
@@ -103,6 +107,7 @@ struct Inner {
     mutants: AtomicU32,
     points: Mutex<Points>,
     promises: Mutex<BTreeMap<GroupId, Promise>>,
+    requests: Mutex<BTreeMap<u32, u64>>,
     on_end: Option<Box<OnEnd>>,
 }
 
@@ -137,6 +142,15 @@ impl Hooks {
     /// How often each failpoint was reached since the start.
     pub fn hits(&self) -> BTreeMap<&'static str, u64> {
         self.0.points.lock().hits.clone()
+    }
+
+    /// How many link messages have reached this node's replicas, by the number of their kind.
+    pub fn requests(&self) -> BTreeMap<u32, u64> {
+        self.0.requests.lock().clone()
+    }
+
+    pub(crate) fn count_request(&self, kind: u32) {
+        *self.0.requests.lock().entry(kind).or_default() += 1;
     }
 
     /// The votes that this node has given and the entries that it has applied since the start.

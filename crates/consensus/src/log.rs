@@ -1,6 +1,7 @@
 //! One group's view of the shared log, as openraft wants it.
 
 pub(crate) mod fence;
+pub(crate) mod mirror;
 pub(crate) mod stall_detector;
 pub(crate) mod submitter;
 pub(crate) mod write;
@@ -24,6 +25,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::format::types::{Entry, EntryPayload, LogId, Payload, TypeConfig, Vote, log_id};
 use crate::format::wire;
+use crate::log::mirror::RaftMirror;
 use crate::log::submitter::Submitter;
 use crate::seams::Exit;
 
@@ -47,6 +49,7 @@ pub(crate) struct GroupLogStorage {
     group: GroupId,
     /// One past the last index that this node's disk holds. Apply waits for it.
     durable_end: Arc<watch::Sender<u64>>,
+    mirror: Arc<RaftMirror>,
     failing: Arc<Failing>,
     /// Whether a change waits for room on the disk.
     lacks_room: Arc<AtomicBool>,
@@ -97,11 +100,15 @@ impl GroupLogStorage {
         let last = log.group(group).and_then(|state| state.last);
         let durable_end = Arc::new(watch::Sender::new(last.map_or(0, |last| last.index + 1)));
         let failing = Arc::new(Failing { exit, failed: AtomicBool::new(false) });
+        let mirror = Arc::new(RaftMirror::default());
+        let vote = log.group(group).and_then(|state| state.hard_state);
+        mirror.note_term(vote.map_or(0, |vote| vote.term));
         Self {
             log,
             submitter,
             group,
             durable_end,
+            mirror,
             failing,
             lacks_room: Arc::default(),
             is_stalled: Arc::default(),
@@ -115,6 +122,10 @@ impl GroupLogStorage {
     #[cfg(debug_assertions)]
     pub(crate) fn with_hooks(self, hooks: crate::hooks::Hooks) -> Self {
         Self { hooks, ..self }
+    }
+
+    pub(crate) fn mirror(&self) -> Arc<RaftMirror> {
+        self.mirror.clone()
     }
 
     /// Follows the durable end of this group's log.
@@ -388,12 +399,19 @@ impl RaftLogStorage<TypeConfig> for GroupLogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.mirror.note_term(vote.leader_id.term);
         let hard_state = HardState {
             term: vote.leader_id.term,
             voted_for: Some(vote.leader_id.voted_for),
             committed: vote.committed,
         };
         self.write(LogWrite::SaveHardState { group: self.group, hard_state }).await
+    }
+
+    /// Called before entries are applied. The commit index is not stored.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        self.mirror.note_committed(committed);
+        Ok(())
     }
 
     async fn append<I>(
@@ -405,8 +423,11 @@ impl RaftLogStorage<TypeConfig> for GroupLogStorage {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<LogEntry> =
-            entries.into_iter().map(|entry| wire::log_entry(&entry)).collect();
+        let entries: Vec<LogEntry> = entries
+            .into_iter()
+            .inspect(|entry| self.mirror.note_entry(entry))
+            .map(|entry| wire::log_entry(&entry))
+            .collect();
         let Some(last) = entries.last() else {
             callback.io_completed(Ok(()));
             return Ok(());
@@ -518,6 +539,26 @@ mod tests {
         assert_eq!(read(&log, 8..11).await, [Some(8), Some(9), None], "10 was not taken");
         assert_eq!(read(&log, 10..11).await, [None]);
         assert_eq!(read(&log, 8..10).await, [Some(8), Some(9)]);
+    }
+
+    #[tokio::test]
+    async fn reads_see_a_term_before_its_vote_is_durable_and_after_a_restart() {
+        let memory = Arc::new(anchorhold_storage::MemoryLog::with_manual_sync());
+        let submitter = Arc::new(Submitter::new(memory, Arc::new(Threads)));
+        let start = |submitter: &Arc<Submitter>| {
+            let group = GroupId { shard: 1, incarnation: 1 };
+            let running = watch::Sender::new(false).subscribe();
+            GroupLogStorage::new(submitter.clone(), group, Arc::new(NeverExits), running)
+        };
+        let (mut log, vote) = (start(&submitter), Vote::new(7, 1));
+        let mirror = log.mirror();
+        let mut saving = std::pin::pin!(log.save_vote(&vote));
+        assert!(futures::poll!(&mut saving).is_pending());
+        assert_eq!(mirror.get().term, 7);
+
+        let submitter = open(&MemoryFs::new(), LogConfig::default());
+        start(&submitter).save_vote(&vote).await.unwrap();
+        assert_eq!(start(&submitter).mirror().get().term, 7);
     }
 
     #[tokio::test]

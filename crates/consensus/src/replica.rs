@@ -14,6 +14,7 @@ pub(crate) mod proposer;
 mod raft_config;
 mod read_barrier;
 mod read_index;
+pub(crate) mod read_quorum;
 mod snapshot_receiver;
 pub(crate) mod status;
 pub(crate) mod stored_state;
@@ -61,6 +62,7 @@ use crate::replica::network::Network;
 use crate::replica::proposer::{Proposer, propose_error};
 use crate::replica::raft_config::raft_config;
 use crate::replica::read_index::{Freshness, ReadRounds, RoundFailure, RoundsUnderWay};
+use crate::replica::read_quorum::AvoidedVoters;
 use crate::replica::stored_state::Standing;
 use crate::seams::Seams;
 use crate::state_machine::pending_merges::Merges;
@@ -86,6 +88,7 @@ pub struct Replica {
     applied: watch::Receiver<Applied>,
     proposer: Proposer,
     rounds: ReadRounds,
+    avoided_voters: AvoidedVoters,
     freshness: Freshness,
     peers: Arc<Peers>,
     seams: Seams,
@@ -277,7 +280,8 @@ impl Replica {
         );
         let (machine, machine_ended) = machine.watched();
         let read_rounds = Arc::new(RoundsUnderWay::default());
-        let network = Network::of(parts, group, read_rounds.clone());
+        let network =
+            Network { mirror: log.mirror(), ..Network::of(parts, group, read_rounds.clone()) };
         let config = raft_config(&parts.config).validate().map_err(damaged)?;
         let build = Raft::build(replica_id.0, Arc::new(config), network.clone(), log, machine);
         let raft = build.await.map_err(damaged)?;
@@ -291,6 +295,7 @@ impl Replica {
             replica_id,
             proposer: Proposer::start(shard_id, raft.clone(), parts),
             rounds: ReadRounds::start(raft.clone(), read_rounds, parts),
+            avoided_voters: AvoidedVoters::default(),
             freshness: Freshness::new(parts.seams.clock.clone()),
             applied: shared.applied.subscribe(),
             raft: raft.clone(),

@@ -28,7 +28,7 @@ use crate::format::wire::{
 };
 use crate::host::Host;
 use crate::host::{failover, initial_snapshot, recovery};
-use crate::replica::Replica;
+use crate::replica::{Replica, read_quorum};
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
 use crate::transport::{CallKind, FENCED_OFF};
@@ -104,6 +104,13 @@ fn refusal(question: &LinkMessage, reason: &str) -> LinkMessage {
     answer_to(question, MessageKind::Refused, Bytes::copy_from_slice(reason.as_bytes()))
 }
 
+fn response(question: &LinkMessage, result: Result<Bytes, String>) -> LinkMessage {
+    match result {
+        Ok(content) => answer_to(question, MessageKind::Answer, content),
+        Err(reason) => refusal(question, &reason),
+    }
+}
+
 /// Reads one link's frames and hands their messages on, in order.
 async fn serve_link(
     host: Host,
@@ -139,6 +146,8 @@ async fn serve_link(
                 drop(answers.try_send(refusal(&message, "no replica of this group lives here")));
                 continue;
             };
+            #[cfg(debug_assertions)]
+            host.parts().seams.hooks.count_request(message.kind);
             if let Err(reason) = replica.may_follow() {
                 drop(answers.try_send(refusal(&message, &reason)));
                 continue;
@@ -152,15 +161,15 @@ async fn serve_link(
                     hand_on_append(&mut sessions, &replica, group, message, &answers, &permit)
                         .await;
                 }
+                Some(MessageKind::ConfirmTerm) => {
+                    let answered = read_quorum::answer(&replica, &message.content);
+                    drop(answers.try_send(response(&message, answered)));
+                }
                 Some(kind) => {
                     let answers = answers.clone();
                     tokio::spawn(permit.clone().unless_outdated(async move {
                         let answered = answer_question(&replica, kind, &message).await;
-                        let answer = match answered {
-                            Ok(content) => answer_to(&message, MessageKind::Answer, content),
-                            Err(reason) => refusal(&message, &reason),
-                        };
-                        drop(answers.send(answer).await);
+                        drop(answers.send(response(&message, answered)).await);
                     }));
                 }
                 None => drop(answers.try_send(refusal(&message, "unknown kind of message"))),
@@ -322,6 +331,7 @@ async fn answer_question(
         | MessageKind::Append
         | MessageKind::Answer
         | MessageKind::Refused
+        | MessageKind::ConfirmTerm
         | MessageKind::Probe => Err("not a question".into()),
     }
 }

@@ -41,10 +41,12 @@ pub(crate) enum MessageKind {
     Refused,
     /// Asks whether the node is alive; belongs to no group.
     Probe,
+    /// From format 6 on.
+    ConfirmTerm,
 }
 
 impl MessageKind {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Hello,
         Self::Append,
         Self::Vote,
@@ -54,6 +56,7 @@ impl MessageKind {
         Self::Answer,
         Self::Refused,
         Self::Probe,
+        Self::ConfirmTerm,
     ];
 
     pub(crate) fn number(self) -> u32 {
@@ -67,6 +70,7 @@ impl MessageKind {
             Self::Answer => 7,
             Self::Refused => 8,
             Self::Probe => 9,
+            Self::ConfirmTerm => 10,
         }
     }
 
@@ -412,6 +416,18 @@ pub(crate) struct TransferMessage {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadIndexMessage {
     pub(crate) to: u64,
+}
+
+/// Asks a replica whether it is in the sender's term. If so, the response is an `Option<u64>`: the
+/// read index if it leads with the same membership.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ConfirmTermMessage {
+    pub(crate) to: u64,
+    pub(crate) term: u64,
+    /// The membership entry by which the sender counts its quorum.
+    pub(crate) membership: Option<WireLogId>,
+    /// The last entry that the sender holds and knows to be committed.
+    pub(crate) committed: Option<WireLogId>,
 }
 
 /// What precedes the bytes of a snapshot file.

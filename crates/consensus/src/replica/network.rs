@@ -37,6 +37,7 @@ use crate::format::wire::{
 };
 use crate::health::Fitness;
 use crate::health::liveness::Verdict;
+use crate::log::mirror::RaftMirror;
 use crate::replica::NodeParts;
 use crate::replica::read_index::RoundsUnderWay;
 use crate::seams::Offload;
@@ -98,6 +99,8 @@ pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) fitness: Arc<Fitness>,
     pub(crate) read_rounds: Arc<RoundsUnderWay>,
+    /// The log's mirror, in the network that Raft sends its appends through.
+    pub(crate) mirror: Arc<RaftMirror>,
     pub(crate) sessions: Arc<AtomicU64>,
     pub(crate) snapshot_pace: Arc<Pace>,
     pub(crate) births: Arc<Births>,
@@ -116,6 +119,7 @@ pub(crate) struct ReplicaClient {
     /// Time between two attempts while the node is down.
     down_pause: Duration,
     read_rounds: Arc<RoundsUnderWay>,
+    mirror: Arc<RaftMirror>,
     sessions: Arc<AtomicU64>,
     snapshot_pace: Arc<Pace>,
     births: Arc<Births>,
@@ -131,6 +135,7 @@ impl Network {
             peers: parts.peers.clone(),
             fitness: parts.fitness.clone(),
             read_rounds,
+            mirror: Arc::default(),
             sessions: parts.sessions.clone(),
             snapshot_pace: parts.snapshot_pace.clone(),
             births: parts.births.clone(),
@@ -149,6 +154,7 @@ impl Network {
             heartbeat,
             down_pause: DOWN_RETRY_PAUSE,
             read_rounds: self.read_rounds.clone(),
+            mirror: self.mirror.clone(),
             sessions: self.sessions.clone(),
             snapshot_pace: self.snapshot_pace.clone(),
             births: self.births.clone(),
@@ -370,6 +376,8 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
             };
             let link = Arc::clone(&peer);
             let packed = input.then(move |request| {
+                // A follower may apply and serve this before Raft gets to apply it here.
+                client.mirror.note_committed(request.leader_commit);
                 let (to, link) = (client.target, Arc::clone(&link));
                 async move {
                     let message = AppendMessage { to, session, request }.encode();

@@ -15,6 +15,7 @@ use crate::hooks::Mutant;
 use crate::log::fence::Fence;
 use crate::read::{ReadLevel, ReadView};
 use crate::replica::read_index::{Confirmed, RoundFailure};
+use crate::replica::read_quorum::ReadQuorum;
 use crate::transport::stream::Question;
 
 /// Wait between attempts to reach a leader within one read.
@@ -41,6 +42,16 @@ impl Replica {
             });
             drop(tokio::time::timeout(ELECTION_WAIT, elected).await);
         }
+        // Boxed only if it runs, which keeps the future of every read small.
+        let round = async { Box::pin(self.confirm_by_round(timeout)).await };
+        match ReadQuorum::ask(self) {
+            Some(quorum) => quorum.confirm(round).await,
+            None => round.await,
+        }
+    }
+
+    /// One index that the leader confirms with heartbeats to all members.
+    async fn confirm_by_round(&self, timeout: Duration) -> Result<u64, RoundFailure> {
         if self.is_leader() {
             let confirmed = self.while_leading(timeout, self.rounds.confirm()).await;
             return confirmed.unwrap_or(Err(RoundFailure::NoQuorum));

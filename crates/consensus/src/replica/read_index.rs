@@ -4,6 +4,8 @@
 //! be applied. Reads that arrived before a round starts share it; later ones wait for the next
 //! one. A follower asks the leader. No lease is trusted: an election overrides it, and
 //! no clock may decide what is true.
+//!
+//! Not here: the cheaper confirmation that reads try first (`read_quorum`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,7 +34,7 @@ pub(crate) enum RoundFailure {
     Stopped(String),
 }
 
-type RoundResult = Result<u64, RoundFailure>;
+pub(super) type RoundResult = Result<u64, RoundFailure>;
 
 /// Read rounds of one replica that wait for heartbeats. Nothing of its group is held back meanwhile.
 #[derive(Default)]
@@ -104,6 +106,11 @@ impl ReadRounds {
 
     pub(crate) fn forget_failure(&self) {
         self.has_failed.store(false, Ordering::Relaxed);
+    }
+
+    /// Has a round run without waiting for it. Its heartbeats carry the commit index.
+    pub(crate) fn request(&self) {
+        drop(self.waiting.send(oneshot::channel().0));
     }
 
     /// An index that makes a read linearizable once it is applied.

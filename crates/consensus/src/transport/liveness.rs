@@ -33,6 +33,7 @@ pub(crate) struct Liveness {
     has_connected: AtomicBool,
     has_returned: AtomicBool,
     verdict: Mutex<Verdict>,
+    round_trip: Mutex<Option<Duration>>,
     /// Ends the backoff of links that are down.
     pub(super) redial: Notify,
 }
@@ -52,6 +53,15 @@ impl Liveness {
     /// Whether the peer has responded since this process began.
     pub(crate) fn has_responded(&self) -> bool {
         self.has_responded.load(Ordering::Relaxed)
+    }
+
+    /// The mean round trip of the latest probes; `None` if the peer has not answered one.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        *self.round_trip.lock()
+    }
+
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        *self.round_trip.lock() = Some(round_trip);
     }
 
     /// Has the peer probed for a while whenever it is silent.

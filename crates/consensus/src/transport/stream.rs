@@ -86,6 +86,12 @@ impl Drop for Answer {
 }
 
 impl Answer {
+    /// Waits without a timeout; `None` if the link broke. May be cancelled, but not called again
+    /// after its end.
+    pub(crate) async fn wait(&mut self) -> Option<(MessageKind, Bytes)> {
+        (&mut self.receiver).await.ok()
+    }
+
     /// The answer's kind and content.
     ///
     /// # Errors

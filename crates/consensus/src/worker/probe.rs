@@ -141,6 +141,9 @@ impl Target {
         let is_watched = now < self.watched_until;
         let timer_lag = tick.timer_lag.max(self.timer_lag());
         let round_trip = self.round_trips.mean(PROBE_TIMEOUT);
+        if !round_trip.is_zero() {
+            peer.liveness().set_round_trip(round_trip);
+        }
         let is_heard = registry.peers().judge(peer, |is_heard| {
             let seen = Observation { now, elapsed, is_heard, is_watched, round_trip, timer_lag };
             self.detector.observe(seen, config)

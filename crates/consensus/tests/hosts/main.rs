@@ -22,6 +22,8 @@ mod merge;
 mod power;
 mod protocol;
 mod quiescence;
+#[cfg(debug_assertions)]
+mod read_quorum;
 mod reads;
 mod recovery;
 mod replay;
