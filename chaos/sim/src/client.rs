@@ -1,6 +1,8 @@
 //! The clients: they make the account, write and read while faults run, and find out at the end
 //! what became of each write.
 
+mod deposed_leader;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +25,7 @@ use tonic::{Request, Status};
 use crate::history::{ABSENT, Action, Operation};
 use crate::node::{ADMIN_KEY, client_address};
 use crate::seams;
+use crate::sizes::is_directed;
 use crate::world::{NODES, Phase, World};
 
 /// Clients at work at once.
@@ -98,12 +101,17 @@ struct Clients {
 /// # Errors
 /// If an address is none.
 pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
-    let channels = (0..NODES).map(|node| seams::channel(&client_address(node)));
+    let channels = (0..world.sites.len()).map(|node| seams::channel(&client_address(node)));
     let channels = channels.collect::<Result<Vec<_>, _>>()?;
     let key = found(&channels, world.sizes.shards).await;
     let clients =
         Arc::new(Clients { world: Arc::clone(&world), channels, key, left: Mutex::default() });
     world.enter(Phase::Faults);
+    if is_directed(world.seed) {
+        deposed_leader::run(&clients).await?;
+        world.enter(Phase::Settled);
+        return Ok(());
+    }
     let workers = (0..WORKERS).map(|worker| {
         let random = world.random("client", worker);
         tokio::spawn(Arc::clone(&clients).work(worker, random))
@@ -144,7 +152,7 @@ async fn found(channels: &[Channel], shards: u32) -> Key {
         );
         if let Ok(Ok(status)) = status.await {
             let status = status.into_inner();
-            let is_whole = usize::try_from(status.nodes_up).is_ok_and(|up| up == NODES)
+            let is_whole = usize::try_from(status.nodes_up).is_ok_and(|up| up == channels.len())
                 && status.health() == admin_v1::Health::Healthy;
             match &key {
                 Some(key) if is_whole => return Key(Arc::clone(key)),

@@ -15,7 +15,7 @@ use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::node;
-use crate::world::{NODES, World};
+use crate::world::World;
 
 // HTTP/2 and gRPC.
 const PREFACE_BYTES: usize = 24;
@@ -28,7 +28,10 @@ const GRPC_PREFIX_BYTES: usize = 5;
 // Kinds of link messages. Releases keep these numbers.
 const HELLO: u32 = 1;
 const APPEND: u32 = 2;
+const TRANSFER_LEADER: u32 = 5;
+const READ_INDEX: u32 = 6;
 const PROBE: u32 = 9;
+const CONFIRM_TERM: u32 = 10;
 
 /// The key of field 15, which a `LinkFrame` does not have: the receiver skips a message with it.
 const UNKNOWN_FIELD_KEY: u8 = 15 << 3 | 2;
@@ -44,7 +47,25 @@ pub(crate) struct Inbox {
     pub(crate) stuck_shard: Option<u64>,
     /// The last Raft message that has arrived.
     pub(crate) last_raft_message: Option<RaftMessage>,
+    /// Requests to confirm a read: in one round trip, and by a round of heartbeats.
+    pub(crate) term_requests: usize,
+    pub(crate) round_requests: usize,
     busy_until: Duration,
+}
+
+/// Divides one shard's replicas, so that neither side can learn the other's term.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Divide {
+    pub(crate) shard: u64,
+    pub(crate) minority: [usize; 2],
+}
+
+impl Divide {
+    fn hides(&self, message: &LinkMessage, from: usize, to: usize) -> bool {
+        message.shard_id == self.shard
+            && self.minority.contains(&from) != self.minority.contains(&to)
+            && ![TRANSFER_LEADER, CONFIRM_TERM].contains(&message.kind)
+    }
 }
 
 /// An append, a vote, a transfer or a read index.
@@ -67,7 +88,8 @@ impl Inbox {
 /// A connection whose incoming bytes pass the node's inbox.
 pub(crate) fn accept(world: Arc<World>, to: usize, stream: turmoil::net::TcpStream) -> Connection {
     let sender = stream.peer_addr().ok().map(|address| address.ip());
-    let from = (0..NODES).find(|from| Some(turmoil::lookup(node::host(*from))) == sender);
+    let from =
+        (0..world.sites.len()).find(|from| Some(turmoil::lookup(node::host(*from))) == sender);
     let (socket, responses) = stream.into_split();
     let (near, far) = tokio::io::duplex(1 << 20);
     let (mut closed, server) = tokio::io::split(near);
@@ -141,6 +163,7 @@ impl Inbound {
     fn apply_faults(&self, frame: &mut [u8]) -> io::Result<u32> {
         let Some(from) = self.from else { return Ok(0) };
         let stuck_at_sender = self.world.sites[from].inbox.lock().stuck_shard;
+        let divide = *self.world.divide.lock();
         let mut inbox = self.world.sites[self.to].inbox.lock();
         let (mut offset, mut delivered) = (0, 0);
         for message in LinkFrame::decode(&*frame)?.messages {
@@ -154,7 +177,11 @@ impl Inbound {
             if is_raft {
                 inbox.last_raft_message = Some(RaftMessage { at: self.world.now(), shard, kind });
             }
-            if is_raft && [stuck_at_sender, inbox.stuck_shard].contains(&Some(shard)) {
+            inbox.term_requests += usize::from(kind == CONFIRM_TERM);
+            inbox.round_requests += usize::from(kind == READ_INDEX);
+            let is_divided = divide.is_some_and(|divide| divide.hides(&message, from, self.to));
+            if is_divided || is_raft && [stuck_at_sender, inbox.stuck_shard].contains(&Some(shard))
+            {
                 frame[offset] = UNKNOWN_FIELD_KEY;
             } else {
                 delivered += 1;

@@ -38,6 +38,19 @@ pub(crate) async fn run(world: Arc<World>, host: Host, mut random: StdRng) {
     }
 }
 
+/// Tries the change that the directed schedule has ordered from this node, until it is withdrawn.
+pub(crate) async fn follow_orders(world: &World, node: usize, host: &Host) {
+    while world.phase() <= Phase::Faults {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let order = world.sites[node].order.lock().clone();
+        if let (Some(change), Some(replica)) = (order, host.replicas().pop()) {
+            let epoch = replica.state().descriptor.epoch;
+            let changed = host.change_members(replica.shard_id(), epoch, &change).await;
+            world.note(format_args!("{change:?}: {changed:?}"));
+        }
+    }
+}
+
 async fn remove(host: &Host, replica: &Replica, node: NodeId) -> Result<(), MemberError> {
     let (shard, epoch) = (replica.shard_id(), replica.state().descriptor.epoch);
     let demote = MemberChange::ChangeVoters { add: Vec::new(), remove: vec![node] };

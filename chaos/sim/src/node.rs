@@ -94,7 +94,11 @@ pub(crate) async fn live(world: Arc<World>, node: usize) -> turmoil::Result {
     *world.sites[node].core.lock() = Arc::downgrade(running.core());
     world.note(format_args!("n{} serves", node + 1));
     let random = world.random("moves", start * 16 + node as u64);
-    crate::moves::run(Arc::clone(&world), running.core().host.clone(), random).await;
+    if crate::sizes::is_directed(world.seed) {
+        crate::moves::follow_orders(&world, node, &running.core().host).await;
+    } else {
+        crate::moves::run(Arc::clone(&world), running.core().host.clone(), random).await;
+    }
     std::future::pending::<()>().await;
     drop(running);
     Ok(())

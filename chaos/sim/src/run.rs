@@ -24,7 +24,7 @@ use crate::disk::Disk;
 use crate::faults::{self, Change, Host, LinkState, Links, Plan};
 use crate::invariants::leader_completeness::Seen;
 use crate::invariants::{self, key_coverage, liveness, staleness};
-use crate::sizes::{SHARDS_FEW, Sizes};
+use crate::sizes::{SHARDS_FEW, Sizes, is_directed};
 use crate::trace::Trace;
 use crate::world::{NODES, Phase, Site, World};
 use crate::{client, node};
@@ -81,6 +81,10 @@ pub struct Summary {
     pub rebuilt: usize,
     /// Bytes of the largest feature map that clients may write.
     pub map_bytes_max: usize,
+    /// Requests to confirm a read in one round trip.
+    pub term_requests: usize,
+    /// Requests to confirm a read by a round of heartbeats.
+    pub round_requests: usize,
 }
 
 /// What must not be, and when it was seen.
@@ -166,6 +170,8 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
         merged: *world.merged.lock(),
         rebuilt: world.removed.load(Ordering::Relaxed),
         map_bytes_max: world.sizes.map_bytes_max,
+        term_requests: world.sites.iter().map(|site| site.inbox.lock().term_requests).sum(),
+        round_requests: world.sites.iter().map(|site| site.inbox.lock().round_requests).sum(),
     })
 }
 
@@ -181,8 +187,9 @@ fn make_world(seed: u64, options: Options) -> Arc<World> {
         clock_drift_ppm: random.random_range(-drift..=drift),
         sync_delay_ms: AtomicU64::new(0),
         starts: AtomicU64::new(0),
+        order: Mutex::default(),
     };
-    let sites = (0..NODES).map(site).collect();
+    let sites = (0..NODES + usize::from(is_directed(seed))).map(site).collect();
     let sizes = Sizes::draw(seed, &mut random);
     World::new(seed, options.mutant, sizes, sites, Trace::new(options.prints_events))
 }
@@ -213,12 +220,16 @@ impl Run {
             .max_message_latency(Duration::from_millis(random.random_range(2..12)))
             .tcp_capacity(4_096);
         let mut sim = builder.build();
-        for number in 0..NODES {
+        for number in 0..world.sites.len() {
             let world = Arc::clone(&world);
             sim.host(node::host(number), move || node::live(Arc::clone(&world), number));
         }
         sim.client(CLIENTS, client::live(Arc::clone(&world)));
-        let plan = faults::plan(&mut random, FAULTS_LAST);
+        let plan = if is_directed(world.seed) {
+            Plan::new()
+        } else {
+            faults::plan(&mut random, FAULTS_LAST)
+        };
         let links = Links::default();
         let digests_at = Duration::ZERO;
         Self { world, sim, plan, done: 0, links, random, digests_at, steps: 0, clock }
@@ -226,6 +237,10 @@ impl Run {
 
     fn live(&mut self) -> Result<(), String> {
         self.until(Phase::Faults, "the founding", liveness::FOUNDED_WITHIN)?;
+        if is_directed(self.world.seed) {
+            self.until(Phase::Settled, "the directed schedule", liveness::ANSWERED_WITHIN)?;
+            return invariants::judge_history(&self.world.history.lock());
+        }
         let begun = self.world.now();
         while self.done < self.plan.len() || self.world.now() < begun + FAULTS_LAST {
             while let Some((at, change)) = self.plan.get(self.done).copied()

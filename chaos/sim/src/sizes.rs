@@ -16,6 +16,11 @@ const SHARDS_MANY: u32 = 100;
 /// One of so many seeds has many shards. It is not drawn, so that a range of seeds has a known cost.
 const MANY_SHARDS_EVERY: u64 = 25;
 
+/// Whether a seed runs the schedule of `client::deposed_leader` in place of random faults.
+pub(crate) fn is_directed(seed: u64) -> bool {
+    seed % 50 == 43
+}
+
 /// What all nodes and clients of a run share.
 #[derive(Clone, Debug)]
 pub(crate) struct Sizes {
@@ -62,6 +67,7 @@ impl Sizes {
         };
         let has_many = seed % MANY_SHARDS_EVERY == MANY_SHARDS_EVERY - 1;
         let shards = if has_many { SHARDS_MANY } else { SHARDS_FEW };
+        let shards = if is_directed(seed) { 1 } else { shards };
         let service_time = Duration::from_micros(one_of(random, &[20, 100, 400]));
         Self { shards, service_time, map_bytes_max, log, consensus }
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use anchorhold_consensus::MemberChange;
 use anchorhold_consensus::hooks::Mutant;
 use anchorhold_model::ShardId;
 use anchorhold_server::core::Core;
@@ -15,12 +16,12 @@ use rand::rngs::StdRng;
 
 use crate::disk::Disk;
 use crate::history::History;
-use crate::inbox::Inbox;
+use crate::inbox::{Divide, Inbox};
 use crate::invariants::Invariants;
 use crate::sizes::Sizes;
 use crate::trace::Trace;
 
-/// Nodes of a simulated cluster, one a zone.
+/// Nodes of a simulated cluster, one a zone. The directed schedule has one more.
 pub(crate) const NODES: usize = 3;
 
 /// How far the run has come.
@@ -52,6 +53,8 @@ pub(crate) struct Site {
     pub(crate) sync_delay_ms: AtomicU64,
     /// Starts so far.
     pub(crate) starts: AtomicU64,
+    /// The change that the directed schedule wants this node to make.
+    pub(crate) order: Mutex<Option<MemberChange>>,
 }
 
 /// Everything that is shared.
@@ -62,6 +65,7 @@ pub(crate) struct World {
     now_us: AtomicU64,
     phase: AtomicU8,
     pub(crate) sites: Vec<Site>,
+    pub(crate) divide: Mutex<Option<Divide>>,
     pub(crate) history: Mutex<History>,
     pub(crate) invariants: Mutex<Invariants>,
     trace: Mutex<Trace>,
@@ -90,6 +94,7 @@ impl World {
             now_us: AtomicU64::new(0),
             phase: AtomicU8::new(Phase::Founding as u8),
             sites,
+            divide: Mutex::default(),
             history: Mutex::default(),
             invariants: Mutex::default(),
             trace: Mutex::new(trace),

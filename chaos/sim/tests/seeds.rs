@@ -14,6 +14,8 @@ const FIRST: u64 = 1;
 /// `ANCHORHOLD_LONG=1`. CI and `cargo xtask sim test` ask for 15.
 const SEEDS: u64 = 1;
 const SEEDS_LONG: u64 = 100;
+/// A seed that runs the directed schedule.
+const DEPOSED_LEADER: u64 = 43;
 
 fn is_long() -> bool {
     std::env::var_os("ANCHORHOLD_LONG").is_some()
@@ -71,11 +73,21 @@ fn a_run_does_what_it_is_meant_to_do() {
         assert!(0 < summary.changes, "seed {seed}: {summary:?}");
         assert!(4 <= summary.shards + summary.merged, "seed {seed}: {summary:?}");
     }
+    let total = |count: fn(&Summary) -> usize| summaries.iter().map(count).sum::<usize>();
+    let rounds = total(|summary| summary.round_requests);
+    assert!(0 < rounds && rounds < total(|summary| summary.term_requests), "{summaries:?}");
     // The account begins with four.
     let splits: usize = summaries.iter().map(|summary| summary.shards + summary.merged - 4).sum();
     assert!(3 <= splits, "{splits} splits in six runs");
     assert!(summaries.iter().any(|summary| 0 < summary.rebuilt), "{summaries:?}");
     assert!(summaries.iter().any(|summary| 64 << 10 < summary.map_bytes_max), "{summaries:?}");
+}
+
+#[test]
+fn a_deposed_leader_and_its_learner_serve_no_stale_read() {
+    let summary = run(DEPOSED_LEADER, Options::default());
+    let summary = summary.unwrap_or_else(|failure| panic!("{failure}"));
+    assert!(10 <= summary.operations && 10 <= summary.term_requests, "{summary:?}");
 }
 
 /// Exact only where tokio's own random numbers are seeded.
@@ -124,7 +136,9 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
                 (8, &["election safety", "leader completeness", "log matching"])
             }
             Mutant::ApplyBeforeSync => (0, &["sync before apply"]),
-            Mutant::ReadWithoutQuorum => (46, &["linearizability"]),
+            Mutant::ReadWithoutQuorum | Mutant::ReadCountsLearner | Mutant::ReadIgnoresTerm => {
+                (DEPOSED_LEADER, &["linearizability"])
+            }
             Mutant::ApplySkipped => (0, &["state equality"]),
             Mutant::EpochUnchecked => (0, &["old routes"]),
             Mutant::OperationsForgotten => (1, &["state equality"]),
