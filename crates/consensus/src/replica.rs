@@ -62,7 +62,7 @@ use crate::replica::network::Network;
 use crate::replica::proposer::{Proposer, propose_error};
 use crate::replica::raft_config::raft_config;
 use crate::replica::read_index::{Freshness, ReadRounds, RoundFailure, RoundsUnderWay};
-use crate::replica::read_quorum::AvoidedVoters;
+use crate::replica::read_quorum::QuorumState;
 use crate::replica::stored_state::Standing;
 use crate::seams::Seams;
 use crate::state_machine::pending_merges::Merges;
@@ -88,7 +88,7 @@ pub struct Replica {
     applied: watch::Receiver<Applied>,
     proposer: Proposer,
     rounds: ReadRounds,
-    avoided_voters: AvoidedVoters,
+    read_quorum: QuorumState,
     freshness: Freshness,
     peers: Arc<Peers>,
     seams: Seams,
@@ -295,7 +295,7 @@ impl Replica {
             replica_id,
             proposer: Proposer::start(shard_id, raft.clone(), parts),
             rounds: ReadRounds::start(raft.clone(), read_rounds, parts),
-            avoided_voters: AvoidedVoters::default(),
+            read_quorum: QuorumState::default(),
             freshness: Freshness::new(parts.seams.clock.clone()),
             applied: shared.applied.subscribe(),
             raft: raft.clone(),

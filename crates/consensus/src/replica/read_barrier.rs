@@ -45,7 +45,7 @@ impl Replica {
         // Boxed only if it runs, which keeps the future of every read small.
         let round = async { Box::pin(self.confirm_by_round(timeout)).await };
         match ReadQuorum::ask(self) {
-            Some(quorum) => quorum.confirm(round).await,
+            Some(quorum) => quorum.confirm(timeout, round).await,
             None => round.await,
         }
     }

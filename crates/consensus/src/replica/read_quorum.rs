@@ -18,6 +18,7 @@ use anchorhold_model::NodeId;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Replica;
 use super::read_index::RoundResult;
@@ -36,10 +37,24 @@ use crate::transport::stream::{Answer, Question};
 const HEDGE_DELAY: Duration = TICK;
 /// How long a voter that has not confirmed a read is asked last.
 const AVOID_FOR: Duration = Duration::from_secs(5);
+/// Reads at one leader with requests of their own, at most. Further reads share a round of heartbeats.
+const LEADER_READS_MAX: usize = 64;
+
+/// What the reads of one replica share.
+pub(super) struct QuorumState {
+    avoided: AvoidedVoters,
+    leader_reads: Semaphore,
+}
+
+impl Default for QuorumState {
+    fn default() -> Self {
+        Self { avoided: AvoidedVoters::default(), leader_reads: Semaphore::new(LEADER_READS_MAX) }
+    }
+}
 
 /// The voters that have lately been late or rejected a request, and until when they are asked last.
 #[derive(Default)]
-pub(super) struct AvoidedVoters(Mutex<Vec<(u64, Duration)>>);
+struct AvoidedVoters(Mutex<Vec<(u64, Duration)>>);
 
 impl AvoidedVoters {
     fn add(&self, voter: u64, now: Duration) {
@@ -61,6 +76,7 @@ pub(super) struct ReadQuorum<'a> {
     pending: Vec<(u64, Arc<Peer>, Answer)>,
     /// The leader's read index, once it is known.
     index: Option<u64>,
+    _permit: Option<SemaphorePermit<'a>>,
 }
 
 impl<'a> ReadQuorum<'a> {
@@ -77,8 +93,9 @@ impl<'a> ReadQuorum<'a> {
         };
         let (own_id, members) = (replica.replica_id.0, stored.membership());
         let membership = stored.log_id().as_ref().map(to_wire_log_id);
-        let mut quorum = Self { replica, pending: Vec::new(), index: None };
+        let mut quorum = Self { replica, pending: Vec::new(), index: None, _permit: None };
         if leader == own_id {
+            quorum._permit = Some(replica.read_quorum.leader_reads.try_acquire().ok()?);
             quorum.index = Some(leader_index(replica, own.term, membership)?);
         }
         let asked = choose(members.get_joint_config(), own_id, leader, &nearest(replica, members))?;
@@ -86,7 +103,7 @@ impl<'a> ReadQuorum<'a> {
         let asked = mutate(replica, members, asked);
         let committed = own.committed.max(replica.shared.header.load().applied);
         for to in asked {
-            let peer = peer_of(replica, members, to)?;
+            let peer = live_peer(replica, members, to)?;
             let message = ConfirmTermMessage { to, term: own.term, membership, committed };
             let (kind, content) = (MessageKind::ConfirmTerm, wire::encode(&message));
             let question = Question { group: replica.group, kind, content, may_wait: false };
@@ -97,16 +114,21 @@ impl<'a> ReadQuorum<'a> {
     }
 
     /// Waits for the read index. `round` is started if a response is late or a rejection.
-    pub(super) async fn confirm(mut self, round: impl Future<Output = RoundResult>) -> RoundResult {
+    pub(super) async fn confirm(
+        mut self,
+        timeout: Duration,
+        round: impl Future<Output = RoundResult>,
+    ) -> RoundResult {
         let round_trips = self.pending.iter().map(|(_, peer, _)| peer.liveness().round_trip());
-        let delay = HEDGE_DELAY + 2 * round_trips.max().flatten().unwrap_or_default();
+        let round_trip = round_trips.max().flatten().unwrap_or_default();
+        let delay = hedge_delay(round_trip, self.replica.fitness.slack(), timeout);
         let is_late = match tokio::time::timeout(delay, self.collect()).await {
             Ok(Some(index)) => return Ok(index),
             Ok(None) => false,
             Err(_) => true,
         };
         if let Some((voter, peer, _)) = self.pending.last() {
-            self.replica.avoided_voters.add(*voter, self.replica.freshness.now());
+            self.replica.read_quorum.avoided.add(*voter, self.replica.freshness.now());
             // A learner's node does not watch the voters by itself, and may lack their round trips.
             peer.liveness().watch();
         }
@@ -127,6 +149,11 @@ impl<'a> ReadQuorum<'a> {
         }
         self.index
     }
+}
+
+/// How long a read waits for its responses alone. Half of its time is kept for the round.
+fn hedge_delay(round_trip: Duration, slack: Duration, timeout: Duration) -> Duration {
+    (HEDGE_DELAY + 2 * round_trip + slack / 4).min(timeout / 2)
 }
 
 /// Responds to a [`ConfirmTermMessage`] without waiting for anything.
@@ -172,17 +199,17 @@ fn leader_index(replica: &Replica, term: u64, membership: Option<WireLogId>) -> 
     replica.network.mirror.get().read_index(term, membership).filter(|_| leads)
 }
 
-fn peer_of(replica: &Replica, members: &Membership, id: u64) -> Option<Arc<Peer>> {
-    replica.peers.get(NodeId(members.get_node(&id)?.node_id))
+fn live_peer(replica: &Replica, members: &Membership, id: u64) -> Option<Arc<Peer>> {
+    replica.peers.get(NodeId(members.get_node(&id)?.node_id)).filter(|peer| !peer.is_lost())
 }
 
 /// The other voters whose nodes are not lost, in the order in which they are asked.
 fn nearest(replica: &Replica, members: &Membership) -> Vec<u64> {
     let now = replica.freshness.now();
     let rank = |id: &u64| {
-        let peer = peer_of(replica, members, *id).filter(|peer| !peer.is_lost())?;
+        let peer = live_peer(replica, members, *id)?;
         let round_trip = peer.liveness().round_trip().unwrap_or(Duration::MAX);
-        Some((replica.avoided_voters.until(*id, now), round_trip, *id))
+        Some((replica.read_quorum.avoided.until(*id, now), round_trip, *id))
     };
     let mut ranked: Vec<_> = members.get_joint_config().iter().flatten().filter_map(rank).collect();
     ranked.sort_unstable();
@@ -249,6 +276,13 @@ mod tests {
         check(joint, 3, &[1, 4, 2], Some(&[1, 4]));
         check(joint, 1, &[3, 2, 2, 4], Some(&[3, 2]));
         check(joint, 1, &[3], None);
+    }
+
+    #[test]
+    fn a_round_begins_later_on_far_or_busy_nodes_and_in_time_for_a_short_deadline() {
+        let ms = Duration::from_millis;
+        assert_eq!(hedge_delay(ms(40), ms(400), ms(2_000)), ms(230));
+        assert_eq!(hedge_delay(ms(1), ms(0), ms(30)), ms(15));
     }
 
     #[test]

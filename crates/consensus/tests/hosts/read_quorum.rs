@@ -34,17 +34,6 @@ impl Setup {
         Self { cluster, shard }
     }
 
-    async fn finalize(&self) {
-        let nodes = &self.cluster.nodes;
-        let finalize = async {
-            while !nodes.iter().all(|node| node.host().protocol().is_finalized()) {
-                drop(nodes[0].host().protocol().finalize().await);
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, finalize).await.unwrap();
-    }
-
     async fn replica(&self, node: usize) -> Arc<Replica> {
         eventually("it is open", || self.cluster.nodes[node].host().replica(self.shard)).await
     }
@@ -98,7 +87,7 @@ async fn a_read_takes_one_request_once_the_cluster_is_finalized() {
     for node in &setup.cluster.nodes {
         assert_eq!(node.disk.hooks.requests().get(&CONFIRM_TERM), None);
     }
-    setup.finalize().await;
+    setup.cluster.finalize().await;
     for leader in [1, 0] {
         let node = setup.cluster.nodes[leader].identity.node_id;
         change(&setup.cluster, setup.shard, &MemberChange::TransferLeader { node }).await;
@@ -118,7 +107,7 @@ async fn a_read_takes_one_request_once_the_cluster_is_finalized() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_need_a_majority_of_the_voters_while_three_become_five() {
     let setup = Setup::start(5).await;
-    setup.finalize().await;
+    setup.cluster.finalize().await;
     let Setup { cluster, shard } = &setup;
     let added = [3, 4].map(|node| cluster.nodes[node].identity.node_id);
     for (node, id) in added.into_iter().zip([16, 32]) {
@@ -156,7 +145,7 @@ async fn reads_need_a_majority_of_the_voters_while_three_become_five() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fenced_voter_confirms_no_term_and_is_asked_last() {
     let mut setup = Setup::start(3).await;
-    setup.finalize().await;
+    setup.cluster.finalize().await;
     setup.write_and_read(1).await;
     // The fenced voter is the nearest. It cannot dial the leader to have its fence lifted.
     setup.cluster.wires.slow_down(setup.address(2), Duration::from_millis(10));
@@ -180,4 +169,27 @@ async fn a_fenced_voter_confirms_no_term_and_is_asked_last() {
         assert!(sent.contains_key(&APPEND), "confirmed without heartbeats: {sent:?}");
     }
     assert!(fenced.fence().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_reads_at_one_leader_share_rounds() {
+    let setup = Setup::start(3).await;
+    setup.cluster.finalize().await;
+    setup.expect_cost(0, 1).await;
+    let requests = || -> u64 {
+        let nodes = setup.cluster.nodes.iter();
+        nodes.filter_map(|node| node.disk.hooks.requests().remove(&CONFIRM_TERM)).sum()
+    };
+    let (before, leader, mut reads) = (requests(), setup.replica(0).await, Vec::new());
+    while reads.len() < 500 {
+        let mut read = Box::pin(leader.read_barrier(ReadLevel::Linearizable, PATIENCE));
+        if futures::poll!(&mut read).is_pending() {
+            reads.push(read);
+        }
+    }
+    // The first reads keep their permits until the others have ended.
+    for read in reads.into_iter().rev() {
+        read.await.unwrap();
+    }
+    assert!(requests() - before < 250, "{} requests", requests() - before);
 }

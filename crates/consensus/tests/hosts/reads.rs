@@ -10,6 +10,9 @@ async fn a_linearizable_read_on_any_replica_sees_the_write_before_it() {
     let cluster = TestCluster::start(3).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     for item in 0..30 {
+        if item == 15 {
+            cluster.finalize().await;
+        }
         let id = cluster.write(shard, item).await;
         for node in &cluster.nodes {
             let replica = node.host().replica(shard).unwrap();
@@ -23,6 +26,7 @@ async fn a_linearizable_read_on_any_replica_sees_the_write_before_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bounded_read_is_never_staler_than_said() {
     let cluster = TestCluster::start(3).await;
+    cluster.finalize().await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let bound = Duration::from_millis(500);
     let level = ReadLevel::BoundedStaleness { staleness_max: bound };
@@ -45,6 +49,7 @@ async fn a_bounded_read_is_never_staler_than_said() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_only_local_reads_are_served() {
     let mut cluster = TestCluster::start(3).await;
+    cluster.finalize().await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let id = cluster.write(shard, 1).await;
     let kept = cluster.leader_of(shard).await;

@@ -462,6 +462,18 @@ impl TestCluster {
         node.run(listener, peers, found, &config).await;
     }
 
+    /// Raises all nodes to the newest format.
+    pub(crate) async fn finalize(&self) {
+        let nodes = &self.nodes;
+        let finalize = async {
+            while !nodes.iter().all(|node| node.host().protocol().is_finalized()) {
+                drop(nodes[0].host().protocol().finalize().await);
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, finalize).await.unwrap();
+    }
+
     /// Where all nodes are.
     pub(crate) fn addresses(&self) -> Vec<(NodeId, String)> {
         self.nodes.iter().map(|n| (n.identity.node_id, n.address.clone())).collect()
