@@ -1,7 +1,7 @@
-//! Runs the commands of the README, as it has them, and compares what they print.
+//! Runs the commands of the README and of the demo's page, and compares what they print.
 //!
 //! The binary under test stands in for the one that `cargo demo` builds.
-//! A line of output in the README must be printed too, up to a `…` and with any spacing.
+//! A line of output on a page must be printed too, up to a `…` and with any spacing.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::read;
 
-/// A command of the README and the output that is shown below it.
+/// A command of a page and the output that is shown below it.
 struct Step {
     line: String,
     shown: Vec<String>,
@@ -23,9 +23,18 @@ struct Demo(Child, tempfile::NamedTempFile);
 
 #[test]
 fn the_commands_of_the_readme_work() {
+    check_commands("README.md");
+}
+
+#[test]
+fn the_commands_of_the_demo_page_work() {
+    check_commands("docs/demo.md");
+}
+
+fn check_commands(page: &str) {
     let directory = tempfile::tempdir().unwrap();
     let (mut demo, mut commands_run, mut is_on_path) = (None, 0, false);
-    for step in steps(&read("README.md")) {
+    for step in steps(&read(page)) {
         match step.line.split_whitespace().collect::<Vec<_>>().as_slice() {
             ["export", "PATH=\"$PWD/target/debug:$PATH\""] => is_on_path = true,
             // That is what runs this test.
