@@ -163,6 +163,7 @@ async fn lose_north_with_unequal_logs(cluster: &mut TestCluster) -> [Vec<AnchorI
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_longest_log_takes_over_and_the_others_become_equal_to_it() {
     let mut cluster = paired(&[]).await;
+    cluster.finalize().await;
     let [mut kept, lost] = lose_north_with_unequal_logs(&mut cluster).await;
     let version_of = |cluster: &TestCluster, id| {
         let replicas = cluster.nodes[5].host().replicas();
@@ -173,6 +174,13 @@ async fn the_longest_log_takes_over_and_the_others_become_equal_to_it() {
     assert_eq!(shards.iter().map(|shard| shard.epoch.incarnation).collect::<Vec<_>>(), [2, 2]);
     assert_eq!(version_of(&cluster, kept[0]), version);
     kept.extend(load(&cluster, 40..45, &SOUTH).await);
+    for number in SOUTH {
+        let id = write(&cluster, number as u64).await;
+        for replica in cluster.nodes[number].host().replicas() {
+            replica.read_barrier(ReadLevel::Linearizable, PATIENCE).await.unwrap();
+        }
+        assert!(has(&cluster, number, id), "a read at node {number} misses the write before it");
+    }
     assert_eq!(version_of(&cluster, kept[kept.len() - 1]).incarnation, 2);
     let digests = settle(&cluster, whole()).await;
     assert!(kept.iter().all(|id| has(&cluster, 3, *id)));
