@@ -19,6 +19,9 @@ pub(super) struct Run {
     /// table still has them.
     pub(super) floor: Vec<u8>,
     pub(super) tables: Vec<Arc<Table>>,
+    /// The [`prefix`] of each table's last key. Searching the tables themselves would take two CPU
+    /// cache misses for each step.
+    pub(super) last_prefixes: Vec<u128>,
     /// Bytes of all tables.
     pub(super) bytes: u64,
 }
@@ -35,12 +38,18 @@ impl Run {
 
     pub(super) fn push(&mut self, table: Table) {
         self.bytes += table.bytes;
+        self.last_prefixes.push(prefix(&table.last_key));
         self.tables.push(Arc::new(table));
     }
 
     /// The index of the first table that has a row at or after `key`.
     pub(super) fn table_of(&self, key: &[u8]) -> usize {
-        self.tables.partition_point(|table| *table.last_key < *key)
+        let prefix = prefix(key);
+        let start = self.last_prefixes.partition_point(|last| *last < prefix);
+        if self.last_prefixes.get(start) != Some(&prefix) {
+            return start;
+        }
+        start + self.tables[start..].partition_point(|table| *table.last_key < *key)
     }
 
     /// The run from `key` on, and the tables that it does not need for that.
@@ -48,12 +57,22 @@ impl Run {
         let (dropped, kept) = self.tables.split_at(self.table_of(key));
         let floor = key.max(self.floor.as_slice()).to_vec();
         let bytes = kept.iter().map(|table| table.bytes).sum();
-        (Self { id: self.id, floor, tables: kept.to_vec(), bytes }, dropped)
+        let last_prefixes = self.last_prefixes[dropped.len()..].to_vec();
+        (Self { id: self.id, floor, tables: kept.to_vec(), last_prefixes, bytes }, dropped)
     }
 
     pub(super) fn checksum(&self) -> u64 {
         self.tables.iter().fold(0, |sum, table| sum.wrapping_add(table.checksum))
     }
+}
+
+/// The first 16 bytes of a key, padded with zeros. Keys with different prefixes sort as these do.
+fn prefix(key: &[u8]) -> u128 {
+    u128::from_be_bytes(key.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; 16];
+        padded[..key.len()].copy_from_slice(key);
+        padded
+    }))
 }
 
 /// The newest row of a key, which may be a tombstone. `runs` are ordered newest first.
@@ -64,8 +83,9 @@ pub(super) fn find(
 ) -> Result<Option<Found>, StateError> {
     let hash = KeyHash::of(key);
     for run in runs {
+        // Most floors are empty, and `memcmp` with AVX-512 is slow on an empty vector's dangling pointer.
         if let Some(table) = run.tables.get(run.table_of(key))
-            && run.floor.as_slice() <= key
+            && (run.floor.is_empty() || run.floor.as_slice() <= key)
             && let Some(found) = table.find(engine, key, hash)?
         {
             return Ok(Some(found));

@@ -34,6 +34,27 @@ fn a_store_that_flushes_and_merges_all_the_time_conforms() {
 }
 
 #[test]
+fn prefixes_choose_the_same_table_as_whole_keys() {
+    // Keys that are shorter than a prefix, that end in its padding, and that differ only after it.
+    let key = |zeros: usize, last: u8| [vec![7], vec![0; zeros], vec![last]].concat();
+    let keys = Vec::from_iter((0..24).flat_map(|zeros| (0..5).map(move |last| key(zeros, last))));
+    let dir = temp();
+    let (mut stepped, _) = Stepped::open(dir.path(), Sizes { table_bytes: 300, ..SMALL });
+    let rows = keys.iter().step_by(2).map(|key| (key.clone(), Some(value(0, 200))));
+    stepped.store.commit(Batch { rows: rows.collect() }).unwrap();
+    stepped.flush();
+    let version = stepped.store.shared.version.load_full();
+    assert!(20 < version.runs[0].tables.len());
+    for floor in &keys {
+        let (run, _) = version.runs[0].split(floor);
+        for key in keys.iter().map(Vec::as_slice).chain([&[][..], END]) {
+            let before = run.tables.iter().filter(|table| *table.last_key < *key).count();
+            assert_eq!(run.table_of(key), before, "{key:?} from {floor:?}");
+        }
+    }
+}
+
+#[test]
 fn a_scan_keeps_its_tables_while_they_are_merged_away() {
     let (dir, disk) = (temp(), Arc::new(RealFs) as Arc<dyn FileSystem>);
     let (store, _) = SledState::open_with(dir.path(), CONFIG, SMALL, &disk).unwrap();
