@@ -17,11 +17,13 @@ impl Ecef {
     }
 
     /// Straight-line distance in meters.
+    #[inline]
     pub fn distance_m(self, other: Self) -> f64 {
         self.distance_squared_m2(other).sqrt()
     }
 
     /// Square of the straight-line distance, in square meters.
+    #[inline]
     pub fn distance_squared_m2(self, other: Self) -> f64 {
         self.0.iter().zip(other.0).map(|(a, b)| (a - b) * (a - b)).sum()
     }
