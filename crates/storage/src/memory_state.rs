@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 
 use crate::Limit;
 use crate::state_store::{
-    Batch, Glance, SHORT_BYTES_MAX, StateError, StateStats, StateStore, Visit, VisitGlance,
+    Batch, Glance, SHORT_BYTES_MAX, ShowRow, StateError, StateStats, StateStore, Visit, VisitGlance,
 };
 
 /// Rows copied out at a time in a scan, so that `visit` runs without the lock.
@@ -125,6 +125,11 @@ impl StateStore for MemoryState {
             show(value);
         }
         Ok(())
+    }
+
+    fn peek_many(&self, keys: &[&[u8]], show: ShowRow<'_>) -> Result<(), StateError> {
+        let mut keys = keys.iter().enumerate();
+        keys.try_for_each(|(index, key)| self.peek(key, &mut |value| show(index, value)))
     }
 
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {

@@ -36,7 +36,7 @@ use crate::durable;
 use crate::fs::RealLock;
 use crate::sled_state::{self, Opened, SledConfig, SledState};
 use crate::state_store::{
-    Batch, KEY_BYTES_MAX, StateError, StateStats, StateStore, Visit, VisitGlance,
+    Batch, KEY_BYTES_MAX, ShowRow, StateError, StateStats, StateStore, Visit, VisitGlance,
 };
 
 /// Bytes of rows that are copied while commits wait.
@@ -435,6 +435,10 @@ impl StateStore for RenewableState {
 
     fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
         self.current.load().peek(key, show)
+    }
+
+    fn peek_many(&self, keys: &[&[u8]], show: ShowRow<'_>) -> Result<(), StateError> {
+        self.current.load().peek_many(keys, show)
     }
 
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {

@@ -100,11 +100,13 @@ use self::memtable::Memtables;
 pub(crate) use self::open::lock;
 use self::open::{Opening, Paths};
 use self::room::Room;
-use self::table::Found;
+use self::table::{Found, LastBlocks};
 use self::version::Version;
 use self::writer::Writer;
 use crate::fs::{FileSystem, RealFs, RealLock};
-use crate::state_store::{Batch, Glance, StateError, StateStats, StateStore, Visit, VisitGlance};
+use crate::state_store::{
+    Batch, Glance, ShowRow, StateError, StateStats, StateStore, Visit, VisitGlance,
+};
 
 /// The directory with everything that is discarded together. Release 0.1.0 does not know it, and
 /// rebuilds its own state after a rollback.
@@ -230,8 +232,12 @@ impl Shared {
     }
 
     /// The newest row of a key in the runs.
-    fn find(&self, key: &[u8]) -> Result<Option<Found>, StateError> {
-        version::find(&self.engine, &self.version.load().runs, key)
+    fn find(
+        &self,
+        key: &[u8],
+        blocks: Option<&mut LastBlocks>,
+    ) -> Result<Option<Found>, StateError> {
+        version::find(&self.engine, &self.version.load().runs, key, blocks)
     }
 
     /// A long value; `None` if its file is gone or damaged.
@@ -393,6 +399,25 @@ impl SledState {
         Err(StateError::NoSpace)
     }
 
+    /// [`StateStore::peek`], which may reuse the blocks of earlier lookups.
+    fn peek_row(
+        &self,
+        key: &[u8],
+        blocks: Option<&mut LastBlocks>,
+        show: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), StateError> {
+        if let Some(value) = self.shared.memtables.get(key) {
+            value.iter().for_each(|value| show(value));
+            return Ok(());
+        }
+        match self.shared.find(key, blocks)?.as_ref().map_or(Value::Deleted, Found::value) {
+            Value::Deleted => {}
+            Value::Inline(value) => show(value),
+            Value::Filed(_) => self.get(key)?.iter().for_each(|value| show(value)),
+        }
+        Ok(())
+    }
+
     /// Shows the newest row of each key in a range, tombstones included, without reading files.
     fn walk(
         &self,
@@ -431,7 +456,7 @@ impl StateStore for SledState {
             if let Some(value) = self.shared.memtables.get(key) {
                 return Ok(value.map(Vec::from));
             }
-            match self.shared.find(key)?.as_ref().map_or(Value::Deleted, Found::value) {
+            match self.shared.find(key, None)?.as_ref().map_or(Value::Deleted, Found::value) {
                 Value::Deleted => return Ok(None),
                 Value::Inline(value) => return Ok(Some(value.to_vec())),
                 Value::Filed(file) => {
@@ -445,16 +470,16 @@ impl StateStore for SledState {
     }
 
     fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
-        if let Some(value) = self.shared.memtables.get(key) {
-            value.iter().for_each(|value| show(value));
-            return Ok(());
-        }
-        match self.shared.find(key)?.as_ref().map_or(Value::Deleted, Found::value) {
-            Value::Deleted => {}
-            Value::Inline(value) => show(value),
-            Value::Filed(_) => self.get(key)?.iter().for_each(|value| show(value)),
-        }
-        Ok(())
+        self.peek_row(key, None, show)
+    }
+
+    fn peek_many(&self, keys: &[&[u8]], show: ShowRow<'_>) -> Result<(), StateError> {
+        let mut sorted: Vec<_> = keys.iter().copied().zip(0_usize..).collect();
+        sorted.sort_unstable();
+        let mut blocks = LastBlocks::default();
+        sorted.into_iter().try_for_each(|(key, index)| {
+            self.peek_row(key, Some(&mut blocks), &mut |value| show(index, value))
+        })
     }
 
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {

@@ -79,6 +79,9 @@ pub struct StateStats {
 /// What a scan calls with the key and the value of each row, until it breaks.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
+/// What [`StateStore::peek_many`] calls with the index of a key and the value of its row.
+pub type ShowRow<'a> = &'a mut dyn FnMut(usize, &[u8]);
+
 /// What [`StateStore::skim`] shows of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Glance<'a> {
@@ -155,6 +158,12 @@ pub trait StateStore: Send + Sync + 'static {
     /// # Errors
     /// [`StateError`] if it cannot be read.
     fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError>;
+
+    /// Does a `peek` for each key, in any order. It is cheaper for keys that are close to each other.
+    ///
+    /// # Errors
+    /// [`StateError`] if a row cannot be read.
+    fn peek_many(&self, keys: &[&[u8]], show: ShowRow<'_>) -> Result<(), StateError>;
 
     /// Visits the rows of a range in key order until `visit` breaks. Beside writers the view is
     /// fuzzy: hold the group's apply for a consistent one.
@@ -272,6 +281,10 @@ impl<L: StateLayer> StateStore for L {
 
     fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
         self.inner().peek(key, show)
+    }
+
+    fn peek_many(&self, keys: &[&[u8]], show: ShowRow<'_>) -> Result<(), StateError> {
+        self.inner().peek_many(keys, show)
     }
 
     fn scan(&self, range: Range<&[u8]>, visit: Visit<'_>) -> Result<(), StateError> {

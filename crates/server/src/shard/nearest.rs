@@ -184,13 +184,17 @@ fn search(
     // Who was left out is no nearer than the last of them, if it was left out for being far away.
     let horizon_m = neighbors.last().filter(|_| wanted <= neighbors.len());
     let horizon_m = horizon_m.map(|last| last.distance_m);
+    // A filter has loaded all of them or none. Spare ones are read only if one of these has moved.
+    let unread = neighbors.iter().take(if loaded.is_empty() { query.k } else { 0 });
+    let ids: Vec<_> = unread.map(|neighbor| neighbor.item).collect();
+    let mut records = replica.anchors(&ids).map_err(failed)?.into_iter();
     let (mut found, mut has_moved) = (Vec::with_capacity(neighbors.len()), false);
     for neighbor in neighbors {
         if !has_moved && query.k <= found.len() {
             break;
         }
-        let record = match loaded.remove(&neighbor.item) {
-            Some(record) => Some(record),
+        let record = match records.next().or_else(|| loaded.remove(&neighbor.item).map(Some)) {
+            Some(record) => record,
             None => replica.anchor(neighbor.item).map_err(failed)?,
         };
         let Some(anchor) = record.filter(|it| query.filter.sees(it) && sight.sees(it)) else {

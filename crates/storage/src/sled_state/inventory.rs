@@ -55,7 +55,7 @@ pub(super) fn read_all(engine: &Engine, manifest: &Manifest) -> Result<Inventory
         for Loaded { table, filed } in loaded.by_ref().take(record.tables.len()) {
             for (key, file) in filed {
                 // `runs` has the newer ones. The file of a replaced row may be gone.
-                if run.floor <= key && version::find(engine, &runs, &key)?.is_none() {
+                if run.floor <= key && version::find(engine, &runs, &key, None)?.is_none() {
                     files::note(&mut named, file);
                 }
             }

@@ -56,6 +56,26 @@ impl Found {
     }
 }
 
+/// The block that a series of lookups last read in each run. With ascending keys, sled is asked for
+/// each block once.
+///
+/// A block here is never stale: tables are immutable, and an open store reuses slots but not table ids.
+#[derive(Default)]
+pub(super) struct LastBlocks(Vec<((TableId, u32), IVec)>);
+
+impl LastBlocks {
+    fn read(&mut self, engine: &Engine, table: SlotEntry, number: u32) -> Result<IVec, StateError> {
+        let wanted = (table.id, number);
+        if let Some((_, block)) = self.0.iter().find(|(held, _)| *held == wanted) {
+            return Ok(block.clone());
+        }
+        let block = engine.read_block(table.slot, number)?;
+        self.0.retain(|((id, _), _)| id.run != table.id.run);
+        self.0.push((wanted, block.clone()));
+        Ok(block)
+    }
+}
+
 impl Fences {
     fn key(&self, fence: &Fence) -> &[u8] {
         &self.keys[fence.key_start as usize..][..usize::from(fence.key_bytes)]
@@ -94,12 +114,16 @@ impl Table {
         engine: &Engine,
         key: &[u8],
         hash: KeyHash,
+        blocks: Option<&mut LastBlocks>,
     ) -> Result<Option<Found>, StateError> {
         if !self.bloom.may_contain(hash) {
             return Ok(None);
         }
         let (number, mut start) = self.seek(key);
-        let block = engine.read_block(self.entry.slot, number)?;
+        let block = match blocks {
+            Some(blocks) => blocks.read(engine, self.entry, number)?,
+            None => engine.read_block(self.entry.slot, number)?,
+        };
         while start < block.len() {
             let row = engine.decode_row(&block, start)?;
             match row.key(&block).cmp(key) {

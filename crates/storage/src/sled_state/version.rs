@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::bloom::KeyHash;
 use super::engine::Engine;
 use super::layout::{self, TableId, take};
-use super::table::{self, Found, Table};
+use super::table::{self, Found, LastBlocks, Table};
 use crate::state_store::StateError;
 
 /// Tables with consecutive numbers and ascending, disjoint key ranges.
@@ -80,13 +80,14 @@ pub(super) fn find(
     engine: &Engine,
     runs: &[Arc<Run>],
     key: &[u8],
+    mut blocks: Option<&mut LastBlocks>,
 ) -> Result<Option<Found>, StateError> {
     let hash = KeyHash::of(key);
     for run in runs {
         // Most floors are empty, and `memcmp` with AVX-512 is slow on an empty vector's dangling pointer.
         if let Some(table) = run.tables.get(run.table_of(key))
             && (run.floor.is_empty() || run.floor.as_slice() <= key)
-            && let Some(found) = table.find(engine, key, hash)?
+            && let Some(found) = table.find(engine, key, hash, blocks.as_deref_mut())?
         {
             return Ok(Some(found));
         }

@@ -186,7 +186,7 @@ impl Writer {
         let mut table = TableBuilder::new(self.sizes.block_bytes);
         for ((key, value), file) in page.rows.iter().zip(files) {
             let value = file.map_or(memtable::value(value.as_ref()), Value::Filed);
-            let found = version::find(engine, &version.runs, key)?;
+            let found = version::find(engine, &version.runs, key, None)?;
             let replaced = found.as_ref().map_or(Value::Deleted, |found| found.value());
             if let Value::Filed(file) = replaced {
                 flush.released.push(file.name);

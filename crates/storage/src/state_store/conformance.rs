@@ -79,16 +79,26 @@ pub fn commit(store: &dyn StateStore, rows: &[(&[u8], Option<&[u8]>)]) {
     store.commit(Batch { rows }).expect("a commit succeeds");
 }
 
-/// A row that nobody writes meanwhile, by both ways to it.
+/// A row that nobody writes meanwhile, by all ways to it.
 fn get(store: &dyn StateStore, key: &[u8]) -> Option<Vec<u8>> {
     let found = store.get(key).expect("a get succeeds");
     assert!(peek(store, key) == found, "a peek shows what a get gives");
+    let many = peek_many(store, &[key, b"no such row", key]);
+    assert!(many == [found.clone(), None, found.clone()], "so does a peek of several rows");
     found
 }
 
 fn peek(store: &dyn StateStore, key: &[u8]) -> Option<Vec<u8>> {
     let mut shown = None;
     store.peek(key, &mut |value| shown = Some(value.to_vec())).expect("a peek succeeds");
+    shown
+}
+
+/// The value of each key, by one call.
+pub(crate) fn peek_many(store: &dyn StateStore, keys: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
+    let mut shown = vec![None; keys.len()];
+    let peeked = store.peek_many(keys, &mut |index, value| shown[index] = Some(value.to_vec()));
+    peeked.expect("a peek succeeds");
     shown
 }
 

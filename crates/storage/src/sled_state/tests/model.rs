@@ -155,6 +155,10 @@ impl Case {
         for key in start..end {
             assert!(self.stepped.store.get(&[key]).unwrap().as_ref() == self.model.get(&[key][..]));
         }
+        let keys = Vec::from_iter((start..end).rev());
+        let keys = Vec::from_iter(keys.chunks(1));
+        let expected = keys.iter().map(|key| self.model.get(*key).cloned());
+        assert!(conformance::peek_many(&self.stepped.store, &keys).into_iter().eq(expected));
     }
 
     fn act(&mut self, action: Action, seed: u64) {

@@ -55,6 +55,24 @@ fn prefixes_choose_the_same_table_as_whole_keys() {
 }
 
 #[test]
+fn lookups_that_share_blocks_see_overwrites_while_slots_are_reused() {
+    let dir = temp();
+    let (mut stepped, _) = Stepped::open(dir.path(), SMALL);
+    let (mut blocks, mut slots) = (LastBlocks::default(), Vec::new());
+    for round in 0..12 {
+        write(&stepped.store, 0..8, round);
+        stepped.flush();
+        stepped.finish_merges();
+        slots.push(stepped.store.shared.version.load().runs[0].tables[0].entry.slot);
+        for key in 0..8_u32 {
+            let found = stepped.store.shared.find(&key.to_be_bytes(), Some(&mut blocks));
+            assert_eq!(found.unwrap().unwrap().value(), Value::Inline(&value(round, 200)));
+        }
+    }
+    assert!(slots[..11].contains(&slots[11]), "{slots:?}");
+}
+
+#[test]
 fn a_scan_keeps_its_tables_while_they_are_merged_away() {
     let (dir, disk) = (temp(), Arc::new(RealFs) as Arc<dyn FileSystem>);
     let (store, _) = SledState::open_with(dir.path(), CONFIG, SMALL, &disk).unwrap();
