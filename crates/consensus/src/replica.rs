@@ -1,6 +1,7 @@
 //! One replica: its Raft instance, its way into the log, and the views that reads are served from.
 
 pub(crate) mod alias;
+mod anchors;
 pub(crate) mod batcher;
 mod campaign;
 mod digest;
