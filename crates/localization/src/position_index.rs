@@ -42,6 +42,10 @@ pub use snapshot::{ForestStats, PositionSnapshot};
 /// from where squared distances lose their meaning.
 pub const COORDINATE_M_MAX: f64 = 1e9;
 
+/// A compaction needs one in so many positions to be outside the largest tree. So it rebuilds at most
+/// so many positions for each one that was written.
+const COMPACT_ONE_IN: usize = 8;
+
 /// The positions of items, searchable. `Item` is a small id.
 #[derive(Debug)]
 pub struct PositionIndex<Item> {
@@ -188,10 +192,23 @@ impl<Item: Copy + Ord> PositionIndex<Item> {
         }
         let sources = self.current.trees.iter();
         let sources = sources.filter(|live| chosen.contains(&live.id)).cloned().collect();
+        Some(self.start_merge(sources))
+    }
+
+    /// A merge of all trees into one, for an index that is searched far more often than changed. `None`
+    /// if a merge is under way, or if the largest tree has over seven eighths of the trees' positions.
+    pub fn compact(&mut self) -> Option<MergeJob<Item>> {
+        let (largest, others) = self.current.trees.split_first()?;
+        let outside: usize = others.iter().map(LiveTree::live).sum();
+        let is_due = self.running.is_none() && largest.live() + outside <= outside * COMPACT_ONE_IN;
+        is_due.then(|| self.start_merge(self.current.trees.clone()))
+    }
+
+    fn start_merge(&mut self, sources: Vec<LiveTree<Item>>) -> MergeJob<Item> {
         let job = MergeJob { ticket: MergeTicket::default(), sources };
         let started = job.sources.iter().map(|live| (live.id, Arc::clone(&live.dead))).collect();
         self.running = Some(RunningMerge { ticket: job.ticket.clone(), sources: started });
-        Some(job)
+        job
     }
 
     /// Whether a tree is the result of the merge under way.

@@ -37,10 +37,11 @@ use anchorhold_proto::convert::FilterSpec;
 use anchorhold_storage::StateError;
 use metrics::gauge;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use self::build_queue::BuildQueue;
 use self::contents::{Contents, Due, FrameMerge, Loaded};
+use self::forest::ForestKey;
 use self::readers::Selection;
 use crate::telemetry::name;
 
@@ -49,6 +50,8 @@ pub struct Indexes {
     shards: RwLock<BTreeMap<ShardId, Arc<ShardIndex>>>,
     offload: Arc<dyn Offload>,
     builds: Arc<BuildQueue>,
+    /// One permit: a forest that is being compacted is in memory twice, and takes a core.
+    compactions: Arc<Semaphore>,
     config: ForestConfig,
 }
 
@@ -132,7 +135,7 @@ impl Listener for Indexes {
         // What a merge adds is in the next index: who waits for it must not be told that it is here.
         let merges = index.absorb(changes, changes.absorbed.is_none());
         for merge in merges {
-            self.run_merge(&index, merge);
+            self.run_merge(&index, merge, None);
         }
         if let Some(child) = &changes.child {
             self.split(&index, &changes.shard, child);
@@ -158,7 +161,8 @@ impl Indexes {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         // Two at least, so that one large shard does not hold up all others.
         let builds = Arc::new(BuildQueue::new(Arc::clone(&offload), cores.max(2)));
-        Self { shards: RwLock::default(), offload, builds, config }
+        let compactions = Arc::new(Semaphore::new(1));
+        Self { shards: RwLock::default(), offload, builds, compactions, config }
     }
 
     /// The index of a shard, if this node has a replica of it.
@@ -252,7 +256,26 @@ impl Indexes {
         }
     }
 
-    fn run_merge(&self, index: &Arc<ShardIndex>, merge: FrameMerge) {
+    /// Counts a search, and compacts the frame's forest in the background if it is searched but not written.
+    pub(crate) fn note_search(&self, index: &Arc<ShardIndex>, frame: Frame) {
+        let key = ForestKey::new(frame);
+        let mut contents = index.contents.lock();
+        if let Some(forest) = contents.positions.forests.get_mut(&key)
+            && forest.note_search()
+            && let Ok(permit) = Arc::clone(&self.compactions).try_acquire_owned()
+            && let Some(job) = forest.compact()
+        {
+            drop(contents);
+            self.run_merge(index, FrameMerge { forest: key, job }, Some(permit));
+        }
+    }
+
+    fn run_merge(
+        &self,
+        index: &Arc<ShardIndex>,
+        merge: FrameMerge,
+        permit: Option<OwnedSemaphorePermit>,
+    ) {
         let index = Arc::clone(index);
         let work = move || {
             let mut next = Some(merge);
@@ -260,6 +283,7 @@ impl Indexes {
                 let merged = job.run();
                 next = index.contents.lock().install(forest, merged);
             }
+            drop(permit);
         };
         drop(self.offload.spawn(Box::new(work)));
     }

@@ -95,6 +95,8 @@ enum Step {
     Remove(u16),
     /// Hands out a merge job if one is due; it runs later.
     Start,
+    /// The same for a merge of all trees.
+    Compact,
     /// Runs the job that is out and installs the result.
     Install,
     /// Loses the job that is out.
@@ -107,6 +109,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         60 => (0..300u16, places()).prop_map(|(item, at)| Step::Upsert(item, at)),
         20 => (0..300u16).prop_map(Step::Remove),
         4 => Just(Step::Start),
+        2 => Just(Step::Compact),
         4 => Just(Step::Install),
         1 => Just(Step::Abandon),
         1 => Just(Step::Settle),
@@ -126,6 +129,7 @@ fn run(index: &mut PositionIndex<u16>, positions: &mut Positions, steps: &[Step]
                 assert_eq!(index.remove(*item), positions.remove(item).is_some());
             }
             Step::Start => job = index.maintain().or(job),
+            Step::Compact => job = index.compact().or(job),
             Step::Install => {
                 if let Some(job) = job.take() {
                     index.install(job.run());
@@ -380,4 +384,19 @@ fn an_empty_index_and_a_k_of_zero_answer_nothing() {
     assert!(!index.remove(1) && index.is_empty() && index.maintain().is_none());
     index.upsert(1, here).unwrap();
     assert!(index.current().nearest(here, 0, None, &mut |_| true).unwrap().is_empty());
+}
+
+#[test]
+fn compacting_after_every_write_rebuilds_a_bounded_number_of_positions() {
+    let (mut index, mut rebuilt) = (PositionIndex::new(SMALL), 0);
+    for item in 0..2_000_u16 {
+        index.upsert(item, Ecef::new([f64::from(item), 0.0, 0.0])).unwrap();
+        if let Some(job) = index.compact() {
+            assert!(index.compact().is_none(), "one merge at a time");
+            rebuilt += job.positions();
+            assert!(index.install(job.run()));
+            assert_eq!(index.current().stats().trees, 1);
+        }
+    }
+    assert!((2_000..=2_000 * COMPACT_ONE_IN).contains(&rebuilt), "{rebuilt}");
 }

@@ -15,6 +15,9 @@ use super::Frame;
 /// Fewer points get no tree, which takes more memory than they do.
 const TREE_POINTS_MIN: usize = 64;
 
+/// Searches without a write in between, after which a forest's trees are merged into one.
+pub(super) const COMPACT_AFTER_SEARCHES: u32 = 64;
+
 /// Names a frame, and its forest. They are in the order of their anchors' ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ForestKey {
@@ -67,6 +70,7 @@ impl Point {
 pub(super) struct Forest {
     positions: PositionIndex<AnchorId>,
     pub(super) projections: Option<PositionIndex<AnchorId>>,
+    searches_since_write: u32,
 }
 
 /// A [`Forest`] at one moment.
@@ -79,7 +83,7 @@ pub(super) struct Snapshot {
 impl Forest {
     pub(super) fn new(config: ForestConfig, is_projected: bool) -> Self {
         let projections = is_projected.then(|| PositionIndex::new(config));
-        Self { positions: PositionIndex::new(config), projections }
+        Self { positions: PositionIndex::new(config), projections, searches_since_write: 0 }
     }
 
     /// With projections if all points have one.
@@ -92,16 +96,18 @@ impl Forest {
         let projections = projections.map(|all| index_of(config, all));
         let positions = points.into_iter().map(|(id, point)| (id, point.position)).collect();
         let positions = index_of(config, positions)?;
-        Ok(Self { positions, projections: projections.transpose()? })
+        Ok(Self { positions, projections: projections.transpose()?, searches_since_write: 0 })
     }
 
     pub(super) fn upsert(&mut self, id: AnchorId, point: Point) -> Result<(), PositionError> {
+        self.searches_since_write = 0;
         self.positions.upsert(id, point.position)?;
         let both = self.projections.as_mut().zip(point.projection);
         both.map_or(Ok(()), |(projections, projection)| projections.upsert(id, projection))
     }
 
     pub(super) fn remove(&mut self, id: AnchorId) {
+        self.searches_since_write = 0;
         self.positions.remove(id);
         if let Some(projections) = &mut self.projections {
             projections.remove(id);
@@ -125,6 +131,17 @@ impl Forest {
     /// The next merge that either forest needs.
     pub(super) fn maintain(&mut self) -> Option<MergeJob<AnchorId>> {
         self.positions.maintain().or_else(|| self.projections.as_mut()?.maintain())
+    }
+
+    /// Counts a search. Returns whether there were enough since the last write to compact the forest.
+    pub(super) fn note_search(&mut self) -> bool {
+        self.searches_since_write = self.searches_since_write.saturating_add(1);
+        COMPACT_AFTER_SEARCHES <= self.searches_since_write
+    }
+
+    /// A merge of all trees of either forest, if that is worth its cost.
+    pub(super) fn compact(&mut self) -> Option<MergeJob<AnchorId>> {
+        self.positions.compact().or_else(|| self.projections.as_mut()?.compact())
     }
 
     pub(super) fn install(&mut self, merged: MergedTree<AnchorId>) {

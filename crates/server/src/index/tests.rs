@@ -200,6 +200,35 @@ fn changes_met_while_the_records_are_scanned_win_over_the_scan() {
 }
 
 #[test]
+fn a_forest_that_is_searched_and_not_written_becomes_one_tree() {
+    let mut bench = Bench::new();
+    let anchors = Vec::from_iter((0..128).map(|item| anchor(item, f64::from(item) / 2.0, None)));
+    bench.open(anchors[..96].to_vec());
+    bench.run_work();
+    let index = bench.indexes.shard(SHARD).unwrap();
+    let trees = || {
+        let snapshot = index.contents.lock().positions.forests[&ForestKey::new(EARTH)].snapshot();
+        snapshot.positions.stats().trees
+    };
+    for anchor in &anchors[96..] {
+        bench.put(1, anchor);
+        bench.run_work();
+        (1..forest::COMPACT_AFTER_SEARCHES).for_each(|_| bench.indexes.note_search(&index, EARTH));
+        assert!(bench.work.try_recv().is_err(), "each write restarts the count");
+    }
+    assert!(1 < trees());
+    bench.indexes.note_search(&index, EARTH);
+    assert_eq!(bench.indexes.compactions.available_permits(), 0);
+    // A delete and a move overtake the merge.
+    bench.apply(1, &[(anchors[0].id, None)]);
+    bench.put(1, &anchor(127, 0.0, None));
+    bench.run_work();
+    assert_eq!((trees(), bench.indexes.compactions.available_permits()), (1, 1));
+    let expected = [127].into_iter().chain(1..127).map(|item: usize| anchors[item].id);
+    assert_eq!(bench.found(), Vec::from_iter(expected));
+}
+
+#[test]
 fn an_anchor_disappears_when_shard_time_reaches_its_expiry_and_comes_back_if_prolonged() {
     let mut bench = Bench::new();
     bench.open(vec![anchor(1, 10.0, Some(100)), anchor(2, 20.0, None)]);

@@ -87,11 +87,16 @@ impl Core {
                 }
                 return Err(ShardError::Behind);
             };
+            self.indexes.note_search(&index, frame_of(query));
             let level = query.read.level;
             let served = self.served(replica, &replica.state(), staleness, level);
             return Ok(ShardReply::Found { anchors, served });
         }
     }
+}
+
+fn frame_of(query: &NearestQuery) -> Frame {
+    Frame { account: query.keys.start.account(), space: query.space }
 }
 
 /// Waits until an index has seen a state and can serve a query. Only briefly for one that is being built.
@@ -140,13 +145,12 @@ fn search(
     sight: &mut Sight,
     deadline: &Deadline,
 ) -> Result<Searched, ShardError> {
-    let frame = Frame { account: query.keys.start.account(), space: query.space };
     let mut loaded = BTreeMap::new();
     let mut failure = None;
     // The index that a split's sides share for a moment does not hide what expires meanwhile.
     let looks_at_all = index.is_inheriting();
     let shard_time = sight.shard_time;
-    let view = index.view_for(frame, &query.filter);
+    let view = index.view_for(frame_of(query), &query.filter);
     if query.horizontal.is_some() && !view.has_projections() {
         return Ok(Searched::Moved); // It was built just now, without them.
     }
