@@ -53,10 +53,14 @@ class Demo:
         """Creates an account, and returns its key."""
         return str(self.run("account", "create", name)["api_key"])
 
+    def pids(self) -> list[int]:
+        """The process id of each node."""
+        nodes = json.loads((self.data / "cluster.json").read_text())["nodes"]
+        return [node["process"]["pid"] for node in nodes]
+
     def cpu_s(self) -> float:
         """The CPU time that all nodes have used."""
-        nodes = json.loads((self.data / "cluster.json").read_text())["nodes"]
-        return cpu_s(node["process"]["pid"] for node in nodes)
+        return cpu_s(self.pids())
 
 
 @contextlib.contextmanager

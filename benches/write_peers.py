@@ -4,8 +4,9 @@
 Starts a three-node Anchorhold and, if etcd is installed, a three-node etcd on this machine, both
 with an fsync before each acknowledgement; lets closed-loop clients of the same kind (Rust, tonic,
 one connection to a node) create 256-byte values in each in turn, five rounds; prints medians.
-Anchorhold's client lets its calls share a stream; the rows "unary" make a gRPC call of each, as etcd's does.
-CPU per write is that of all nodes together, and that of the busiest node, which decides on separate machines.
+Anchorhold's client lets its calls share a stream; the rows "unary" make a gRPC call of each, as
+etcd's does. CPU per write is that of all nodes together, and that of the busiest node, which
+decides on separate machines. With --previous-binary, each release is loaded by its own client.
 Everything listens on loopback, lives in a temporary directory and is ended here.
 
     cargo build --profile dist -p anchorhold
@@ -15,86 +16,63 @@ Everything listens on loopback, lives in a temporary directory and is ended here
 
 import argparse
 import contextlib
+import itertools
 import json
-import os
 import pathlib
 import shutil
-import socket
-import statistics
 import subprocess
 import sys
 import tempfile
-import time
+from functools import partial
 
-from common import ROOT, add_binary_option, cpu_s, cpu_us_per_operation
+from common import (
+    ROOT,
+    Case,
+    add_binary_option,
+    add_previous_binary_option,
+    binaries,
+    compare,
+    cpu_s,
+    cpu_us_per_operation,
+    free_port,
+)
+from demo import Demo, demo
 
 BYTES = 256
 NODES = 3
 SHARDS = (1, 12)
 
 
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
 class Anchorhold:
-    def __init__(self, directory, binary):
-        self.binary, self.data = binary, directory / "anchorhold"
-        log = directory / "demo.out"
-        with open(log, "w") as output:
-            self.process = subprocess.Popen(
-                [binary, "demo", "--data-dir", self.data],
-                stdout=output, stderr=output, stdin=subprocess.DEVNULL,
-            )
-        while "Ctrl-C ends" not in log.read_text():
-            if self.process.poll() is not None:
-                sys.exit(log.read_text())
-            time.sleep(0.2)
+    def __init__(self, cluster: Demo) -> None:
+        self.cluster = cluster
         self.keys = {}
-
-    def run(self, *arguments, **environment):
-        ran = subprocess.run(
-            [self.binary, *arguments, "--demo", self.data, "-o", "json"],
-            env={**os.environ, **environment},
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        )
-        if ran.returncode != 0:
-            sys.exit(ran.stderr)
-        return json.loads(ran.stdout)
-
-    def prepare(self):
         for shards in SHARDS:
-            created = self.run("account", "create", f"writes-{shards}", "--shards", str(shards))
+            created = cluster.run("account", "create", f"writes-{shards}", "--shards", str(shards))
             self.keys[shards] = created["api_key"]
         # Or the one shard is split as it grows, and its later rounds measure several.
-        self.run("scheduler", "pause")
+        cluster.run("scheduler", "pause")
 
-    def measure(self, shards, clients, seconds, *flags):
-        ran = self.run(
-            "bench", "write", "--bytes", str(BYTES), "--clients", str(clients),
-            "--duration", str(seconds), "--warm-up", "1", *flags,
-            ANCHORHOLD_API_KEY=self.keys[shards],
-        )
+    def measure(self, shards: int, clients: int, seconds: int, is_unary: bool) -> dict[str, float]:
+        line = f"bench write --bytes {BYTES} --clients {clients} --duration {seconds} --warm-up 1"
+        flags = ["--unary"] if is_unary else []
+        ran = self.cluster.run(*line.split(), *flags, key=self.keys[shards])
         if ran["errors"]:
             sys.exit(f"writes failed: {ran['errors']}")
-        return {
+        row = {
             "rate": ran["requests_per_second"],
             "p50_ms": ran["latency_us"]["p50"] / 1e3,
             "p99_ms": ran["latency_us"]["p99"] / 1e3,
-            **ran["nodes"],
             "cpu_us": ran["nodes"]["cpu_us_per_request"],
             "busiest_node_cpu_us": ran["nodes"].get("busiest_cpu_us_per_request"),
+            "entries_per_fsync": ran["nodes"].get("entries_per_fsync"),
+            "anchors_per_fsync": ran["nodes"].get("anchors_per_fsync"),
         }
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait()
+        return {name: value for name, value in row.items() if value is not None}
 
 
 class Etcd:
-    def __init__(self, directory, load):
+    def __init__(self, directory: pathlib.Path, load: str) -> None:
         self.load = load
         ports = [(free_port(), free_port()) for _ in range(NODES)]
         members = ",".join(
@@ -103,99 +81,90 @@ class Etcd:
         self.endpoints = ",".join(f"127.0.0.1:{client}" for client, _ in ports)
         self.processes = []
         for number, (client, peer) in enumerate(ports):
-            log = open(directory / f"etcd-{number}.log", "w")
-            self.processes.append(subprocess.Popen(
-                ["etcd", "--name", f"n{number}", "--data-dir", directory / f"etcd-{number}",
-                 "--listen-client-urls", f"http://127.0.0.1:{client}",
-                 "--advertise-client-urls", f"http://127.0.0.1:{client}",
-                 "--listen-peer-urls", f"http://127.0.0.1:{peer}",
-                 "--initial-advertise-peer-urls", f"http://127.0.0.1:{peer}",
-                 "--initial-cluster", members, "--quota-backend-bytes", str(8 << 30)],
-                stdout=log, stderr=log,
-            ))
-        time.sleep(4)
+            command = [
+                "etcd",
+                f"--name=n{number}",
+                f"--data-dir={directory}/etcd-{number}",
+                f"--listen-client-urls=http://127.0.0.1:{client}",
+                f"--advertise-client-urls=http://127.0.0.1:{client}",
+                f"--listen-peer-urls=http://127.0.0.1:{peer}",
+                f"--initial-advertise-peer-urls=http://127.0.0.1:{peer}",
+                f"--initial-cluster={members}",
+                f"--quota-backend-bytes={8 << 30}",
+            ]
+            with (directory / f"etcd-{number}.log").open("w") as log:
+                self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
 
-    def cpu_s(self):
+    def cpu_s(self) -> list[float]:
         return [cpu_s([process.pid]) for process in self.processes]
 
-    def measure(self, clients, seconds):
+    def measure(self, clients: int, seconds: int) -> dict[str, float]:
         before = self.cpu_s()
         ran = subprocess.run(
             [self.load, self.endpoints, str(clients), str(seconds), str(BYTES)],
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
+            capture_output=True,
+            text=True,
         )
         if ran.returncode != 0:
             sys.exit(ran.stderr)
-        row = json.loads(ran.stdout)
+        row: dict[str, float] = json.loads(ran.stdout)
         # Both the time and the count include the warm-up.
-        row["cpu_us"], row["busiest_node_cpu_us"] = cpu_us_per_operation(before, self.cpu_s(), row["writes"])
+        row["cpu_us"], row["busiest_node_cpu_us"] = cpu_us_per_operation(
+            before, self.cpu_s(), int(row.pop("writes"))
+        )
         return row
 
-    def stop(self):
+    def stop(self) -> None:
         for process in self.processes:
-            process.terminate()
-        for process in self.processes:
+            process.kill()
             process.wait()
 
 
-def main():
-    options = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    add_binary_option(options)
-    options.add_argument(
-        "--etcd-writes", default=str(ROOT / "benches/etcd-writes/target/release/etcd-writes"),
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    add_binary_option(parser)
+    add_previous_binary_option(parser)
+    parser.add_argument(
+        "--etcd-writes",
+        default=str(ROOT / "benches/etcd-writes/target/release/etcd-writes"),
         help="the load program of benches/etcd-writes",
     )
-    options.add_argument("--seconds", type=int, default=5)
-    options.add_argument("--clients", type=int, nargs="+", default=[1, 64, 256])
-    options.add_argument("--rounds", type=int, default=5)
-    options.add_argument("--wait", action="store_true", help="wait for Enter before the first round")
-    options = options.parse_args()
-    with tempfile.TemporaryDirectory(prefix="anchorhold-writes-") as directory, \
-            contextlib.ExitStack() as started:
-        directory = pathlib.Path(directory)
-        anchorhold = Anchorhold(directory, options.binary)
-        started.callback(anchorhold.stop)
-        anchorhold.prepare()
-        cases = [
-            (f"Anchorhold, {shards} shard{'s' if 1 < shards else ''}", clients,
-             lambda shards=shards, clients=clients: anchorhold.measure(shards, clients, options.seconds))
-            for clients in options.clients for shards in SHARDS
-        ]
-        cases += [
-            (f"Anchorhold, {shards} shard{'s' if 1 < shards else ''}, unary", clients,
-             lambda shards=shards, clients=clients:
-                 anchorhold.measure(shards, clients, options.seconds, "--unary"))
-            for clients in options.clients for shards in SHARDS
-        ]
+    parser.add_argument("--seconds", type=int, default=5)
+    parser.add_argument("--clients", type=int, nargs="+", default=[1, 64, 256])
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--wait", action="store_true", help="wait for Enter before the first round")
+    options = parser.parse_args()
+    if min(options.seconds, options.rounds, *options.clients) < 1:
+        parser.error("--seconds, --rounds and --clients must be at least 1")
+    return options
+
+
+def main() -> None:
+    options = parse_options()
+    with contextlib.ExitStack() as started:
+        # etcd starts first and is measured last, which gives it time to elect a leader.
+        etcd = None
         if shutil.which("etcd") and pathlib.Path(options.etcd_writes).exists():
-            etcd = Etcd(directory, options.etcd_writes)
+            folder = started.enter_context(tempfile.TemporaryDirectory(prefix="anchorhold-writes-"))
+            etcd = Etcd(pathlib.Path(folder), options.etcd_writes)
             started.callback(etcd.stop)
-            cases += [
-                ("etcd", clients, lambda clients=clients: etcd.measure(clients, options.seconds))
-                for clients in options.clients
-            ]
         else:
             print("etcd or benches/etcd-writes is missing: Anchorhold alone", file=sys.stderr)
+        releases = {
+            name: Anchorhold(started.enter_context(demo(binary)))
+            for name, binary in binaries(options).items()
+        }
+        cases, seconds = [], options.seconds
+        for clients in options.clients:
+            for is_unary, shards, name in itertools.product((False, True), SHARDS, releases):
+                row = f"{name}, {shards} shard{'s' if 1 < shards else ''}"
+                measure = partial(releases[name].measure, shards, clients, seconds, is_unary)
+                cases.append(Case(f"{row}, unary" if is_unary else row, clients, measure))
+            if etcd:
+                cases.append(Case("etcd", clients, partial(etcd.measure, clients, seconds)))
         if options.wait:
             input("ready; Enter starts the rounds\n")
         compare(cases, options.rounds)
-
-
-def compare(cases, rounds):
-    cases.sort(key=lambda case: case[1])
-    measured = [[] for _ in cases]
-    for number in range(rounds):
-        for case, (_, _, measure) in enumerate(cases):
-            measured[case].append(measure())
-        print(f"round {number + 1} of {rounds} done", file=sys.stderr, flush=True)
-    columns = ["rate", "p50_ms", "p99_ms", "cpu_us", "busiest_node_cpu_us", "entries_per_fsync", "anchors_per_fsync"]
-    print(f"{'store':<30}{'clients':>8}" + "".join(f"{column:>21}" for column in columns))
-    for (name, clients, _), rows in zip(cases, measured):
-        cells = ""
-        for column in columns:
-            values = [row[column] for row in rows if row.get(column) is not None]
-            cells += f"{statistics.median(values):>21.2f}" if values else f"{'-':>21}"
-        print(f"{name:<30}{clients:>8}{cells}")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,308 @@
+# The type check also runs where the peers are not installed.
+# mypy: disable-error-code="import-not-found, import-untyped"
+"""The stores that locate_peers.py compares: how each is started, loaded and asked."""
+
+import contextlib
+import csv
+import importlib
+import itertools
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol, TypeAlias
+
+import grpc
+import psycopg
+import redis
+from common import ROOT, cpu_s, free_port
+from demo import Demo
+from numpy.typing import NDArray
+
+Array: TypeAlias = NDArray[Any]
+# From a latitude, a longitude and a height to the store's own list of results.
+Search: TypeAlias = Callable[[float, float, float], Any]
+
+K = 10
+START_S_MAX = 60
+READ_OPTIONS = {
+    "linearizable": {"consistency": "CONSISTENCY_LINEARIZABLE"},
+    "bounded": {"consistency": "CONSISTENCY_BOUNDED_STALENESS", "max_staleness": {"seconds": 1}},
+    "local": {"consistency": "CONSISTENCY_LOCAL"},
+}
+POSTGIS_COLUMNS = {
+    "ids on the plane": "id, place <-> st_point(%s, %s, 4326)",
+    "rows on the sphere": "*, place::geography <-> st_point(%s, %s, 4326)::geography",
+}
+POSTGRES_SETTINGS = [
+    "--listen_addresses=127.0.0.1",
+    "--unix_socket_directories=",
+    "--shared_buffers=512MB",
+    "--jit=off",
+    "--plan_cache_mode=force_generic_plan",
+]
+REDIS_LATITUDE_DEG_MAX = 85.0
+REDIS_BATCH = 2000
+
+
+class Target(Protocol):
+    """One way to ask one store. It is sent to the client processes."""
+
+    def connect(self) -> Search: ...
+
+
+class Store(Protocol):
+    """A running store. CPU time and memory are listed by node."""
+
+    name: str
+
+    def load(self) -> None:
+        """Imports the rows. This is timed."""
+
+    def prepare_searches(self) -> str:
+        """Does what only the searches need, and describes the store."""
+
+    def targets(self) -> dict[str, Target]: ...
+
+    def cpu_s(self) -> list[float]: ...
+
+    def memory_mb(self) -> list[float]: ...
+
+
+def memory_mb(pid: int, field: str = "Rss:") -> float:
+    """Zero if the process has ended."""
+    with contextlib.suppress(OSError):
+        words = Path(f"/proc/{pid}/smaps_rollup").read_text().split()
+        return int(words[words.index(field) + 1]) * 1024 / 1e6
+    return 0
+
+
+def read_rows(lines: Iterable[str]) -> Iterator[list[str]]:
+    """The rows of a CSV file without its header."""
+    return itertools.islice(csv.reader(lines), 1, None)
+
+
+def once_started(attempt: Callable[[], Any], refusal: type[Exception]) -> Any:
+    """Repeats a call until a server that is starting accepts it."""
+    deadline = time.monotonic() + START_S_MAX
+    while time.monotonic() < deadline:
+        with contextlib.suppress(refusal):
+            return attempt()
+        time.sleep(0.1)
+    return attempt()
+
+
+def generate_stubs(out: Path) -> None:
+    """Makes the Python modules of proto/ importable, also in processes that start later."""
+    command = [sys.executable, "-m", "grpc_tools.protoc", f"-I{ROOT}/proto"]
+    command += [f"--python_out={out}", f"--grpc_python_out={out}"]
+    subprocess.run([*command, *ROOT.glob("proto/anchorhold/v1/*.proto")], check=True)
+    sys.path.insert(0, str(out))
+
+
+class GrpcTarget(NamedTuple):
+    """Unary calls that go to each node in turn, whichever leads the shard."""
+
+    endpoints: tuple[str, ...]
+    key: str
+    level: str
+
+    def connect(self) -> Search:
+        messages = importlib.import_module("anchorhold.v1.locate_service_pb2")
+        stub = importlib.import_module("anchorhold.v1.locate_service_pb2_grpc").LocateServiceStub
+        nodes = itertools.cycle([stub(grpc.insecure_channel(it)) for it in self.endpoints])
+        read, metadata = READ_OPTIONS[self.level], [("authorization", f"Bearer {self.key}")]
+
+        def search(latitude: float, longitude: float, height: float) -> Any:
+            geo = {"latitude_deg": latitude, "longitude_deg": longitude, "height_m": height}
+            request = messages.LocateRequest(near_point={"geo": geo, "k": K}, read=read)
+            return next(nodes).Locate(request, metadata=metadata, timeout=20).anchors
+
+        return search
+
+
+class Anchorhold:
+    """Three copies. A search returns whole anchors, by their distance in three dimensions."""
+
+    def __init__(self, name: str, cluster: Demo, rows: Path, shards: int) -> None:
+        self.name, self.cluster, self.rows, self.shards = name, cluster, rows, shards
+        self.key = cluster.account("survey")
+        self.endpoints = tuple(node["client_address"] for node in cluster.run("node", "list"))
+
+    def load(self) -> None:
+        flags = [f"--shards={self.shards}", f"--progress-file={self.cluster.directory}/progress"]
+        self.cluster.run("import", str(self.rows), *flags, key=self.key)
+
+    def prepare_searches(self) -> str:
+        # So that every round measures the same shards.
+        self.cluster.run("scheduler", "pause")
+        shards = self.cluster.run("shard", "list", "--account", "survey")
+        version = subprocess.check_output([self.cluster.binary, "--version"], text=True)
+        return f"{version.splitlines()[0]}, {len(shards)} shards"
+
+    def targets(self) -> dict[str, Target]:
+        return {level: GrpcTarget(self.endpoints, self.key, level) for level in READ_OPTIONS}
+
+    def cpu_s(self) -> list[float]:
+        return [cpu_s([pid]) for pid in self.cluster.pids()]
+
+    def memory_mb(self) -> list[float]:
+        return [memory_mb(pid) for pid in self.cluster.pids()]
+
+    def move(self, anchor_id: str, latitude: float, longitude: float, height: float) -> None:
+        geo = {"latitudeDeg": latitude, "longitudeDeg": longitude, "heightM": height}
+        request = {"anchor": {"id": anchor_id, "pose": {"geo": geo}}, "updateMask": "pose"}
+        self.cluster.call("AnchorService/UpdateAnchor", request, self.key)
+
+
+def postgis_programs() -> Path | None:
+    """The programs of a PostgreSQL that has PostGIS: the one on PATH, or one of Debian's."""
+    debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"), reverse=True)
+    for server in [Path(it) for it in [shutil.which("postgres")] if it] + debian:
+        programs = server.resolve().parent
+        shared = subprocess.check_output([programs / "pg_config", "--sharedir"], text=True)
+        if Path(shared.strip(), "extension/postgis.control").exists():
+            return programs
+    return None
+
+
+class SqlTarget(NamedTuple):
+    """A statement that is parsed and planned once, with results in binary."""
+
+    url: str
+    columns: str
+
+    def connect(self) -> Search:
+        cursor = psycopg.connect(self.url, autocommit=True).cursor(binary=True)
+        query = f"select {self.columns} as distance from anchors order by distance limit {K}"
+
+        def search(latitude: float, longitude: float, _height: float) -> Any:
+            return cursor.execute(query, (longitude, latitude), prepare=True).fetchall()
+
+        return search
+
+
+class PostGis:
+    """One copy. Distances ignore heights, and on the plane they are in degrees."""
+
+    name = "PostGIS"
+
+    def __init__(self, started: contextlib.ExitStack, programs: Path, rows: Path) -> None:
+        data = started.enter_context(tempfile.TemporaryDirectory(prefix="anchorhold-postgis-"))
+        how: dict[str, Any] = {"cwd": data, "stdout": subprocess.DEVNULL}
+        # PostgreSQL refuses to run as root.
+        if os.getuid() == 0:
+            shutil.chown(data, "nobody")
+            how["user"] = "nobody"
+        create = [f"{programs}/initdb", data, "--username=postgres", "--auth=trust", "--no-sync"]
+        create += ["--encoding=UTF8", "--no-locale"]
+        subprocess.run(create, check=True, **how)
+        port = free_port()
+        command = [f"{programs}/postgres", "-D", data, f"--port={port}", *POSTGRES_SETTINGS]
+        server = started.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL, **how))
+        started.callback(server.send_signal, signal.SIGQUIT)
+        self.pid = server.pid
+        self.url = f"postgresql://postgres@127.0.0.1:{port}/postgres"
+        self.sql = once_started(
+            lambda: psycopg.connect(self.url, autocommit=True), psycopg.OperationalError
+        )
+        started.callback(self.sql.close)
+        self.sql.execute("create extension postgis")
+        self.rows = rows.with_name("postgis.tsv")
+        with rows.open() as source, self.rows.open("w") as out:
+            for number, latitude, longitude, height, surveyor in read_rows(source):
+                place = f"SRID=4326;POINT({longitude} {latitude})"
+                out.write(f"{int(number):032x}\t{number}\t{place}\t{height}\t{surveyor}\n")
+
+    def load(self) -> None:
+        self.sql.execute(
+            "create table anchors"
+            "(id uuid, number int, place geometry(Point, 4326), height float8, surveyor text)"
+        )
+        with self.sql.cursor().copy("copy anchors from stdin") as copy:
+            copy.write(self.rows.read_bytes())
+        self.sql.execute("alter table anchors add primary key (id)")
+        self.sql.execute("create index on anchors using gist (place)")
+
+    def prepare_searches(self) -> str:
+        start = time.monotonic()
+        self.sql.execute("create index on anchors using gist ((place::geography))")
+        took_s = time.monotonic() - start
+        self.sql.execute("vacuum analyze anchors")
+        self.sql.execute("checkpoint")
+        versions = "select postgis_lib_version(), current_setting('server_version')"
+        postgis, postgres = self.sql.execute(versions).fetchone()
+        return f"{postgis} on PostgreSQL {postgres}; the sphere's index took {took_s:.1f} s more"
+
+    def targets(self) -> dict[str, Target]:
+        return {row: SqlTarget(self.url, columns) for row, columns in POSTGIS_COLUMNS.items()}
+
+    def pids(self) -> list[int]:
+        children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text()
+        return [self.pid, *map(int, children.split())]
+
+    def cpu_s(self) -> list[float]:
+        return [cpu_s(self.pids())]
+
+    def memory_mb(self) -> list[float]:
+        # The proportional size counts the shared buffers once.
+        return [sum(memory_mb(pid, "Pss:") for pid in self.pids())]
+
+
+class RedisTarget(NamedTuple):
+    """GEOSEARCH needs a radius, so it can find fewer than K."""
+
+    port: int
+
+    def connect(self) -> Search:
+        client = redis.Redis("127.0.0.1", self.port)
+        terms = ["BYRADIUS", 1, "km", "ASC", "COUNT", K, "WITHDIST"]
+
+        def search(latitude: float, longitude: float, _height: float) -> Any:
+            latitude = max(-REDIS_LATITUDE_DEG_MAX, min(REDIS_LATITUDE_DEG_MAX, latitude))
+            place = ["FROMLONLAT", longitude, latitude]
+            return client.execute_command("GEOSEARCH", "anchors", *place, *terms)
+
+        return search
+
+
+class Redis:
+    """One copy of ids and places on the sphere, in memory only, and without the poles."""
+
+    name = "Redis"
+
+    def __init__(self, started: contextlib.ExitStack, rows: Path) -> None:
+        self.port, self.rows = free_port(), rows
+        command = ["redis-server", "--bind", "127.0.0.1", "--port", str(self.port), "--save", ""]
+        self.server = subprocess.Popen(command, cwd=rows.parent, stdout=subprocess.DEVNULL)
+        started.enter_context(self.server)
+        started.callback(self.server.terminate)
+        self.client = redis.Redis("127.0.0.1", self.port)
+        self.version = once_started(self.client.info, redis.ConnectionError)["redis_version"]
+
+    def load(self) -> None:
+        with self.rows.open() as source:
+            members = (
+                (longitude, latitude, number)
+                for number, latitude, longitude, *_ in read_rows(source)
+                if abs(float(latitude)) < REDIS_LATITUDE_DEG_MAX
+            )
+            while batch := list(itertools.islice(members, REDIS_BATCH)):
+                self.client.execute_command("GEOADD", "anchors", *itertools.chain(*batch))
+
+    def prepare_searches(self) -> str:
+        return str(self.version)
+
+    def targets(self) -> dict[str, Target]:
+        return {"ids within 1 km": RedisTarget(self.port)}
+
+    def cpu_s(self) -> list[float]:
+        return [cpu_s([self.server.pid])]
+
+    def memory_mb(self) -> list[float]:
+        return [memory_mb(self.server.pid)]
