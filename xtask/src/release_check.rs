@@ -6,20 +6,27 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 use crate::releases;
 use crate::step::{Done, Report, cargo_for_release, command, output};
 
-pub(crate) const USAGE: &str = "usage: cargo xtask release-check [--seed N] [PART...]
+pub(crate) const USAGE: &str = "usage: cargo xtask release-check [OPTION...] [PART...]
 
   figures    the benchmarks; benches/README.md says what they need. Leave the machine idle
   scenarios  one round of every fault scenario. Leave the machine idle
   soak       an hour of random faults
   long       .ci/run with the long tier
 
-Without a part, all run. Without --seed, a random one is taken.";
+  --seed N             the seed of the scenarios; without it, a random one
+  --only TEXT          run only the steps whose names contain TEXT; may be repeated
+  --skip TEXT          leave out the steps whose names contain TEXT; may be repeated
+  --binary FILE        use this binary instead of building with `--release`
+  --chaos-binary FILE  use this binary instead of building with `--profile chaos`
+
+Without a part, all run. A step's name follows `==>` in the output. The part `long` always builds
+its own binaries.";
 
 const PARTS: [&str; 4] = ["figures", "scenarios", "soak", "long"];
 /// The binaries: what a scenario can do with the first, it does.
@@ -35,25 +42,34 @@ const INPUTS: [&str; 5] = [
     "ANCHORHOLD_TEST_WEIGHTS",
 ];
 
-/// The commands of the part `figures`. A word that starts with `$` begins with one of [`INPUTS`].
-const FIGURES: [&str; 18] = [
-    "cargo build --release --locked --manifest-path benches/etcd-writes/Cargo.toml",
-    "cargo build --release --locked --features benchmarks --examples \
-     -p anchorhold-localization -p anchorhold-mapping -p anchorhold-photos",
-    "benches/write_peers.py --binary target/release/anchorhold --seconds 2",
-    "benches/locate_peers.py --binary target/release/anchorhold --seconds 2 --clients 8",
-    "benches/scale.py --binary target/release/anchorhold",
-    "benches/node_recovery.py --binary target/release/anchorhold",
-    "benches/node_recovery.py --binary target/release/anchorhold --anchors 10000000 --shards 64",
-    "benches/memory.py --binary target/release/anchorhold --anchors 200000",
-    "benches/heal.py --binary target/release/anchorhold --maps 200",
-    "benches/heal.py --binary target/release/anchorhold",
+/// Arguments of cargo that build other programs of [`FIGURES`], and text of the steps that use them.
+const BUILDS: [(&str, &[&str]); 2] = [
+    ("build --release --locked --manifest-path benches/etcd-writes/Cargo.toml", &["write_peers"]),
+    (
+        "build --release --locked --features benchmarks --examples \
+         -p anchorhold-localization -p anchorhold-mapping -p anchorhold-photos",
+        &["resolve_peers", "/examples/"],
+    ),
+];
+
+/// The commands of the part `figures`. `BINARY` is the release build, and a word that starts with
+/// `$` begins with one of [`INPUTS`].
+const FIGURES: [&str; 17] = [
+    "benches/write_peers.py --binary BINARY --seconds 2",
+    "benches/locate_peers.py --binary BINARY",
+    "benches/locate_peers.py --binary BINARY --layout mixed --rounds 0",
+    "benches/scale.py --binary BINARY",
+    "benches/node_recovery.py --binary BINARY",
+    "benches/node_recovery.py --binary BINARY --anchors 10000000 --shards 64",
+    "benches/memory.py --binary BINARY --anchors 200000",
+    "benches/heal.py --binary BINARY --maps 200",
+    "benches/heal.py --binary BINARY",
     "benches/resolve_peers.py --rounds 3",
     "target/release/examples/forest_throughput",
     "target/release/examples/localize_speed",
     "target/release/examples/scenes $ANCHORHOLD_SCENES/herz-jesu $ANCHORHOLD_SCENES/lund",
     "target/release/examples/aliked_speed $ANCHORHOLD_TEST_WEIGHTS",
-    "target/release/anchorhold plan simulate --nodes 90 --shards 90000 \
+    "BINARY plan simulate --nodes 90 --shards 90000 \
      --event kill-zone,return-zone,fail-rack,add-nodes",
     ".ci/check-clients phone_cost",
     "cargo test --workspace --locked --test black_box -- --nocapture real_photos arkit revisit",
@@ -71,10 +87,14 @@ const MEASURED_SCENARIOS: [(&str, &str); 7] = [
 ];
 
 /// The flags.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
     seed: u32,
     parts: Vec<String>,
+    only: Vec<String>,
+    skip: Vec<String>,
+    binary: Option<String>,
+    chaos_binary: Option<String>,
 }
 
 impl Options {
@@ -84,15 +104,18 @@ impl Options {
     /// Names the argument that is unknown or has no valid value.
     pub(crate) fn parse(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Self> {
         let seed = u32::try_from(RandomState::new().hash_one(()) % 1_000_000)?;
-        let mut options = Self { seed, parts: Vec::new() };
+        let mut options = Self { seed, ..Self::default() };
         while let Some(argument) = arguments.next() {
-            if argument == "--seed" {
-                let seed = arguments.next().and_then(|seed| seed.parse().ok());
-                options.seed = seed.context("--seed takes a number")?;
-            } else if PARTS.contains(&argument.as_str()) {
-                options.parts.push(argument);
-            } else {
-                bail!("unknown argument {argument}");
+            let mut value =
+                || arguments.next().with_context(|| format!("{argument} takes a value"));
+            match argument.as_str() {
+                "--seed" => options.seed = value()?.parse().context("--seed takes a number")?,
+                "--only" => options.only.push(value()?),
+                "--skip" => options.skip.push(value()?),
+                "--binary" => options.binary = Some(existing_file(&value()?)?),
+                "--chaos-binary" => options.chaos_binary = Some(existing_file(&value()?)?),
+                part if PARTS.contains(&part) => options.parts.push(part.to_owned()),
+                _ => bail!("unknown argument {argument}"),
             }
         }
         Ok(options)
@@ -101,64 +124,115 @@ impl Options {
     fn includes(&self, part: &str) -> bool {
         self.parts.is_empty() || self.parts.iter().any(|named| named == part)
     }
+
+    fn skips(&self, step: &str) -> bool {
+        self.skip.iter().any(|text| step.contains(text))
+    }
+
+    fn selects(&self, step: &str) -> bool {
+        let is_named = self.only.is_empty() || self.only.iter().any(|text| step.contains(text));
+        is_named && !self.skips(step)
+    }
+
+    /// The [`BUILDS`] that the selected figures need, so that no step measures an outdated program.
+    fn builds(&self) -> Vec<&'static str> {
+        let is_used = |text: &&str| FIGURES.iter().any(|it| it.contains(text) && self.selects(it));
+        let needed = BUILDS.iter().filter(|(_, users)| users.iter().any(is_used));
+        needed.map(|(line, _)| *line).filter(|line| !self.skips(line)).collect()
+    }
 }
 
-/// Runs the parts. A failure does not stop the later steps, unless it is that of a build.
+/// The absolute path of a file, because steps run in another directory.
+fn existing_file(path: &str) -> anyhow::Result<String> {
+    ensure!(Path::new(path).is_file(), "{path} is not a file");
+    Ok(std::path::absolute(path)?.to_string_lossy().into_owned())
+}
+
+/// Runs the selected steps. A failed step does not stop the later ones.
 ///
 /// # Errors
-/// If an input is missing, or a binary cannot be built.
+/// If an input is missing, a binary cannot be built, or no step is selected.
 pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
     let missing = INPUTS.iter().find(|name| std::env::var_os(name).is_none());
     if let Some(name) = missing.filter(|_| options.includes("figures")) {
         bail!("the figures need {name}: see docs/internals/testing.md");
     }
     build(root, options)?;
-    let (mut report, seed) = (Report::default(), options.seed.to_string());
-    let runs = Runs { root, directory: format!("target/release-check/{seed}"), seed };
+    let built = root.join(RELEASE).to_string_lossy().into_owned();
+    let runs = Runs {
+        root,
+        directory: format!("target/release-check/{}", options.seed),
+        seed: options.seed.to_string(),
+        release: options.binary.as_deref().unwrap_or(&built),
+        with_hooks: options.chaos_binary.as_deref().unwrap_or(WITH_HOOKS),
+    };
+    let mut steps = Steps { options, report: Report::default(), has_run: false };
     if options.includes("figures") {
-        let binary = root.join(RELEASE);
-        let environment =
-            [("ANCHORHOLD_BINARY", &*binary.to_string_lossy()), ("ANCHORHOLD_LONG", "1")];
+        for line in options.builds() {
+            steps.report.run(line, || cargo_for_release(root, &Vec::from_iter(line.split(' '))));
+        }
+        let environment = [("ANCHORHOLD_BINARY", runs.release), ("ANCHORHOLD_LONG", "1")];
         for line in FIGURES {
-            let words: Vec<String> = line.split(' ').map(expand).collect();
+            let words: Vec<String> = line.split(' ').map(|it| expand(it, runs.release)).collect();
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            report.run(line, || command(root, words[0], &words[1..], &environment));
+            steps.run(line, || command(root, words[0], &words[1..], &environment));
         }
         for (scenario, rounds) in MEASURED_SCENARIOS {
             let name = format!("{scenario}-figures");
-            report.run(&name, || runs.measure(scenario, &name, rounds));
+            steps.run(&name, || runs.measure(scenario, &name, rounds));
         }
     }
     if options.includes("scenarios") {
-        releases::build_previous(root)?;
-        runs.scenarios(&mut report)?;
+        runs.scenarios(&mut steps)?;
     }
     if options.includes("soak") {
-        report.run("soak", || runs.one(WITH_HOOKS, "soak", "soak-hour", &["--minutes", "60"]));
+        let name = "soak-hour";
+        steps.run(name, || runs.one(runs.with_hooks, "soak", name, &["--minutes", "60"]));
     }
     if options.includes("long") {
-        report.run("long tier", || command(root, ".ci/run", &[], &[("ANCHORHOLD_LONG", "1")]));
+        steps.run("long tier", || command(root, ".ci/run", &[], &[("ANCHORHOLD_LONG", "1")]));
     }
-    Ok(report)
+    ensure!(steps.has_run, "--only and --skip leave no step to run");
+    Ok(steps.report)
 }
 
-/// Builds the binaries that the parts need. `.ci/run` builds its own.
+/// A report that takes only the selected steps.
+struct Steps<'a> {
+    options: &'a Options,
+    report: Report,
+    has_run: bool,
+}
+
+impl Steps<'_> {
+    fn run(&mut self, name: &str, step: impl FnOnce() -> anyhow::Result<Done>) {
+        if self.options.selects(name) {
+            self.has_run = true;
+            self.report.run(name, step);
+        }
+    }
+}
+
+/// Builds the binaries that the parts need and no flag names. `.ci/run` builds its own.
 fn build(root: &Path, options: &Options) -> anyhow::Result<()> {
     let build = |profile| {
         cargo_for_release(root, &["build", "--locked", "--target-dir=target", "--profile", profile])
     };
-    if options.includes("figures") || options.includes("scenarios") {
+    let has_scenarios = options.includes("scenarios");
+    if options.binary.is_none() && (has_scenarios || options.includes("figures")) {
         build("release")?;
     }
-    if options.includes("scenarios") || options.includes("soak") {
+    if options.chaos_binary.is_none() && (has_scenarios || options.includes("soak")) {
         // Optimized, because scenarios have budgets. The part `long` reuses it.
         build("chaos")?;
     }
     Ok(())
 }
 
-/// Replaces `$NAME` at the start of a path by that environment variable.
-fn expand(word: &str) -> String {
+/// Replaces the word `BINARY`, and `$NAME` at the start of a path by that environment variable.
+fn expand(word: &str, binary: &str) -> String {
+    if word == "BINARY" {
+        return binary.to_owned();
+    }
     let Some(path) = word.strip_prefix('$') else { return word.to_owned() };
     let (name, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
     std::env::var(name).unwrap_or_default() + rest
@@ -180,11 +254,25 @@ fn figure_lines(report: &Value) -> Vec<String> {
     lines
 }
 
+/// Renames an earlier run with the same seed to `NAME.earlier`: a run needs an empty directory.
+fn set_aside(run: &Path) -> std::io::Result<()> {
+    if !run.exists() {
+        return Ok(());
+    }
+    let earlier = run.with_extension("earlier");
+    if earlier.exists() {
+        std::fs::remove_dir_all(&earlier)?;
+    }
+    std::fs::rename(run, earlier)
+}
+
 /// Where fault scenarios are run and kept.
 struct Runs<'a> {
     root: &'a Path,
     directory: String,
     seed: String,
+    release: &'a str,
+    with_hooks: &'a str,
 }
 
 impl Runs<'_> {
@@ -196,13 +284,14 @@ impl Runs<'_> {
         flags: &[&str],
     ) -> anyhow::Result<Done> {
         let out = format!("{}/{name}", self.directory);
+        set_aside(&self.root.join(&out))?;
         let line = ["chaos", "run", scenario, "--seed", &self.seed, "--out", &out];
         command(self.root, binary, &[&line[..], flags].concat(), &[])
     }
 
     /// Runs a scenario on the release build, and prints its figures even if it fails.
     fn measure(&self, scenario: &str, name: &str, rounds: &str) -> anyhow::Result<Done> {
-        let outcome = self.one(RELEASE, scenario, name, &["--rounds", rounds]);
+        let outcome = self.one(self.release, scenario, name, &["--rounds", rounds]);
         let path = self.root.join(&self.directory).join(name).join("report.json");
         let report = std::fs::read(&path).with_context(|| format!("no {}", path.display()))?;
         println!("{}", figure_lines(&serde_json::from_slice(&report)?).join("\n"));
@@ -210,23 +299,27 @@ impl Runs<'_> {
     }
 
     /// As `chaos run --all --rounds 1`, but with the release build wherever no hooks are needed.
-    fn scenarios(&self, report: &mut Report) -> anyhow::Result<()> {
-        let listed = output(self.root, RELEASE, &["chaos", "list", "-o", "json"])?;
+    fn scenarios(&self, steps: &mut Steps<'_>) -> anyhow::Result<()> {
+        let listed = output(self.root, self.release, &["chaos", "list", "-o", "json"])?;
         let previous = releases::previous_binary(self.root);
         let previous = previous.to_string_lossy();
         let mut sum = vec!["chaos".to_owned(), "sum".to_owned()];
         for scenario in serde_json::from_str::<Vec<Value>>(&listed)? {
             let name = scenario["name"].as_str().context("a scenario has no name")?;
-            let binary = if scenario["needs_chaos_build"] == true { WITH_HOOKS } else { RELEASE };
-            let mut flags = vec!["--rounds", "1"];
-            if name.starts_with("rolling-upgrade") {
-                flags.extend(["--previous-binary", &previous]);
-            }
-            report.run(name, || self.one(binary, name, name, &flags));
+            let binary =
+                if scenario["needs_chaos_build"] == true { self.with_hooks } else { self.release };
+            steps.run(name, || {
+                let mut flags = vec!["--rounds", "1"];
+                if name.starts_with("rolling-upgrade") {
+                    releases::build_previous(self.root)?;
+                    flags.extend(["--previous-binary", &previous]);
+                }
+                self.one(binary, name, name, &flags)
+            });
             sum.push(format!("{}/{name}", self.directory));
         }
         let sum: Vec<&str> = sum.iter().map(String::as_str).collect();
-        report.run("totals", || command(self.root, RELEASE, &sum, &[]));
+        steps.run("totals", || command(self.root, self.release, &sum, &[]));
         Ok(())
     }
 }
@@ -250,13 +343,42 @@ mod tests {
     }
 
     #[test]
+    fn steps_are_selected_by_text_and_bring_the_builds_that_they_need() {
+        let options = parse("--only zone --only smoke --skip heavy").unwrap();
+        let steps = ["zone-heal", "smoke", "zone-heal-heavy", "calm"];
+        assert_eq!(steps.map(|step| options.selects(step)), [true, true, false, false]);
+        assert!(options.builds().is_empty() && parse("--only").is_err());
+        assert_eq!(parse("").unwrap().builds(), BUILDS.map(|(line, _)| line));
+        assert_eq!(parse("--only aliked").unwrap().builds(), [BUILDS[1].0]);
+        assert_eq!(parse("--skip --examples").unwrap().builds(), [BUILDS[0].0]);
+    }
+
+    #[test]
+    fn a_step_is_repeated_with_a_named_binary_and_its_last_run_is_kept() {
+        // Outside a workspace, so a build would fail.
+        let root = std::env::temp_dir().join(format!("release-check-{}", std::process::id()));
+        let out = root.join("target/release-check/7/soak-hour");
+        let line = "soak --seed 7 --chaos-binary /bin/echo";
+        for attempt in ["first", "second"] {
+            std::fs::create_dir_all(out.join(attempt)).unwrap();
+            let report = run(&root, &parse(line).unwrap()).unwrap();
+            assert_eq!(report.close(), std::process::ExitCode::SUCCESS);
+            assert!(!out.exists() && out.with_extension("earlier").join(attempt).exists());
+        }
+        assert!(run(&root, &parse(&format!("{line} --only soke")).unwrap()).is_err());
+        assert!(parse("--binary /no/such/file").is_err());
+        std::fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
     fn the_figures_name_only_inputs_that_are_checked_first() {
         let words = FIGURES.iter().flat_map(|line| line.split(' '));
         for name in words.filter_map(|word| word.strip_prefix('$')?.split('/').next()) {
             assert!(INPUTS.contains(&name), "{name}");
         }
-        assert_eq!(expand("$CARGO_PKG_NAME/lund"), "xtask/lund");
-        assert_eq!(expand("a/b"), "a/b");
+        assert_eq!(expand("$CARGO_PKG_NAME/lund", "/a"), "xtask/lund");
+        assert_eq!(expand("a/b", "/a"), "a/b");
+        assert_eq!(expand("BINARY", "/a b"), "/a b");
     }
 
     #[test]
