@@ -19,12 +19,15 @@ pub struct Identity {
 #[serde(default, deny_unknown_fields)]
 pub struct ConsensusConfig {
     /// A leader repeats the heartbeat that confirms a read if it gets no answer for this long. Nodes of
-    /// release 0.4.0 get heartbeats at this interval.
+    /// release 0.4.0 get heartbeats at this interval. Raise it for distant regions: `region span` and
+    /// `region switchover` refuse a round trip of more than two thirds of it.
     pub heartbeat_ms: u64,
-    /// The target of a leadership transfer waits this long for the leader's last log entries.
+    /// The target of a leadership transfer waits this long for the leader's last log entries. The value
+    /// must be at least twice `heartbeat_ms`.
     pub election_timeout_ms_min: u64,
     /// A leader resigns if the nodes of a quorum have not responded for this long. A leadership transfer
-    /// is canceled if its target has not responded for this long.
+    /// is canceled if its target has not responded for this long. The value must be above
+    /// `election_timeout_ms_min`.
     pub election_timeout_ms_max: u64,
     /// If a node is silent for this long, in addition to the usual round trip, the shards that it leads
     /// elect new leaders. 0 means the sum of the two election timeouts.

@@ -75,11 +75,11 @@ pub struct PlacementSettings {
     /// If this is true, the scheduler merges small adjacent shards. Merging only reduces the number of
     /// shards, and no other feature needs it.
     pub merges: bool,
-    /// Two shards are merged only if the records of each take fewer bytes than this, and than half of
-    /// `split_bytes`.
+    /// Two shards are merged only if the records of each take fewer bytes than this. A value above half
+    /// of `split_bytes` counts as that half.
     pub merge_bytes_max: u64,
-    /// Two shards are merged only if each gets fewer requests per second than this, and than half of
-    /// `split_load`.
+    /// Two shards are merged only if each gets fewer requests per second than this. A value above half
+    /// of `split_load` counts as that half.
     pub merge_load_max: u64,
     /// Two shards are merged only if neither was split, merged or moved for this long.
     pub merge_settle_ms: u64,
