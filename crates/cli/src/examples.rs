@@ -5,11 +5,12 @@ use clap::Command;
 /// What an example does, and the arguments that follow the command's name.
 type Example = (&'static str, &'static str);
 
+/// Each printed line must fit 80 columns, because a wrapped command cannot be pasted.
 const EXAMPLES: [(&str, &[Example]); 10] = [
     (
         "demo",
         &[
-            ("Start three zones on this machine. Other commands find the demo by themselves.", ""),
+            ("Start three zones on this machine. Other commands then use this demo.", ""),
             ("Kill a zone, verify that nothing was lost, and exit.", "--once"),
             ("Start two paired regions, and keep their data.", "--regions 2 --data-dir demo-data"),
         ],
@@ -20,7 +21,7 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
             ("Run a node with the settings in a file.", "--config anchorhold.toml"),
             (
                 "Run a node in zone b, and join the cluster of another node.",
-                "--config anchorhold.toml --zone b --join node-a.example:6481",
+                "--config anchorhold.toml --zone b --join node-a:6481",
             ),
             ("Print the default settings.", "--print-config"),
         ],
@@ -30,8 +31,8 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
         &[
             ("Show the health of the selected context, or of the local demo.", ""),
             (
-                "Exit with code 3 if a cluster is unhealthy or could not lose a zone.",
-                "--check --endpoint 127.0.0.1:6480 --admin-key-file admin.key",
+                "Exit with code 3 if the cluster is unhealthy or could not lose a zone.",
+                "--check --admin-key-file admin.key",
             ),
         ],
     ),
@@ -47,7 +48,7 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
         &[
             ("Let a user read anchors for 15 minutes.", "ann --lifetime 15m"),
             (
-                "Let a phone create and change its own anchors, and read others whose ids it knows.",
+                "Let a phone write its own anchors, and read others whose ids it knows.",
                 "phone-17 --own --known-ids",
             ),
         ],
@@ -56,12 +57,12 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
         "anchor create",
         &[
             (
-                "Create an anchor on Earth, with a name of your own and a tag.",
-                "--lat 47.3779 --lon 8.5403 --height 455 --alias door --tag entrance",
+                "Create an anchor on Earth, with a name of your own.",
+                "--lat 47.3779 --lon 8.5403 --height 455 --alias door",
             ),
             (
                 "Create an anchor in a local space, and let it expire in a week.",
-                "--space 1 --x 2.5 --y 4 --z 1.2 --expire-time 7d",
+                "--space 1 --x 2.5 --y 4 --z 1 --expire-time 7d",
             ),
         ],
     ),
@@ -93,10 +94,10 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
     (
         "backup restore",
         &[
-            ("Restore the newest backup in a directory into a new cluster.", "/srv/backups"),
+            ("Restore the newest backup in a directory into a new cluster.", "./backups"),
             (
-                "Bring back the anchors that an account had 15 minutes ago and no longer has.",
-                "/srv/backups --account my-app --at 15m --missing-only",
+                "Bring back an account's deleted anchors, as they were 15 minutes ago.",
+                "./backups --account my-app --at 15m --missing-only",
             ),
         ],
     ),
@@ -138,7 +139,7 @@ mod tests {
     use crate::Cli;
 
     fn help(line: &str) -> String {
-        let root = add(Cli::command()).term_width(100);
+        let root = add(Cli::command()).term_width(80);
         root.try_get_matches_from(line.split(' ')).unwrap_err().to_string()
     }
 
