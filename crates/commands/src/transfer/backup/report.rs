@@ -291,8 +291,8 @@ fn tell_exceptions(accounts: &[AccountReport], omissions: &Omissions) -> anyhow:
         return Ok(());
     }
     let problem = format!("the restore has finished with {}", counted(conflicts, "conflict"));
-    let next = "to get the backup's version of an anchor, restore again with --overwrite --id ID. An \
-                alias cannot be changed: if another anchor has it, keep that anchor, or delete it first \
-                with `anchorhold anchor rm alias:TEXT`";
+    let next = "to get the backup's version of an anchor, restore again with --overwrite --id ID and \
+                without --missing-only. An alias cannot be changed: if another anchor has it, keep that \
+                anchor, or delete it first with `anchorhold anchor rm alias:TEXT` and its account's key";
     Err(Failure::new(Exit::Conflict, problem, next).into())
 }
