@@ -274,7 +274,7 @@ impl Indexes {
         &self,
         index: &Arc<ShardIndex>,
         merge: FrameMerge,
-        permit: Option<OwnedSemaphorePermit>,
+        mut permit: Option<OwnedSemaphorePermit>,
     ) {
         let index = Arc::clone(index);
         let work = move || {
@@ -282,8 +282,8 @@ impl Indexes {
             while let Some(FrameMerge { forest, job }) = next {
                 let merged = job.run();
                 next = index.contents.lock().install(forest, merged);
+                drop(permit.take());
             }
-            drop(permit);
         };
         drop(self.offload.spawn(Box::new(work)));
     }
