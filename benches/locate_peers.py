@@ -58,6 +58,8 @@ COUNTRY = (45.8, 5.9, 200), (47.8, 10.5, 3000)
 WARM_UP_S = 0.2
 # More than one Python client can ask.
 QUERIES_PER_S_MAX = 30_000
+# After an import, servers count as idle below this load.
+IDLE_CORES, SETTLE_S_MAX = 0.2, 15
 DRIFT_M_MAX = 60
 ERROR_M_MAX = 1e-6
 
@@ -193,6 +195,15 @@ def memory(store: Store) -> str:
     return " + ".join(f"{megabytes:.0f}" for megabytes in store.memory_mb()) + " MB"
 
 
+def settle(store: Store) -> None:
+    """Waits for an import's background work, so that its CPU time counts."""
+    for _ in range(SETTLE_S_MAX):
+        before_s = sum(store.cpu_s())
+        time.sleep(1)
+        if sum(store.cpu_s()) - before_s < IDLE_CORES:
+            return
+
+
 def load(store: Store) -> None:
     def loader_cpu_s() -> float:
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -200,8 +211,10 @@ def load(store: Store) -> None:
 
     start, servers_s, loader_s = time.monotonic(), sum(store.cpu_s()), loader_cpu_s()
     store.load()
+    took_s = time.monotonic() - start
+    settle(store)
     print(
-        f"{store.name}: import in {time.monotonic() - start:.1f} s; "
+        f"{store.name}: import in {took_s:.1f} s; "
         f"CPU {sum(store.cpu_s()) - servers_s:.1f} s of the servers "
         f"and {loader_cpu_s() - loader_s:.1f} s of the client; memory {memory(store)}",
         flush=True,

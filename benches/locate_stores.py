@@ -35,9 +35,9 @@ READ_OPTIONS = {
     "bounded": {"consistency": "CONSISTENCY_BOUNDED_STALENESS", "max_staleness": {"seconds": 1}},
     "local": {"consistency": "CONSISTENCY_LOCAL"},
 }
-POSTGIS_COLUMNS = {
-    "ids on the plane": "id, place <-> st_point(%s, %s, 4326)",
-    "rows on the sphere": "*, place::geography <-> st_point(%s, %s, 4326)::geography",
+POSTGIS_QUERIES = {
+    "ids on the plane": "id, place <-> st_point(%s, %s, 4326) as distance from anchors",
+    "rows on the sphere": "*, place <-> st_point(%s, %s, 4326)::geography as distance from sphere",
 }
 POSTGRES_SETTINGS = [
     "--listen_addresses=127.0.0.1",
@@ -47,6 +47,8 @@ POSTGRES_SETTINGS = [
     "--plan_cache_mode=force_generic_plan",
 ]
 REDIS_LATITUDE_DEG_MAX = 85.0
+# Holds 23 of the default points on average, and nearly always K.
+REDIS_RADIUS_M = 750
 REDIS_BATCH = 2000
 
 
@@ -175,11 +177,11 @@ class SqlTarget(NamedTuple):
     """A statement that is parsed and planned once, with results in binary."""
 
     url: str
-    columns: str
+    selection: str
 
     def connect(self) -> Search:
         cursor = psycopg.connect(self.url, autocommit=True).cursor(binary=True)
-        query = f"select {self.columns} as distance from anchors order by distance limit {K}"
+        query = f"select {self.selection} order by distance limit {K}"
 
         def search(latitude: float, longitude: float, _height: float) -> Any:
             return cursor.execute(query, (longitude, latitude), prepare=True).fetchall()
@@ -231,16 +233,22 @@ class PostGis:
 
     def prepare_searches(self) -> str:
         start = time.monotonic()
-        self.sql.execute("create index on anchors using gist ((place::geography))")
+        # Both tables are stored in the order of their places, as Anchorhold's rows are.
+        self.sql.execute("cluster anchors using anchors_place_idx")
+        self.sql.execute(
+            "create table sphere as "
+            "select id, number, place::geography, height, surveyor from anchors"
+        )
+        self.sql.execute("create index on sphere using gist (place)")
         took_s = time.monotonic() - start
-        self.sql.execute("vacuum analyze anchors")
+        self.sql.execute("vacuum analyze anchors, sphere")
         self.sql.execute("checkpoint")
         versions = "select postgis_lib_version(), current_setting('server_version')"
         postgis, postgres = self.sql.execute(versions).fetchone()
-        return f"{postgis} on PostgreSQL {postgres}; the sphere's index took {took_s:.1f} s more"
+        return f"{postgis} on PostgreSQL {postgres}; {took_s:.1f} s to sort and to add the sphere"
 
     def targets(self) -> dict[str, Target]:
-        return {row: SqlTarget(self.url, columns) for row, columns in POSTGIS_COLUMNS.items()}
+        return {row: SqlTarget(self.url, query) for row, query in POSTGIS_QUERIES.items()}
 
     def pids(self) -> list[int]:
         children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text()
@@ -261,7 +269,7 @@ class RedisTarget(NamedTuple):
 
     def connect(self) -> Search:
         client = redis.Redis("127.0.0.1", self.port)
-        terms = ["BYRADIUS", 1, "km", "ASC", "COUNT", K, "WITHDIST"]
+        terms = ["BYRADIUS", REDIS_RADIUS_M, "m", "ASC", "COUNT", K, "WITHDIST"]
 
         def search(latitude: float, longitude: float, _height: float) -> Any:
             latitude = max(-REDIS_LATITUDE_DEG_MAX, min(REDIS_LATITUDE_DEG_MAX, latitude))
@@ -299,7 +307,7 @@ class Redis:
         return str(self.version)
 
     def targets(self) -> dict[str, Target]:
-        return {"ids within 1 km": RedisTarget(self.port)}
+        return {f"ids within {REDIS_RADIUS_M} m": RedisTarget(self.port)}
 
     def cpu_s(self) -> list[float]:
         return [cpu_s([self.server.pid])]
