@@ -134,6 +134,12 @@ impl Options {
         is_named && !self.skips(step)
     }
 
+    /// The commands that take `BINARY` make their own data.
+    fn needs_inputs(&self) -> bool {
+        let reads_inputs = |line: &&str| self.selects(line) && !line.contains("BINARY");
+        self.includes("figures") && FIGURES.iter().any(reads_inputs)
+    }
+
     /// The [`BUILDS`] that the selected figures need, so that no step measures an outdated program.
     fn builds(&self) -> Vec<&'static str> {
         let is_used = |text: &&str| FIGURES.iter().any(|it| it.contains(text) && self.selects(it));
@@ -154,7 +160,7 @@ fn existing_file(path: &str) -> anyhow::Result<String> {
 /// If an input is missing, a binary cannot be built, or no step is selected.
 pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
     let missing = INPUTS.iter().find(|name| std::env::var_os(name).is_none());
-    if let Some(name) = missing.filter(|_| options.includes("figures")) {
+    if let Some(name) = missing.filter(|_| options.needs_inputs()) {
         bail!("the figures need {name}: see docs/internals/testing.md");
     }
     build(root, options)?;
@@ -316,7 +322,10 @@ impl Runs<'_> {
                 }
                 self.one(binary, name, name, &flags)
             });
-            sum.push(format!("{}/{name}", self.directory));
+            let out = format!("{}/{name}", self.directory);
+            if self.root.join(&out).exists() {
+                sum.push(out);
+            }
         }
         let sum: Vec<&str> = sum.iter().map(String::as_str).collect();
         steps.run("totals", || command(self.root, self.release, &sum, &[]));
@@ -376,6 +385,8 @@ mod tests {
         for name in words.filter_map(|word| word.strip_prefix('$')?.split('/').next()) {
             assert!(INPUTS.contains(&name), "{name}");
         }
+        assert!(parse("--only resolve_peers").unwrap().needs_inputs());
+        assert!(!parse("--only locate_peers").unwrap().needs_inputs());
         assert_eq!(expand("$CARGO_PKG_NAME/lund", "/a"), "xtask/lund");
         assert_eq!(expand("a/b", "/a"), "a/b");
         assert_eq!(expand("BINARY", "/a b"), "/a b");
