@@ -234,7 +234,7 @@ namespace Anchorhold.Api
     /// <summary>A camera's intrinsics, as in a line of COLMAP's cameras.txt.</summary>
     public sealed class Camera
     {
-        /// <summary>SIMPLE_PINHOLE, PINHOLE, SIMPLE_RADIAL, RADIAL, OPENCV, OPENCV_FISHEYE or FULL_OPENCV. Required.</summary>
+        /// <summary>SIMPLE_PINHOLE, PINHOLE, SIMPLE_RADIAL, RADIAL, OPENCV, OPENCV_FISHEYE, FULL_OPENCV, SIMPLE_RADIAL_FISHEYE or RADIAL_FISHEYE. Required.</summary>
         [Preserve, JsonProperty("model")] public string Model { get; set; } = "";
         /// <summary>Width of the image in pixels, [1, 65,535].</summary>
         [Preserve, JsonProperty("width")] public uint Width { get; set; }
@@ -1122,7 +1122,7 @@ namespace Anchorhold.Api
     /// <summary>The WiFi access points and BLE beacons that a device receives, for devices without a position. An anchor names those around it in tags that begin with `radio:`.</summary>
     public sealed class RadioIds
     {
-        /// <summary>1 to 128 ids, each spelled exactly as the tag, such as `radio:wifi:a4:2b:b0:c1:7e:10`: at most 64 bytes, and case matters.</summary>
+        /// <summary>1 to 128 ids of at most 64 bytes each, such as `radio:wifi:a4:2b:b0:c1:7e:10`. A BSSID after `radio:wifi:` matches whatever its case, separators and leading zeros. Any other id must be spelled exactly as the tag, in the same case.</summary>
         [Preserve, JsonProperty("ids")] public List<string> Ids { get; set; } = new();
     }
 

@@ -214,7 +214,7 @@ export interface BuildMapResponse {
 
 /** A camera's intrinsics, as in a line of COLMAP's cameras.txt. */
 export interface Camera {
-  /** SIMPLE_PINHOLE, PINHOLE, SIMPLE_RADIAL, RADIAL, OPENCV, OPENCV_FISHEYE or FULL_OPENCV. Required. */
+  /** SIMPLE_PINHOLE, PINHOLE, SIMPLE_RADIAL, RADIAL, OPENCV, OPENCV_FISHEYE, FULL_OPENCV, SIMPLE_RADIAL_FISHEYE or RADIAL_FISHEYE. Required. */
   model: string;
   /** Width of the image in pixels, [1, 65,535]. */
   width: number;
@@ -1013,7 +1013,7 @@ export interface Quaternion {
 
 /** The WiFi access points and BLE beacons that a device receives, for devices without a position. An anchor names those around it in tags that begin with `radio:`. */
 export interface RadioIds {
-  /** 1 to 128 ids, each spelled exactly as the tag, such as `radio:wifi:a4:2b:b0:c1:7e:10`: at most 64 bytes, and case matters. */
+  /** 1 to 128 ids of at most 64 bytes each, such as `radio:wifi:a4:2b:b0:c1:7e:10`. A BSSID after `radio:wifi:` matches whatever its case, separators and leading zeros. Any other id must be spelled exactly as the tag, in the same case. */
   ids: string[];
 }
 
