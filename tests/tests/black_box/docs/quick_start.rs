@@ -21,13 +21,10 @@ struct Step {
 /// The demo's process, which is stopped as by Ctrl-C when this is dropped, and its standard error.
 struct Demo(Child, tempfile::NamedTempFile);
 
+/// One test for both pages, so that their demos do not load the airports at the same time.
 #[test]
-fn the_commands_of_the_readme_work() {
+fn the_commands_of_the_readme_and_the_demo_page_work() {
     check_commands("README.md");
-}
-
-#[test]
-fn the_commands_of_the_demo_page_work() {
     check_commands("docs/demo.md");
 }
 
