@@ -67,7 +67,6 @@ async fn raft_refusals(cluster: &TestCluster, from: usize, to: usize) -> [Option
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_from_a_named_node_reaches_a_replica_after_the_record() {
     let mut cluster = TestCluster::start_in(&["north", "north", "north", "south"]).await;
-    cluster.finalize().await;
     let shard = cluster.create_account("one", Vec::new()).await[0];
     let learner =
         MemberChange::AddLearner { node: id(&cluster, 3), replica_id: ReplicaId(1 << 48 | 16) };
