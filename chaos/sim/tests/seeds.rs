@@ -142,11 +142,11 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             Mutant::ApplySkipped => (0, &["state equality"]),
             Mutant::EpochUnchecked => (0, &["old routes"]),
             Mutant::OperationsForgotten => (1, &["state equality"]),
-            Mutant::StateTrusted => (6, &["state equality"]),
+            Mutant::StateTrusted => (4, &["state equality"]),
             Mutant::VoteNotPersisted => (29, &["election safety"]),
             Mutant::SnapshotHalf => (3, &["state equality"]),
             Mutant::StalenessUnchecked => (0, &["staleness"]),
-            Mutant::MembershipPlaceholder => (0, &["panicked"]),
+            Mutant::MembershipPlaceholder => (15, &["panicked"]),
             // The simulation has one region; the host tests of `consensus` find these.
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
             // The simulation runs one release.
