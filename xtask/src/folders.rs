@@ -152,7 +152,14 @@ const COMMANDS: Table = Table {
 const CLI: Table = Table {
     root_file: "crates/cli/src/main.rs",
     shared: &[],
-    layers: &[("admin", &[]), ("man", &[]), ("node", &[]), ("demo", &[]), ("chaos", &[])],
+    layers: &[
+        ("admin", &[]),
+        ("examples", &[]),
+        ("man", &[]),
+        ("node", &[]),
+        ("demo", &[]),
+        ("chaos", &[]),
+    ],
     upward_exports: &[],
 };
 
