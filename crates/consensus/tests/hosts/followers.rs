@@ -72,10 +72,21 @@ async fn send_append(
     let mut content = u32::try_from(head.len()).unwrap().to_le_bytes().to_vec();
     content.extend(head);
     entries.iter().for_each(|entry| content.extend_from_slice(&entry.content));
+    send_request(cluster, (from, to), shard, APPEND, content).await
+}
+
+/// Sends one request over a new link, in another node's name. Returns the response.
+pub(crate) async fn send_request(
+    cluster: &TestCluster,
+    (from, to): (usize, usize),
+    shard: ShardId,
+    kind: u32,
+    content: Vec<u8>,
+) -> LinkMessage {
     let frame = |kind, content| LinkFrame {
         messages: vec![LinkMessage { id: 1, shard_id: shard.0, incarnation: 1, kind, content }],
     };
-    let frames = [frame(HELLO, hello(cluster, from, to)), frame(APPEND, content.into())];
+    let frames = [frame(HELLO, hello(cluster, from, to)), frame(kind, content.into())];
     let frames = stream::iter(frames).chain(stream::pending());
     let mut responses = connect(cluster, to).await.link(frames).await.unwrap().into_inner();
     let _handshake = responses.next().await;

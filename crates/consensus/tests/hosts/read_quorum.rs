@@ -9,12 +9,14 @@ use anchorhold_consensus::{ConsensusConfig, MemberChange, ReadError, ReadLevel, 
 use anchorhold_model::{ReplicaId, ShardId};
 use anchorhold_storage::{GroupId, LogPosition, LogStore as _, LogWrite, Lost};
 
+use crate::followers::send_request;
 use crate::members::{change, no_elections};
 use crate::support::{PATIENCE, TestCluster, eventually};
 
 /// Kinds of link messages.
 const APPEND: u32 = 2;
 const READ_INDEX: u32 = 6;
+const ANSWER: u32 = 7;
 const CONFIRM_TERM: u32 = 10;
 
 /// A cluster with one shard, whose voters are the first three nodes. Node 0 leads it.
@@ -140,6 +142,32 @@ async fn reads_need_a_majority_of_the_voters_while_three_become_five() {
         let read = replica.read_barrier(ReadLevel::Linearizable, Duration::from_millis(300)).await;
         assert!(matches!(read, Err(ReadError::NoLeader { .. })), "node {node}: {read:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_with_an_outdated_membership_gets_no_read_index() {
+    let setup = Setup::start(4).await;
+    let (Setup { cluster, shard }, leader) = (&setup, setup.replica(0).await);
+    // Claims each entry of the log as the reader's membership, and returns those that get an index.
+    let accepted = || async {
+        let group = GroupId { shard: shard.0, incarnation: 1 };
+        let (to, term, mut accepted) = (leader.replica_id().0, leader.status().term, Vec::new());
+        for entry in cluster.nodes[0].disk.log.read(group, 0..1_000, usize::MAX).unwrap() {
+            let membership = Some((entry.position.term, entry.position.index));
+            let request = postcard::to_stdvec(&(to, term, membership, membership)).unwrap();
+            let response = send_request(cluster, (1, 0), *shard, CONFIRM_TERM, request).await;
+            assert_eq!(response.kind, ANSWER, "{response:?}");
+            let index: Option<u64> = postcard::from_bytes(&response.content).unwrap();
+            accepted.extend(index.map(|_| entry.position.index));
+        }
+        accepted
+    };
+    let before = accepted().await;
+    let (node, replica_id) = (cluster.nodes[3].identity.node_id, ReplicaId(1 << 48 | 16));
+    change(cluster, *shard, &MemberChange::AddLearner { node, replica_id }).await;
+    setup.write_and_read(1).await;
+    let after = accepted().await;
+    assert!(before.len() == 1 && after.len() == 1 && before < after, "{before:?}, {after:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
