@@ -155,9 +155,11 @@ async fn beside_a_sick_disk_only_its_own_node_is_called_safe_to_stop() {
     }
 
     rig.inject(&[0, 1, 2].map(|node| Fault::Disk(node, Trouble::DiskAlmostFull))).await;
-    let leader = (0..3)
-        .find(|node| core(&rig.cluster, *node).host.replicas().iter().any(|it| it.is_leader()));
-    let node_id = core(&rig.cluster, leader.unwrap()).place.node.0;
+    // The disks fill in turn, so all leaders may be on their way to the last node.
+    let leads =
+        |node: &usize| core(&rig.cluster, *node).host.replicas().iter().any(|it| it.is_leader());
+    let leader = eventually("a node leads", || async { (0..3).find(leads) }).await;
+    let node_id = core(&rig.cluster, leader).place.node.0;
     rig.cluster.placement(0).drain_node(admin_v1::DrainNodeRequest { node_id }).await.unwrap();
     eventually("a node is drained although all disks are almost full", || async {
         let explained =
