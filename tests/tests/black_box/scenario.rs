@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use anchorhold_chaos::driver::INSIDE_VARIABLE;
+use anchorhold_chaos::history::HistoryReader;
 use anchorhold_cluster::{ProcessIdentity, StateFile, user_id};
 use anchorhold_tests::binary;
 use anchorhold_tests::skip::skip;
@@ -13,6 +14,14 @@ use anchorhold_tests::wait::until;
 
 fn chaos(arguments: &[&str]) -> Output {
     Command::new(binary::anchorhold().unwrap()).arg("chaos").args(arguments).output().unwrap()
+}
+
+/// Counts the acknowledged writes in one workload's history.
+fn acknowledged_writes(run: &Path, workload: &str) -> usize {
+    let mut history = HistoryReader::open(&run.join(format!("history/{workload}.bin"))).unwrap();
+    std::iter::from_fn(|| history.next().unwrap())
+        .filter(|it| it.action.is_write() && it.outcome.is_acknowledged())
+        .count()
 }
 
 fn words(output: &Output) -> String {
@@ -65,7 +74,9 @@ fn a_scenario_of_an_ordinary_user_is_run_judged_and_added_up() {
         serde_json::from_slice(&std::fs::read(run.join("report.json")).unwrap()).unwrap();
     assert_eq!(report["totals"]["faults"], 1, "{}", words(&ran));
     assert!(words(&ran).contains("checking the history"), "{}", words(&ran));
-    assert!(500 < report["totals"]["acknowledged_writes"].as_u64().unwrap());
+    let writes = ["set-1", "register-1", "expiry-1"].map(|name| acknowledged_writes(&run, name));
+    assert!(!writes.contains(&0), "{writes:?}");
+    assert_eq!(report["totals"]["acknowledged_writes"], writes.iter().sum::<usize>());
     let page = std::fs::read_to_string(run.join("report.html")).unwrap();
     assert!(page.contains("anchorhold chaos run calm --seed 5"), "it says how to run it again");
     // A page that fetches something is not self-contained.
