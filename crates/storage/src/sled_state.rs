@@ -466,7 +466,7 @@ impl StateStore for SledState {
                 }
             }
         }
-        Err(self.shared.engine.damaged("a long value does not fit its row"))
+        Err(self.shared.engine.damaged("the file of a long value is missing or fails its checksum"))
     }
 
     fn peek(&self, key: &[u8], show: &mut dyn FnMut(&[u8])) -> Result<(), StateError> {
@@ -530,6 +530,8 @@ impl StateStore for SledState {
     }
 
     fn checkpoint(&self) -> Result<(), StateError> {
+        // An idle store reports damage that a reader has found, too.
+        self.shared.engine.check()?;
         // Held to the end, so that a second caller does not return before its rows are durable.
         let mut sequence = self.checkpointer.lock();
         if self.dirty.swap(false, Ordering::AcqRel) {

@@ -1,7 +1,7 @@
 //! Every call to an open sled: blocks, the manifest, syncs, and what its errors mean.
 
 use std::fs::{self, File};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 
 use sled::IVec;
 
@@ -23,8 +23,8 @@ pub(super) struct Engine {
     pub(super) paths: Paths,
     /// sled's data file, opened once more for its `fdatasync`.
     file: File,
-    /// Set when the state is known to be damaged; nothing is written any more.
-    condemned: AtomicBool,
+    /// The first damage that was found. Once it is set, nothing is written any more.
+    condemned: OnceLock<String>,
     #[cfg(test)]
     pub(super) after_write: parking_lot::Mutex<Option<AfterWrite>>,
 }
@@ -36,7 +36,7 @@ impl Engine {
             tree,
             file: File::open(paths.engine.join("db"))?,
             paths,
-            condemned: AtomicBool::new(false),
+            condemned: OnceLock::new(),
             #[cfg(test)]
             after_write: parking_lot::Mutex::default(),
         })
@@ -49,7 +49,7 @@ impl Engine {
 
     /// Makes sure that the next start discards this state.
     pub(super) fn condemn(&self, reason: &str) {
-        self.condemned.store(true, Ordering::Release);
+        self.condemned.get_or_init(|| reason.to_owned());
         if let Err(error) = panic_note::write(&self.paths.note, reason) {
             // No room for a note. A store without a marker is discarded as well.
             tracing::warn!(%error, "the note about a damaged state could not be written");
@@ -61,8 +61,8 @@ impl Engine {
 
     /// Refuses to write to a state that is known to be damaged.
     pub(super) fn check(&self) -> Result<(), StateError> {
-        if self.condemned.load(Ordering::Acquire) {
-            let reason = "it is damaged and will be discarded at the next start".to_owned();
+        if let Some(damage) = self.condemned.get() {
+            let reason = format!("it is damaged and will be discarded at the next start: {damage}");
             return Err(StateError::Engine { reason });
         }
         Ok(())

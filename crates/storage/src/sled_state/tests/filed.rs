@@ -172,8 +172,12 @@ fn a_file_that_is_missing_cut_or_damaged_discards_the_state() {
         if !is_found_at_start {
             let (store, opened) = open_on(dir.path(), &disk);
             assert!(matches!(opened, Opened::Intact { .. }), "{opened:?}");
+            store.checkpoint().unwrap();
             let scanned = store.scan(b""..END, &mut |_, _| ControlFlow::Continue(()));
             assert!(matches!(scanned, Err(StateError::Damaged { .. })), "{scanned:?}");
+            // The node exits with this error, even if nothing is written.
+            let error = store.checkpoint().unwrap_err().to_string();
+            assert!(error.contains("long value is missing or fails its checksum"), "{error}");
         }
         let (store, opened) = open_on(dir.path(), &disk);
         assert!(matches!(&opened, Opened::Discarded { reason } if reason.contains("long value")));
