@@ -533,8 +533,7 @@ fn validate_consensus(config: &ConsensusConfig) -> Result<(), ConfigError> {
     let ConsensusConfig { heartbeat_ms, election_timeout_ms_min: least, .. } = *config;
     if least < 2 * heartbeat_ms {
         let rule = format!(
-            "is {least} and must be at least twice consensus.heartbeat_ms ({heartbeat_ms}), or one \
-             late heartbeat starts an election"
+            "is {least} and must be at least twice consensus.heartbeat_ms ({heartbeat_ms})"
         );
         return Err(wrong("consensus.election_timeout_ms_min", rule));
     }
