@@ -271,15 +271,7 @@ async fn go(
     let Run { data: _data, driver, workloads, directory, .. } =
         Arc::into_inner(run).context("something of the run still goes on")?;
     let acknowledged = workloads.iter().map(|one| one.progress().acknowledged).sum();
-    for workload in workloads {
-        workload.stop().await?;
-    }
-    // Asked anew: a node that was wiped is another one now.
-    let clients = driver.clients().await?;
-    let collected = judge::collect_with(&clients, &directory).await;
-    // Nobody watches any more: who ended over the last questions is found here.
-    note_deaths(driver.look()?, events, &mut deaths)?;
-    collected.context("reading everything back")?;
+    deaths.extend(read_back(&driver, workloads, events, &directory).await?);
     let driver = Arc::into_inner(driver).context("the cluster is still in use")?;
     // To stop in order is a promise, too.
     note_deaths(driver.stop().await, events, &mut deaths)?;
@@ -291,6 +283,34 @@ async fn go(
         deaths,
         acknowledged,
     })
+}
+
+/// Stops the workloads and reads everything back. A node that exits meanwhile is restarted, because
+/// this may be the first read of a file that a fault has damaged. Returns those nodes.
+///
+/// # Errors
+/// If the cluster does not answer, nodes keep exiting, or the disk fails.
+pub async fn read_back(
+    driver: &ProcessDriver,
+    workloads: Vec<RunningWorkload>,
+    events: &EventLog,
+    directory: &RunDirectory,
+) -> anyhow::Result<Vec<String>> {
+    let (stop, stopped) = tokio::sync::watch::channel(false);
+    let collecting = async move {
+        // Dropping the sender stops the supervisor.
+        let _stop = stop;
+        for workload in workloads {
+            workload.stop().await?;
+        }
+        // Asked anew: a node that was wiped is another one now.
+        let clients = driver.clients().await?;
+        judge::collect_with(&clients, directory).await.context("reading everything back")
+    };
+    let (collected, deaths) = tokio::join!(collecting, watch::supervise(driver, events, stopped));
+    let mut deaths = deaths?;
+    note_deaths(driver.look()?, events, &mut deaths)?;
+    collected.map(|()| deaths)
 }
 
 async fn start_workloads(

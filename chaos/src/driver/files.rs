@@ -8,7 +8,6 @@ use anyhow::Context as _;
 use rand::Rng;
 
 use super::ProcessDriver;
-use crate::scenario::DamagedFile;
 
 /// What is done to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,22 +21,23 @@ pub enum Damage {
 }
 
 impl ProcessDriver {
-    /// Damages a file of a node that is down. Says what was done, or `None` if it has no such file.
+    /// Damages the largest file in a `folder` of the data directory of a node that is down. Says what
+    /// was done, or `None` if it has no such file.
     ///
     /// # Errors
     /// If the node runs, or the disk fails.
     pub fn damage(
         &self,
         name: &str,
-        file: DamagedFile,
+        folder: &str,
         damage: Damage,
         rng: &mut impl Rng,
     ) -> anyhow::Result<Option<String>> {
         anyhow::ensure!(self.process(name)?.is_none(), "{name} runs: its files are in use");
-        let directory = self.node(name)?.data_dir.join(file.directory());
+        let directory = self.node(name)?.data_dir.join(folder);
         if damage == Damage::Gone {
             fs::remove_dir_all(&directory)?;
-            return Ok(Some(format!("the directory {} removed", file.directory())));
+            return Ok(Some(format!("the directory {folder} removed")));
         }
         let Some(path) = largest_file(&directory)? else { return Ok(None) };
         let what = damage_file(&path, damage, rng)

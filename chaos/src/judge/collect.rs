@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientError, Reason, admin_v1, v1};
@@ -248,10 +249,11 @@ async fn list_shards(
 ) -> anyhow::Result<Vec<FinalShard>> {
     let mut request = admin_v1::ListShardsRequest { page_size: PAGE_SIZE, ..Default::default() };
     let mut shards = Vec::new();
+    let readers = admins.iter().map(|(node, admin)| (*node, DigestReader::new(admin))).collect();
     loop {
         let page = admin.list_shards(request.clone()).await?;
         for shard in page.shards {
-            shards.push(final_shard(&shard, admins).await);
+            shards.push(final_shard(&shard, &readers).await);
         }
         if page.next_page_token.is_empty() {
             return Ok(shards);
@@ -260,10 +262,13 @@ async fn list_shards(
     }
 }
 
-async fn final_shard(shard: &admin_v1::Shard, admins: &BTreeMap<u64, AdminClient>) -> FinalShard {
+async fn final_shard(
+    shard: &admin_v1::Shard,
+    readers: &BTreeMap<u64, DigestReader<'_>>,
+) -> FinalShard {
     let digests = shard.replicas.iter().map(|replica| async {
-        match admins.get(&replica.node_id) {
-            Some(admin) => digest(admin, shard.shard_id).await,
+        match readers.get(&replica.node_id) {
+            Some(reader) => reader.read(shard.shard_id).await,
             None => DigestRead::Failed("the node is not known to the harness".to_owned()),
         }
     });
@@ -325,17 +330,38 @@ fn with_digests(shard: &admin_v1::Shard, digests: Vec<DigestRead>) -> FinalShard
     }
 }
 
-async fn digest(admin: &AdminClient, shard_id: u64) -> DigestRead {
-    match admin.get_replica_digest(admin_v1::GetReplicaDigestRequest { shard_id }).await {
-        Ok(reply) => DigestRead::Made {
-            applied_index: reply.applied_index,
-            anchors: reply.anchors,
-            digest: reply.digest,
-        },
-        Err(error) if error.reason() == Some(Reason::ReplicaDamaged) => {
-            DigestRead::Damaged(error.to_string())
+/// Asks one node for its digests in one pass over the shards.
+struct DigestReader<'a> {
+    admin: &'a AdminClient,
+    /// The error of a call without a response. Each further call would wait for its deadline too.
+    unreachable: OnceLock<String>,
+}
+
+impl<'a> DigestReader<'a> {
+    fn new(admin: &'a AdminClient) -> Self {
+        Self { admin, unreachable: OnceLock::new() }
+    }
+
+    async fn read(&self, shard_id: u64) -> DigestRead {
+        if let Some(error) = self.unreachable.get() {
+            return DigestRead::Failed(format!(
+                "not asked, because an earlier call failed: {error}"
+            ));
         }
-        Err(error) => DigestRead::Failed(error.to_string()),
+        match self.admin.get_replica_digest(admin_v1::GetReplicaDigestRequest { shard_id }).await {
+            Ok(reply) => DigestRead::Made {
+                applied_index: reply.applied_index,
+                anchors: reply.anchors,
+                digest: reply.digest,
+            },
+            Err(error) if error.reason() == Some(Reason::ReplicaDamaged) => {
+                DigestRead::Damaged(error.to_string())
+            }
+            Err(error) if error.reason().is_none() => {
+                DigestRead::Failed(self.unreachable.get_or_init(|| error.to_string()).clone())
+            }
+            Err(error) => DigestRead::Failed(error.to_string()),
+        }
     }
 }
 
@@ -555,6 +581,23 @@ mod tests {
             }
         };
         assert!(settled_shards(read).await.unwrap()[0].is_settled());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_node_costs_one_deadline_for_all_its_shards() {
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let access = ClusterAccess {
+            nodes: Vec::new(),
+            admin_endpoints: vec![silent.local_addr().unwrap().to_string()],
+            admin_key: "key".to_owned(),
+            is_direct: true,
+        };
+        let admin = access.plaintext().admin(CALL_DEADLINE).unwrap();
+        let (reader, begun) = (DigestReader::new(&admin), Instant::now());
+        for shard_id in 0..22 {
+            assert!(matches!(reader.read(shard_id).await, DigestRead::Failed(_)));
+        }
+        assert!(begun.elapsed() < 2 * CALL_DEADLINE, "{:?} of simulated time", begun.elapsed());
     }
 
     #[test]

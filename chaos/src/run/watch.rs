@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::lateness::Lateness;
 use super::{Run, RunProgress, waits};
-use crate::driver::{Death, Survey};
-use crate::events::{EventKind, RegionEvent, Resources, Sample};
+use crate::driver::{Death, ProcessDriver, Survey};
+use crate::events::{EventKind, EventLog, RegionEvent, Resources, Sample};
 
 /// What the runner shows of itself.
 #[derive(Debug, Default)]
@@ -52,9 +52,10 @@ impl Watch {
         let (stop, stopped) = watch::channel(false);
         let sampler =
             sample(run.clone(), board.clone(), has_pairs, spared, progress, stopped.clone());
+        let (driver, events) = (run.driver.clone(), run.events.clone());
         Self {
             sampler: tokio::spawn(sampler),
-            supervisor: tokio::spawn(supervise(run.clone(), stopped)),
+            supervisor: tokio::spawn(async move { supervise(&driver, &events, stopped).await }),
             lateness: Lateness::start(run.clock, run.events.clone()),
             board,
             stop,
@@ -169,16 +170,17 @@ fn words(sample: &Sample) -> String {
 
 /// Notes nodes that ended by themselves, and starts them again, as a supervisor does. Returns those
 /// that no fault was to end just then.
-async fn supervise(
-    run: Arc<Run>,
+pub(super) async fn supervise(
+    driver: &ProcessDriver,
+    events: &EventLog,
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<Vec<String>> {
     let mut deaths = Vec::new();
     let mut next = Instant::now();
     while tick(&mut stopped, next).await {
         next = Instant::now() + LOOK_EVERY;
-        for Death { node, how, is_excused } in run.driver.look()? {
-            run.events.append(EventKind::NodeDied { node: node.clone(), how: how.clone() })?;
+        for Death { node, how, is_excused } in driver.look()? {
+            events.append(EventKind::NodeDied { node: node.clone(), how: how.clone() })?;
             if is_excused {
                 continue; // Its fault starts it again when it is healed.
             }
@@ -187,7 +189,7 @@ async fn supervise(
                 deaths.len() <= RESTARTS_MAX,
                 "nodes end by themselves again and again"
             );
-            run.driver.restart_node(&node).await?;
+            driver.restart_node(&node).await?;
         }
     }
     Ok(deaths)

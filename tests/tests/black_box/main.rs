@@ -15,6 +15,7 @@ mod commands;
 mod device;
 mod docs;
 mod drill;
+mod driver;
 mod expiry;
 mod faults;
 mod feature_maps;
