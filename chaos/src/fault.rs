@@ -356,7 +356,7 @@ async fn damage(
     }
     let (mut detail, mut all) = (Vec::new(), true);
     for node in nodes {
-        match driver.damage(node, file.directory(), damage, rng)? {
+        match driver.damage(node, file, damage, rng)? {
             Some(what) => detail.push(format!("{node}: {what}")),
             None => {
                 all = false;
@@ -598,13 +598,12 @@ fn tear_state(
 ) -> anyhow::Result<Vec<(String, String)>> {
     let mut torn = Vec::new();
     for node in nodes {
-        let (folder, damage) = match rng.random_range(0..3) {
+        let damage = match rng.random_range(0..3) {
             0 => continue,
-            // Files of long values are synced before a row names them, so a power cut tears none in use.
-            1 => ("state/packed/sled", Damage::TornTail(rng.random_range(1..100_000))),
-            _ => (DamagedFile::State.directory(), Damage::Gone),
+            1 => Damage::TornByPowerCut(rng.random_range(1..100_000)),
+            _ => Damage::Gone,
         };
-        if let Some(what) = driver.damage(node, folder, damage, rng)? {
+        if let Some(what) = driver.damage(node, DamagedFile::State, damage, rng)? {
             torn.push((node.clone(), format!("{node}: {what}")));
         }
     }

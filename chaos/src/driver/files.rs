@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use rand::Rng;
 
 use super::ProcessDriver;
+use crate::scenario::DamagedFile;
 
 /// What is done to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,30 +17,32 @@ pub enum Damage {
     BitFlip(usize),
     /// So many bytes are cut off at the end.
     TornTail(u64),
+    /// As `TornTail`, but never in the file of a long value. Those are synced before a row names them.
+    TornByPowerCut(u64),
     /// The directory is gone.
     Gone,
 }
 
 impl ProcessDriver {
-    /// Damages the largest file in a `folder` of the data directory of a node that is down. Says what
-    /// was done, or `None` if it has no such file.
+    /// Damages a file of a node that is down. Says what was done, or `None` if it has no such file.
     ///
     /// # Errors
     /// If the node runs, or the disk fails.
     pub fn damage(
         &self,
         name: &str,
-        folder: &str,
+        file: DamagedFile,
         damage: Damage,
         rng: &mut impl Rng,
     ) -> anyhow::Result<Option<String>> {
         anyhow::ensure!(self.process(name)?.is_none(), "{name} runs: its files are in use");
-        let directory = self.node(name)?.data_dir.join(folder);
+        let directory = self.node(name)?.data_dir.join(file.directory());
         if damage == Damage::Gone {
             fs::remove_dir_all(&directory)?;
-            return Ok(Some(format!("the directory {folder} removed")));
+            return Ok(Some(format!("the directory {} removed", file.directory())));
         }
-        let Some(path) = largest_file(&directory)? else { return Ok(None) };
+        let skipped = matches!(damage, Damage::TornByPowerCut(_)).then_some("values");
+        let Some(path) = largest_file(&directory, skipped)? else { return Ok(None) };
         let what = damage_file(&path, damage, rng)
             .with_context(|| format!("cannot damage {}", path.display()))?;
         let shown = path.strip_prefix(&self.node(name)?.data_dir).unwrap_or(&path);
@@ -47,8 +50,8 @@ impl ProcessDriver {
     }
 }
 
-/// The file below a directory with most bytes in use.
-fn largest_file(directory: &Path) -> anyhow::Result<Option<PathBuf>> {
+/// The file below a directory with most bytes in use, outside of directories named `skipped`.
+fn largest_file(directory: &Path, skipped: Option<&str>) -> anyhow::Result<Option<PathBuf>> {
     let mut largest: Option<(u64, PathBuf)> = None;
     let mut waiting = vec![directory.to_owned()];
     while let Some(directory) = waiting.pop() {
@@ -57,7 +60,9 @@ fn largest_file(directory: &Path) -> anyhow::Result<Option<PathBuf>> {
             let entry = entry?;
             let metadata = entry.metadata()?;
             if metadata.is_dir() {
-                waiting.push(entry.path());
+                if skipped.is_none_or(|name| entry.file_name() != name) {
+                    waiting.push(entry.path());
+                }
                 continue;
             }
             let used = used_bytes(&entry.path())?;
@@ -91,7 +96,7 @@ fn damage_file(path: &Path, damage: Damage, rng: &mut impl Rng) -> anyhow::Resul
             }
             Ok(format!("bits {} of {used} bytes flipped", flipped.join(", ")))
         }
-        Damage::TornTail(bytes) => {
+        Damage::TornTail(bytes) | Damage::TornByPowerCut(bytes) => {
             // What was allocated ahead stays: the tail is what was written, not the file's end.
             let kept = used.saturating_sub(bytes);
             let zeros = vec![0; usize::try_from(used - kept)?];
@@ -119,7 +124,7 @@ mod tests {
         let mut content = vec![0xaa; 1_000];
         content.extend([0; 5_000]);
         fs::write(&path, &content).unwrap();
-        assert_eq!(largest_file(directory.path()).unwrap(), Some(path.clone()));
+        assert_eq!(largest_file(directory.path(), None).unwrap(), Some(path.clone()));
         let mut rng = StdRng::seed_from_u64(1);
         damage_file(&path, Damage::BitFlip(1), &mut rng).unwrap();
         let damaged = fs::read(&path).unwrap();

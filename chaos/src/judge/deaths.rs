@@ -11,7 +11,7 @@ use super::timeline::Story;
 use super::{FinalState, Invariant};
 use crate::checker::{Evidence, Findings};
 use crate::events::{FailoverEvent, FaultEvent};
-use crate::scenario::Row;
+use crate::scenario::{FaultKind, Row};
 
 /// A node whose process ended by itself.
 #[derive(Clone, Debug)]
@@ -62,11 +62,18 @@ fn reason(fault: &FaultEvent, death: &Death) -> Option<&'static str> {
     if !(fault.asked_ns..=until_ns).contains(&death.at_ns) || !is_named(&fault.nodes) {
         return None;
     }
+    let kind = Row::named(&fault.fault).map(|row| row.kind);
+    if death.how.contains(VALUE_FILE)
+        && !matches!(kind, Some(FaultKind::BitFlip | FaultKind::TornTail))
+    {
+        return None;
+    }
     let damage = is_named(&fault.damaged).then_some("its files were damaged");
-    damage.or_else(|| {
-        Row::named(&fault.fault)?.kind.ends_node().filter(|_| !has_panicked(&death.how))
-    })
+    damage.or_else(|| kind?.ends_node().filter(|_| !has_panicked(&death.how)))
 }
+
+/// Part of the exit message of a node that has lost a synced file, which no crash or power cut explains.
+const VALUE_FILE: &str = "the file of a long value";
 
 /// Part of the path of the state engine's source, as its panics name it.
 const STATE_ENGINE: &str = "/sled-";
@@ -159,6 +166,14 @@ mod tests {
         check_end(panic, "kill", &[], ("b1", 9), 1);
         let ours = "signal: 6 (SIGABRT): thread 'main' panicked at src/a.rs:1:1: in /sled-0.34.7";
         check_end(ours, "disk_sync_error", &[], ("b1", 9), 1);
+    }
+
+    #[test]
+    fn no_crash_explains_a_lost_file_of_a_long_value() {
+        let how = "exit status: 70: the file of a long value is missing or fails its checksum";
+        check_end(how, "power_loss", &["b1"], ("b1", 9), 1);
+        check_end(how, "crash_at", &[], ("b1", 9), 1);
+        check_end(how, "bit_flip", &["b1"], ("b1", 9), 0);
     }
 
     #[test]

@@ -175,9 +175,9 @@ fn a_file_that_is_missing_cut_or_damaged_discards_the_state() {
             store.checkpoint().unwrap();
             let scanned = store.scan(b""..END, &mut |_, _| ControlFlow::Continue(()));
             assert!(matches!(scanned, Err(StateError::Damaged { .. })), "{scanned:?}");
-            // The node exits with this error, even if nothing is written.
+            // The node exits with this error, even if nothing is written. The chaos judge reads it.
             let error = store.checkpoint().unwrap_err().to_string();
-            assert!(error.contains("long value is missing or fails its checksum"), "{error}");
+            assert!(error.contains("the file of a long value is missing"), "{error}");
         }
         let (store, opened) = open_on(dir.path(), &disk);
         assert!(matches!(&opened, Opened::Discarded { reason } if reason.contains("long value")));
