@@ -174,8 +174,7 @@ async fn switch_over_under_load(terminal: &Terminal, application: &Application, 
         }
         ids
     });
-    // A busy machine may stretch one measurement of the round trip.
-    let said = terminal.eventually(&format!("region switchover local --to {to} --wait")).await;
+    let said = terminal.stdout(&format!("region switchover local --to {to} --wait"));
     assert!(said.contains(&format!("shards are served by {to}. Nothing was lost.")), "{said}");
     stop.send(()).unwrap();
     let (ids, stored) = (writer.await.unwrap(), etags(&terminal.stdout("export")));
