@@ -117,5 +117,6 @@ await test("one page hosts, and another resolves after a reload without a networ
   }
   for (const [engine, program] of Object.entries(OTHER_BROWSERS)) {
     if (program) await context.test(`so does ${engine}`, (step) => resolveOfflineIn(step, [engine, program], node, ben, id));
+    else console.log(`SKIPPED: the mode local in ${engine}: in the long tier`);
   }
 });
