@@ -14,7 +14,7 @@ apt_install() { # program, packages...
     # Scripts run side by side, and apt refuses a second caller.
     # shellcheck disable=SC2016
     DEBIAN_FRONTEND=noninteractive flock "$tools/apt.lock" \
-        sh -c 'apt-get update -q; apt-get install -y -q --no-install-recommends "$@"' sh "${@:2}" \
+        sh -c '"$@" || { apt-get update -q; "$@"; }' sh apt-get install -y -q --no-install-recommends "${@:2}" \
         >>"$tools/apt.log" 2>&1 || not_installed "${*:2}: see $tools/apt.log"
 }
 
