@@ -1,4 +1,4 @@
-# Runs the README's two commands on each system that a node builds on.
+# Runs the README's two commands and the slow tests on each system that a node builds on.
 # This has not run on GitHub. `.ci/check-ship release` lints it. `.ci/run` checks much more.
 name: pull request
 
@@ -34,6 +34,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo --locked demo --once
       - run: cargo test --workspace --locked --no-fail-fast
+      - run: cargo xtask ignored-tests
 
   verify:
     runs-on: ubuntu-24.04
@@ -50,3 +51,4 @@ jobs:
           echo "$RUNNER_TEMP/venv/bin" >> "$GITHUB_PATH"
       - run: .ci/check-python
       - run: cargo xtask verify --no-doc
+      - run: cargo deny check advisories
