@@ -157,8 +157,6 @@ mod platform {
 
 #[cfg(not(target_os = "linux"))]
 mod platform {
-    use std::process::Command;
-
     use super::{Duration, Killed, Pid, Signal};
 
     pub(super) fn cpu_time(_pid: u32) -> Option<Duration> {
@@ -170,13 +168,12 @@ mod platform {
     }
 
     pub(super) fn is_paused(pid: u32) -> bool {
-        let ps = Command::new("ps").args(["-o", "state=", "-p", &pid.to_string()]).output();
+        let ps = super::ps(pid, "state=").output();
         ps.is_ok_and(|ps| ps.stdout.trim_ascii_start().starts_with(b"T"))
     }
 
     pub(super) fn started(pid: u32) -> Option<String> {
-        let pid = pid.to_string();
-        let ps = Command::new("ps").args(["-o", "lstart=,state=", "-p", &pid]).output().ok()?;
+        let ps = super::ps(pid, "lstart=,state=").output().ok()?;
         let text = String::from_utf8(ps.stdout).ok()?;
         let (started, state) = text.trim().rsplit_once(char::is_whitespace)?;
         (ps.status.success() && !state.starts_with('Z')).then(|| started.trim().to_owned())
@@ -194,6 +191,17 @@ mod platform {
         rustix::process::kill_process(pid, signal)?;
         Ok(Killed::Signalled)
     }
+}
+
+/// The command that prints `columns` of one process.
+///
+/// `ps` formats a start time in its caller's locale and time zone. Both are fixed here, because
+/// that text identifies a process to commands in other terminals.
+#[cfg(any(not(target_os = "linux"), test))]
+fn ps(pid: u32, columns: &str) -> std::process::Command {
+    let mut ps = std::process::Command::new("ps");
+    ps.args(["-o", columns, "-p", &pid.to_string()]).env("LC_ALL", "C").env("TZ", "UTC");
+    ps
 }
 
 /// Start time, in clock ticks since boot, out of `/proc/<pid>/stat`; `None` for a zombie.
@@ -237,6 +245,14 @@ mod tests {
         assert_eq!(start_ticks(&stat.replace(") S", ") Z")), None);
         assert_eq!(start_ticks("7 (cat"), None);
         assert_eq!(cpu_ticks(stat), Some(5 + 6));
+    }
+
+    #[test]
+    fn ps_inherits_neither_the_locale_nor_the_time_zone() {
+        let ps = ps(7, "lstart=");
+        let value = |name: &str| ps.get_envs().find(|(key, _)| *key == name)?.1?.to_str();
+        assert_eq!(value("LC_ALL"), Some("C"));
+        assert_eq!(value("TZ"), Some("UTC"));
     }
 
     #[test]
