@@ -25,8 +25,9 @@ const EDGES: &[(&str, &[&str])] = &[
     ("anchorhold-files", &["model", "proto"]),
     ("anchorhold-tls", &[]),
     ("anchorhold-os", &[]),
+    ("anchorhold-testing", &["os"]),
     ("anchorhold-storage", &["model", "os"]),
-    ("anchorhold-consensus", &["geometry", "model", "placement", "proto", "storage"]),
+    ("anchorhold-consensus", &["geometry", "model", "placement", "proto", "storage", "testing"]),
     (
         "anchorhold-server",
         &[
@@ -40,6 +41,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "proto",
             "storage",
             "consensus",
+            "testing",
             "tls",
         ],
     ),
@@ -100,6 +102,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "model",
             "photos",
             "proto",
+            "testing",
             "tls",
         ],
     ),
