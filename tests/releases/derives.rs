@@ -204,6 +204,8 @@ implement! {
     v1::Camera: Clone, PartialEq;
     v1::Circle: Clone, Copy, PartialEq;
     v1::Completeness: Clone, PartialEq;
+    v1::ConfirmAccessRequest: Clone, Copy, Eq, Hash, PartialEq;
+    v1::ConfirmAccessResponse: Clone, Eq, Hash, PartialEq;
     v1::Consistency: Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd;
     v1::CreateAnchorRequest: Clone, PartialEq;
     v1::CreateAnchorResponse: Clone, PartialEq;
@@ -273,6 +275,7 @@ implement! {
     v1::ReadOptions: Clone, Eq, Hash, PartialEq;
     v1::Region: Clone, Copy, PartialEq;
     v1::ReplicaRole: Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd;
+    v1::ResolveHint: Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd;
     v1::RigidTransform: Clone, Copy, PartialEq;
     v1::Route: Clone, PartialEq;
     v1::RouteReplica: Clone, Copy, Eq, Hash, PartialEq;

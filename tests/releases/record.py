@@ -3,11 +3,11 @@
 
 usage: record.py BINARY PROTO_DIR OUT_DIR
 
-BINARY and PROTO_DIR are the release's; `buf` must be on the PATH, and ANCHORHOLD_ALIKED_WEIGHTS
-must name the weights. The release's Python SDK and Pillow must be installed, and
-ANCHORHOLD_DEVICE_LIBRARY must name its device library. Writes into OUT_DIR:
+BINARY and PROTO_DIR are the release's; `buf` and `zstd` must be on the PATH, and
+ANCHORHOLD_ALIKED_WEIGHTS must name the weights. The release's Python SDK and Pillow must be
+installed, and ANCHORHOLD_DEVICE_LIBRARY must name its device library. Writes into OUT_DIR:
 
-  data.tar.gz       data directories of two paired regions, the account's keys, its export, a
+  data.tar.zst      data directories of two paired regions, the account's keys, its export, a
                     continuous backup, a rendered photo that its landmark maps localize, a
                     device's store and a recorded session
   descriptor.binpb  the protos, for `buf breaking`
@@ -258,6 +258,9 @@ def record_data(cluster: Cluster) -> None:
     cluster.run("anchor", "put", "--lat=45", "--lon=6", "--alias=erased", "--creator=erin")
     cluster.run("backup", "create", "backups")
     cluster.run("subject", "erase", "erin", "--yes")
+    # A second erasure keeps the record of the first.
+    cluster.run("anchor", "put", "--lat=45", "--lon=6", "--creator=erin")
+    cluster.run("subject", "erase", "erin", "--yes")
     cluster.stop("c1", signal.SIGKILL)
     write_anchors(cluster, rng, 15)
     cluster.run("export", "anchors.ndjson", "--feature-maps=maps")
@@ -304,9 +307,12 @@ def main() -> None:
         finally:
             for name in list(cluster.processes):
                 cluster.stop(name, signal.SIGKILL)
-        with tarfile.open(out / "data.tar.gz", "w:gz") as archive:
+        tar = cluster.root / "data.tar"
+        with tarfile.open(tar, "w") as archive:
             for name in [*KEPT, *OTHER_FILES, *DEVICE_FILES]:
                 archive.add(cluster.root / name, name, filter=packed)
+        # A window of 64 MiB spans several nodes, so what their replicas share is stored once.
+        subprocess.check_call(["zstd", "-qf", "-19", "--long=26", tar, "-o", out / "data.tar.zst"])
 
 
 if __name__ == "__main__":

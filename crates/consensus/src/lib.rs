@@ -48,7 +48,7 @@ mod suite_tests;
 pub use config::{ConsensusConfig, Identity};
 pub use error::LeaderHint;
 pub use error::{CallError, FailoverError, ProposeError, ReadError};
-pub use format::protocol::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6};
+pub use format::protocol::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7};
 pub use health::clock::is_far_ahead;
 pub use health::leadership::ElectionCause;
 pub use health::{FitnessReport, Trouble};
@@ -74,4 +74,5 @@ pub use seams::{Clock, Dial, Exit, FailoverStore, Offload, Seams, StoredFailover
 pub use seams::{FormatStore, StoredFormat};
 pub use state_machine::digest::{DigestError, ReplicaDigest};
 pub use state_machine::pending_splits::is_newborns_log;
+pub use transport::timeout::PeerTimeout;
 pub use worker::log_compaction::LogPurge;

@@ -14,7 +14,8 @@ use crate::health::liveness::Delays;
 use crate::host::{failover, initial_snapshot, membership, recovery};
 use crate::replica::network;
 use crate::transport::call::PeerCall;
-use crate::worker::{health_check, leader_poll, legacy_peers};
+use crate::worker::lift_fence::pair;
+use crate::worker::{health_check, leader_poll};
 
 fn message<T: Serialize + DeserializeOwned>(recording: &mut Recording, name: &str) {
     recording.check(name, |bytes| wire::decode::<T>("a sample", bytes), wire::encode);
@@ -32,29 +33,37 @@ fn recorded_peer_messages_keep_their_bytes() {
         include_str!("../../../tests/releases/5c42b09/consensus.tsv"),
         include_str!("../../../tests/releases/30087d7/consensus.tsv"),
         include_str!("../../../tests/releases/187d487/consensus.tsv"),
-        include_str!("../../../tests/releases/faa8318/consensus.tsv")
+        include_str!("../../../tests/releases/faa8318/consensus.tsv"),
+        include_str!("../../../tests/releases/0eb199f/consensus.tsv")
     ));
     call::<CatalogCommand>(&mut all);
     call::<health_check::VitalsCall>(&mut all);
     call::<membership::MemberCall>(&mut all);
-    call::<legacy_peers::QuiesceCall>(&mut all);
     call::<leader_poll::HeartbeatCall>(&mut all);
     call::<leader_poll::LeadsCall>(&mut all);
     call::<network::SnapshotHeldCall>(&mut all);
     call::<initial_snapshot::Seed>(&mut all);
     call::<failover::FailoverCall>(&mut all);
     call::<recovery::call::RecoveryCall>(&mut all);
-    call::<legacy_peers::LeaderLostCall>(&mut all);
+    call::<pair::PairLogCall>(&mut all);
     message::<Delays>(&mut all, "Delays");
     message::<wire::VoteMessage>(&mut all, "VoteMessage");
     message::<wire::VoteAnswer>(&mut all, "VoteAnswer");
     message::<wire::AppendAnswer>(&mut all, "AppendAnswer");
     message::<wire::TransferMessage>(&mut all, "TransferMessage");
     message::<wire::ReadIndexMessage>(&mut all, "ReadIndexMessage");
+    message::<wire::ConfirmTermMessage>(&mut all, "ConfirmTermMessage");
     message::<wire::SnapshotHead>(&mut all, "SnapshotHead");
     message::<wire::WireVote>(&mut all, "WireVote");
-    // Only a voter of release 0.1.0 needed this call.
-    all.assert_all_checked(&["call 3", "response 3"]);
+    // Only releases before 0.5.0 needed these calls.
+    all.assert_all_checked(&[
+        "call 3",
+        "response 3",
+        "call 5",
+        "response 5",
+        "call 12",
+        "response 12",
+    ]);
 }
 
 #[test]
@@ -77,4 +86,5 @@ fn link_messages_keep_their_numbers() {
     use MessageKind::*;
     let kinds = [Hello, Append, Vote, PreVote, TransferLeader, ReadIndex, Answer, Refused];
     assert_eq!(kinds.map(MessageKind::number), [1, 2, 3, 4, 5, 6, 7, 8]);
+    assert_eq!([Probe, ConfirmTerm].map(MessageKind::number), [9, 10]);
 }

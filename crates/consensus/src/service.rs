@@ -33,8 +33,8 @@ use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
 use crate::transport::{CallKind, FENCED_OFF};
 use crate::worker::health_check::VitalsCall;
+use crate::worker::leader_poll;
 use crate::worker::lift_fence::pair;
-use crate::worker::{leader_poll, legacy_peers};
 
 /// Answers waiting to be sent on one link, at most.
 const ANSWERS_MAX: usize = 16_384;
@@ -351,9 +351,6 @@ async fn dispatch(
         CallKind::Server => Ok(host.answer_call(from, content).await),
         CallKind::Catalog => serve(&content, |command| host.answer_catalog_call(command)).await,
         CallKind::Member => serve(&content, |call| host.answer_member_call(from, call)).await,
-        CallKind::Quiesce => {
-            serve(&content, |call| ready(legacy_peers::answer_quiesce(registry, call))).await
-        }
         CallKind::Rouse => {
             serve(&content, |call| ready(leader_poll::answer_heartbeat(registry, call))).await
         }
@@ -370,9 +367,6 @@ async fn dispatch(
         CallKind::Recovery => serve(&content, |call| recovery::call::answer(host, call)).await,
         CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
         CallKind::PairLog => serve(&content, |call| ready(pair::answer(registry, call))).await,
-        CallKind::LeaderLost => {
-            serve(&content, |call| ready(legacy_peers::answer_leader_lost(registry, call))).await
-        }
     }
 }
 

@@ -14,48 +14,19 @@ use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
 use crate::transport::MESSAGE_BYTES_MAX;
 use crate::worker::{
-    catalog_voters, election, health_check, leader_poll, legacy_peers, lift_fence, log_compaction,
-    probe, replica_repair, shard_report,
+    catalog_voters, election, health_check, leader_poll, lift_fence, log_compaction, probe,
+    replica_repair, shard_report,
 };
 
 impl Host {
     /// Opens every replica that the disk knows of and starts them. `listener` and `calls` are told
     /// from the first moment on. Serve [`Host::peer_service`] on the peer port right after.
     ///
-    /// Such a host cannot save failover records, and refuses all peers once it hears of one. A node of
-    /// a paired region needs [`Host::start_with_failovers`].
+    /// The failover records and the format stamp are in effect before any link is made.
     ///
     /// # Errors
     /// If the state or a snapshot file cannot be read.
     pub fn start(
-        start: HostStart,
-        seams: Seams,
-        listener: Arc<dyn Listener>,
-        calls: Arc<dyn CallHandler>,
-    ) -> BoxFuture<'static, Result<Self, StateError>> {
-        Self::start_with_failovers(start, seams, StoredFailovers::none(), listener, calls)
-    }
-
-    /// As [`Host::start`], with failover records. They are in effect before any link is made.
-    ///
-    /// # Errors
-    /// If the state or a snapshot file cannot be read.
-    pub fn start_with_failovers(
-        start: HostStart,
-        seams: Seams,
-        failovers: StoredFailovers,
-        listener: Arc<dyn Listener>,
-        calls: Arc<dyn CallHandler>,
-    ) -> BoxFuture<'static, Result<Self, StateError>> {
-        Self::start_with_format(start, seams, failovers, StoredFormat::oldest(), listener, calls)
-    }
-
-    /// As [`Host::start_with_failovers`], with a format stamp. A host without one cannot be
-    /// finalized, and refuses peers that are.
-    ///
-    /// # Errors
-    /// If the state or a snapshot file cannot be read.
-    pub fn start_with_format(
         start: HostStart,
         seams: Seams,
         failovers: StoredFailovers,
@@ -90,7 +61,6 @@ impl Host {
         host.spawn(|host| probe::keep(Arc::clone(host.registry())));
         host.spawn(|host| election::run(Arc::clone(host.registry())));
         host.spawn(|host| leader_poll::run(Arc::clone(host.registry())));
-        host.spawn(|host| legacy_peers::run(Arc::clone(host.registry())));
         host.spawn_until_fenced(replica_repair::keep);
         host.spawn_until_fenced(lift_fence::run);
         host.spawn(|host| host.open_forever());

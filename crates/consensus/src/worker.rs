@@ -8,7 +8,6 @@ pub(crate) mod catalog_voters;
 pub(crate) mod election;
 pub(crate) mod health_check;
 pub(crate) mod leader_poll;
-pub(crate) mod legacy_peers;
 pub(crate) mod lift_fence;
 pub(crate) mod log_compaction;
 pub(crate) mod probe;

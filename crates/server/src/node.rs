@@ -174,8 +174,7 @@ impl Node {
         let (failovers, format) = (fencing::load(&data_dir)?, data_dir.format()?);
         let handler = Arc::new(calls.clone());
         let host =
-            Host::start_with_format(start, consensus_seams, failovers, format, listener, handler)
-                .await?;
+            Host::start(start, consensus_seams, failovers, format, listener, handler).await?;
         disk.tell(&host);
         host.search_peers(config.join.clone());
         let core = Core::new(CoreParts {

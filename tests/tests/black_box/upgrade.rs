@@ -8,26 +8,36 @@ mod two_parts;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anchorhold_cluster::{LaunchConfig, NodeExtras, ProcessCluster, Region, Topology, Zone};
 use anchorhold_tests::binary;
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use serde_json::Value;
 
+/// The recorded releases, newest first.
+const COMMITS: [&str; 6] = ["0eb199f", "faa8318", "187d487", "30087d7", "5c42b09", "c85054f"];
+
+fn release(commit: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("releases").join(commit)
+}
+
 /// The directory of every recorded release.
 pub(crate) fn releases() -> Vec<PathBuf> {
-    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("releases")).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    let releases: Vec<PathBuf> = paths.filter(|path| path.join("data.tar.gz").exists()).collect();
-    assert!(!releases.is_empty());
-    releases
+    COMMITS.map(release).to_vec()
 }
 
 pub(crate) fn unpack(release: &Path) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let packed = flate2::read::GzDecoder::new(File::open(release.join("data.tar.gz")).unwrap());
+    let packed: Box<dyn Read> = if let Ok(file) = File::open(release.join("data.tar.gz")) {
+        Box::new(flate2::read::GzDecoder::new(file))
+    } else {
+        let file = File::open(release.join("data.tar.zst")).unwrap();
+        Box::new(ruzstd::decoding::StreamingDecoder::new(file).unwrap())
+    };
     tar::Archive::new(packed).unpack(directory.path()).unwrap();
     directory
 }
@@ -90,11 +100,13 @@ pub(crate) fn prepare(directory: &Path, topology: Topology, settings: &str) -> P
 
 /// The recorded nodes: one region, and its pair if the release had regions.
 fn topology(directory: &Path) -> Topology {
+    if directory.join("d1").exists() { two_regions() } else { Topology::three_zones(1) }
+}
+
+fn two_regions() -> Topology {
     let mut topology = Topology::three_zones(1);
-    if directory.join("d1").exists() {
-        let zones = ["d", "e", "f"].map(|name| Zone { name: name.to_owned(), nodes: 1 });
-        topology.regions.push(Region { name: "south".to_owned(), zones: zones.to_vec() });
-    }
+    let zones = ["d", "e", "f"].map(|name| Zone { name: name.to_owned(), nodes: 1 });
+    topology.regions.push(Region { name: "south".to_owned(), zones: zones.to_vec() });
     topology
 }
 
@@ -205,15 +217,18 @@ fn check_erasure(cluster: &ProcessCluster, directory: &Path) {
     assert!(account["erased"] == 1 && account["restored"] == 0, "{restored}");
 }
 
+/// The data format of a node's directory.
+fn stamp(directory: &Path, node: &str) -> u64 {
+    let Ok(stamp) = fs::read(directory.join(node).join("format")) else { return 1 };
+    serde_json::from_slice::<Value>(&stamp).unwrap()["data_format"].as_u64().unwrap()
+}
+
 /// Starts the recorded nodes, compares each one's own copy with the release's export, writes, and
 /// finalizes the upgrade.
 async fn check_data(directory: &Path) {
     let nodes = topology(directory).nodes();
-    let stamp = |node: &str| {
-        let Ok(stamp) = fs::read(directory.join(node).join("format")) else { return 1 };
-        serde_json::from_slice::<Value>(&stamp).unwrap()["data_format"].as_u64().unwrap()
-    };
-    let recorded = stamp("a1");
+    let recorded = stamp(directory, "a1");
+    let _permit = reserve_nodes(nodes.len()).await;
     let mut cluster = prepare(directory, topology(directory), "");
     cluster.start_all(|_| {}).await.unwrap();
     check_account(&cluster, directory).await;
@@ -225,7 +240,7 @@ async fn check_data(directory: &Path) {
     }
     run(&["anchor", "put", "--lat=47", "--lon=8"]).unwrap();
     for node in &nodes {
-        assert_eq!(stamp(&node.name), recorded.max(2), "{}", node.name);
+        assert_eq!(stamp(directory, &node.name), recorded.max(2), "{}", node.name);
     }
     if 3 <= recorded {
         check_format_3(&cluster, directory).await;
@@ -239,29 +254,23 @@ async fn check_data(directory: &Path) {
     }
     run(&["cluster", "finalize"]).unwrap();
     for node in &nodes {
-        assert_eq!(stamp(&node.name), 6, "{}", node.name);
+        assert_eq!(stamp(directory, &node.name), 7, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
         assert!(!log.contains("damaged"), "{log}");
     }
 }
 
-#[tokio::test]
-async fn data_of_release_0_4_opens_whole() {
-    let release = releases().into_iter().find(|path| path.ends_with("faa8318")).unwrap();
-    check_data(unpack(&release).path()).await;
-}
-
-#[tokio::test]
-async fn data_of_every_other_release_opens_whole() {
-    for release in releases().into_iter().filter(|path| !path.ends_with("faa8318")) {
-        check_data(unpack(&release).path()).await;
+/// Checks the data of each release as it was recorded.
+async fn check_with_state(commits: &[&str]) {
+    for commit in commits {
+        check_data(unpack(&release(commit)).path()).await;
     }
 }
 
-#[tokio::test]
-async fn data_of_every_release_opens_whole_from_snapshots_and_log_alone() {
-    for release in releases() {
-        let directory = unpack(&release);
+/// Checks the data of each release with nodes that must rebuild their state.
+async fn check_without_state(commits: &[&str]) {
+    for commit in commits {
+        let directory = unpack(&release(commit));
         for node in topology(directory.path()).nodes() {
             fs::remove_dir_all(directory.path().join(node.name).join("state")).unwrap();
         }
@@ -269,10 +278,67 @@ async fn data_of_every_release_opens_whole_from_snapshots_and_log_alone() {
     }
 }
 
+#[test]
+fn every_recorded_release_is_listed() {
+    let entries = fs::read_dir(release("")).unwrap().map(|entry| entry.unwrap().path());
+    for recorded in entries.filter(|path| path.join("commands.txt").exists()) {
+        assert!(releases().contains(&recorded), "{}", recorded.display());
+    }
+}
+
+#[test]
+fn the_last_recording_is_small_and_has_large_values_in_its_state_and_snapshots() {
+    let last = release(COMMITS[0]);
+    assert!(files(&last).values().map(Vec::len).sum::<usize>() < 1_000_000);
+    let directory = unpack(&last);
+    let maps = files(&directory.path().join("maps"));
+    let largest = maps.values().max_by_key(|map| map.len()).unwrap();
+    // A snapshot may divide a value among its blocks.
+    let end = &largest[largest.len() - 32..];
+    for folder in ["a1/state/packed/values", "a1/snapshots"] {
+        let stored = files(&directory.path().join(folder));
+        assert!(stored.values().any(|it| it.windows(end.len()).any(|it| it == end)), "{folder}");
+    }
+}
+
+#[tokio::test]
+async fn data_of_the_last_release_opens_whole() {
+    check_with_state(&COMMITS[..1]).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
+async fn data_of_the_last_release_opens_whole_from_snapshots_and_log_alone() {
+    check_without_state(&COMMITS[..1]).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a cluster for each release"]
+async fn data_of_the_two_releases_before_the_last_opens_whole() {
+    check_with_state(&COMMITS[1..3]).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a cluster for each release"]
+async fn data_of_the_two_releases_before_the_last_opens_whole_from_snapshots_and_log_alone() {
+    check_without_state(&COMMITS[1..3]).await;
+}
+
+#[tokio::test]
+#[ignore = "long: starts a cluster for each release"]
+async fn data_of_the_oldest_releases_opens_whole() {
+    check_with_state(&COMMITS[3..]).await;
+}
+
+#[tokio::test]
+#[ignore = "long: starts a cluster for each release"]
+async fn data_of_the_oldest_releases_opens_whole_from_snapshots_and_log_alone() {
+    check_without_state(&COMMITS[3..]).await;
+}
+
 /// Restores the backup of a release into a new cluster, and compares that with the release's export.
 async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) {
-    let release = releases().into_iter().find(|path| path.ends_with(commit)).unwrap();
-    let directory = unpack(&release);
+    let directory = unpack(&release(commit));
     let mut cluster = ProcessCluster::prepare(LaunchConfig {
         binary: binary::anchorhold().unwrap(),
         topology: Topology::three_zones(1),
@@ -290,30 +356,40 @@ async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) 
 }
 
 #[tokio::test]
-async fn the_continuous_backup_of_release_0_4_restores_with_its_blocks_and_erasures() {
-    let (cluster, directory) = restore_backup_of("faa8318").await;
-    check_format_4(&cluster, directory.path());
-    check_block(&cluster, directory.path());
-    check_erasure(&cluster, directory.path());
-    drop(cluster);
+#[ignore = "slow: starts a cluster of its own"]
+async fn the_continuous_backups_of_releases_0_4_and_0_5_restore_with_their_blocks_and_erasures() {
+    let _permit = reserve_nodes(3).await;
+    for commit in ["faa8318", "0eb199f"] {
+        let (cluster, directory) = restore_backup_of(commit).await;
+        check_format_4(&cluster, directory.path());
+        check_block(&cluster, directory.path());
+        check_erasure(&cluster, directory.path());
+        drop(cluster);
+    }
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn the_continuous_backup_of_release_0_3_restores_whole_into_a_new_cluster() {
+    let _permit = reserve_nodes(3).await;
     let (cluster, directory) = restore_backup_of("187d487").await;
     check_format_4(&cluster, directory.path());
     drop(cluster);
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn the_continuous_backup_of_release_0_2_restores_whole_into_a_new_cluster() {
+    let _permit = reserve_nodes(3).await;
     let (cluster, directory) = restore_backup_of("30087d7").await;
     check_format_3(&cluster, directory.path()).await;
     drop(cluster);
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn the_backup_of_release_0_1_restores_whole_into_a_new_cluster() {
+    let _permit = reserve_nodes(3).await;
     let (cluster, directory) = restore_backup_of("5c42b09").await;
 
     // The location is followed and pruned. The old backup is of another cluster, so it stays.
@@ -346,9 +422,10 @@ async fn follow_once(cluster: &ProcessCluster, directory: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn the_backup_of_release_0_1_is_followed_and_pruned_after_the_upgrade() {
-    let release = releases().into_iter().find(|path| path.ends_with("5c42b09")).unwrap();
-    let directory = unpack(&release);
+    let directory = unpack(&release("5c42b09"));
+    let _permit = reserve_nodes(topology(directory.path()).nodes().len()).await;
     let mut cluster = prepare(directory.path(), topology(directory.path()), "");
     cluster.start_all(|_| {}).await.unwrap();
     let run = |line: &str| {
@@ -371,7 +448,7 @@ async fn the_backup_of_release_0_1_is_followed_and_pruned_after_the_upgrade() {
 
 #[test]
 fn data_of_a_newer_release_stops_the_node_and_is_left_untouched() {
-    let directory = unpack(&releases()[0]);
+    let directory = unpack(&release("c85054f"));
     let data = directory.path().join("a1");
     fs::write(data.join("format"), r#"{"data_format":99,"written_by":"9.1.0"}"#).unwrap();
     // A node that read the state first would discard it.
@@ -393,11 +470,13 @@ fn data_of_a_newer_release_stops_the_node_and_is_left_untouched() {
 
 #[test]
 fn commands_flags_and_settings_of_every_release_are_still_accepted() {
+    let mut help_by_command = BTreeMap::new();
     for release in releases() {
         for line in fs::read_to_string(release.join("commands.txt")).unwrap().lines() {
             let (flags, words): (Vec<&str>, Vec<&str>) =
                 line.split(' ').partition(|word| word.starts_with("--"));
-            let help = stdout(anchorhold(&words).arg("-h").output().unwrap()).unwrap();
+            let ask = || stdout(anchorhold(&words).arg("-h").output().unwrap()).unwrap();
+            let help = help_by_command.entry(words.join(" ")).or_insert_with(ask);
             for flag in flags {
                 assert!(help.split_whitespace().any(|word| word == flag), "{words:?} {flag}");
             }

@@ -8,8 +8,10 @@ use anchorhold_proto::peer_v1::ProtocolRange;
 
 /// The protocol versions that this build speaks. Version 1 has no fence, so a node that speaks it
 /// would let a failed-over region back in. A node offers those from its format stamp on, so one
-/// with the data of release 0.1.0 offers 2. A peer that has no later version is refused.
-pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: 6 };
+/// with the data of release 0.1.0 offers 2. A peer must also offer [`PREVIOUS`] or a later one.
+pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: FORMAT_7 };
+/// The newest version of the previous release, which is the oldest that may be a peer.
+const PREVIOUS: u32 = FORMAT_6;
 
 /// The format of release 0.2.0. A feature names the format that brought it, never the newest one: it
 /// must go on working while a later upgrade is not finalized.
@@ -20,6 +22,8 @@ pub const FORMAT_4: u32 = 4;
 pub const FORMAT_5: u32 = 5;
 /// The format of release 0.5.0.
 pub const FORMAT_6: u32 = 6;
+/// The format of release 0.6.0.
+pub const FORMAT_7: u32 = 7;
 
 /// Why two nodes cannot talk. The text reads the same in the logs of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,10 +34,11 @@ pub(crate) enum ProtocolError {
          one cluster with a newer one: stop all nodes, replace the binary, and start all nodes"
     )]
     Unversioned,
-    /// The peer has only the versions of release 0.1.0.
+    /// The peer is older than the previous release.
     #[error(
-        "a node runs release 0.1.0, which cannot be in one cluster with this one: upgrade all nodes \
-         to 0.2.0 first, or stop all nodes, replace the binary, and start all nodes"
+        "a node runs a release older than 0.5.0, which cannot be in one cluster with 0.6.0: \
+         upgrade all nodes to 0.5.0 first, one release at a time, or stop all nodes, replace the \
+         binary, and start all nodes"
     )]
     TooOld,
     /// The ranges do not overlap.
@@ -48,14 +53,13 @@ pub(crate) enum ProtocolError {
 /// The highest version that both this node and a peer offer.
 ///
 /// # Errors
-/// [`ProtocolError`] if there is none.
+/// [`ProtocolError`] if there is none, or the peer is older than the previous release.
 pub(crate) fn negotiate(
     own: ProtocolRange,
     peer: Option<ProtocolRange>,
 ) -> Result<u32, ProtocolError> {
     let peer = peer.ok_or(ProtocolError::Unversioned)?;
-    let version = highest_common(own, peer)?;
-    if version < FORMAT_3 { Err(ProtocolError::TooOld) } else { Ok(version) }
+    if peer.max < PREVIOUS { Err(ProtocolError::TooOld) } else { highest_common(own, peer) }
 }
 
 fn highest_common(own: ProtocolRange, peer: ProtocolRange) -> Result<u32, ProtocolError> {
@@ -88,9 +92,22 @@ mod tests {
     }
 
     #[test]
-    fn release_0_1_0_is_refused_by_name_and_a_later_node_with_its_data_is_not() {
-        let error = negotiate(SUPPORTED, Some(ProtocolRange { min: 2, max: 2 })).unwrap_err();
-        assert!(error.to_string().contains("release 0.1.0"), "{error}");
-        assert_eq!(negotiate(SUPPORTED, Some(SUPPORTED)), Ok(SUPPORTED.max));
+    fn releases_before_the_previous_one_are_refused_with_the_upgrade_path() {
+        for stamp in SUPPORTED.min..=SUPPORTED.max {
+            let own = ProtocolRange { min: stamp, ..SUPPORTED };
+            for max in 2..=5 {
+                let error = negotiate(own, Some(ProtocolRange { min: 2, max })).unwrap_err();
+                assert!(error.to_string().contains("upgrade all nodes to 0.5.0 first"), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_previous_release_and_this_one_are_accepted_with_data_of_any_earlier_format() {
+        for stamp in 2..=6 {
+            let own = ProtocolRange { min: stamp, ..SUPPORTED };
+            assert_eq!(negotiate(own, Some(ProtocolRange { min: stamp, max: 6 })), Ok(6));
+            assert_eq!(negotiate(own, Some(own)), Ok(SUPPORTED.max));
+        }
     }
 }

@@ -375,7 +375,7 @@ impl VoteMessage {
         }
     }
 
-    /// Only voters of release 0.4.0 and earlier read `leadership_transfer`.
+    /// No voter reads `leadership_transfer`. It stays because fields are encoded by position.
     pub(crate) fn request(&self) -> VoteRequest {
         VoteRequest::new(self.vote.into(), self.last.map(from_wire_log_id))
     }

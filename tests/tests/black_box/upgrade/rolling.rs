@@ -1,7 +1,7 @@
 //! The features of the previous release during an upgrade from its real binary, which
 //! `ANCHORHOLD_PREVIOUS_BINARY` names. `.ci/run` runs this beside the scenario `rolling-upgrade`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,10 +9,13 @@ use std::time::Duration;
 use anchorhold_client::{Client, ClientConfig, Reason, v1};
 use anchorhold_cluster::{LaunchConfig, ProcessCluster, Topology};
 use anchorhold_tests::binary;
+use anchorhold_tests::cluster::reserve_nodes;
+use anchorhold_tests::input::required_path;
 use anchorhold_tests::rpc::geo_anchor;
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use tokio::process::{Child, Command};
 
+use super::{check_account, prepare, release, stamp, two_regions, unpack};
 use crate::regions::terminal::Terminal;
 
 const RADIO_TAG: &str = "radio:wifi:a4:2b:b0:11:22:33";
@@ -117,7 +120,7 @@ impl Upgrade {
         terminal.eventually("cluster status --check").await;
     }
 
-    /// Each node serves the features of formats 3 to 5, and the backup goes on.
+    /// Each node serves the features of formats 3 to 6, and the backup goes on.
     async fn check_features(&self) {
         let terminal = &self.terminal;
         for endpoint in terminal.state().endpoints() {
@@ -133,6 +136,7 @@ impl Upgrade {
             assert_eq!(refused.reason(), Some(Reason::PermissionDenied), "{refused}");
 
             self.check_private_note(&endpoint, &own).await;
+            self.check_digest(&own).await;
             run("token create ann --known-ids --maps");
             run("anchor put --lat 5 --lon 6 --creator erin");
             run("subject erase erin --yes");
@@ -152,6 +156,22 @@ impl Upgrade {
         let before = increments();
         until("an increment", || async { (before < increments()).then_some(()).ok_or(before) })
             .await;
+    }
+
+    /// A long page of linked anchors has a digest, which needs format 6.
+    async fn check_digest(&self, author: &Client) {
+        let links = vec![v1::Link { anchor_id: self.tagged.clone(), ..Default::default() }];
+        let note = v1::Anchor { links, ..geo_anchor(1.0, 2.0, 0.0) };
+        let mut ids = Vec::new();
+        for _ in 0..16 {
+            ids.push(author.create_anchor(note.clone()).await.unwrap().anchor.unwrap().id);
+        }
+        let filter = Some(v1::Filter { linked_to: self.tagged.clone(), ..Default::default() });
+        let request = v1::ListAnchorsRequest { filter, ..Default::default() };
+        assert!(author.list_anchors(request).await.unwrap().digest.is_some());
+        for id in ids {
+            author.delete_anchor(id.as_str()).await.unwrap();
+        }
     }
 
     /// A note with a link is found by its group, and does not exist for others.
@@ -176,9 +196,10 @@ impl Upgrade {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binary of the previous release"]
+#[ignore = "needs ANCHORHOLD_PREVIOUS_BINARY"]
 async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_and_finalization() {
-    let previous = PathBuf::from(std::env::var_os("ANCHORHOLD_PREVIOUS_BINARY").unwrap());
+    let previous = required_path("ANCHORHOLD_PREVIOUS_BINARY");
+    let _permit = reserve_nodes(3).await;
     let upgrade = Upgrade::start(&previous).await;
     let terminal = &upgrade.terminal;
     let mut follow = upgrade.follow(&previous);
@@ -207,7 +228,7 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
     {
         upgrade.roll(binary, kills_leaders).await;
     }
-    assert_eq!(terminal.json("cluster finalize")["data_format"], 6);
+    assert_eq!(terminal.json("cluster finalize")["data_format"], 7);
     upgrade.check_features().await;
     upgrade.kill_leader("b1").await;
 
@@ -215,4 +236,35 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
     let written = writing.await.unwrap() as usize;
     assert_eq!(terminal.stdout("export").lines().count(), written + 1);
     follow.kill().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_PREVIOUS_BINARY"]
+async fn nodes_of_both_releases_serve_and_join_a_cluster_that_was_never_finalized() {
+    let previous = required_path("ANCHORHOLD_PREVIOUS_BINARY");
+    let _permit = reserve_nodes(6).await;
+    // The recording of `c85054f` has one region, so the nodes of the other join.
+    for (commit, format) in [("c85054f", 2), ("faa8318", 5)] {
+        let directory = unpack(&release(commit));
+        let mut cluster = prepare(directory.path(), two_regions(), "");
+        for name in ["b1", "d1", "f1"] {
+            cluster.set_binary(name, Some(previous.clone()));
+        }
+        cluster.start_all(|_| {}).await.unwrap();
+        check_account(&cluster, directory.path()).await;
+        let terminal = Terminal::new(cluster, directory);
+        for leader in ["a1", "b1"] {
+            terminal.eventually(&format!("shard transfer s1 --to {leader} --wait")).await;
+            terminal.eventually("shard compare s1").await;
+        }
+        for endpoint in terminal.state().endpoints() {
+            let user = client(vec![endpoint], &terminal.api_key).await;
+            user.create_anchor(geo_anchor(3.0, 4.0, 0.0)).await.unwrap();
+        }
+        for node in terminal.state().nodes {
+            assert_eq!(stamp(terminal.cluster().data_dir(), &node.name), format, "{}", node.name);
+            let log = terminal.cluster().log(&node.name).unwrap();
+            assert!(!log.contains("refusing a peer"), "{log}");
+        }
+    }
 }

@@ -41,7 +41,7 @@ async fn a_program_with_full_configuration_literals_compiles_and_runs() {
     assert!(near().await.unwrap().anchors.is_empty());
 }
 
-/// The program in the crate's README of 0.1.0 to 0.4.0, with the node and the key filled in.
+/// The program in the crate's README of 0.1.0 to 0.5.0, with the node and the key filled in.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_program_of_the_readme_compiles_and_runs() -> anyhow::Result<()> {
     let cluster = shared().await;

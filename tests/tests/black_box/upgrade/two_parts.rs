@@ -1,6 +1,6 @@
 //! A map with an ALIKED part under the previous release, whose binary `ANCHORHOLD_PREVIOUS_BINARY` names.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anchorhold_client::v1::DescriptorKind::{AlikedT16, RootSift};
@@ -8,6 +8,8 @@ use anchorhold_client::{Client, ClientConfig, Reason, v1};
 use anchorhold_cluster::{LaunchConfig, ProcessCluster, Topology};
 use anchorhold_mapping::Aliked;
 use anchorhold_tests::binary;
+use anchorhold_tests::cluster::reserve_nodes;
+use anchorhold_tests::input::required_path;
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 
 use crate::regions::terminal::Terminal;
@@ -37,10 +39,11 @@ async fn restart(terminal: &Terminal, binary: Option<&Path>) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binary of the previous release"]
+#[ignore = "needs ANCHORHOLD_PREVIOUS_BINARY, ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn both_releases_search_the_second_part_of_a_map_from_format_4_on() {
-    let previous = PathBuf::from(std::env::var_os("ANCHORHOLD_PREVIOUS_BINARY").unwrap());
-    let Some([weights, folder]) = inputs() else { return };
+    let previous = required_path("ANCHORHOLD_PREVIOUS_BINARY");
+    let _permit = reserve_nodes(3).await;
+    let [weights, folder] = inputs();
     let (road, directory) = (Road::new(&folder), tempfile::tempdir().unwrap());
     let mut cluster = ProcessCluster::prepare(LaunchConfig {
         binary: binary::anchorhold().unwrap(),

@@ -16,7 +16,7 @@ use tonic::metadata::MetadataMap;
 use super::grpc::{budget, timeout_of};
 use super::{Door, audit_event, cluster_check, failed_auth, salvage};
 use crate::auth::policy::Rule;
-use crate::auth::{self, Audience, Caller};
+use crate::auth::{self, Caller};
 use crate::core::{catalog_lag, regions};
 use crate::limits::fair_budget::Holder;
 use crate::limits::rate_limited;
@@ -42,7 +42,9 @@ impl Door {
     /// Who calls, if they may call the method now.
     ///
     /// # Errors
-    /// As [`Door::let_in`]; NODE_FENCED; RATE_LIMITED; WRONG_REGION.
+    /// CREDENTIAL_MISSING, CREDENTIAL_INVALID, CREDENTIAL_EXPIRED or PERMISSION_DENIED; what keeps the
+    /// catalog or an issuer from answering; NODE_STOPPING; NODE_FENCED; OVERLOADED; RATE_LIMITED;
+    /// WRONG_REGION.
     pub(crate) async fn authorize(
         &self,
         attempt: Attempt,
@@ -83,23 +85,6 @@ impl Door {
         })?;
         check_rule(&caller, attempt.rule)?;
         if attempt.rule.carries_anchors { self.check_residency(&caller) } else { Ok(()) }
-    }
-
-    /// Who calls, by the metadata of a request, if it is of the audience and there is room for the answer.
-    /// Does not look at the caller's role.
-    ///
-    /// # Errors
-    /// CREDENTIAL_MISSING, CREDENTIAL_INVALID, CREDENTIAL_EXPIRED or PERMISSION_DENIED; what keeps the
-    /// catalog or an issuer from answering; NODE_STOPPING; OVERLOADED.
-    pub async fn let_in(
-        &self,
-        metadata: &MetadataMap,
-        audience: Audience,
-    ) -> Result<Caller, Failure> {
-        let caller = self.authenticate(None, None, metadata).await?;
-        caller.admit(audience)?;
-        self.core.check_unread_of(&Holder::of(&caller))?;
-        Ok(caller)
     }
 
     /// A caller whom the catalog here does not know may be in a newer one: nobody is turned away by an old
