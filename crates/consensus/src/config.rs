@@ -18,9 +18,7 @@ pub struct Identity {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConsensusConfig {
-    /// A leader repeats the heartbeat that confirms a read if it gets no answer for this long. Nodes of
-    /// release 0.4.0 get heartbeats at this interval. Raise it for distant regions: `region span` and
-    /// `region switchover` refuse a round trip of more than two thirds of it.
+    /// A leader repeats the heartbeat that confirms a read if it gets no answer for this long.
     pub heartbeat_ms: u64,
     /// The target of a leadership transfer waits this long for the leader's last log entries. The value
     /// must be at least twice `heartbeat_ms`.

@@ -165,8 +165,8 @@ impl Fitness {
         self.state.lock().pauses.tick(now);
     }
 
-    /// What is added to the timeouts of Raft messages and elections while this node or a watched peer
-    /// is short of CPU. It is at most 5 s.
+    /// What is added to the waits for an election or a quorum while this node or a watched peer is
+    /// short of CPU. It is at most 5 s. A call to one peer gets its slack from `transport::timeout`.
     pub(crate) fn slack(&self) -> Duration {
         Duration::from_millis(self.slack_ms.load(Ordering::Relaxed))
     }

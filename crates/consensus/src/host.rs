@@ -62,6 +62,7 @@ use crate::state_machine::pending_splits::Births;
 use crate::state_machine::throttle::{Bulk, Pace};
 use crate::transport::fencing::Fencing;
 use crate::transport::stamp::Stamp;
+use crate::transport::timeout::PeerTimeout;
 use crate::transport::{CallKind, Peers, Wait};
 
 /// The cluster epoch of a cluster that never lost its home region.
@@ -425,12 +426,13 @@ impl Host {
         &self,
         node: NodeId,
         content: Bytes,
-        timeout: Duration,
+        timeout: impl Into<PeerTimeout>,
     ) -> Result<Bytes, CallError> {
         self.peers().call(node, CallKind::Server, content, timeout).await
     }
 
-    /// As [`Self::call`], for a client: whatever that takes, other calls do not wait for it.
+    /// As [`Self::call`], for a client: whatever that takes, other calls do not wait for it. The
+    /// timeout is a share of the client's deadline, and does not grow.
     ///
     /// # Errors
     /// [`CallError`] if there is no answer in time.
@@ -440,7 +442,7 @@ impl Host {
         content: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.peers().forward(node, content, Wait::For(timeout)).await
+        self.peers().forward(node, content, Wait::For(PeerTimeout::exact(timeout))).await
     }
 
     /// As [`Self::forward`], but gives up when the node has been silent for the liveness timeout.
@@ -453,7 +455,9 @@ impl Host {
         content: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.peers().forward(node, content, Wait::UnlessSuspected(timeout)).await
+        self.peers()
+            .forward(node, content, Wait::UnlessSuspected(PeerTimeout::exact(timeout)))
+            .await
     }
 
     /// Notes where a peer can be reached, beside what the catalog and handshakes say.

@@ -16,6 +16,7 @@ pub(crate) mod liveness;
 pub(crate) mod rejection;
 pub(crate) mod stamp;
 pub(crate) mod stream;
+pub(crate) mod timeout;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,11 +38,13 @@ use tonic::transport::Channel;
 use crate::config::Identity;
 use crate::error::CallError;
 use crate::format::protocol;
+use crate::health::liveness::Verdict;
 use crate::seams::Dial;
 use crate::transport::fencing::{Fencing, Permit};
 use crate::transport::liveness::Liveness;
 use crate::transport::rejection::{Belonging, FAILOVERS};
 use crate::transport::stamp::Stamp;
+use crate::transport::timeout::PeerTimeout;
 
 use stream::{LinkStream, StreamClass};
 
@@ -81,7 +84,7 @@ pub(crate) struct Place {
     refuses: AtomicBool,
     /// The protocol version agreed in its last handshake; 0 before the first.
     protocol: AtomicU32,
-    liveness: Liveness,
+    liveness: Arc<Liveness>,
 }
 
 impl Place {
@@ -259,7 +262,7 @@ impl Peers {
         peers.entry(node).or_insert_with(|| {
             let address = ArcSwap::from_pointee(address.to_owned());
             let refuses = AtomicBool::new(false);
-            let (protocol, liveness) = (0.into(), Liveness::default());
+            let (protocol, liveness) = (0.into(), Arc::default());
             let place = Arc::new(Place { node_id: node, address, refuses, protocol, liveness });
             let stream =
                 |class| LinkStream::start(self.clone(), place.clone(), class, self.messages_max);
@@ -312,9 +315,9 @@ impl Peers {
         node: NodeId,
         kind: CallKind,
         content: Bytes,
-        timeout: Duration,
+        timeout: impl Into<PeerTimeout>,
     ) -> Result<Bytes, CallError> {
-        self.call_over(|peer| &peer.calls, node, kind, content, Wait::For(timeout)).await
+        self.call_over(|peer| &peer.calls, node, kind, content, Wait::For(timeout.into())).await
     }
 
     /// One question to a peer's server for a client. However much clients send and are sent, it keeps no
@@ -332,10 +335,15 @@ impl Peers {
     ///
     /// # Errors
     /// Why it did not say.
-    pub(crate) async fn ask_range(&self, node: NodeId) -> Result<ProtocolRange, String> {
+    pub(crate) async fn ask_range(
+        &self,
+        node: NodeId,
+        timeout: PeerTimeout,
+    ) -> Result<ProtocolRange, String> {
         let peer = self.get(node).ok_or("its address is not known")?;
         let mut client = PeerClient::new(peer.channel(&peer.calls, &*self.dial)?);
-        let range = client.get_protocol(self.stamp.range()).await;
+        let range = std::pin::pin!(client.get_protocol(self.stamp.range()));
+        let range = timeout.run(peer.liveness(), range).await?;
         Ok(range.map_err(|status| status.message().to_owned())?.into_inner())
     }
 
@@ -363,14 +371,13 @@ impl Peers {
             kind: kind.number(),
             content,
         });
-        request.set_timeout(timeout);
+        request.set_timeout(timeout.max);
         let answer = permit.unless_revoked(async {
+            let response = std::pin::pin!(client.call(request));
             tokio::select! {
                 biased;
-                answer = tokio::time::timeout(timeout, client.call(request)) => {
-                    answer.map_err(|_| format!("no answer within {timeout:?}"))
-                }
-                () = peer.liveness().until_suspected(), if gives_up => {
+                answer = timeout.run(peer.liveness(), response) => answer,
+                () = peer.liveness().until(Verdict::Suspected), if gives_up => {
                     Err("the node is silent".to_owned())
                 }
             }
@@ -401,12 +408,12 @@ impl Peers {
 }
 
 /// How long a call waits for its response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Wait {
     /// So long.
-    For(Duration),
+    For(PeerTimeout),
     /// So long, or until the peer is suspected.
-    UnlessSuspected(Duration),
+    UnlessSuspected(PeerTimeout),
 }
 
 /// What a call asks.
@@ -420,8 +427,6 @@ pub(crate) enum CallKind {
     Vitals,
     /// What a shard's leader wants of a replica that is none yet, or no more.
     Member,
-    /// Whether replicas here may rest: nothing is asked of their shards.
-    Quiesce,
     /// That the node's leaders of some shards send a heartbeat.
     Rouse,
     /// Which of some shards are led by this node's replicas.
@@ -434,26 +439,22 @@ pub(crate) enum CallKind {
     Failover,
     /// What a recovery from a lost quorum needs beyond a failover.
     Recovery,
-    /// Whether a leader's node is lost to the node too, and how long its logs are.
-    LeaderLost,
     /// Where the log of the other of two voters ends.
     PairLog,
 }
 
 impl CallKind {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 11] = [
         Self::Server,
         Self::Catalog,
         Self::Vitals,
         Self::Member,
-        Self::Quiesce,
         Self::Rouse,
         Self::Leads,
         Self::SnapshotHeld,
         Self::SendSnapshot,
         Self::Failover,
         Self::Recovery,
-        Self::LeaderLost,
         Self::PairLog,
     ];
 
@@ -462,16 +463,14 @@ impl CallKind {
             Self::Server => 1,
             Self::Catalog => 2,
             Self::Vitals => 3,
-            // 4 is retired. Older releases ask again when it fails.
+            // 4, 6 and 13 are retired.
             Self::Member => 5,
-            Self::Quiesce => 6,
             Self::Rouse => 7,
             Self::Leads => 8,
             Self::SnapshotHeld => 9,
             Self::SendSnapshot => 10,
             Self::Failover => 11,
             Self::Recovery => 12,
-            Self::LeaderLost => 13,
             Self::PairLog => 14,
         }
     }

@@ -122,6 +122,8 @@ pub const FEATURE_FORMAT_4: &str = "format-4";
 pub const FEATURE_FORMAT_5: &str = "format-5";
 /// The same for data format 6.
 pub const FEATURE_FORMAT_6: &str = "format-6";
+/// The same for data format 7.
+pub const FEATURE_FORMAT_7: &str = "format-7";
 /// Bytes of the evidence in a request or response of Localize, at most.
 pub const LOCALIZE_EVIDENCE_BYTES_MAX: usize = 8_192;
 /// The first backup format that may hold audiences and links.

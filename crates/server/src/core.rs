@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
-use anchorhold_consensus::{Clock, Host, Offload};
+use anchorhold_consensus::{Clock, Host, Offload, PeerTimeout};
 use anchorhold_model::catalog::{CatalogState, NodeRecord};
 use anchorhold_model::{Key, NodeId, Timestamp};
 use anchorhold_proto::Failure;
@@ -116,7 +116,7 @@ pub struct Core {
     /// Nodes that did not answer a moment ago.
     pub(crate) silence: Silence,
     /// Replicas that could not answer a read a moment ago.
-    pub(crate) lagging: Lagging,
+    pub lagging: Lagging,
     /// What this node has seen since it leads the catalog; empty if it does not.
     pub(crate) seen: Mutex<Seen>,
     /// What this node has said of itself.
@@ -293,10 +293,10 @@ impl Core {
         &self,
         node: NodeId,
         question: &NodeRequest,
-        timeout: Duration,
+        timeout: impl Into<PeerTimeout>,
     ) -> Result<NodeReply, String> {
         let question = protocol::encode(question).map_err(|error| error.to_string())?;
-        let answer = self.host.call(node, question, timeout).await;
+        let answer = self.host.call(node, question, timeout.into()).await;
         let answer = answer.map_err(|error| format!("it does not answer: {error}"))?;
         protocol::decode(&answer).map_err(|error| error.to_string())
     }

@@ -162,11 +162,9 @@ impl Scheduler {
 
     /// One look, and what follows from it.
     async fn look(&mut self) {
-        let delay = NodeLiveness(&self.core.host).starvation_delay();
-        let timeout = cluster_status::REPORT_TIMEOUT + delay;
         let survey = match self.headroom.is_due() {
             true => links::survey(&self.core).await,
-            false => cluster_status::survey_within(&self.core, timeout).await,
+            false => self.core.survey().await,
         };
         let now = self.observer.now();
         if self.observer.has_slept(now) || self.observer.is_off(now, self.core.host.common_wall()) {

@@ -23,6 +23,10 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 pub(crate) const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// The longest stalls of a busy process are about this many times its mean timer lag.
 const STALL_PER_LAG: u32 = 20;
+/// The most that one late tick adds to the timer lag.
+pub(crate) const LAG_CAP: Duration = Duration::from_millis(250);
+/// The [`slack`] at the greatest timer lag.
+pub(crate) const SLACK_MAX: Duration = LAG_CAP.saturating_mul(STALL_PER_LAG);
 /// A suspected peer that is heard within this time was suspected wrongly.
 const WRONG_WITHIN: Duration = Duration::from_secs(1);
 /// How long a doubled timeout lasts.

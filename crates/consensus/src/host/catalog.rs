@@ -12,6 +12,7 @@ use crate::host::Host;
 use crate::seams::BoxFuture;
 use crate::transport::CallKind;
 use crate::transport::call::{AskError, PeerCall};
+use crate::transport::timeout::PeerTimeout;
 
 /// Wait between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -100,7 +101,7 @@ async fn propose_until_done(
         let answer = if target == own {
             propose_here(host, command.clone(), left).await
         } else {
-            ask(host, target, &command, left.min(ONE_CALL_MAX)).await
+            ask(host, target, &command, PeerTimeout::capped(ONE_CALL_MAX, left)).await
         };
         match answer {
             CatalogAnswer::Done(outcome) => return Ok(outcome),
@@ -118,7 +119,7 @@ async fn ask(
     host: &Host,
     target: NodeId,
     command: &CatalogCommand,
-    timeout: Duration,
+    timeout: PeerTimeout,
 ) -> CatalogAnswer {
     match host.peers().ask(target, command, timeout).await {
         Ok(answer) => answer,

@@ -137,9 +137,9 @@ impl Protocol<'_> {
             return Some(SUPPORTED.max);
         }
         // `GetProtocol` does not say who responds; the handshake shows that it is this node.
-        let range = tokio::time::timeout(ASK_TIMEOUT, self.host.peers().ask_range(node));
+        let range = self.host.peers().ask_range(node, ASK_TIMEOUT.into());
         let (range, is_that_node) = tokio::join!(range, self.handshake(node));
-        Some(range.ok()?.ok()?.max).filter(|_| is_that_node)
+        Some(range.ok()?.max).filter(|_| is_that_node)
     }
 
     /// Whether a node accepts this node's handshake, which it does only with a stamp as high.

@@ -47,8 +47,6 @@ pub struct RecoverySurvey {
     pub client_addresses: BTreeMap<NodeId, String>,
     /// Every node that one of them knows.
     pub known: BTreeSet<NodeId>,
-    /// The nodes that run a release before 0.2.0. They are asked nothing else.
-    pub old: BTreeSet<NodeId>,
     /// The lost nodes that answer, each with a node that it answered.
     pub answering: BTreeMap<NodeId, NodeId>,
 }
@@ -102,20 +100,13 @@ impl<'a> Recovery<'a> {
 
     async fn ask_all(self, nodes: &[NodeId], lost: &BTreeSet<NodeId>, survey: &mut RecoverySurvey) {
         let ask = |node: NodeId| async move {
-            let version = self.host.protocol().newest_version(node).await;
+            // A silent node fails this sooner than the call, whose timeout allows for cutting logs.
+            self.host.protocol().newest_version(node).await?;
             let call = RecoveryCall { probe: lost.clone(), cuts: Vec::new() };
-            match version {
-                Some(version) if FORMAT_3 <= version => {
-                    (node, false, call::ask(self.host, node, call).await.ok())
-                }
-                Some(_) | None => (node, version.is_some(), None),
-            }
+            Some((node, call::ask(self.host, node, call).await.ok()?))
         };
-        for (node, is_old, reply) in join_all(nodes.iter().copied().map(ask)).await {
-            survey.old.extend(is_old.then_some(node));
-            let Some(RecoveryReply { details, client_address, peers, answering }) = reply else {
-                continue;
-            };
+        for (node, reply) in join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten() {
+            let RecoveryReply { details, client_address, peers, answering } = reply;
             survey.details.insert(node, details);
             survey.client_addresses.insert(node, client_address);
             survey.answering.extend(answering.into_iter().map(|lost| (lost, node)));
@@ -132,7 +123,7 @@ impl<'a> Recovery<'a> {
     /// Carries a recovery out, or finishes it. Keys without a usable replica start empty if they lie
     /// within one of `may_empty`. Returns all shards, which have leaders and are in the catalog here.
     ///
-    /// The survivors must run 0.2.0 or later: they are raised to format 3, because an earlier release
+    /// The survivors are raised to format 3, so that none can go back to a release before 0.2.0, which
     /// would not fence the nodes that joined unseen.
     ///
     /// # Errors

@@ -202,7 +202,7 @@ impl ReplicaClient {
 
     async fn ask(&self, stream: &LinkStream, question: Question, timeout: Duration) -> Rpc<Bytes> {
         let answer = stream.ask(question).map_err(unreachable)?;
-        content(answer.receive(timeout).await)
+        content(answer.receive(timeout.into()).await)
     }
 
     async fn ask_for_vote(
@@ -221,11 +221,11 @@ impl ReplicaClient {
 
     /// Asks for a pre-vote. `None` if it is rejected or the node is lost.
     pub(super) async fn request_pre_vote(&self, request: &VoteRequest) -> Option<VoteResponse> {
-        let (peer, timeout) = (self.peer().ok()?, HELD_TIMEOUT + self.fitness.slack());
+        let peer = self.peer().ok()?;
         tokio::select! {
             biased;
-            response = self.ask_for_vote(MessageKind::PreVote, request, timeout) => response.ok(),
-            () = peer.liveness().until_suspected() => None,
+            response = self.ask_for_vote(MessageKind::PreVote, request, HELD_TIMEOUT) => response.ok(),
+            () = peer.liveness().until(Verdict::Suspected) => None,
         }
     }
 
@@ -241,7 +241,7 @@ impl ReplicaClient {
         let message = wire::encode(&VoteMessage::new(self.target, &log_query()));
         let question = self.question(MessageKind::PreVote, message, false);
         let answer = self.peer().ok()?.control.ask(question).ok()?;
-        let (kind, content) = answer.receive(HELD_TIMEOUT).await.ok()?;
+        let (kind, content) = answer.receive(HELD_TIMEOUT.into()).await.ok()?;
         if kind != MessageKind::Answer {
             return Some(None);
         }
@@ -282,7 +282,7 @@ impl ReplicaClient {
         let question = self.question(MessageKind::Append, message, may_wait);
         let answer = stream.ask(question).map_err(unreachable)?;
         Ok(async move {
-            let answer = content(answer.receive(timeout).await);
+            let answer = content(answer.receive(timeout.into()).await);
             drop(room);
             let answer = answer?;
             let answer: AppendAnswer =
@@ -365,7 +365,7 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
         async move {
             let peer = self.peer()?;
             let session = self.sessions.fetch_add(1, Ordering::Relaxed);
-            let timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN) + self.fitness.slack();
+            let timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
             let client: &'s ReplicaClient = self;
             let input = if self.heartbeat {
                 input.left_stream()

@@ -17,6 +17,7 @@ use crate::read::{ReadLevel, ReadView};
 use crate::replica::read_index::{Confirmed, RoundFailure};
 use crate::replica::read_quorum::ReadQuorum;
 use crate::transport::stream::Question;
+use crate::transport::timeout::PeerTimeout;
 
 /// Wait between attempts to reach a leader within one read.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -66,7 +67,7 @@ impl Replica {
         };
         let answer = peer.control.ask(question).map_err(|_| RoundFailure::NoQuorum)?;
         let answer = tokio::select! {
-            answer = answer.receive(timeout) => answer,
+            answer = answer.receive(PeerTimeout::exact(timeout)) => answer,
             () = self.led_by_another_than(leader) => return Err(RoundFailure::NotLeader),
         };
         match answer {

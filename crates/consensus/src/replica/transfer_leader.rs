@@ -48,8 +48,9 @@ impl Replica {
         // its log is complete. On an idle shard nothing else sends one.
         self.send_heartbeat();
         let client = self.network.client(target.0, node, false);
-        let timeout = self.transfer_timeout + self.fitness.slack();
+        let timeout = self.transfer_timeout;
         if client.ask_to_take_over(&metrics.vote, last_log.as_ref(), timeout).await.is_ok() {
+            let timeout = timeout + self.fitness.slack();
             self.while_leading(timeout, self.until(|it| it.state != ServerState::Leader)).await;
         }
         if self.calls_itself_leader() {

@@ -7,13 +7,12 @@
 //! Not here: Raft messages (`stream`), and calls between servers, whose bytes this crate does not
 //! decode ([`Peers::call`], [`Peers::forward`]).
 
-use std::time::Duration;
-
 use anchorhold_model::NodeId;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::timeout::PeerTimeout;
 use super::{CallKind, Peers};
 use crate::error::CallError;
 use crate::format::wire::{self, WireError};
@@ -58,7 +57,7 @@ impl Peers {
         &self,
         node: NodeId,
         request: &C,
-        timeout: Duration,
+        timeout: impl Into<PeerTimeout>,
     ) -> Result<C::Response, AskError> {
         let response = self.call(node, C::KIND, wire::encode(request), timeout).await?;
         Ok(wire::decode(C::RESPONSE_NAME, &response)?)

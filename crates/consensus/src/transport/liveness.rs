@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::stream::Question;
+use super::timeout::PeerTimeout;
 use super::{Peer, Peers};
 use crate::format::wire::MessageKind;
 use crate::health::liveness::Verdict;
@@ -32,7 +33,8 @@ pub(crate) struct Liveness {
     is_watched: AtomicBool,
     has_connected: AtomicBool,
     has_returned: AtomicBool,
-    verdict: Mutex<Verdict>,
+    pub(super) verdict: Mutex<Verdict>,
+    slack: Mutex<Duration>,
     round_trip: Mutex<Option<Duration>>,
     /// Ends the backoff of links that are down.
     pub(super) redial: Notify,
@@ -64,6 +66,15 @@ impl Liveness {
         *self.round_trip.lock() = Some(round_trip);
     }
 
+    /// How much longer a response may take, because this node or the peer is short of CPU.
+    pub(super) fn slack(&self) -> Duration {
+        *self.slack.lock()
+    }
+
+    pub(crate) fn set_slack(&self, slack: Duration) {
+        *self.slack.lock() = slack;
+    }
+
     /// Has the peer probed for a while whenever it is silent.
     pub(crate) fn watch(&self) {
         self.is_watched.store(true, Ordering::Relaxed);
@@ -83,13 +94,13 @@ impl Liveness {
         self.has_returned.swap(false, Ordering::Relaxed)
     }
 
-    /// Has the peer watched, and ends when it is suspected. A call that is answered before the first
+    /// Has the peer watched, and ends at this verdict or worse. A call that is answered before the first
     /// check causes no probe, and succeeds even if its peer is suspected.
-    pub(crate) async fn until_suspected(&self) {
+    pub(crate) async fn until(&self, verdict: Verdict) {
         loop {
             tokio::time::sleep(CALL_CHECK_INTERVAL).await;
             self.watch();
-            if self.verdict() != Verdict::Alive {
+            if verdict <= self.verdict() {
                 return;
             }
         }
@@ -121,7 +132,7 @@ impl Peer {
     pub(crate) async fn probe(&self, timeout: Duration) -> Option<Bytes> {
         let (kind, content) = (MessageKind::Probe, Bytes::new());
         let answer = self.control.ask(Question { group: NO_GROUP, kind, content, may_wait: false });
-        let (kind, content) = answer.ok()?.receive(timeout).await.ok()?;
+        let (kind, content) = answer.ok()?.receive(PeerTimeout::exact(timeout)).await.ok()?;
         (kind == MessageKind::Answer).then_some(content)
     }
 }

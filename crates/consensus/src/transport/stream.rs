@@ -18,6 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::format::wire::MessageKind;
 use crate::transport::fencing::Permit;
+use crate::transport::liveness::Liveness;
+use crate::transport::timeout::PeerTimeout;
 use crate::transport::{HOLD, MESSAGE_BYTES_MAX, Peers, Place};
 
 /// Messages that one frame carries, at most.
@@ -65,6 +67,7 @@ pub(crate) struct LinkStream {
     pending: Pending,
     next_id: AtomicU64,
     room: Arc<Semaphore>,
+    liveness: Arc<Liveness>,
 }
 
 /// Room that a question takes until this is dropped.
@@ -76,6 +79,7 @@ pub(crate) struct Room {
 pub(crate) struct Answer {
     id: u64,
     pending: Pending,
+    liveness: Arc<Liveness>,
     receiver: oneshot::Receiver<(MessageKind, Bytes)>,
 }
 
@@ -98,13 +102,10 @@ impl Answer {
     /// Why there is none.
     pub(crate) async fn receive(
         mut self,
-        timeout: Duration,
+        timeout: PeerTimeout,
     ) -> Result<(MessageKind, Bytes), String> {
-        match tokio::time::timeout(timeout, &mut self.receiver).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) => Err("the link broke".into()),
-            Err(_) => Err(format!("no answer within {timeout:?}")),
-        }
+        let answer = timeout.run(&self.liveness, &mut self.receiver).await?;
+        answer.map_err(|_| "the link broke".into())
     }
 }
 
@@ -116,10 +117,10 @@ impl LinkStream {
         messages_max: usize,
     ) -> Self {
         let (outgoing, queue) = mpsc::channel(messages_max);
-        let pending = Pending::default();
+        let (pending, liveness) = (Pending::default(), Arc::clone(&place.liveness));
         tokio::spawn(run(peers, place, class, queue, pending.clone()));
         let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
-        Self { outgoing, pending, next_id: AtomicU64::new(1), room }
+        Self { outgoing, pending, next_id: AtomicU64::new(1), room, liveness }
     }
 
     /// Waits until questions of so many bytes more may be under way: a slow link that were given all
@@ -138,7 +139,8 @@ impl LinkStream {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.pending.lock().insert(id, sender);
-        let answer = Answer { id, pending: self.pending.clone(), receiver };
+        let (pending, liveness) = (self.pending.clone(), Arc::clone(&self.liveness));
+        let answer = Answer { id, pending, liveness, receiver };
         let message = LinkMessage {
             id,
             shard_id: question.group.shard,
@@ -353,7 +355,8 @@ mod tests {
     async fn what_nobody_waits_for_any_more_is_not_sent() {
         let (outgoing, mut queue) = mpsc::channel(8);
         let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
-        let stream = LinkStream { outgoing, pending: Pending::default(), next_id: 1.into(), room };
+        let (pending, liveness) = Default::default();
+        let stream = LinkStream { outgoing, pending, next_id: 1.into(), room, liveness };
         let ask = || {
             let (group, content) = (GroupId { shard: 1, incarnation: 1 }, Bytes::new());
             stream.ask(Question { group, kind: MessageKind::Append, content, may_wait: false })
@@ -369,7 +372,8 @@ mod tests {
     async fn questions_wait_for_room_and_the_largest_gets_it_too() {
         let (outgoing, _queue) = mpsc::channel(8);
         let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
-        let stream = LinkStream { outgoing, pending: Pending::default(), next_id: 1.into(), room };
+        let (pending, liveness) = Default::default();
+        let stream = LinkStream { outgoing, pending, next_id: 1.into(), room, liveness };
         let large = stream.room(usize::MAX).await;
         let mut next = std::pin::pin!(stream.room(1));
         assert!(futures::poll!(&mut next).is_pending());

@@ -66,7 +66,7 @@ pub(crate) async fn ask_others(registry: Arc<Registry>) {
 
 async fn ask(registry: &Registry, node: NodeId) {
     let asked = registry.parts().seams.clock.monotonic();
-    match registry.peers().ask(node, &VitalsCall, ASK_TIMEOUT + registry.fitness().slack()).await {
+    match registry.peers().ask(node, &VitalsCall, ASK_TIMEOUT).await {
         Ok(vitals) => registry.fitness().note(node, vitals, asked),
         Err(AskError::Call(_)) => {}
         Err(AskError::Decode(error)) => {

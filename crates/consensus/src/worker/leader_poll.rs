@@ -122,10 +122,9 @@ fn plan(registry: &Registry, ready: &BTreeMap<NodeId, bool>) -> BTreeMap<NodeId,
 }
 
 async fn send(registry: Arc<Registry>, node: NodeId, Poll { followers, mut behind }: Poll) {
-    let timeout = CALL_TIMEOUT + registry.fitness().slack();
     if !followers.is_empty() {
         let call = LeadsCall(followers.iter().map(|(replica, _)| name(replica)).collect());
-        let response = registry.peers().ask(node, &call, timeout).await.unwrap_or_default();
+        let response = registry.peers().ask(node, &call, CALL_TIMEOUT).await.unwrap_or_default();
         for ((replica, term), claim) in followers.into_iter().zip(response) {
             replica.note_leader_claim(term, claim.is_some_and(|(at, _)| term <= at.term));
             if claim.is_some_and(|(at, _)| !replica.has_reached(at)) {
@@ -134,7 +133,7 @@ async fn send(registry: Arc<Registry>, node: NodeId, Poll { followers, mut behin
         }
     }
     if !behind.is_empty() {
-        drop(registry.peers().ask(node, &HeartbeatCall(behind), timeout).await);
+        drop(registry.peers().ask(node, &HeartbeatCall(behind), CALL_TIMEOUT).await);
     }
 }
 

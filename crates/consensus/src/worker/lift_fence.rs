@@ -88,14 +88,7 @@ async fn leaders_last(host: &Host, replica: &Replica) -> Option<LogPosition> {
     let asked = others.filter_map(|id| {
         let peer = membership.get_node(&id).filter(|peer| host.is_heard(NodeId(peer.node_id)))?;
         let client = network.client(id, peer, false);
-        Some(async move {
-            // A quiesced leader of release 0.4.0 rejects the request that wakes it.
-            let response = match client.query_log().await? {
-                Some(response) => response,
-                None => client.query_log().await??,
-            };
-            bound_of(&response, id, term)
-        })
+        Some(async move { bound_of(&client.query_log().await??, id, term) })
     });
     join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().max()
 }

@@ -19,7 +19,7 @@ use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 
 use crate::format::{protocol, wire};
-use crate::health::liveness::{Delays, Detector, Observation, TICK, TIMER_SLACK, slack};
+use crate::health::liveness::{Delays, Detector, LAG_CAP, Observation, TICK, TIMER_SLACK, slack};
 use crate::health::slow_link::RegionLinks;
 use crate::health::window::Window;
 use crate::host::registry::Registry;
@@ -31,8 +31,6 @@ const ROUND: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node stays watched after the last reason for it.
 const WATCHED_FOR: Duration = Duration::from_secs(10);
-/// The most that one late tick adds to the timer lag.
-const LAG_CAP: Duration = Duration::from_millis(250);
 /// A tick that is this late follows a pause of the process, which says nothing about its load.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
@@ -140,6 +138,7 @@ impl Target {
         }
         let is_watched = now < self.watched_until;
         let timer_lag = tick.timer_lag.max(self.timer_lag());
+        peer.liveness().set_slack(slack(timer_lag));
         let round_trip = self.round_trips.mean(PROBE_TIMEOUT);
         if !round_trip.is_zero() {
             peer.liveness().set_round_trip(round_trip);

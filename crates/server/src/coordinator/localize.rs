@@ -135,10 +135,6 @@ impl Localization<'_> {
         if let Some(failure) = failures.into_iter().find(is_fatal) {
             return Err(failure);
         }
-        for found in &mut response.anchors {
-            // A node of 0.2.0 does not count them.
-            found.inliers = u32::try_from(found.inlier_keypoints.len()).unwrap_or(u32::MAX);
-        }
         response.anchors.sort_by_key(|found| Reverse(found.inliers));
         // Those that were compared come before those that could not be.
         response.misses.sort_by_key(|miss| Reverse((miss.inliers, miss.reason)));

@@ -139,12 +139,11 @@ async fn ask_for_read_index(core: &Core) -> Option<u64> {
     if !may_ask(core) {
         return None;
     }
-    let timeout = ASK_TIMEOUT + NodeLiveness(&core.host).starvation_delay();
     let ask = |node: NodeId| async move {
         if node == core.place.node {
             return read_index(core).await;
         }
-        match core.ask_node(node, &NodeRequest::CatalogReadIndex, timeout).await {
+        match core.ask_node(node, &NodeRequest::CatalogReadIndex, ASK_TIMEOUT).await {
             Ok(NodeReply::CatalogReadIndex(index)) => index,
             Ok(_) | Err(_) => None,
         }

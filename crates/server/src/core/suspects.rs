@@ -7,6 +7,7 @@
 //! Nodes that did not answer at all are tracked here too, in [`Silence`].
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_model::{NodeId, ShardId};
@@ -23,7 +24,10 @@ const SILENCE_REST: Duration = Duration::from_secs(1);
 
 /// Who lags, and until when that counts.
 #[derive(Default)]
-pub(crate) struct Lagging(Mutex<BTreeMap<Lag, Duration>>);
+pub struct Lagging {
+    until: Mutex<BTreeMap<Lag, Duration>>,
+    failed_reads: AtomicU64,
+}
 
 /// A replica, and the reads that it could not answer.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +48,11 @@ impl Lag {
 }
 
 impl Lagging {
+    /// How often a read has waited for a replica in vain.
+    pub fn failed_reads(&self) -> u64 {
+        self.failed_reads.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn begin(
         &self,
         shard: ShardId,
@@ -52,7 +61,8 @@ impl Lagging {
         now: Duration,
     ) {
         let Some(lag) = Lag::of(shard, node, request) else { return };
-        let mut lags = self.0.lock();
+        self.failed_reads.fetch_add(1, Ordering::Relaxed);
+        let mut lags = self.until.lock();
         if LAGS_MAX <= lags.len() {
             lags.clear();
         }
@@ -67,7 +77,7 @@ impl Lagging {
         now: Duration,
     ) -> bool {
         let Some(lag) = Lag::of(shard, node, request) else { return false };
-        self.0.lock().get(&lag).is_some_and(|until| now < *until)
+        self.until.lock().get(&lag).is_some_and(|until| now < *until)
     }
 }
 
@@ -129,7 +139,7 @@ mod tests {
         for shard in (0..).take(2 * LAGS_MAX + 1) {
             lagging.begin(ShardId(shard), NodeId(2), &get, now);
         }
-        assert_eq!(lagging.0.lock().len(), 1);
+        assert_eq!(lagging.until.lock().len(), 1);
     }
 
     #[test]

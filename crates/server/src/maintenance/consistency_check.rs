@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{DigestError, Replica, node_of_catalog_replica};
+use anchorhold_consensus::{DigestError, PeerTimeout, Replica, node_of_catalog_replica};
 use anchorhold_model::{NodeId, ShardId};
 use anchorhold_storage::StateError;
 use futures::future::join_all;
@@ -183,7 +183,7 @@ impl Core {
             let members = catalog.shards.get(&shard)?.replicas.iter();
             let others = members.map(|replica| replica.node_id).filter(|id| *id != self.place.node);
             let others = others.collect();
-            survey = self.survey_of(catalog, others, REPORT_TIMEOUT).await;
+            survey = self.survey_of(catalog, others, REPORT_TIMEOUT.into()).await;
             survey.shards().into_iter().find(|one| one.descriptor.shard_id == shard)?
         };
         let applied = found.replicas.values().filter_map(|replica| replica.applied_index).max();
@@ -214,7 +214,7 @@ impl Core {
         }
         let patience_ms = u64::try_from(PATIENCE.as_millis()).unwrap_or(u64::MAX);
         let question = NodeRequest::Digest { shard, index, patience_ms, bytes_per_second };
-        match self.ask_node(node, &question, budget).await {
+        match self.ask_node(node, &question, PeerTimeout::exact(budget)).await {
             Ok(NodeReply::Digested(held)) => held,
             Ok(_) => Err(unknown("unexpected response")),
             Err(error) => Err(unknown(error)),

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, Trouble, node_of_catalog_replica};
+use anchorhold_consensus::{FORMAT_4, PeerTimeout, Trouble, node_of_catalog_replica};
 use anchorhold_model::catalog::{
     CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState, Wish,
 };
@@ -141,7 +141,7 @@ pub enum Health {
 }
 
 /// Asks every node how it is, and waits so long for the reports.
-pub(super) async fn survey_within(core: &Core, timeout: Duration) -> Survey {
+pub(super) async fn survey_within(core: &Core, timeout: PeerTimeout) -> Survey {
     let catalog = core.catalog();
     let is_other =
         |node: &NodeRecord| node.state != NodeState::Removed && node.node_id != core.place.node;
@@ -154,7 +154,7 @@ pub(super) async fn survey_within(core: &Core, timeout: Duration) -> Survey {
 impl Core {
     /// Asks every node how it is.
     pub async fn survey(&self) -> Survey {
-        survey_within(self, REPORT_TIMEOUT).await
+        survey_within(self, REPORT_TIMEOUT.into()).await
     }
 
     /// Asks only these of the other nodes how they are.
@@ -162,7 +162,7 @@ impl Core {
         &self,
         catalog: Arc<CatalogState>,
         others: Vec<NodeId>,
-        timeout: Duration,
+        timeout: PeerTimeout,
     ) -> Survey {
         let asked =
             others.into_iter().map(|node| async move { self.ask_report(node, timeout).await });
@@ -184,7 +184,7 @@ impl Core {
         }
     }
 
-    async fn ask_report(&self, node: NodeId, timeout: Duration) -> Option<NodeReport> {
+    async fn ask_report(&self, node: NodeId, timeout: PeerTimeout) -> Option<NodeReport> {
         let asked = self.known_reports.ask(node);
         let question = NodeRequest::Status { known: asked.mark() };
         match self.ask_node(node, &question, timeout).await {
@@ -451,6 +451,7 @@ impl Survey {
         let voters = || shard.descriptor.voters();
         let stay =
             voters().filter(|voter| !is_lost(voter) && shard.counts(voter) && may_vote(voter));
+        let stay = stay.filter(|voter| !self.links.unchecked.contains(&voter.node_id));
         let stay: Vec<NodeId> =
             stay.map(|voter| voter.node_id).filter(|node| stores(*node)).collect();
         let reached = |from| stay.iter().filter(|to| !self.links.is_cut(from, **to)).count();

@@ -24,21 +24,30 @@ pub(crate) async fn survey(core: &Core) -> Survey {
         return links::survey(core).await;
     }
     let probe = |node: NodeId| async move {
-        let is_stalled = if node == core.place.node {
-            is_stalled(core).await
-        } else {
-            let reply = core.ask_node(node, &NodeRequest::ProbeDisk, ASK_TIMEOUT).await;
-            matches!(reply, Ok(NodeReply::IsDiskStalled(true)))
-        };
-        is_stalled.then_some(node)
+        if node == core.place.node {
+            return Some((node, is_stalled(core).await));
+        }
+        match core.ask_node(node, &NodeRequest::ProbeDisk, ASK_TIMEOUT).await {
+            Ok(NodeReply::IsDiskStalled(is_stalled)) => Some((node, is_stalled)),
+            Ok(_) | Err(_) => None,
+        }
     };
     let nodes = core.catalog().nodes.keys().copied().collect::<Vec<_>>();
     let probes = join_all(nodes.into_iter().filter(|node| !core.host.is_silent(*node)).map(probe));
-    let (mut survey, stalled) = join(links::survey(core), probes).await;
-    for node in stalled.into_iter().flatten() {
-        survey.reports.entry(node).and_modify(|it| it.troubles.push(Trouble::DiskStalled));
-    }
+    let (mut survey, probes) = join(links::survey(core), probes).await;
+    add_probes(&mut survey, &probes.into_iter().flatten().collect::<Vec<_>>());
     survey
+}
+
+/// `probes` has the nodes that answered, and whether their disks are stalled.
+fn add_probes(survey: &mut Survey, probes: &[(NodeId, bool)]) {
+    for (node, report) in &mut survey.reports {
+        if probes.contains(&(*node, true)) {
+            report.troubles.push(Trouble::DiskStalled);
+        } else if !probes.contains(&(*node, false)) {
+            survey.links.unchecked.insert(*node);
+        }
+    }
 }
 
 /// Probes this node's disk.
@@ -54,4 +63,28 @@ pub(crate) async fn is_stalled(core: &Core) -> bool {
         offload.spawn(Box::new(work)).await;
     };
     tokio::time::timeout(PROBE_TIMEOUT, probed).await.is_err()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::LinksReport;
+    use crate::scheduler::cluster_status::tests::survey;
+
+    /// The nodes that are safe to stop if all three send their status, and these answer the rest.
+    fn safe_to_stop(with_links: &[u64], with_probe: &[u64]) -> Vec<u64> {
+        let mut found = survey(&[1, 2, 3]);
+        let report = || LinksReport { unreachable: Vec::new(), chain: Vec::new(), cas: Vec::new() };
+        links::add_reports(&mut found, with_links.iter().map(|node| (NodeId(*node), report())));
+        let probes: Vec<_> = with_probe.iter().map(|node| (NodeId(*node), false)).collect();
+        add_probes(&mut found, &probes);
+        (1..=3).filter(|node| found.at_risk_without(NodeId(*node)).is_empty()).collect()
+    }
+
+    #[test]
+    fn no_stop_relies_on_a_node_whose_links_or_disk_are_unknown() {
+        assert_eq!(safe_to_stop(&[1, 2, 3], &[1, 2, 3]), [1, 2, 3]);
+        assert_eq!(safe_to_stop(&[1, 3], &[1, 2, 3]), [2]);
+        assert_eq!(safe_to_stop(&[1, 2, 3], &[1, 2]), [3]);
+    }
 }

@@ -34,6 +34,9 @@ const FINGERPRINT_BYTES: usize = 4;
 pub(crate) struct Links {
     /// Pairs that do not reach each other, the lower id first.
     pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
+    /// Nodes that sent their status, but did not answer a question about their links or their disk.
+    /// No quorum may rely on them.
+    pub(super) unchecked: BTreeSet<NodeId>,
     /// Of the nodes with TLS.
     trust: BTreeMap<NodeId, PeerTrust>,
 }
@@ -51,7 +54,17 @@ pub(crate) async fn survey(core: &Core) -> Survey {
     };
     let asked = join(report(core), join_all(others(core).into_iter().map(ask)));
     let (mut survey, (own, others)) = join(core.survey(), asked).await;
-    for (node, report) in others.into_iter().flatten().chain([(core.place.node, own)]) {
+    add_reports(&mut survey, others.into_iter().flatten().chain([(core.place.node, own)]));
+    survey
+}
+
+pub(super) fn add_reports(
+    survey: &mut Survey,
+    reports: impl IntoIterator<Item = (NodeId, LinksReport)>,
+) {
+    survey.links.unchecked.extend(survey.reports.keys());
+    for (node, report) in reports {
+        survey.links.unchecked.remove(&node);
         for other in report.unreachable {
             if survey.is_up(node) && survey.is_up(other) {
                 survey.links.cut.insert((node.min(other), node.max(other)));
@@ -61,7 +74,6 @@ pub(crate) async fn survey(core: &Core) -> Survey {
             survey.links.trust.insert(node, PeerTrust::new(report.chain, report.cas));
         }
     }
-    survey
 }
 
 /// This node's links. Silent nodes are asked once more: one may just have come back.

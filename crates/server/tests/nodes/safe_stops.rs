@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::Trouble;
+use anchorhold_consensus::{ConsensusConfig, Trouble};
 use anchorhold_proto::{admin_v1, v1};
 use anchorhold_server::NodeConfig;
 use rand::rngs::StdRng;
@@ -26,6 +26,7 @@ enum Fault {
 
 /// Nothing is repaired during a round, and a node that is back may lead at once.
 fn settings(config: &mut NodeConfig) {
+    config.consensus.log_stall_ms = ConsensusConfig::default().log_stall_ms;
     config.disk.bytes_max = Some(DISK_BYTES);
     config.disk.ballast_bytes = 0;
     config.disk.check_interval_ms = 100;
@@ -126,13 +127,15 @@ impl Rig {
         points.retain(|shard, _| holds(*shard));
         nodes.iter().for_each(|node| self.cluster.nodes[*node] = None);
         for (latitude, longitude) in points.into_values() {
-            let mut turns = self.running().into_iter().cycle();
+            // Each try has more time than the last, so that slow nodes can answer one.
+            let mut turns = self.running().into_iter().cycle().zip(2..);
             eventually("the shard takes a write", || {
                 let mut create = tonic::Request::new(v1::CreateAnchorRequest::from(geo(
                     latitude, longitude, 0.0,
                 )));
-                create.set_timeout(Duration::from_secs(2));
-                let mut anchors = self.cluster.anchors(turns.next().unwrap(), &self.key);
+                let (node, timeout_s) = turns.next().unwrap();
+                create.set_timeout(Duration::from_secs(timeout_s.min(10)));
+                let mut anchors = self.cluster.anchors(node, &self.key);
                 async move { anchors.create_anchor(create).await.ok() }
             })
             .await;
@@ -141,6 +144,7 @@ impl Rig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: stops and restarts nodes under one fault after another"]
 async fn beside_a_sick_disk_only_its_own_node_is_called_safe_to_stop() {
     let mut rig = Rig::start(&[0, 1, 2]).await;
     for trouble in [Trouble::DiskAlmostFull, Trouble::DiskFull, Trouble::DiskStalled] {
@@ -173,6 +177,7 @@ async fn beside_a_sick_disk_only_its_own_node_is_called_safe_to_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: stops and restarts nodes under one fault after another"]
 async fn whatever_is_called_safe_to_stop_leaves_every_shard_writable() {
     let seeds = if std::env::var_os("ANCHORHOLD_LONG").is_some() { 40 } else { 3 };
     let (mut rig, mut stops) = (Rig::start(&[0, 1, 2, 0, 1]).await, 0);

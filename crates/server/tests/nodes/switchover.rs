@@ -1,13 +1,19 @@
 //! The scheduler gives paired shards their learners, and exchanges the roles in a switchover.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anchorhold_model::catalog::{CatalogCommand, RegionChange};
 use anchorhold_model::{NodeId, ReplicaId, ReplicaRole, ShardId};
-use anchorhold_proto::admin_v1::MergeShardRequest;
+use anchorhold_proto::admin_v1::{MergeShardRequest, SwitchOverRegionRequest};
 use anchorhold_server::NodeConfig;
 use anchorhold_server::core::Core;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
 
 use crate::cluster::{Cluster, eventually};
 use crate::healing::{read_all, write};
@@ -69,6 +75,80 @@ async fn a_switchover_and_the_way_back_keep_every_replica() {
         assert_eq!(served_by(&cluster, &core, to).await, replicas);
         read_all(&cluster, 4, &key, &ids).await;
     }
+    drop(core);
+    cluster.stop_all().await;
+}
+
+/// Passes bytes on after 150 ms.
+async fn copy_delayed(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+    let (sender, mut chunks) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            drop(sender.send((sleep(Duration::from_millis(150)), buffer[..length].to_vec())));
+        }
+    });
+    while let Some((delay, chunk)) = chunks.recv().await {
+        delay.await;
+        if to.write_all(&chunk).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Starts a proxy with a round trip of 300 ms, and returns its address.
+async fn distant_proxy(to: SocketAddr) -> String {
+    let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = port.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((near, _)) = port.accept().await {
+            let Ok(far) = TcpStream::connect(to).await else { continue };
+            drop((near.set_nodelay(true), far.set_nodelay(true)));
+            let (near, far) = (near.into_split(), far.into_split());
+            tokio::spawn(copy_delayed(near.0, far.1));
+            tokio::spawn(copy_delayed(far.0, near.1));
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: six nodes, with a round trip of 300 ms between their regions"]
+async fn a_switchover_to_a_distant_region_with_a_starved_node_is_accepted_and_completes() {
+    let mut cluster = Cluster::start_with(6, in_two_regions).await;
+    let key = cluster.account("one", SHARDS).await;
+    let mut ids = write(&cluster, &key, 12, 1).await;
+    let mut dials = [BTreeMap::new(), BTreeMap::new()];
+    for node in 0..6 {
+        let peer = cluster.nodes[node].as_ref().unwrap().addresses().peer;
+        dials[1 - node / 3].insert(peer.to_string(), distant_proxy(peer).await);
+    }
+    cluster.stop_all().await;
+    for node in 0..6 {
+        cluster.try_restart(node, |it| it.peer_dial = dials[node / 3].clone()).await.unwrap();
+    }
+    cluster.wait_healthy().await;
+    let (core, region, to) = (core(&cluster, 0), "north".to_owned(), "south".to_owned());
+    let change = RegionChange::Pair { pair: to.clone() };
+    start(&core, CatalogCommand::SetRegion { region: region.clone(), change }).await;
+    let replicas = served_by(&cluster, &core, "north").await;
+
+    // A node of south hardly runs for six seconds, and then its report takes over a second.
+    let stall = async |frozen, ms| {
+        sleep(Duration::from_millis(ms)).await;
+        drop(frozen);
+    };
+    for _ in 0..15 {
+        stall(cluster.freeze(5).await, 400).await;
+        sleep(Duration::from_millis(20)).await;
+    }
+    let (mut regions, frozen) = (cluster.regions(0), cluster.freeze(5).await);
+    let switchover = regions.switch_over_region(SwitchOverRegionRequest { region, to });
+    tokio::join!(switchover, stall(frozen, 1_100)).0.unwrap();
+
+    assert_eq!(served_by(&cluster, &core, "south").await, replicas);
+    ids.extend(write(&cluster, &key, 12, 100).await);
+    read_all(&cluster, 4, &key, &ids).await;
     drop(core);
     cluster.stop_all().await;
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, Trouble};
+use anchorhold_consensus::{FORMAT_4, PeerTimeout, Trouble};
 use anchorhold_model::catalog::{AccessRole, CatalogState, NodeRecord, NodeState, Wish};
 use anchorhold_model::{AccountNumber, Key, KeyRange, NodeId, ShardId};
 use anchorhold_proto::admin_v1 as wire;
@@ -14,7 +14,7 @@ use anchorhold_proto::convert::{
 };
 use anchorhold_proto::limits::page_size;
 use anchorhold_proto::limits::{
-    FEATURE_FORMAT_4, FEATURE_FORMAT_5, FEATURE_FORMAT_6, FEATURE_JPEG,
+    FEATURE_FORMAT_4, FEATURE_FORMAT_5, FEATURE_FORMAT_6, FEATURE_FORMAT_7, FEATURE_JPEG,
 };
 use anchorhold_proto::text::uuid_text;
 use anchorhold_proto::v1::{TokenScope, token_scope};
@@ -269,7 +269,8 @@ async fn release_ballast(
     let released = if node == core.place.node {
         core.release_ballast()
     } else if is_known(&*core.catalog_with(is_known, &call.deadline).await?) {
-        match core.ask_node(node, &NodeRequest::ReleaseBallast, call.deadline.remaining()).await {
+        let timeout = PeerTimeout::exact(call.deadline.remaining());
+        match core.ask_node(node, &NodeRequest::ReleaseBallast, timeout).await {
             Ok(NodeReply::BallastReleased(released)) => released,
             Ok(_) => Err("unexpected response".to_owned()),
             Err(reason) => Err(reason),
@@ -490,17 +491,13 @@ async fn compare_replicas(
 
 fn server_info(call: &Call) -> wire::GetServerInfoResponse {
     let core = &call.core;
-    let has_format_4 = core.host.protocol().has_format(FORMAT_4);
-    let takes_jpeg = core.current_limits().accept_pixels;
-    let format_5 =
-        core.host.protocol().has_format(anchorhold_consensus::FORMAT_5).then_some(FEATURE_FORMAT_5);
-    let format_6 =
-        core.host.protocol().has_format(anchorhold_consensus::FORMAT_6).then_some(FEATURE_FORMAT_6);
+    let protocol = core.host.protocol();
     let features = [
-        has_format_4.then_some(FEATURE_FORMAT_4),
-        format_5,
-        format_6,
-        takes_jpeg.then_some(FEATURE_JPEG),
+        protocol.has_format(FORMAT_4).then_some(FEATURE_FORMAT_4),
+        protocol.has_format(anchorhold_consensus::FORMAT_5).then_some(FEATURE_FORMAT_5),
+        protocol.has_format(anchorhold_consensus::FORMAT_6).then_some(FEATURE_FORMAT_6),
+        protocol.has_format(anchorhold_consensus::FORMAT_7).then_some(FEATURE_FORMAT_7),
+        core.current_limits().accept_pixels.then_some(FEATURE_JPEG),
     ];
     wire::GetServerInfoResponse {
         node_id: core.place.node.0,

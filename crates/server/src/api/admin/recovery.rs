@@ -38,7 +38,9 @@ pub(super) async fn recover(
         return Err(answers(core.place.node, "this call"));
     }
     let survey = core.host.recovery().survey(&lost).await;
-    check_nodes(&survey)?;
+    if let Some((node, survivor)) = survey.answering.first_key_value() {
+        return Err(answers(*node, &survivor.to_string()));
+    }
     let catalog = newest_catalog(&call, &survey).await?;
     let survivors: Vec<NodeId> = survey.inspection.reports.keys().copied().collect();
     let copies = last_sync::collect(core, &survivors).await;
@@ -77,19 +79,6 @@ fn lost_nodes(request: &wire::RecoverClusterRequest) -> Result<BTreeSet<NodeId>,
         return Err(FieldError::invalid("confirm_lost_node_ids", problem));
     }
     Ok(lost)
-}
-
-/// Refuses if a lost node answers, or a survivor runs an earlier release.
-fn check_nodes(survey: &RecoverySurvey) -> Result<(), Failure> {
-    if let Some((node, survivor)) = survey.answering.first_key_value() {
-        return Err(answers(*node, &survivor.to_string()));
-    }
-    if survey.old.is_empty() {
-        return Ok(());
-    }
-    let old: Vec<NodeId> = survey.old.iter().copied().collect();
-    let old = words::subject(&old, "runs", "run");
-    Err(impossible(format!("{old} an earlier release: upgrade all surviving nodes first")))
 }
 
 /// The catalog that the recovery continues from. Without a quorum that is the best surviving log,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_4;
+use anchorhold_consensus::{FORMAT_4, PeerTimeout};
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{AccountNumber, NodeId, ShardId};
 use anchorhold_proto::convert::duration_to_wire;
@@ -72,7 +72,8 @@ pub(crate) async fn get(
         return Err(Failure::new(Reason::NodeNotFound, format!("there is no node {node}")));
     }
     let question = NodeRequest::CallStats { has_subjects };
-    let stats = core.ask_node(node, &question, deadline.remaining()).await.and_then(|reply| {
+    let timeout = PeerTimeout::exact(deadline.remaining());
+    let stats = core.ask_node(node, &question, timeout).await.and_then(|reply| {
         let NodeReply::CallStats(stats) = reply else { return Err("unexpected response".into()) };
         wire::GetCallStatsResponse::decode(&stats[..]).map_err(|error| error.to_string())
     });

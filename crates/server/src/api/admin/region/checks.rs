@@ -1,8 +1,7 @@
-//! Whether the nodes that answer can carry a change of regions: enough zones, and a round trip that
-//! Raft's timers allow.
+//! Whether the nodes that answer can carry a change of regions: enough zones, and working links
+//! between the regions.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anchorhold_model::catalog::{ClassKind, NodeRecord, RegionChange, Wish};
 use anchorhold_proto::{Failure, Reason};
@@ -28,7 +27,7 @@ pub(super) async fn check(core: &Core, region: &str, change: &RegionChange) -> R
             let regions: Vec<&str> = std::iter::once(region).chain(others).collect();
             let survey = core.survey().await;
             match check_span(&survey, &regions, config.voters_regional) {
-                Ok(()) => check_round_trips(core, &survey, &regions).await,
+                Ok(()) => check_links(core, &survey, &regions).await,
                 refused => refused,
             }
         }
@@ -53,7 +52,7 @@ async fn check_switchover(
     }
     // Only the target needs all its zones: a region that has lost one can still be evacuated.
     check_zones(&survey, [to], voters)?;
-    check_round_trips(core, &survey, &[from, to]).await
+    check_links(core, &survey, &[from, to]).await
 }
 
 /// Each region must be able to hold its own shards, and no switchover may be under way.
@@ -135,45 +134,22 @@ fn check_span(survey: &Survey, regions: &[&str], voters: usize) -> Result<(), St
     ))
 }
 
-/// Measures the round trip between each two regions.
-async fn check_round_trips(core: &Core, survey: &Survey, regions: &[&str]) -> Result<(), String> {
+/// Each two regions must reach each other.
+async fn check_links(core: &Core, survey: &Survey, regions: &[&str]) -> Result<(), String> {
     let mut checks = Vec::new();
     for (position, from) in regions.iter().enumerate() {
         for to in &regions[position + 1..] {
-            checks.push(check_round_trip(core, survey, from, to));
+            checks.push(check_link(core, survey, from, to));
         }
     }
     try_join_all(checks).await.map(drop)
 }
 
-async fn check_round_trip(
-    core: &Core,
-    survey: &Survey,
-    from: &str,
-    to: &str,
-) -> Result<(), String> {
+async fn check_link(core: &Core, survey: &Survey, from: &str, to: &str) -> Result<(), String> {
     let node_in = |region| live_nodes(survey, region).next().map(|node| node.node_id);
     let unreachable = || format!("{from} cannot reach {to}");
     let (one, other) = node_in(from).zip(node_in(to)).ok_or_else(unreachable)?;
-    let time = round_trip::between(core, one, other).await.ok_or_else(unreachable)?;
-    check_timers(time, core.host.config().heartbeat_ms)
-        .map_err(|advice| format!("the round trip between {from} and {to} is {advice}"))
-}
-
-/// Refuses a round trip that is too long, naming timers that suit it.
-fn check_timers(round_trip: Duration, heartbeat_ms: u64) -> Result<(), String> {
-    if round_trip <= round_trip::limit(heartbeat_ms) {
-        return Ok(());
-    }
-    let round_trip_ms = round_trip.as_millis();
-    let advised_ms = (2 * round_trip_ms).next_multiple_of(50);
-    Err(format!(
-        "{round_trip_ms} ms, more than 2/3 of consensus.heartbeat_ms ({heartbeat_ms}). Restart \
-         every node with consensus.heartbeat_ms = {advised_ms}, \
-         consensus.election_timeout_ms_min = {} and consensus.election_timeout_ms_max = {}",
-        3 * advised_ms,
-        5 * advised_ms
-    ))
+    round_trip::between(core, one, other).await.map(drop).ok_or_else(unreachable)
 }
 
 #[cfg(test)]
@@ -220,15 +196,5 @@ mod tests {
         let reason = check(&["n", "n", "n", "s", "e"]).unwrap_err();
         assert!(reason.ends_with("n has 3, s has 1, e has 1"), "{reason}");
         assert_eq!(check(&["n", "n", "n", "s", "s"]).unwrap_err(), "e does not answer");
-    }
-
-    #[test]
-    fn a_long_round_trip_is_refused_with_timers_that_suit_it() {
-        assert_eq!(check_timers(Duration::from_millis(100), 150), Ok(()));
-        let advice = check_timers(Duration::from_millis(140), 150).unwrap_err();
-        for setting in ["heartbeat_ms = 300", "ms_min = 900", "ms_max = 1500"] {
-            assert!(advice.contains(setting), "{advice}");
-        }
-        assert_eq!(check_timers(Duration::from_millis(140), 300), Ok(()));
     }
 }

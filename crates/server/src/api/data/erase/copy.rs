@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anchorhold_consensus::PeerTimeout;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{AccountNumber, Epoch, NodeId, ShardId};
 use anchorhold_proto::failure::METADATA_REGION;
@@ -49,7 +50,7 @@ pub(super) async fn wait(call: &Call, shards: &[ErasedShard]) -> Result<(), Fail
             others.extend(nodes_in(&catalog, region).map(|node| node.node_id));
         }
         others.retain(|node| *node != core.place.node);
-        let timeout = REPORT_TIMEOUT.min(until.remaining());
+        let timeout = PeerTimeout::capped(REPORT_TIMEOUT, until.remaining());
         let survey = core.survey_of(core.catalog(), others, timeout).await;
         lagging.retain(|region| {
             let shards = if of_shards.contains(region) { shards } else { &[] };
