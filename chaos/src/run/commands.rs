@@ -18,7 +18,7 @@ mod upgrade;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, Client, ClientError, admin_v1, v1};
+use anchorhold_client::{AdminClient, Client, admin_v1, v1};
 use anyhow::Context as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -87,8 +87,7 @@ impl Commands {
             }
             CommandKind::Span { region, others } => {
                 let request = admin_v1::SpanRegionsRequest { region, others: others.into() };
-                let admin = admin(run)?;
-                despite_spikes(run, longest, || admin.span_regions(request.clone())).await?;
+                admin(run)?.span_regions(request).await?;
                 note(run, RegionEvent::Spanned)?;
             }
             CommandKind::Switchover { region, to, detach } => {
@@ -188,24 +187,6 @@ fn admin(run: &Run) -> anyhow::Result<AdminClient> {
     run.driver.admin_of(&run.driver.members(), CALL_DEADLINE)
 }
 
-/// Repeats a call while it is refused for the round trip between regions. The nodes measure that
-/// once, and a busy machine can double it for a moment. Returns when the accepted call was made.
-async fn despite_spikes<T, Call: Future<Output = Result<T, ClientError>>>(
-    run: &Run,
-    longest: Duration,
-    call: impl Fn() -> Call,
-) -> anyhow::Result<u64> {
-    let give_up = Instant::now() + longest;
-    loop {
-        let asked_ns = run.clock.now_ns();
-        let Err(error) = call().await else { return Ok(asked_ns) };
-        if !error.message().contains("the round trip between") || give_up <= Instant::now() {
-            return Err(error.into());
-        }
-        note(run, RegionEvent::Command { text: format!("again after {error}") })?;
-    }
-}
-
 /// Begins a switchover, and waits for its end unless `detach` is set.
 async fn switch_over(
     run: &Run,
@@ -216,9 +197,8 @@ async fn switch_over(
 ) -> anyhow::Result<()> {
     let snapshots_before = run.driver.snapshots_received()?;
     let request = admin_v1::SwitchOverRegionRequest { region: region.clone(), to: to.clone() };
-    let admin = admin(run)?;
-    let asked_ns =
-        despite_spikes(run, longest, || admin.switch_over_region(request.clone())).await?;
+    let asked_ns = run.clock.now_ns();
+    admin(run)?.switch_over_region(request).await?;
     if detach {
         return Ok(());
     }

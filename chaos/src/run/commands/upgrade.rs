@@ -87,12 +87,17 @@ async fn drain_and_stop(run: &Run, name: &str, longest: Duration) -> anyhow::Res
     let admin = admin(run)?;
     admin.drain_node(admin_v1::DrainNodeRequest { node_id }).await?;
     let give_up = Instant::now() + longest;
-    while 0 < admin.explain_node(admin_v1::ExplainNodeRequest { node_id }).await?.leaders {
+    while !is_drained(&admin.explain_node(admin_v1::ExplainNodeRequest { node_id }).await?) {
         ensure!(Instant::now() < give_up, "{name} is not drained within {longest:?}");
         sleep(LOOK_INTERVAL).await;
     }
     ensure!(run.driver.stop_node(name).await?, "{name} did not stop when it was told to");
     Ok(node_id)
+}
+
+/// What `node drain --wait` waits for. On a busy machine another voter may still be catching up.
+fn is_drained(node: &admin_v1::ExplainNodeResponse) -> bool {
+    node.leaders == 0 && node.quorum_risk.is_none()
 }
 
 async fn start_and_resume(
@@ -116,4 +121,21 @@ async fn try_previous_release(run: &Run, name: &str, is_finalized: bool) -> anyh
     let node = name.to_owned();
     run.events.append(EventKind::PreviousReleaseTried { node, is_finalized, error })?;
     Ok(opens)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_leaders_is_not_stopped_while_a_quorum_needs_it() {
+        let node = |leaders, quorum_risk| admin_v1::ExplainNodeResponse {
+            leaders,
+            quorum_risk,
+            ..Default::default()
+        };
+        assert!(is_drained(&node(0, None)));
+        assert!(!is_drained(&node(1, None)));
+        assert!(!is_drained(&node(0, Some(admin_v1::Blocked::default()))));
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use anchorhold_commands::transfer::checkpoint::Ledger;
+use anchorhold_commands::transfer::import::for_batches;
 
 /// The account's name.
 const ACCOUNT: &str = "demo";
@@ -47,7 +48,7 @@ pub(super) async fn load(
         return Err(Failure::new(Exit::Usage, problem, "mend the file").into());
     }
     let api_key = account(&cluster, &admin).await?;
-    let client = Client::connect(config(api_key)).await?;
+    let client = Client::connect(config(api_key.clone())).await?;
     let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
     let identity = anchorhold_commands::transfer::import::identity(
         info.cluster_id,
@@ -59,10 +60,11 @@ pub(super) async fn load(
     let mut ledger = Ledger::open(&cluster.data_dir().join(name), &identity)?;
     let mut stored = 0;
     if !ledger.is_complete() {
-        lay_out(&admin, &client, &scanned).await?;
+        lay_out(&admin.with_deadline(BATCH_DEADLINE), &client, &scanned).await?;
         let started = Instant::now();
+        let importer = Client::connect(for_batches(config(api_key))).await?;
         let sender =
-            Sender::new(client.with_deadline(BATCH_DEADLINE), scanned.survey.digest, PARALLEL)?;
+            Sender::new(importer, scanned.survey.digest, PARALLEL)?.with_deadline(BATCH_DEADLINE);
         let sent = sender.send(source, &scanned, Some(&mut ledger)).await?;
         ledger.note_complete()?;
         let seconds = started.elapsed().as_secs_f64();

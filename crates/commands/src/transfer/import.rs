@@ -10,7 +10,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, Client, ClientError, Reason, admin_v1, v1};
+use anchorhold_client::{AdminClient, Client, ClientConfig, ClientError, Reason, admin_v1, v1};
 use anchorhold_files::{Mapping, counted};
 use anchorhold_model::{AccountNumber, Alias, AnchorId, Pose, RequestId};
 use anchorhold_proto::text::to_hex;
@@ -97,6 +97,9 @@ const BATCH_DEADLINE: Duration = Duration::from_secs(60);
 /// How long a connection may be silent. What asks whether the node is still there waits behind all that was
 /// sent before: a megabyte, which takes so long at 1 Mbit/s.
 const KEEPALIVE: Duration = Duration::from_secs(8);
+/// How long one try of a batch may take. A node that runs out of time answers with failed items. The
+/// client sees no timeout in that, so it does not give the next try more time.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What an import did.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -136,9 +139,8 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     if args.dry_run && !args.update {
         return report::print_dry_run(context.output, &scanned, None);
     }
-    let mut config = context.client_config(1)?;
-    config.retry.keepalive = KEEPALIVE;
-    let client = Client::connect(config).await?.with_deadline(BATCH_DEADLINE);
+    let client = Client::connect(for_batches(context.client_config(1)?)).await?;
+    let client = client.with_deadline(BATCH_DEADLINE);
     if scanned.maps_left_out != 0 {
         let count = counted(scanned.maps_left_out, "feature map");
         tell(&format!("warning: {count} left out: --feature-maps DIR says where they are"));
@@ -185,6 +187,13 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     ledger.note_complete()?;
     report_left_out(sent);
     print(&context, &scanned, sent, started.elapsed())
+}
+
+/// Gives a client the timeouts for sending batches.
+pub fn for_batches(mut config: ClientConfig) -> ClientConfig {
+    config.retry.keepalive = KEEPALIVE;
+    config.retry.attempt_timeout = ATTEMPT_TIMEOUT;
+    config
 }
 
 /// What an import with `--update` did.

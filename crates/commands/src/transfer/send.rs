@@ -34,6 +34,7 @@ pub struct Sender {
     account: AccountNumber,
     digest: [u8; 32],
     parallel: usize,
+    retry_deadline: Duration,
     keeps_ids: bool,
     /// Whether every row has an alias, by which its anchor is found.
     is_by_alias: bool,
@@ -102,8 +103,11 @@ struct Delivered {
     has_maps: bool,
 }
 
-/// How long items of a batch that failed by themselves are sent again.
-const ITEMS_DEADLINE: Duration = Duration::from_secs(60);
+/// How long a batch is sent again by default, whether it fails as a whole or in some items.
+const RETRY_DEADLINE: Duration = Duration::from_secs(60);
+/// The least time for a call just before that deadline. A resumed import relies on both together
+/// being shorter than `checkpoint::ON_ITS_WAY_SECONDS_MAX`.
+const LAST_CALL_TIME: Duration = Duration::from_secs(10);
 /// How long one feature map may be sent: up to a megabyte each, many of them share the uplink.
 const MAP_DEADLINE: Duration = Duration::from_secs(180);
 /// Between two tries of a batch.
@@ -123,11 +127,17 @@ impl Sender {
             account,
             digest,
             parallel: parallel.max(1),
+            retry_deadline: RETRY_DEADLINE,
             keeps_ids: false,
             is_by_alias: false,
             order: Order::default(),
             conflicts_seen: Arc::default(),
         })
+    }
+
+    /// A sender that retries a batch for so long.
+    pub fn with_deadline(self, deadline: Duration) -> Self {
+        Self { client: self.client.with_deadline(deadline), retry_deadline: deadline, ..self }
     }
 
     /// A sender whose anchors keep their ids. Its digest must be another one each time: what was deleted
@@ -321,9 +331,10 @@ impl Sender {
             ids_only: true,
             keep_ids: self.keeps_ids,
         };
-        let deadline = Instant::now() + ITEMS_DEADLINE;
+        let deadline = Instant::now() + self.retry_deadline;
         loop {
-            let reply = self.client.batch_create_anchors(request.clone()).await;
+            let left = deadline.saturating_duration_since(Instant::now()).max(LAST_CALL_TIME);
+            let reply = self.client.with_deadline(left).batch_create_anchors(request.clone()).await;
             let reply = reply.with_context(|| lines(batch))?;
             if reply.results.len() != batch.anchors.len() {
                 bail!("{}: the node answered for other anchors", lines(batch));
@@ -563,4 +574,61 @@ fn lines(batch: &Batch) -> String {
     let [first, last] = [batch.lines.iter().min(), batch.lines.iter().max()];
     let [first, last] = [first, last].map(|line| line.copied().unwrap_or_default());
     format!("{} on lines {first} to {last}", counted(batch.lines.len() as u64, "row"))
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_client::ClientConfig;
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+
+    use super::*;
+    use crate::transfer::import::for_batches;
+
+    /// Answers like a node that needs 5 s for a batch of one anchor, but at once.
+    async fn starved_node(
+        headers: axum::http::HeaderMap,
+        _: axum::body::Bytes,
+    ) -> impl axum::response::IntoResponse {
+        let timeout_us = headers["grpc-timeout"].to_str().unwrap().strip_suffix('u').unwrap();
+        let result = if timeout_us.parse::<u64>().unwrap() < 5_000_000 {
+            let reason = "COMMIT_UNKNOWN".to_owned();
+            Created::Error(v1::ItemError { reason, ..Default::default() })
+        } else {
+            Created::Anchor(Default::default())
+        };
+        let results = vec![v1::BatchCreateAnchorsResult { result: Some(result) }];
+        let message = v1::BatchCreateAnchorsResponse { results, ..Default::default() };
+        let mut body = vec![0, 0, 0, 0, u8::try_from(message.encoded_len()).unwrap()];
+        message.encode(&mut body).unwrap();
+        ([("content-type", "application/grpc"), ("grpc-status", "0")], body)
+    }
+
+    #[tokio::test]
+    async fn a_batch_gets_the_time_that_a_starved_node_needs() {
+        let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let endpoints = vec![incoming.local_addr().unwrap().to_string()];
+        let node = axum::Router::new().fallback(starved_node);
+        tokio::spawn(Server::builder().add_routes(node.into()).serve_with_incoming(incoming));
+        let api_key = "key".to_owned();
+        let usual = ClientConfig { endpoints, api_key, direct: false, ..ClientConfig::default() };
+        let deliver = async |config: ClientConfig, retry_deadline: Duration| {
+            let sender = Sender {
+                client: Client::connect(config).await.unwrap(),
+                account: AccountNumber(1),
+                digest: [0; 32],
+                parallel: 1,
+                retry_deadline,
+                keeps_ids: false,
+                is_by_alias: false,
+                order: Order::default(),
+                conflicts_seen: Arc::default(),
+            };
+            let batch = Batch { number: 0, anchors: vec![v1::Anchor::default()], lines: vec![1] };
+            sender.deliver(&batch).await
+        };
+        deliver(for_batches(usual.clone()), RETRY_DEADLINE).await.unwrap();
+        let error = deliver(usual, Duration::ZERO).await.unwrap_err();
+        assert!(format!("{error:#}").contains("COMMIT_UNKNOWN"), "{error:#}");
+    }
 }
