@@ -6,7 +6,7 @@ use anchorhold_consensus::{ConsensusConfig, MemberChange, MemberError, ProposeEr
 use anchorhold_model::{Command, OperationId, RequestId, ShardId, Write};
 
 use crate::members;
-use crate::support::{PATIENCE, TestCluster, anchor, eventually};
+use crate::support::{PATIENCE, TestCluster, anchor, eventually, test_config};
 
 /// Timers so long that no election starts by itself while a test looks.
 fn slow_elections() -> ConsensusConfig {
@@ -14,7 +14,7 @@ fn slow_elections() -> ConsensusConfig {
         election_timeout_ms_min: 2_000,
         election_timeout_ms_max: 4_000,
         liveness_timeout_ms: 0,
-        ..ConsensusConfig::default()
+        ..test_config()
     }
 }
 

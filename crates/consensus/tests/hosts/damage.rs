@@ -11,7 +11,10 @@ use anchorhold_storage::fs::{FileSystem, MemoryFs};
 use anchorhold_storage::{GroupId, LogPosition, LogStore, LogWrite, Lost, SegmentedLog};
 
 use crate::members::change;
-use crate::support::{DurableDisk, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor, eventually};
+use crate::support::{
+    DurableDisk, HOME, NEWEST_FORMAT, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor,
+    eventually, test_config,
+};
 
 /// Where a node's log lies on its disk.
 const LOG_DIR: &str = "/log";
@@ -29,7 +32,7 @@ struct Setup {
 
 impl Setup {
     async fn start() -> Self {
-        let config = ConsensusConfig { checkpoint_interval_ms: 50, ..ConsensusConfig::default() };
+        let config = ConsensusConfig { checkpoint_interval_ms: 50, ..test_config() };
         let cluster = TestCluster::start_on(3, config, || Some(DurableDisk::new())).await;
         let mut keys: Vec<Key> = (0..400).map(|item| anchor(item * 8).id.key()).collect();
         keys.sort_unstable();
@@ -292,7 +295,7 @@ fn replica_on(node: &TestNode, shard: ShardId) -> Option<Arc<Replica>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_that_lost_entries_vote_again_in_the_idle_catalog_and_in_a_quiesced_shard() {
-    let config = ConsensusConfig { quiesce_after_ms: 300, ..ConsensusConfig::default() };
+    let config = ConsensusConfig { quiesce_after_ms: 300, ..test_config() };
     let mut cluster = TestCluster::start_on(3, config, || Some(DurableDisk::new())).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let mut ids = Vec::new();
@@ -327,11 +330,10 @@ async fn replicas_that_lost_entries_vote_again_in_the_idle_catalog_and_in_a_quie
 /// Two nodes: both vote in the shard, and in the catalog the second is a learner beside one voter. The
 /// second comes back from a crash with an unreadable frame, and catches up.
 async fn two_nodes_after_a_lost_frame(is_finalized: bool) -> (TestCluster, ShardId, usize) {
-    let config = ConsensusConfig { quiesce_after_ms: 300, ..ConsensusConfig::default() };
-    let mut cluster = TestCluster::start_on(2, config, || Some(DurableDisk::new())).await;
-    if is_finalized {
-        cluster.nodes[0].host().protocol().finalize().await.unwrap();
-    }
+    let config = ConsensusConfig { quiesce_after_ms: 300, ..test_config() };
+    let format = if is_finalized { NEWEST_FORMAT } else { 2 };
+    let mut cluster =
+        TestCluster::start_at(format, &[HOME; 2], config, || Some(DurableDisk::new())).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     for item in 0..10 {
         cluster.write(shard, item).await;
@@ -359,20 +361,21 @@ async fn two_nodes_after_a_lost_frame(is_finalized: bool) -> (TestCluster, Shard
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_two_voters_and_a_learner_beside_one_voter_get_rid_of_their_fences() {
-    let (mut cluster, shard, _) = two_nodes_after_a_lost_frame(false).await;
-    // No leader is elected without the vote of the replica that was fenced.
-    crash(&mut cluster, 0).await;
-    cluster.restart(0).await;
-    let id = cluster.write(shard, 10).await;
-    check_everywhere(&cluster, shard, &[anchor(0).id, anchor(9).id, id]).await;
+    for is_finalized in [true, false] {
+        let (mut cluster, shard, _) = two_nodes_after_a_lost_frame(is_finalized).await;
+        // No leader is elected without the vote of the replica that was fenced.
+        crash(&mut cluster, 0).await;
+        cluster.restart(0).await;
+        let id = cluster.write(shard, 10).await;
+        check_everywhere(&cluster, shard, &[anchor(0).id, anchor(9).id, id]).await;
+    }
 }
 
 /// A shard with two voters and ten anchors, whose second voter leads and stops. Each of the `damaged`
 /// nodes comes back with an unreadable frame.
 async fn two_voters_without_a_leader(damaged: &[usize]) -> (TestCluster, ShardId) {
-    let config = ConsensusConfig::default();
+    let config = test_config();
     let mut cluster = TestCluster::start_on(2, config, || Some(DurableDisk::new())).await;
-    cluster.nodes[0].host().protocol().finalize().await.unwrap();
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let node = cluster.nodes[1].identity.node_id;
     change(&cluster, shard, &MemberChange::TransferLeader { node }).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 #[cfg(debug_assertions)]
 use anchorhold_consensus::hooks::Mutant;
-use anchorhold_consensus::{MemberChange, ReadLevel, TakeoverError};
+use anchorhold_consensus::{ConsensusConfig, MemberChange, ReadLevel, TakeoverError};
 use anchorhold_model::catalog::{
     CatalogCommand, Failover, NodeState, RegionChange, SchedulerRecord,
 };
@@ -17,9 +17,9 @@ use anchorhold_storage::{
     GroupId, HardState, LogEntry, LogPosition, LogStore as _, LogWrite, MemoryState,
 };
 
-use crate::members::change;
+use crate::members::{change, no_elections};
 use crate::split::{owner, settle, split, write};
-use crate::support::{PATIENCE, TestCluster, anchor, eventually};
+use crate::support::{PATIENCE, TestCluster, anchor, eventually, test_config};
 
 const NORTH: [usize; 3] = [0, 1, 2];
 const SOUTH: [usize; 3] = [3, 4, 5];
@@ -44,8 +44,12 @@ async fn propose(cluster: &TestCluster, command: CatalogCommand) {
 
 /// North and south, paired, and further nodes in other regions.
 async fn paired(others: &[&str]) -> TestCluster {
+    paired_with(others, test_config()).await
+}
+
+async fn paired_with(others: &[&str], config: ConsensusConfig) -> TestCluster {
     let regions = [&["north"; 3][..], &["south"; 3], others].concat();
-    let cluster = TestCluster::start_in(&regions).await;
+    let cluster = TestCluster::start_in_on(&regions, config, || None).await;
     let change = RegionChange::Pair { pair: "south".to_owned() };
     propose(&cluster, CatalogCommand::SetRegion { region: "north".to_owned(), change }).await;
     cluster
@@ -163,7 +167,6 @@ async fn lose_north_with_unequal_logs(cluster: &mut TestCluster) -> [Vec<AnchorI
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_longest_log_takes_over_and_the_others_become_equal_to_it() {
     let mut cluster = paired(&[]).await;
-    cluster.finalize().await;
     let [mut kept, lost] = lose_north_with_unequal_logs(&mut cluster).await;
     let version_of = |cluster: &TestCluster, id| {
         let replicas = cluster.nodes[5].host().replicas();
@@ -233,7 +236,8 @@ async fn taking_the_shortest_log_is_noticed_by_the_writes_that_it_loses() {
 
 /// A node of a third region has applied two entries of north's catalog that south never got.
 async fn third_region_has_the_same_catalog(prepare: impl FnOnce(&TestCluster)) -> bool {
-    let mut cluster = paired(&["east"]).await;
+    // An election in north would give the lost entries a term of their own, and hide the mutant.
+    let mut cluster = paired_with(&["east"], no_elections()).await;
     assert!(have_equal_catalogs(&cluster, 0, 3).await && have_equal_catalogs(&cluster, 0, 6).await);
     SOUTH.into_iter().for_each(|number| cut_from_north(&cluster, number));
     for operators_max in [Some(7), Some(8)] {

@@ -9,14 +9,14 @@ use anchorhold_model::ShardId;
 use bytes::Bytes;
 
 use crate::members::no_elections;
-use crate::support::{PATIENCE, TestCluster, eventually};
+use crate::support::{PATIENCE, TestCluster, eventually, test_config};
 
 /// Probes as by default, and election timers longer than any test waits.
 fn only_probes() -> ConsensusConfig {
     ConsensusConfig {
         election_timeout_ms_min: 600_000,
         election_timeout_ms_max: 900_000,
-        ..ConsensusConfig::default()
+        ..test_config()
     }
 }
 
@@ -135,7 +135,7 @@ async fn a_forwarded_call_ends_when_its_node_is_silent() {
 async fn a_node_with_a_slow_link_gives_up_its_leaders_once_the_cluster_is_finalized() {
     // Heartbeats do not time out on the slow link, so only its health can cost the node its lead.
     let config = ConsensusConfig { heartbeat_ms: 1_000, ..no_elections() };
-    let cluster = TestCluster::start_with(3, config).await;
+    let cluster = TestCluster::start_unfinalized(3, config).await;
     let (shard, leader) = led_shard(&cluster).await;
     let troubles = |node: usize| cluster.nodes[node].host().fitness_report().troubles;
     cluster.wires.slow_down(&cluster.nodes[leader].address, Duration::from_millis(150));

@@ -7,7 +7,7 @@ use anchorhold_storage::fs::FileSystem as _;
 use anchorhold_storage::{DiskState, GroupId, LogEntry, LogPosition, LogStore as _, LogWrite};
 
 use crate::fitness::try_write;
-use crate::support::{PATIENCE, TestCluster, anchor, eventually};
+use crate::support::{PATIENCE, TestCluster, anchor, eventually, test_config};
 use crate::{members, split};
 
 fn small_snapshots() -> ConsensusConfig {
@@ -15,7 +15,7 @@ fn small_snapshots() -> ConsensusConfig {
         snapshot_entries: 40,
         snapshot_entries_kept: 5,
         checkpoint_interval_ms: 50,
-        ..ConsensusConfig::default()
+        ..test_config()
     }
 }
 
@@ -59,7 +59,7 @@ async fn a_leader_whose_process_has_ended_is_replaced_without_an_election_timeou
         election_timeout_ms_min: 600_000,
         election_timeout_ms_max: 900_000,
         liveness_timeout_ms: 0,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let mut cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
@@ -82,7 +82,7 @@ async fn heartbeats_that_a_follower_cannot_answer_yet_do_not_pile_up_there() {
         election_timeout_ms_min: 10_000,
         election_timeout_ms_max: 15_000,
         liveness_timeout_ms: 0,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
@@ -130,7 +130,7 @@ async fn a_follower_whose_state_waits_for_room_still_votes_and_goes_on_afterward
         election_timeout_ms_min: 3_000,
         election_timeout_ms_max: 4_000,
         liveness_timeout_ms: 0,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let mut cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
@@ -241,7 +241,7 @@ async fn a_clean_stop_hands_leadership_over_at_once() {
     // An election would have waited for the lease at least; a transfer has a term of one more.
     let term = cluster.nodes[next].host().replica(shard).unwrap().status().term;
     assert!(term <= 3, "term {term}");
-    tokio::time::timeout(Duration::from_secs(10), cluster.write(shard, 1)).await.unwrap();
+    tokio::time::timeout(PATIENCE, cluster.write(shard, 1)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

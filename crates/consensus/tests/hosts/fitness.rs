@@ -9,7 +9,7 @@ use anchorhold_model::{AnchorId, Command, OperationId, Outcome, RequestId, Shard
 use anchorhold_storage::DiskState;
 use bytes::Bytes;
 
-use crate::support::{PATIENCE, TestCluster, anchor, eventually, start_alone};
+use crate::support::{PATIENCE, TestCluster, anchor, eventually, start_alone, test_config};
 
 /// One write at whoever leads, once.
 pub(crate) async fn try_write(
@@ -237,7 +237,7 @@ async fn a_node_whose_clock_is_off_gives_its_leaderships_away() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_does_not_answer_gives_its_leaderships_away() {
-    let config = ConsensusConfig { log_stall_ms: 500, ..ConsensusConfig::default() };
+    let config = ConsensusConfig { log_stall_ms: 500, ..test_config() };
     let cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     cluster.write(shard, 1).await;
@@ -284,7 +284,7 @@ async fn an_unfit_leader_hands_nothing_over_to_the_only_fit_node_before_that_has
         election_timeout_ms_max: 15_000,
         liveness_timeout_ms: 0,
         log_stall_ms: 600_000,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];

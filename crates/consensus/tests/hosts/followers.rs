@@ -14,7 +14,7 @@ use futures::{StreamExt as _, stream};
 use crate::fitness::fill_a_follower;
 use crate::members::change;
 use crate::seeding::{connect, hello, latest_file, send_file};
-use crate::support::{PATIENCE, TestCluster, eventually};
+use crate::support::{PATIENCE, TestCluster, eventually, test_config};
 
 /// Kinds of link messages.
 const HELLO: u32 = 1;
@@ -175,7 +175,7 @@ async fn followers_confirm_their_leader_while_an_entry_waits_for_their_disks() {
         election_timeout_ms_min: 10_000,
         election_timeout_ms_max: 15_000,
         liveness_timeout_ms: 0,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("one", Vec::new()).await[0];

@@ -7,10 +7,13 @@ use std::time::Duration;
 use anchorhold_consensus::{ConsensusConfig, ProposeError};
 use anchorhold_model::{Key, Outcome, Rejection, ShardId, Write};
 use anchorhold_storage::{DiskState, LogConfig, LogPosition, LogStore as _};
+use anchorhold_testing::wait::until;
 use futures::future::join_all;
 
 use crate::fitness::{fill_a_follower, try_write};
-use crate::support::{DurableDisk, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor, eventually};
+use crate::support::{
+    DurableDisk, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor, eventually, test_config,
+};
 
 /// The bound under test.
 const BYTES_MAX: u64 = 64 << 10;
@@ -30,7 +33,7 @@ fn no_bounds() -> ConsensusConfig {
         snapshot_log_bytes: u64::MAX,
         shard_log_bytes_max: u64::MAX,
         checkpoint_interval_ms: 20,
-        ..ConsensusConfig::default()
+        ..test_config()
     }
 }
 
@@ -269,14 +272,9 @@ async fn logs_shrink_before_all_together_reach_the_bound_of_the_disk() {
     let disk = || Some(DurableDisk { log, ..DurableDisk::new() });
     let cluster = TestCluster::start_on(1, no_bounds(), disk).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
-    let written = async {
-        for item in 0..2 * DISK_BYTES_MAX / FILLING_BYTES as u64 {
-            while create(&cluster, shard, item).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, written).await.expect("all of it is taken");
+    for item in 0..2 * DISK_BYTES_MAX / FILLING_BYTES as u64 {
+        until("room for the next write", || create(&cluster, shard, item)).await;
+    }
 }
 
 /// It would keep every copy until there is room.

@@ -13,7 +13,7 @@ use anchorhold_storage::{GroupId, LogStore as _};
 
 use crate::seeding::create_empty;
 use crate::split;
-use crate::support::{PATIENCE, TestCluster, TestNode, eventually};
+use crate::support::{PATIENCE, TestCluster, TestNode, eventually, test_config};
 
 const NEW_ID: ReplicaId = ReplicaId(1 << 48 | 16);
 
@@ -312,8 +312,7 @@ pub(crate) fn no_elections() -> ConsensusConfig {
         election_timeout_ms_min: 6_000,
         election_timeout_ms_max: 9_000,
         liveness_timeout_ms: 0,
-        log_stall_ms: 60_000,
-        ..ConsensusConfig::default()
+        ..test_config()
     }
 }
 

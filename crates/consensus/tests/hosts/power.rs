@@ -19,7 +19,9 @@ use anchorhold_model::{
 use anchorhold_storage::fs::{Fault, FileSystem as _, MemoryFs};
 use futures::FutureExt as _;
 
-use crate::support::{DurableDisk, PATIENCE, SNAPSHOT_DIR, TestCluster, anchor, eventually};
+use crate::support::{
+    DurableDisk, PATIENCE, SNAPSHOT_DIR, TestCluster, anchor, eventually, test_config,
+};
 
 const SEED: u64 = 0x00c0_ffee_0ff5;
 /// Rounds in every run, and with `ANCHORHOLD_LONG=1`.
@@ -94,7 +96,7 @@ fn busy() -> ConsensusConfig {
         snapshot_entries: 30,
         snapshot_entries_kept: 5,
         checkpoint_interval_ms: 100,
-        ..ConsensusConfig::default()
+        ..test_config()
     }
 }
 

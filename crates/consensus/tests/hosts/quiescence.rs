@@ -7,10 +7,10 @@ use anchorhold_consensus::{ConsensusConfig, MemberChange, ReadLevel, Replica};
 use anchorhold_model::{Key, ShardId};
 
 use crate::members;
-use crate::support::{PATIENCE, TestCluster, eventually};
+use crate::support::{PATIENCE, TestCluster, eventually, test_config};
 
 fn restful() -> ConsensusConfig {
-    ConsensusConfig { quiesce_after_ms: 300, ..ConsensusConfig::default() }
+    ConsensusConfig { quiesce_after_ms: 300, ..test_config() }
 }
 
 fn replicas(cluster: &TestCluster, shard: ShardId) -> Vec<Arc<Replica>> {

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::{ConsensusConfig, MemberChange, ReadError, ReadLevel, Replica};
+use anchorhold_consensus::{
+    ConsensusConfig, FORMAT_5, MemberChange, ReadError, ReadLevel, Replica,
+};
 use anchorhold_model::{ReplicaId, ShardId};
 use anchorhold_storage::{GroupId, LogPosition, LogStore as _, LogWrite, Lost};
 
 use crate::followers::send_request;
 use crate::members::{change, no_elections};
-use crate::support::{PATIENCE, TestCluster, eventually};
+use crate::support::{HOME, NEWEST_FORMAT, PATIENCE, TestCluster, eventually};
 
 /// Kinds of link messages.
 const APPEND: u32 = 2;
@@ -26,9 +28,9 @@ struct Setup {
 }
 
 impl Setup {
-    async fn start(nodes: usize) -> Self {
+    async fn start(nodes: usize, format: u32) -> Self {
         let config = ConsensusConfig { slow_link_ms: 0, ..no_elections() };
-        let cluster = TestCluster::start_with(nodes, config).await;
+        let cluster = TestCluster::start_at(format, &vec![HOME; nodes], config, || None).await;
         let shard = cluster.create_account("a", Vec::new()).await[0];
         let node = cluster.nodes[0].identity.node_id;
         change(&cluster, shard, &MemberChange::TransferLeader { node }).await;
@@ -82,7 +84,7 @@ impl Setup {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_takes_one_request_once_the_cluster_is_finalized() {
-    let setup = Setup::start(3).await;
+    let setup = Setup::start(3, FORMAT_5).await;
     setup.write_and_read(1).await;
     let sent = setup.read(1).await;
     assert!(sent.contains_key(&READ_INDEX) && sent.contains_key(&APPEND), "{sent:?}");
@@ -108,8 +110,7 @@ async fn a_read_takes_one_request_once_the_cluster_is_finalized() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_need_a_majority_of_the_voters_while_three_become_five() {
-    let setup = Setup::start(5).await;
-    setup.cluster.finalize().await;
+    let setup = Setup::start(5, NEWEST_FORMAT).await;
     let Setup { cluster, shard } = &setup;
     let added = [3, 4].map(|node| cluster.nodes[node].identity.node_id);
     for (node, id) in added.into_iter().zip([16, 32]) {
@@ -146,7 +147,7 @@ async fn reads_need_a_majority_of_the_voters_while_three_become_five() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_with_an_outdated_membership_gets_no_read_index() {
-    let setup = Setup::start(4).await;
+    let setup = Setup::start(4, NEWEST_FORMAT).await;
     let (Setup { cluster, shard }, leader) = (&setup, setup.replica(0).await);
     // Claims each entry of the log as the reader's membership, and returns those that get an index.
     let accepted = || async {
@@ -172,8 +173,7 @@ async fn a_reader_with_an_outdated_membership_gets_no_read_index() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fenced_voter_confirms_no_term_and_is_asked_last() {
-    let mut setup = Setup::start(3).await;
-    setup.cluster.finalize().await;
+    let mut setup = Setup::start(3, NEWEST_FORMAT).await;
     setup.write_and_read(1).await;
     // The fenced voter is the nearest. It cannot dial the leader to have its fence lifted.
     setup.cluster.wires.slow_down(setup.address(2), Duration::from_millis(10));
@@ -201,8 +201,7 @@ async fn a_fenced_voter_confirms_no_term_and_is_asked_last() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_reads_at_one_leader_share_rounds() {
-    let setup = Setup::start(3).await;
-    setup.cluster.finalize().await;
+    let setup = Setup::start(3, NEWEST_FORMAT).await;
     setup.expect_cost(0, 1).await;
     let requests = || -> u64 {
         let nodes = setup.cluster.nodes.iter();

@@ -3,11 +3,11 @@ use std::time::Duration;
 use anchorhold_consensus::{ConsensusConfig, ReadError, ReadLevel};
 
 use crate::members::no_elections;
-use crate::support::{PATIENCE, TestCluster};
+use crate::support::{PATIENCE, TestCluster, test_config};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_linearizable_read_on_any_replica_sees_the_write_before_it() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = TestCluster::start_unfinalized(3, test_config()).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     for item in 0..30 {
         if item == 15 {
@@ -26,7 +26,6 @@ async fn a_linearizable_read_on_any_replica_sees_the_write_before_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bounded_read_is_never_staler_than_said() {
     let cluster = TestCluster::start(3).await;
-    cluster.finalize().await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let bound = Duration::from_millis(500);
     let level = ReadLevel::BoundedStaleness { staleness_max: bound };
@@ -49,7 +48,6 @@ async fn a_bounded_read_is_never_staler_than_said() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_only_local_reads_are_served() {
     let mut cluster = TestCluster::start(3).await;
-    cluster.finalize().await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let id = cluster.write(shard, 1).await;
     let kept = cluster.leader_of(shard).await;

@@ -57,7 +57,7 @@ async fn applied(cluster: &TestCluster, number: usize, ids: &[AnchorId]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_survivor_without_its_state_recovers_and_fences_a_node_that_it_never_saw() {
-    let mut cluster = TestCluster::start_with(3, still()).await;
+    let mut cluster = TestCluster::start_unfinalized(3, still()).await;
     cluster.create_account("app", Vec::new()).await;
     let kept = load(&cluster, 0, 10).await;
     applied(&cluster, 0, &kept).await;

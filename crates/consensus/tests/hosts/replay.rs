@@ -6,7 +6,7 @@ use anchorhold_consensus::{ConsensusConfig, Replay, Replica};
 use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, DEFAULT_CLASS};
 use anchorhold_model::{Command, FeatureMap, Key, OperationId, RequestId, Write};
 
-use crate::support::{PATIENCE, TestCluster, anchor, eventually, start_alone};
+use crate::support::{PATIENCE, TestCluster, anchor, eventually, start_alone, test_config};
 
 fn applied(replicas: &[Arc<Replica>]) -> u64 {
     replicas.iter().filter_map(|replica| replica.status().applied_index).sum()
@@ -68,7 +68,7 @@ async fn other_tasks_run_between_the_large_entries_of_different_shards() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_says_how_much_of_its_log_it_has_replayed() {
     // Without a checkpoint a power cut loses all that was applied.
-    let config = ConsensusConfig { checkpoint_interval_ms: 600_000, ..ConsensusConfig::default() };
+    let config = ConsensusConfig { checkpoint_interval_ms: 600_000, ..test_config() };
     let mut cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let node = (cluster.leader_of(shard).await + 1) % 3;

@@ -19,7 +19,7 @@ use tonic::transport::Endpoint;
 
 use crate::fencing::failover;
 use crate::members::write_maps;
-use crate::support::{PATIENCE, TestCluster, anchor, eventually};
+use crate::support::{NEWEST_FORMAT, PATIENCE, TestCluster, anchor, eventually, test_config};
 
 const NEW_ID: ReplicaId = ReplicaId(1 << 48 | 16);
 const ANCHORS: u64 = 350;
@@ -75,7 +75,7 @@ fn sent(cluster: &TestCluster, from: usize, to: usize) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_replica_gets_its_snapshot_from_the_member_in_its_zone() {
-    let (cluster, shard) = with_a_large_shard(ConsensusConfig::default()).await;
+    let (cluster, shard) = with_a_large_shard(test_config()).await;
     let node = cluster.nodes[3].identity.node_id;
     change(&cluster, shard, &MemberChange::AddLearner { node, replica_id: NEW_ID }).await;
     assert!(PAYLOAD < sent(&cluster, 0, 3), "{} bytes from its zone", sent(&cluster, 0, 3));
@@ -88,7 +88,7 @@ async fn a_new_replica_gets_its_snapshot_from_the_member_in_its_zone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_sends_the_snapshot_when_the_nearer_member_cannot() {
-    let (cluster, shard) = with_a_large_shard(ConsensusConfig::default()).await;
+    let (cluster, shard) = with_a_large_shard(test_config()).await;
     let (near, new) = (&cluster.nodes[0].address, &cluster.nodes[3].address);
     cluster.wires.refuse(near, new);
     let node = cluster.nodes[3].identity.node_id;
@@ -99,8 +99,7 @@ async fn the_leader_sends_the_snapshot_when_the_nearer_member_cannot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_that_breaks_off_goes_on_where_it_ended() {
     // A chunk, and two seconds until the next one.
-    let slow =
-        ConsensusConfig { snapshot_bytes_per_second_max: 128 << 10, ..ConsensusConfig::default() };
+    let slow = ConsensusConfig { snapshot_bytes_per_second_max: 128 << 10, ..test_config() };
     let (cluster, shard) = with_a_large_shard(slow).await;
     let node = cluster.nodes[3].identity.node_id;
     let added = MemberChange::AddLearner { node, replica_id: NEW_ID };
@@ -128,8 +127,7 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_ended() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_aborts_a_transfer_from_a_named_node() {
-    let slow =
-        ConsensusConfig { snapshot_bytes_per_second_max: 128 << 10, ..ConsensusConfig::default() };
+    let slow = ConsensusConfig { snapshot_bytes_per_second_max: 128 << 10, ..test_config() };
     let (cluster, shard) = with_a_large_shard(slow).await;
     let [old @ .., new] = [0, 1, 2, 3].map(|number| cluster.nodes[number].identity.node_id);
     let add = MemberChange::AddLearner { node: new, replica_id: NEW_ID };
@@ -172,7 +170,7 @@ async fn with_a_spoilt_file(cluster: &TestCluster, number: usize, shard: ShardId
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_file_that_was_sent_is_made_anew() {
-    let (cluster, shard) = with_a_large_shard(ConsensusConfig::default()).await;
+    let (cluster, shard) = with_a_large_shard(test_config()).await;
     for number in [0, 1] {
         with_a_spoilt_file(&cluster, number, shard).await;
     }
@@ -251,7 +249,10 @@ pub(crate) fn hello(cluster: &TestCluster, from: usize, to: usize) -> bytes::Byt
         node_id: from.identity.node_id.0,
         target_node_id: to.identity.node_id.0,
         format_version: 0,
-        protocol: Some(anchorhold_proto::peer_v1::ProtocolRange { min: 2, max: 4 }),
+        protocol: Some(anchorhold_proto::peer_v1::ProtocolRange {
+            min: NEWEST_FORMAT,
+            max: NEWEST_FORMAT,
+        }),
         ..PeerHello::default()
     };
     hello.encode_to_vec().into()
@@ -300,7 +301,7 @@ async fn a_snapshot_that_comes_in_the_name_of_its_receiver_is_refused_and_ends_n
 /// What a transfer leaves that ends after its replica was removed is not the next one's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_replica_begins_with_nothing_that_was_meant_for_an_older_one() {
-    let (cluster, shard) = with_a_large_shard(ConsensusConfig::default()).await;
+    let (cluster, shard) = with_a_large_shard(test_config()).await;
     let node = cluster.nodes[3].identity.node_id;
     let add = |replica_id| MemberChange::AddLearner { node, replica_id };
     change(&cluster, shard, &add(NEW_ID)).await;
@@ -325,7 +326,7 @@ async fn a_replica_that_loads_for_long_needs_no_second_snapshot() {
         snapshot_entries: 50,
         snapshot_entries_kept: 10,
         checkpoint_interval_ms: 20,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let mut cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("one", Vec::new()).await[0];
@@ -368,7 +369,7 @@ async fn a_founder_that_comes_late_is_left_alone_while_it_loads() {
         snapshot_entries: 50,
         snapshot_entries_kept: 10,
         checkpoint_interval_ms: 20,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let mut cluster = TestCluster::start_with(3, config).await;
     cluster.nodes[2].crash(false).await;
@@ -418,7 +419,7 @@ async fn snapshots_for_a_node_that_is_down_use_up_nothing_of_what_may_be_sent() 
         checkpoint_interval_ms: 20,
         // The snapshot takes some seconds of it, in one piece.
         snapshot_bytes_per_second_max: 8 << 10,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let mut cluster = TestCluster::start_with(3, config).await;
     let shard = cluster.create_account("one", Vec::new()).await[0];
@@ -444,7 +445,7 @@ async fn snapshots_for_a_node_that_is_down_use_up_nothing_of_what_may_be_sent() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_replica_begins_with_a_recent_snapshot_and_holds_no_other_task_up() {
-    let (cluster, shard) = with_a_large_shard(ConsensusConfig::default()).await;
+    let (cluster, shard) = with_a_large_shard(test_config()).await;
     for number in [0, 1] {
         replica(&cluster, number, shard).renew_snapshot().await;
         eventually("it has a file", || latest_file(&cluster, number, shard)?.header.position).await;
@@ -463,7 +464,7 @@ async fn a_new_replica_begins_with_a_recent_snapshot_and_holds_no_other_task_up(
 /// As when the answer to the first transfer is lost, or the leader changes before the learner is added.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_is_not_sent_to_a_replica_that_has_it_already() {
-    let (cluster, shard) = with_a_large_shard(ConsensusConfig::default()).await;
+    let (cluster, shard) = with_a_large_shard(test_config()).await;
     let near = replica(&cluster, 0, shard);
     eventually("it has applied all", || (near.state().anchors == ANCHORS).then_some(())).await;
     near.renew_snapshot().await;

@@ -15,11 +15,11 @@ use anchorhold_model::{
 };
 use anchorhold_storage::{Batch, GroupId, LogStore as _, MemoryState, StateStore as _};
 
-use crate::support::{PATIENCE, PLACES, TestCluster, anchor, eventually};
+use crate::support::{PATIENCE, PLACES, TestCluster, anchor, eventually, test_config};
 
 /// No file is made unless a test asks for it.
 pub(crate) fn still() -> ConsensusConfig {
-    ConsensusConfig { checkpoint_interval_ms: 3_600_000, ..ConsensusConfig::default() }
+    ConsensusConfig { checkpoint_interval_ms: 3_600_000, ..test_config() }
 }
 
 /// Files are made and logs purged all the time.
@@ -28,7 +28,7 @@ pub(crate) fn busy() -> ConsensusConfig {
         snapshot_entries: 20,
         snapshot_entries_kept: 2,
         checkpoint_interval_ms: 50,
-        ..ConsensusConfig::default()
+        ..test_config()
     }
 }
 
@@ -304,7 +304,7 @@ async fn a_child_that_nobody_writes_to_frees_its_parent_beside_busy_shards() {
         snapshot_entries: 1,
         snapshot_entries_kept: 1_000_000,
         checkpoint_interval_ms: 20,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let cluster = TestCluster::start_with(1, config).await;
     let mut places: Vec<u64> = (0..PLACES).collect();

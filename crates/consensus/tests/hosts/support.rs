@@ -31,10 +31,15 @@ use crate::wires::{WireDial, Wires};
 pub(crate) use self::disk::*;
 
 /// The region of nodes for which a test chooses none.
-const HOME: &str = "home";
+pub(crate) const HOME: &str = "home";
 
 /// Longest wait for anything in these tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The default settings, except that a slow fsync on a busy machine is no stalled disk.
+pub(crate) fn test_config() -> ConsensusConfig {
+    ConsensusConfig { log_stall_ms: 60_000, ..ConsensusConfig::default() }
+}
 
 #[expect(clippy::disallowed_methods, reason = "the clock that these tests pass in")]
 fn monotonic_now() -> std::time::Instant {
@@ -243,13 +248,13 @@ impl TestNode {
         join_at: Option<&str>,
         config: &ConsensusConfig,
         instance: u128,
-        durable: Option<DurableDisk>,
+        disk: Disk,
         wires: &Wires,
     ) -> Self {
         let (listener, port) = listen().await;
         let address = listener.local_addr().unwrap().to_string();
         let wires = wires.clone();
-        let disk = Disk { durable, address: address.clone(), wires, ..Disk::new() };
+        let disk = Disk { address: address.clone(), wires, ..disk };
         let ended = Arc::new(Ended::default());
         let node = registration(region, zone, &address);
         let (identity, peers, found) = match join_at {
@@ -303,8 +308,7 @@ impl TestNode {
             .build()
             .unwrap();
         let started = runtime.spawn(async move {
-            let host =
-                Host::start_with_format(start, seams, failovers, format, heard, Arc::new(Echo));
+            let host = Host::start(start, seams, failovers, format, heard, Arc::new(Echo));
             let host = host.await.unwrap();
             let service = host.peer_service();
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
@@ -370,7 +374,7 @@ impl TestNode {
 
 impl TestCluster {
     pub(crate) async fn start(count: usize) -> Self {
-        Self::start_with(count, ConsensusConfig::default()).await
+        Self::start_with(count, test_config()).await
     }
 
     pub(crate) async fn start_with(count: usize, config: ConsensusConfig) -> Self {
@@ -388,7 +392,7 @@ impl TestCluster {
 
     /// One node for each entry, in that region.
     pub(crate) async fn start_in(regions: &[&str]) -> Self {
-        Self::start_in_on(regions, ConsensusConfig::default(), || None).await
+        Self::start_in_on(regions, test_config(), || None).await
     }
 
     /// One node for each entry, in that region and on a disk that `durable` makes.
@@ -397,6 +401,24 @@ impl TestCluster {
         config: ConsensusConfig,
         durable: impl Fn() -> Option<DurableDisk>,
     ) -> Self {
+        let cluster = Self::start_at(NEWEST_FORMAT, regions, config, durable).await;
+        assert!(cluster.nodes[0].host().protocol().is_finalized(), "raise NEWEST_FORMAT");
+        cluster
+    }
+
+    /// Nodes with the oldest format, as upgrades leave them until they are finalized.
+    pub(crate) async fn start_unfinalized(count: usize, config: ConsensusConfig) -> Self {
+        Self::start_at(2, &vec![HOME; count], config, || None).await
+    }
+
+    /// As [`Self::start_in_on`], with this format stamp.
+    pub(crate) async fn start_at(
+        format: u32,
+        regions: &[&str],
+        config: ConsensusConfig,
+        durable: impl Fn() -> Option<DurableDisk>,
+    ) -> Self {
+        anchorhold_testing::raise_file_limit();
         // `RUST_LOG=debug` shows what a failing test went through.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let log = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer();
@@ -407,7 +429,8 @@ impl TestCluster {
             let zone = format!("zone-{}", number % 3);
             let join_at = nodes.first().map(|first| first.address.clone());
             let instance = 1 + number as u128;
-            let (join_at, disk) = (join_at.as_deref(), durable());
+            let (join_at, disk) = (join_at.as_deref(), Disk { durable: durable(), ..Disk::new() });
+            disk.format.version.store(format, Ordering::SeqCst);
             let node =
                 TestNode::first_start((region, &zone), join_at, &config, instance, disk, &wires);
             let node = node.await;
@@ -426,7 +449,8 @@ impl TestCluster {
         let (zone, instance) = (format!("zone-{}", number % 3), 1 + number as u128);
         let (place, at) = ((region, zone.as_str()), Some(self.nodes[at].address.as_str()));
         let node =
-            TestNode::first_start(place, at, &self.config, instance, None, &self.wires).await;
+            TestNode::first_start(place, at, &self.config, instance, Disk::new(), &self.wires)
+                .await;
         self.nodes.push(node);
         number
     }
@@ -591,8 +615,9 @@ pub(crate) async fn start_alone() -> (Host, Arc<Stall>) {
         config: ConsensusConfig::default(),
     };
     let (seams, heard) = (seams(&disk, Arc::default()), Arc::new(Heard::default()));
-    let host = Host::start(start, seams, heard, Arc::new(Echo)).await.unwrap();
-    (host, disk.stall)
+    let (failovers, format) = (disk.failovers.load(), disk.format.load());
+    let host = Host::start(start, seams, failovers, format, heard, Arc::new(Echo));
+    (host.await.unwrap(), disk.stall)
 }
 
 /// Places that anchors lie at.

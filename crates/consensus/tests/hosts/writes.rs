@@ -7,7 +7,7 @@ use anchorhold_model::{Command, Epoch, Key, KeyRange, OperationId, RequestId, Wr
 use anchorhold_storage::{GroupId, LogStore as _};
 
 use crate::cuts::propose_at;
-use crate::support::{PATIENCE, TestCluster, anchor, eventually};
+use crate::support::{PATIENCE, TestCluster, anchor, eventually, test_config};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_reaches_every_replica_and_its_listener() {
@@ -58,7 +58,7 @@ async fn a_write_that_was_given_up_before_its_turn_is_not_made() {
         entries_in_flight_max: 1,
         // A write counts for 166: there is room for three, and for no more if any is counted for ever.
         shard_bytes_in_flight_max: 400,
-        ..ConsensusConfig::default()
+        ..test_config()
     };
     let cluster = TestCluster::start_with(1, config).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
@@ -89,8 +89,7 @@ async fn a_write_that_was_given_up_before_its_turn_is_not_made() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_account_that_writes_as_much_as_a_node_takes_keeps_no_other_one_out() {
     // A write counts for 166 or so: not even all of this has room for a thousand.
-    let config =
-        ConsensusConfig { node_bytes_in_flight_max: 100_000, ..ConsensusConfig::default() };
+    let config = ConsensusConfig { node_bytes_in_flight_max: 100_000, ..test_config() };
     let cluster = TestCluster::start_with(1, config).await;
     let greedy = cluster.create_account("greedy", Vec::new()).await[0];
     let modest = cluster.create_account("modest", Vec::new()).await[0];

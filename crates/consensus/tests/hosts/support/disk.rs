@@ -234,7 +234,7 @@ impl Disk {
             wall_ahead_ms: Arc::default(),
             files: MemoryFs::new(),
             failovers: Arc::default(),
-            format: Arc::new(FormatFile { version: 2.into(), is_full: false.into() }),
+            format: Arc::new(FormatFile { version: NEWEST_FORMAT.into(), is_full: false.into() }),
             #[cfg(debug_assertions)]
             hooks: anchorhold_consensus::hooks::Hooks::default(),
             durable: None,
@@ -277,6 +277,9 @@ impl FailoverStore for FailoverFile {
         Ok(())
     }
 }
+
+/// The format of a new cluster. `TestCluster` checks that no newer one exists.
+pub(crate) const NEWEST_FORMAT: u32 = 7;
 
 /// A node's `format` file.
 pub(crate) struct FormatFile {
