@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's SO_REUSEADDR")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for its SO_REUSEADDR")]
     fn a_port_can_be_listened_on_while_a_copy_of_what_took_it_is_alive() {
         let port = pick(1).expect("there is a free port")[0];
         let _copy = take(port).expect("it is free");

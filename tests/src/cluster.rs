@@ -1,8 +1,8 @@
 //! Clusters of real processes for tests.
 //!
 //! A test that breaks nothing uses [`shared`], with an account of its own. A test that kills nodes
-//! starts its own with [`TestCluster::start`]. The two cores of a small machine bear two clusters
-//! at once, so at most two breakable ones are alive at a time.
+//! starts its own with [`TestCluster::start`]. One that starts nodes in another way first calls
+//! [`reserve_nodes`].
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use anchorhold_cluster::{LaunchConfig, NodeState, ProcessCluster, Topology};
 use anchorhold_proto::admin_v1;
+pub use anchorhold_testing::nodes::{NodePermit, reserve_nodes};
 use anchorhold_tls::Connector;
 use anyhow::Context as _;
-use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+use tokio::sync::OnceCell;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::binary;
@@ -25,16 +26,9 @@ use crate::wait::until;
 /// How long three nodes may take to become ready on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Breakable clusters alive at once.
-static BREAKABLE: Semaphore = Semaphore::const_new(2);
-
-/// The right to run a cluster of one's own, for a test that does not use [`TestCluster`].
-///
-/// # Errors
-/// None in practice: nobody closes the semaphore.
-pub async fn own_turn() -> anyhow::Result<SemaphorePermit<'static>> {
-    Ok(BREAKABLE.acquire().await?)
-}
+/// On a busy machine, no call runs into the default deadline and no fsync counts as a stalled disk.
+const LONG_TIMEOUTS: [&str; 2] =
+    ["--set=limits.deadline_ms_default=60000", "--set=consensus.log_stall_ms=60000"];
 
 /// A cluster of processes that a test may break.
 #[derive(Debug)]
@@ -44,7 +38,7 @@ pub struct TestCluster {
     nodes: Vec<NodeState>,
     admin_key: String,
     directory: Option<tempfile::TempDir>,
-    permit: Option<SemaphorePermit<'static>>,
+    permit: Option<NodePermit>,
 }
 
 /// An account, and the key that opens it.
@@ -73,7 +67,7 @@ impl TestCluster {
     /// # Errors
     /// If the binary cannot be built or a node does not become ready.
     pub async fn start_topology(topology: Topology, config: &str) -> anyhow::Result<Self> {
-        let permit = BREAKABLE.acquire().await?;
+        let permit = reserve_nodes(topology.nodes().len()).await;
         let directory = tempfile::tempdir()?;
         let binary = tokio::task::spawn_blocking(binary::anchorhold).await??;
         let mut cluster = Self::start_binary_in(binary, topology, directory.path(), config).await?;
@@ -108,7 +102,7 @@ impl TestCluster {
     /// # Errors
     /// If the binary cannot be built or a node does not become ready.
     pub async fn start_on_small_disks(disks: &SmallDisks, config: &str) -> anyhow::Result<Self> {
-        let permit = BREAKABLE.acquire().await?;
+        let permit = reserve_nodes(3).await;
         let (binary, topology) = (disks.binary().to_owned(), Topology::three_zones(1));
         let mut cluster =
             Self::start_binary_in(binary, topology, disks.directory(), config).await?;
@@ -131,7 +125,8 @@ impl TestCluster {
         directory: &Path,
         config: &str,
     ) -> anyhow::Result<ProcessCluster> {
-        let mut node_arguments = Vec::new();
+        anchorhold_testing::raise_file_limit();
+        let mut node_arguments = Vec::from(LONG_TIMEOUTS.map(str::to_owned));
         if !config.is_empty() {
             let file = directory.join("node.toml");
             std::fs::write(&file, config)?;

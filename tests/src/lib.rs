@@ -5,15 +5,16 @@
 //!   that a test may break.
 //! * [`rpc`] calls a node through the generated stubs, without retries and without routing, so that
 //!   a test sees exactly what a node answers.
-//! * [`skip`] tells of a test that the machine cannot run.
+//! * [`input`] finds the files that a test needs from outside the repository.
 //!
 //! Not here: what is tested. That is in `tests/black_box`, and in `python` and `web` for clients in
 //! other languages.
 
 pub mod binary;
 pub mod cluster;
+pub mod input;
 pub mod rpc;
 pub mod s3;
-pub mod skip;
 pub mod small_disks;
-pub mod wait;
+
+pub use anchorhold_testing::wait;

@@ -1,8 +1,8 @@
 //! A real S3 server on loopback: SeaweedFS, whose `weed` is named by `ANCHORHOLD_WEED` or on the `PATH`.
 
-use std::io::ErrorKind;
 use std::process::{Child, Command, Stdio};
 
+use anyhow::Context as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -25,11 +25,11 @@ pub struct S3Server {
 }
 
 impl S3Server {
-    /// Starts a server that checks signatures, with an empty bucket. `None` if SeaweedFS is not installed.
+    /// Starts a server that checks signatures, with an empty bucket.
     ///
     /// # Errors
     /// If it cannot be started.
-    pub async fn start() -> anyhow::Result<Option<Self>> {
+    pub async fn start() -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         let ports = free_ports()?;
         let mut command =
@@ -49,14 +49,11 @@ impl S3Server {
         for (part, (http, grpc)) in PARTS.iter().zip(&ports) {
             command.args([format!("-{part}.port={http}"), format!("-{part}.port.grpc={grpc}")]);
         }
-        let server = match command.spawn() {
-            Ok(process) => Self { process, ports, _directory: directory },
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
+        let process = command.spawn().context("name SeaweedFS's `weed` in ANCHORHOLD_WEED")?;
+        let server = Self { process, ports, _directory: directory };
         until("the S3 port", || TcpStream::connect(("127.0.0.1", server.ports[3].0))).await;
         until("a bucket", || server.create_bucket()).await;
-        Ok(Some(server))
+        Ok(server)
     }
 
     /// The variables that lead a client to it.

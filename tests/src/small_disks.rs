@@ -26,11 +26,11 @@ pub struct SmallDisks {
 }
 
 impl SmallDisks {
-    /// Mounts the disks, `mebibytes` each. `None` if this kernel lets nobody do that.
+    /// Mounts the disks, `mebibytes` each.
     ///
     /// # Errors
     /// If the binary cannot be built or the disks cannot be used.
-    pub async fn mount(mebibytes: u32) -> anyhow::Result<Option<Self>> {
+    pub async fn mount(mebibytes: u32) -> anyhow::Result<Self> {
         let anchorhold = tokio::task::spawn_blocking(binary::anchorhold).await??;
         let directory = tempfile::tempdir()?;
         let mut script = String::from("set -e\n");
@@ -45,14 +45,14 @@ impl SmallDisks {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
-        let Ok(mut holder) = started else { return Ok(None) };
+        let mut holder = started.context("small disks need `unshare`")?;
         let mut line = String::new();
         let output = holder.stdout.take().context("its output is piped")?;
         BufReader::new(output).read_line(&mut line)?;
         if line.trim() != "mounted" {
             drop(holder.kill());
             drop(holder.wait());
-            return Ok(None);
+            anyhow::bail!("small disks need user namespaces");
         }
         let binary = directory.path().join("anchorhold-on-small-disks");
         let enter = format!(
@@ -62,7 +62,7 @@ impl SmallDisks {
         );
         fs::write(&binary, enter)?;
         fs::set_permissions(&binary, fs::Permissions::from_mode(0o755))?;
-        Ok(Some(Self { directory, holder, binary }))
+        Ok(Self { directory, holder, binary })
     }
 
     /// What starts a node on its disk.

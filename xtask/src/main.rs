@@ -4,12 +4,11 @@
 //! the crates, licences, protos and the text rules of the house. `cargo xtask fix` writes what a
 //! machine can repair. Each step is printed with its command before and its time after it ran; a
 //! failure does not stop the later steps, and the closing lines name every step that failed.
-//!
-//! Not here: tests. `cargo test --workspace` runs them and `.ci/run` calls both.
 
 mod dist;
 mod features;
 mod folders;
+mod ignored_tests;
 mod layers;
 mod notices;
 mod release_check;
@@ -25,10 +24,13 @@ use anyhow::Context as _;
 use crate::step::{Report, command, optional_command};
 
 const USAGE: &str =
-    "usage: cargo xtask <verify|fix|dist|notices|previous-release|release-check|sim>
+    "usage: cargo xtask <verify|fix|ignored-tests|dist|notices|previous-release|release-check|sim>
 
-  verify   check the workspace; reads only. `verify --no-doc` leaves rustdoc out
+  verify   check the workspace; reads only. `verify --no-doc` leaves out rustdoc and the
+           other checks of the long tier
   fix      format the code and apply what clippy can repair by itself
+  ignored-tests [FILTER...]
+           run the tests that `cargo test --workspace` leaves out, and name those that cannot run here
   dist     make a tarball, a Debian package and their checksums: `dist --help`
   notices  print the licences of the third-party software in the binary;
            with `--device TARGET`, in the device library for that Rust target
@@ -47,6 +49,7 @@ fn main() -> ExitCode {
             root().map(|root| verify(&root, builds_docs))
         }
         Some("fix") => root().map(|root| fix(&root)),
+        Some("ignored-tests") => root().map(|root| ignored_tests(&root)),
         Some("dist") if std::env::args().any(|argument| argument == "--help") => {
             println!("{}", dist::USAGE);
             return ExitCode::SUCCESS;
@@ -126,15 +129,15 @@ fn verify(root: &Path, builds_docs: bool) -> Report {
         let targets = ["clippy", "--workspace", "--all-targets", "--all-features", "--locked"];
         command(root, "cargo", &[&targets[..], &["--", "-D", "warnings"]].concat(), &[])
     });
+    if !builds_docs {
+        return report;
+    }
     report.run("lints of a release", || {
         // Without debug assertions there is nothing that breaks a node on command.
         let release = ["--config", "profile.dev.debug-assertions=false"];
         let arguments = ["clippy", "--workspace", "--locked"];
         command(root, "cargo", &[&arguments[..], &release, &["--", "-D", "warnings"]].concat(), &[])
     });
-    if !builds_docs {
-        return report;
-    }
     report.run("the SDK by itself", || {
         // In the workspace, other crates turn on features of its dependencies.
         command(root, "cargo", &["check", "--package", "anchorhold-client", "--locked"], &[])
@@ -144,6 +147,14 @@ fn verify(root: &Path, builds_docs: bool) -> Report {
         let arguments = ["doc", "--workspace", "--no-deps", "--locked", "--keep-going"];
         command(root, "cargo", &arguments, &[("RUSTDOCFLAGS", "-D warnings")])
     });
+    report
+}
+
+fn ignored_tests(root: &Path) -> Report {
+    let filters = Vec::from_iter(std::env::args().skip(2));
+    let filters = Vec::from_iter(filters.iter().map(String::as_str));
+    let mut report = Report::default();
+    report.run("ignored tests", || ignored_tests::run(root, &filters));
     report
 }
 
@@ -166,7 +177,7 @@ fn sim(root: &Path, arguments: &[String]) -> Report {
     let flags = flags.map(|flags| flags + " --cfg tokio_unstable");
     let mut environment = Vec::from_iter(flags.as_deref().map(|flags| ("RUSTFLAGS", flags)));
     if ["ANCHORHOLD_SIM_SEEDS", "ANCHORHOLD_LONG"].iter().all(|it| std::env::var_os(it).is_none()) {
-        environment.push(("ANCHORHOLD_SIM_SEEDS", "15"));
+        environment.push(("ANCHORHOLD_SIM_SEEDS", "12"));
     }
     let cargo_test = |rest: &[&str]| {
         let line = [&["test", "--locked", "--workspace", "--test", "seeds"][..], rest].concat();
@@ -175,7 +186,7 @@ fn sim(root: &Path, arguments: &[String]) -> Report {
     let mut report = Report::default();
     report.run("simulation", || {
         if let ["test", rest @ ..] = &arguments[..] {
-            return cargo_test(&[&["--"][..], rest].concat());
+            return cargo_test(&[&["--", "--include-ignored"][..], rest].concat());
         }
         // This builds the simulator too. `cargo run` would select other features of its dependencies.
         cargo_test(&["--no-run"])?;

@@ -72,7 +72,7 @@ const FIGURES: [&str; 17] = [
     "BINARY plan simulate --nodes 90 --shards 90000 \
      --event kill-zone,return-zone,fail-rack,add-nodes",
     ".ci/check-clients phone_cost",
-    "cargo test --workspace --locked --test black_box -- --nocapture real_photos arkit revisit",
+    "cargo test --workspace --locked --test black_box -- --ignored --skip among_256_maps --nocapture real_photos arkit revisit",
 ];
 
 /// The scenarios of the part `figures`, with their rounds.

@@ -71,6 +71,19 @@ impl Report {
     }
 }
 
+/// A command that does not inherit what `cargo run` has set for this package.
+pub(crate) fn without_package_variables(program: &str) -> Command {
+    let mut command = Command::new(program);
+    // ring's build script runs again when these differ, and everything above ring is rebuilt.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| text.starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
 /// Runs a program whose output goes straight to the terminal.
 ///
 /// # Errors
@@ -84,15 +97,7 @@ pub(crate) fn command(
     let variables: String =
         environment.iter().map(|(name, value)| format!("{name}=\"{value}\" ")).collect();
     eprintln!("    {variables}{program} {}", arguments.join(" "));
-    let mut command = Command::new(program);
-    // ring's build script runs again when these differ, and everything above ring is rebuilt.
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| text.starts_with(prefix)) {
-            command.env_remove(name);
-        }
-    }
-    let status = command
+    let status = without_package_variables(program)
         .args(arguments)
         .envs(environment.iter().copied())
         .current_dir(directory)
@@ -139,7 +144,7 @@ pub(crate) fn output(
     arguments: &[&str],
 ) -> anyhow::Result<String> {
     eprintln!("    {program} {}", arguments.join(" "));
-    let output = Command::new(program)
+    let output = without_package_variables(program)
         .args(arguments)
         .current_dir(directory)
         .output()

@@ -4,16 +4,17 @@
 //! finds cannot be run again.
 #![cfg(all(tokio_unstable, debug_assertions))]
 
+use std::ops::Range;
 use std::process::Command;
 
 use anchorhold_sim::{Options, Summary, run};
 
-/// The first seed, unless `ANCHORHOLD_SIM_FIRST` says another.
-const FIRST: u64 = 1;
-/// Seeds of each of the parts, unless `ANCHORHOLD_SIM_SEEDS` says how many: in every run, and with
-/// `ANCHORHOLD_LONG=1`. CI and `cargo xtask sim test` ask for 15.
-const SEEDS: u64 = 1;
-const SEEDS_LONG: u64 = 100;
+/// Every test run has the seeds below this one. Further ones begin here, or at `ANCHORHOLD_SIM_FIRST`.
+const FIRST: u64 = 6;
+/// Further seeds on each of two threads, unless `ANCHORHOLD_SIM_SEEDS` says how many: by default, and
+/// with `ANCHORHOLD_LONG=1`.
+const SEEDS: u64 = 2;
+const SEEDS_LONG: u64 = 98;
 /// A seed that runs the directed schedule.
 const DEPOSED_LEADER: u64 = 43;
 
@@ -25,45 +26,39 @@ fn from_environment(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-fn seeds_of_a_part() -> u64 {
-    from_environment("ANCHORHOLD_SIM_SEEDS", if is_long() { SEEDS_LONG } else { SEEDS })
-}
-
-/// Runs the seeds of one part; the test harness runs the parts beside each other.
-fn survive(part: u64) {
-    let count = seeds_of_a_part();
-    let first = from_environment("ANCHORHOLD_SIM_FIRST", FIRST) + part * count;
-    let mut failures = Vec::new();
-    let (mut operations, mut committed, mut compared) = (0, 0, 0);
-    for seed in first..first + count {
+/// Runs all the seeds, also after one has failed.
+fn survive(seeds: Range<u64>) -> Vec<Summary> {
+    let (mut summaries, mut failures) = (Vec::new(), Vec::new());
+    for seed in seeds {
         match run(seed, Options::default()) {
             Ok(summary) => {
-                operations += summary.operations;
-                committed += summary.committed;
-                compared += summary.compared;
+                println!("seed {seed}: {summary:?}");
+                summaries.push(summary);
             }
             Err(failure) => failures.push(failure.to_string()),
         }
     }
-    println!("{count} seeds: {operations} operations, {committed} entries, {compared} comparisons");
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    assert!(!summaries.is_empty(), "no seed was run");
+    summaries
+}
+
+#[test]
+#[ignore = "slow: simulates more clusters"]
+fn further_clusters_keep_every_promise_under_faults_and_recover_after_them() {
+    let first = from_environment("ANCHORHOLD_SIM_FIRST", FIRST);
+    let count =
+        from_environment("ANCHORHOLD_SIM_SEEDS", if is_long() { SEEDS_LONG } else { SEEDS });
+    std::thread::scope(|scope| {
+        scope.spawn(|| survive(first..first + count));
+        survive(first + count..first + 2 * count);
+    });
 }
 
 #[test]
 fn clusters_keep_every_promise_under_faults_and_recover_after_them() {
-    survive(0);
-}
-
-#[test]
-fn further_clusters_keep_every_promise_under_faults_and_recover_after_them() {
-    survive(1);
-}
-
-#[test]
-fn a_run_does_what_it_is_meant_to_do() {
-    let summaries: Vec<Summary> = (0..6)
-        .map(|seed| run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}")))
-        .collect();
+    let summaries = survive(0..FIRST);
+    // The runs must have done what they are meant to do.
     for (seed, summary) in summaries.iter().enumerate() {
         assert!(100 < summary.operations, "seed {seed}: {summary:?}");
         assert!(10 < summary.anchors, "seed {seed}: {summary:?}");
@@ -92,9 +87,10 @@ fn a_deposed_leader_and_its_learner_serve_no_stale_read() {
 
 /// Exact only where tokio's own random numbers are seeded.
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "the simulated clock needs Linux")]
+#[cfg_attr(target_os = "linux", ignore = "slow: simulates each cluster twice")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for the simulated clock")]
 fn a_seed_gives_the_same_run_every_time() {
-    let count = if is_long() { 20 } else { seeds_of_a_part().min(6) };
+    let count = if is_long() { 20 } else { 6 };
     for seed in (0..count).map(|number| number * 7) {
         let one = run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
         let other = run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
@@ -127,6 +123,7 @@ const SEEDS_MAX: u64 = 200;
 /// What finds each mutant. openraft's own checks count: they end a node by a panic, which a cluster
 /// then waits for in vain.
 #[test]
+#[ignore = "slow: simulates a cluster for each mutant"]
 fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
     use anchorhold_sim::Mutant;
 

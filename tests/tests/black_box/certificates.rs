@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anchorhold_cluster::{LaunchConfig, ProcessCluster, Topology};
 use anchorhold_tests::binary;
-use anchorhold_tests::cluster::own_turn;
+use anchorhold_tests::cluster::reserve_nodes;
 use serde_json::json;
 
 use crate::admin::User;
@@ -51,7 +51,7 @@ fn two_commands_make_the_files_of_a_node_and_nothing_is_replaced_unasked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_reach_a_node_over_tls() {
-    let _turn = own_turn().await.unwrap();
+    let _permit = reserve_nodes(1).await;
     let shell = User::new();
     let topology = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../cluster/one-node.toml");
     let config = LaunchConfig {

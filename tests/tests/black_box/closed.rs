@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use anchorhold_cluster::{pick_ports, wait_until_ready};
 use anchorhold_tests::binary;
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::wait::LIVENESS_MAX;
 
 /// A node by itself, which ends when its standard input is closed.
@@ -19,8 +20,9 @@ fn lone_node(data_dir: &Path, http_address: &str) -> Command {
     command
 }
 
-#[test]
-fn a_node_whose_log_nobody_reads_any_more_ends_in_order() {
+#[tokio::test]
+async fn a_node_whose_log_nobody_reads_any_more_ends_in_order() {
+    let _permit = reserve_nodes(1).await;
     let dir = tempfile::tempdir().unwrap();
     let mut node = lone_node(dir.path(), "127.0.0.1:0").stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(node.stderr.take().unwrap()).lines();
@@ -33,6 +35,7 @@ fn a_node_whose_log_nobody_reads_any_more_ends_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_reader_hangs_serves_and_ends_in_order() {
+    let _permit = reserve_nodes(1).await;
     let dir = tempfile::tempdir().unwrap();
     let http_address = pick_ports(1).unwrap()[0];
     let (_reader, mut writer) = std::io::pipe().unwrap();
@@ -52,6 +55,7 @@ async fn a_node_whose_log_reader_hangs_serves_and_ends_in_order() {
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for /dev/full")]
 async fn a_node_whose_log_finds_no_room_serves() {
+    let _permit = reserve_nodes(1).await;
     let dir = tempfile::tempdir().unwrap();
     let http_address = pick_ports(1).unwrap()[0];
     let full = File::options().write(true).open("/dev/full").unwrap();

@@ -11,7 +11,6 @@ mod tokens;
 
 mod scripts;
 
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -432,32 +431,6 @@ fn exported(shell: &Shell, file: &str, count: usize) -> Vec<String> {
     lines.sort_unstable();
     assert_eq!(lines.len(), count);
     lines
-}
-
-/// Clients would soon take all that a shell allows, and the log needs some too.
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for /proc")]
-fn a_node_may_have_as_many_files_open_as_the_system_allows() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut node = Command::new("sh")
-        .args(["-c", "ulimit -Sn 256 && exec \"$0\" \"$@\""])
-        .arg(binary::anchorhold().unwrap())
-        .args(["start", "--exit-with-stdin", "--bootstrap=one", "--http-address=127.0.0.1:0"])
-        .args(["--client-address=127.0.0.1:0", "--peer-address=127.0.0.1:0", "--data-dir"])
-        .arg(dir.path())
-        .stdin(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    // Open until the end: the node goes on writing to it.
-    let mut log = BufReader::new(node.stderr.take().unwrap()).lines();
-    assert!(log.any(|line| line.unwrap().contains("this node serves")), "it does not start");
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.id())).unwrap();
-    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
-    let mut numbers = files.split_whitespace();
-    assert_eq!(numbers.next(), numbers.next(), "the soft and the hard limit of {limits}");
-    drop(node.stdin.take());
-    assert!(node.wait().unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

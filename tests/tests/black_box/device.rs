@@ -1,6 +1,6 @@
 //! Hosting and resolving on the device through the Rust SDK, and `localize --session`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use anchorhold_client::{
 use anchorhold_mapping::synthetic::{Wall, camera, orbit};
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire};
 use anchorhold_tests::cluster::shared;
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::input::required_path;
 use nalgebra::{Isometry3, Vector3};
 
 use crate::commands::Shell;
@@ -188,10 +188,9 @@ fn turned(frames: &mut [v1::Observation], by: Isometry3<f64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_ARKIT_FLOOR"]
 async fn a_recorded_session_passes_and_each_mistake_in_it_is_named() {
-    let Some(captures) = std::env::var_os(CAPTURES_VARIABLE).map(PathBuf::from) else {
-        return skip(&format!("no ARKit captures: {CAPTURES_VARIABLE} is not set"));
-    };
+    let captures = required_path(CAPTURES_VARIABLE);
     let (cluster, folder) = (shared().await, tempfile::tempdir().unwrap());
     let shell = Shell::new(&cluster, &cluster.account(0).await.unwrap());
     let frames = capture(&captures.join("host"), 2).into_iter().map(|[_, pixels]| pixels);

@@ -12,7 +12,7 @@ use anchorhold_chaos::judge::Invariant;
 use anchorhold_chaos::report::{InvariantState, Report};
 use anchorhold_cluster::{LaunchConfig, NodeExtras, ProcessCluster, Topology};
 use anchorhold_tests::binary;
-use anchorhold_tests::cluster::own_turn;
+use anchorhold_tests::cluster::{NodePermit, reserve_nodes};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
@@ -26,7 +26,7 @@ struct Site {
     cluster: ProcessCluster,
     binary: PathBuf,
     directory: tempfile::TempDir,
-    _turn: tokio::sync::SemaphorePermit<'static>,
+    _permit: NodePermit,
 }
 
 struct RunningDrill {
@@ -36,7 +36,7 @@ struct RunningDrill {
 
 impl Site {
     async fn start(zones: usize, mutant: Option<&str>) -> Self {
-        let (_turn, directory) = (own_turn().await.unwrap(), tempfile::tempdir().unwrap());
+        let (_permit, directory) = (reserve_nodes(zones).await, tempfile::tempdir().unwrap());
         let binary = tokio::task::spawn_blocking(binary::anchorhold).await.unwrap().unwrap();
         let mut topology = Topology::three_zones(1);
         topology.regions[0].zones.truncate(zones);
@@ -58,7 +58,7 @@ impl Site {
             cluster.set_extras("a1", NodeExtras { environment, ..NodeExtras::default() });
         }
         cluster.start_all(|_| {}).await.unwrap();
-        Self { cluster, binary, directory, _turn }
+        Self { cluster, binary, directory, _permit }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -252,14 +252,10 @@ async fn a_cluster_that_stays_down_does_not_pass() {
 }
 
 #[tokio::test]
+#[ignore = "long: drills a cluster with a mutant"]
 async fn a_node_that_serves_stale_reads_is_caught() {
-    if !is_long() {
-        return;
-    }
     let mut site = Site::start(3, Some("staleness-unchecked")).await;
-    if !site.ask("--version", 0).await.contains("+chaos") {
-        return anchorhold_tests::skip::skip("a release binary has no mutants");
-    }
+    assert!(site.ask("--version", 0).await.contains("+chaos"), "a release binary has no mutants");
     let mut drill = site.drill("run", &["--heal-timeout=1s"]);
     drill.until_it_says(RUNNING).await;
     site.cluster.kill_nodes(&["b1".to_owned(), "c1".to_owned()]).unwrap();

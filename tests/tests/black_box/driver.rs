@@ -13,7 +13,7 @@ use anchorhold_chaos::scenario::{Fault, FaultKind, FaultSettings, Selector};
 use anchorhold_chaos::{fault, run};
 use anchorhold_cluster::Topology;
 use anchorhold_tests::binary;
-use anchorhold_tests::cluster::own_turn;
+use anchorhold_tests::cluster::reserve_nodes;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -34,7 +34,7 @@ async fn start(directory: &Path, has_hooks: bool) -> Arc<ProcessDriver> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_cut_tears_the_file_of_sled_although_a_synced_map_is_larger() {
-    let _turn = own_turn().await.unwrap();
+    let _permit = reserve_nodes(1).await;
     let directory = tempfile::tempdir().unwrap();
     let driver = start(directory.path(), true).await;
     let map = driver.node("c1").unwrap().data_dir.join("state/packed/values/map");
@@ -54,7 +54,7 @@ async fn a_power_cut_tears_the_file_of_sled_although_a_synced_map_is_larger() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_exits_after_the_last_phase_is_reported_restarted_and_read_back() {
-    let _turn = own_turn().await.unwrap();
+    let _permit = reserve_nodes(1).await;
     let temporary = tempfile::tempdir().unwrap();
     let directory = RunDirectory::create(&temporary.path().join("run")).unwrap();
     let driver = start(&directory.cluster(), false).await;

@@ -9,7 +9,6 @@ use std::time::Duration;
 use anchorhold_proto::{Reason, admin_v1, reason_of, v1};
 use anchorhold_tests::cluster::{TestAccount, TestCluster};
 use anchorhold_tests::rpc::{Rpc, geo_anchor, linearizable, request_id};
-use anchorhold_tests::skip::skip;
 use anchorhold_tests::small_disks::SmallDisks;
 use anchorhold_tests::wait::until;
 use rand::rngs::StdRng;
@@ -150,11 +149,9 @@ async fn write_one(cluster: &TestCluster, account: &TestAccount, kept: &mut Kept
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs user namespaces"]
 async fn small_disks_run_full_and_nothing_is_lost_and_service_comes_back_by_itself() {
-    let Some(disks) = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap() else {
-        skip("no small disks: this kernel gives no user namespaces");
-        return;
-    };
+    let disks = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap();
     let mut cluster = TestCluster::start_on_small_disks(&disks, SMALL).await.unwrap();
     let account = cluster.account(2).await.unwrap();
     let mut kept = Kept { ids: BTreeSet::new() };
@@ -298,13 +295,11 @@ async fn kill_under_load(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs user namespaces"]
 async fn kills_at_any_moment_while_the_disks_fill_under_load_lose_nothing() {
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     for filling in 0..if is_long { FILLINGS_LONG } else { FILLINGS } {
-        let Some(disks) = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap() else {
-            skip("no small disks: this kernel gives no user namespaces");
-            return;
-        };
+        let disks = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap();
         println!("seed {:#x}", SEED + filling);
         let mut rng = StdRng::seed_from_u64(SEED + filling);
         let mut cluster = TestCluster::start_on_small_disks(&disks, SMALL).await.unwrap();

@@ -1,6 +1,6 @@
 //! Hosting and resolving through the Rust SDK, with two real ARKit captures of one place.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anchorhold_client::{Axes, Client, ClientConfig, Resolver, v1};
@@ -10,7 +10,7 @@ use anchorhold_localization::synthetic::Recipe;
 use anchorhold_photos::{ExtractConfig, Model, Photo, PosedPhoto, extract};
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire};
 use anchorhold_tests::cluster::{TestCluster, shared};
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::input::required_path;
 use nalgebra::{Isometry3, Matrix4, Point3, Vector3};
 use serde_json::Value;
 
@@ -50,10 +50,9 @@ pub(crate) async fn connect_with(cluster: &TestCluster, api_key: String) -> Clie
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_ARKIT_FLOOR"]
 async fn an_anchor_hosted_from_one_arkit_capture_is_resolved_from_another() {
-    let Some(folder) = std::env::var_os(CAPTURES_VARIABLE).map(PathBuf::from) else {
-        return skip(&format!("no ARKit captures: {CAPTURES_VARIABLE} is not set"));
-    };
+    let folder = required_path(CAPTURES_VARIABLE);
     let truth: Value =
         serde_json::from_slice(&std::fs::read(folder.join("truth.json")).unwrap()).unwrap();
     let board = Vector3::from_fn(|row, _| truth["board_center_in_host"][row].as_f64().unwrap());

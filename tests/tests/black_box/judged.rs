@@ -81,14 +81,14 @@ fn describe(directory: &RunDirectory, access: &ClusterAccess) {
 /// Waits until every workload has been acknowledged `more` operations than now.
 async fn until_all_have(workloads: &[RunningWorkload], more: u64) {
     let before: Vec<u64> = workloads.iter().map(|one| one.progress().acknowledged).collect();
-    until("every workload goes on", || async {
-        let behind = workloads
-            .iter()
-            .zip(&before)
-            .find(|(one, before)| one.progress().acknowledged < **before + more);
-        behind.map_or(Ok(()), |(one, _)| Err(format!("{one:?}")))
-    })
-    .await;
+    for ((workload, before), config) in workloads.iter().zip(before).zip(WORKLOADS) {
+        // Only an acknowledged operation changes the error, and so counts as progress.
+        until(&format!("{more} more operations of {config}"), || async {
+            let done = workload.progress().acknowledged - before;
+            if more <= done { Ok(()) } else { Err(done) }
+        })
+        .await;
+    }
 }
 
 /// Kills the first node and restarts it, as a fault of the run.
@@ -178,6 +178,7 @@ fn state(report: &Report, invariant: Invariant) -> InvariantState {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs eight workloads on three nodes, and kills one"]
 async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
     let place = tempfile::tempdir().unwrap();
     let directory = run(&place.path().join("run")).await;

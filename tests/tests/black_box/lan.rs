@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use anchorhold_tests::binary::anchorhold;
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::cluster::reserve_nodes;
 use serde_json::{Value, json};
 
 /// Runs in the machine's namespace, and prints the process that holds the phone's. Both end with its input.
@@ -64,17 +64,17 @@ fn ports_beyond_loopback(machine: &str) -> usize {
     listed.lines().filter(|line| !line.contains("127.0.0.1")).count()
 }
 
-#[test]
-fn a_phone_reaches_the_page_and_the_data_api_over_tls_only_with_the_flag() {
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn a_phone_reaches_the_page_and_the_data_api_over_tls_only_with_the_flag() {
+    let _permit = reserve_nodes(3).await;
     let mut unshare = Command::new("unshare");
     unshare.args(["--user", "--map-root-user", "--net", "sh", "-c", NETWORK]);
     let (network, mut phone) =
         (unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn(), String::new());
-    let Ok(mut network) = network.map(Running) else { return skip("no unshare") };
+    let mut network = Running(network.expect("this test needs `unshare`"));
     BufReader::new(network.0.stdout.as_mut().unwrap()).read_line(&mut phone).unwrap();
-    if phone.is_empty() {
-        return skip("no network namespaces, or no ip, ss or curl");
-    }
+    assert!(!phone.is_empty(), "this test needs network namespaces, ip, ss and curl");
     let (machine, directory) = (network.0.id().to_string(), tempfile::tempdir().unwrap());
     let plain = demo(&machine, directory.path(), &[]);
     assert_eq!((ports_beyond_loopback(&machine), &plain.1["lan"]), (0, &Value::Null));

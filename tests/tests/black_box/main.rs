@@ -1,7 +1,7 @@
 //! Black-box tests: real processes, the public API, nothing of the inside.
 //!
 //! Tests that break nothing share one cluster and have an account each. Tests that kill nodes, or
-//! need other settings, have clusters of their own, one after the other.
+//! need other settings, have clusters of their own, as many at once as the cores allow.
 
 #![expect(clippy::unwrap_used, reason = "a test that unwraps says where it failed")]
 

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use anchorhold_cluster::http_get;
 use anchorhold_tests::binary;
-use anchorhold_tests::cluster::TestCluster;
+use anchorhold_tests::cluster::{TestCluster, reserve_nodes};
 use anchorhold_tests::wait::until;
 use serde_json::Value;
 
@@ -81,8 +81,9 @@ fn greatest(key: &str) -> u64 {
     }
 }
 
-#[test]
-fn a_node_with_every_number_at_its_bound_starts_and_stops_without_an_error() {
+#[tokio::test]
+async fn a_node_with_every_number_at_its_bound_starts_and_stops_without_an_error() {
+    let _permit = reserve_nodes(1).await;
     let defaults = start().args(["--print-config", "-o", "json"]).output().unwrap();
     let defaults: Value = serde_json::from_slice(&defaults.stdout).unwrap();
     let directory = tempfile::tempdir().unwrap();
@@ -112,4 +113,31 @@ fn a_wrong_environment_variable_is_named() {
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert!(error.starts_with("error: ANCHORHOLD_ZONE: "), "{error}");
+}
+
+/// Clients would soon take all that a shell allows, and the log needs some too.
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for /proc")]
+async fn a_node_may_have_as_many_files_open_as_the_system_allows() {
+    let _permit = reserve_nodes(1).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Command::new("sh")
+        .args(["-c", "ulimit -Sn 256 && exec \"$0\" \"$@\""])
+        .arg(binary::anchorhold().unwrap())
+        .args(["start", "--exit-with-stdin", "--bootstrap=one", "--http-address=127.0.0.1:0"])
+        .args(["--client-address=127.0.0.1:0", "--peer-address=127.0.0.1:0", "--data-dir"])
+        .arg(dir.path())
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    // Open until the end: the node goes on writing to it.
+    let mut log = BufReader::new(node.stderr.take().unwrap()).lines();
+    assert!(log.any(|line| line.unwrap().contains("this node serves")), "it does not start");
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", node.id())).unwrap();
+    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
+    let mut numbers = files.split_whitespace();
+    assert_eq!(numbers.next(), numbers.next(), "the soft and the hard limit of {limits}");
+    drop(node.stdin.take());
+    assert!(node.wait().unwrap().success());
 }

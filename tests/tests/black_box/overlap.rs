@@ -9,6 +9,7 @@ use anchorhold_chaos::events::{Canary, EventLog};
 use anchorhold_chaos::fault::{self, ActiveFault, Seen};
 use anchorhold_chaos::scenario::{Fault, FaultKind, FaultSettings, Scenario, Selector};
 use anchorhold_tests::binary;
+use anchorhold_tests::cluster::reserve_nodes;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -34,6 +35,7 @@ async fn begin(driver: &Arc<ProcessDriver>, id: u32, kind: FaultKind) -> (Active
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_heal_of_one_fault_leaves_another_one_on() {
+    let _permit = reserve_nodes(1).await;
     let directory = tempfile::tempdir().unwrap();
     let scenario = Scenario::parse("one.toml", SCENARIO).unwrap();
     let config = DriverConfig {

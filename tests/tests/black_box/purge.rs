@@ -220,10 +220,8 @@ async fn with_a_third_of_the_disk_free_a_purge_ends_and_kills_lose_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for several purges"]
 async fn a_purge_stops_no_replica_while_another_voter_is_drained_and_ends_afterwards() {
-    if std::env::var_os("ANCHORHOLD_LONG").is_none() {
-        return;
-    }
     let mut node = Node::first_of(TestCluster::start(SMALL_DISK).await.unwrap()).await;
     // The first purge moves the rows from the log into snapshots.
     node.restart(1 << 40, 1).await;

@@ -1,5 +1,5 @@
 //! The disaster runbooks, with their commands taken from the manual. This file has the one for a lost
-//! quorum, which runs only with `ANCHORHOLD_LONG=1`.
+//! quorum.
 
 mod page;
 mod region;
@@ -10,7 +10,7 @@ use std::fs;
 use anchorhold_client::{Client, ClientConfig, v1};
 use anchorhold_cluster::{LaunchConfig, NodeExtras, ProcessCluster, Topology};
 use anchorhold_tests::binary;
-use anchorhold_tests::cluster::own_turn;
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::rpc::geo_anchor;
 use anchorhold_tests::wait::LIVENESS_MAX;
 use serde_json::Value;
@@ -230,10 +230,7 @@ impl Disaster {
 }
 
 async fn check_runbook(nodes_per_zone: u32) {
-    if std::env::var_os("ANCHORHOLD_LONG").is_none() {
-        return;
-    }
-    let _turn = own_turn().await.unwrap();
+    let _permit = reserve_nodes(3 * nodes_per_zone as usize).await;
     let disaster = Disaster::new(start(Topology::three_zones(nodes_per_zone), 6).await);
     let (terminal, has_missing) = (&disaster.terminal, 1 < nodes_per_zone);
     let client = sdk(terminal).await;

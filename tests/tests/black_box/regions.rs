@@ -10,7 +10,7 @@ use anchorhold_client::{Client, ClientConfig};
 use anchorhold_cluster::{Region, Topology, Zone};
 use anchorhold_proto::{Reason, reason_of, v1};
 use anchorhold_tests::binary;
-use anchorhold_tests::cluster::{channel, own_turn};
+use anchorhold_tests::cluster::{channel, reserve_nodes};
 use anchorhold_tests::rpc::{Rpc, geo_anchor, linearizable, request_id};
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use serde_json::Value;
@@ -126,7 +126,7 @@ fn region<'a>(status: &'a Value, name: &str) -> &'a Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_cluster_is_paired_loses_its_region_and_comes_back() {
-    let _turn = own_turn().await.unwrap();
+    let _permit = reserve_nodes(6).await;
     let terminal = grown(&[("south", &["d", "e", "f"])]).await;
     let released = etags(&terminal.read("anchors.ndjson"));
     let application = Application::new(&terminal).await;
@@ -256,7 +256,7 @@ async fn rejoin(terminal: &Terminal) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn impossible_changes_are_refused_and_a_pinned_account_stays_at_home() {
-    let _turn = own_turn().await.unwrap();
+    let _permit = reserve_nodes(7).await;
     let terminal = grown(&[("island", &["d", "e", "f"]), ("outpost", &["g"])]).await;
     terminal.stdout("region pin island");
     let account = terminal.json("account create secret --region island");
@@ -302,15 +302,13 @@ async fn impossible_changes_are_refused_and_a_pinned_account_stays_at_home() {
     assert_eq!(terminal.json(&import)["anchors"], 2);
 }
 
-/// Runs `demo --regions N --once`, with `ANCHORHOLD_LONG=1` only.
-async fn check_demo(regions: &str) {
-    if std::env::var_os("ANCHORHOLD_LONG").is_none() {
-        return;
-    }
-    let _turn = own_turn().await.unwrap();
+/// Runs `demo --regions N --once`.
+async fn check_demo(regions: usize) {
+    let _permit = reserve_nodes(3 * regions).await;
     let directory = tempfile::tempdir().unwrap();
     let mut demo = Command::new(binary::anchorhold().unwrap());
-    demo.args(["demo", "--once", "--regions", regions]).env("XDG_RUNTIME_DIR", directory.path());
+    demo.args(["demo", "--once", "--regions", &regions.to_string()])
+        .env("XDG_RUNTIME_DIR", directory.path());
     let output = demo.output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
@@ -318,11 +316,13 @@ async fn check_demo(regions: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: runs the demo with three nodes in each region"]
 async fn the_demo_of_two_regions_keeps_its_promise() {
-    check_demo("2").await;
+    check_demo(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: runs the demo with three nodes in each region"]
 async fn the_demo_of_three_regions_loses_nothing() {
-    check_demo("3").await;
+    check_demo(3).await;
 }

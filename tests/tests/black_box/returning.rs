@@ -8,7 +8,6 @@ use std::time::Duration;
 use anchorhold_proto::{admin_v1, v1};
 use anchorhold_tests::cluster::{TestAccount, TestCluster};
 use anchorhold_tests::rpc::{bounded, geo_anchor, linearizable, local, request_id};
-use anchorhold_tests::skip::skip;
 use anchorhold_tests::wait::until;
 use bytes::Bytes;
 
@@ -149,7 +148,7 @@ async fn a_node_rebuilds_its_state_from_snapshots_and_log_when_sled_is_gone_or_d
     let mut ids = write(&cluster, &account, 1, 150).await;
     for damage in ["removed", "overwritten", "unspeakable"] {
         if damage == "unspeakable" && cfg!(target_os = "macos") {
-            skip("a state with a file name that is not UTF-8, which APFS refuses");
+            // APFS refuses a file name that is not UTF-8.
             continue;
         }
         for index in 0..3 {

@@ -10,7 +10,7 @@ use anchorhold_client::{Axes, Client, Resolver, v1};
 use anchorhold_photos::Photo;
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire, vector_to_wire};
 use anchorhold_tests::cluster::shared;
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::input::required_path;
 use nalgebra::{Isometry3, Matrix3, Rotation3, Vector3};
 use serde_json::Value;
 
@@ -163,10 +163,9 @@ fn halved(mut frame: v1::Observation) -> v1::Observation {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_REVISIT"]
 async fn most_revisits_are_right_and_no_wrong_pose_is_trusted() {
-    let Some(folder) = std::env::var_os(REVISIT_VARIABLE).map(PathBuf::from) else {
-        return skip(&format!("no photos of revisits: {REVISIT_VARIABLE} is not set"));
-    };
+    let folder = required_path(REVISIT_VARIABLE);
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     let cluster = shared().await;
     let client = connect(&cluster).await;

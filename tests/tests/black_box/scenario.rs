@@ -9,7 +9,7 @@ use anchorhold_chaos::driver::INSIDE_VARIABLE;
 use anchorhold_chaos::history::HistoryReader;
 use anchorhold_cluster::{ProcessIdentity, StateFile, user_id};
 use anchorhold_tests::binary;
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::wait::until;
 
 fn chaos(arguments: &[&str]) -> Output {
@@ -44,10 +44,8 @@ fn as_ordinary_user(directory: &Path) -> Command {
         command.arg("--clear-groups");
         command
     };
-    if !as_nobody().arg("true").status().is_ok_and(|status| status.success()) {
-        skip("a scenario is run by root, because setpriv cannot make an ordinary user of it here");
-        return Command::new(binary);
-    }
+    let can_switch = as_nobody().arg("true").status().is_ok_and(|status| status.success());
+    assert!(can_switch, "root needs `setpriv` to run this test as an ordinary user");
     // It may lie where only root can go. Copied by a process of its own: what this one writes cannot be
     // run for as long as a process that another test starts just now holds a copy of the open file.
     let copy = directory.join("anchorhold");
@@ -59,8 +57,9 @@ fn as_ordinary_user(directory: &Path) -> Command {
     command
 }
 
-#[test]
-fn a_scenario_of_an_ordinary_user_is_run_judged_and_added_up() {
+#[tokio::test]
+async fn a_scenario_of_an_ordinary_user_is_run_judged_and_added_up() {
+    let _permit = reserve_nodes(3).await;
     let directory = tempfile::tempdir().unwrap();
     let run = directory.path().join("run");
     let path = run.to_str().unwrap();
@@ -124,8 +123,9 @@ fn what_there_is_not_is_no_verdict() {
     assert_eq!(chaos(&["run", "--help"]).status.code(), Some(0));
 }
 
-#[test]
-fn an_interrupted_measurement_proves_nothing_and_leaves_nothing_behind() {
+#[tokio::test]
+async fn an_interrupted_measurement_proves_nothing_and_leaves_nothing_behind() {
+    let _permit = reserve_nodes(3).await;
     let directory = tempfile::tempdir().unwrap();
     let has_cluster = || {
         let entries = std::fs::read_dir(directory.path()).unwrap();
@@ -238,6 +238,7 @@ async fn check_that_nobody_goes_on(signal: &str, code: Option<i32>) -> Running {
 
 #[tokio::test]
 async fn a_run_that_is_interrupted_ends_its_nodes_and_says_that_it_proves_nothing() {
+    let _permit = reserve_nodes(3).await;
     let left = check_that_nobody_goes_on("INT", Some(4)).await;
     let cluster = left.directory.path().join("run/cluster");
     for name in ["a1", "admin.key"] {
@@ -247,19 +248,17 @@ async fn a_run_that_is_interrupted_ends_its_nodes_and_says_that_it_proves_nothin
 
 #[tokio::test]
 async fn nodes_end_by_themselves_when_the_harness_is_killed_even_one_that_is_frozen() {
+    let _permit = reserve_nodes(3).await;
     check_that_nobody_goes_on("KILL", None).await;
 }
 
-/// Whether this machine lets the harness have a network of packets.
-fn has_namespaces() -> bool {
+/// Checks that this machine lets the harness have a network of packets.
+fn check_namespaces() {
     let told = chaos(&["doctor", "--output", "json"]);
     let abilities: serde_json::Value = serde_json::from_slice(&told.stdout).unwrap();
     let of_driver = |ability: &&serde_json::Value| ability["name"] == "netns driver";
     let driver = abilities.as_array().unwrap().iter().find(of_driver).unwrap();
-    if driver["is_there"] != true {
-        skip(&format!("no network namespaces here: {}", driver["detail"]));
-    }
-    driver["is_there"] == true
+    assert_eq!(driver["is_there"], true, "no network namespaces here: {}", driver["detail"]);
 }
 
 const PACKETS: &str = r#"
@@ -287,11 +286,11 @@ fault = [{ kind = "lossy", target = "node=b1", loss = 0.2, after_s = 0.5, for_s 
 wait = ["healthy", "writes"]
 "#;
 
-#[test]
-fn packets_are_dropped_in_a_network_of_the_harness_s_own() {
-    if !has_namespaces() {
-        return;
-    }
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn packets_are_dropped_in_a_network_of_the_harness_s_own() {
+    let _permit = reserve_nodes(3).await;
+    check_namespaces();
     let directory = tempfile::tempdir().unwrap();
     let scenario = directory.path().join("packets.toml");
     std::fs::write(&scenario, PACKETS).unwrap();

@@ -305,9 +305,8 @@ async fn fail_over_with_unequal_lag(loses_claims: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: fails two clusters over"]
 async fn after_a_failover_with_unequal_lag_every_anchor_is_found_by_its_alias() {
-    if std::env::var_os("ANCHORHOLD_LONG").is_some() {
-        fail_over_with_unequal_lag(false).await;
-        fail_over_with_unequal_lag(true).await;
-    }
+    fail_over_with_unequal_lag(false).await;
+    fail_over_with_unequal_lag(true).await;
 }

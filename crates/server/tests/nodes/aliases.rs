@@ -44,8 +44,7 @@ fn aliased(alias: &str, place: u32) -> v1::Anchor {
 
 impl Account {
     async fn start(nodes: usize) -> Self {
-        let cluster =
-            Cluster::start_with(nodes, |config| config.limits.deadline_ms_default = 60_000).await;
+        let cluster = Cluster::start(nodes).await;
         let key = cluster.account("one", 3).await;
         Self { cluster, key }
     }

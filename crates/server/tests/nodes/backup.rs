@@ -73,7 +73,6 @@ async fn an_idle_shard_is_not_woken_and_a_changed_one_sends_only_its_changes() {
     let mut cluster = Cluster::start_with(4, |config| {
         quick(config);
         config.consensus.quiesce_after_ms = 1_000;
-        config.limits.deadline_ms_default = 60_000;
     })
     .await;
     let key = cluster.account("app", 1).await;

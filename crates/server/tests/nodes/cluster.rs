@@ -24,6 +24,9 @@ use anchorhold_server::limits::permits::{Bounds, Permit};
 use anchorhold_server::{
     Addresses, AdminKey, ConfigError, Listen, Listening, Node, NodeConfig, NodeError, NodeSeams,
 };
+use anchorhold_testing::nodes::{NodePermit, reserve_nodes};
+use anchorhold_testing::wait::until;
+use futures::FutureExt as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tempfile::TempDir;
@@ -36,8 +39,6 @@ use crate::slow_disk::{SlowDisk, TimedStores};
 
 /// Threads of each node.
 const WORKERS: usize = 2;
-/// How long anything that must happen may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const ADMIN_KEY: &str = "aha_0123456789abcdef0123";
 
 /// The machine's clocks, its wall clock so many milliseconds ahead.
@@ -138,6 +139,7 @@ pub(crate) struct Cluster {
     /// What clients connect with; `None` for plaintext.
     pub(crate) tls: Option<anchorhold_tls::Connector>,
     change: Box<dyn Fn(&mut NodeConfig) + Send + Sync>,
+    _permit: NodePermit,
 }
 
 /// Adds a key to each request.
@@ -159,18 +161,7 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut look: impl FnMut() -> F,
 ) -> T {
-    let waited = tokio::time::timeout(PATIENCE, async {
-        loop {
-            if let Some(found) = look().await {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    });
-    match waited.await {
-        Ok(found) => found,
-        Err(_) => panic!("never happened: {what}"),
-    }
+    until(what, || look().map(|found| found.ok_or("not yet"))).await
 }
 
 fn is_still_held(error: &NodeError) -> bool {
@@ -180,7 +171,7 @@ fn is_still_held(error: &NodeError) -> bool {
 
 pub(crate) fn config(dir: &TempDir, zone: usize) -> NodeConfig {
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    NodeConfig {
+    let mut config = NodeConfig {
         data_dir: dir.path().to_owned(),
         zone: format!("zone-{zone}"),
         client_address: any,
@@ -188,7 +179,11 @@ pub(crate) fn config(dir: &TempDir, zone: usize) -> NodeConfig {
         http_address: Some(any),
         admin_key: AdminKey { plain: Some(ADMIN_KEY.to_owned()), ..AdminKey::default() },
         ..NodeConfig::default()
-    }
+    };
+    // A busy machine must not trip these. A test of either sets its own value.
+    config.limits.deadline_ms_default = 60_000;
+    config.consensus.log_stall_ms = 60_000;
+    config
 }
 
 impl Cluster {
@@ -220,6 +215,7 @@ impl Cluster {
             slow_disk: SlowDisk::default(),
             tls: None,
             change,
+            _permit: reserve_nodes(zones.len()).await,
         };
         for zone in zones {
             cluster.add(*zone).await;

@@ -99,18 +99,18 @@ async fn a_replica_that_is_behind_is_not_waited_for_each_time() {
     .await;
 
     let client = cluster.anchors(2, &key);
-    eventually("many reads end", || async {
-        // Waited for in each, the replica would take minutes: its node gets no entries.
-        for number in 0..600 {
-            let levels = [v1::Consistency::Local, v1::Consistency::Linearizable];
-            let (consistency, session_token) = (levels[number % 2].into(), session_token.clone());
+    for level in [v1::Consistency::Local, v1::Consistency::Linearizable] {
+        let before = full.lagging.failed_reads();
+        for _ in 0..300 {
+            let (consistency, session_token) = (level.into(), session_token.clone());
             let read = v1::ReadOptions { consistency, session_token, max_staleness: None };
             let get = v1::GetAnchorRequest { id: id.clone(), read: Some(read) };
             client.clone().get_anchor(get).await.unwrap();
         }
-        Some(())
-    })
-    .await;
+        // The replica gets no entries, and is tried again every 5 s.
+        let waits = full.lagging.failed_reads() - before;
+        assert!((1..100).contains(&waits), "{waits} of 300 reads at {level:?} waited");
+    }
 
     let rectangle = v1::GeoRectangle {
         south_deg: -90.0,

@@ -204,7 +204,6 @@ async fn single_coordinates_do_not_leave_a_circle(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restricted_token_changes_nothing_outside_its_grant_and_moves_nothing_out() {
     let mut cluster = Cluster::start_with(1, |config| {
-        config.limits.deadline_ms_default = 60_000;
         config.limits.subject_calls_per_second = 0;
     })
     .await;

@@ -76,7 +76,6 @@ async fn large_reads(cluster: &Cluster, key: &str) -> [(&'static str, Vec<u8>, b
 async fn unread_responses_count_against_their_subject_and_end_with_their_credential() {
     let mut cluster = Cluster::start_with(1, |config| {
         config.limits.unsent_bytes_max = 512 << 10;
-        config.limits.deadline_ms_default = 60_000;
         config.limits.subject_calls_per_second = 0;
     })
     .await;
@@ -245,7 +244,6 @@ async fn limited() -> (Cluster, String) {
         config.limits.subject_calls_per_second = 0;
         config.limits.received_bytes_max = 512 << 10;
         config.limits.auth_failures_per_second = 1;
-        config.limits.deadline_ms_default = 60_000;
     })
     .await;
     let key = cluster.account("mine", 1).await;

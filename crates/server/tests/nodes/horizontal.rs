@@ -5,7 +5,6 @@ use anchorhold_model::AnchorId;
 use anchorhold_proto::admin_v1::SplitShardRequest;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::{Reason, reason_of, v1};
-use anchorhold_server::NodeConfig;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -234,8 +233,7 @@ impl Account {
 async fn horizontal_searches_equal_brute_force() {
     println!("seed {SEED}");
     let mut random = StdRng::seed_from_u64(SEED);
-    let patient = |config: &mut NodeConfig| config.limits.deadline_ms_default = 60_000;
-    let cluster = Cluster::start_with(3, patient).await;
+    let cluster = Cluster::start(3).await;
     let key = cluster.account("one", 6).await;
     let mut account = Account { cluster, key };
     let mut spots = spots(&mut random);

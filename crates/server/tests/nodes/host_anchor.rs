@@ -117,7 +117,7 @@ async fn a_bad_jpeg_is_refused_by_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_stored_in_a_new_form_waits_for_finalization_and_jpeg_does_not() {
-    let mut cluster = Cluster::start_with(1, |it| it.limits.deadline_ms_default = 60_000).await;
+    let mut cluster = Cluster::start(1).await;
     let key = cluster.account("one", 1).await;
     cluster.unfinalize(FORMAT_3).await;
     let device = Device(&cluster, &key);
@@ -174,7 +174,7 @@ async fn a_copied_map_keeps_its_quality_once_the_cluster_is_finalized() {
     };
     assert_eq!(stored(&cluster, 180).await.unwrap(), (3_383, 180));
     assert_refused(stored(&cluster, 181).await, Reason::FieldInvalid, "view_arc_deg");
-    let mut old = Cluster::start_with(1, |it| it.limits.deadline_ms_default = 60_000).await;
+    let mut old = Cluster::start(1).await;
     let key = old.account("one", 1).await;
     old.unfinalize(FORMAT_4).await;
     let request = v1::SetFeatureMapRequest { id: Device(&old, &key).host().await.0, ..set.clone() };

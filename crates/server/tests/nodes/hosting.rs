@@ -127,7 +127,7 @@ impl Device<'_> {
 }
 
 pub(crate) async fn start() -> (Cluster, String) {
-    let cluster = Cluster::start_with(1, |config| config.limits.deadline_ms_default = 60_000).await;
+    let cluster = Cluster::start(1).await;
     let key = cluster.account("one", 1).await;
     (cluster, key)
 }

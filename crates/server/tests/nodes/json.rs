@@ -193,7 +193,6 @@ fn check_http_1(address: SocketAddr, key: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_port_answers_as_the_connect_protocol_says() {
     let mut cluster = Cluster::start_with(1, |config| {
-        config.limits.deadline_ms_default = 60_000;
         config.limits.message_bytes_max = MESSAGE_BYTES_MAX;
         config.cors_origins = vec!["https://maps.example".to_owned()];
     })

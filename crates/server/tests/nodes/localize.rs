@@ -15,6 +15,7 @@ use anchorhold_proto::v1::localize_request::Prior;
 use anchorhold_proto::v1::locate_request::Criterion;
 use anchorhold_proto::{Reason, ReceivedFailure, reason_of, v1};
 use anchorhold_server::NodeConfig;
+use anchorhold_testing::wait::until;
 use tonic::{Code, Status};
 
 use crate::cluster::{Cluster, eventually, geo};
@@ -47,7 +48,6 @@ pub(crate) struct Account {
 impl Account {
     pub(crate) async fn start(nodes: usize, shards: u32, queue_max: usize) -> Self {
         let cluster = Cluster::start_with(nodes, move |config: &mut NodeConfig| {
-            config.limits.deadline_ms_default = 60_000;
             config.limits.localize_threads = 1;
             // A transfer for balance would raise a term, as an election does.
             config.placement.leader_transfers_max = 0;
@@ -169,7 +169,6 @@ async fn a_photo_is_found_in_its_own_map_and_misses_say_why() {
 #[tokio::test(flavor = "multi_thread")]
 async fn among_many_maps_the_answer_is_the_same_whatever_is_cached_and_whichever_node_is_down() {
     let cluster = Cluster::start_with(3, |config: &mut NodeConfig| {
-        config.limits.deadline_ms_default = 60_000;
         // All samples, and a third of the maps.
         config.limits.map_cache_bytes_max = 1_900_000;
     })
@@ -274,10 +273,11 @@ async fn a_saturating_load_is_refused_in_part_and_disturbs_neither_writes_nor_le
         })
     });
     let clients: Vec<_> = clients.collect();
-    eventually("writes go on while photos are served and refused", || async {
+    until("writes go on while photos are served and refused", || async {
         account.create(10.0, None).await;
-        (60 <= served.load(Ordering::Relaxed) && 10 <= refused.load(Ordering::Relaxed))
-            .then_some(())
+        let counts =
+            (served.load(Ordering::Relaxed).min(60), refused.load(Ordering::Relaxed).min(10));
+        if counts == (60, 10) { Ok(()) } else { Err(counts) }
     })
     .await;
     is_over.store(true, Ordering::Relaxed);

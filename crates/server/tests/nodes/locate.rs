@@ -1,6 +1,5 @@
 use anchorhold_geometry::{Ecef, GeoPoint};
 use anchorhold_proto::v1;
-use anchorhold_server::NodeConfig;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -68,9 +67,7 @@ pub(crate) fn near(
 async fn the_nearest_anchors_are_those_of_brute_force() {
     println!("seed {SEED}");
     let mut random = StdRng::seed_from_u64(SEED);
-    // A shard that is slow to answer is left out in the end, and this is no test of the machine.
-    let patient = |config: &mut NodeConfig| config.limits.deadline_ms_default = 60_000;
-    let mut cluster = Cluster::start_with(3, patient).await;
+    let mut cluster = Cluster::start(3).await;
     let key = cluster.account("one", 8).await;
     let places = places(&mut random, 600);
     let (anchors, session_token) = load(&cluster, &key, &places).await;

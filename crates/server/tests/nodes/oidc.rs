@@ -284,8 +284,7 @@ async fn an_issuers_tokens_work_through_key_rotation_and_an_outage_until_trust_e
     let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
     let unusable = [json!({"kty": "oct", "k": "c2VjcmV0"}), json!({"kty": "future"})];
     let issuer = Issuer::start([old.jwk()].into_iter().chain(unusable).collect()).await;
-    let mut cluster =
-        Cluster::start_with(1, |config| config.limits.deadline_ms_default = 60_000).await;
+    let mut cluster = Cluster::start(1).await;
     let account = cluster.who(0, &cluster.account("mine", 1).await).await.unwrap().account;
     let other = cluster.who(0, &cluster.account("other", 1).await).await.unwrap().account;
 

@@ -68,8 +68,7 @@ async fn only_owners_create_them_and_their_anchors_are_their_own(cluster: &Clust
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_own_rule_and_role_maps_wait_for_finalization_and_reach_every_node_and_backup() {
-    let mut cluster =
-        Cluster::start_with(3, |config| config.limits.deadline_ms_default = 60_000).await;
+    let mut cluster = Cluster::start(3).await;
     let key = cluster.account("mine", 1).await;
     let account = cluster.who(0, &key).await.unwrap().account;
     // It takes connections and closes them.

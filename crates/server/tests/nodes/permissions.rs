@@ -328,7 +328,6 @@ fn the_table_has_every_method() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_method_takes_exactly_the_credentials_that_the_table_says() {
     let mut cluster = Cluster::start_with(1, |config| {
-        config.limits.deadline_ms_default = 60_000;
         config.limits.subject_calls_per_second = 0;
         config.limits.auth_failures_per_second = 0;
         add_named_keys(config);
@@ -378,7 +377,7 @@ async fn every_method_takes_exactly_the_credentials_that_the_table_says() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_unary_call_has_the_same_result_by_json_as_by_grpc() {
-    let mut cluster = Cluster::start_with(1, |it| it.limits.deadline_ms_default = 60_000).await;
+    let mut cluster = Cluster::start(1).await;
     let (primary, channel) = (cluster.account("mine", 1).await, cluster.channel(0));
     let unary = methods().into_iter().filter(|it| !["Multiplex", "Watch"].contains(&&*it.1));
     for (number, (path, name)) in (1..).zip(unary) {

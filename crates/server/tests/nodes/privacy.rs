@@ -22,7 +22,6 @@ pub(crate) fn texts(texts: &[&str]) -> Vec<String> {
 
 pub(crate) async fn start(nodes: usize) -> Cluster {
     Cluster::start_with(nodes, |config| {
-        config.limits.deadline_ms_default = 60_000;
         config.limits.subject_calls_per_second = 0;
         (config.placement.interval_ms, config.placement.steady_ms) = (200, 500);
     })
@@ -158,7 +157,7 @@ async fn a_taken_alias_a_replayed_create_and_an_old_backup_do_not_show_a_restric
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_for_known_ids_finds_nothing_and_pays_for_each_wrong_guess() {
-    let mut cluster = Cluster::start_with(1, |it| it.limits.deadline_ms_default = 60_000).await;
+    let mut cluster = Cluster::start(1).await;
     let key = cluster.account("app", 1).await;
     let phone = v1::CreateTokenRequest { scope: known_ids(), ..own_terms("ann") };
     let phone = cluster.token(&key, phone).await.unwrap();

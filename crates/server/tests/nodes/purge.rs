@@ -57,7 +57,6 @@ async fn fill(cluster: &Cluster, key: &str, subject: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_round_no_file_holds_an_erased_users_text_and_the_rest_is_whole() {
     let mut cluster = Cluster::start_with(3, |config| {
-        config.limits.deadline_ms_default = 60_000;
         config.disk.purge_interval_s = 2;
         // Also the longest pause of a node that waits for its turn.
         config.disk.renew_interval_s = 1;

@@ -23,11 +23,6 @@ struct Tenant<'a> {
     account: u32,
 }
 
-/// Nodes that give calls time on a busy machine.
-async fn start(nodes: usize) -> Cluster {
-    Cluster::start_with(nodes, |config| config.limits.deadline_ms_default = 60_000).await
-}
-
 /// Anchors all over Earth, and so in all shards.
 fn anchor(number: u32) -> v1::Anchor {
     geo(f64::from(number * 37 % 160) - 80.0, f64::from(number * 101 % 358) - 179.0, 0.0)
@@ -81,7 +76,7 @@ impl<'a> Tenant<'a> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_sent_through_all_nodes_at_once_stop_near_the_quota_and_the_neighbour_is_served() {
-    let mut cluster = start(3).await;
+    let mut cluster = Cluster::start(3).await;
     let (loud, quiet) =
         (Tenant::new(&cluster, "loud", 4).await, Tenant::new(&cluster, "quiet", 1).await);
     let ids = join_all((0..60).map(|number| loud.create(0, number))).await;
@@ -132,7 +127,7 @@ async fn maps_sent_through_all_nodes_at_once_stop_near_the_quota_and_the_neighbo
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_account_can_read_retry_and_delete_and_then_create_again() {
-    let mut cluster = start(1).await;
+    let mut cluster = Cluster::start(1).await;
     let tenant = Tenant::new(&cluster, "a", 2).await;
     tenant.limit(Quota { anchors: Some(25), ..Quota::default() }).await.unwrap();
     let first = tenant.create(0, 0).await.unwrap();
@@ -183,7 +178,7 @@ async fn a_full_account_can_read_retry_and_delete_and_then_create_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_of_calls_limits_its_account_only_and_a_wrong_quota_is_refused() {
-    let mut cluster = start(1).await;
+    let mut cluster = Cluster::start(1).await;
     let (loud, quiet) =
         (Tenant::new(&cluster, "loud", 1).await, Tenant::new(&cluster, "quiet", 1).await);
     let rate = |rate| Quota { calls_per_second: Some(rate), ..Quota::default() };
@@ -201,7 +196,7 @@ async fn a_quota_of_calls_limits_its_account_only_and_a_wrong_quota_is_refused()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_anchors_do_not_hold_the_quota() {
-    let mut cluster = start(1).await;
+    let mut cluster = Cluster::start(1).await;
     let tenant = Tenant::new(&cluster, "a", 2).await;
     tenant.limit(Quota { anchors: Some(5), ..Quota::default() }).await.unwrap();
     let now_ms = cluster.nodes[0].as_ref().unwrap().core().clock.wall().0;

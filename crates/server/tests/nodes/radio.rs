@@ -28,7 +28,6 @@ async fn anchors_are_ranked_by_shared_ids_through_splits_filters_and_scopes() {
     let mut cluster = Cluster::start_with(1, |config| {
         quick(config);
         config.placement.split_anchors = 12;
-        config.limits.deadline_ms_default = 60_000;
     })
     .await;
     let key = cluster.account("one", 1).await;

@@ -217,9 +217,7 @@ async fn a_pair_keeps_a_copy_switches_over_and_back_and_serves_local_reads_witho
     check_idle_shards_stay_in_sync(&cluster).await;
 
     for (to, first_id) in [("south", 100), ("north", 200)] {
-        // A busy machine may stretch one measurement of the round trip.
-        eventually("the switchover begins", || async { switch_over(&cluster, 0, to).await.ok() })
-            .await;
+        switch_over(&cluster, 0, to).await.unwrap();
         let moved = north_when(&cluster, 0, "the switchover ends", |north| {
             north.served_by == to && north.shards_served == SHARDS
         });
@@ -354,10 +352,8 @@ async fn unset_waits_for_the_upgrade_to_be_finalized() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: moves shards among seven nodes under load"]
 async fn a_pair_and_a_span_are_unset_under_load() {
-    if std::env::var_os("ANCHORHOLD_LONG").is_none() {
-        return;
-    }
     let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 10, 11, 12, 20], in_regions).await;
     let key = create_account(&cluster, "north").await.api_key;
     let mut ids = write(&cluster, &key, 5, 1).await;

@@ -49,8 +49,7 @@ async fn create_large(cluster: &Cluster, key: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_responses_fit_a_stock_client_and_say_how_to_get_the_rest() {
-    let patient = |config: &mut NodeConfig| config.limits.deadline_ms_default = 60_000;
-    let mut cluster = Cluster::start_with(1, patient).await;
+    let mut cluster = Cluster::start(1).await;
     let key = cluster.account("one", 3).await;
     let mut ids = create_large(&cluster, &key).await;
     ids.sort();

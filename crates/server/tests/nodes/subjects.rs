@@ -52,7 +52,6 @@ async fn host(cluster: &Cluster, token: &str, map: &v1::FeatureMap) -> Result<St
 #[tokio::test(flavor = "multi_thread")]
 async fn beside_a_subject_that_floods_maps_and_frames_no_call_of_another_fails() {
     let mut cluster = Cluster::start_with(1, |config| {
-        config.limits.deadline_ms_default = 60_000;
         config.limits.subject_calls_per_second = 0;
         config.limits.localize_threads = 1;
         // Without turns, the flood holds all three places of the account.

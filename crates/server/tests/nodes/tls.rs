@@ -266,8 +266,7 @@ async fn a_failed_handshake_has_sent_nothing(cluster: &mut Cluster) {
 async fn a_cluster_moves_to_tls_keeps_strangers_out_and_changes_its_ca() {
     let ca = Authority::new("old", 3_650).unwrap();
     let files = Files::new(&ca, &[&ca]);
-    let mut cluster =
-        Cluster::start_with(3, |config| config.limits.deadline_ms_default = 60_000).await;
+    let mut cluster = Cluster::start(3).await;
     let key = cluster.account("one", 1).await;
     let mut ids = move_to_tls(&mut cluster, &files, &key).await;
     strangers_stay_out(&cluster, &ca).await;

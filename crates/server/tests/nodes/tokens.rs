@@ -57,7 +57,6 @@ async fn locate(
 async fn a_confined_token_sees_and_changes_only_its_part_on_every_node() {
     // With four nodes one has no replica, and forwards.
     let mut cluster = Cluster::start_with(4, |config| {
-        config.limits.deadline_ms_default = 60_000;
         config.limits.subject_calls_per_second = 0;
     })
     .await;

@@ -301,7 +301,6 @@ async fn a_watch_delivers_every_change_or_says_how_to_go_on() {
     let mut cluster = Cluster::start_with(4, |config| {
         quick(config);
         config.consensus.quiesce_after_ms = 1_000;
-        config.limits.deadline_ms_default = 60_000;
         config.limits.watches_max = WATCHES_MAX;
         config.limits.watch_history_bytes_max = 1 << 20;
     })

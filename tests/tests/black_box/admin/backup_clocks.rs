@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::process::{Child, Stdio};
 
 use anchorhold_cluster::pick_ports;
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::wait::until;
 use serde_json::{Value, json};
 
@@ -99,6 +100,7 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_points_and_one_from_the_future_mislead_no_command() {
+    let _permit = reserve_nodes(1).await;
     let mut scene = Scene::start(-45).await;
     let oldest = scene.back_up();
     scene.set_clock(-2).await;
@@ -130,6 +132,7 @@ async fn old_points_and_one_from_the_future_mislead_no_command() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follow_prunes_nothing_by_a_clock_that_is_ahead_and_begins_anew_when_it_is_set_back() {
+    let _permit = reserve_nodes(1).await;
     let mut scene = Scene::start(0).await;
     let first = scene.back_up();
     scene.set_clock(20).await;

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 
 use anchorhold_cluster::{http_get, pick_ports};
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::wait::until;
 
 use super::{CONFLICT, USAGE, User};
@@ -84,6 +84,7 @@ impl Drop for Machine {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_new_init_an_empty_disk_never_creates_a_cluster() {
+    let _permit = reserve_nodes(3).await;
     let user = User::new();
     let [mut a, mut b, mut c] = machines(&user, ["a", "b", "c"]);
     let join = format!("--join {},{},{} --join-timeout 0", a.peer, b.peer, c.peer);
@@ -133,6 +134,7 @@ async fn without_a_new_init_an_empty_disk_never_creates_a_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoints_of_two_clusters_are_noticed() {
+    let _permit = reserve_nodes(2).await;
     let user = User::new();
     let [mut a, mut b] = machines(&user, ["a", "b"]);
     user.write("a.toml", "data_dir = 'a'");
@@ -165,6 +167,7 @@ async fn endpoints_of_two_clusters_are_noticed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn top_shows_nodes_whose_client_addresses_are_out_of_reach() {
+    let _permit = reserve_nodes(2).await;
     let user = User::new();
     let [mut a, mut b] = machines(&user, ["a", "b"]);
     // Nobody answers there.
@@ -194,13 +197,15 @@ fn with_own_hosts(inner: Command) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs user namespaces"]
 async fn every_address_of_a_join_name_is_asked_also_before_init() {
+    let _permit = reserve_nodes(2).await;
     for has_tls in [false, true] {
         let user = User::new();
         user.write("hosts", "127.0.0.1 nodes.test\n127.0.0.2 nodes.test\n");
-        if !with_own_hosts(user.command("--version")).output().is_ok_and(|it| it.status.success()) {
-            return skip("a hosts file for one process needs `unshare -rm`");
-        }
+        let has_hosts =
+            with_own_hosts(user.command("--version")).output().is_ok_and(|it| it.status.success());
+        assert!(has_hosts, "a hosts file for one process needs `unshare -rm`");
         // The name's first address is the new node itself.
         let [mut member, mut new] = machines(&user, ["member", "new"]);
         member.peer = new.peer.replace("127.0.0.1", "127.0.0.2");

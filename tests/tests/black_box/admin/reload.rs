@@ -4,6 +4,7 @@ use std::fs::File;
 use std::process::Stdio;
 
 use anchorhold_cluster::{http_get, pick_ports};
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -25,6 +26,7 @@ async fn logged(user: &User, words: &str) -> serde_json::Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sighup_reloads_keys_and_the_log_filter_and_a_bad_file_changes_nothing() {
+    let _permit = reserve_nodes(1).await;
     let user = User::new();
     user.write("admin.key", "aha_0123456789abcdef0");
     user.write("backup.key", "aha_0123456789abcdef1");

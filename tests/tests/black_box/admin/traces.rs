@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use anchorhold_proto::admin_v1::{CreateAccountRequest, ListNodesRequest};
 use anchorhold_proto::v1::multiplex_service_client::MultiplexServiceClient;
 use anchorhold_proto::v1::{CreateAnchorRequest, MultiplexRequest, MultiplexedMethod};
-use anchorhold_tests::cluster::channel;
+use anchorhold_tests::cluster::{channel, reserve_nodes};
 use anchorhold_tests::rpc::{Rpc, geo_anchor, request_id};
 use anchorhold_tests::wait::until;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
@@ -137,6 +137,7 @@ fn summary(span: &Span) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sampled_calls_are_traced_and_a_broken_collector_holds_nothing_up() {
+    let _permit = reserve_nodes(1).await;
     let (user, collector) = (User::new(), Arc::<Collector>::default());
     let (mut node, stranger) = start_node(&user, &collector).await;
     let admin = stranger.with_key(ADMIN_KEY);

@@ -10,7 +10,6 @@ use anchorhold_client::{Client, ClientConfig, Reason, admin_v1, v1};
 use anchorhold_cluster::Topology;
 use anchorhold_tests::rpc::local_anchor;
 use anchorhold_tests::s3::{BUCKET, S3Server};
-use anchorhold_tests::skip::skip;
 use serde_json::json;
 use sha2::Digest as _;
 
@@ -283,10 +282,9 @@ async fn a_backup_under_writes_splits_and_a_zone_kill_is_restored_into_a_smaller
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_WEED"]
 async fn a_deleted_account_comes_back_from_s3_and_maps_are_sent_once() {
-    let Some(s3) = S3Server::start().await.unwrap() else {
-        return skip("no S3 server: install SeaweedFS, or name its `weed` in ANCHORHOLD_WEED");
-    };
+    let s3 = S3Server::start().await.unwrap();
     let cluster = shared().await;
     let account = cluster.account(2).await.unwrap();
     let shell = Shell::new(&cluster, &account);

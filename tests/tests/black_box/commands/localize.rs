@@ -10,7 +10,7 @@ use anchorhold_localization::Query;
 use anchorhold_localization::synthetic::Recipe;
 use anchorhold_photos::{PosedPhoto, Scene};
 use anchorhold_tests::cluster::{TestCluster, shared};
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::input::required_path;
 use anchorhold_tests::wait::until;
 use nalgebra::{Isometry3, Matrix3, Quaternion, Rotation3, UnitQuaternion, Vector3};
 use serde_json::Value;
@@ -263,10 +263,9 @@ fn with_wrong_exif(query: &RealQuery) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_SCENES"]
 async fn real_photos_are_localized_in_their_own_scene_only() {
-    let Some(scenes) = std::env::var_os(SCENES_VARIABLE).map(PathBuf::from) else {
-        return skip(&format!("no real scenes: {SCENES_VARIABLE} is not set"));
-    };
+    let scenes = required_path(SCENES_VARIABLE);
     let cluster = shared().await;
     let shell = Shell::new(&cluster, &cluster.account(0).await.unwrap());
     let [church, street] = ["herz-jesu", "lund"].map(|scene| scenes.join(scene));

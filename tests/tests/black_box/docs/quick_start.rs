@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anchorhold_tests::binary;
+use anchorhold_tests::cluster::reserve_nodes;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::read;
@@ -21,10 +22,16 @@ struct Step {
 /// The demo's process, which is stopped as by Ctrl-C when this is dropped, and its standard error.
 struct Demo(Child, tempfile::NamedTempFile);
 
-/// One test for both pages, so that their demos do not load the airports at the same time.
-#[test]
-fn the_commands_of_the_readme_and_the_demo_page_work() {
+#[tokio::test]
+async fn the_commands_of_the_readme_work() {
+    let _permit = reserve_nodes(3).await;
     check_commands("README.md");
+}
+
+#[tokio::test]
+#[ignore = "slow: loads the airports into two regions"]
+async fn the_commands_of_the_demo_page_work() {
+    let _permit = reserve_nodes(6).await;
     check_commands("docs/demo.md");
 }
 
@@ -57,8 +64,9 @@ fn check_commands(page: &str) {
     assert!(4 <= commands_run, "{commands_run} commands found");
 }
 
-#[test]
-fn a_sample_that_fails_is_reported_and_the_demo_goes_on() {
+#[tokio::test]
+async fn a_sample_that_fails_is_reported_and_the_demo_goes_on() {
+    let _permit = reserve_nodes(3).await;
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("one.csv"), "lat,lon\n1,2\n").unwrap();
     let line = ["demo", "--anchors=one.csv", "--set=limits.accept_pixels=false"];

@@ -1,7 +1,7 @@
 //! The runbook for a lost paired region.
 
 use anchorhold_client::v1;
-use anchorhold_tests::cluster::own_turn;
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::wait::until;
 use serde_json::json;
 
@@ -25,7 +25,7 @@ struct LostWrites {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_runbook_brings_back_lost_anchors_and_no_erased_ones() {
-    let _turn = own_turn().await.unwrap();
+    let _permit = reserve_nodes(6).await;
     let mut regions = topology(&[("south", &["d", "e", "f"])]);
     regions.regions[0].name = "north".to_owned();
     let terminal = &start(regions, 1).await;

@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restricted_anchor_stays_restricted_through_a_failover() {
-    let _turn = own_turn().await.unwrap();
+    let _permit = reserve_nodes(6).await;
     let directory = tempfile::tempdir().unwrap();
     let regions = topology(&[("south", &["d", "e", "f"])]);
     let mut cluster = upgrade::prepare(directory.path(), regions, IMPATIENT);

@@ -11,7 +11,7 @@ use anchorhold_photos::Photo;
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire, vector_to_wire};
 use anchorhold_tests::binary;
 use anchorhold_tests::cluster::{TestCluster, shared};
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::input::required_path;
 use anchorhold_tests::wait::until;
 use nalgebra::{Isometry3, Vector3};
 use serde_json::{Value, json};
@@ -24,12 +24,8 @@ use crate::hosting::connect;
 const WEIGHTS_VARIABLE: &str = "ANCHORHOLD_TEST_WEIGHTS";
 
 /// The weights, and the folder of the scenes.
-pub(crate) fn inputs() -> Option<[PathBuf; 2]> {
-    let [weights, scenes] = [WEIGHTS_VARIABLE, REVISIT_VARIABLE].map(std::env::var_os);
-    if weights.is_none() || scenes.is_none() {
-        skip(&format!("no test of ALIKED: {WEIGHTS_VARIABLE} or {REVISIT_VARIABLE} is not set"));
-    }
-    Some([weights?.into(), scenes?.into()])
+pub(crate) fn inputs() -> [PathBuf; 2] {
+    [WEIGHTS_VARIABLE, REVISIT_VARIABLE].map(required_path)
 }
 
 async fn start(weights: &Path) -> TestCluster {
@@ -143,8 +139,9 @@ pub(crate) fn with_keypoints(network: &Aliked, frame: &v1::Observation) -> v1::O
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn more_night_frames_resolve_and_none_that_sift_resolves_is_lost() {
-    let Some([weights, folder]) = inputs() else { return };
+    let [weights, folder] = inputs();
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     let (plain, cluster) = (shared().await, start(&weights).await);
     let clients = [connect(&plain).await, connect(&cluster).await];
@@ -196,8 +193,9 @@ async fn more_night_frames_resolve_and_none_that_sift_resolves_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn an_old_map_gains_the_part_and_a_full_one_keeps_all_its_sift_landmarks() {
-    let Some([weights, folder]) = inputs() else { return };
+    let [weights, folder] = inputs();
     let (road, plain, cluster) = (Road::new(&folder), shared().await, start(&weights).await);
     let (without, with) = (connect(&plain).await, connect(&cluster).await);
     let old = without.build_map(road.request()).await.unwrap();
@@ -269,9 +267,10 @@ async fn check_among_many_maps(client: &Client, folder: &Path, id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn a_night_frame_is_found_at_any_roll_among_many_maps_and_through_any_node_with_the_weights()
 {
-    let Some([weights, folder]) = inputs() else { return };
+    let [weights, folder] = inputs();
     let (road, mut cluster) = (Road::new(&folder), start(&weights).await);
     let (endpoints, key) = (cluster.endpoints(), cluster.account(0).await.unwrap().key);
     let through = async |node: usize| {
@@ -318,8 +317,9 @@ async fn a_night_frame_is_found_at_any_roll_among_many_maps_and_through_any_node
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn a_device_that_runs_the_network_needs_no_weights_on_the_nodes() {
-    let Some([weights, folder]) = inputs() else { return };
+    let [weights, folder] = inputs();
     let (road, network) =
         (Road::new(&folder), Aliked::new(&std::fs::read(weights).unwrap()).unwrap());
     let client = connect(&*shared().await).await;
@@ -345,8 +345,9 @@ async fn a_device_that_runs_the_network_needs_no_weights_on_the_nodes() {
 /// `aliked_office_05.txt` is the output of the authors' code (commit 683d7c6, PyTorch 2.13, `scores_th=0.05`)
 /// for the frame as Pillow decodes it: the number of keypoints, then x, y and 127 times the descriptor of some.
 #[test]
+#[ignore = "needs ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 fn keypoints_and_descriptors_agree_with_the_authors_code_on_a_real_frame() {
-    let Some([weights, folder]) = inputs() else { return };
+    let [weights, folder] = inputs();
     let network = Aliked::new(&std::fs::read(weights).unwrap()).unwrap();
     let pixels = Photo::open(&folder.join("office/05.jpg")).unwrap().grey();
     let (image, upright) =

@@ -1,11 +1,10 @@
 //! A real walk through a lounge: its single frames, and the whole walk through one resolver for each anchor.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anchorhold_client::{Axes, Client, Resolver, v1};
 use anchorhold_tests::cluster::shared;
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::input::required_path;
 use serde_json::Value;
 
 use super::Scene;
@@ -42,10 +41,9 @@ async fn first_drawn(scene: &Scene, client: &Client, anchor: &Value) -> Option<D
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_WALK"]
 async fn no_wrong_pose_is_trusted_or_drawn_on_a_real_walk() {
-    let Some(folder) = std::env::var_os(WALK_VARIABLE).map(PathBuf::from) else {
-        return skip(&format!("no real walk: {WALK_VARIABLE} is not set"));
-    };
+    let folder = required_path(WALK_VARIABLE);
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     let cluster = shared().await;
     let client = connect(&cluster).await;

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use anchorhold_localization::Gravity;
 use anchorhold_localization::synthetic::Recipe;
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire, vector_to_wire};
 use anchorhold_tests::cluster::shared;
-use anchorhold_tests::skip::skip;
+use anchorhold_tests::input::required_path;
 use nalgebra::{Isometry3, Vector3};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -82,16 +81,12 @@ fn record() -> v1::Anchor {
 }
 
 impl Walk {
-    fn read() -> Option<Self> {
-        let folder = PathBuf::from(std::env::var_os(WALK_VARIABLE)?);
+    fn read() -> Self {
+        let folder = required_path(WALK_VARIABLE);
         let scene = Scene::read(&folder.join("lounge"), Some([0.0, -1.0, 0.0]));
         let names = scene.visits["frames"].as_object().unwrap().keys();
         let frames = names.map(|it| (it[..3].parse().unwrap(), scene.frame(&it.as_str().into())));
-        Some(Self {
-            frames: frames.collect(),
-            played: numbers(&scene.visits["walk"]["frames"]),
-            scene,
-        })
+        Self { frames: frames.collect(), played: numbers(&scene.visits["walk"]["frames"]), scene }
     }
 
     fn anchors(&self) -> impl Iterator<Item = &Value> {
@@ -202,7 +197,7 @@ async fn metered(endpoint: &str, api_key: String) -> (Client, Arc<AtomicUsize>) 
 
 /// The frames of an office, one a second, give no result in a map of the lounge.
 async fn play_another_room(mut resolver: Resolver) {
-    let Some(folder) = std::env::var_os(REVISIT_VARIABLE).map(PathBuf::from) else { return };
+    let folder = required_path(REVISIT_VARIABLE);
     let office = Scene::read(&folder.join("office"), Some([0.0, 0.0, -1.0]));
     for (name, second) in office.visits["frames"].as_object().unwrap().keys().zip(0..30) {
         let frame = office.frame(&name.as_str().into());
@@ -211,10 +206,9 @@ async fn play_another_room(mut resolver: Resolver) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_WALK and ANCHORHOLD_REVISIT"]
 async fn four_of_five_plays_end_drawn_right_on_a_node_and_on_the_device() {
-    let Some(walk) = Walk::read() else {
-        return skip(&format!("no real walk: {WALK_VARIABLE} is not set"));
-    };
+    let walk = Walk::read();
     let cluster = shared().await;
     let key = cluster.account(0).await.unwrap().key;
     let client = connect_with(&cluster, key.clone()).await;
@@ -244,9 +238,9 @@ async fn four_of_five_plays_end_drawn_right_on_a_node_and_on_the_device() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement that stores 180 MB of maps"]
+#[ignore = "manual: a measurement that stores 180 MB of maps"]
 async fn plays_by_position_among_256_maps() {
-    let (walk, cluster) = (Walk::read().unwrap(), shared().await);
+    let (walk, cluster) = (Walk::read(), shared().await);
     let client = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
     let recipe =
         Recipe { landmarks: 5_000, ..Recipe::new(anchorhold_mapping::synthetic::camera(640, 480)) };

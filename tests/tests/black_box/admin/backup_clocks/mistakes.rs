@@ -3,6 +3,7 @@
 use std::fs;
 
 use anchorhold_cluster::http_get;
+use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::wait::until;
 use serde_json::{Value, json};
 
@@ -42,6 +43,7 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_manual_brings_back_the_anchors_that_a_wrong_clock_has_hidden() {
+    let _permit = reserve_nodes(1).await;
     let mut scene = Scene::start(0).await;
     scene.json(&format!("{EXPIRING} --alias early"));
     scene.back_up();
@@ -91,6 +93,7 @@ async fn the_manual_brings_back_the_anchors_that_a_wrong_clock_has_hidden() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_map_fails_the_check_and_a_flag_restores_everything_else() {
+    let _permit = reserve_nodes(1).await;
     const DAMAGED: i32 = 7;
     let scene = Scene::start(0).await;
     let door = scene.json("anchor create --lat 1 --lon 2 --alias door")["id"].clone();
@@ -119,6 +122,7 @@ async fn a_lost_map_fails_the_check_and_a_flag_restores_everything_else() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_is_cleared_stops_and_names_the_file() {
+    let _permit = reserve_nodes(1).await;
     let mut scene = Scene::start(0).await;
     for file in fs::read_dir(scene.user.path("anchorhold-data/log")).unwrap() {
         fs::remove_file(file.unwrap().path()).unwrap();
