@@ -38,6 +38,37 @@ pub enum Change {
     StickGroup(usize),
     /// It does again.
     ReleaseGroup(usize),
+    /// A gray fault of a node begins.
+    Degrade(usize, GrayFault),
+    /// All gray faults of the node end.
+    Restore(usize),
+}
+
+/// A fault that leaves a node, or its links to all peers, half working.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GrayFault {
+    /// Each connection stalls at its first large message to the node.
+    StallInbound,
+    /// Each connection stalls at its first large message from the node.
+    StallOutbound,
+    /// Both of these.
+    StallBothWays,
+    /// The links have little bandwidth.
+    NarrowLinks,
+    /// The open connections lose everything, without an error. New ones work.
+    DeadConnections,
+    /// The node's timers fire late, and messages take it longer.
+    Starved,
+}
+
+/// The gray faults of a seed. They are not drawn, so that a range of seeds has a known coverage.
+pub(crate) fn gray_faults(seed: u64) -> &'static [GrayFault] {
+    match seed % 25 {
+        6 | 16 => &[GrayFault::DeadConnections, GrayFault::StallBothWays],
+        7 | 17 => &[GrayFault::NarrowLinks, GrayFault::StallInbound],
+        9 | 19 => &[GrayFault::Starved, GrayFault::StallOutbound],
+        _ => &[],
+    }
 }
 
 /// Who sends and receives.
@@ -73,6 +104,24 @@ pub fn plan(random: &mut StdRng, length: Duration) -> Plan {
     }
     plan.sort_by_key(|(at, _)| *at);
     plan
+}
+
+/// Adds gray faults of one node to a plan. They run one after the other, and share `length`.
+pub(crate) fn add_gray(
+    random: &mut StdRng,
+    faults: &[GrayFault],
+    length: Duration,
+    plan: &mut Plan,
+) {
+    let node = random.random_range(0..NODES);
+    let count = u32::try_from(faults.len()).unwrap_or(u32::MAX);
+    for (position, fault) in (0_u32..).zip(faults) {
+        let share = length / count;
+        let delay = share * random.random_range(0..25_u32) / 100;
+        plan.push((share * position + delay, Change::Degrade(node, *fault)));
+        plan.push((share * (position + 1), Change::Restore(node)));
+    }
+    plan.sort_by_key(|(at, _)| *at);
 }
 
 fn draw(random: &mut StdRng, span: (u64, u64), free_at: &mut [u64; NODES], plan: &mut Plan) {
@@ -226,7 +275,9 @@ impl Links {
             | Change::CutData(..)
             | Change::RestoreData(..)
             | Change::StickGroup(_)
-            | Change::ReleaseGroup(_) => {
+            | Change::ReleaseGroup(_)
+            | Change::Degrade(..)
+            | Change::Restore(_) => {
                 return None;
             }
         };
@@ -258,11 +309,14 @@ mod tests {
     #[test]
     fn whatever_begins_also_ends() {
         for seed in 0..500 {
-            let plan = plan(&mut StdRng::seed_from_u64(seed), Duration::from_secs(10));
+            let (mut random, length) = (StdRng::seed_from_u64(seed), Duration::from_secs(10));
+            let mut plan = plan(&mut random, length);
+            add_gray(&mut random, gray_faults(seed), length, &mut plan);
             assert!(plan.is_sorted_by_key(|(at, _)| *at));
             let (mut links, mut down) = (Links::default(), [false; NODES]);
             let (mut slow, mut ahead) = ([0; NODES], [0; NODES]);
             let (mut starved, mut cuts, mut stuck) = ([0; NODES], 0, 0);
+            let mut degraded = None;
             for (_, change) in plan {
                 links.take(change);
                 match change {
@@ -270,6 +324,8 @@ mod tests {
                     Change::Start(node) => assert!(std::mem::replace(&mut down[node], false)),
                     Change::SlowSync(node, millis) => slow[node] = millis,
                     Change::Starve(node, millis) => starved[node] = millis,
+                    Change::Degrade(node, _) => assert_eq!(degraded.replace(node), None),
+                    Change::Restore(node) => assert_eq!(degraded.take(), Some(node)),
                     Change::CutData(..) => cuts += 1,
                     Change::RestoreData(..) => cuts -= 1,
                     Change::StickGroup(_) => stuck += 1,
@@ -284,6 +340,7 @@ mod tests {
             let whole = ([false; NODES], [0; NODES], [0; NODES]);
             assert_eq!((down, slow, ahead), whole, "seed {seed}");
             assert_eq!((starved, cuts, stuck), ([0; NODES], 0, 0), "seed {seed}");
+            assert_eq!(degraded, None, "seed {seed}");
             assert!(links.drops.values().chain(links.holds.values()).all(|count| *count == 0));
         }
     }

@@ -14,6 +14,7 @@ use anchorhold_server::Connection;
 use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
+use crate::faults::GrayFault;
 use crate::node;
 use crate::world::World;
 
@@ -35,6 +36,9 @@ const CONFIRM_TERM: u32 = 10;
 
 /// The key of field 15, which a `LinkFrame` does not have: the receiver skips a message with it.
 const UNKNOWN_FIELD_KEY: u8 = 15 << 3 | 2;
+
+/// The service time of a node under [`GrayFault::Starved`].
+const STARVED_SERVICE_TIME: Duration = Duration::from_millis(2);
 
 /// What all connections to one node share.
 #[derive(Debug, Default)]
@@ -124,6 +128,8 @@ impl Inbound {
         server.write_all(&preface).await?;
         // A link has a connection to itself.
         let (mut is_link, mut partial) = (None, Vec::new());
+        // The bytes of `partial` that the server already has.
+        let mut passed = 0_usize;
         loop {
             let mut header = [0; HEADER_BYTES];
             socket.read_exact(&mut header).await?;
@@ -137,9 +143,19 @@ impl Inbound {
                 while let Some(mut frame) = take_grpc_message(&mut partial) {
                     let messages = self.apply_faults(&mut frame[GRPC_PREFIX_BYTES..])?;
                     self.wait_for_service(messages).await;
-                    for chunk in frame.chunks(PAYLOAD_BYTES_MAX) {
+                    for chunk in frame[std::mem::take(&mut passed)..].chunks(PAYLOAD_BYTES_MAX) {
                         server.write_all(&http2_frame(header, 0, chunk)).await?;
                     }
+                }
+                // On a narrow link the receiver must see that a large message is arriving.
+                if self
+                    .from
+                    .is_some_and(|from| self.world.network.lock().is_narrow([from, self.to]))
+                {
+                    for chunk in partial[passed..].chunks(PAYLOAD_BYTES_MAX) {
+                        server.write_all(&http2_frame(header, 0, chunk)).await?;
+                    }
+                    passed = partial.len();
                 }
                 if header[4] == 0 {
                     continue;
@@ -150,7 +166,10 @@ impl Inbound {
     }
 
     async fn wait_for_service(&self, messages: u32) {
-        let (now, service_time) = (self.world.now(), self.world.sizes.service_time);
+        let is_starved = self.world.network.lock().has(self.to, GrayFault::Starved);
+        let service_time =
+            if is_starved { STARVED_SERVICE_TIME } else { self.world.sizes.service_time };
+        let now = self.world.now();
         let wait = self.world.sites[self.to].inbox.lock().enqueue(now, messages, service_time);
         // A timer would round a shorter wait up to a whole step.
         if Duration::from_millis(1) <= wait {
@@ -173,7 +192,7 @@ impl Inbound {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
             let (shard, kind) = (message.shard_id, message.kind);
-            let is_raft = kind != HELLO && kind != PROBE;
+            let is_raft = (APPEND..=CONFIRM_TERM).contains(&kind) && kind != PROBE;
             if is_raft {
                 inbox.last_raft_message = Some(RaftMessage { at: self.world.now(), shard, kind });
             }
@@ -209,7 +228,9 @@ fn take_grpc_message(bytes: &mut Vec<u8>) -> Option<Vec<u8>> {
 
 /// Whether the first payload of a connection opens a link.
 fn is_handshake(payload: &[u8]) -> bool {
-    let frame = LinkFrame::decode(payload.get(GRPC_PREFIX_BYTES..).unwrap_or_default());
+    // A probe may follow in the same payload.
+    let Some(first) = take_grpc_message(&mut payload.to_vec()) else { return false };
+    let frame = LinkFrame::decode(&first[GRPC_PREFIX_BYTES..]);
     frame.is_ok_and(|frame| frame.messages.first().is_some_and(|first| first.kind == HELLO))
 }
 

@@ -26,6 +26,7 @@ pub mod history;
 mod inbox;
 pub mod invariants;
 mod moves;
+mod network;
 mod node;
 mod run;
 mod seams;

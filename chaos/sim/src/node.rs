@@ -76,7 +76,7 @@ pub(crate) async fn live(world: Arc<World>, node: usize) -> turmoil::Result {
     hooks.set_mutants(world.mutant.as_slice());
     let seams = NodeSeams {
         console: &[],
-        dial: Arc::new(SimDial),
+        dial: Arc::new(SimDial { world: Arc::clone(&world), node }),
         clock: Arc::new(SimClock { world: Arc::clone(&world), node }),
         offload: Arc::new(Inline),
         exit: Arc::new(SimExit { world: Arc::clone(&world), node }),

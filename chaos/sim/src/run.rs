@@ -1,6 +1,7 @@
 //! One run: from a seed to a verdict.
 
 mod recovery;
+mod gray;
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -21,7 +22,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
 use crate::disk::Disk;
-use crate::faults::{self, Change, Host, LinkState, Links, Plan};
+use crate::faults::{self, Change, GrayFault, Host, LinkState, Links, Plan};
 use crate::invariants::leader_completeness::Seen;
 use crate::invariants::{self, key_coverage, liveness, staleness};
 use crate::sizes::{SHARDS_FEW, Sizes, is_directed};
@@ -39,6 +40,8 @@ const DIGEST_INTERVAL: Duration = Duration::from_millis(500);
 const SPARSE_LOOK_STEPS: u32 = 25;
 /// One of so many seeds ends with a stuck leader, which takes more simulated time than all faults.
 const STUCK_LEADER_EVERY: u64 = 5;
+/// What a starved node's monotonic clock gains in each step: a timer of 50 ms seems 200 ms late.
+const STARVED_LAG_US: u64 = 4_000;
 /// The host of all clients.
 const CLIENTS: &str = "clients";
 
@@ -185,6 +188,7 @@ fn make_world(seed: u64, options: Options) -> Arc<World> {
         core: Mutex::new(Weak::new()),
         clock_offset_ms: AtomicI64::new(0),
         clock_drift_ppm: random.random_range(-drift..=drift),
+        timer_lag_us: AtomicU64::new(0),
         sync_delay_ms: AtomicU64::new(0),
         starts: AtomicU64::new(0),
         order: Mutex::default(),
@@ -225,11 +229,13 @@ impl Run {
             sim.host(node::host(number), move || node::live(Arc::clone(&world), number));
         }
         sim.client(CLIENTS, client::live(Arc::clone(&world)));
-        let plan = if is_directed(world.seed) {
+        let mut plan = if is_directed(world.seed) {
             Plan::new()
         } else {
             faults::plan(&mut random, FAULTS_LAST)
         };
+        let gray = faults::gray_faults(world.seed);
+        faults::add_gray(&mut world.random("gray", 0), gray, FAULTS_LAST, &mut plan);
         let links = Links::default();
         let digests_at = Duration::ZERO;
         Self { world, sim, plan, done: 0, links, random, digests_at, steps: 0, clock }
@@ -260,6 +266,9 @@ impl Run {
         invariants::judge_history(&self.world.history.lock())?;
         if self.world.seed % STUCK_LEADER_EVERY == 2 {
             self.replace_stuck_leader()?;
+        }
+        for fault in faults::gray_faults(self.world.seed) {
+            self.survive(*fault)?;
         }
         self.wait_for_silence()?;
         self.settle()
@@ -314,6 +323,7 @@ impl Run {
     fn step(&mut self) -> Result<(), String> {
         self.world.set_now(self.sim.elapsed());
         self.clock.set(self.sim.elapsed());
+        self.advance_faults();
         let stepped = self.sim.step();
         if let Some(what) = self.world.violation() {
             return Err(what);
@@ -330,6 +340,16 @@ impl Run {
             self.compare_states()?;
         }
         Ok(())
+    }
+
+    fn advance_faults(&self) {
+        let mut network = self.world.network.lock();
+        network.advance(self.world.now());
+        for (number, site) in self.world.sites.iter().enumerate() {
+            if network.has(number, GrayFault::Starved) {
+                site.timer_lag_us.fetch_add(STARVED_LAG_US, Ordering::Relaxed);
+            }
+        }
     }
 
     fn make(&mut self, change: Change) {
@@ -367,6 +387,8 @@ impl Run {
                 self.set_stuck(number, chosen.map(|replica| replica.shard_id()));
             }
             Change::ReleaseGroup(number) => self.set_stuck(number, None),
+            Change::Degrade(number, fault) => self.world.network.lock().degrade(number, fault),
+            Change::Restore(number) => self.world.network.lock().restore(number),
             Change::Drop(..) | Change::Deliver(..) | Change::Hold(..) | Change::Release(..) => {}
         }
     }
@@ -385,7 +407,11 @@ impl Run {
         // From a clean state: what the last fault left behind must not outlive it.
         self.sim.release(from.as_str(), to.as_str());
         self.sim.repair(from.as_str(), to.as_str());
-        match self.links.state(a, b) {
+        let state = self.links.state(a, b);
+        if let (Host::Node(a), Host::Node(b)) = (a, b) {
+            self.world.network.lock().set_lossy(a, b, matches!(state, LinkState::Lost { .. }));
+        }
+        match state {
             LinkState::Whole => {}
             LinkState::Held => self.sim.hold(from.as_str(), to.as_str()),
             LinkState::Lost { forth, back } => {

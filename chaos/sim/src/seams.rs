@@ -14,39 +14,66 @@ use futures::{StreamExt, stream};
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
+use turmoil::net::TcpStream;
 
-use crate::inbox;
+use crate::network::PeerSocket;
 use crate::world::World;
+use crate::{inbox, node};
 
 /// Wall-clock time at which every run begins, in milliseconds since 1970: 2026-01-01.
 const BEGINNING_MS: u64 = 1_767_225_600_000;
 
-/// A channel to `host:port` that connects, and connects again, when it is used.
+/// The keepalive of peer connections is that of production, so the nodes must find dead ones themselves.
+const PEER_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const PEER_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A client's channel to `host:port` that connects, and connects again, when it is used.
 ///
 /// # Errors
 /// If the address is none.
 pub(crate) fn channel(address: &str) -> Result<Channel, String> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| format!("{address} is no address: {error}"))?
-        .connect_timeout(Duration::from_millis(500))
+    let endpoint = endpoint(address)?
         .http2_keep_alive_interval(Duration::from_secs(1))
-        .keep_alive_timeout(Duration::from_secs(1))
-        .keep_alive_while_idle(true);
-    Ok(endpoint.connect_with_connector_lazy(service_fn(connect)))
+        .keep_alive_timeout(Duration::from_secs(1));
+    let connector = service_fn(|uri: Uri| async move { connect(&uri).await.map(TokioIo::new) });
+    Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
-async fn connect(uri: Uri) -> io::Result<TokioIo<turmoil::net::TcpStream>> {
-    let host = uri.host().unwrap_or_default();
-    let stream = turmoil::net::TcpStream::connect((host, uri.port_u16().unwrap_or(80))).await?;
-    Ok(TokioIo::new(stream))
+fn endpoint(address: &str) -> Result<Endpoint, String> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        .map_err(|error| format!("{address} is no address: {error}"))?;
+    Ok(endpoint.connect_timeout(Duration::from_millis(500)).keep_alive_while_idle(true))
 }
 
-/// Connects over the simulated network.
-pub(crate) struct SimDial;
+async fn connect(uri: &Uri) -> io::Result<TcpStream> {
+    TcpStream::connect((uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80))).await
+}
+
+/// Connects a node to its peers over the simulated network.
+#[derive(Clone)]
+pub(crate) struct SimDial {
+    pub(crate) world: Arc<World>,
+    pub(crate) node: usize,
+}
+
+impl SimDial {
+    async fn connect(self, uri: Uri) -> io::Result<TokioIo<PeerSocket<TcpStream>>> {
+        let to =
+            (0..self.world.sites.len()).find(|to| uri.host() == Some(node::host(*to).as_str()));
+        let to = to.ok_or(io::ErrorKind::HostUnreachable)?;
+        let stream = connect(&uri).await?;
+        Ok(TokioIo::new(PeerSocket::new(&self.world.network, self.node, to, stream)))
+    }
+}
 
 impl Dial for SimDial {
     fn channel(&self, _peer: NodeId, announced: &str) -> Result<Channel, String> {
-        channel(announced)
+        let endpoint = endpoint(announced)?
+            .http2_keep_alive_interval(PEER_KEEP_ALIVE_INTERVAL)
+            .keep_alive_timeout(PEER_KEEP_ALIVE_TIMEOUT);
+        let dial = self.clone();
+        let connector = service_fn(move |uri: Uri| dial.clone().connect(uri));
+        Ok(endpoint.connect_with_connector_lazy(connector))
     }
 }
 
@@ -81,12 +108,21 @@ pub(crate) struct SimClock {
 
 impl Clock for SimClock {
     fn wall(&self) -> Timestamp {
-        let millis = u64::try_from(self.monotonic().as_millis()).unwrap_or(u64::MAX);
+        let millis = u64::try_from(self.elapsed().as_millis()).unwrap_or(u64::MAX);
         let offset = self.world.sites[self.node].clock_offset_ms.load(Ordering::Relaxed);
         Timestamp((BEGINNING_MS + millis).saturating_add_signed(offset))
     }
 
     fn monotonic(&self) -> Duration {
+        // turmoil cannot delay one host's timers, so they are late only by this clock.
+        let lag_us = self.world.sites[self.node].timer_lag_us.load(Ordering::Relaxed);
+        self.elapsed() + Duration::from_micros(lag_us)
+    }
+}
+
+impl SimClock {
+    /// Simulated time with this node's drift.
+    fn elapsed(&self) -> Duration {
         let micros = self.world.now_us();
         let drift = self.world.sites[self.node].clock_drift_ppm;
         let ahead = i64::try_from(micros).unwrap_or(i64::MAX).saturating_mul(drift) / 1_000_000;

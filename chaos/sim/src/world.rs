@@ -18,6 +18,7 @@ use crate::disk::Disk;
 use crate::history::History;
 use crate::inbox::{Divide, Inbox};
 use crate::invariants::Invariants;
+use crate::network::Network;
 use crate::sizes::Sizes;
 use crate::trace::Trace;
 
@@ -49,6 +50,8 @@ pub(crate) struct Site {
     pub(crate) clock_offset_ms: AtomicI64,
     /// Both clocks run faster by so many millionths.
     pub(crate) clock_drift_ppm: i64,
+    /// Microseconds that the monotonic clock has gained on the timers while the node was starved.
+    pub(crate) timer_lag_us: AtomicU64,
     /// Milliseconds that each sync of the log takes longer.
     pub(crate) sync_delay_ms: AtomicU64,
     /// Starts so far.
@@ -65,6 +68,7 @@ pub(crate) struct World {
     now_us: AtomicU64,
     phase: AtomicU8,
     pub(crate) sites: Vec<Site>,
+    pub(crate) network: Arc<Mutex<Network>>,
     pub(crate) divide: Mutex<Option<Divide>>,
     pub(crate) history: Mutex<History>,
     pub(crate) invariants: Mutex<Invariants>,
@@ -94,6 +98,7 @@ impl World {
             now_us: AtomicU64::new(0),
             phase: AtomicU8::new(Phase::Founding as u8),
             sites,
+            network: Arc::default(),
             divide: Mutex::default(),
             history: Mutex::default(),
             invariants: Mutex::default(),

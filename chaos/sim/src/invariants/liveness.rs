@@ -15,6 +15,12 @@ pub const SETTLED_WITHIN: Duration = Duration::from_secs(20);
 pub const SILENT_WITHIN: Duration = Duration::from_secs(20);
 /// Longer than the interval at which nodes ask each other what they lead.
 pub const SILENT_FOR: Duration = Duration::from_secs(4);
+/// From the start of a stall or of starvation until other nodes lead all shards.
+pub const LEADERS_MOVED_WITHIN: Duration = Duration::from_secs(20);
+/// From a second after a node's connections have died until all replicas have caught up.
+pub const RECONNECTED_WITHIN: Duration = Duration::from_secs(5);
+/// From the heal until no node has a health condition. Some last 30 s beyond their cause.
+pub const HEALTHY_WITHIN: Duration = Duration::from_secs(45);
 
 /// Judges how long something takes that must end.
 ///

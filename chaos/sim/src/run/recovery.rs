@@ -30,9 +30,23 @@ impl Run {
         Ok(())
     }
 
+    /// Steps for a time in which `check` must always pass.
+    pub(super) fn hold_for(
+        &mut self,
+        length: Duration,
+        check: impl Fn(&Self) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let end = self.world.now() + length;
+        while self.world.now() < end {
+            (0..CHECK_STEPS).try_for_each(|_| self.step())?;
+            check(self).map_err(|what| format!("liveness: {what}{}", self.levels()))?;
+        }
+        Ok(())
+    }
+
     /// The node that leads each shard in its highest term. A leader counts once it has applied its whole
     /// log, which needs a quorum.
-    fn leaders(&self) -> BTreeMap<ShardId, Option<usize>> {
+    pub(super) fn leaders(&self) -> BTreeMap<ShardId, Option<usize>> {
         let mut latest = BTreeMap::new();
         for (number, core) in self.cores() {
             for replica in replicas(&core) {
