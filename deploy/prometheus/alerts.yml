@@ -211,7 +211,8 @@ groups:
           summary: "{{ $labels.instance }} leads nothing because of {{ $labels.trouble }}."
           remedy: >-
             For clock_off, check its time service. For disk_stalled, check the kernel log and other users of the
-            disk. For link_slow, check its network for delay and packet loss.
+            disk. For link_slow, check its network for delay and packet loss. For cpu_starved, check for swapping
+            and CPU limits. For stuck, check its disk and the MTU of its network.
           runbook: docs/operate/troubleshooting.md#a-node-leads-nothing
 
       - alert: AnchorholdOpenFilesHigh

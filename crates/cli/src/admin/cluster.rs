@@ -545,6 +545,8 @@ impl From<admin_v1::Node> for NodeView {
             admin_v1::NodeTrouble::ClockOff => "clock off",
             admin_v1::NodeTrouble::DiskSlow => "disk slow",
             admin_v1::NodeTrouble::LinkSlow => "link slow",
+            admin_v1::NodeTrouble::CpuStarved => "cpu starved",
+            admin_v1::NodeTrouble::Stuck => "stuck",
         });
         Self {
             state,

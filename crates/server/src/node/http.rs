@@ -77,12 +77,14 @@ fn page(more: &str) -> Response {
 }
 
 /// The troubles as labels.
-const TROUBLES: [(Trouble, &str); 5] = [
+const TROUBLES: [(Trouble, &str); 7] = [
     (Trouble::DiskAlmostFull, "disk_almost_full"),
     (Trouble::DiskFull, "disk_full"),
     (Trouble::DiskStalled, "disk_stalled"),
     (Trouble::ClockOff, "clock_off"),
     (Trouble::LinkSlow, "link_slow"),
+    (Trouble::CpuStarved, "cpu_starved"),
+    (Trouble::Stuck, "stuck"),
 ];
 
 impl Core {

@@ -85,11 +85,14 @@ fn node_status(
             Some(Stored::Full) => DiskState::Full,
         },
         is_slow: report.is_some_and(|report| {
-            let troubles = report.troubles.iter();
-            let mut slow = troubles.filter(|trouble| {
-                matches!(trouble, Trouble::DiskStalled | Trouble::ClockOff | Trouble::LinkSlow)
-            });
-            slow.next().is_some()
+            report.troubles.iter().any(|trouble| match trouble {
+                Trouble::DiskAlmostFull | Trouble::DiskFull => false,
+                Trouble::DiskStalled
+                | Trouble::ClockOff
+                | Trouble::LinkSlow
+                | Trouble::CpuStarved
+                | Trouble::Stuck => true,
+            })
         }),
         has_slow_disk: seen.slow_disks.contains_key(&node.node_id),
         capacity_bytes,
@@ -216,5 +219,21 @@ mod tests {
         // One byte is the catalog's.
         assert_eq!(capacity_bytes(&report, 0), 201 + 100);
         assert_eq!(capacity_bytes(&report, 10), 201 + 2 * 10 + 100);
+    }
+
+    fn slow_nodes(found: &Survey) -> Vec<u64> {
+        let settings = PlacementSettings::default();
+        let view = cluster_view(found, &found.catalog, &settings, &Seen::default());
+        view.nodes().filter(|(node, _)| node.is_slow).map(|(node, _)| node.node_id.0).collect()
+    }
+
+    #[test]
+    fn a_starved_or_stuck_node_is_a_problem_and_gets_no_leaders() {
+        for (trouble, words) in [(Trouble::CpuStarved, "CPU time"), (Trouble::Stuck, "stuck")] {
+            let mut found = survey(&[1, 2, 3]);
+            found.reports.get_mut(&NodeId(2)).unwrap().troubles = vec![trouble];
+            assert_eq!(slow_nodes(&found), [2]);
+            assert!(found.health().1[0].contains(words));
+        }
     }
 }

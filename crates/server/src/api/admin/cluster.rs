@@ -252,6 +252,8 @@ fn trouble(trouble: Trouble) -> wire::NodeTrouble {
         Trouble::DiskStalled => wire::NodeTrouble::DiskStalled,
         Trouble::ClockOff => wire::NodeTrouble::ClockOff,
         Trouble::LinkSlow => wire::NodeTrouble::LinkSlow,
+        Trouble::CpuStarved => wire::NodeTrouble::CpuStarved,
+        Trouble::Stuck => wire::NodeTrouble::Stuck,
     }
 }
 

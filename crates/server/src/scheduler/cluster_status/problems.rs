@@ -244,6 +244,14 @@ fn describe(report: &NodeReport, trouble: Trouble) -> String {
             "node {node}: its link to the other nodes is slow, so it leads nothing; check its \
              network for delay and packet loss"
         ),
+        Trouble::CpuStarved => format!(
+            "node {node}: it gets far less CPU time than the other nodes, so it leads nothing; \
+             check its machine for swapping and CPU limits"
+        ),
+        Trouble::Stuck => format!(
+            "node {node}: a leader on it was stuck for 10 s, so it leads nothing; check its disk \
+             and the MTU of its network"
+        ),
     }
 }
 
