@@ -102,6 +102,8 @@ struct Scheduler {
     broken_links: BTreeMap<(NodeId, NodeId), Timestamp>,
     /// Shards that could not be split, and until when that is not tried again.
     postponed_splits: BTreeMap<ShardId, Timestamp>,
+    /// Whether the last look found a cut link. The links are then surveyed at every look.
+    has_cut_links: bool,
     rounds: u64,
     headroom: HeadroomGauges,
     disks: DiskGauges,
@@ -134,6 +136,7 @@ impl Scheduler {
             ends: Arc::default(),
             broken_links: BTreeMap::new(),
             postponed_splits: BTreeMap::new(),
+            has_cut_links: false,
             rounds: 0,
             headroom: HeadroomGauges::default(),
             disks: DiskGauges::default(),
@@ -162,10 +165,13 @@ impl Scheduler {
 
     /// One look, and what follows from it.
     async fn look(&mut self) {
-        let survey = match self.headroom.is_due() {
+        let needs_links =
+            self.headroom.is_due() || self.has_cut_links || links::has_blocked_peer(&self.core);
+        let survey = match needs_links {
             true => links::survey(&self.core).await,
             false => self.core.survey().await,
         };
+        self.has_cut_links = !survey.links.cut.is_empty();
         let now = self.observer.now();
         if self.observer.has_slept(now) || self.observer.is_off(now, self.core.host.common_wall()) {
             tracing::info!("the process was paused or the clock jumped; restarting node timers");

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_4;
+use anchorhold_consensus::{FORMAT_4, NodeLiveness};
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use anchorhold_placement::words;
@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 use crate::core::Core;
 use crate::protocol::{NodeReply, NodeRequest};
 use crate::report::LinksReport;
-use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::cluster_status::{ShardSurvey, Survey};
 
 /// Longest wait for a silent node to answer after all.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -77,11 +77,14 @@ pub(super) fn add_reports(
 }
 
 /// This node's links. Silent nodes are asked once more: one may just have come back.
+/// A blocked one is not, because it would answer so small a request.
 pub(crate) async fn report(core: &Core) -> LinksReport {
     let empty = &NodeRequest::LastIndexes { shards: Vec::new() };
     let silent = others(core).into_iter().filter(|node| core.host.is_silent(*node));
     let probes = silent.map(|node| async move {
-        core.ask_node(node, empty, PROBE_TIMEOUT).await.is_err().then_some(node)
+        let is_unreachable = NodeLiveness(&core.host).is_blocked(node)
+            || core.ask_node(node, empty, PROBE_TIMEOUT).await.is_err();
+        is_unreachable.then_some(node)
     });
     let probes: Vec<_> = probes.collect();
     let unreachable = join_all(probes).await.into_iter().flatten().collect();
@@ -89,7 +92,31 @@ pub(crate) async fn report(core: &Core) -> LinksReport {
     LinksReport { unreachable, chain: trust.chain, cas: trust.cas }
 }
 
-fn others(core: &Core) -> Vec<NodeId> {
+/// Whether large messages do not pass between this node and some other.
+pub(super) fn has_blocked_peer(core: &Core) -> bool {
+    others(core).into_iter().any(|node| NodeLiveness(&core.host).is_blocked(node))
+}
+
+/// The nodes that cut links keep from a quorum of some shard, while another voter reaches one.
+pub(super) fn unelectable(survey: &Survey, shards: &[ShardSurvey<'_>]) -> BTreeSet<NodeId> {
+    let mut nodes = BTreeSet::new();
+    if survey.links.cut.is_empty() {
+        return nodes;
+    }
+    for shard in shards {
+        let voters = || shard.descriptor.voters().map(|voter| voter.node_id);
+        let up = || voters().filter(|node| survey.is_up(*node));
+        let has_quorum = |from: NodeId| {
+            voters().count() / 2 < up().filter(|to| !survey.links.is_cut(from, *to)).count()
+        };
+        if up().any(has_quorum) {
+            nodes.extend(up().filter(|node| !has_quorum(*node)));
+        }
+    }
+    nodes
+}
+
+pub(super) fn others(core: &Core) -> Vec<NodeId> {
     let catalog = core.catalog();
     let nodes = catalog.nodes.values().filter(|node| node.state != NodeState::Removed);
     nodes.map(|node| node.node_id).filter(|id| *id != core.place.node).collect()

@@ -10,6 +10,7 @@ use anchorhold_placement::{
 use crate::config::PlacementSettings;
 use crate::report::{NodeReport, ReplicaReport, Seen, ShardPast};
 use crate::scheduler::cluster_status::{ShardSurvey, Survey};
+use crate::scheduler::links;
 
 /// Bytes that a byte of rows takes on disk: 3.4 were measured, log and state engine together
 /// (docs/reference/measurements.md).
@@ -33,12 +34,16 @@ pub fn cluster_view(
             leader_zones: settings.leader_zones.clone(),
         });
     }
+    let shards = survey.shards();
+    let unelectable = links::unelectable(survey, &shards);
     for node in catalog.nodes.values() {
         let report = survey.reports.get(&node.node_id);
         let capacity_bytes = report.map_or(0, |report| capacity_bytes(report, replica_bytes));
-        view.set_node(node_status(node, report, settings, seen, capacity_bytes));
+        let mut status = node_status(node, report, settings, seen, capacity_bytes);
+        status.is_slow |= unelectable.contains(&node.node_id);
+        view.set_node(status);
     }
-    for shard in survey.shards() {
+    for shard in shards {
         let seen = seen.shards.get(&shard.descriptor.shard_id).copied().unwrap_or_default();
         view.set_shard(shard_status(&shard, seen, settings.absent_ms));
     }
@@ -234,6 +239,15 @@ mod tests {
             found.reports.get_mut(&NodeId(2)).unwrap().troubles = vec![trouble];
             assert_eq!(slow_nodes(&found), [2]);
             assert!(found.health().1[0].contains(words));
+        }
+    }
+
+    #[test]
+    fn a_node_that_reaches_no_quorum_gets_no_leaders_while_another_does() {
+        let mut found = survey(&[1, 2, 3]);
+        for (one, other, expected) in [(1, 3, vec![]), (2, 3, vec![3_u64]), (1, 2, vec![])] {
+            found.links.cut.insert((NodeId(one), NodeId(other)));
+            assert_eq!(slow_nodes(&found), expected);
         }
     }
 }
