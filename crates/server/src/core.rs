@@ -16,6 +16,7 @@ pub(crate) mod regions;
 pub mod routes;
 pub(crate) mod shard_views;
 pub(crate) mod slow_calls;
+mod stalled_members;
 mod status;
 pub(crate) mod suspects;
 pub(crate) mod sync_state;
@@ -108,6 +109,7 @@ pub struct Core {
     pub(crate) tls: std::sync::OnceLock<anchorhold_tls::NodeTls>,
     pub(crate) catalog_view: CatalogView,
     catalog_lag: catalog_lag::CatalogLag,
+    pub(crate) stalled_members: Mutex<stalled_members::StalledMembers>,
     /// Timers and limits of moving replicas and leaders.
     pub placement: PlacementSettings,
     /// How often the shards here are asked.
@@ -224,6 +226,7 @@ impl Core {
             tls: std::sync::OnceLock::new(),
             catalog_view: CatalogView::default(),
             catalog_lag: catalog_lag::CatalogLag::default(),
+            stalled_members: Mutex::default(),
             placement: parts.placement,
             load: LoadMeter::default(),
             steps: Steps::default(),

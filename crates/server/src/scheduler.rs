@@ -27,6 +27,7 @@ pub(crate) mod quorum_watch;
 pub(crate) mod last_sync;
 pub(crate) mod changed_shards;
 pub(crate) mod links;
+pub(crate) mod delivery;
 pub(crate) mod catalog_leader;
 pub(crate) mod lost_nodes;
 pub(crate) mod round_trip;

@@ -33,7 +33,7 @@ impl Core {
             .extend(self.purge_problem.lock().clone().into_iter().chain(self.join_problem()));
         tls.problems.extend(super::time_ahead::of_shards(self));
         tls.warnings.extend(super::time_ahead::of_catalog(self));
-        NodeReport {
+        let report = NodeReport {
             node: self.place.node,
             started: self.started,
             disk_bytes: self.disk.used_bytes(),
@@ -55,7 +55,9 @@ impl Core {
                 })
                 .chain(broken)
                 .collect(),
-        }
+        };
+        self.stalled_members.lock().sample(&report, self.clock.monotonic());
+        report
     }
 
     /// A new cluster is not healthy before the nodes that `join` names are there, up to three of them.

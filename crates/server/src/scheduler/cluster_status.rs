@@ -64,6 +64,8 @@ pub struct ShardSurvey<'a> {
     pub degraded: bool,
     /// Why it is degraded.
     shortfall: Option<Shortfall>,
+    /// The members that lack a committed entry and do not advance, if the links were asked for.
+    stalled: Vec<ReplicaId>,
 }
 
 /// Whether a shard can commit writes.
@@ -105,10 +107,16 @@ impl ShardSurvey<'_> {
         Some(held.map_or(u64::MAX, |held| leader.last_index.unwrap_or(0).saturating_sub(held)))
     }
 
+    /// Whether a member does not advance. Its own report may show that it lacks nothing after all.
+    fn is_stalled(&self, member: &Replica) -> bool {
+        self.stalled.contains(&member.replica_id) && self.lag_entries(member) != Some(0)
+    }
+
     /// Whether a voter would count in a quorum now: it answers, and lacks next to nothing.
     fn counts(&self, voter: &Replica) -> bool {
         let answers = self.replicas.get(&voter.node_id).is_some_and(|replica| !replica.stopped);
         answers
+            && !self.is_stalled(voter)
             && self.lag_entries(voter).is_none_or(|lag| lag <= VOTER_LAG_ENTRIES_MAX)
             && self.lag_bytes(voter) <= VOTER_LAG_BYTES_MAX
     }
@@ -288,8 +296,10 @@ impl Survey {
         let newest = leader.map(|(_, replica)| &replica.descriptor);
         let newest = newest.filter(|newest| known.epoch < newest.epoch);
         let descriptor = newest.unwrap_or(known).clone();
+        let members = (known.shard_id, ReplicaId(0))..=(known.shard_id, ReplicaId(u64::MAX));
+        let stalled = self.links.delivery.stalled.range(members).map(|(_, id)| *id).collect();
         let mut survey =
-            ShardSurvey { descriptor, leader, replicas, degraded: false, shortfall: None };
+            ShardSurvey { descriptor, leader, replicas, degraded: false, shortfall: None, stalled };
         survey.shortfall = self.shortfall(&survey, wanted);
         survey.degraded = survey.shortfall.is_some();
         survey

@@ -14,13 +14,14 @@ use anchorhold_model::catalog::NodeState;
 use anchorhold_placement::words;
 use anchorhold_proto::text::to_hex;
 use anchorhold_tls::PeerTrust;
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, join3};
 use sha2::{Digest as _, Sha256};
 
 use crate::core::Core;
 use crate::protocol::{NodeReply, NodeRequest};
 use crate::report::LinksReport;
 use crate::scheduler::cluster_status::{ShardSurvey, Survey};
+use crate::scheduler::delivery::{self, Delivery};
 
 /// Longest wait for a silent node to answer after all.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -37,6 +38,8 @@ pub(crate) struct Links {
     /// Nodes that sent their status, but did not answer a question about their links or their disk.
     /// No quorum may rely on them.
     pub(super) unchecked: BTreeSet<NodeId>,
+    /// What keeps entries from arriving.
+    pub(super) delivery: Delivery,
     /// Of the nodes with TLS.
     trust: BTreeMap<NodeId, PeerTrust>,
 }
@@ -53,8 +56,13 @@ pub(crate) async fn survey(core: &Core) -> Survey {
         }
     };
     let asked = join(report(core), join_all(others(core).into_iter().map(ask)));
-    let (mut survey, (own, others)) = join(core.survey(), asked).await;
+    let (mut survey, (own, others), delivery) =
+        join3(core.survey(), asked, delivery::collect(core)).await;
     add_reports(&mut survey, others.into_iter().flatten().chain([(core.place.node, own)]));
+    // A leader that did not answer may know of stalled voters.
+    survey.links.unchecked.extend(&delivery.missing);
+    survey.links.cut.extend(&delivery.blocked);
+    survey.links.delivery = delivery;
     survey
 }
 
@@ -130,12 +138,13 @@ impl Links {
 
     /// The cut links, and the certificates that some node would refuse.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let cut = self.cut.iter().map(|(one, other)| {
+        let cut = self.cut.difference(&self.delivery.blocked).map(|(one, other)| {
             format!(
                 "nodes {one} and {other} cannot reach each other; check the network between them"
             )
         });
-        let mut problems: Vec<String> = cut.collect();
+        let mut problems = self.delivery.problems();
+        problems.extend(cut);
         // Most nodes trust the same CAs, so each set is tried once.
         for nodes in self.group_by(|trust| &trust.cas).into_values() {
             let verifier = &self.trust[&nodes[0]];
@@ -181,7 +190,7 @@ impl Links {
     }
 }
 
-fn list(nodes: &[NodeId]) -> String {
+pub(super) fn list(nodes: &[NodeId]) -> String {
     words::list(nodes, nodes.len() as u64)
 }
 

@@ -61,7 +61,7 @@ impl Survey {
             report.tls.warnings.iter().map(move |warning| format!("node {node}: {warning}"))
         });
         let notices = self.nodes().filter_map(notice).chain(warnings).chain(self.links.notices());
-        notices.take(PROBLEMS_MAX).collect()
+        notices.chain(self.links.delivery.notices()).take(PROBLEMS_MAX).collect()
     }
 
     /// The shards that cannot commit writes.
@@ -171,6 +171,9 @@ impl Survey {
                     None if !self.is_up(node) => format!("{node} does not answer"),
                     None => format!("{node} has yet to create its replica"),
                     Some(replica) if replica.stopped => format!("{node}'s replica has stopped"),
+                    Some(replica) if shard.stalled.contains(&replica.replica) => {
+                        format!("{node} is behind and has not advanced for 10 s")
+                    }
                     Some(_) => format!("{node} is catching up"),
                 };
                 let mut causes: Vec<String> = unready.map(|voter| why(voter.node_id)).collect();
