@@ -1,12 +1,16 @@
 //! Keeps a node from accepting keys and tokens by a copy of the catalog that it knows to be stale.
 //!
 //! A node that does not reach the catalog's leader may still reach every shard. So it asks its peers for
-//! a read index of the catalog. Only a quorum gives one: without a quorum anywhere, no node becomes stale.
+//! a read index of the catalog. Only a quorum gives one, so the loss of the quorum makes no node stale.
 //!
 //! ```text
 //! Current ── lacks a committed entry ──▶ Behind ── still lacks it after 6 s, and no leader ──▶ Stale
 //!    ▲─────────────────────────────────────┴───────────────── applies it ───────────────────────┘
 //! ```
+//!
+//! A node that has a leader checks only when that leader tells it to, and is stale once it has not
+//! advanced for 10 s. A node that only small messages reach, from any peer, is stale without a read
+//! index: its requests for one may wait behind a large message, while the calls that it forwards pass.
 //!
 //! A node that has just started may have missed any change, so calls wait until it has caught up, or
 //! until no quorum is to be had.
@@ -26,6 +30,7 @@ use futures::stream::FuturesUnordered;
 
 use super::Core;
 use super::quorum::QuorumLoss;
+use super::stalled_members::STALLED_AFTER;
 use crate::deadline::Deadline;
 use crate::protocol::{NodeReply, NodeRequest};
 
@@ -49,6 +54,8 @@ pub(crate) const STALE: &str =
 #[derive(Default)]
 pub(crate) struct CatalogLag {
     is_stale: AtomicBool,
+    /// Whether the leader has said since the last check that this node lacks an entry.
+    is_check_due: AtomicBool,
     /// Whether calls need not wait although the catalog was not confirmed since the start.
     serves_unconfirmed: AtomicBool,
 }
@@ -69,10 +76,18 @@ struct Check {
     /// `None` if no node had a quorum's confirmation, or none was asked.
     committed: Option<u64>,
     has_leader: bool,
+    /// When the replica last appended or applied an entry.
+    advanced_at: Duration,
+    /// What a starved node adds to the time in which it must advance.
+    slack: Duration,
 }
 
 impl State {
-    fn after(self, Check { now, applied, committed, has_leader }: Check) -> Self {
+    fn after(self, check: Check) -> Self {
+        let Check { now, applied, committed, has_leader, advanced_at, slack } = check;
+        let stale_from = |since: Duration| {
+            if has_leader { since.max(advanced_at) + STALLED_AFTER + slack } else { since + GRACE }
+        };
         let state = match self {
             Self::Behind { index, .. } | Self::Stale { index } if index <= applied => Self::Current,
             Self::Current | Self::Behind { .. } | Self::Stale { .. } => self,
@@ -84,7 +99,7 @@ impl State {
         }
         match state {
             Self::Current => Self::Behind { index, since: now },
-            Self::Behind { since, .. } if has_leader || now < since + GRACE => state,
+            Self::Behind { since, .. } if now < stale_from(since) => state,
             Self::Behind { .. } | Self::Stale { .. } => Self::Stale { index },
         }
     }
@@ -94,15 +109,22 @@ impl State {
 pub(crate) async fn run(core: Arc<Core>) {
     let (lag, liveness) = (&core.catalog_lag, NodeLiveness(&core.host));
     let (mut state, mut quorum_seen_at) = (State::Current, core.clock.monotonic());
+    let (mut position, mut advanced_at) = ((None, 0), Duration::ZERO);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let is_settled =
-            state == State::Current && core.is_catalog_confirmed() && liveness.has_catalog_leader();
+        let is_settled = !lag.is_check_due.swap(false, Ordering::Relaxed)
+            && state == State::Current
+            && core.is_catalog_confirmed()
+            && liveness.has_catalog_leader();
         let committed = if is_settled { None } else { ask_for_read_index(&core).await };
         let status = core.host.catalog_replica().status();
         let (now, applied) = (core.clock.monotonic(), status.applied_index.unwrap_or(0));
         let has_leader = liveness.has_catalog_leader();
-        state = state.after(Check { now, applied, committed, has_leader });
+        if position != (status.last_index, applied) || core.state.is_full() {
+            (position, advanced_at) = ((status.last_index, applied), now);
+        }
+        let slack = liveness.starvation_delay();
+        state = state.after(Check { now, applied, committed, has_leader, advanced_at, slack });
         if status.fence.is_none() && committed.is_some_and(|index| index <= applied) {
             core.catalog_view.note_confirmed();
         }
@@ -113,13 +135,26 @@ pub(crate) async fn run(core: Arc<Core>) {
             || quorum_seen_at + GRACE + liveness.starvation_delay() < now
             || state == State::Current && (!may_ask(&core) || lacks_voters(&core));
         lag.serves_unconfirmed.store(serves, Ordering::Relaxed);
-        let is_stale = matches!(state, State::Stale { .. });
+        let is_stale = matches!(state, State::Stale { .. }) || !has_leader && is_blocked(&core);
         match (lag.is_stale.swap(is_stale, Ordering::Relaxed), is_stale) {
             (false, true) => tracing::warn!("{STALE}; refusing API keys and tokens"),
             (true, false) => tracing::info!("the catalog has caught up; accepting keys and tokens"),
             (false, false) | (true, true) => {}
         }
     }
+}
+
+/// Has the next check ask for a read index although this node follows a leader.
+pub(crate) fn request_check(core: &Core) {
+    core.catalog_lag.is_check_due.store(true, Ordering::Relaxed);
+}
+
+/// Whether this node hears no peer, although small messages pass to some.
+fn is_blocked(core: &Core) -> bool {
+    let catalog = core.catalog();
+    let peers = || catalog.nodes.keys().copied().filter(|node| *node != core.place.node);
+    peers().any(|node| NodeLiveness(&core.host).is_blocked(node))
+        && !peers().any(|node| core.host.is_heard(node))
 }
 
 fn may_ask(core: &Core) -> bool {
@@ -149,7 +184,7 @@ async fn ask_for_read_index(core: &Core) -> Option<u64> {
         }
     };
     let mut nodes: Vec<NodeId> = core.catalog().nodes.keys().copied().collect();
-    nodes.retain(|node| !core.host.is_silent(*node));
+    nodes.retain(|node| !core.host.is_silent(*node) || NodeLiveness(&core.host).is_blocked(*node));
     let mut responses: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
     loop {
         if let Some(index) = responses.next().await? {
@@ -214,9 +249,13 @@ mod tests {
     /// Takes checks as (second, applied, committed), and says after which of them the node is stale.
     fn stale_at(has_leader: bool, checks: &[(u64, u64, Option<u64>)]) -> Vec<u64> {
         let (mut state, mut seconds) = (State::Current, Vec::new());
+        let (mut before, mut advanced_at, slack) = (0, Duration::ZERO, Duration::ZERO);
         for &(second, applied, committed) in checks {
             let now = Duration::from_secs(second);
-            state = state.after(Check { now, applied, committed, has_leader });
+            if before != applied {
+                (before, advanced_at) = (applied, now);
+            }
+            state = state.after(Check { now, applied, committed, has_leader, advanced_at, slack });
             if matches!(state, State::Stale { .. }) {
                 seconds.push(second);
             }
@@ -249,5 +288,11 @@ mod tests {
     #[test]
     fn an_entry_that_a_failover_has_lost_is_not_waited_for() {
         assert_eq!(stale_at(false, &[(0, 1, Some(9)), (6, 1, Some(9)), (7, 3, Some(3))]), [6]);
+    }
+
+    #[test]
+    fn a_node_with_a_leader_is_stale_once_it_has_not_advanced_for_ten_seconds() {
+        let checks = [(0, 1), (9, 2), (18, 2), (19, 2), (20, 9)];
+        assert_eq!(stale_at(true, &checks.map(|(at, applied)| (at, applied, Some(9)))), [19]);
     }
 }

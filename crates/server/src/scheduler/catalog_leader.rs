@@ -4,12 +4,14 @@
 //! its quorum. A target must reach every node that the leader does, and one more. So this worker never moves
 //! it back while the links stay as they are, and a dead node moves nothing.
 //!
+//! It also tells the nodes that lack a committed entry: one that hears its leader would not ask.
+//!
 //! Not here: what a node does that stays behind (`core::catalog_lag`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, NodeLiveness};
+use anchorhold_consensus::{FORMAT_4, FORMAT_7, NodeLiveness, node_of_catalog_replica};
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use futures::future::join_all;
@@ -22,10 +24,12 @@ use crate::protocol::{NodeReply, NodeRequest};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for a voter's report of its links.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for a lagging node to confirm that it was told.
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Runs until the node stops. Sends nothing unless it leads the catalog and a node is silent.
+/// Runs until the node stops. Sends nothing unless it leads the catalog and a node is silent or behind.
 pub(crate) async fn run(core: Arc<Core>) {
-    let mut before = Vec::new();
+    let (mut before, mut committed) = (Vec::new(), None);
     loop {
         tokio::time::sleep(INTERVAL + NodeLiveness(&core.host).starvation_delay()).await;
         let better = better_voters(&core).await;
@@ -38,7 +42,27 @@ pub(crate) async fn run(core: Arc<Core>) {
             core.host.hand_over_catalog(is_target).await;
         }
         before = better;
+        committed = notify_lagging(&core, committed).await;
     }
+}
+
+/// Tells the nodes that still lack the entry `committed`. Returns the index for the next check.
+async fn notify_lagging(core: &Core, committed: Option<u64>) -> Option<u64> {
+    if !core.host.catalog_replica().is_leader() || !core.host.protocol().has_format(FORMAT_7) {
+        return None;
+    }
+    let status = core.host.catalog_replica().status();
+    let mut calls = Vec::new();
+    for &(id, matched) in &status.matched {
+        let node = node_of_catalog_replica(id);
+        if matched < committed && node != core.place.node && core.host.is_heard(node) {
+            calls.push(async move {
+                core.ask_node(node, &NodeRequest::CheckCatalog, NOTIFY_TIMEOUT).await
+            });
+        }
+    }
+    join_all(calls).await;
+    status.applied_index
 }
 
 async fn better_voters(core: &Core) -> Vec<NodeId> {
