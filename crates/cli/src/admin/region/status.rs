@@ -11,6 +11,9 @@ use anchorhold_model::catalog::Failover;
 use prost_types::Timestamp;
 use serde::Serialize;
 
+/// From this wait on, a link is named as the cause of a lag.
+const SEND_DELAY_SECONDS_MIN: f64 = 2.0;
+
 #[derive(Serialize)]
 struct StatusView {
     regions: Vec<RegionView>,
@@ -34,6 +37,7 @@ struct RegionView {
     shards_without_copy: u32,
     last_sync_time: Option<String>,
     lag_seconds: Option<f64>,
+    send_delay_seconds: f64,
     nodes: u32,
     nodes_answering: u32,
     leaders: BTreeMap<String, u32>,
@@ -81,7 +85,12 @@ pub(super) async fn run(context: &Context, check: bool, accounts: bool) -> anyho
     output::print(context.output, &view, || view.text())?;
     let risks: Vec<String> = view.regions.iter().filter_map(RegionView::risk).collect();
     if check && !risks.is_empty() {
-        let next = "`anchorhold cluster status` shows which nodes are down";
+        let is_narrow = view.regions.iter().any(|it| it.risk().is_some() && it.has_narrow_link());
+        let next = if is_narrow {
+            "give the link between the regions more bandwidth, or write less"
+        } else {
+            "`anchorhold cluster status` shows which nodes are down"
+        };
         return Err(Failure::new(Exit::Unhealthy, risks.join("; "), next).into());
     }
     Ok(())
@@ -169,6 +178,7 @@ impl RegionView {
             shards_without_copy: region.shards_without_copy,
             last_sync_time: region.last_sync_time.map(|time| time.to_string()),
             lag_seconds: lag(region.last_sync_time, now).map(|lag| lag.as_secs_f64()),
+            send_delay_seconds: f64::from(region.send_delay_ms) / 1_000.0,
             nodes: region.nodes,
             nodes_answering: region.nodes_answering,
             leaders: region.leaders.into_iter().collect(),
@@ -207,7 +217,18 @@ impl RegionView {
                 "{name}: {shards_served} of {shards} shards are served by {served_by}."
             ));
         }
+        if self.has_narrow_link() {
+            notes.push(format!(
+                "{name}: the link from {served_by} to {} is full; entries wait {:.1} s in it.",
+                self.copy_in.join(", "),
+                self.send_delay_seconds
+            ));
+        }
         notes
+    }
+
+    fn has_narrow_link(&self) -> bool {
+        SEND_DELAY_SECONDS_MIN <= self.send_delay_seconds
     }
 
     /// Why `--check` fails for this region.
@@ -313,5 +334,15 @@ north: 0 of 9 shards are served by north."
         for policy in [RegionPolicy::Single, RegionPolicy::Pinned, RegionPolicy::Spanned] {
             assert_eq!(risk(region("north", policy), 100), None);
         }
+    }
+
+    #[test]
+    fn a_full_link_is_named_as_the_cause_of_a_lag() {
+        let notes = |send_delay_ms| {
+            RegionView::new(admin_v1::RegionStatus { send_delay_ms, ..north() }, at(130)).notes()
+        };
+        assert!(notes(300).is_empty());
+        let note = "north: the link from north to south is full; entries wait 25.0 s in it.";
+        assert_eq!(notes(25_000), [note]);
     }
 }
