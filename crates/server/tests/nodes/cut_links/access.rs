@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::v1::token_service_client::TokenServiceClient;
 use anchorhold_proto::{Reason, admin_v1, v1};
 
@@ -231,4 +232,28 @@ async fn a_shard_serves_while_the_catalog_has_no_quorum_also_at_a_node_that_rest
         let write = || async { cluster.anchors(node, &key).create_anchor(create()).await.ok() };
         eventually("the shard takes a write", write).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a peer counts as blocked only after a padded probe and 8 s"]
+async fn a_node_that_large_packets_do_not_reach_is_named_and_refuses_a_revoked_key() {
+    let scene = Scene::start(&[0, 1, 2]).await;
+    let bad = scene.catalog_leader().await;
+    let good = [(bad + 1) % 3, (bad + 2) % 3];
+    scene.network.drop_large_packets(Some(bad));
+    let named = format!("node n{}: large messages", scene.id(bad));
+    eventually("the status names the node", || async {
+        let mut admin = ClusterServiceClient::new(scene.cluster.authorized(good[0], ADMIN_KEY));
+        let status = admin.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await.ok()?;
+        status.into_inner().problems.into_iter().find(|it| it.starts_with(&named))
+    })
+    .await;
+    scene.revoke_and_erase(good[0]).await;
+    scene.until_write(bad, &scene.key, NODE_STARTING).await;
+    for node in good {
+        assert_eq!(scene.write(node, &scene.owner).await, Ok(()));
+    }
+
+    scene.network.drop_large_packets(None);
+    scene.until_only_the_owner_is_served().await;
 }
