@@ -37,6 +37,7 @@ use crate::api::{
 use crate::config::NodeConfig;
 use crate::core::Core;
 use crate::node::listen::{Connection, Listening};
+use crate::node::system::PEER_KEEP_ALIVE_TIMEOUT;
 use crate::node::{fencing, http};
 
 /// Pings on an idle connection, and how long an answer may take.
@@ -232,7 +233,7 @@ pub(super) async fn serve_peers(core: Arc<Core>, listener: Listening) {
         // By default 20 calls that time out before a busy node has read them close the connection.
         .http2_max_pending_accept_reset_streams(Some(PEER_STREAMS_MAX as usize))
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(PEER_KEEP_ALIVE_TIMEOUT))
         .add_service(core.host.peer_service())
         .serve_with_incoming(listener.connections)
         .await;

@@ -67,7 +67,7 @@ pub(super) fn peer_endpoint(scheme: &str, address: &str) -> Result<Endpoint, Str
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_timeout(PEER_KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES);
@@ -76,7 +76,9 @@ pub(super) fn peer_endpoint(scheme: &str, address: &str) -> Result<Endpoint, Str
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long either end of a peer connection waits for the response to a ping. On a narrow link the ping
+/// waits behind queued bytes. The failure detector replaces dead connections much sooner.
+pub(super) const PEER_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const WINDOW_BYTES: u32 = 4 << 20;
 
 /// The machine's clocks. Monotonic time goes on while the machine sleeps: what was heard before is as old
