@@ -58,6 +58,12 @@ pub trait Dial: Send + Sync + 'static {
     ) -> BoxFuture<'a, Vec<(SocketAddr, tonic::transport::Channel)>> {
         Box::pin(async { Vec::new() })
     }
+
+    /// The announced addresses (`host:port`) whose last lookup has failed or hangs. They may include
+    /// seeds, and nodes that have left.
+    fn unresolved(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// Time.

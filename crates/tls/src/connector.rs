@@ -101,7 +101,7 @@ impl Connector {
             let (connector, host) = (connector.clone(), host.clone());
             async move { connector.handshake(&host, stream, Protocol::Http2).await }
         };
-        channel::lazy(endpoint, handshake, |_| {})
+        channel::lazy(endpoint, None, handshake, |_| {})
     }
 
     async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(

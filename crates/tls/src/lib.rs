@@ -1,7 +1,8 @@
 //! Certificates, and the TLS connections of nodes and clients.
 //!
 //! A client uses a [`Connector`]. A node uses [`NodeTls`], which accepts clients, and accepts and
-//! dials peers with mutual TLS. All cryptography is rustls' and ring's.
+//! dials peers with mutual TLS. All cryptography is rustls' and ring's. A [`Resolver`] keeps peers
+//! reachable while DNS fails.
 //!
 //! Invariant: a channel reports every failure to connect, handshakes included, as a
 //! `tonic::ConnectError`, before any request has left.
@@ -19,6 +20,7 @@ pub mod http;
 mod identity;
 mod node;
 mod peer_trust;
+mod resolver;
 mod revocable;
 mod verifier;
 mod watched;
@@ -30,6 +32,7 @@ pub use connector::{Connector, Protocol};
 pub use error::{HandshakeError, TlsError};
 pub use node::{NodeCertificates, NodeSettings, NodeTls};
 pub use peer_trust::PeerTrust;
+pub use resolver::Resolver;
 pub use revocable::Revocable;
 
 /// The read buffer to put below a TLS stream: one record. rustls itself reads 4 KiB at a time.

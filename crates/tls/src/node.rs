@@ -28,7 +28,8 @@ use crate::identity::{Identity, names};
 use crate::verifier::NodeVerifier;
 use crate::watched::{File, Watched};
 use crate::{
-    Certificate, HandshakeError, PeerTrust, Protocol, Revocable, TlsError, channel, provider,
+    Certificate, HandshakeError, PeerTrust, Protocol, Resolver, Revocable, TlsError, channel,
+    provider,
 };
 
 /// Where a node's certificates are, and which hosts they must name.
@@ -211,12 +212,23 @@ impl NodeTls {
         host: &str,
         on_failure: impl Fn(&HandshakeError) + Send + Sync + 'static,
     ) -> Channel {
+        self.peer_channel_with(None, endpoint, host, on_failure)
+    }
+
+    /// As [`Self::peer_channel`], but looks the endpoint up with `resolver`, if there is one.
+    pub fn peer_channel_with(
+        &self,
+        resolver: Option<&Resolver>,
+        endpoint: Endpoint,
+        host: &str,
+        on_failure: impl Fn(&HandshakeError) + Send + Sync + 'static,
+    ) -> Channel {
         let (tls, host) = (self.clone(), host.to_owned());
         let handshake = move |stream| {
             let (tls, host) = (tls.clone(), host.clone());
             async move { tls.connect_peer(&host, stream).await }
         };
-        channel::lazy(endpoint, handshake, on_failure)
+        channel::lazy(endpoint, resolver, handshake, on_failure)
     }
 
     pub(crate) async fn connect_peer<S: AsyncRead + AsyncWrite + Unpin>(

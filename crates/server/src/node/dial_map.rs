@@ -31,6 +31,17 @@ impl Dial for DialMap {
     ) -> BoxFuture<'a, Vec<(SocketAddr, Channel)>> {
         self.inner.channels_to_all(self.addresses.get(address).map_or(address, String::as_str))
     }
+
+    fn unresolved(&self) -> Vec<String> {
+        announced_as(&self.addresses, &self.inner.unresolved())
+    }
+}
+
+/// The announced addresses for which one of `dialed` is dialed.
+pub(super) fn announced_as(addresses: &BTreeMap<String, String>, dialed: &[String]) -> Vec<String> {
+    let mapped = addresses.iter().filter(|&(_, to)| dialed.contains(to)).map(|(from, _)| from);
+    let direct = dialed.iter().filter(|&address| !addresses.values().any(|to| to == address));
+    mapped.chain(direct).cloned().collect()
 }
 
 #[cfg(test)]
@@ -47,6 +58,10 @@ mod tests {
             self.0.lock().push(announced.to_owned());
             Err("only noted".to_owned())
         }
+
+        fn unresolved(&self) -> Vec<String> {
+            self.0.lock().clone()
+        }
     }
 
     #[test]
@@ -58,5 +73,6 @@ mod tests {
             map.channel(NodeId(2), announced).unwrap_err();
         }
         assert_eq!(*noted.0.lock(), ["proxy:7", "c:1"]);
+        assert_eq!(map.unresolved(), ["b:1", "c:1"]);
     }
 }

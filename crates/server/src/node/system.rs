@@ -17,6 +17,7 @@ use anchorhold_storage::{
     Damage, LogConfig, LostGroup, OpenReport, Opened, RenewableState, SegmentedLog, SledConfig,
     StateStore,
 };
+use anchorhold_tls::Resolver;
 use rustix::time::{ClockId, clock_gettime};
 use tonic::transport::{Channel, Endpoint};
 
@@ -29,29 +30,45 @@ use crate::seams::{OpenStores, Stores};
 use crate::telemetry::log_queue;
 
 /// Connects to the address that a peer announced, over TCP.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct TcpDial;
+struct TcpDial(Resolver);
 
 impl Dial for TcpDial {
     fn channel(&self, _peer: NodeId, announced: &str) -> Result<Channel, String> {
-        Ok(peer_endpoint("http", announced)?.connect_lazy())
+        Ok(self.0.plaintext_channel(peer_endpoint("http", announced)?))
     }
 
     fn channels_to_all<'a>(
         &'a self,
         address: &'a str,
     ) -> BoxFuture<'a, Vec<(SocketAddr, Channel)>> {
-        Box::pin(dial_each(address, |at| self.channel(NodeId(0), at)))
+        Box::pin(dial_each(&self.0, address, |at| self.channel(NodeId(0), at)))
     }
+
+    fn unresolved(&self) -> Vec<String> {
+        self.0.unresolved()
+    }
+}
+
+/// A resolver that logs when a name stops resolving, and when it resolves again.
+pub(super) fn peer_resolver() -> Resolver {
+    Resolver::new(|address, error| match error {
+        Some(error) => tracing::warn!(
+            address,
+            error,
+            "a peer's name does not resolve in DNS; dialing its last known address, if any"
+        ),
+        None => tracing::info!(address, "a peer's name resolves again"),
+    })
 }
 
 /// Opens a channel to each IP address of a `host:port`, if it has several.
 pub(super) async fn dial_each(
+    resolver: &Resolver,
     address: &str,
     dial: impl Fn(&str) -> Result<Channel, String>,
 ) -> Vec<(SocketAddr, Channel)> {
     // If the name does not resolve, the plain channel reports that.
-    let mut found = Vec::from_iter(tokio::net::lookup_host(address).await.into_iter().flatten());
+    let mut found = resolver.resolve(address).await.unwrap_or_default();
     found.sort_unstable();
     found.dedup();
     if found.len() < 2 {
@@ -270,7 +287,7 @@ impl NodeSeams {
     pub fn real() -> Self {
         Self {
             console: &[],
-            dial: Arc::new(TcpDial),
+            dial: Arc::new(TcpDial(peer_resolver())),
             clock: Arc::new(SystemClock::start()),
             offload: Arc::new(TokioOffload),
             exit: Arc::new(ProcessExit),

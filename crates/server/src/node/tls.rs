@@ -17,13 +17,14 @@ use std::sync::Arc;
 use anchorhold_consensus::Dial;
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_model::NodeId;
-use anchorhold_tls::NodeTls;
+use anchorhold_tls::{NodeTls, Resolver};
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
 use self::failures::Failures;
+use super::dial_map::announced_as;
 use super::listen::Listening;
-use super::system::{dial_each, peer_endpoint};
+use super::system::{dial_each, peer_endpoint, peer_resolver};
 use super::{Bound, NodeSeams};
 use crate::config::tls::host_of;
 use crate::config::{ConfigError, NodeConfig, TlsMode};
@@ -65,7 +66,8 @@ impl Tls {
     pub(super) fn secure_dial(&self, mut seams: NodeSeams, config: &NodeConfig) -> NodeSeams {
         if let Some(tls) = self.node.clone().filter(|_| self.mode != TlsMode::Allowed) {
             let failures = Arc::new(Failures::new("outgoing"));
-            seams.dial = Arc::new(TlsDial { tls, addresses: config.peer_dial.clone(), failures });
+            let (resolver, addresses) = (peer_resolver(), config.peer_dial.clone());
+            seams.dial = Arc::new(TlsDial { tls, resolver, addresses, failures });
         }
         seams
     }
@@ -96,6 +98,7 @@ impl Tls {
 /// Connects where `peer_dial` says, and verifies the host that the peer announced.
 struct TlsDial {
     tls: NodeTls,
+    resolver: Resolver,
     addresses: BTreeMap<String, String>,
     failures: Arc<Failures>,
 }
@@ -110,7 +113,11 @@ impl Dial for TlsDial {
         address: &'a str,
     ) -> BoxFuture<'a, Vec<(SocketAddr, Channel)>> {
         let dialled = self.addresses.get(address).map_or(address, String::as_str);
-        Box::pin(dial_each(dialled, move |at| self.channel_at(address, at)))
+        Box::pin(dial_each(&self.resolver, dialled, move |at| self.channel_at(address, at)))
+    }
+
+    fn unresolved(&self) -> Vec<String> {
+        announced_as(&self.addresses, &self.resolver.unresolved())
     }
 }
 
@@ -118,7 +125,8 @@ impl TlsDial {
     /// Connects to `address`, and verifies the host of `announced`.
     fn channel_at(&self, announced: &str, address: &str) -> Result<Channel, String> {
         let (failures, remote) = (Arc::clone(&self.failures), announced.to_owned());
-        Ok(self.tls.peer_channel(
+        Ok(self.tls.peer_channel_with(
+            Some(&self.resolver),
             peer_endpoint("https", address)?,
             host_of(announced),
             move |error| {
