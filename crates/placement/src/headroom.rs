@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
 
 use crate::plan::explain;
-use crate::survey::{Survey, ratio};
+use crate::survey::{Site, Survey, ratio};
 use crate::{ClusterView, PlacementConfig, ShardStatus, WhyNot};
 
 /// Shards that an answer names, at most. All are counted.
@@ -130,7 +130,8 @@ fn without_zone(survey: &Survey<'_>, zone: u16, config: &PlacementConfig) -> Zon
     };
     let (mut bytes, mut capacity, mut load, mut load_max) = (0_u64, 0_u64, 0_u64, 0_u64);
     let (mut held_by_others, mut others) = (0_u64, 0_usize);
-    for site in survey.sites.iter().filter(|site| site.region == region) {
+    let moves_abroad = moves_abroad(survey, zone);
+    for site in survey.sites.iter().filter(|site| moves_abroad || site.region == region) {
         bytes = bytes.saturating_add(site.tally.bytes);
         load = load.saturating_add(site.tally.leader_load);
         if site.zone == zone {
@@ -144,7 +145,8 @@ fn without_zone(survey: &Survey<'_>, zone: u16, config: &PlacementConfig) -> Zon
             others += 1;
         }
     }
-    if others < config.voters {
+    let voters = if moves_abroad { config.voters_regional } else { config.voters };
+    if others < voters {
         // Each of them has a replica of everything already: nothing is rebuilt there.
         (bytes, answer.bytes) = (held_by_others, 0);
     }
@@ -157,6 +159,21 @@ fn without_zone(survey: &Survey<'_>, zone: u16, config: &PlacementConfig) -> Zon
         answer.risks.push(Risk::Disk { permille: answer.disk_permille });
     }
     answer
+}
+
+/// Whether the other regions would take over from a zone, so that their nodes count as its survivors:
+/// its own region has no other live node, and no shard has all its voters there.
+fn moves_abroad(survey: &Survey<'_>, zone: u16) -> bool {
+    let region = survey.zones[usize::from(zone)].region;
+    let survives = |site: &Site| {
+        site.region == region && site.zone != zone && !site.is_dead && !site.is_silent
+    };
+    !survey.sites.iter().any(survives)
+        && survey.view.entries().values().all(|entry| {
+            entry.status.replicas.iter().zip(&entry.slots).any(|(replica, slot)| {
+                replica.role == ReplicaRole::Voter && survey.sites[*slot as usize].region != region
+            })
+        })
 }
 
 /// What one cause keeps on a node.

@@ -248,7 +248,8 @@ pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
         let lost = zones.iter().find(|zone| !zone.risks.is_empty()).filter(|_| 1 < zones.len());
         if let Some(zone) = lost {
             let risks = zone.risks.join("; ");
-            let problem = format!("zone {} cannot be lost now: {risks}", zone.zone);
+            let problem =
+                format!("zone {} of region {} cannot be lost now: {risks}", zone.zone, zone.region);
             let next = "`anchorhold cluster headroom` shows all zones";
             return Err(Failure::new(Exit::Unhealthy, problem, next).into());
         }

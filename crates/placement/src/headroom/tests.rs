@@ -80,6 +80,46 @@ fn a_voter_that_lacks_much_keeps_no_quorum() {
     );
 }
 
+/// The zones that cannot be lost, with so many zones of one node in north, south and east.
+fn zones_at_risk(zones: [usize; 3], class: &str, replicas: &str) -> Vec<String> {
+    let (mut text, mut node) = (String::new(), 0);
+    for (region, count) in ["north", "south", "east"].into_iter().zip(zones) {
+        for zone in &["a", "b", "c"][..count] {
+            node += 1;
+            writeln!(text, "n{node} {region}/{zone}").unwrap();
+        }
+    }
+    writeln!(text, "c1 {class}\ns1 c1 {replicas} size=750").unwrap();
+    let config = PlacementConfig::default();
+    let all = headroom(&view_of(&text, &config), &config);
+    let at_risk = all.iter().filter(|zone| !zone.risks.is_empty());
+    at_risk.map(|zone| format!("{}/{}", zone.region, zone.zone)).collect()
+}
+
+const SPANNED: &str = "spanned home=north within=north,south,east";
+
+#[test]
+fn each_topology_of_the_manual_may_lose_any_zone() {
+    for (zones, class, replicas) in [
+        ([3, 0, 0], "zonal home=north", "n1* n2 n3"),
+        ([3, 1, 0], "zonal home=north", "n1* n2 n3"),
+        ([3, 3, 0], "pinned home=south within=south", "n4* n5 n6"),
+        ([3, 3, 0], "paired home=north pair=south", "n1* n2 n3 l4 l5 l6"),
+        ([2, 2, 1], SPANNED, "n1* n2 n3 n4 n5"),
+        ([1, 2, 2], SPANNED, "n1* n2 n3 n4 n5"),
+        ([3, 3, 3], SPANNED, "n1* n2 n4 n5 n7"),
+    ] {
+        let at_risk = zones_at_risk(zones, class, replicas);
+        assert!(at_risk.is_empty(), "{zones:?} {class}: {at_risk:?}");
+    }
+}
+
+#[test]
+fn a_region_s_only_zone_is_needed_for_what_other_regions_cannot_take() {
+    assert_eq!(zones_at_risk([2, 2, 1], "zonal home=east", "n5*"), ["east/a"]);
+    assert_eq!(zones_at_risk([1, 2, 2], SPANNED, "n1* n2 n3 n4 n5 load=39000"), ["north/a"]);
+}
+
 #[track_caller]
 fn check_blocked(text: &str, node: u64, expected: Expect) {
     let config = PlacementConfig::default();
