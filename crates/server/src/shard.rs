@@ -13,6 +13,7 @@ pub(crate) mod changes;
 pub mod dispatch;
 pub(crate) mod follow;
 mod localize;
+mod long_call;
 mod nearest;
 mod radio;
 mod read;

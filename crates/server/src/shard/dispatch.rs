@@ -4,7 +4,8 @@
 //! tick, and as a `relay` to a node that is named), so no request goes in circles. Refusals correct what
 //! is known of the shard: leaders named are followed, newer descriptors learned. Everything ends
 //! with the deadline; a node that is silent leaves time for the others (`try_time`), and is given up
-//! once it is suspected. Repeating a write is safe because its operation id is the same.
+//! once it is suspected. A large call waits while its node is alive (`long_call`).
+//! Repeating a write is safe because its operation id is the same.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::deadline::Deadline;
 use crate::protocol::{
     self, Level, NodeReply, NodeRequest, Read, ShardCall, ShardError, ShardReply, ShardRequest,
 };
-use crate::shard::{affinity, millis, relay};
+use crate::shard::{affinity, long_call, millis, relay};
 use crate::telemetry::name;
 
 /// How long one try may take before another node is asked, at most.
@@ -328,9 +329,7 @@ impl<'a> Dispatch<'a> {
         let is_long = may_read_all(&request)
             || matches!(request, ShardRequest::Split { .. } | ShardRequest::Merge(_));
         let (shard_id, epoch) = (shard.shard_id, shard.epoch);
-        // What the other node says in the last moment is still to arrive.
-        let budget = timeout.saturating_sub(ANSWER_TIME_MAX.min(timeout / 10));
-        let (budget_ms, range) = (millis(budget), shard.range);
+        let (budget_ms, range) = (budget_ms(timeout), shard.range);
         let mut call = ShardCall { shard: shard_id, epoch, range, budget_ms, request };
         if is_here {
             return core.serve(call, &core.deadline(timeout)).await;
@@ -346,12 +345,14 @@ impl<'a> Dispatch<'a> {
             Some(via) => (via, NodeRequest::Relay { to: node, call: Box::new(call) }),
             None => (node, NodeRequest::Shard(Box::new(call))),
         };
-        let content = protocol::encode(&content)?;
+        let left = deadline.remaining();
+        let content = encode_call(content, left)?;
         // The other node's time begins when it has all of this.
         let bytes = content.len() + answer_bytes;
-        let timeout = with_sending(timeout, bytes, deadline.remaining());
+        let timeout = with_sending(timeout, bytes, left);
         let answer = if is_long || SMALL_BYTES_MAX < bytes {
-            Either::Left(core.host.forward(next, content, timeout))
+            let timeout_max = if SMALL_BYTES_MAX < bytes { left } else { timeout };
+            Either::Left(long_call::forward(core, next, content, timeout, timeout_max))
         } else {
             Either::Right(core.host.forward_unless_silent(next, content, timeout))
         };
@@ -457,8 +458,27 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
     }
 }
 
-/// How long to wait for a node that may work for `time`, if so many bytes go there and back: elsewhere they
-/// would begin anew. Beyond `time` at most half of what is left, because the node may be silent.
+/// How long the other node may work on a try. What it says in the last moment is still to arrive.
+fn budget_ms(timeout: Duration) -> u64 {
+    millis(timeout.saturating_sub(ANSWER_TIME_MAX.min(timeout / 10)))
+}
+
+/// Encodes a call. A large write gets all the time that is `left`: its entry may cross a narrow link
+/// too, and a leader that stopped waiting for it would be sent the same bytes again.
+fn encode_call(mut request: NodeRequest, left: Duration) -> Result<Bytes, ShardError> {
+    let mut content = protocol::encode(&request)?;
+    if let NodeRequest::Shard(call) | NodeRequest::Relay { call, .. } = &mut request
+        && call.request.is_write()
+        && SMALL_BYTES_MAX < content.len()
+    {
+        call.budget_ms = budget_ms(left);
+        content = protocol::encode(&request)?;
+    }
+    Ok(content)
+}
+
+/// When to expect the response of a node that may work for `time`, if so many bytes go there and back.
+/// Beyond `time` at most half of what is left, because the node may be silent.
 fn with_sending(time: Duration, bytes: usize, left: Duration) -> Duration {
     time.max((time + limits::sending_time(bytes)).min(left / 2))
 }
@@ -572,7 +592,8 @@ impl Tries {
 mod tests {
     use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
     use anchorhold_model::{
-        AccountNumber, AnchorId, KeyRange, Pose, ReplicaRole, RequestId, Space,
+        AccountNumber, AnchorId, Command, Epoch, KeyRange, OperationId, Pose, ReplicaRole,
+        RequestId, ShardId, Space, Write,
     };
     use anchorhold_proto::convert::FilterSpec;
 
@@ -647,6 +668,24 @@ mod tests {
         let read = Read { level: Level::Local, at_least: None };
         let map = ShardRequest::GetFeatureMap { id, read };
         assert_eq!(answer_bytes(&map), 1 << 20);
+    }
+
+    #[test]
+    fn the_leader_has_all_of_the_time_for_a_large_write() {
+        let budget_of = |count: usize| {
+            let (epoch, range) = (Epoch::FIRST, KeyRange::FULL);
+            let operation = OperationId { request_id: RequestId(1), item: 0 };
+            let commands = vec![Command { operation, epoch, write: Write::Tick }; count];
+            let request = ShardRequest::Write { commands };
+            let call = ShardCall { shard: ShardId(1), epoch, range, budget_ms: 1_950, request };
+            let content = encode_call(NodeRequest::Shard(Box::new(call)), Duration::from_secs(30));
+            let content = content.unwrap();
+            let Ok(NodeRequest::Shard(call)) = protocol::decode::<NodeRequest>(&content) else {
+                panic!("the call cannot be decoded");
+            };
+            call.budget_ms
+        };
+        assert_eq!([budget_of(1), budget_of(SMALL_BYTES_MAX / 4)], [1_950, 29_950]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use anchorhold_model::catalog::NodeState;
 use anchorhold_proto::limits;
 
 use super::dispatch::read_answer;
+use super::long_call;
 use crate::core::Core;
 use crate::protocol::{self, NodeRequest, ShardCall, ShardError, ShardReply};
 
@@ -41,5 +42,5 @@ pub(crate) async fn serve(
     let (is_write, budget) = (call.request.is_write(), Duration::from_millis(call.budget_ms));
     let content = protocol::encode(&NodeRequest::Shard(call))?;
     let timeout = budget.saturating_add(limits::sending_time(content.len()));
-    read_answer(core.host.forward(to, content, timeout).await, is_write)
+    read_answer(long_call::forward(core, to, content, timeout, timeout).await, is_write)
 }
