@@ -15,6 +15,9 @@ use crate::scheduler::cluster_status::Survey;
 /// How long a switchover that copies nothing may take, in milliseconds. It is then planned anew, from the
 /// members, the nodes and the home as they are by then.
 const SWITCHOVER_MS_MAX: u64 = 20_000;
+/// The lowest rate at which a shard is expected to reach the paired region: 20 kB/s. Many snapshots share
+/// that link.
+const COPY_BYTES_PER_MS_MIN: u64 = 20;
 
 /// Why an operator is given up; `None` if it goes on.
 pub(super) fn why_hopeless(
@@ -29,7 +32,7 @@ pub(super) fn why_hopeless(
         // The catalog hears of it in a moment, and ends the operator then.
         return None;
     }
-    if record.deadline <= now {
+    if record.deadline.0.saturating_add(copy_time_ms(record, survey, catalog)) <= now.0 {
         return Some("it timed out".to_owned());
     }
     if only_changes_roles(record) && record.start_time.0.saturating_add(SWITCHOVER_MS_MAX) <= now.0
@@ -60,6 +63,27 @@ pub(super) fn why_hopeless(
     }
     let missing = merge.missing(survey, catalog)?;
     Some(format!("a merge needs every replica, and the one on {missing} is unavailable"))
+}
+
+/// The extra time of an operator that copies a shard to the paired region, in milliseconds. It gets none
+/// if the leader has not reached the target to create the replica, or if a voter needs an operator.
+fn copy_time_ms(record: &OperatorRecord, survey: &Survey, catalog: &CatalogState) -> u64 {
+    let operator = &record.operator;
+    let Some(shard) = catalog.shards.get(&operator.shard_id) else { return 0 };
+    let replica_on = |node: NodeId| survey.reports.get(&node)?.replicas.get(&shard.shard_id);
+    // A late report, which is common on a full link, is no reason to begin again.
+    let has_replica = |node: NodeId| {
+        !survey.reports.contains_key(&node) || replica_on(node).is_some_and(|it| !it.lost)
+    };
+    let is_up = |node: NodeId| catalog.nodes.get(&node).is_some_and(|it| it.state == NodeState::Up);
+    let is_copying = operator.reason == Reason::MissingLearner
+        && operator.added().any(has_replica)
+        && shard.voters().all(|voter| is_up(voter.node_id) && has_replica(voter.node_id));
+    if !is_copying {
+        return 0;
+    }
+    let sizes = shard.voters().filter_map(|voter| replica_on(voter.node_id)).map(|it| it.bytes);
+    sizes.max().map_or(u64::MAX, |bytes| bytes / COPY_BYTES_PER_MS_MIN)
 }
 
 /// Whether an operator moves the votes to another region, and neither adds nor removes a replica.
@@ -226,6 +250,27 @@ mod tests {
 
     fn is_given_up(found: &Survey, record: &OperatorRecord, now: u64) -> bool {
         why_hopeless(record, found, &found.catalog, Timestamp(now)).is_some()
+    }
+
+    #[test]
+    fn a_copy_to_the_paired_region_has_time_for_its_size() {
+        let (mut found, mut record) = merging(Vec::new());
+        record.operator.steps = vec![Step::AddLearner(NodeId(3))];
+        record.operator.reason = Reason::MissingLearner;
+        let shard = Arc::make_mut(&mut found.catalog).shards.get_mut(&SOURCE).unwrap();
+        shard.replicas.retain(|replica| replica.node_id != NodeId(3));
+        let leader = found.reports.get_mut(&NodeId(1)).unwrap();
+        Arc::make_mut(leader.replicas.get_mut(&SOURCE).unwrap()).bytes = 64 << 20;
+        for node in 1..=3 {
+            set_state(&mut found, node, NodeState::Up);
+        }
+        assert!(!is_given_up(&found, &record, 700_000));
+        assert!(is_given_up(&found, &record, 3_600_000));
+        set_state(&mut found, 2, NodeState::Down);
+        assert!(is_given_up(&found, &record, 700_000), "a repair waits");
+        set_state(&mut found, 2, NodeState::Up);
+        found.reports.get_mut(&NodeId(3)).unwrap().replicas.remove(&SOURCE);
+        assert!(is_given_up(&found, &record, 700_000), "the target was never reached");
     }
 
     #[test]
