@@ -257,7 +257,8 @@ mod tests {
         let (mut found, mut record) = merging(Vec::new());
         record.operator.steps = vec![Step::AddLearner(NodeId(3))];
         record.operator.reason = Reason::MissingLearner;
-        let shard = Arc::make_mut(&mut found.catalog).shards.get_mut(&SOURCE).unwrap();
+        let shards = Arc::make_mut(&mut Arc::make_mut(&mut found.catalog).shards);
+        let shard = shards.get_mut(&SOURCE).unwrap();
         shard.replicas.retain(|replica| replica.node_id != NodeId(3));
         let leader = found.reports.get_mut(&NodeId(1)).unwrap();
         Arc::make_mut(leader.replicas.get_mut(&SOURCE).unwrap()).bytes = 64 << 20;
