@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use crate::network::{Flow, Network, Party};
+use crate::network::{Bottleneck, Flow, Network, Party};
 use crate::scenario::{FaultKind, FaultSettings};
+
+/// The bandwidth of a `narrow` fault that names none: 10 Mbit/s.
+const NARROW_BYTES_PER_SECOND: u64 = 1_250_000;
 
 /// What one fault does to the network.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -24,6 +27,8 @@ impl Cut {
         settings: &FaultSettings,
     ) -> Self {
         let stalled = |pairs| Self::with(pairs, Flow::STALLED);
+        let small_only = |pairs| Self::with(pairs, Flow { drops_large: true, ..Flow::default() });
+        let others = without(nodes, targets);
         match kind {
             FaultKind::Isolate | FaultKind::Flap | FaultKind::PowerLoss => {
                 stalled(both_ways(around(targets, nodes, true)))
@@ -32,11 +37,24 @@ impl Cut {
             FaultKind::ClientsOnly => stalled(both_ways(clients(targets))),
             FaultKind::OneWayOut => stalled(around(targets, nodes, true)),
             FaultKind::OneWayIn => stalled(swapped(around(targets, nodes, true))),
-            FaultKind::Halves => stalled(both_ways(between(targets, &without(nodes, targets)))),
+            FaultKind::Halves => stalled(both_ways(between(targets, &others))),
             FaultKind::Bridge => stalled(both_ways(bridge(targets, nodes))),
             FaultKind::Ring => stalled(both_ways(ring(nodes))),
             FaultKind::Slow | FaultKind::Lossy => {
                 Self::with(both_ways(around(targets, nodes, true)), slowed(kind, settings))
+            }
+            FaultKind::DropLarge => small_only(both_ways(between(targets, &others))),
+            FaultKind::DropLargeIn => small_only(between(&others, targets)),
+            FaultKind::DropLargeOut => small_only(between(targets, &others)),
+            FaultKind::Narrow => {
+                let rate = bandwidth(settings).unwrap_or(NARROW_BYTES_PER_SECOND);
+                let mut cut = Self::narrow(targets, &others, rate);
+                cut.flows.extend(Self::narrow(&others, targets, rate).flows);
+                cut
+            }
+            FaultKind::DeadConnections => {
+                let flow = Flow { silences_open: true, ..Flow::default() };
+                Self::with(both_ways(peers(targets, nodes)), flow)
             }
             FaultKind::Refuse => Self { flows: Vec::new(), refusing: targets.to_vec() },
             FaultKind::Kill
@@ -56,6 +74,13 @@ impl Cut {
             | FaultKind::DiskStall
             | FaultKind::CrashAt => Self::default(),
         }
+    }
+
+    /// One direction of a shared link, which is identified by its senders.
+    fn narrow(senders: &[String], receivers: &[String], bytes_per_second: u64) -> Self {
+        let id = crc32c::crc32c(senders.join(" ").as_bytes());
+        let bottleneck = Some(Bottleneck { bytes_per_second, id });
+        Self::with(between(senders, receivers), Flow { bottleneck, ..Flow::default() })
     }
 
     fn with(mut pairs: Vec<(Party, Party)>, flow: Flow) -> Self {
@@ -87,18 +112,22 @@ fn slowed(kind: FaultKind, settings: &FaultSettings) -> Flow {
     if kind == FaultKind::Lossy {
         return Flow { loss: settings.loss, ..Flow::default() };
     }
+    Flow {
+        delay: milliseconds(settings.delay_ms),
+        jitter: milliseconds(settings.jitter_ms),
+        bytes_per_second: bandwidth(settings),
+        ..Flow::default()
+    }
+}
+
+fn bandwidth(settings: &FaultSettings) -> Option<u64> {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "settings are checked: from 0 to 1e12"
     )]
     let bytes_per_second = settings.bytes_per_second as u64;
-    Flow {
-        delay: milliseconds(settings.delay_ms),
-        jitter: milliseconds(settings.jitter_ms),
-        bytes_per_second: (0 < bytes_per_second).then_some(bytes_per_second),
-        ..Flow::default()
-    }
+    (0 < bytes_per_second).then_some(bytes_per_second)
 }
 
 fn without(nodes: &[String], targets: &[String]) -> Vec<String> {

@@ -50,6 +50,8 @@ pub struct ActiveFault {
     task: Option<Task>,
     /// Connections through the proxies of its links when it began.
     connections: u64,
+    /// Bytes that its nodes had sent to the other nodes when it began.
+    bytes_sent: u64,
     /// How often all its nodes were frozen at once.
     freezes: Arc<AtomicU64>,
     /// The clocks that run fast, as they were when they began to.
@@ -67,6 +69,8 @@ const READY_MAX: Duration = Duration::from_secs(60);
 /// How long a heal looks whether a node is ready: other faults wait for their turn meanwhile, and
 /// may be what keeps it from being ready.
 const HEALED_READY_MAX: Duration = Duration::from_secs(2);
+/// The length from which the stops of a starved node grow.
+const FIRST_STOP: Duration = Duration::from_millis(100);
 /// How long a whole rolling restart may take.
 const ROLL_MAX: Duration = Duration::from_secs(300);
 
@@ -105,6 +109,7 @@ pub async fn apply(
     rng: &mut StdRng,
 ) -> (ActiveFault, Seen) {
     let connections = proof::connections(driver, &links_of(driver, &nodes));
+    let bytes_sent = driver.fabric().bytes_sent_by(&nodes);
     let mut active = ActiveFault {
         id,
         kind: fault.kind,
@@ -115,6 +120,7 @@ pub async fn apply(
         point: fault.settings.point,
         task: None,
         connections,
+        bytes_sent,
         freezes: Arc::default(),
         clocks: Vec::new(),
         last_said: BTreeMap::new(),
@@ -169,16 +175,12 @@ async fn begin(
         | FaultKind::PeersOnly
         | FaultKind::Refuse
         | FaultKind::Slow
-        | FaultKind::Lossy => {
-            let cut = Cut::of(kind, &nodes, &driver.names(), &fault.settings);
-            driver.set_cut(id, Some(cut.clone()));
-            let seen = proof::links(driver, &cut).await;
-            if kind == FaultKind::Flap {
-                let half = turn(fault) / 2;
-                active.task = Some(Task::start(flap(driver.clone(), id, cut, half)));
-            }
-            seen
-        }
+        | FaultKind::Lossy => cut_links(driver, active, fault).await,
+        FaultKind::DropLarge
+        | FaultKind::DropLargeIn
+        | FaultKind::DropLargeOut
+        | FaultKind::Narrow
+        | FaultKind::DeadConnections => proof::half_working(driver, id, fault, &nodes).await,
         FaultKind::Reset => {
             let links = links_of(driver, &nodes);
             active.task = Some(Task::start(reset(driver.clone(), links, turn(fault))));
@@ -199,6 +201,17 @@ async fn begin(
         FaultKind::CrashAt => crash_at(driver, fault, &nodes)?,
     };
     Ok(seen)
+}
+
+async fn cut_links(driver: &Arc<ProcessDriver>, active: &mut ActiveFault, fault: &Fault) -> Seen {
+    let cut = Cut::of(fault.kind, &active.nodes, &driver.names(), &fault.settings);
+    driver.set_cut(active.id, Some(cut.clone()));
+    let seen = proof::links(driver, &cut).await;
+    if fault.kind == FaultKind::Flap {
+        let half = turn(fault) / 2;
+        active.task = Some(Task::start(flap(driver.clone(), active.id, cut, half)));
+    }
+    seen
 }
 
 /// Whether a node that ends by itself while a fault lasts stays down until the heal. One whose files are
@@ -393,6 +406,7 @@ async fn starve(
 ) -> anyhow::Result<Seen> {
     let period = turn(&fault);
     let running = period.mul_f64(fault.settings.share);
+    let (begun, ramp) = (Instant::now(), Duration::from_secs_f64(fault.settings.ramp_ms / 1_000.0));
     loop {
         let mut all = true;
         for node in &nodes {
@@ -400,12 +414,21 @@ async fn starve(
             all &= driver.pause(id, node).unwrap_or_default();
         }
         freezes.fetch_add(u64::from(all), Ordering::Relaxed);
-        sleep(period - running).await;
+        sleep(stop_length(period - running, begun.elapsed(), ramp)).await;
         for node in &nodes {
             driver.resume(id, node);
         }
         sleep(running).await;
     }
+}
+
+/// How long a starved node is stopped. Stops that grow slowly do not look like its death.
+fn stop_length(full: Duration, elapsed: Duration, ramp: Duration) -> Duration {
+    if ramp <= elapsed {
+        return full;
+    }
+    let first = FIRST_STOP.min(full);
+    first + (full - first).mul_f64(elapsed.div_duration_f64(ramp))
 }
 
 async fn flap(
@@ -501,6 +524,10 @@ impl ActiveFault {
         }
         if self.kind == FaultKind::CrashAt {
             seen = proof::ended_at(driver, &self.nodes, self.point).await?;
+        }
+        if self.kind == FaultKind::Narrow {
+            let bytes = driver.fabric().bytes_sent_by(&self.nodes) - self.bytes_sent;
+            seen = Seen::took(format!("the link carried {bytes} bytes from the targets"));
         }
         if !self.clocks.is_empty() {
             seen = proof::drifted(driver, &self.clocks).await?;
@@ -616,6 +643,14 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn the_stops_of_a_starved_node_grow_during_the_ramp() {
+        let (full, seconds) = (Duration::from_millis(1_100), Duration::from_secs);
+        let stop_ms = |at_s, ramp_s| stop_length(full, seconds(at_s), seconds(ramp_s)).as_millis();
+        assert_eq!([0, 5, 10, 99].map(|at_s| stop_ms(at_s, 10)), [100, 600, 1_100, 1_100]);
+        assert_eq!(stop_ms(0, 0), 1_100);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn what_goes_on_during_a_fault_ends_with_it_even_if_it_is_never_healed() {
         let (cluster, mut ended) = oneshot::channel::<()>();
@@ -634,6 +669,7 @@ mod tests {
             point: "",
             task: Some(task),
             connections: 0,
+            bytes_sent: 0,
             freezes: Arc::default(),
             clocks: Vec::new(),
         };

@@ -34,7 +34,25 @@ pub struct Flow {
     pub loss: f64,
     /// Nothing gets through: held, not lost, as long as it lasts.
     pub stalled: bool,
+    /// A connection stalls at its first message of more than [`SMALL_BYTES_MAX`].
+    pub drops_large: bool,
+    /// Connections that were open when this began carry nothing any more. New ones work.
+    pub silences_open: bool,
+    /// The bandwidth limit that it shares with other flows.
+    pub bottleneck: Option<Bottleneck>,
 }
+
+/// One direction of a link whose bandwidth many connections share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Bottleneck {
+    /// The bandwidth of all connections together. It comes first, so the narrower link is the lesser.
+    pub bytes_per_second: u64,
+    /// Tells links of equal bandwidth apart.
+    pub id: u32,
+}
+
+/// The largest packet that passes a link with a wrong MTU.
+pub const SMALL_BYTES_MAX: usize = 1_450;
 
 /// How long a lost packet holds up a stream: Linux's least retransmission time-out, 200 ms
 /// (`TCP_RTO_MIN` in `include/net/tcp.h`).
@@ -71,6 +89,9 @@ impl Flow {
         bytes_per_second: None,
         loss: 0.0,
         stalled: true,
+        drops_large: false,
+        silences_open: false,
+        bottleneck: None,
     };
 
     /// What a distance does.
@@ -96,6 +117,9 @@ impl Flow {
             bytes_per_second: narrower,
             loss: self.loss.max(other.loss),
             stalled: self.stalled || other.stalled,
+            drops_large: self.drops_large || other.drops_large,
+            silences_open: self.silences_open || other.silences_open,
+            bottleneck: self.bottleneck.into_iter().chain(other.bottleneck).min(),
         }
     }
 }

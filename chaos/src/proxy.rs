@@ -12,6 +12,7 @@
 //! wakes it, because its own timers are no finer than a millisecond.
 
 mod alarm;
+mod bottleneck;
 mod canary;
 mod pump;
 
@@ -29,6 +30,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{broadcast, watch};
 
 use self::alarm::Alarms;
+use self::bottleneck::Bookings;
 pub use self::canary::Probe;
 use self::canary::{Canaries, EchoServer};
 use self::pump::{Ended, Pump};
@@ -79,6 +81,7 @@ struct Link {
     resets: broadcast::Sender<Arc<BTreeSet<LinkId>>>,
     counters: Arc<LinkCounters>,
     alarms: Arc<Alarms>,
+    bookings: Arc<Bookings>,
     seed: u64,
 }
 
@@ -108,6 +111,7 @@ impl Mesh {
         let (network, _) = watch::channel(Arc::new(Network::default()));
         let (resets, _) = broadcast::channel(RESETS_MAX);
         let canary_ports = Arc::<Mutex<BTreeSet<u16>>>::default();
+        let bookings = Arc::<Bookings>::default();
         let echo = EchoServer::start(&runtime).await?;
         let mut mesh = Self {
             addresses: BTreeMap::new(),
@@ -128,6 +132,7 @@ impl Mesh {
                 resets: mesh.resets.clone(),
                 counters: Arc::default(),
                 alarms: Arc::clone(&mesh.alarms),
+                bookings: Arc::clone(&bookings),
                 seed: seed.wrapping_add(1_000_003 * number as u64),
             };
             mesh.counters.insert(id.clone(), Arc::clone(&link.counters));
@@ -176,6 +181,13 @@ impl Mesh {
     pub fn reset(&self, links: BTreeSet<LinkId>) {
         // Nobody listens if there is no connection.
         let _ = self.resets.send(Arc::new(links));
+    }
+
+    /// Makes the next probes of these links use new connections.
+    pub(crate) fn disconnect_canaries(&self, links: &[LinkId]) {
+        for link in links {
+            self.canaries.disconnect(link);
+        }
     }
 
     /// Sends a token over each of some links, through the same proxies as the nodes' bytes, and
@@ -247,8 +259,19 @@ async fn serve(link: Link, mut down: TcpStream, peer: SocketAddr, number: u64) {
             }
         }
     };
+    let silenced = async {
+        // A connection that is made during one such fault lives until the next.
+        wait_for_silencing(&link, false).await;
+        wait_for_silencing(&link, true).await;
+    };
     let mut up = None;
     let is_reset = tokio::select! {
+        biased;
+        () = silenced => {
+            // Both sockets stay open until the heal, so that neither side learns anything.
+            wait_for_silencing(&link, false).await;
+            true
+        }
         () = reset => true,
         ended = connect_and_pump(&link, &mut down, &mut up, peer, number) => match ended {
             Ok(ended) => ended == Ended::Reset,
@@ -259,6 +282,13 @@ async fn serve(link: Link, mut down: TcpStream, peer: SocketAddr, number: u64) {
         // Dropped with this set, a socket resets its connection. One that is gone cannot be told.
         let _ = stream.set_zero_linger();
     }
+}
+
+/// Waits until the fault that silences a link's open connections is on, or off.
+async fn wait_for_silencing(link: &Link, is_on: bool) {
+    let (mut network, to) = (link.network.clone(), Party::node(&link.id.to));
+    // It fails only when the mesh is gone, which ends all connections.
+    drop(network.wait_for(|it| it.flow(&link.id.from, &to).silences_open == is_on).await);
 }
 
 async fn connect_and_pump(
@@ -291,6 +321,7 @@ async fn connect_and_pump(
         network: link.network.clone(),
         bytes: counted(bytes),
         losses: &link.counters.losses,
+        bookings: &link.bookings,
         alarm: link.alarms.alarm(),
         seed,
     };

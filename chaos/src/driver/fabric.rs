@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::NodeHandle;
@@ -98,6 +99,20 @@ impl Fabric {
             Self::Proxies(mesh) => mesh.counters(link),
             Self::Packets(_) => None,
         }
+    }
+
+    /// Bytes that the proxies have carried from these nodes to all other nodes so far.
+    pub(crate) fn bytes_sent_by(&self, nodes: &[String]) -> u64 {
+        let sent = |link: &LinkId| {
+            let Party::Node(from) = &link.from else { return None };
+            let counters = self.counters(link)?;
+            match (nodes.contains(from), nodes.contains(&link.to)) {
+                (true, false) => Some(counters.forward_bytes.load(Ordering::Relaxed)),
+                (false, true) => Some(counters.backward_bytes.load(Ordering::Relaxed)),
+                (true, true) | (false, false) => None,
+            }
+        };
+        self.links().iter().filter_map(sent).sum()
     }
 
     /// All links are like this from now on.

@@ -7,7 +7,7 @@
 //! vanish, and loss is loss.
 //!
 //! What it cannot do: delay or narrow a link (that takes a queueing discipline that not every kernel
-//! has), refuse a connection, reset one.
+//! has), refuse a connection, reset or silence one.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
 
-use crate::network::{Network, Party};
+use crate::network::{Network, Party, SMALL_BYTES_MAX};
 use crate::scenario::FaultKind;
 
 /// Tells the harness that it runs within a network of its own already.
@@ -79,9 +79,10 @@ pub fn available() -> Result<String, String> {
 /// Why a fault cannot be done to a network of packets; `None` if it can.
 pub(super) fn cannot(kind: FaultKind) -> Option<&'static str> {
     match kind {
-        FaultKind::Slow => Some("it cannot delay or narrow a link"),
+        FaultKind::Slow | FaultKind::Narrow => Some("it cannot delay or narrow a link"),
         FaultKind::Refuse => Some("it cannot refuse connections"),
         FaultKind::Reset => Some("it cannot reset connections"),
+        FaultKind::DeadConnections => Some("it cannot tell open connections from new ones"),
         FaultKind::Kill
         | FaultKind::PowerLoss
         | FaultKind::Pause
@@ -101,6 +102,9 @@ pub(super) fn cannot(kind: FaultKind) -> Option<&'static str> {
         | FaultKind::ClientsOnly
         | FaultKind::PeersOnly
         | FaultKind::Lossy
+        | FaultKind::DropLarge
+        | FaultKind::DropLargeIn
+        | FaultKind::DropLargeOut
         | FaultKind::ClockJump
         | FaultKind::ClockDrift
         | FaultKind::DiskFull
@@ -233,6 +237,9 @@ fn rules(addresses: &BTreeMap<Party, Ipv4Addr>, network: &Network) -> String {
             let flow = network.flow(from, to);
             let pair = format!("ip saddr {source} ip daddr {target}");
             // Writing to a string cannot fail.
+            if flow.drops_large {
+                let _ = writeln!(drops, "  {pair} meta length gt {SMALL_BYTES_MAX} counter drop");
+            }
             if flow.stalled {
                 let _ = writeln!(drops, "  {pair} counter drop");
             } else if 0.0 < flow.loss {
@@ -305,6 +312,15 @@ mod tests {
             "the other direction is another flow: {text}"
         );
         assert!(!rules(&addresses(), &Network::default()).contains("drop"));
+    }
+
+    #[test]
+    fn large_packets_are_dropped_by_their_length() {
+        let mut network = Network::default();
+        let flow = Flow { drops_large: true, ..Flow::default() };
+        network.worsen(&Party::node("a1"), &Party::node("b1"), flow);
+        let text = rules(&addresses(), &network);
+        assert!(text.contains("daddr 10.71.0.2 meta length gt 1450 counter drop"), "{text}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Seeing that a fault took.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -20,6 +20,8 @@ const SILENCE: Duration = Duration::from_millis(60);
 const DROPS_MAX: Duration = Duration::from_secs(5);
 /// How long a token may take over a slow one.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a token may take over a link that counts as working.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// Tokens sent over a lossy link until one is lost.
 const TOKENS_MAX: u32 = 400;
 /// How long a heal waits for a node to come to its failpoint.
@@ -161,6 +163,43 @@ pub(super) async fn links(driver: &ProcessDriver, cut: &Cut) -> Seen {
     Seen::of(wrong.is_empty(), detail)
 }
 
+/// Begins a fault that lets a link half work, and proves it. Tokens count as large messages.
+pub(super) async fn half_working(
+    driver: &ProcessDriver,
+    id: u32,
+    fault: &Fault,
+    nodes: &[String],
+) -> Seen {
+    let cut = Cut::of(fault.kind, nodes, &driver.names(), &fault.settings);
+    if cut.is_empty() {
+        return Seen::of(false, "no link lies between the targets and other nodes");
+    }
+    let network = driver.fabric().network();
+    let probed = probed_links(driver, &cut, &network);
+    // This opens the canaries' connections, and leaves out the links that other faults hold.
+    let open = returning(driver.fabric().probe(&probed, ROUND_TRIP_MAX).await);
+    driver.set_cut(id, Some(cut.clone()));
+    let Fabric::Proxies(mesh) = driver.fabric() else { return packets(driver, &cut).await };
+    if fault.kind == FaultKind::Narrow {
+        return links(driver, &cut).await;
+    }
+    let round_trip = |link: &LinkId| network.round_trip_max(&link.from, &Party::node(&link.to));
+    let wait = SILENCE + open.iter().map(round_trip).max().unwrap_or_default();
+    let held = open.len() - returning(mesh.probe(&open, wait).await).len();
+    let detail = format!("{held} of {} open connections held a token of 4 KiB", open.len());
+    if fault.kind != FaultKind::DeadConnections {
+        return Seen::of(held == open.len(), detail);
+    }
+    mesh.disconnect_canaries(&open);
+    let new = returning(mesh.probe(&open, PATIENCE).await).len();
+    Seen::of(held == open.len() && new == held, format!("{detail}; {new} new ones carried it"))
+}
+
+/// The links over which a token came back.
+fn returning(probes: BTreeMap<LinkId, Probe>) -> Vec<LinkId> {
+    probes.into_iter().filter_map(|(link, probe)| probe.returned.map(|_| link)).collect()
+}
+
 /// Packets were dropped between every two nodes that run and are cut off from each other, and
 /// somewhere at all: what clients send is theirs to decide.
 async fn packets(driver: &ProcessDriver, cut: &Cut) -> Seen {
@@ -168,7 +207,9 @@ async fn packets(driver: &ProcessDriver, cut: &Cut) -> Seen {
         Party::Node(name) => matches!(driver.process(name), Ok(Some(_))),
         Party::Clients => false,
     };
-    let flows = cut.flows.iter().filter(|(from, to, _)| runs(from) && runs(to));
+    // Not every pair of nodes has a large packet to send.
+    let flows =
+        cut.flows.iter().filter(|(from, to, flow)| runs(from) && runs(to) && !flow.drops_large);
     let wanted: Vec<(Party, Party)> =
         flows.map(|(from, to, _)| (from.clone(), to.clone())).collect();
     let give_up = Instant::now() + DROPS_MAX;
@@ -182,6 +223,7 @@ async fn packets(driver: &ProcessDriver, cut: &Cut) -> Seen {
         let sum: u64 = dropped.values().sum();
         if (silent.is_none() && 0 < sum) || give_up < Instant::now() {
             let detail = match silent {
+                None if wanted.is_empty() => format!("{sum} packets dropped so far"),
                 None => format!("{sum} packets dropped so far, on every cut link"),
                 Some((from, to)) => format!("nothing from {from} to {to} was dropped"),
             };
@@ -241,6 +283,7 @@ fn least_time(flow: &Flow) -> Duration {
     // A token of 4 KiB; the first bytes of a burst are free of charge for rounding.
     let wire = flow
         .bytes_per_second
+        .or(flow.bottleneck.map(|link| link.bytes_per_second))
         .map_or(Duration::ZERO, |rate| Duration::from_secs_f64(4_000.0 / rate.max(1) as f64));
     flow.delay + wire
 }

@@ -114,10 +114,10 @@ fn next_fault_ns(fault: &FaultEvent, story: &Story) -> Option<u64> {
     story.faults.values().map(|other| other.asked_ns).filter(|ns| healed_ns <= *ns).min()
 }
 
-/// From a slow or lossy link until its nodes led nothing for the rest of the fault; as long as was
+/// From a `slow`, `lossy` or `starve` until its nodes led nothing for the rest of the fault; as long as was
 /// looked, if that never came. `None` for other faults.
 fn leaders_moved(fault: &FaultEvent, story: &Story) -> Option<u64> {
-    let kinds = [FaultKind::Slow, FaultKind::Lossy];
+    let kinds = [FaultKind::Slow, FaultKind::Lossy, FaultKind::Starve];
     kinds.iter().find(|kind| kind.row().name == fault.fault)?;
     let lead_nothing = |sample: &Sample| {
         !fault.nodes.iter().any(|name| sample.leaders_per_node.contains_key(name))
@@ -315,6 +315,7 @@ mod tests {
         assert_eq!(moved_ms("slow", ["c1", "a1", "a1", "a1"]), Some(2_000.0));
         assert_eq!(moved_ms("lossy", ["a1", "c1", "a1", "a1"]), Some(3_000.0));
         assert_eq!(moved_ms("slow", ["c1"; 4]), Some(4_000.0));
+        assert_eq!(moved_ms("starve", ["c1", "a1", "a1", "c1"]), Some(4_000.0));
         assert_eq!(moved_ms("kill", ["a1"; 4]), None);
     }
 

@@ -185,7 +185,7 @@ pub const BUDGETS: &[Budget] = &[
     Budget { name: "leaders_ms", text: "time until every shard had a leader again" },
     Budget {
         name: "leaders_moved_ms",
-        text: "time until the nodes with a slow or lossy link led no shard",
+        text: "time until starved nodes, or those with a slow or lossy link, led no shard",
     },
     Budget {
         name: "replication_ms",

@@ -103,6 +103,10 @@ impl Canaries {
         Self { ports, arrivals, connections: Mutex::default(), next }
     }
 
+    pub(super) fn disconnect(&self, link: &LinkId) {
+        self.connections.lock().remove(link);
+    }
+
     pub(super) async fn probe(&self, link: &LinkId, address: SocketAddr, wait: Duration) -> Probe {
         let slot = Arc::clone(self.connections.lock().entry(link.clone()).or_default());
         let mut connection = slot.lock().await;

@@ -6,6 +6,7 @@
 //! died.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,10 +17,11 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::alarm::Alarm;
-use crate::network::{Flow, Network, Party, RETRANSMISSION};
+use super::bottleneck::{Bookings, CHUNK_BYTES_MAX, QUEUE_TIME, shrink_receive_buffer};
+use crate::network::{Flow, Network, Party, RETRANSMISSION, SMALL_BYTES_MAX};
 
 /// Bytes that wait in one direction of one connection, at most (and one read more).
 const QUEUE_BYTES_MAX: usize = 4 << 20;
@@ -43,6 +45,7 @@ pub(super) struct Pump<'a> {
     /// Bytes delivered.
     pub(super) bytes: &'a AtomicU64,
     pub(super) losses: &'a AtomicU64,
+    pub(super) bookings: &'a Bookings,
     pub(super) alarm: Alarm,
     pub(super) seed: u64,
 }
@@ -59,12 +62,14 @@ struct Queue {
     last_due: Instant,
     /// When the narrow part of the way is free again.
     wire_free: Instant,
+    /// When a shared link takes the next chunk of this connection.
+    next_turn: Instant,
     rng: StdRng,
 }
 
 impl Queue {
     /// Puts an item behind the others. Returns whether it has to wait for a retransmission.
-    fn push(&mut self, flow: &Flow, item: Item) -> bool {
+    fn push(&mut self, flow: &Flow, item: Item, bookings: &Bookings) -> bool {
         let now = Instant::now();
         let length = match &item {
             Item::Bytes(bytes) => bytes.len(),
@@ -75,6 +80,11 @@ impl Queue {
             let takes = Duration::from_secs_f64(length as f64 / rate.max(1) as f64);
             self.wire_free = self.wire_free.max(now) + takes;
             due = self.wire_free;
+        }
+        if let Some(link) = flow.bottleneck {
+            let passed = bookings.book(link, length, now);
+            self.next_turn = passed.checked_sub(QUEUE_TIME).unwrap_or(now);
+            due = due.max(passed);
         }
         due += flow.delay;
         if !flow.jitter.is_zero() {
@@ -89,6 +99,12 @@ impl Queue {
         self.bytes += length;
         self.items.push_back((self.last_due, item));
         is_lost
+    }
+
+    /// When the first item is due, and whether it is a large message.
+    fn head(&self) -> Option<(Instant, bool)> {
+        let (due, item) = self.items.front()?;
+        Some((*due, matches!(item, Item::Bytes(bytes) if SMALL_BYTES_MAX < bytes.len())))
     }
 
     fn pop(&mut self) -> Option<Item> {
@@ -106,14 +122,19 @@ impl Pump<'_> {
         let now = Instant::now();
         let rng = StdRng::seed_from_u64(self.seed);
         let items = VecDeque::new();
-        let mut queue = Queue { items, bytes: 0, last_due: now, wire_free: now, rng };
+        let mut queue =
+            Queue { items, bytes: 0, last_due: now, wire_free: now, next_turn: now, rng };
         let mut buffer = BytesMut::with_capacity(READ_BYTES_MAX);
         let mut releases = self.network.clone();
         let mut is_open = true;
+        let mut is_shrunk = false;
         loop {
-            let head_due = queue.items.front().map(|(due, _)| *due);
+            let (head, turn) = (queue.head(), queue.next_turn);
+            let ends = (&self.from, &self.to);
             tokio::select! {
-                read = from.read_buf(&mut buffer), if is_open && queue.bytes < QUEUE_BYTES_MAX => {
+                read = read_in_turn(&mut from, &mut buffer, turn, &mut self.network, ends),
+                    if is_open && queue.bytes < QUEUE_BYTES_MAX =>
+                {
                     let item = match read {
                         Ok(0) => Item::End(Ended::Closed),
                         Ok(_) => Item::Bytes(buffer.split().freeze()),
@@ -122,17 +143,18 @@ impl Pump<'_> {
                     is_open = matches!(item, Item::Bytes(_));
                     buffer.reserve(READ_BYTES_MAX);
                     let flow = self.network.borrow_and_update().flow(&self.from, &self.to);
+                    if flow.bottleneck.is_some() && !is_shrunk {
+                        is_shrunk = shrink_receive_buffer(from.as_ref()).is_ok();
+                    }
                     if flow.is_free() && queue.items.is_empty() {
                         if let Some(ended) = self.deliver(item, &mut to).await {
                             return ended;
                         }
-                    } else if queue.push(&flow, item) {
+                    } else if queue.push(&flow, item, self.bookings) {
                         self.losses.fetch_add(1, Ordering::Relaxed);
                     }
                 }
-                released = release(head_due, &mut self.alarm, &mut releases, &self.from, &self.to),
-                    if head_due.is_some() =>
-                {
+                released = release(head, &mut self.alarm, &mut releases, ends), if head.is_some() => {
                     let Some(item) = queue.pop().filter(|_| released) else { return Ended::Reset };
                     if let Some(ended) = self.deliver(item, &mut to).await {
                         return ended;
@@ -162,16 +184,36 @@ impl Pump<'_> {
     }
 }
 
+/// Reads what has arrived. A shared link takes one chunk at its `turn`, and none while it is cut:
+/// what piled up here would pass all at once after the heal.
+async fn read_in_turn(
+    stream: &mut ReadHalf<'_>,
+    buffer: &mut BytesMut,
+    turn: Instant,
+    network: &mut watch::Receiver<Arc<Network>>,
+    (from, to): (&Party, &Party),
+) -> io::Result<usize> {
+    let flow = network.borrow().flow(from, to);
+    if flow.bottleneck.is_none() {
+        return stream.read_buf(buffer).await;
+    }
+    if Instant::now() < turn {
+        sleep_until(turn).await;
+    }
+    network.wait_for(|network| !network.flow(from, to).stalled).await.map_err(io::Error::other)?;
+    let mut chunk = stream.take(CHUNK_BYTES_MAX as u64);
+    chunk.read_buf(buffer).await
+}
+
 /// Waits until the first item may go on. Returns whether the mesh still stands.
 async fn release(
-    due: Option<Instant>,
+    head: Option<(Instant, bool)>,
     alarm: &mut Alarm,
     network: &mut watch::Receiver<Arc<Network>>,
-    from: &Party,
-    to: &Party,
+    (from, to): (&Party, &Party),
 ) -> bool {
-    if let Some(due) = due {
-        alarm.wait_until(due).await;
-    }
-    network.wait_for(|network| !network.flow(from, to).stalled).await.is_ok()
+    let Some((due, is_large)) = head else { return true };
+    alarm.wait_until(due).await;
+    let holds = |flow: Flow| flow.stalled || (flow.drops_large && is_large);
+    network.wait_for(|network| !holds(network.flow(from, to))).await.is_ok()
 }

@@ -3,7 +3,9 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
-use crate::network::Flow;
+use crate::cut::Cut;
+use crate::network::{Flow, SMALL_BYTES_MAX};
+use crate::scenario::{FaultKind, FaultSettings};
 
 /// Long enough that only what cannot happen does not happen within it.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -44,6 +46,13 @@ impl Rig {
     fn stall(&self, from: &str, to: &str) {
         let mut network = Network::default();
         network.worsen(&Party::node(from), &Party::node(to), Flow::STALLED);
+        self.mesh.set(network);
+    }
+
+    /// Makes this fault of b1 the only one.
+    fn inject(&self, kind: FaultKind) {
+        let (nodes, mut network) = (["a1", "b1"].map(str::to_owned), Network::default());
+        Cut::of(kind, &nodes[1..], &nodes, &FaultSettings::default()).add_to(&mut network);
         self.mesh.set(network);
     }
 
@@ -217,4 +226,58 @@ async fn a_dead_node_is_no_connection() {
     let used = async { TcpStream::connect(address).await?.read(&mut [0]).await };
     let used = tokio::time::timeout(PATIENCE, used).await.unwrap();
     assert!(used.is_err(), "reset, not closed");
+}
+
+async fn passes(from: &mut TcpStream, to: &mut TcpStream, bytes: usize) {
+    let message = vec![7; bytes];
+    let (written, ()) = tokio::join!(from.write_all(&message), receives(to, &message));
+    written.unwrap();
+}
+
+async fn is_silent(stream: &mut TcpStream) -> bool {
+    tokio::time::timeout(SILENCE, stream.read_u8()).await.is_err()
+}
+
+#[tokio::test]
+async fn one_direction_of_one_connection_stalls_at_its_first_large_message() {
+    let rig = rig().await;
+    rig.inject(FaultKind::DropLargeIn);
+    let (mut near, mut far) = rig.connect().await;
+    passes(&mut near, &mut far, SMALL_BYTES_MAX).await;
+    let large = [1; SMALL_BYTES_MAX + 1];
+    near.write_all(&large).await.unwrap();
+    passes(&mut far, &mut near, large.len()).await;
+    near.write_all(b"behind").await.unwrap();
+    assert!(is_silent(&mut far).await);
+    let (mut new_near, mut new_far) = rig.connect().await;
+    passes(&mut new_near, &mut new_far, 1).await;
+    rig.mesh.set(Network::default());
+    receives(&mut far, &large).await;
+    receives(&mut far, b"behind").await;
+}
+
+#[tokio::test]
+async fn dead_connections_are_silent_until_the_heal_while_new_ones_work() {
+    let rig = rig().await;
+    let (mut near, mut far) = rig.connect().await;
+    passes(&mut near, &mut far, 1).await;
+    rig.inject(FaultKind::DeadConnections);
+    let (mut new_near, mut new_far) = rig.connect().await;
+    passes(&mut new_near, &mut new_far, 1).await;
+    near.write_all(b"lost").await.unwrap();
+    drop(near);
+    assert!(is_silent(&mut far).await);
+    rig.mesh.set(Network::default());
+    assert!(tokio::time::timeout(PATIENCE, far.read_u8()).await.unwrap().is_err());
+    passes(&mut new_far, &mut new_near, 1).await;
+}
+
+#[tokio::test]
+async fn connections_share_the_bandwidth_of_a_narrow_link() {
+    let rig = rig().await;
+    rig.inject(FaultKind::Narrow);
+    let (mut one, mut two) = (rig.connect().await, rig.connect().await);
+    let begun = tokio::time::Instant::now();
+    tokio::join!(passes(&mut one.0, &mut one.1, 130_000), passes(&mut two.0, &mut two.1, 130_000));
+    assert!(Duration::from_millis(200) <= begun.elapsed());
 }

@@ -49,6 +49,16 @@ pub enum FaultKind {
     Slow,
     /// Its links lose packets.
     Lossy,
+    /// Large packets between it and the other nodes vanish.
+    DropLarge,
+    /// Large packets from the other nodes vanish.
+    DropLargeIn,
+    /// Large packets to the other nodes vanish.
+    DropLargeOut,
+    /// All connections between the targets and the other nodes share one bandwidth limit.
+    Narrow,
+    /// Its open connections to other nodes fall silent; new ones work.
+    DeadConnections,
     /// Its wall clock jumps.
     ClockJump,
     /// Its clocks run fast.
@@ -72,7 +82,7 @@ pub struct FaultSettings {
     pub delay_ms: f64,
     /// Jitter of each direction, in milliseconds.
     pub jitter_ms: f64,
-    /// Bandwidth of each direction in bytes a second; 0 sets no bound.
+    /// Bandwidth of each direction in bytes a second; 0 sets no bound, or 10 Mbit/s for `narrow`.
     pub bytes_per_second: f64,
     /// Share of packets lost, in [0, 1].
     pub loss: f64,
@@ -80,6 +90,8 @@ pub struct FaultSettings {
     pub period_ms: f64,
     /// Share of processor time that is left, in (0, 1).
     pub share: f64,
+    /// Time in which the stops of a starved node grow to their full length, in milliseconds.
+    pub ramp_ms: f64,
     /// How far the clock jumps, in milliseconds, either way.
     pub by_ms: f64,
     /// How much faster clocks run, 0.01 is one percent.
@@ -115,6 +127,7 @@ impl Default for FaultSettings {
             loss: 0.05,
             period_ms: 1_000.0,
             share: 0.1,
+            ramp_ms: 0.0,
             by_ms: 60_000.0,
             rate: 0.05,
             stall_ms: 1_000.0,
@@ -168,7 +181,7 @@ rows! {
     Kill "kill" [] false false "The node is killed with SIGKILL, and later restarted.";
     PowerLoss "power_loss" [] true false "The node's links go silent, it is killed, and its unsynced writes are lost. It is later restarted.";
     Pause "pause" [] false true "The node is frozen with SIGSTOP, and later resumed with SIGCONT.";
-    Starve "starve" ["share" "period_ms"] false true "The node is repeatedly frozen and resumed, so that it gets only a share of its CPU time.";
+    Starve "starve" ["share" "period_ms" "ramp_ms"] false true "The node is repeatedly frozen and resumed, so that it gets only a share of its CPU time.";
     Stop "stop" [] false false "The node is shut down gracefully, and later restarted.";
     Roll "roll" [] false false "The nodes are restarted one at a time, each when the previous one is ready.";
     Wipe "wipe" [] false false "The node is killed, its data is deleted, and it is restarted with a new node id.";
@@ -187,6 +200,11 @@ rows! {
     Reset "reset" ["period_ms"] false true "All of the node's connections are reset repeatedly.";
     Slow "slow" ["delay_ms" "jitter_ms" "bytes_per_second"] false true "The node's links get a delay, jitter or a bandwidth limit.";
     Lossy "lossy" ["loss"] false true "The node's links lose packets, so that its connections wait for retransmissions.";
+    DropLarge "drop_large" [] false true "Packets of over 1,450 bytes vanish between the targets and the other nodes, as with a wrong MTU.";
+    DropLargeIn "drop_large_in" [] false true "Packets of over 1,450 bytes vanish on their way from the other nodes to the targets.";
+    DropLargeOut "drop_large_out" [] false true "Packets of over 1,450 bytes vanish on their way from the targets to the other nodes.";
+    Narrow "narrow" ["bytes_per_second"] false true "All connections between the targets and the other nodes share one link, of 10 Mbit/s by default.";
+    DeadConnections "dead_connections" [] false true "The node's open connections to other nodes go silent, as behind a firewall that lost its state. New connections work.";
     ClockJump "clock_jump" ["by_ms"] true true "The node's wall clock jumps, and jumps back when the fault ends.";
     ClockDrift "clock_drift" ["rate"] true true "The node's wall clock and monotonic clock run fast.";
     DiskFull "disk_full" [] true true "The node's disk has no space left for the log.";
@@ -229,6 +247,7 @@ impl FaultSettings {
             "loss" => (&mut self.loss, 0.0, 1.0, "a share"),
             "period_ms" => (&mut self.period_ms, 10.0, 600_000.0, "milliseconds"),
             "share" => (&mut self.share, 0.01, 0.99, "a share"),
+            "ramp_ms" => (&mut self.ramp_ms, 0.0, 600_000.0, "milliseconds"),
             "by_ms" => (&mut self.by_ms, -1e9, 1e9, "milliseconds"),
             "rate" => (&mut self.rate, 0.0, 1.0, "a share"),
             "stall_ms" => (&mut self.stall_ms, 1.0, 600_000.0, "milliseconds"),

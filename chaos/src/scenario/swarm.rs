@@ -37,6 +37,17 @@ pub struct SwarmConfig {
 /// What shapes whole networks, and therefore cannot be kept within a zone.
 pub(super) const UNGUARDED: &[FaultKind] = &[FaultKind::Bridge, FaultKind::Ring, FaultKind::Roll];
 
+/// Kinds that are drawn only if a scenario names them. A failpoint need not be reached in time, and
+/// the others would change the plan that a recorded run's seed stands for.
+pub(super) const ONLY_IF_NAMED: &[FaultKind] = &[
+    FaultKind::CrashAt,
+    FaultKind::DropLarge,
+    FaultKind::DropLargeIn,
+    FaultKind::DropLargeOut,
+    FaultKind::Narrow,
+    FaultKind::DeadConnections,
+];
+
 impl SwarmConfig {
     /// Whether some kind needs nodes that can be broken on command.
     pub fn needs_hooks(&self) -> bool {

@@ -481,10 +481,11 @@ fn build_swarm(swarm: SwarmText, phase_lasts: Duration) -> Result<SwarmConfig, W
     let without = swarm.without.as_ref().map(list).transpose()?.unwrap_or_default();
     let mut kinds: Vec<FaultKind> = match &swarm.faults {
         Some(names) => list(names)?,
-        // A failpoint need not be reached in time, which would be an error of the harness.
-        None => {
-            ROWS.iter().map(|row| row.kind).filter(|kind| *kind != FaultKind::CrashAt).collect()
-        }
+        None => ROWS
+            .iter()
+            .map(|row| row.kind)
+            .filter(|kind| !swarm::ONLY_IF_NAMED.contains(kind))
+            .collect(),
     };
     kinds.retain(|kind| !without.contains(kind));
     if swarm.quorum_guard
