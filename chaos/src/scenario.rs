@@ -20,7 +20,7 @@ use anchorhold_cluster::{NodeSpec, Topology};
 use anyhow::Context as _;
 
 pub use self::catalogue::{DamagedFile, FaultKind, FaultSettings, ROWS, Row, coverage};
-pub use self::command::{Command, CommandKind, Condition, RegionWait};
+pub use self::command::{Command, CommandKind, Condition, Expectation, RegionWait};
 pub use self::failpoint::{FAILPOINTS, failpoint};
 pub use self::selector::{Pick, Place, Selector, View};
 pub use self::swarm::{SwarmConfig, plan as plan_swarm};
@@ -193,6 +193,11 @@ const SHIPPED: &[(&str, &str)] = &[
     ("flapping-links", include_str!("../scenarios/flapping-links.toml")),
     ("slow-disk-leader", include_str!("../scenarios/slow-disk-leader.toml")),
     ("slow-link-leader", include_str!("../scenarios/slow-link-leader.toml")),
+    ("narrow-link", include_str!("../scenarios/narrow-link.toml")),
+    ("large-packets", include_str!("../scenarios/large-packets.toml")),
+    ("large-packets-region", include_str!("../scenarios/large-packets-region.toml")),
+    ("dead-connections", include_str!("../scenarios/dead-connections.toml")),
+    ("starved-node", include_str!("../scenarios/starved-node.toml")),
     ("full-disk", include_str!("../scenarios/full-disk.toml")),
     ("clock-jump", include_str!("../scenarios/clock-jump.toml")),
     ("wiped-node-rejoins", include_str!("../scenarios/wiped-node-rejoins.toml")),
@@ -225,6 +230,7 @@ const TOPOLOGIES: &[(&str, &str)] = &[
     ("two-regions", include_str!("../../cluster/two-regions.toml")),
     ("two-regions-spare", include_str!("../../cluster/two-regions-spare.toml")),
     ("three-regions", include_str!("../../cluster/three-regions.toml")),
+    ("three-small-regions", include_str!("../topologies/three-small-regions.toml")),
 ];
 
 /// Why a scenario cannot be used.

@@ -7,6 +7,8 @@
 
 mod aliases;
 mod canary;
+mod catch_up;
+mod check;
 mod decommission;
 mod failover;
 mod flood;
@@ -39,6 +41,8 @@ pub(super) struct Commands {
     last_failover: Option<FailoverEvent>,
     /// Whether a failover has begun and is not complete.
     pub(super) is_failing_over: bool,
+    /// The region and a client of each account that `create_account` made.
+    accounts: Vec<(String, Client)>,
     canaries: Vec<Canary>,
     aliases: Option<AliasAccount>,
     flood_account: Option<FloodAccount>,
@@ -54,6 +58,7 @@ impl Commands {
             rng: StdRng::seed_from_u64(seed),
             last_failover: None,
             is_failing_over: false,
+            accounts: Vec::new(),
             canaries: Vec::new(),
             aliases: None,
             flood_account: None,
@@ -109,7 +114,8 @@ impl Commands {
             }
             CommandKind::RefusedFailover { region } => failover::refused(run, &region).await?,
             CommandKind::CreateAccount { region } => {
-                use_new_account(run, &region, &mut self.rng).await?
+                let client = use_new_account(run, &region, &mut self.rng).await?;
+                self.accounts.push((region, client));
             }
             CommandKind::MoveAliases { region } => self.move_aliases(&region).await?,
             CommandKind::CheckAliases {} => self.check_aliases().await?,
@@ -137,6 +143,7 @@ impl Commands {
             CommandKind::RefusedFinalize {} => upgrade::refused_finalize(run).await?,
             CommandKind::PauseScheduler {} => set_paused(run, true).await?,
             CommandKind::ResumeScheduler {} => set_paused(run, false).await?,
+            CommandKind::Check(that) => check::run(run, &that, &self.accounts, longest).await?,
             CommandKind::Decommission {} => decommission::run(run, &mut self.rng, longest).await?,
         }
         Ok(())
@@ -165,11 +172,11 @@ impl Commands {
 }
 
 /// Creates an account, and writes to it.
-async fn use_new_account(run: &Run, region: &str, rng: &mut StdRng) -> anyhow::Result<()> {
+async fn use_new_account(run: &Run, region: &str, rng: &mut StdRng) -> anyhow::Result<Client> {
     let client = new_account(run, region, rng).await?.0;
     let pose = Some(v1::Pose::on_earth(0.0, 0.0, 0.0));
     client.create_anchor(v1::Anchor { pose, ..Default::default() }).await?;
-    Ok(())
+    Ok(client)
 }
 
 async fn set_paused(run: &Run, paused: bool) -> anyhow::Result<()> {

@@ -18,7 +18,7 @@ const CALL_DEADLINE: Duration = Duration::from_secs(3);
 /// The largest lag of a copy that counts as in sync.
 const IN_SYNC_LAG_MS_MAX: u64 = 3_000;
 /// Learners of a paired shard, if the pair has as many zones.
-const LEARNERS: usize = 3;
+pub(super) const LEARNERS: usize = 3;
 /// Voters of a spanned shard.
 const SPANNED_VOTERS: usize = 5;
 

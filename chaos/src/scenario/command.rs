@@ -127,6 +127,36 @@ pub enum CommandKind {
     ResumeScheduler {},
     /// `node decommission --wait` of a random node, which is then emptied and joins as a new one.
     Decommission {},
+    /// Checks how the cluster behaves while the phase's faults are on.
+    Check(Expectation),
+}
+
+/// What a `check` command expects.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(tag = "that", rename_all = "snake_case", deny_unknown_fields)]
+pub enum Expectation {
+    /// The workloads' shards take every write that is sent to some nodes.
+    WritesSucceed {
+        /// The nodes that are called.
+        at: Vec<String>,
+    },
+    /// `cluster status --check` fails.
+    StatusFails {
+        /// The nodes that are asked.
+        at: Vec<String>,
+    },
+    /// `node drain --wait` does not succeed.
+    DrainWaits {
+        /// The node that is drained, and then resumed.
+        node: String,
+    },
+    /// A pair catches up after the phase's partition, while one map a second is stored.
+    PairCatchesUp {
+        /// The home region.
+        region: String,
+        /// The size of each map.
+        map_bytes: u32,
+    },
 }
 
 /// Anything that can be waited for.
@@ -166,12 +196,13 @@ impl CommandKind {
             | Self::RefusedFailover { region }
             | Self::CreateAccount { region }
             | Self::MoveAliases { region }
+            | Self::Check(Expectation::PairCatchesUp { region, .. })
             | Self::PlantCanary { region } => vec![region],
             Self::Pair { region, pair: other } | Self::Switchover { region, to: other, .. } => {
                 vec![region, other]
             }
             Self::Span { region, others } => [region].into_iter().chain(others).collect(),
-            Self::Flood { .. } | Self::Recover { .. } => Vec::new(),
+            Self::Flood { .. } | Self::Recover { .. } | Self::Check(_) => Vec::new(),
             Self::Wait { until } => until.regions(),
             Self::CheckFenced {}
             | Self::Salvage {}
@@ -248,6 +279,18 @@ impl fmt::Display for CommandKind {
             Self::PauseScheduler {} => f.write_str("pause_scheduler"),
             Self::ResumeScheduler {} => f.write_str("resume_scheduler"),
             Self::Decommission {} => f.write_str("decommission"),
+            Self::Check(expectation) => write!(f, "check that {expectation}"),
+        }
+    }
+}
+
+impl fmt::Display for Expectation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::WritesSucceed { at } => write!(f, "writes succeed at {}", at.join(", ")),
+            Self::StatusFails { at } => write!(f, "the status fails at {}", at.join(", ")),
+            Self::DrainWaits { node } => write!(f, "a drain of {node} waits"),
+            Self::PairCatchesUp { region, .. } => write!(f, "the pair of {region} catches up"),
         }
     }
 }

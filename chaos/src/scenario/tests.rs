@@ -259,3 +259,15 @@ fn zones_and_regions_are_lost_without_hooks_too() {
     }
     assert!(Scenario::load("lights-out").unwrap().0.needs_hooks());
 }
+
+#[test]
+fn mistakes_in_checks_are_pointed_at() {
+    for (settings, words) in [
+        ("that = \"writes_succeed\", at = []", "at least one node"),
+        ("that = \"drain_waits\", node = \"x\"", "no node \"x\""),
+        ("that = \"pair_catches_up\", region = \"x\", map_bytes = 0", "at least 1"),
+    ] {
+        let command = format!("command = [{{ kind = \"check\", {settings} }}]");
+        check_error(&format!("[[phase]]\nname = \"p\"\nfor_s = 1\n{command}\n"), "7:12", words);
+    }
+}

@@ -6,14 +6,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anchorhold_cluster::Topology;
+use anchorhold_model::FEATURE_MAP_BYTES_MAX;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use toml::Spanned;
 
 use super::{
-    Command, CommandKind, Condition, DamagedFile, FAILPOINTS, Fault, FaultKind, FaultSettings,
-    Phase, Pick, Place, ROUNDS_MAX, ROWS, Reshape, Row, Scenario, ScenarioError, Selector,
-    SwarmConfig, failpoint, swarm,
+    Command, CommandKind, Condition, DamagedFile, Expectation, FAILPOINTS, Fault, FaultKind,
+    FaultSettings, Phase, Pick, Place, ROUNDS_MAX, ROWS, Reshape, Row, Scenario, ScenarioError,
+    Selector, SwarmConfig, failpoint, swarm,
 };
 use crate::judge::{BUDGETS, Budget, Invariant, Statistic};
 use crate::workload::{WorkloadConfig, at_most, count};
@@ -309,8 +310,30 @@ fn build_command(
         check_flood(writers, batch.unwrap_or(1), for_s)
             .map_err(|problem| (named_in(text, span.clone(), &problem), problem))?;
     }
+    if let CommandKind::Check(expectation) = &kind {
+        check_expectation(expectation, places).map_err(|problem| (span.clone(), problem))?;
+    }
     check_regions(kind.regions(), places).map_err(|problem| (span, problem))?;
     Ok(Command { kind, after })
+}
+
+fn check_expectation(
+    expectation: &Expectation,
+    places: &BTreeMap<String, Place>,
+) -> Result<(), String> {
+    let check = |node: &String| Selector::Node(Pick::Named(node.clone())).check(places);
+    match expectation {
+        Expectation::WritesSucceed { at } | Expectation::StatusFails { at } => {
+            if at.is_empty() {
+                return Err("`at` must name at least one node".to_owned());
+            }
+            at.iter().try_for_each(check)
+        }
+        Expectation::DrainWaits { node } => check(node),
+        Expectation::PairCatchesUp { map_bytes, .. } => {
+            count("map_bytes", *map_bytes, u32::try_from(FEATURE_MAP_BYTES_MAX).unwrap_or(u32::MAX))
+        }
+    }
 }
 
 fn check_flood(writers: u32, batch: u32, for_s: u32) -> Result<(), String> {

@@ -209,7 +209,7 @@ pub(super) async fn write_to_every_shard(
     Ok(())
 }
 
-fn unused_id_in(shard: &Shard, account: u32) -> Option<String> {
+pub(super) fn unused_id_in(shard: &Shard, account: u32) -> Option<String> {
     let range = shard.range.as_ref()?;
     let key = |bytes: &[u8]| bytes.try_into().ok().map(u128::from_be_bytes);
     let start = key(&range.start).filter(|start| start >> 96 == u128::from(account))?;

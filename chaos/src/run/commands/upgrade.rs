@@ -96,7 +96,7 @@ async fn drain_and_stop(run: &Run, name: &str, longest: Duration) -> anyhow::Res
 }
 
 /// What `node drain --wait` waits for. On a busy machine another voter may still be catching up.
-fn is_drained(node: &admin_v1::ExplainNodeResponse) -> bool {
+pub(super) fn is_drained(node: &admin_v1::ExplainNodeResponse) -> bool {
     node.leaders == 0 && node.quorum_risk.is_none()
 }
 
