@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, RegionSpec};
 
-use crate::report::{LinksReport, ReportDifference, ReportMark};
+use crate::report::{DeliveryReport, LinksReport, ReportDifference, ReportMark};
 
 pub use self::encoding::{DecodeError, decode, encode};
 
@@ -105,6 +105,10 @@ pub enum NodeRequest {
     AnchorCounts(KeyRange),
     /// Get a read index of the catalog for a sender that does not reach its leader. Needs format 6.
     CatalogReadIndex,
+    /// Say what keeps your entries from your peers. Needs format 7.
+    Delivery,
+    /// Check whether your catalog is stale: it lacks a committed entry. Needs format 7.
+    CheckCatalog,
 }
 
 /// What a backup asks of the node that holds a view.
@@ -177,6 +181,10 @@ pub enum NodeReply {
     AnchorCounts(Vec<(ShardId, u64)>),
     /// To `CatalogReadIndex`; `None` if no quorum has confirmed one.
     CatalogReadIndex(Option<u64>),
+    /// To `Delivery`.
+    Delivery(DeliveryReport),
+    /// To `CheckCatalog`.
+    CheckRequested,
 }
 
 /// Where a replica's log ends.

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anchorhold_consensus::Trouble;
 use anchorhold_model::{NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
@@ -73,6 +74,19 @@ pub struct LinksReport {
     pub chain: Vec<Vec<u8>>,
     /// The CAs that it trusts, in DER.
     pub cas: Vec<Vec<u8>>,
+}
+
+/// What keeps a node's entries from its peers.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct DeliveryReport {
+    /// The peers with which it exchanges only small messages.
+    pub blocked: Vec<NodeId>,
+    /// The peers whose names did not resolve at the last lookup.
+    pub unresolved: Vec<NodeId>,
+    /// How long entries wait in the link to each peer, where they do.
+    pub send_delays: Vec<(NodeId, Duration)>,
+    /// In the shards that it leads, the members that lack a committed entry and do not advance.
+    pub stalled: Vec<(ShardId, ReplicaId)>,
 }
 
 /// How one replica is.

@@ -13,7 +13,9 @@ use prost::Message as _;
 use crate::api::middleware::call_stats;
 use crate::core::{Core, catalog_lag};
 use crate::protocol::{self, NodeReply, NodeRequest, ShardError};
-use crate::scheduler::{changed_shards, disk_probe, last_sync, links, round_trip, settings, usage};
+use crate::scheduler::{
+    changed_shards, delivery, disk_probe, last_sync, links, round_trip, settings, usage,
+};
 use crate::shard::relay;
 
 /// Answers other nodes. Made before the core, because the host needs it at its start.
@@ -81,6 +83,11 @@ async fn serve(core: &Arc<Core>, request: NodeRequest) -> NodeReply {
         NodeRequest::Relay { to, call } => NodeReply::Shard(relay::serve(core, to, call).await),
         NodeRequest::CatalogReadIndex => {
             NodeReply::CatalogReadIndex(catalog_lag::read_index(core).await)
+        }
+        NodeRequest::Delivery => NodeReply::Delivery(delivery::report(core)),
+        NodeRequest::CheckCatalog => {
+            catalog_lag::request_check(core);
+            NodeReply::CheckRequested
         }
         NodeRequest::ProbeDisk => NodeReply::IsDiskStalled(disk_probe::is_stalled(core).await),
         NodeRequest::AnchorCounts(keys) => {

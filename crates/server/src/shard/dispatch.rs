@@ -535,6 +535,8 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::IsDiskStalled(_)
             | NodeReply::AnchorCounts(_)
             | NodeReply::CatalogReadIndex(_)
+            | NodeReply::Delivery(_)
+            | NodeReply::CheckRequested
             | NodeReply::ReplicaPositions(_)
             | NodeReply::PlacementSettings(_)
             | NodeReply::Changes(_)
