@@ -1,13 +1,14 @@
 //! Whether this node should lead, and what follows from that.
 //!
 //! A node is *unfit* to lead while its disk is short of room or does not answer, while its clock
-//! is off, or while its link is slow. Every node asks the others how they are, all the time; that also
+//! is off, while its link is slow or it is starved of CPU, and after one of its leaders was stuck.
+//! Every node asks the others how they are, all the time; that also
 //! compares the clocks. An unfit node gives its leaderships to fit ones and does not campaign while one
 //! of them can; no safety depends on it.
 //!
 //! States of a trouble: absent → present when its threshold is crossed → absent when it has stayed
 //! clear of the threshold: of half of it (clock), for five seconds without another stall (log), of a
-//! quarter more (disk, decided by `storage::disk_space`), for 30 seconds (link).
+//! quarter more (disk, decided by `storage::disk_space`), for 30 seconds (the others).
 //!
 //! Not here: how full the disk is (`server::core::disk`), what a replica does about it (`policy`).
 
@@ -17,6 +18,8 @@ pub(crate) mod liveness;
 mod pause;
 pub(crate) mod policy;
 pub(crate) mod slow_link;
+pub(crate) mod stall;
+pub(crate) mod starvation;
 pub(crate) mod window;
 
 use std::collections::BTreeMap;
@@ -40,8 +43,8 @@ use crate::seams::Clock;
 const HEARD_MAX: Duration = Duration::from_secs(4);
 /// A log that did not answer must do without another stall for this long.
 const STALL_REST: Duration = Duration::from_secs(5);
-/// A link that was slow must be fast for this long: leaders must not move back and forth.
-const SLOW_LINK_REST: Duration = Duration::from_secs(30);
+/// A slow link, starvation or a stuck leader counts for this long: leaders must not move back and forth.
+const TROUBLE_REST: Duration = Duration::from_secs(30);
 /// The others' clocks, as they were heard last, count for this long as a bound on this one.
 const BOUND_MAX: Duration = Duration::from_secs(60);
 /// A clock is not compared by an answer that took longer: half of it is the error.
@@ -63,6 +66,10 @@ pub enum Trouble {
     ClockOff,
     /// Its round trips to most nodes of its region are slow. Only in a finalized cluster.
     LinkSlow,
+    /// Its timers fire far later than those of most nodes. From format 7 on.
+    CpuStarved,
+    /// One of its leaders made no progress, and was replaced. From format 7 on.
+    Stuck,
 }
 
 /// What a node tells the others of itself.
@@ -109,6 +116,8 @@ struct State {
     stalled_at: Option<Duration>,
     /// Monotonic time at which the link was last found slow.
     slow_link_at: Option<Duration>,
+    starved_at: Option<Duration>,
+    stuck_at: Option<Duration>,
     is_clock_off: bool,
     /// The median of all wall clocks at a monotonic time; `None` before another was heard.
     median: Option<(Timestamp, Duration)>,
@@ -205,6 +214,20 @@ impl Fitness {
         self.state.lock().slow_link_at = Some(self.clock.monotonic());
     }
 
+    pub(crate) fn note_starved(&self) {
+        self.state.lock().starved_at = Some(self.clock.monotonic());
+    }
+
+    pub(crate) fn note_stuck(&self) {
+        self.state.lock().stuck_at = Some(self.clock.monotonic());
+    }
+
+    /// Whether this node was starved or stuck lately, and so would not serve a shard that it won.
+    pub(crate) fn is_impaired(&self) -> bool {
+        let state = self.state.lock();
+        is_recent(state.starved_at.max(state.stuck_at), self.clock.monotonic())
+    }
+
     /// Whether a node that is so should lead.
     pub(crate) fn may_lead(&self, report: &FitnessReport) -> bool {
         report.troubles.is_empty() && !self.is_withdrawn.load(Ordering::Relaxed)
@@ -249,13 +272,14 @@ impl Fitness {
         };
         state.is_clock_off = offset.is_some_and(|offset| bound < offset.unsigned_abs());
         let is_stalled = state.stalled_at.is_some_and(|at| now.saturating_sub(at) < STALL_REST);
-        let is_slow = state.slow_link_at.is_some_and(|at| now.saturating_sub(at) < SLOW_LINK_REST);
         let troubles = [
             (Trouble::DiskAlmostFull, state.disk == DiskState::AlmostFull),
             (Trouble::DiskFull, state.disk == DiskState::Full),
             (Trouble::DiskStalled, is_stalled),
             (Trouble::ClockOff, state.is_clock_off),
-            (Trouble::LinkSlow, is_slow),
+            (Trouble::LinkSlow, is_recent(state.slow_link_at, now)),
+            (Trouble::CpuStarved, is_recent(state.starved_at, now)),
+            (Trouble::Stuck, is_recent(state.stuck_at, now)),
         ];
         FitnessReport {
             disk: state.disk,
@@ -319,6 +343,10 @@ impl State {
         walls.sort_unstable();
         walls.get((walls.len() - 1) / 2).copied()
     }
+}
+
+fn is_recent(at: Option<Duration>, now: Duration) -> bool {
+    at.is_some_and(|at| now.saturating_sub(at) < TROUBLE_REST)
 }
 
 fn later(time: Timestamp, by: Duration) -> Timestamp {

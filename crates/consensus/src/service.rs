@@ -31,6 +31,7 @@ use crate::host::{failover, initial_snapshot, recovery};
 use crate::replica::{Replica, read_quorum};
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
+use crate::transport::receipt::ReceiptDue;
 use crate::transport::{CallKind, FENCED_OFF};
 use crate::worker::health_check::VitalsCall;
 use crate::worker::leader_poll;
@@ -111,6 +112,14 @@ fn response(question: &LinkMessage, result: Result<Bytes, String>) -> LinkMessag
     }
 }
 
+/// A padded probe gets its padding back, and any other this node's delays.
+fn answer_probe(host: &Host, probe: &LinkMessage) -> LinkMessage {
+    let is_padded = !probe.content.is_empty();
+    let content =
+        if is_padded { probe.content.clone() } else { wire::encode(&host.fitness().delays()) };
+    answer_to(probe, MessageKind::Answer, content)
+}
+
 /// Reads one link's frames and hands their messages on, in order.
 async fn serve_link(
     host: Host,
@@ -118,6 +127,7 @@ async fn serve_link(
     permit: Permit,
     mut frames: Streaming<LinkFrame>,
     answers: Answers,
+    receipt_due: ReceiptDue,
 ) {
     let mut sessions: BTreeMap<GroupId, Session> = BTreeMap::new();
     let mut look = tokio::time::interval(LOOK_INTERVAL);
@@ -130,6 +140,10 @@ async fn serve_link(
                 continue;
             }
             frame = frames.next() => frame,
+            () = receipt_due.0.notified(), if host.peers().has_receipts() => {
+                drop(answers.try_send(response(&LinkMessage::default(), Ok(Bytes::new()))));
+                continue;
+            }
         };
         let Some(Ok(frame)) = frame else { return };
         if host.check_raft_peer(from).is_err() {
@@ -137,8 +151,7 @@ async fn serve_link(
         }
         for message in frame.messages {
             if message.kind == MessageKind::Probe.number() {
-                let delays = wire::encode(&host.fitness().delays());
-                drop(answers.try_send(answer_to(&message, MessageKind::Answer, delays)));
+                drop(answers.try_send(answer_probe(&host, &message)));
                 continue;
             }
             let group = GroupId { shard: message.shard_id, incarnation: message.incarnation };
@@ -396,6 +409,7 @@ impl PeerService for PeerEndpoint {
         &self,
         request: Request<Streaming<LinkFrame>>,
     ) -> Result<Response<Self::LinkStream>, Status> {
+        let receipt_due = request.extensions().get::<ReceiptDue>().cloned().unwrap_or_default();
         let mut frames = request.into_inner();
         let first = frames
             .next()
@@ -412,7 +426,8 @@ impl PeerService for PeerEndpoint {
         let own = self.host.peers().hello(peer).encode_to_vec().into();
         let hello = answer_to(&hello, MessageKind::Hello, own);
         let (answers, queue) = mpsc::channel(ANSWERS_MAX);
-        let serve = serve_link(self.host.clone(), peer, permit.clone(), frames, answers);
+        let serve =
+            serve_link(self.host.clone(), peer, permit.clone(), frames, answers, receipt_due);
         tokio::spawn(permit.unless_outdated(serve));
         Ok(Response::new(Box::pin(answer_frames(hello, queue))))
     }

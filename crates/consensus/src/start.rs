@@ -13,6 +13,7 @@ use crate::replica::listener::Listener;
 use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
 use crate::transport::MESSAGE_BYTES_MAX;
+use crate::transport::receipt::WithReceipts;
 use crate::worker::{
     catalog_voters, election, health_check, leader_poll, lift_fence, log_compaction, probe,
     replica_repair, shard_report,
@@ -70,9 +71,10 @@ impl Host {
     }
 
     /// The gRPC service that other nodes talk to; to be served on the peer port.
-    pub fn peer_service(&self) -> PeerServer<PeerEndpoint> {
-        PeerServer::new(PeerEndpoint::new(self.clone()))
+    pub fn peer_service(&self) -> WithReceipts<PeerServer<PeerEndpoint>> {
+        let service = PeerServer::new(PeerEndpoint::new(self.clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        WithReceipts(service)
     }
 }

@@ -11,8 +11,10 @@
 //! is full, or the link is down, a question fails at once.
 
 pub(crate) mod call;
+mod channel;
 pub(crate) mod fencing;
 pub(crate) mod liveness;
+pub(crate) mod receipt;
 pub(crate) mod rejection;
 pub(crate) mod stamp;
 pub(crate) mod stream;
@@ -40,6 +42,7 @@ use crate::error::CallError;
 use crate::format::protocol;
 use crate::health::liveness::Verdict;
 use crate::seams::Dial;
+use crate::transport::channel::ChannelSlot;
 use crate::transport::fencing::{Fencing, Permit};
 use crate::transport::liveness::Liveness;
 use crate::transport::rejection::{Belonging, FAILOVERS};
@@ -102,12 +105,7 @@ pub(crate) struct Peer {
     calls: ChannelSlot,
     /// Of calls for clients.
     forwards: ChannelSlot,
-    /// Of snapshots.
-    bulk: ChannelSlot,
 }
-
-/// A channel once it is needed, with the address that it was made for.
-type ChannelSlot = RwLock<Option<(String, Channel)>>;
 
 impl Peers {
     pub(crate) fn new(
@@ -270,9 +268,8 @@ impl Peers {
                 control: stream(StreamClass::Control),
                 data: stream(StreamClass::Data),
                 place,
-                calls: RwLock::default(),
-                forwards: RwLock::default(),
-                bulk: RwLock::default(),
+                calls: ChannelSlot::default(),
+                forwards: ChannelSlot::default(),
             })
         });
     }
@@ -341,7 +338,7 @@ impl Peers {
         timeout: PeerTimeout,
     ) -> Result<ProtocolRange, String> {
         let peer = self.get(node).ok_or("its address is not known")?;
-        let mut client = PeerClient::new(peer.channel(&peer.calls, &*self.dial)?);
+        let mut client = PeerClient::new(peer.calls.get(&peer.place, &*self.dial)?);
         let range = std::pin::pin!(client.get_protocol(self.stamp.range()));
         let range = timeout.run(peer.liveness(), range).await?;
         Ok(range.map_err(|status| status.message().to_owned())?.into_inner())
@@ -361,7 +358,8 @@ impl Peers {
             |sent, reason: String| CallError::Unreachable { node: node.0, sent, reason };
         let peer = self.get(node).ok_or(CallError::UnknownNode { node: node.0 })?;
         let permit = self.fencing.permit(node).map_err(|e| unreachable(false, e.to_string()))?;
-        let channel = peer.channel(slot(&peer), &*self.dial).map_err(|e| unreachable(false, e))?;
+        let channel =
+            slot(&peer).get(&peer.place, &*self.dial).map_err(|e| unreachable(false, e))?;
         let gate = SendGate::default();
         let mut client = PeerClient::new(gate.channel(channel))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -377,6 +375,7 @@ impl Peers {
             tokio::select! {
                 biased;
                 answer = timeout.run(peer.liveness(), response) => answer,
+                reason = peer.liveness().until_broken() => Err(reason),
                 () = peer.liveness().until(Verdict::Suspected), if gives_up => {
                     Err("the node is silent".to_owned())
                 }
@@ -385,6 +384,7 @@ impl Peers {
         match answer.await.ok_or_else(|| unreachable(true, FENCED_OFF.to_owned()))? {
             Ok(Ok(reply)) => {
                 peer.liveness().note_heard();
+                slot(&peer).note_response();
                 let reply = reply.into_inner();
                 if !reply.hello.is_empty() {
                     let hello = PeerHello::decode(reply.hello);
@@ -481,21 +481,9 @@ impl CallKind {
 }
 
 impl Peer {
-    fn channel(&self, slot: &ChannelSlot, dial: &dyn Dial) -> Result<Channel, String> {
-        let address = self.place.address.load();
-        if let Some((made_for, channel)) = &*slot.read()
-            && *made_for == **address
-        {
-            return Ok(channel.clone());
-        }
-        let channel = self.place.dial(dial)?;
-        *slot.write() = Some((String::clone(&address), channel.clone()));
-        Ok(channel)
-    }
-
-    /// The channel of snapshots.
+    /// A channel of its own for one snapshot.
     pub(crate) fn bulk_channel(&self, dial: &dyn Dial) -> Result<Channel, String> {
-        self.channel(&self.bulk, dial)
+        self.place.dial(dial)
     }
 }
 

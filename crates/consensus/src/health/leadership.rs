@@ -117,6 +117,8 @@ pub(crate) struct View {
     pub(crate) backoff_until: Duration,
     /// Whether it skips its turn: a candidate lacked its entries, or it is a new group's first leader.
     pub(crate) is_preferred: bool,
+    /// Whether its node was starved or stuck lately. It then skips no turn, even with the longest log.
+    pub(crate) is_impaired: bool,
     /// Whether its own pre-votes are in flight.
     pub(crate) is_campaigning: bool,
     pub(crate) grant: Option<Grant>,
@@ -125,6 +127,8 @@ pub(crate) struct View {
     pub(crate) is_stalled: bool,
     /// How long a leader's work has waited without progress.
     pub(crate) waited: Duration,
+    /// How much of that a narrow link to a voter explains. Another leader would need that link too.
+    pub(crate) send_delay: Duration,
     /// Whether a leader has had no quorum, or a ReadIndex has failed, and none has succeeded since.
     pub(crate) is_unconfirmed: bool,
     /// The voter to which an unhealthy leader should transfer.
@@ -197,7 +201,8 @@ pub(crate) fn resignation(view: &View) -> Option<Resignation> {
     } else if view.is_stalled && view.is_waiting() && others().next().is_some() {
         Some(Resignation::Stalled)
     } else {
-        (STUCK_AFTER + view.slack <= view.waited && has_successor).then_some(Resignation::Stuck)
+        let is_stuck = STUCK_AFTER + view.slack + view.send_delay <= view.waited;
+        (is_stuck && has_successor).then_some(Resignation::Stuck)
     }
 }
 
@@ -230,7 +235,7 @@ fn campaign(view: &View, cause: ElectionCause) -> Action {
 /// How long the replica leaves the election to the others. The last leader comes first, so that a
 /// restart moves no leaders. The order of the rest differs by shard, which spreads the leaders.
 fn turn_delay(view: &View) -> Duration {
-    if view.is_preferred {
+    if view.is_preferred && !view.is_impaired {
         return Duration::ZERO;
     }
     let mut order: Vec<&Voter> = view.voters().filter(|voter| !voter.is_lost).collect();

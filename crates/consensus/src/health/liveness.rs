@@ -9,6 +9,8 @@
 //! ran late is no silence. The timeout grows with the timer lag of either node. And a suspicion that
 //! proves wrong within a second doubles the timeout for a minute.
 //!
+//! A peer also counts as silent while it is blocked, whatever small responses arrive (`stall`).
+//!
 //! Not here: sending probes (`worker::probe`), acting on a suspicion (`worker::election`).
 
 use std::time::Duration;
@@ -16,6 +18,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::config::ConsensusConfig;
+use crate::health::stall::{StallTimers, Stalled, Streams};
 
 /// Time between two ticks of the detector.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
@@ -77,6 +80,7 @@ pub(crate) struct Observation {
     pub(crate) round_trip: Duration,
     /// The greater of both nodes' mean timer lags.
     pub(crate) timer_lag: Duration,
+    pub(crate) streams: Streams,
 }
 
 /// The failure detector for one peer.
@@ -89,6 +93,7 @@ pub(crate) struct Detector {
     suspected_at: Option<Duration>,
     /// The timeout after wrong suspicions, and when it ends.
     doubled: Option<(Duration, Duration)>,
+    stalls: StallTimers,
 }
 
 impl Detector {
@@ -102,17 +107,19 @@ impl Detector {
         let down_after = election_timeout.max(configured);
         let doubled = self.doubled.filter(|(_, until)| seen.now < *until);
         let timeout = doubled.map_or(configured, |(timeout, _)| timeout);
+        let elapsed = seen.elapsed.min(TICK + TIMER_SLACK);
+        let allowance = seen.round_trip + slack(seen.timer_lag);
+        let stalled_after = SILENT_AFTER.max(down_after) + allowance;
+        self.stalls.observe(seen.streams, elapsed, stalled_after, self.verdict == Verdict::Silent);
         if seen.is_heard {
             if self.suspected_at.is_some_and(|at| seen.now.saturating_sub(at) <= WRONG_WITHIN) {
                 self.doubled = Some(((2 * timeout).min(down_after), seen.now + DOUBLED_FOR));
             }
-            *self = Self { doubled: self.doubled, ..Self::default() };
+            *self = Self { doubled: self.doubled, stalls: self.stalls, ..Self::default() };
             return self.verdict;
         }
-        let elapsed = seen.elapsed.min(TICK + TIMER_SLACK);
         self.silence += elapsed;
         self.watched_silence += if seen.is_watched { elapsed } else { Duration::ZERO };
-        let allowance = seen.round_trip + slack(seen.timer_lag);
         let verdict = if SILENT_AFTER.max(down_after + allowance) <= self.silence {
             Verdict::Silent
         } else if down_after + allowance <= self.watched_silence {
@@ -127,6 +134,21 @@ impl Detector {
         }
         self.verdict = self.verdict.max(verdict);
         self.verdict
+    }
+
+    /// Whether no connection has had a response for an election timeout.
+    pub(crate) fn is_down(&self) -> bool {
+        Verdict::Down <= self.verdict
+    }
+
+    /// Whether large messages do not get through, although small ones did.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.stalls.is_blocked
+    }
+
+    /// The streams that the last tick found stalled.
+    pub(crate) fn stalled(&self) -> Stalled {
+        self.stalls.stalled
     }
 
     /// The peer's process has ended, so no suspicion of it was wrong.
@@ -146,6 +168,12 @@ mod tests {
         is_watched: true,
         round_trip: Duration::ZERO,
         timer_lag: Duration::ZERO,
+        streams: Streams {
+            is_control_waiting: false,
+            is_data_connected: true,
+            is_data_heard: false,
+            has_receipts: true,
+        },
     };
     const HEARD: Observation = Observation { is_heard: true, ..SILENT };
 

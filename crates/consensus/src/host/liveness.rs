@@ -19,6 +19,22 @@ impl NodeLiveness<'_> {
         peer.is_none_or(|peer| peer.is_lost())
     }
 
+    /// Whether a peer counts as silent because large messages do not get through, although small ones did.
+    pub fn is_blocked(self, node: NodeId) -> bool {
+        self.0.peers().get(node).is_some_and(|peer| peer.liveness().is_blocked())
+    }
+
+    /// How long entries for a peer wait in a link that moves bytes. It is zero if the link moves none.
+    pub fn send_delay(self, node: NodeId) -> Duration {
+        self.0.peers().get(node).map_or(Duration::ZERO, |peer| peer.liveness().send_delay())
+    }
+
+    /// The peers whose announced name did not resolve at the last lookup.
+    pub fn unresolved(self) -> Vec<NodeId> {
+        let (names, peers) = (self.0.peers().dialer().unresolved(), self.0.peers().addresses());
+        peers.into_iter().filter(|(_, name)| names.contains(name)).map(|(node, _)| node).collect()
+    }
+
     /// Whether this node leads the catalog, or follows a leader that is heard and has not denied
     /// leading. Voters and learners alike give a leader up once its node is silent.
     pub fn has_catalog_leader(self) -> bool {

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Replica;
+use crate::format::protocol::FORMAT_7;
 use crate::format::types::LogId;
 use crate::format::wire::to_wire_log_id;
 use crate::health::leadership::{
@@ -72,6 +73,8 @@ pub(super) struct ElectionState {
     /// The term, the commit index and the applied index at the last sweep.
     progress: (u64, Option<u64>, u64),
     waited: Duration,
+    /// Whether it was a stuck leader at the last check.
+    was_stuck: bool,
     /// The time since the last request or Raft message.
     idle: Duration,
 }
@@ -116,6 +119,9 @@ impl Replica {
         };
         let is_voter = stored.voter_ids().chain(committed.voter_ids()).any(|voter| voter == id);
         let is_decided = |granted: u64| granted < term || granted == term && leader.is_some();
+        let peers = stored.voter_ids().filter(|_| !state.waited.is_zero()).filter_map(node_of);
+        let delays = peers.filter_map(|node| Some(self.peers.get(node)?.liveness().send_delay()));
+        let send_delay = delays.max().unwrap_or_default();
         View {
             now,
             slack: self.fitness.slack(),
@@ -130,10 +136,12 @@ impl Replica {
             leaderless_since: state.leaderless_since.unwrap_or(now),
             backoff_until: state.backoff_until,
             is_preferred: state.is_preferred,
+            is_impaired: state.is_preferred && self.fitness.is_impaired(),
             is_campaigning: state.is_campaigning,
             grant: state.grant.filter(|(term, _)| !is_decided(*term)).map(|(_, grant)| grant),
             is_stalled: self.is_stalled(),
             waited: if state.progress.0 == term { state.waited } else { Duration::ZERO },
+            send_delay,
             is_unconfirmed: self.has_lost_quorum_in(term) || self.rounds.has_failed(),
             transfer_to: state.transfer_to,
         }
@@ -172,6 +180,12 @@ impl Replica {
         }
         if action == Action::Resign(Resignation::QuorumLost) {
             state.waited = Duration::ZERO;
+        }
+        // Only the election of another leader shows that the fault may be this node's.
+        if view.leader == Leader::Own {
+            state.was_stuck = resignation(&view) == Some(Resignation::Stuck);
+        } else if std::mem::take(&mut state.was_stuck) && FORMAT_7 <= self.peers.stamp.version() {
+            self.fitness.note_stuck();
         }
         if action != Action::Stay {
             self.note_activity();

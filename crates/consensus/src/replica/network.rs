@@ -68,10 +68,12 @@ const FULL_RETRY_PAUSE: Duration = Duration::from_secs(1);
 const DOWN_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How long the response to a request for a vote counts.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest transfer of one snapshot file.
-pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// Longest transfer of one snapshot file: 64 MiB at 20 kB/s. One that stands still ends far sooner.
+pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// A transfer in which nothing moves for longer is over.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for the sender, whose flow control window opens only once in eight chunks.
+const SEND_CHUNK_TIMEOUT: Duration = CHUNK_TIMEOUT.saturating_mul(8);
 /// How long a node may take to say what it has of a snapshot or a log.
 const HELD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -281,8 +283,13 @@ impl ReplicaClient {
         let may_wait = self.heartbeat && !self.read_rounds.is_any();
         let question = self.question(MessageKind::Append, message, may_wait);
         let answer = stream.ask(question).map_err(unreachable)?;
+        let is_heartbeat = self.heartbeat;
         Ok(async move {
-            let answer = content(answer.receive(timeout.into()).await);
+            let answer = content(if is_heartbeat {
+                answer.receive(timeout.into()).await
+            } else {
+                answer.receive_after_delivery(timeout.into()).await
+            });
             drop(room);
             let answer = answer?;
             let answer: AppendAnswer =
@@ -544,8 +551,14 @@ impl ReplicaClient {
                 blames_file: status.code() == Code::DataLoss,
             })
         };
-        let sent = permit.unless_revoked(async { tokio::try_join!(feed, install) }).await;
-        let ((), reply) = sent.ok_or_else(|| FENCED_OFF.to_owned())??;
+        let sent = permit.unless_revoked(async {
+            tokio::select! {
+                biased;
+                sent = futures::future::try_join(feed, install) => sent,
+                reason = peer.liveness().until_broken() => Err(reason.into()),
+            }
+        });
+        let ((), reply) = sent.await.ok_or_else(|| FENCED_OFF.to_owned())??;
         let reply = reply.into_inner();
         let vote: wire::WireVote =
             wire::decode("a snapshot's answer", &reply.content).map_err(|e| e.to_string())?;
@@ -627,7 +640,7 @@ impl ReplicaClient {
                 hello: Bytes::new(),
             };
             offset += filled as u64;
-            match tokio::time::timeout(CHUNK_TIMEOUT, chunks.send(chunk)).await {
+            match tokio::time::timeout(SEND_CHUNK_TIMEOUT, chunks.send(chunk)).await {
                 Ok(Ok(())) if !last => {}
                 Ok(Ok(()) | Err(_)) => return Ok(()),
                 Err(_) => return Err("the receiver takes nothing any more".to_owned().into()),

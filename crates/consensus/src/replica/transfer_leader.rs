@@ -63,6 +63,11 @@ impl Replica {
     /// # Errors
     /// Why it does not.
     pub(crate) async fn take_over(&self, transfer: TransferMessage) -> Result<(), String> {
+        // It would campaign without a pre-vote, depose the leader, and lose.
+        let view = self.election_view(&self.election.lock());
+        if !view.has_quorum(|voter| !voter.is_down) {
+            return Err("the target of the transfer reaches no quorum".to_owned());
+        }
         let last_log = transfer.last.map(wire::from_wire_log_id);
         let vote = Vote::from(transfer.from_leader);
         let request = TransferLeaderRequest::new(vote, transfer.to, last_log);

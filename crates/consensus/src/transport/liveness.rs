@@ -8,19 +8,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
-use anchorhold_storage::GroupId;
+use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::stream::Question;
-use super::timeout::PeerTimeout;
 use super::{Peer, Peers};
+use crate::format::protocol::FORMAT_7;
 use crate::format::wire::MessageKind;
 use crate::health::liveness::Verdict;
+use crate::health::stall::{Stalled, Streams};
 
-/// What a probe is addressed to. No node has this group.
-const NO_GROUP: GroupId = GroupId { shard: u64::MAX, incarnation: 0 };
+/// A call that is this old is given up once its peer is silent.
+const CALL_SILENCE_MAX: Duration = Duration::from_secs(8);
+/// How long a new connection to a peer that is down may take to get a response.
+const NEW_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the old connections then have to get one too, as they do after a pause of the peer.
+const OLD_CONNECTION_GRACE: Duration = Duration::from_millis(300);
 /// How often a call that is in flight looks whether its peer is suspected.
 const CALL_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -34,10 +38,15 @@ pub(crate) struct Liveness {
     has_connected: AtomicBool,
     has_returned: AtomicBool,
     pub(super) verdict: Mutex<Verdict>,
+    /// Whether small responses arrive, but the data stream carries nothing.
+    is_blocked: AtomicBool,
+    send_delay: Mutex<Duration>,
     slack: Mutex<Duration>,
     round_trip: Mutex<Option<Duration>>,
     /// Ends the backoff of links that are down.
     pub(super) redial: Notify,
+    /// Ends the calls in flight, whose connections are dead.
+    reset: Notify,
 }
 
 impl Liveness {
@@ -75,6 +84,34 @@ impl Liveness {
         *self.slack.lock() = slack;
     }
 
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
+    }
+
+    /// How long entries wait in a data stream that moves bytes.
+    pub(crate) fn send_delay(&self) -> Duration {
+        *self.send_delay.lock()
+    }
+
+    pub(crate) fn set_send_delay(&self, delay: Duration) {
+        *self.send_delay.lock() = delay;
+    }
+
+    /// Ends, with the reason, once a call that begins now has no hope of a response.
+    pub(crate) async fn until_broken(&self) -> String {
+        let silent = async {
+            tokio::time::sleep(CALL_SILENCE_MAX).await;
+            while self.verdict() < Verdict::Silent {
+                tokio::time::sleep(CALL_SILENCE_MAX / 8).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.reset.notified() => "the connection is dead".to_owned(),
+            () = silent => "the node is silent".to_owned(),
+        }
+    }
+
     /// Has the peer probed for a while whenever it is silent.
     pub(crate) fn watch(&self) {
         self.is_watched.store(true, Ordering::Relaxed);
@@ -109,7 +146,8 @@ impl Liveness {
     /// The detector's last verdict, unless the peer has responded since.
     pub(crate) fn verdict(&self) -> Verdict {
         let verdict = self.verdict.lock();
-        if self.is_heard.load(Ordering::Relaxed) { Verdict::Alive } else { *verdict }
+        let is_back = self.is_heard.load(Ordering::Relaxed) && !self.is_blocked();
+        if is_back { Verdict::Alive } else { *verdict }
     }
 }
 
@@ -130,14 +168,58 @@ impl Peer {
 
     /// Sends a probe on the control stream. Returns the response; `None` if there is none in time.
     pub(crate) async fn probe(&self, timeout: Duration) -> Option<Bytes> {
-        let (kind, content) = (MessageKind::Probe, Bytes::new());
-        let answer = self.control.ask(Question { group: NO_GROUP, kind, content, may_wait: false });
-        let (kind, content) = answer.ok()?.receive(PeerTimeout::exact(timeout)).await.ok()?;
+        let (kind, content) = self.control.probe(false).ok()?.receive(timeout.into()).await.ok()?;
         (kind == MessageKind::Answer).then_some(content)
+    }
+
+    /// What the streams have seen since the last call.
+    pub(crate) fn take_streams(&self, has_receipts: bool) -> Streams {
+        Streams {
+            is_control_waiting: !self.control.take_heard() && self.control.is_waiting(),
+            is_data_connected: self.data.is_connected(),
+            is_data_heard: self.data.take_heard(),
+            has_receipts,
+        }
+    }
+
+    /// Dials the stalled streams again. Forwarded calls get a new connection too, since
+    /// nothing else would notice that theirs is dead before a client waits.
+    pub(crate) fn reconnect(&self, stalled: Stalled) {
+        for (is_stalled, stream) in [(stalled.control, &self.control), (stalled.data, &self.data)] {
+            if is_stalled {
+                stream.reconnect();
+                self.forwards.clear();
+            }
+        }
+    }
+
+    /// Gives up all connections, and the calls on them.
+    pub(crate) fn reset_connections(&self) {
+        let node = self.place.node_id;
+        tracing::warn!(%node, "the connections to a peer are dead, and are replaced by new ones");
+        self.reconnect(Stalled { control: true, data: true });
+        self.calls.clear();
+        self.liveness().reset.notify_waiters();
     }
 }
 
 impl Peers {
+    /// Whether the format allows padded probes and receipts.
+    pub(crate) fn has_receipts(&self) -> bool {
+        FORMAT_7 <= self.stamp.version()
+    }
+
+    /// Whether a new connection to a peer gets a response. That is no sign of life, because no work uses
+    /// the connection. Returns only after the old connections have had time to get one too.
+    pub(crate) async fn try_new_connection(&self, peer: &Peer) -> bool {
+        let Ok(channel) = peer.place.dial(self.dialer()) else { return false };
+        let mut client = PeerClient::new(channel);
+        let call = client.get_protocol(self.stamp.range());
+        let response = tokio::time::timeout(NEW_CONNECTION_TIMEOUT, call).await;
+        tokio::time::sleep(OLD_CONNECTION_GRACE + peer.liveness().slack()).await;
+        matches!(response, Ok(Ok(_)))
+    }
+
     /// A node has connected to this one, so links to it that are down try again at once.
     pub(crate) fn redial(&self, node: NodeId) {
         if let Some(peer) = self.get(node) {
@@ -146,15 +228,23 @@ impl Peers {
     }
 
     /// Replaces the verdict on a peer. `judge` is told whether the peer has responded since the last
-    /// one, and that is returned too.
-    pub(crate) fn judge(&self, peer: &Peer, judge: impl FnOnce(bool) -> Verdict) -> bool {
+    /// one, and that is returned too. It also says whether the peer is blocked, and so counts as silent.
+    pub(crate) fn judge(&self, peer: &Peer, judge: impl FnOnce(bool) -> (Verdict, bool)) -> bool {
         let liveness = peer.liveness();
         let mut verdict = liveness.verdict.lock();
         let is_heard = liveness.is_heard.swap(false, Ordering::Relaxed);
-        let after = judge(is_heard);
+        let (after, is_blocked) = judge(is_heard);
+        let after = if is_blocked { Verdict::Silent } else { after };
+        let was_blocked = liveness.is_blocked.swap(is_blocked, Ordering::Relaxed);
         let before = std::mem::replace(&mut *verdict, after);
         drop(verdict);
-        if is_heard && Verdict::Down <= before {
+        if is_blocked && !was_blocked {
+            tracing::warn!(
+                node = %peer.place.node_id,
+                "a peer responds, but large messages do not get through; check the network's MTU"
+            );
+        }
+        if after == Verdict::Alive && Verdict::Down <= before {
             liveness.has_returned.store(true, Ordering::Relaxed);
             liveness.has_connected.store(true, Ordering::Relaxed);
         }

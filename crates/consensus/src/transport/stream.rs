@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
@@ -12,10 +12,11 @@ use anchorhold_storage::{GroupId, Limit};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::format::protocol::FORMAT_7;
 use crate::format::wire::MessageKind;
 use crate::transport::fencing::Permit;
 use crate::transport::liveness::Liveness;
@@ -28,13 +29,18 @@ const FRAME_MESSAGES_MAX: Limit = Limit::new(1_024, 1);
 const FRAME_BYTES_MAX: Limit = Limit::new(4 << 20, 128);
 /// Frames waiting for the transport, at most.
 const FRAMES_MAX: usize = 4;
-/// Bytes of questions that have [room](LinkStream::room) at once. A link that carries 8 MB/s answers
-/// all of them before they are given up.
+/// Bytes of questions that have [room](LinkStream::room) at once.
 const ROOM_BYTES: Limit = Limit::new(16 << 20, 2 << 10);
 /// Waits between attempts to connect: doubled up to the second figure.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 /// Longest wait for the peer's handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a request looks whether the peer has received it.
+const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// What a probe is addressed to. No node has this group.
+const NO_GROUP: GroupId = GroupId { shard: u64::MAX, incarnation: 0 };
+/// A padded probe and its response are larger than a jumbo frame.
+pub(crate) const PROBE_PADDING_BYTES: usize = 9_216;
 
 /// What a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,17 +60,43 @@ pub(crate) struct Question {
     pub(crate) may_wait: bool,
 }
 
+impl Question {
+    fn probe(is_padded: bool) -> Self {
+        let padding: &[u8] = if is_padded { &[0; PROBE_PADDING_BYTES] } else { &[] };
+        let content = Bytes::from_static(padding);
+        Self { group: NO_GROUP, kind: MessageKind::Probe, content, may_wait: false }
+    }
+
+    fn into_message(self, id: u64) -> LinkMessage {
+        let GroupId { shard: shard_id, incarnation } = self.group;
+        LinkMessage { id, shard_id, incarnation, kind: self.kind.number(), content: self.content }
+    }
+}
+
 struct Outgoing {
     message: LinkMessage,
     may_wait: bool,
 }
 
-type Pending = Arc<Mutex<BTreeMap<u64, oneshot::Sender<(MessageKind, Bytes)>>>>;
+/// What a stream's task shares with those who send on it.
+#[derive(Default)]
+struct Shared {
+    pending: Mutex<BTreeMap<u64, oneshot::Sender<(MessageKind, Bytes)>>>,
+    /// The highest id that has had a response. The peer has received all requests before it.
+    delivered: AtomicU64,
+    is_connected: AtomicBool,
+    /// Whether a request was queued after the last response.
+    is_waiting: AtomicBool,
+    /// Whether a frame has arrived since the failure detector last looked.
+    is_heard: AtomicBool,
+    /// Ends the current connection.
+    reconnect: Notify,
+}
 
 /// The sending end of a stream that connects, and connects again, by itself.
 pub(crate) struct LinkStream {
     outgoing: mpsc::Sender<Outgoing>,
-    pending: Pending,
+    shared: Arc<Shared>,
     next_id: AtomicU64,
     room: Arc<Semaphore>,
     liveness: Arc<Liveness>,
@@ -78,14 +110,14 @@ pub(crate) struct Room {
 /// Waits for one answer; forgets the question when dropped.
 pub(crate) struct Answer {
     id: u64,
-    pending: Pending,
+    shared: Arc<Shared>,
     liveness: Arc<Liveness>,
     receiver: oneshot::Receiver<(MessageKind, Bytes)>,
 }
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        self.pending.lock().remove(&self.id);
+        self.shared.pending.lock().remove(&self.id);
     }
 }
 
@@ -94,6 +126,29 @@ impl Answer {
     /// after its end.
     pub(crate) async fn wait(&mut self) -> Option<(MessageKind, Bytes)> {
         (&mut self.receiver).await.ok()
+    }
+
+    /// Whether the peer is known to have received the request.
+    pub(crate) fn is_delivered(&self) -> bool {
+        self.id <= self.shared.delivered.load(Ordering::Relaxed)
+    }
+
+    /// As [`Answer::receive`], but the timeout begins once the peer has received the request: on a
+    /// narrow link a second copy would only queue behind the first. This is for the data stream, which is
+    /// probed all the time, and breaks if it stalls.
+    ///
+    /// # Errors
+    /// Why there is no response.
+    pub(crate) async fn receive_after_delivery(
+        mut self,
+        timeout: PeerTimeout,
+    ) -> Result<(MessageKind, Bytes), String> {
+        while !self.is_delivered() {
+            if let Ok(answer) = tokio::time::timeout(DELIVERY_CHECK_INTERVAL, self.wait()).await {
+                return answer.ok_or_else(|| "the link broke".into());
+            }
+        }
+        self.receive(timeout).await
     }
 
     /// The answer's kind and content.
@@ -117,18 +172,44 @@ impl LinkStream {
         messages_max: usize,
     ) -> Self {
         let (outgoing, queue) = mpsc::channel(messages_max);
-        let (pending, liveness) = (Pending::default(), Arc::clone(&place.liveness));
-        tokio::spawn(run(peers, place, class, queue, pending.clone()));
+        let (shared, liveness) = (Arc::<Shared>::default(), Arc::clone(&place.liveness));
+        tokio::spawn(run(peers, place, class, queue, shared.clone()));
         let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
-        Self { outgoing, pending, next_id: AtomicU64::new(1), room, liveness }
+        Self { outgoing, shared, next_id: AtomicU64::new(1), room, liveness }
     }
 
-    /// Waits until questions of so many bytes more may be under way: a slow link that were given all
-    /// that followers lack would answer nothing in time.
+    /// Waits until questions of so many bytes more may be under way, which bounds the queue of a slow link.
     pub(crate) async fn room(&self, bytes: usize) -> Room {
         let bytes = u32::try_from(bytes.min(ROOM_BYTES.get())).unwrap_or(u32::MAX);
         // Never closed.
         Room { _permit: Arc::clone(&self.room).acquire_many_owned(bytes).await.ok() }
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.shared.is_connected.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is connected, and nothing has arrived since a request was queued.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.is_connected() && self.shared.is_waiting.load(Ordering::Relaxed)
+    }
+
+    /// Whether anything but a handshake has arrived since the last call.
+    pub(super) fn take_heard(&self) -> bool {
+        self.shared.is_heard.swap(false, Ordering::Relaxed)
+    }
+
+    /// Fails all requests in flight, and dials again.
+    pub(super) fn reconnect(&self) {
+        self.shared.reconnect.notify_waiters();
+    }
+
+    /// Queues a probe.
+    ///
+    /// # Errors
+    /// As [`LinkStream::ask`].
+    pub(crate) fn probe(&self, is_padded: bool) -> Result<Answer, String> {
+        self.ask(Question::probe(is_padded))
     }
 
     /// Queues a question.
@@ -138,17 +219,11 @@ impl LinkStream {
     pub(crate) fn ask(&self, question: Question) -> Result<Answer, String> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        self.pending.lock().insert(id, sender);
-        let (pending, liveness) = (self.pending.clone(), Arc::clone(&self.liveness));
-        let answer = Answer { id, pending, liveness, receiver };
-        let message = LinkMessage {
-            id,
-            shard_id: question.group.shard,
-            incarnation: question.group.incarnation,
-            kind: question.kind.number(),
-            content: question.content,
-        };
-        let outgoing = Outgoing { message, may_wait: question.may_wait };
+        self.shared.pending.lock().insert(id, sender);
+        let (shared, liveness) = (self.shared.clone(), Arc::clone(&self.liveness));
+        let answer = Answer { id, shared, liveness, receiver };
+        self.shared.is_waiting.store(true, Ordering::Relaxed);
+        let outgoing = Outgoing { may_wait: question.may_wait, message: question.into_message(id) };
         match self.outgoing.try_send(outgoing) {
             Ok(()) => Ok(answer),
             Err(mpsc::error::TrySendError::Full(_)) => Err("the link's queue is full".into()),
@@ -163,7 +238,7 @@ async fn run(
     place: Arc<Place>,
     class: StreamClass,
     mut queue: mpsc::Receiver<Outgoing>,
-    pending: Pending,
+    shared: Arc<Shared>,
 ) {
     let mut backoff = BACKOFF.0;
     while !queue.is_closed() {
@@ -176,12 +251,18 @@ async fn run(
                 backoff = BACKOFF.0;
                 if class == StreamClass::Control {
                     peers.note_refusal(&place, false);
+                } else if FORMAT_7 <= stamp {
+                    // No response comes back on this connection unless large messages pass.
+                    let messages = vec![Question::probe(true).into_message(0)];
+                    drop(frames.try_send(LinkFrame { messages }));
                 }
+                shared.is_connected.store(true, Ordering::Relaxed);
                 let is_current = || peers.stamp.version() == stamp;
                 place.liveness.note_connected();
-                let exchange = exchange(&mut queue, frames, answers, &pending, &place, is_current);
+                let exchange = exchange(&mut queue, frames, answers, &shared, &place, is_current);
                 let closed = permit.unless_outdated(exchange).await;
-                pending.lock().clear();
+                shared.is_connected.store(false, Ordering::Relaxed);
+                shared.pending.lock().clear();
                 if closed == Some(true) {
                     return;
                 }
@@ -193,7 +274,7 @@ async fn run(
                 }
                 // Nobody waits for what cannot be sent: openraft tries again by itself.
                 while queue.try_recv().is_ok() {}
-                pending.lock().clear();
+                shared.pending.lock().clear();
                 // The shortest wait always passes, or two nodes that reject each other would spin.
                 tokio::time::sleep(BACKOFF.0).await;
                 drop(tokio::time::timeout(backoff - BACKOFF.0, redial).await);
@@ -280,16 +361,19 @@ async fn exchange(
     queue: &mut mpsc::Receiver<Outgoing>,
     frames: mpsc::Sender<LinkFrame>,
     mut answers: tonic::Streaming<LinkFrame>,
-    pending: &Pending,
+    shared: &Shared,
     place: &Place,
     is_current: impl Fn() -> bool,
 ) -> bool {
     let answered = async {
         while let Some(Ok(frame)) = answers.next().await {
             place.liveness.note_heard();
+            shared.is_heard.store(true, Ordering::Relaxed);
+            shared.is_waiting.store(false, Ordering::Relaxed);
             for message in frame.messages {
+                shared.delivered.fetch_max(message.id, Ordering::Relaxed);
                 let Some(kind) = MessageKind::from_number(message.kind) else { continue };
-                let waiting = pending.lock().remove(&message.id);
+                let waiting = shared.pending.lock().remove(&message.id);
                 if let Some(waiting) = waiting {
                     drop(waiting.send((kind, message.content)));
                 }
@@ -297,7 +381,7 @@ async fn exchange(
         }
     };
     let asked = async {
-        while let Some(frame) = next_frame(queue, pending).await {
+        while let Some(frame) = next_frame(queue, shared).await {
             if !is_current() || frames.send(frame).await.is_err() {
                 return false;
             }
@@ -306,14 +390,15 @@ async fn exchange(
     };
     tokio::select! {
         () = answered => false,
+        () = shared.reconnect.notified() => false,
         closed = asked => closed,
     }
 }
 
 /// Everything that waits, as one frame; `None` when the queue has closed. What nobody waits for any
 /// more is left out: behind it, newer questions would come too late as well.
-async fn next_frame(queue: &mut mpsc::Receiver<Outgoing>, pending: &Pending) -> Option<LinkFrame> {
-    let is_awaited = |next: &Outgoing| pending.lock().contains_key(&next.message.id);
+async fn next_frame(queue: &mut mpsc::Receiver<Outgoing>, shared: &Shared) -> Option<LinkFrame> {
+    let is_awaited = |next: &Outgoing| shared.pending.lock().contains_key(&next.message.id);
     let first = loop {
         let next = queue.recv().await?;
         if is_awaited(&next) {
@@ -355,15 +440,15 @@ mod tests {
     async fn what_nobody_waits_for_any_more_is_not_sent() {
         let (outgoing, mut queue) = mpsc::channel(8);
         let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
-        let (pending, liveness) = Default::default();
-        let stream = LinkStream { outgoing, pending, next_id: 1.into(), room, liveness };
+        let (shared, liveness) = Default::default();
+        let stream = LinkStream { outgoing, shared, next_id: 1.into(), room, liveness };
         let ask = || {
             let (group, content) = (GroupId { shard: 1, incarnation: 1 }, Bytes::new());
             stream.ask(Question { group, kind: MessageKind::Append, content, may_wait: false })
         };
         let (first, second, third) = (ask().unwrap(), ask().unwrap(), ask().unwrap());
         drop((first, third));
-        let frame = next_frame(&mut queue, &stream.pending).await.unwrap();
+        let frame = next_frame(&mut queue, &stream.shared).await.unwrap();
         let sent: Vec<u64> = frame.messages.iter().map(|message| message.id).collect();
         assert_eq!(sent, [second.id]);
     }
@@ -372,8 +457,8 @@ mod tests {
     async fn questions_wait_for_room_and_the_largest_gets_it_too() {
         let (outgoing, _queue) = mpsc::channel(8);
         let room = Arc::new(Semaphore::new(ROOM_BYTES.get()));
-        let (pending, liveness) = Default::default();
-        let stream = LinkStream { outgoing, pending, next_id: 1.into(), room, liveness };
+        let (shared, liveness) = Default::default();
+        let stream = LinkStream { outgoing, shared, next_id: 1.into(), room, liveness };
         let large = stream.room(usize::MAX).await;
         let mut next = std::pin::pin!(stream.room(1));
         assert!(futures::poll!(&mut next).is_pending());

@@ -14,6 +14,7 @@ use anchorhold_storage::GroupId;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
+use crate::health::leadership::STUCK_AFTER;
 use crate::host::registry::Registry;
 use crate::replica::Replica;
 use crate::replica::leader::LeaderPosition;
@@ -26,6 +27,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// and so on ticks too.
 const TICKS_PER_POLL: u32 = 20;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// So many failed polls in a row count as a denial, if they took [`STUCK_AFTER`].
+const FAILURES_MAX: u32 = 3;
 
 /// Asks a node which of these groups it leads, each given as (shard, incarnation). For each that it
 /// leads, the response has its position and whether it is quiesced.
@@ -57,8 +60,26 @@ struct Schedule {
     connected_ticks: u32,
     /// Whether a poll of all groups is due.
     is_due: bool,
-    /// At most one poll.
-    in_flight: JoinSet<()>,
+    /// At most one poll, which returns whether it failed.
+    in_flight: JoinSet<bool>,
+    /// Polls that have failed in a row, and the ticks since the first.
+    failures: (u32, u32),
+}
+
+impl Schedule {
+    fn count_failures(&mut self, has_failed: Option<bool>) {
+        let (polls, ticks) = self.failures;
+        self.failures = match has_failed {
+            Some(false) => (0, 0),
+            Some(true) => (polls.saturating_add(1), ticks),
+            None => (polls, ticks.saturating_add(polls.min(1))),
+        };
+    }
+
+    /// Whether one more failure counts as a denial: a stuck leader could not tell its followers.
+    fn is_failing(&self, slack: Duration) -> bool {
+        FAILURES_MAX <= self.failures.0 && STUCK_AFTER + 4 * slack <= TICK * self.failures.1
+    }
 }
 
 /// What one peer is asked.
@@ -84,14 +105,17 @@ pub(crate) async fn run(registry: Arc<Registry>) {
             let ticks = if peer.liveness().take_connected() { 0 } else { schedule.connected_ticks };
             schedule.connected_ticks = TICKS_PER_POLL.min(ticks + 1);
             schedule.is_due |= tick == 0 || schedule.connected_ticks.is_power_of_two();
-            schedule.in_flight.try_join_next();
+            let has_failed = schedule.in_flight.try_join_next().and_then(Result::ok);
+            // The failure detector already speaks for a lost peer.
+            schedule.count_failures(if peer.is_lost() { Some(false) } else { has_failed });
             if schedule.in_flight.is_empty() && !peer.is_lost() {
                 ready.insert(node, std::mem::take(&mut schedule.is_due));
             }
         }
         for (node, poll) in plan(&registry, &ready) {
-            let poll = send(Arc::clone(&registry), node, poll);
-            schedules.entry(node).or_default().in_flight.spawn(poll);
+            let schedule = schedules.entry(node).or_default();
+            let is_failing = schedule.is_failing(registry.fitness().slack());
+            schedule.in_flight.spawn(send(Arc::clone(&registry), node, poll, is_failing));
         }
     }
 }
@@ -121,10 +145,14 @@ fn plan(registry: &Registry, ready: &BTreeMap<NodeId, bool>) -> BTreeMap<NodeId,
     polls
 }
 
-async fn send(registry: Arc<Registry>, node: NodeId, Poll { followers, mut behind }: Poll) {
+async fn send(registry: Arc<Registry>, node: NodeId, poll: Poll, is_failing: bool) -> bool {
+    let (Poll { followers, mut behind }, mut has_failed) = (poll, false);
     if !followers.is_empty() {
         let call = LeadsCall(followers.iter().map(|(replica, _)| name(replica)).collect());
-        let response = registry.peers().ask(node, &call, CALL_TIMEOUT).await.unwrap_or_default();
+        let response = registry.peers().ask(node, &call, CALL_TIMEOUT).await;
+        has_failed = response.is_err();
+        let denials = if is_failing { followers.len() } else { 0 };
+        let response = response.unwrap_or_else(|_| vec![None; denials]);
         for ((replica, term), claim) in followers.into_iter().zip(response) {
             replica.note_leader_claim(term, claim.is_some_and(|(at, _)| term <= at.term));
             if claim.is_some_and(|(at, _)| !replica.has_reached(at)) {
@@ -135,6 +163,7 @@ async fn send(registry: Arc<Registry>, node: NodeId, Poll { followers, mut behin
     if !behind.is_empty() {
         drop(registry.peers().ask(node, &HeartbeatCall(behind), CALL_TIMEOUT).await);
     }
+    has_failed
 }
 
 fn name(replica: &Replica) -> (u64, u32) {
@@ -164,4 +193,22 @@ pub(crate) fn answer_heartbeat(
         leader.inspect(|leader| leader.send_heartbeat()).is_some()
     };
     groups.into_iter().map(send).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn polls_that_fail_for_ten_seconds_are_a_denial_unless_the_nodes_are_busy() {
+        let mut schedule = Schedule::default();
+        for _ in 0..5 {
+            assert!(!schedule.is_failing(Duration::ZERO));
+            schedule.count_failures(Some(true));
+            (0..TICKS_PER_POLL).for_each(|_| schedule.count_failures(None));
+        }
+        assert!(schedule.is_failing(Duration::ZERO) && !schedule.is_failing(CALL_TIMEOUT));
+        schedule.count_failures(Some(false));
+        assert!(!schedule.is_failing(Duration::ZERO));
+    }
 }

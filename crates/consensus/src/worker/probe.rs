@@ -3,12 +3,15 @@
 //! A node *watches* the other voters of the groups in which it votes, and the nodes that a call waits
 //! for. Every response is a sign of life, so a watched node gets a probe only after a tick
 //! without one, and every 250 ms to measure the round trip. At most one probe to a peer is in flight.
-//! From format 3 on the round trips to all nodes of the region are measured too.
+//! From format 3 on the round trips to all nodes of the region are measured too. The data stream of
+//! every peer is probed once a second (`streams`).
 //!
 //! Invariant: no read and no acknowledgement depends on a probe.
 //!
 //! Not here: the timeout (`health::liveness`), what is slow (`health::slow_link`), replacing
 //! leaders (`election`).
+
+mod streams;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +21,12 @@ use anchorhold_model::NodeId;
 use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 
+use self::streams::StreamProbes;
 use crate::format::{protocol, wire};
 use crate::health::liveness::{Delays, Detector, LAG_CAP, Observation, TICK, TIMER_SLACK, slack};
 use crate::health::slow_link::RegionLinks;
-use crate::health::window::Window;
+use crate::health::starvation::{Starvation, usual_lag};
+use crate::health::window::{SPAN, Window};
 use crate::host::registry::Registry;
 use crate::transport::Peer;
 
@@ -47,6 +52,10 @@ struct Target {
     probe: Option<JoinHandle<Option<Probed>>>,
     round_trips: Window,
     delays: Option<Delays>,
+    delays_at: Duration,
+    starvation: Starvation,
+    is_starved: bool,
+    streams: StreamProbes,
 }
 
 /// One run of the timer.
@@ -66,6 +75,7 @@ pub(crate) async fn keep(registry: Arc<Registry>) {
     let mut targets: BTreeMap<NodeId, Target> = BTreeMap::new();
     let (mut lags, mut recent_lag) = (Window::default(), Duration::ZERO);
     let (mut before, mut round_at) = (clock.monotonic(), Duration::ZERO);
+    let mut starvation = Starvation::default();
     loop {
         tokio::time::sleep(TICK).await;
         let now = clock.monotonic();
@@ -81,13 +91,19 @@ pub(crate) async fn keep(registry: Arc<Registry>) {
             round_at = now + ROUND;
             targets.retain(|node, _| peers.contains_key(node));
             judge_link(&registry, &mut targets, mean_lag);
+            let usual = judge_starvation(&mut targets, now, timer_lag);
+            if starvation.observe(now, mean_lag, usual)
+                && protocol::FORMAT_7 <= registry.peers().stamp.version()
+            {
+                registry.fitness().note_starved();
+            }
         }
         let mut lag_max = timer_lag;
         for (node, peer) in &peers {
             let target = targets.entry(*node).or_default();
             target.tick(&registry, peer, tick);
             if now < target.watched_until && !peer.is_lost() {
-                lag_max = lag_max.max(target.timer_lag());
+                lag_max = lag_max.max(target.excused_lag());
             }
         }
         registry.fitness().set_slack(slack(timer_lag), slack(lag_max));
@@ -122,7 +138,29 @@ fn judge_link(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, timer
     }
 }
 
+/// Decides which peers are starved. Returns the usual timer lag of this node and those that it probes.
+fn judge_starvation(
+    targets: &mut BTreeMap<NodeId, Target>,
+    now: Duration,
+    own_lag: Duration,
+) -> Duration {
+    let probed = targets.values().filter(|it| it.is_measured || now < it.watched_until);
+    // A peer without a recent report may be as busy as can be.
+    let lags = probed.map(|it| if now < it.delays_at + SPAN { it.timer_lag() } else { LAG_CAP });
+    let usual = usual_lag(lags.chain([own_lag]).collect());
+    for target in targets.values_mut() {
+        target.is_starved = target.starvation.observe(now, target.timer_lag(), usual);
+    }
+    usual
+}
+
 impl Target {
+    /// The timer lag that lengthens timeouts. A starved peer gets no more time, so its leaders are replaced
+    /// even if it cannot transfer them.
+    fn excused_lag(&self) -> Duration {
+        if self.is_starved { Duration::ZERO } else { self.timer_lag() }
+    }
+
     /// The timer lag that the peer last reported.
     fn timer_lag(&self) -> Duration {
         self.delays.unwrap_or_default().timer_lag.min(LAG_CAP)
@@ -137,20 +175,28 @@ impl Target {
             self.watched_until = now + WATCHED_FOR;
         }
         let is_watched = now < self.watched_until;
-        let timer_lag = tick.timer_lag.max(self.timer_lag());
+        let timer_lag = tick.timer_lag.max(self.excused_lag());
         peer.liveness().set_slack(slack(timer_lag));
         let round_trip = self.round_trips.mean(PROBE_TIMEOUT);
         if !round_trip.is_zero() {
             peer.liveness().set_round_trip(round_trip);
         }
-        let is_heard = registry.peers().judge(peer, |is_heard| {
-            let seen = Observation { now, elapsed, is_heard, is_watched, round_trip, timer_lag };
-            self.detector.observe(seen, config)
+        let peers = registry.peers();
+        let streams = peer.take_streams(peers.has_receipts());
+        let is_heard = peers.judge(peer, |is_heard| {
+            let seen =
+                Observation { now, elapsed, is_heard, is_watched, round_trip, timer_lag, streams };
+            (self.detector.observe(seen, config), self.detector.is_blocked())
         });
+        peer.reconnect(self.detector.stalled());
+        self.streams.probe_data(peers, peer, now, streams.is_data_heard);
+        self.streams.replace_dead(peers, peer, self.detector.is_down());
         if peer.refuses() {
             return self.detector.confirm_suspicion();
         }
-        let is_due = is_watched && !is_heard || tick.is_round && (is_watched || self.is_measured);
+        // A request may go without a response, but a probe only on a stalled stream.
+        let is_probed = is_watched || self.is_measured || streams.is_control_waiting;
+        let is_due = is_watched && !is_heard || tick.is_round && is_probed;
         if is_due && self.probe.is_none() {
             let (peer, clock) = (Arc::clone(peer), Arc::clone(&registry.parts().seams.clock));
             self.probe = Some(tokio::spawn(async move {
@@ -170,8 +216,10 @@ impl Target {
         };
         self.probe = None;
         if let Ok(Some((round_trip, delays))) = ended {
-            self.round_trips.push(now, round_trip);
-            self.delays = Some(delays);
+            if round_trip <= PROBE_TIMEOUT {
+                self.round_trips.push(now, round_trip);
+            }
+            (self.delays, self.delays_at) = (Some(delays), now);
         }
     }
 }

@@ -21,7 +21,7 @@ fn only_probes() -> ConsensusConfig {
 }
 
 /// A shard whose three replicas have one anchor, and the number of its leader.
-async fn led_shard(cluster: &TestCluster) -> (ShardId, usize) {
+pub(crate) async fn led_shard(cluster: &TestCluster) -> (ShardId, usize) {
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let id = cluster.write(shard, 1).await;
     for node in &cluster.nodes {

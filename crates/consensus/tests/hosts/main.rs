@@ -16,6 +16,7 @@ mod faults;
 mod fencing;
 mod fitness;
 mod followers;
+mod gray_failures;
 mod log_bytes;
 mod members;
 mod merge;

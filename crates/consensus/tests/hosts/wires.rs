@@ -18,6 +18,9 @@ use tokio::time::Sleep;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
+const PACKET_BYTES: usize = 1_450;
+const NARROW_PACKET_TIME: Duration = Duration::from_millis(20);
+
 /// Addresses from and to.
 type Direction = (String, String);
 
@@ -37,6 +40,12 @@ struct State {
     clogged_at: Option<u64>,
     /// A node, and how long each write waits on its connections.
     slow: Option<(String, Duration)>,
+    /// Directions in which a connection stalls for good at its first large packet.
+    small_only: BTreeSet<Direction>,
+    /// A node to which each connection carries one packet in [`NARROW_PACKET_TIME`].
+    narrow: Option<String>,
+    /// Connections of an earlier generation are dead.
+    generation: u32,
     /// Tasks whose transfer is held until the links heal.
     held: Vec<Waker>,
 }
@@ -62,12 +71,29 @@ impl Wires {
         self.0.lock().slow = Some((node.to_owned(), delay));
     }
 
+    /// Packets of over 1,450 bytes vanish on their way from one node to the other.
+    pub(crate) fn drop_large(&self, from: &str, to: &str) {
+        self.0.lock().small_only.insert((from.to_owned(), to.to_owned()));
+    }
+
+    /// Each connection to a node carries at most 72 kB/s.
+    pub(crate) fn narrow(&self, node: &str) {
+        self.0.lock().narrow = Some(node.to_owned());
+    }
+
+    /// All open connections fall silent for good, and new ones work.
+    pub(crate) fn kill_connections(&self) {
+        self.0.lock().generation += 1;
+    }
+
     /// All links are whole again.
     pub(crate) fn heal(&self) {
         let mut state = self.0.lock();
         state.cut.clear();
         state.clogged_at = None;
         state.slow = None;
+        state.narrow = None;
+        state.small_only.clear();
         state.held.drain(..).for_each(Waker::wake);
     }
 
@@ -102,7 +128,7 @@ impl Dial for WireDial {
                     return Err(io::ErrorKind::ConnectionRefused.into());
                 }
                 let stream = TcpStream::connect(&ends.1).await?;
-                Ok::<_, io::Error>(TokioIo::new(Wire { stream, ends, wires, sent: 0, delay: None }))
+                Ok::<_, io::Error>(TokioIo::new(Wire::new(stream, ends, wires)))
             }
         });
         let endpoint = endpoint.connect_timeout(Duration::from_secs(1)).tcp_nodelay(true);
@@ -119,9 +145,27 @@ struct Wire {
     sent: u64,
     /// What the next write waits for.
     delay: Option<Pin<Box<Sleep>>>,
+    /// `None` once it has lost a large packet.
+    generation: Option<u32>,
 }
 
 impl Wire {
+    fn new(stream: TcpStream, ends: Arc<Direction>, wires: Wires) -> Self {
+        let generation = Some(wires.0.lock().generation);
+        Self { stream, ends, wires, sent: 0, delay: None, generation }
+    }
+
+    /// Whether the connection is dead, or dies of these bytes.
+    fn is_dead(&mut self, is_write: bool, bytes: usize) -> bool {
+        let state = self.wires.0.lock();
+        let (own, peer) = &*self.ends;
+        let way = if is_write { (own, peer) } else { (peer, own) };
+        if PACKET_BYTES < bytes && state.small_only.iter().any(|(from, to)| (from, to) == way) {
+            self.generation = None;
+        }
+        self.generation != Some(state.generation)
+    }
+
     /// Whether nothing passes in a direction; then the task is woken when the links heal.
     fn is_held(&self, from: &str, to: &str, context: &Context<'_>) -> bool {
         let mut state = self.wires.0.lock();
@@ -143,7 +187,13 @@ impl AsyncRead for Wire {
         if self.is_held(&self.ends.1, &self.ends.0, context) {
             return Poll::Pending;
         }
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        let before = buffer.filled().len();
+        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        if self.is_dead(false, buffer.filled().len() - before) {
+            buffer.set_filled(before);
+            return Poll::Pending;
+        }
+        Poll::Ready(read)
     }
 }
 
@@ -153,12 +203,15 @@ impl AsyncWrite for Wire {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.is_held(&self.ends.0, &self.ends.1, context) {
+        if self.is_held(&self.ends.0, &self.ends.1, context) || self.is_dead(true, bytes.len()) {
             return Poll::Pending;
         }
         let slow = self.wires.0.lock().slow.clone();
         let slow = slow.filter(|(node, _)| *node == self.ends.0 || *node == self.ends.1);
-        if let Some((_, delay)) = slow {
+        let is_narrow = self.wires.0.lock().narrow.as_ref() == Some(&self.ends.1);
+        let bytes = if is_narrow { &bytes[..bytes.len().min(PACKET_BYTES)] } else { bytes };
+        let packet_time = (is_narrow && bytes.len() == PACKET_BYTES).then_some(NARROW_PACKET_TIME);
+        if let Some(delay) = slow.map(|(_, delay)| delay).or(packet_time) {
             let sleep = self.delay.get_or_insert_with(|| Box::pin(tokio::time::sleep(delay)));
             ready!(sleep.as_mut().poll(context));
         }
@@ -191,7 +244,7 @@ async fn a_held_connection_starts_no_task_and_is_woken_once_when_its_link_heals(
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (wires, ends) = (Wires::default(), Arc::new(("a".to_owned(), "b".to_owned())));
-    let mut wire = Wire { stream, ends, wires: wires.clone(), sent: 0, delay: None };
+    let mut wire = Wire::new(stream, ends, wires.clone());
     let wakes = Arc::new(Wakes(Mutex::new(0)));
     let waker = Waker::from(wakes.clone());
     let context = &mut Context::from_waker(&waker);

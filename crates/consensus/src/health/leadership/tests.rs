@@ -48,6 +48,11 @@ fn a_voter_campaigns_in_its_turn_once_the_leader_is_gone() {
         (View { shard: 1, ..view(Lost, "l.u") }, Campaign(LeaderLost)),
         (view(Lost, "lu."), WaitUntil(UNHEALTHY_DELAY)),
         (View { now: UNHEALTHY_DELAY, ..view(Lost, "lu.") }, Campaign(LeaderLost)),
+        (View { is_preferred: true, ..view(Lost, "lu.") }, Campaign(LeaderLost)),
+        (
+            View { is_preferred: true, is_impaired: true, ..view(Lost, "lu...") },
+            WaitUntil(UNHEALTHY_DELAY),
+        ),
         (view(Lost, "luu"), Campaign(LeaderLost)),
         // Five voters.
         (view(Lost, "l..l."), Campaign(LeaderLost)),
@@ -136,4 +141,11 @@ fn a_pre_vote_is_granted_only_if_the_leader_is_gone_here_too() {
     for (view, request, expected) in table {
         assert_eq!(decide(&view, Some(request)), expected, "{request:?} {view:#?}");
     }
+}
+
+#[test]
+fn a_leader_whose_entries_wait_in_a_narrow_link_is_not_stuck() {
+    let waiting = |send_delay| View { waited: 30 * SECOND, send_delay, ..view(Own, "...") };
+    assert_eq!(resignation(&waiting(29 * SECOND)), None);
+    assert_eq!(resignation(&waiting(SECOND)), Some(Stuck));
 }

@@ -1,0 +1,73 @@
+//! Probes the data stream of one peer, and replaces its connections when they are dead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use tokio::task::JoinSet;
+
+use crate::transport::stream::Answer;
+use crate::transport::{Peer, Peers};
+
+/// Time between two probes of the data stream.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two padded ones. Only an idle stream needs them, and they take from a narrow link.
+const PADDED_INTERVAL: Duration = Duration::from_secs(5);
+/// A data stream that has been quiet for this long is not known to move bytes.
+const QUIET_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub(super) struct StreamProbes {
+    /// It has no timeout, because it waits behind all entries that are queued.
+    in_flight: Option<Answer>,
+    sent_at: Duration,
+    padded_at: Duration,
+    heard_at: Duration,
+    /// How long the last probe waited while the stream moved bytes.
+    last_delay: Duration,
+    delay: Duration,
+    /// At most one attempt to reach a peer that is down over a new connection.
+    second_connection: JoinSet<bool>,
+}
+
+impl StreamProbes {
+    /// Sends a probe if one is due, and measures how long entries wait in the stream.
+    pub(super) fn probe_data(&mut self, peers: &Peers, peer: &Peer, now: Duration, is_heard: bool) {
+        let is_over =
+            |probe: &mut Answer| probe.is_delivered() || probe.wait().now_or_never().is_some();
+        if self.in_flight.take_if(is_over).is_some() {
+            self.last_delay = std::mem::take(&mut self.delay);
+        }
+        if is_heard {
+            self.heard_at = now;
+            if self.in_flight.is_some() {
+                self.delay = now.saturating_sub(self.sent_at);
+            }
+        }
+        let is_moving = now < self.heard_at + QUIET_MAX;
+        let delay = if is_moving { self.delay.max(self.last_delay) } else { Duration::ZERO };
+        peer.liveness().set_send_delay(delay);
+        if self.in_flight.is_none() && self.sent_at + PROBE_INTERVAL <= now {
+            let is_padded = peers.has_receipts() && self.padded_at + PADDED_INTERVAL <= now;
+            if is_padded {
+                self.padded_at = now;
+            }
+            (self.in_flight, self.sent_at) = (peer.data.probe(is_padded).ok(), now);
+        }
+    }
+
+    /// While a peer is down, tries whether a new connection would reach it.
+    pub(super) fn replace_dead(&mut self, peers: &Arc<Peers>, peer: &Arc<Peer>, is_down: bool) {
+        // A stream without a connection dials by itself.
+        if !is_down || !peer.control.is_connected() {
+            if !self.second_connection.is_empty() {
+                self.second_connection = JoinSet::new();
+            }
+        } else if let Some(Ok(true)) = self.second_connection.try_join_next() {
+            peer.reset_connections();
+        } else if self.second_connection.is_empty() {
+            let (peers, peer) = (Arc::clone(peers), Arc::clone(peer));
+            self.second_connection.spawn(async move { peers.try_new_connection(&peer).await });
+        }
+    }
+}
