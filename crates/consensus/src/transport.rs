@@ -1,7 +1,8 @@
 //! The links between this node and its peers.
 //!
 //! Per peer there are two streams, each on a connection of its own: control (heartbeats, votes,
-//! read indexes) and data (entries). Snapshots, calls and what is passed on for clients use further
+//! read indexes, the catalog's entries) and data (all other entries).
+//! Snapshots, calls and what is passed on for clients use further
 //! connections: on one of them a short answer waits until all before it has gone. The first
 //! message each way is the handshake; a peer of another cluster or another format, one that
 //! expected somebody else at this address, or one behind a failover's fence, is refused.
@@ -105,6 +106,8 @@ pub(crate) struct Peer {
     calls: ChannelSlot,
     /// Of calls for clients.
     forwards: ChannelSlot,
+    /// Of snapshots.
+    bulk: ChannelSlot,
 }
 
 impl Peers {
@@ -270,6 +273,7 @@ impl Peers {
                 place,
                 calls: ChannelSlot::default(),
                 forwards: ChannelSlot::default(),
+                bulk: ChannelSlot::default(),
             })
         });
     }
@@ -481,9 +485,9 @@ impl CallKind {
 }
 
 impl Peer {
-    /// A channel of its own for one snapshot.
+    /// The channel of snapshots. Only those that begin within a few seconds share a connection.
     pub(crate) fn bulk_channel(&self, dial: &dyn Dial) -> Result<Channel, String> {
-        self.place.dial(dial)
+        self.bulk.get(&self.place, dial)
     }
 }
 

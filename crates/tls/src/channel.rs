@@ -39,6 +39,9 @@ where
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(timeout);
     tcp.set_keepalive(endpoint.get_tcp_keepalive());
+    // This ends a single dead connection to a peer. Unlike a ping, it spares one that is only slow.
+    #[cfg(target_os = "linux")]
+    tcp.set_tcp_user_timeout(name.is_some().then_some(std::time::Duration::from_secs(10)));
     let shared = Arc::new((handshake, on_failure, name));
     let connect = service_fn(move |uri: Uri| {
         let (connecting, shared) = (tcp.clone().oneshot(uri), Arc::clone(&shared));

@@ -30,6 +30,8 @@ const LATE_AFTER: Duration = Duration::from_millis(250);
 const HUNG_AFTER: Duration = Duration::from_secs(8);
 /// How soon a failed lookup is repeated unasked, so that the report ends when DNS is back.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// After so many retries that no connection has asked for, the name may be that of a removed node.
+const RETRIES_MAX: u32 = 720;
 /// At so many names, those that no channel uses are forgotten.
 const NAMES_MAX: usize = 4_096;
 
@@ -159,12 +161,16 @@ async fn run_lookups(
         }
         state.send_modify(|state| state.error = error);
     };
+    let mut retries = 0;
     loop {
-        if has_failed() {
-            let _ = timeout(RETRY_INTERVAL, until_wanted(&state)).await;
+        if has_failed() && retries < RETRIES_MAX {
+            let is_wanted = timeout(RETRY_INTERVAL, until_wanted(&state)).await.is_ok();
+            retries = if is_wanted { 0 } else { retries + 1 };
             state.send_modify(|state| state.is_pending = true);
         } else {
+            state.send_modify(|state| state.error = None);
             until_wanted(&state).await;
+            retries = 0;
         }
         let mut lookup = look_up(name.clone());
         let mut in_time = timeout(LATE_AFTER, &mut lookup).await;

@@ -127,8 +127,8 @@ pub(crate) struct View {
     pub(crate) is_stalled: bool,
     /// How long a leader's work has waited without progress.
     pub(crate) waited: Duration,
-    /// How much of that a narrow link to a voter explains. Another leader would need that link too.
-    pub(crate) send_delay: Duration,
+    /// The voters for which entries wait in a narrow link. Another leader would need that link too.
+    pub(crate) congested: Vec<u64>,
     /// Whether a leader has had no quorum, or a ReadIndex has failed, and none has succeeded since.
     pub(crate) is_unconfirmed: bool,
     /// The voter to which an unhealthy leader should transfer.
@@ -201,7 +201,9 @@ pub(crate) fn resignation(view: &View) -> Option<Resignation> {
     } else if view.is_stalled && view.is_waiting() && others().next().is_some() {
         Some(Resignation::Stalled)
     } else {
-        let is_stuck = STUCK_AFTER + view.slack + view.send_delay <= view.waited;
+        let waits_for_link = !view.congested.is_empty()
+            && !view.has_quorum(|voter| !voter.is_lost && !view.congested.contains(&voter.id));
+        let is_stuck = STUCK_AFTER + view.slack <= view.waited && !waits_for_link;
         (is_stuck && has_successor).then_some(Resignation::Stuck)
     }
 }

@@ -35,6 +35,7 @@ pub(super) struct StallTimers {
     data: Duration,
     /// The same across all data connections.
     data_total: Duration,
+    silent: Duration,
     pub(super) stalled: Stalled,
     pub(super) is_blocked: bool,
 }
@@ -61,7 +62,8 @@ impl StallTimers {
         };
         let is_failing = seen.has_receipts && is_quiet && !is_silent;
         self.is_blocked |= expires(&mut self.data_total, is_failing, 2 * timeout);
-        self.is_blocked &= is_quiet;
+        // A peer that has stopped altogether is only silent.
+        self.is_blocked &= !expires(&mut self.silent, is_silent, timeout) && is_quiet;
     }
 }
 
@@ -97,6 +99,7 @@ mod tests {
             ("qqqqqqqqqq..", "...D...BBB.."),
             ("qqqqxxxxxx..", "...D...BBB.."),
             ("qqqssssssxq.", "............"),
+            ("qqqqqqqqsssss", "...D...BBBB.."),
             ("ccc.cccc....", ".......C...."),
         ] {
             assert_eq!(run(seconds, true), expected, "{seconds}");

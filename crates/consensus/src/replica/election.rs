@@ -28,6 +28,8 @@ use crate::health::liveness::Verdict;
 
 /// The wait after a failed attempt doubles from the first figure up to the second.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(3));
+/// A link is congested if it moves bytes, but entries wait this long in it.
+const CONGESTED_AFTER: Duration = Duration::from_secs(2);
 
 /// What the replicas of a node ask of its workers, and the elections that they have started.
 #[derive(Default)]
@@ -119,9 +121,11 @@ impl Replica {
         };
         let is_voter = stored.voter_ids().chain(committed.voter_ids()).any(|voter| voter == id);
         let is_decided = |granted: u64| granted < term || granted == term && leader.is_some();
-        let peers = stored.voter_ids().filter(|_| !state.waited.is_zero()).filter_map(node_of);
-        let delays = peers.filter_map(|node| Some(self.peers.get(node)?.liveness().send_delay()));
-        let send_delay = delays.max().unwrap_or_default();
+        let congested = stored.voter_ids().filter(|_| !state.waited.is_zero()).filter(|id| {
+            let peer = node_of(*id).and_then(|node| self.peers.get(node));
+            peer.is_some_and(|peer| CONGESTED_AFTER <= peer.liveness().send_delay())
+        });
+        let congested = congested.collect();
         View {
             now,
             slack: self.fitness.slack(),
@@ -141,7 +145,7 @@ impl Replica {
             grant: state.grant.filter(|(term, _)| !is_decided(*term)).map(|(_, grant)| grant),
             is_stalled: self.is_stalled(),
             waited: if state.progress.0 == term { state.waited } else { Duration::ZERO },
-            send_delay,
+            congested,
             is_unconfirmed: self.has_lost_quorum_in(term) || self.rounds.has_failed(),
             transfer_to: state.transfer_to,
         }

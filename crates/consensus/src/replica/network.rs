@@ -268,9 +268,14 @@ impl ReplicaClient {
         self.ask(&peer.control, question, timeout).await.map(drop)
     }
 
+    /// The catalog's entries go with the heartbeats, so that no revocation waits behind queued maps.
+    fn uses_control_stream(&self) -> bool {
+        self.heartbeat || ShardId(self.group.shard) == ShardId::CATALOG
+    }
+
     /// What carries appends to a peer.
     fn stream<'p>(&self, peer: &'p Peer) -> &'p LinkStream {
-        if self.heartbeat { &peer.control } else { &peer.data }
+        if self.uses_control_stream() { &peer.control } else { &peer.data }
     }
 
     /// Sends one append; the returned future waits for its answer.
@@ -283,9 +288,9 @@ impl ReplicaClient {
         let may_wait = self.heartbeat && !self.read_rounds.is_any();
         let question = self.question(MessageKind::Append, message, may_wait);
         let answer = stream.ask(question).map_err(unreachable)?;
-        let is_heartbeat = self.heartbeat;
+        let is_control = self.uses_control_stream();
         Ok(async move {
-            let answer = content(if is_heartbeat {
+            let answer = content(if is_control {
                 answer.receive(timeout.into()).await
             } else {
                 answer.receive_after_delivery(timeout.into()).await

@@ -199,6 +199,7 @@ impl Peer {
         tracing::warn!(%node, "the connections to a peer are dead, and are replaced by new ones");
         self.reconnect(Stalled { control: true, data: true });
         self.calls.clear();
+        self.bulk.clear();
         self.liveness().reset.notify_waiters();
     }
 }

@@ -91,11 +91,11 @@ pub(crate) async fn keep(registry: Arc<Registry>) {
             round_at = now + ROUND;
             targets.retain(|node, _| peers.contains_key(node));
             judge_link(&registry, &mut targets, mean_lag);
-            let usual = judge_starvation(&mut targets, now, timer_lag);
-            if starvation.observe(now, mean_lag, usual)
-                && protocol::FORMAT_7 <= registry.peers().stamp.version()
-            {
-                registry.fitness().note_starved();
+            if protocol::FORMAT_7 <= registry.peers().stamp.version() {
+                let usual = judge_starvation(&mut targets, now, timer_lag);
+                if starvation.observe(now, mean_lag, usual) {
+                    registry.fitness().note_starved();
+                }
             }
         }
         let mut lag_max = timer_lag;

@@ -35,7 +35,8 @@ pub struct PlacementSettings {
     /// unavailable, leaders are spread over the other zones. If the list is empty, leaders are spread
     /// over all zones.
     pub leader_zones: Vec<String>,
-    /// An operator (a scheduled change of a shard) is canceled if it takes longer than this.
+    /// An operator (a scheduled change of a shard) is canceled if it takes longer than this. A copy to
+    /// the paired region gets a second more for each 20 kB.
     pub operator_ms_max: u64,
     /// At most this many operators run at once.
     pub operators_max: usize,

@@ -136,6 +136,14 @@ impl Links {
         self.cut.contains(&(one.min(other), one.max(other)))
     }
 
+    /// Names the nodes on which no quorum may rely although they are up, as the end of a sentence.
+    pub(crate) fn unchecked_note(&self) -> String {
+        match &Vec::from_iter(self.unchecked.iter().copied())[..] {
+            [] => String::new(),
+            nodes => format!(" (no response to a check of links or disk: {})", list(nodes)),
+        }
+    }
+
     /// The cut links, and the certificates that some node would refuse.
     pub(crate) fn problems(&self) -> Vec<String> {
         let cut = self.cut.difference(&self.delivery.blocked).map(|(one, other)| {

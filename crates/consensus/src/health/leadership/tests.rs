@@ -145,7 +145,7 @@ fn a_pre_vote_is_granted_only_if_the_leader_is_gone_here_too() {
 
 #[test]
 fn a_leader_whose_entries_wait_in_a_narrow_link_is_not_stuck() {
-    let waiting = |send_delay| View { waited: 30 * SECOND, send_delay, ..view(Own, "...") };
-    assert_eq!(resignation(&waiting(29 * SECOND)), None);
-    assert_eq!(resignation(&waiting(SECOND)), Some(Stuck));
+    let waiting = |congested| View { waited: 30 * SECOND, congested, ..view(Own, "...") };
+    assert_eq!(resignation(&waiting(vec![1, 3])), None);
+    assert_eq!(resignation(&waiting(vec![3])), Some(Stuck), "a quorum has good links");
 }

@@ -241,9 +241,10 @@ fn quorum_risk(survey: &Survey, node_id: NodeId) -> Option<wire::Blocked> {
     (!shards.is_empty()).then(|| wire::Blocked {
         cause: "quorum at risk".to_owned(),
         detail: format!(
-            "no quorum without {}{}",
+            "no quorum without {}{}{}",
             words::list(&stopped, stopped.len() as u64),
-            sick_disks(survey)
+            sick_disks(survey),
+            survey.links.unchecked_note()
         ),
         remedy: "`anchorhold cluster status` names the missing voters; resume other drained nodes"
             .to_owned(),
