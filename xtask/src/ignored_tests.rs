@@ -21,7 +21,12 @@ pub(crate) fn run(root: &Path, filters: &[&str]) -> anyhow::Result<Done> {
     let list = [&CARGO_TEST[..], &["--list", "--ignored"], filters].concat();
     let listing = output(root, "cargo", &list)?;
     let names = Vec::from_iter(listing.lines().filter_map(|line| line.strip_suffix(": test")));
-    ensure!(!names.is_empty(), "no ignored test matches");
+    for filter in filters.iter().chain(&[""]) {
+        ensure!(
+            names.iter().any(|name| name.contains(filter)),
+            "no ignored test matches `{filter}`"
+        );
+    }
     let cargo_test = |flags: &[&str], names: &[&str]| {
         let mut command = without_package_variables("cargo");
         command.current_dir(root).args(CARGO_TEST).arg("--exact").args(flags).args(names);
@@ -72,10 +77,13 @@ fn is_available(need: &str) -> anyhow::Result<bool> {
             unshare.args(["--user", "--map-root-user", "--net", "--mount", "true"]);
             Ok(unshare.output().is_ok_and(|output| output.status.success()))
         }
+        "network tools" => Ok(["ip", "ss", "nft", "nsenter", "curl"]
+            .iter()
+            .all(|tool| Command::new(tool).arg("-V").output().is_ok())),
         _ if need.starts_with("ANCHORHOLD_") && !need.contains(' ') => {
             Ok(std::env::var_os(need).is_some())
         }
-        _ => bail!("`{need}` is not `Linux`, `user namespaces` or one of our variables"),
+        _ => bail!("`{need}` is no need that docs/internals/testing.md lists"),
     }
 }
 

@@ -186,7 +186,9 @@ fn sim(root: &Path, arguments: &[String]) -> Report {
     let mut report = Report::default();
     report.run("simulation", || {
         if let ["test", rest @ ..] = &arguments[..] {
-            return cargo_test(&[&["--", "--include-ignored"][..], rest].concat());
+            // Only Linux replays a seed exactly.
+            let skip = (!cfg!(target_os = "linux")).then_some("--skip=the_same_run");
+            return cargo_test(&[&["--", "--include-ignored"][..], skip.as_slice(), rest].concat());
         }
         // This builds the simulator too. `cargo run` would select other features of its dependencies.
         cargo_test(&["--no-run"])?;

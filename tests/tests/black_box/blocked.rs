@@ -92,6 +92,7 @@ async fn until_removed(rpc: &Rpc, node_id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: drains one of four nodes"]
 async fn a_node_that_cannot_leave_names_what_it_waits_for() {
     let mut cluster = TestCluster::start_topology(two_one_one(), IMPATIENT).await.unwrap();
     cluster.account(SHARDS).await.unwrap();
@@ -137,6 +138,7 @@ async fn a_node_that_cannot_leave_names_what_it_waits_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: drains one of four nodes"]
 async fn a_node_that_waits_for_a_limit_names_it() {
     let config = format!("{IMPATIENT}incoming_max = 0\n");
     let cluster = TestCluster::start_topology(two_one_one(), &config).await.unwrap();

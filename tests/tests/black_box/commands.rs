@@ -434,6 +434,7 @@ fn exported(shell: &Shell, file: &str, count: usize) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs benchmarks"]
 async fn benches_measure_what_they_say() {
     let cluster = shared().await;
     let account = cluster.account(2).await.unwrap();
@@ -453,6 +454,7 @@ async fn benches_measure_what_they_say() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs benchmarks"]
 async fn benches_of_a_crowd_and_of_many_accounts_do_their_work() {
     let cluster = shared().await;
     let shell = Shell::new(&cluster, &cluster.account(1).await.unwrap());
@@ -475,6 +477,7 @@ async fn benches_of_a_crowd_and_of_many_accounts_do_their_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs benchmarks"]
 async fn a_bench_that_is_told_to_end_lets_the_scheduler_go_on() {
     let cluster = shared().await;
     let shell = Shell::new(&cluster, &cluster.account(1).await.unwrap());
@@ -560,6 +563,7 @@ async fn until_json<T>(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: administers a cluster of its own"]
 async fn a_zone_of_the_demo_is_not_killed_while_endpoints_name_another_cluster() {
     let demo = TestCluster::start("").await.unwrap();
     let kill = |endpoint: &str| {
@@ -579,6 +583,7 @@ async fn a_zone_of_the_demo_is_not_killed_while_endpoints_name_another_cluster()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: administers a cluster of its own"]
 async fn an_operator_looks_at_nodes_and_lets_them_rest_and_return() {
     let mut cluster = TestCluster::start(IMPATIENT).await.unwrap();
     let account = cluster.account(6).await.unwrap();
@@ -657,6 +662,7 @@ async fn an_operator_looks_at_nodes_and_lets_them_rest_and_return() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: administers a cluster of its own"]
 async fn an_operator_moves_leaders_and_cuts_and_joins_shards() {
     let cluster = TestCluster::start(IMPATIENT).await.unwrap();
     let account = cluster.account(1).await.unwrap();
@@ -728,6 +734,7 @@ async fn an_operator_moves_leaders_and_cuts_and_joins_shards() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: administers a cluster of its own"]
 async fn an_operator_moves_a_replica_cuts_at_a_key_and_lets_a_node_go() {
     let cluster = TestCluster::start_topology(two_one_one(), IMPATIENT).await.unwrap();
     let account = cluster.account(1).await.unwrap();

@@ -163,6 +163,7 @@ fn is_long() -> bool {
 }
 
 #[tokio::test]
+#[ignore = "slow: drills a cluster of its own"]
 async fn a_drill_passes_a_killed_zone_heals_after_ctrl_c_and_leaves_nothing_behind() {
     let mut site = Site::start(3, None).await;
     let left = "chaos-drill-00000000-set-1-00000000";
@@ -201,6 +202,7 @@ async fn a_drill_passes_a_killed_zone_heals_after_ctrl_c_and_leaves_nothing_behi
 }
 
 #[tokio::test]
+#[ignore = "slow: drills a cluster of its own"]
 async fn a_failed_fault_command_is_healed_and_ends_the_rounds() {
     let site = Site::start(1, None).await;
     let fault = "--fault=echo no such zone; test $DRILL_ROUND = 1";
@@ -213,6 +215,7 @@ async fn a_failed_fault_command_is_healed_and_ends_the_rounds() {
 }
 
 #[tokio::test]
+#[ignore = "slow: drills a cluster of its own"]
 async fn a_node_that_comes_back_from_an_older_copy_has_lost_writes() {
     // With the later copy, the watchers wait a minute for changes that no longer exist.
     for has_accounts in [false].into_iter().chain(is_long().then_some(true)) {
@@ -237,6 +240,7 @@ async fn a_node_that_comes_back_from_an_older_copy_has_lost_writes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: drills a cluster of its own"]
 async fn a_cluster_that_stays_down_does_not_pass() {
     let cases = [(1, &[3][..])].into_iter().chain(is_long().then_some((3, &[2, 3][..])));
     for (zones, codes) in cases {

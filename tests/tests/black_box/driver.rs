@@ -33,6 +33,7 @@ async fn start(directory: &Path, has_hooks: bool) -> Arc<ProcessDriver> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs the chaos driver"]
 async fn a_power_cut_tears_the_file_of_sled_although_a_synced_map_is_larger() {
     let _permit = reserve_nodes(1).await;
     let directory = tempfile::tempdir().unwrap();
@@ -53,6 +54,7 @@ async fn a_power_cut_tears_the_file_of_sled_although_a_synced_map_is_larger() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs the chaos driver"]
 async fn a_node_that_exits_after_the_last_phase_is_reported_restarted_and_read_back() {
     let _permit = reserve_nodes(1).await;
     let temporary = tempfile::tempdir().unwrap();

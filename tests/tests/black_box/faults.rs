@@ -47,6 +47,7 @@ async fn each_node_in_turn_is_killed_under_load_and_nothing_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes of its own cluster"]
 async fn all_nodes_are_killed_at_once_and_nothing_is_lost() {
     let mut cluster = TestCluster::start("").await.unwrap();
     let account = cluster.account(4).await.unwrap();
@@ -100,6 +101,7 @@ const ROUNDS: usize = 30;
 const ROUNDS_LONG: usize = 200;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes of its own cluster"]
 async fn kills_at_random_moments_lose_nothing_and_every_start_succeeds() {
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     let rounds = if is_long { ROUNDS_LONG } else { ROUNDS };

@@ -110,6 +110,7 @@ fn files(data_dir: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes of its own cluster"]
 async fn feature_maps_survive_kills_travel_in_snapshots_and_leave_no_file_behind() {
     let mut cluster = TestCluster::start(SHORT_LOG).await.unwrap();
     let account = cluster.account(1).await.unwrap();

@@ -342,6 +342,7 @@ const BOUNDED: &str = "[disk]\nbytes_max = 109051904\nalmost_full_bytes = 503316
                        full_bytes = 8388608\nballast_bytes = 8388608\ncheck_interval_ms = 50\n";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: fills the disks of its own cluster"]
 async fn a_bound_on_the_directory_refuses_data_and_frees_it_again_when_it_is_raised() {
     let mut cluster = TestCluster::start(BOUNDED).await.unwrap();
     let account = cluster.account(1).await.unwrap();

@@ -57,6 +57,7 @@ fn zones_of(shard: &admin_v1::Shard, zones: &BTreeMap<u64, String>) -> BTreeSet<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: moves replicas among six nodes"]
 async fn a_zone_that_dies_under_load_is_rebuilt_in_the_others_and_used_again_when_it_is_back() {
     let mut cluster =
         TestCluster::start_topology(Topology::three_zones(2), IMPATIENT).await.unwrap();
@@ -102,6 +103,7 @@ async fn a_zone_that_dies_under_load_is_rebuilt_in_the_others_and_used_again_whe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: moves replicas among six nodes"]
 async fn a_node_is_drained_and_leaves_under_load_and_no_client_sees_an_error() {
     let mut cluster =
         TestCluster::start_topology(Topology::three_zones(2), IMPATIENT).await.unwrap();
@@ -154,6 +156,7 @@ async fn a_node_is_drained_and_leaves_under_load_and_no_client_sees_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: moves replicas among six nodes"]
 async fn a_node_without_a_replica_says_so_and_is_not_asked_for_its_digest_again() {
     let cluster = TestCluster::start_topology(Topology::three_zones(2), "").await.unwrap();
     let account = cluster.account(1).await.unwrap();

@@ -65,6 +65,7 @@ fn while_damaged(path: &Path, damage: impl FnOnce(&mut Vec<u8>), look: impl FnOn
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: fills a cluster of its own"]
 async fn what_a_killed_node_leaves_is_inspected_and_not_changed() {
     let mut cluster = TestCluster::start(SHORT_LOG).await.unwrap();
     let account = cluster.account(2).await.unwrap();
@@ -211,6 +212,7 @@ fn spoil_log(dir: &Path, wanted: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: fills a cluster of its own"]
 async fn a_running_node_is_inspected_while_it_serves() {
     const MARK: &str = "the-entry-that-the-disk-has-spoilt";
     let cluster = TestCluster::start(SHORT_LOG).await.unwrap();

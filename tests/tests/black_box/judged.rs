@@ -67,7 +67,7 @@ fn describe(directory: &RunDirectory, access: &ClusterAccess) {
         driver: "process".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         binary: "anchorhold".to_owned(),
-        replay: "cargo test --workspace --test black_box judged".to_owned(),
+        replay: "cargo test --workspace --test black_box judged -- --ignored".to_owned(),
         started_at_unix_ms: 0,
         invariants,
         budgets: BTreeMap::from([("write_gap_ms_max".to_owned(), 60_000.0)]),

@@ -65,7 +65,7 @@ fn ports_beyond_loopback(machine: &str) -> usize {
 }
 
 #[tokio::test]
-#[ignore = "needs user namespaces"]
+#[ignore = "needs user namespaces and network tools"]
 async fn a_phone_reaches_the_page_and_the_data_api_over_tls_only_with_the_flag() {
     let _permit = reserve_nodes(3).await;
     let mut unshare = Command::new("unshare");

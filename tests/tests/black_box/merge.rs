@@ -10,6 +10,7 @@ use crate::faults::client;
 use crate::split::{check_all, fill, operator, shards, under_load};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: merges shards under load"]
 async fn shards_merge_under_load_and_no_client_sees_an_error() {
     let cluster = shared().await;
     let account = cluster.account(4).await.unwrap();

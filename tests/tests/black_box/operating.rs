@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::commands::Shell;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes of its own cluster"]
 async fn the_last_of_three_nodes_says_everywhere_that_the_quorum_is_lost() {
     let mut cluster = TestCluster::start("").await.unwrap();
     let account = cluster.account(2).await.unwrap();

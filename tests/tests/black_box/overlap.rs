@@ -34,6 +34,7 @@ async fn begin(driver: &Arc<ProcessDriver>, id: u32, kind: FaultKind) -> (Active
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs the chaos driver"]
 async fn the_heal_of_one_fault_leaves_another_one_on() {
     let _permit = reserve_nodes(1).await;
     let directory = tempfile::tempdir().unwrap();

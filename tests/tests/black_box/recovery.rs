@@ -291,11 +291,13 @@ async fn check_runbook(nodes_per_zone: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs the runbook for a lost quorum"]
 async fn one_node_of_three_recovers_and_the_old_disks_give_back_anchors_with_their_maps() {
     check_runbook(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs the runbook for a lost quorum"]
 async fn three_nodes_of_six_recover_and_a_backup_fills_only_the_missing_ranges() {
     check_runbook(2).await;
 }

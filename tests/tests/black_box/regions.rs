@@ -125,6 +125,7 @@ fn region<'a>(status: &'a Value, name: &str) -> &'a Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts six or more nodes"]
 async fn a_released_cluster_is_paired_loses_its_region_and_comes_back() {
     let _permit = reserve_nodes(6).await;
     let terminal = grown(&[("south", &["d", "e", "f"])]).await;
@@ -255,6 +256,7 @@ async fn rejoin(terminal: &Terminal) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts six or more nodes"]
 async fn impossible_changes_are_refused_and_a_pinned_account_stays_at_home() {
     let _permit = reserve_nodes(7).await;
     let terminal = grown(&[("island", &["d", "e", "f"]), ("outpost", &["g"])]).await;

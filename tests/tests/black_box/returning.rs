@@ -111,6 +111,7 @@ async fn agreed_digests(cluster: &TestCluster, account: &TestAccount) -> Vec<Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes of its own cluster"]
 async fn a_node_that_was_away_catches_up_by_log_and_by_snapshot() {
     let mut cluster = TestCluster::start(SHORT_LOG).await.unwrap();
     let account = cluster.account(1).await.unwrap();
@@ -142,6 +143,7 @@ async fn a_node_that_was_away_catches_up_by_log_and_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes of its own cluster"]
 async fn a_node_rebuilds_its_state_from_snapshots_and_log_when_sled_is_gone_or_damaged() {
     let mut cluster = TestCluster::start(SHORT_LOG).await.unwrap();
     let account = cluster.account(2).await.unwrap();

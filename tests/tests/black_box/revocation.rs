@@ -6,6 +6,7 @@ use anchorhold_tests::wait::until;
 use crate::commands::Shell;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes of its own cluster"]
 async fn revoking_blocking_and_erasing_name_a_node_that_is_down() {
     let mut cluster = TestCluster::start("").await.unwrap();
     let account = cluster.account(1).await.unwrap();

@@ -58,6 +58,7 @@ fn as_ordinary_user(directory: &Path) -> Command {
 }
 
 #[tokio::test]
+#[ignore = "slow: runs a chaos scenario"]
 async fn a_scenario_of_an_ordinary_user_is_run_judged_and_added_up() {
     let _permit = reserve_nodes(3).await;
     let directory = tempfile::tempdir().unwrap();
@@ -124,6 +125,7 @@ fn what_there_is_not_is_no_verdict() {
 }
 
 #[tokio::test]
+#[ignore = "slow: runs a chaos scenario"]
 async fn an_interrupted_measurement_proves_nothing_and_leaves_nothing_behind() {
     let _permit = reserve_nodes(3).await;
     let directory = tempfile::tempdir().unwrap();
@@ -237,6 +239,7 @@ async fn check_that_nobody_goes_on(signal: &str, code: Option<i32>) -> Running {
 }
 
 #[tokio::test]
+#[ignore = "slow: runs a chaos scenario"]
 async fn a_run_that_is_interrupted_ends_its_nodes_and_says_that_it_proves_nothing() {
     let _permit = reserve_nodes(3).await;
     let left = check_that_nobody_goes_on("INT", Some(4)).await;
@@ -247,6 +250,7 @@ async fn a_run_that_is_interrupted_ends_its_nodes_and_says_that_it_proves_nothin
 }
 
 #[tokio::test]
+#[ignore = "slow: runs a chaos scenario"]
 async fn nodes_end_by_themselves_when_the_harness_is_killed_even_one_that_is_frozen() {
     let _permit = reserve_nodes(3).await;
     check_that_nobody_goes_on("KILL", None).await;
@@ -287,7 +291,7 @@ wait = ["healthy", "writes"]
 "#;
 
 #[tokio::test]
-#[ignore = "needs user namespaces"]
+#[ignore = "needs user namespaces and network tools"]
 async fn packets_are_dropped_in_a_network_of_the_harness_s_own() {
     let _permit = reserve_nodes(3).await;
     check_namespaces();

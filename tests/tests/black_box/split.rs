@@ -162,6 +162,7 @@ pub(crate) async fn check_all(client: &Client, anchors: &[v1::Anchor]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: splits shards under load"]
 async fn a_shard_splits_under_load_and_no_client_sees_an_error() {
     let cluster = shared().await;
     let account = cluster.account(1).await.unwrap();

@@ -336,9 +336,8 @@ impl Sender {
             let left = deadline.saturating_duration_since(Instant::now()).max(LAST_CALL_TIME);
             let reply = self.client.with_deadline(left).batch_create_anchors(request.clone()).await;
             let reply = reply.with_context(|| lines(batch))?;
-            if reply.results.len() != batch.anchors.len() {
-                bail!("{}: the node answered for other anchors", lines(batch));
-            }
+            let is_whole = reply.results.len() == batch.anchors.len();
+            anyhow::ensure!(is_whole, "{}: the node answered for other anchors", lines(batch));
             let (mut failed, mut sent, mut stored) = (None, Sent::default(), Vec::new());
             let mut alias_taken = Vec::new();
             let rows = reply.results.iter().zip(&batch.lines).zip(&batch.anchors);

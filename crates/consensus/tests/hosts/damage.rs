@@ -178,6 +178,7 @@ async fn a_replica_that_lost_entries_has_no_vote_until_its_peers_have_sent_them(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: damages and restarts nodes several times"]
 async fn a_replica_that_lost_entries_does_not_lead_one_that_never_had_them() {
     let mut setup = Setup::start().await;
     let hit = setup.hit;
@@ -252,6 +253,7 @@ async fn a_replica_that_may_have_forgotten_a_vote_takes_part_in_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: damages and restarts nodes several times"]
 async fn a_node_whose_log_is_gone_starts_again_and_again_and_takes_part_in_nothing() {
     let mut setup = Setup::start().await;
     let (hit, spared) = (setup.hit, setup.spared);
@@ -456,6 +458,7 @@ async fn elect_after(cluster: &mut TestCluster, shard: ShardId, term: u64) {
 
 /// As from backups that were taken before the last writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: damages and restarts nodes several times"]
 async fn a_replica_whose_group_goes_on_from_older_disks_is_closed_and_keeps_what_it_has() {
     let mut setup = Setup::start().await;
     let hit = setup.hit;
@@ -520,6 +523,7 @@ async fn catalog_leader(cluster: &TestCluster) -> (usize, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: damages and restarts nodes several times"]
 async fn a_catalog_replica_that_may_have_forgotten_a_vote_makes_way_for_another() {
     let mut setup = Setup::start().await;
     let cluster = &mut setup.cluster;

@@ -23,6 +23,7 @@ async fn digests_at(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: compares replicas under load"]
 async fn replicas_that_are_written_to_are_equal_at_one_index_and_a_changed_row_shows() {
     let cluster = TestCluster::start(3).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];

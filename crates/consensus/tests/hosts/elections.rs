@@ -34,6 +34,7 @@ async fn settled(cluster: &TestCluster, shards: &[ShardId]) -> Vec<(usize, u64)>
 
 /// The lost node leads more shards than a node campaigns for at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: elects the leaders of many shards"]
 async fn a_lost_node_costs_about_one_election_for_each_of_its_leaders_and_no_other() {
     let mut cluster = TestCluster::start_with(3, patient()).await;
     let cuts = (1..120).map(|n| Key((1 << 96) + (n << 88))).collect();

@@ -213,6 +213,7 @@ async fn the_longest_log_takes_over_and_the_others_become_equal_to_it() {
 
 #[cfg(debug_assertions)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fails over a cluster of six or more nodes"]
 async fn taking_the_shortest_log_is_noticed_by_the_writes_that_it_loses() {
     let mut cluster = paired(&[]).await;
     let shard = account(&cluster, Vec::new(), &[3, 4]).await[0];
@@ -256,12 +257,14 @@ async fn third_region_has_the_same_catalog(prepare: impl FnOnce(&TestCluster)) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fails over a cluster of six or more nodes"]
 async fn a_replica_that_followed_the_lost_history_further_is_rebuilt() {
     assert!(third_region_has_the_same_catalog(|_| ()).await);
 }
 
 #[cfg(debug_assertions)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fails over a cluster of six or more nodes"]
 async fn forcing_without_a_term_leap_is_noticed_by_replicas_that_differ() {
     let is_equal = third_region_has_the_same_catalog(|cluster| {
         for number in SOUTH {
@@ -296,6 +299,7 @@ async fn force_in_part(cluster: &TestCluster, number: usize, shard: ShardId, wit
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fails over a cluster of six or more nodes"]
 async fn a_failover_that_is_interrupted_anywhere_is_finished_by_running_it_again() {
     let mut cluster = paired(&[]).await;
     let mut cuts = [800, 1_600, 2_400].map(|item| anchor(item).id.key()).to_vec();
@@ -347,6 +351,7 @@ async fn a_failover_that_is_interrupted_anywhere_is_finished_by_running_it_again
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fails over a cluster of six or more nodes"]
 async fn a_split_that_the_parents_copy_never_saw_is_undone() {
     let mut cluster = paired(&[]).await;
     let shard = account(&cluster, Vec::new(), &[3]).await[0];
@@ -377,6 +382,7 @@ async fn a_split_that_the_parents_copy_never_saw_is_undone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fails over a cluster of six or more nodes"]
 async fn keys_without_a_copy_start_empty_only_if_that_is_allowed() {
     let mut cluster = paired(&[]).await;
     let shards = account(&cluster, vec![anchor(1_700).id.key()], &[]).await;

@@ -96,6 +96,7 @@ async fn the_silent_leader_of_a_shard_that_has_just_quiesced_is_replaced_within_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits out the failure detector"]
 async fn a_pause_of_all_nodes_costs_no_term() {
     let cluster = TestCluster::start(3).await;
     let (shard, leader) = led_shard(&cluster).await;
@@ -132,6 +133,7 @@ async fn a_forwarded_call_ends_when_its_node_is_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits out the failure detector"]
 async fn a_node_with_a_slow_link_gives_up_its_leaders_once_the_cluster_is_finalized() {
     // Heartbeats do not time out on the slow link, so only its health can cost the node its lead.
     let config = ConsensusConfig { heartbeat_ms: 1_000, ..no_elections() };

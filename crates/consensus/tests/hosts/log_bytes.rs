@@ -259,6 +259,7 @@ async fn a_log_at_its_bound_takes_no_data_until_it_has_shrunk() {
 
 /// A log at the bound of the disk takes nothing any more, not even what would shrink it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fills a log"]
 async fn logs_shrink_before_all_together_reach_the_bound_of_the_disk() {
     const DISK_BYTES_MAX: u64 = 4 << 20;
     let log = LogConfig {
@@ -279,6 +280,7 @@ async fn logs_shrink_before_all_together_reach_the_bound_of_the_disk() {
 
 /// It would keep every copy until there is room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fills a log"]
 async fn a_full_node_is_not_sent_over_and_over_what_it_has_no_room_for() {
     const ITEMS: std::ops::Range<u64> = 1_000_000..1_001_024;
     /// All of them once at most, and then the 64 that one attempt carries, every second.

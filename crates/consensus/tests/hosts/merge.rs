@@ -438,6 +438,7 @@ async fn the_parent_of_a_newborn_is_merged_and_the_engine_lost() {
 /// A child that the merged shard has split off since has a file, the merged shard has none: what it took
 /// in is still needed, though the child owns its first key at a later version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: crashes nodes around merges"]
 async fn a_merged_shard_that_was_split_again_survives_the_loss_of_the_state_engine() {
     for earlier in [0, 1, 1 << 80] {
         let mut cluster = TestCluster::start_with(3, still()).await;
@@ -547,6 +548,7 @@ async fn a_node_that_cannot_take_the_source_in_has_a_lost_replica() {
 /// lost. Whoever finds an attempt under way ends it, as a server does; the next one may follow before
 /// the last one has settled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: crashes nodes around merges"]
 async fn crashes_around_merges_leave_every_key_with_one_owner() {
     let rounds = if std::env::var_os("ANCHORHOLD_LONG").is_some() { 80 } else { 8 };
     let mut choice = 0x006d_6572_6765_u64;

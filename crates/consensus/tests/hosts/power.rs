@@ -453,6 +453,7 @@ fn rounds() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cuts the power in many rounds"]
 async fn power_cuts_at_any_call_of_any_nodes_lose_nothing_and_every_start_succeeds() {
     let mut rounds_left = Rounds::start(Mistake::None, SEED).await;
     rounds_left.store_largest_map().await;
@@ -475,6 +476,7 @@ async fn power_cuts_at_any_call_of_any_nodes_lose_nothing_and_every_start_succee
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cuts the power in many rounds"]
 async fn a_state_whose_value_files_are_zeroed_is_rebuilt() {
     let mut rounds = Rounds::start(Mistake::None, SEED).await;
     rounds.store_largest_map().await;
@@ -535,12 +537,14 @@ async fn failure_of(mistake: Mistake) -> Failure {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cuts the power in many rounds"]
 async fn answering_before_the_fsync_is_found() {
     let failure = failure_of(Mistake::AnswersEarly).await;
     assert!(matches!(failure, Failure::Lost(_)), "{failure:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: cuts the power in many rounds"]
 async fn trusting_the_state_engine_as_the_only_copy_is_found() {
     // The engine has lost what the log has purged, and the node notices.
     let reason = "its log begins after its snapshot file and its state";

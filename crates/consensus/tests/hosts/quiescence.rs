@@ -224,6 +224,7 @@ async fn a_whole_cluster_that_rested_is_led_after_it_starts_again() {
 
 /// A leader that rests leads without a quorum: to wait for an heir to each of them would take minutes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: transfers 48 leaders"]
 async fn a_node_stops_soon_though_nobody_is_there_to_lead_its_resting_shards() {
     const SHARDS: u128 = 48;
     // Half a second for each of them is longer.

@@ -486,6 +486,7 @@ async fn children_keep_their_rows_when_the_state_is_set_back_to_before_them() {
 
 /// Crashes of any node at any moment around a split, with and without power and engine lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: crashes nodes around splits"]
 async fn crashes_around_splits_leave_every_key_with_one_owner() {
     let rounds = if std::env::var_os("ANCHORHOLD_LONG").is_some() { 60 } else { 6 };
     let mut choice = 0x5eed_u64;

@@ -66,6 +66,7 @@ fn id_of(cluster: &Cluster, node: usize) -> NodeId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to move replicas or leaders"]
 async fn leaders_follow_the_preferred_zones_through_the_loss_of_the_first_and_its_return() {
     async fn wait_until_all_are_led_by(cluster: &Cluster, node: usize) {
         eventually(&format!("zone {node} leads all"), || async {
@@ -143,6 +144,7 @@ async fn a_lost_node_is_replaced_by_a_new_one_and_its_vote_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to move replicas or leaders"]
 async fn a_dead_zone_is_rebuilt_in_the_survivors_and_used_again_when_it_is_back() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 0, 1, 2], impatient).await;
     let key = cluster.account("one", 8).await;
@@ -207,6 +209,7 @@ async fn forget_votes(cluster: &Cluster, node: usize, is_hit: impl Fn(GroupId) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to move replicas or leaders"]
 async fn replicas_that_may_have_forgotten_votes_are_built_again_on_the_only_node_of_their_zone() {
     let mut cluster = Cluster::start_with(3, impatient).await;
     let key = cluster.account("one", 4).await;
@@ -529,6 +532,7 @@ async fn a_node_that_is_to_leave_gives_everything_away_and_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to move replicas or leaders"]
 async fn a_node_that_left_while_it_was_away_hears_of_it_and_takes_no_requests() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 2], impatient).await;
     let key = cluster.account("one", 4).await;
@@ -558,6 +562,7 @@ async fn a_node_that_left_while_it_was_away_hears_of_it_and_takes_no_requests() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to move replicas or leaders"]
 async fn a_node_that_cannot_leave_says_why_and_leaves_once_there_is_room() {
     let mut cluster = Cluster::start_with(3, impatient).await;
     cluster.account("one", 3).await;
@@ -594,6 +599,7 @@ async fn a_node_that_cannot_leave_says_why_and_leaves_once_there_is_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to move replicas or leaders"]
 async fn a_catalog_leader_that_ends_at_any_moment_leaves_nothing_half_done() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 2], impatient).await;
     let key = cluster.account("one", 4).await;

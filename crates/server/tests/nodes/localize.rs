@@ -167,6 +167,7 @@ async fn a_photo_is_found_in_its_own_map_and_misses_say_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: searches many maps"]
 async fn among_many_maps_the_answer_is_the_same_whatever_is_cached_and_whichever_node_is_down() {
     let cluster = Cluster::start_with(3, |config: &mut NodeConfig| {
         // All samples, and a third of the maps.
@@ -200,6 +201,7 @@ async fn among_many_maps_the_answer_is_the_same_whatever_is_cached_and_whichever
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: searches many maps"]
 async fn a_miss_tries_as_many_maps_in_four_shards_as_in_one() {
     let mut account = Account::start(1, 1, 32).await;
     let recipe = Recipe { landmarks: 100, outliers: 20, clutter: 100, ..recipe() };
@@ -240,6 +242,7 @@ fn terms(cluster: &Cluster) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: searches many maps"]
 async fn a_saturating_load_is_refused_in_part_and_disturbs_neither_writes_nor_leaders() {
     let account = Arc::new(Account::start(3, 1, 2).await);
     let scene = Recipe { landmarks: 2_000, ..recipe() }.scene(1).unwrap();

@@ -72,6 +72,7 @@ async fn every_anchor_in_view_is_a_result_or_a_miss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: stores a thousand maps"]
 async fn a_thousand_candidates_are_searched_and_a_miss_says_when_there_are_more() {
     let mut account = Account::start(1, 1, 32).await;
     let map = |seed| Some(landmark_map_to_wire(&small().scene(seed).unwrap().map, None));

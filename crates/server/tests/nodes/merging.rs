@@ -78,6 +78,7 @@ async fn neighbours_on_other_nodes_move_together_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: stops nodes during merges"]
 async fn a_merge_happens_once_however_nodes_end_before_it_is_done() {
     let mut cluster = Cluster::start_with(3, |config| {
         by_hand(config);
@@ -188,6 +189,7 @@ async fn refused_while_frozen(core: &Arc<Core>, frozen: ShardId, other: ShardId)
 
 /// A merge that cannot be made must not keep its shards from being repaired.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: stops nodes during merges"]
 async fn shards_whose_merge_has_lost_a_member_are_repaired() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 2], |config| {
         by_hand(config);

@@ -202,6 +202,7 @@ async fn a_search_with_a_token_from_before_a_failover_fails_with_session_lost() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: replicates across regions"]
 async fn a_pair_keeps_a_copy_switches_over_and_back_and_serves_local_reads_without_home() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 10, 11, 12], in_regions).await;
     let key = create_account(&cluster, "north").await.api_key;
@@ -309,6 +310,7 @@ pub(crate) async fn scrape(cluster: &Cluster, node: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: replicates across regions"]
 async fn a_spanned_account_is_served_without_its_home_region() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 10, 11, 20], in_regions).await;
     let key = create_account(&cluster, "north").await.api_key;

@@ -31,6 +31,7 @@ fn copy_under_way(dir: &Path) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes until the state needs a compaction"]
 async fn nodes_take_turns_at_writing_their_states_anew() {
     let mut cluster = Cluster::start_with(3, |config| {
         config.disk.renew_interval_s = 1;
@@ -57,6 +58,7 @@ async fn nodes_take_turns_at_writing_their_states_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes until the state needs a compaction"]
 async fn a_bloated_state_is_written_anew_and_nobody_notices() {
     let mut cluster = Cluster::start_with(1, |config| {
         config.consensus.checkpoint_interval_ms = 50;

@@ -167,6 +167,7 @@ pub(crate) fn leader_of_catalog(cluster: &Cluster) -> Option<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: measures the disks for a long while"]
 async fn a_node_whose_disk_is_far_slower_than_the_others_leads_nothing_not_even_the_catalog() {
     let metrics = telemetry::metrics().unwrap();
     let mut cluster = Cluster::start_with(3, |config| {

@@ -115,6 +115,7 @@ pub(crate) async fn start(core: &Arc<Core>, command: CatalogCommand) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to split shards"]
 async fn a_split_happens_once_however_the_catalogs_leader_ends_before_it_is_done() {
     let mut cluster = Cluster::start_with(3, |config| {
         quick(config);
@@ -216,6 +217,7 @@ async fn ask_much(cluster: &Cluster, key: &str, shard: ShardId, ids: &[String]) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to split shards"]
 async fn a_busy_shard_is_cut_where_its_requests_are_halved() {
     let mut cluster = Cluster::start_with(3, quick).await;
     let key = cluster.account("one", 1).await;

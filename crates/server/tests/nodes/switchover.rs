@@ -55,6 +55,7 @@ async fn served_by(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: switches two regions over and back"]
 async fn a_switchover_and_the_way_back_keep_every_replica() {
     let mut cluster = Cluster::start_with(6, in_two_regions).await;
     let key = cluster.account("one", SHARDS).await;

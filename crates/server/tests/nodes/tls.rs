@@ -263,6 +263,7 @@ async fn a_failed_handshake_has_sent_nothing(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restarts every node several times"]
 async fn a_cluster_moves_to_tls_keeps_strangers_out_and_changes_its_ca() {
     let ca = Authority::new("old", 3_650).unwrap();
     let files = Files::new(&ca, &[&ca]);

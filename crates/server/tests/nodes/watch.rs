@@ -297,6 +297,7 @@ async fn resumes_elsewhere_when_its_node_stops(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: watches through many faults"]
 async fn a_watch_delivers_every_change_or_says_how_to_go_on() {
     let mut cluster = Cluster::start_with(4, |config| {
         quick(config);

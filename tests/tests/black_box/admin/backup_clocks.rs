@@ -99,6 +99,7 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: takes backups under a shifted clock"]
 async fn old_points_and_one_from_the_future_mislead_no_command() {
     let _permit = reserve_nodes(1).await;
     let mut scene = Scene::start(-45).await;
@@ -131,6 +132,7 @@ async fn old_points_and_one_from_the_future_mislead_no_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: takes backups under a shifted clock"]
 async fn follow_prunes_nothing_by_a_clock_that_is_ahead_and_begins_anew_when_it_is_set_back() {
     let _permit = reserve_nodes(1).await;
     let mut scene = Scene::start(0).await;

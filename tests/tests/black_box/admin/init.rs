@@ -83,6 +83,7 @@ impl Drop for Machine {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts clusters node by node"]
 async fn without_a_new_init_an_empty_disk_never_creates_a_cluster() {
     let _permit = reserve_nodes(3).await;
     let user = User::new();
@@ -133,6 +134,7 @@ async fn without_a_new_init_an_empty_disk_never_creates_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts clusters node by node"]
 async fn endpoints_of_two_clusters_are_noticed() {
     let _permit = reserve_nodes(2).await;
     let user = User::new();
@@ -166,6 +168,7 @@ async fn endpoints_of_two_clusters_are_noticed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts clusters node by node"]
 async fn top_shows_nodes_whose_client_addresses_are_out_of_reach() {
     let _permit = reserve_nodes(2).await;
     let user = User::new();

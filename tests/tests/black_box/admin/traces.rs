@@ -136,6 +136,7 @@ fn summary(span: &Span) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for exports of traces"]
 async fn sampled_calls_are_traced_and_a_broken_collector_holds_nothing_up() {
     let _permit = reserve_nodes(1).await;
     let (user, collector) = (User::new(), Arc::<Collector>::default());

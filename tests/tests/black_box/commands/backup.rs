@@ -242,6 +242,7 @@ async fn check_existing_account(app: &Client, shell: &Shell, location: &str, all
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: backs up under faults, and restores into a second cluster"]
 async fn a_backup_under_writes_splits_and_a_zone_kill_is_restored_into_a_smaller_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let location = directory.path().to_str().unwrap();

@@ -163,6 +163,7 @@ fn a_moved_anchor_is_found_by_radio_and_placed_in_a_session(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills nodes of its own cluster"]
 async fn no_localization_fails_through_the_sdk_while_a_zone_is_killed() {
     let mut cluster = TestCluster::start("").await.unwrap();
     let account = cluster.account(0).await.unwrap();

@@ -65,6 +65,7 @@ fn check_commands(page: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a demo"]
 async fn a_sample_that_fails_is_reported_and_the_demo_goes_on() {
     let _permit = reserve_nodes(3).await;
     let directory = tempfile::tempdir().unwrap();

@@ -39,7 +39,7 @@ async fn restart(terminal: &Terminal, binary: Option<&Path>) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_PREVIOUS_BINARY, ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
+#[ignore = "needs ANCHORHOLD_PREVIOUS_BINARY and ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn both_releases_search_the_second_part_of_a_map_from_format_4_on() {
     let previous = required_path("ANCHORHOLD_PREVIOUS_BINARY");
     let _permit = reserve_nodes(3).await;

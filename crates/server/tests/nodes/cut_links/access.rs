@@ -161,6 +161,7 @@ async fn a_voter_beyond_a_cut_link_gets_revocations_and_a_node_that_starts_there
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits out cut links and restarts"]
 async fn among_six_nodes_a_node_beyond_a_cut_link_gets_revocations() {
     Scene::start(&[0, 1, 2, 0, 1, 2]).await.check_catalog_moves(false).await;
     if std::env::var_os("ANCHORHOLD_LONG").is_some() {
@@ -169,6 +170,7 @@ async fn among_six_nodes_a_node_beyond_a_cut_link_gets_revocations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits out cut links and restarts"]
 async fn a_node_that_cannot_get_the_catalog_refuses_credentials_also_after_a_restart() {
     let mut scene = Scene::start(&[0, 1, 2]).await;
     // The only node that reaches both others may not lead.
@@ -211,6 +213,7 @@ async fn a_node_that_cannot_get_the_catalog_refuses_credentials_also_after_a_res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits out cut links and restarts"]
 async fn a_shard_serves_while_the_catalog_has_no_quorum_also_at_a_node_that_restarts() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 0], leave_nodes_alone).await;
     let key = cluster.account("one", 2).await;

@@ -42,6 +42,7 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restarts a node and restores backups"]
 async fn the_manual_brings_back_the_anchors_that_a_wrong_clock_has_hidden() {
     let _permit = reserve_nodes(1).await;
     let mut scene = Scene::start(0).await;
@@ -92,6 +93,7 @@ async fn the_manual_brings_back_the_anchors_that_a_wrong_clock_has_hidden() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restarts a node and restores backups"]
 async fn a_lost_map_fails_the_check_and_a_flag_restores_everything_else() {
     let _permit = reserve_nodes(1).await;
     const DAMAGED: i32 = 7;
@@ -121,6 +123,7 @@ async fn a_lost_map_fails_the_check_and_a_flag_restores_everything_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restarts a node and restores backups"]
 async fn a_node_whose_log_is_cleared_stops_and_names_the_file() {
     let _permit = reserve_nodes(1).await;
     let mut scene = Scene::start(0).await;

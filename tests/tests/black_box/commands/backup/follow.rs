@@ -280,6 +280,7 @@ fn files_below(directory: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: follows a cluster of its own"]
 async fn every_point_is_right_under_splits_merges_and_kills() {
     let mut scene = Scene::start(IMPATIENT).await;
     scene.check_points_under_faults(true).await;
@@ -287,6 +288,7 @@ async fn every_point_is_right_under_splits_merges_and_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: follows a cluster of its own"]
 async fn every_point_is_right_with_a_tiny_history_and_a_delete_can_be_undone() {
     let settings = format!("{IMPATIENT}[limits]\nwatch_history_bytes_max = 4096\n");
     let mut scene = Scene::start(&settings).await;
@@ -299,6 +301,7 @@ async fn every_point_is_right_with_a_tiny_history_and_a_delete_can_be_undone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: follows a cluster of its own"]
 async fn an_account_in_a_region_that_works_gets_points_while_the_catalog_has_no_quorum() {
     let mut topology = Topology::three_zones(1);
     let zones = vec![Zone { name: "x".to_owned(), nodes: 1 }];
@@ -332,6 +335,7 @@ async fn an_account_in_a_region_that_works_gets_points_while_the_catalog_has_no_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: follows a cluster of its own"]
 async fn nodes_that_have_not_heard_of_their_recovery_give_no_point() {
     let mut scene = Scene::start(IMPATIENT).await;
     let nodes = scene.shell.json(&["node", "list"]);
@@ -416,6 +420,7 @@ async fn a_restore_gives_an_alias_to_the_anchor_that_has_not_expired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: follows a cluster of its own"]
 async fn no_restore_brings_an_erased_user_back_unless_it_is_told_to() {
     let one_node = || {
         let mut topology = Topology::three_zones(1);
