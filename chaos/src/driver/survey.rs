@@ -4,6 +4,7 @@
 //! proxies; the one that sees most nodes is believed, and of two leaders the one of the later term.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anchorhold_client::admin_v1;
 use anyhow::Context as _;
@@ -39,11 +40,16 @@ const PAGE_SIZE: u32 = 1_000;
 impl ProcessDriver {
     /// Asks some nodes how the cluster stands; `turn` says with which to begin.
     pub async fn survey(&self, turn: usize) -> Survey {
+        self.survey_within(turn, super::ADMIN_DEADLINE).await
+    }
+
+    /// As [`Self::survey`], with this deadline for each node.
+    pub(crate) async fn survey_within(&self, turn: usize, deadline: Duration) -> Survey {
         let running: Vec<&String> =
             self.admins.keys().filter(|name| self.is_running_freely(name)).collect();
         let count = running.len();
         let asked = (0..count.min(ASKED_MAX)).map(|step| running[(turn + step) % count]);
-        let answers = futures::future::join_all(asked.map(|name| self.ask(name))).await;
+        let answers = futures::future::join_all(asked.map(|name| self.ask(name, deadline))).await;
         let answers: Vec<Answer> = answers.into_iter().flatten().collect();
         self.merge(&answers)
     }
@@ -53,8 +59,8 @@ impl ProcessDriver {
         matches!(self.process(name), Ok(Some(_))) && !self.is_frozen(name) && !self.is_removed(name)
     }
 
-    async fn ask(&self, name: &str) -> Option<Answer> {
-        let admin = self.admins.get(name)?;
+    async fn ask(&self, name: &str, deadline: Duration) -> Option<Answer> {
+        let admin = self.admins.get(name)?.with_deadline(deadline);
         let request = admin_v1::ListShardsRequest { page_size: PAGE_SIZE, ..Default::default() };
         let (status, shards, nodes) = tokio::join!(
             admin.get_cluster_status(admin_v1::GetClusterStatusRequest {}),

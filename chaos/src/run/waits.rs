@@ -13,8 +13,9 @@ use crate::events::{EventKind, RegionEvent};
 use crate::scenario::{Condition, RegionWait, Wait};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long one node may take to list regions or shards.
-const CALL_DEADLINE: Duration = Duration::from_secs(3);
+/// How long one node may take to report the cluster's state. It waits up to 6 s for a starved peer, and
+/// the client's tries last 2, 4 and 8 s.
+const CALL_DEADLINE: Duration = Duration::from_secs(15);
 /// The largest lag of a copy that counts as in sync.
 const IN_SYNC_LAG_MS_MAX: u64 = 3_000;
 /// Learners of a paired shard, if the pair has as many zones.
@@ -61,7 +62,7 @@ async fn missing_in_cluster(run: &Run, wait: Wait, since_ns: u64, turn: usize) -
         let numbers: Vec<String> = silent.map(|(number, _)| (number + 1).to_string()).collect();
         return (!numbers.is_empty()).then(|| format!("workload {} is silent", numbers.join(", ")));
     }
-    let survey = run.driver.survey(turn).await;
+    let survey = run.driver.survey_within(turn, CALL_DEADLINE).await;
     let is_led = survey.sample.answered && survey.sample.shards_without_leader == 0;
     let is_done = if wait == Wait::Healthy { survey.is_healthy } else { is_led };
     (!is_done).then(|| survey.problems.join("; "))
