@@ -98,9 +98,9 @@ fn a_seed_gives_the_same_run_every_time() {
     }
 }
 
-/// Runs seeds with a bug put in, each in a process of its own, because a node may end it: what the
-/// first one said that found something. The seed that found it last is tried first.
-fn find(mutant: anchorhold_sim::Mutant, first: u64) -> String {
+/// Runs seeds with a bug put in, each in a process of its own, because a node may end it, until one
+/// fails with one of the signs. The seed that found it last is tried first.
+fn find(mutant: anchorhold_sim::Mutant, first: u64, signs: &[&str]) {
     for seed in std::iter::once(first).chain(0..SEEDS_MAX) {
         let ran = Command::new(env!("CARGO_BIN_EXE_anchorhold-sim"))
             .args(["--seed", &seed.to_string(), "--mutant", mutant.name()])
@@ -111,7 +111,9 @@ fn find(mutant: anchorhold_sim::Mutant, first: u64) -> String {
             let said = String::from_utf8_lossy(&said).into_owned();
             println!("{}: {}", mutant.name(), said.lines().take(3).collect::<Vec<_>>().join("\n"));
             assert!(said.contains(&format!("--seed {seed} --events")), "{said}");
-            return said;
+            if signs.iter().any(|sign| said.contains(sign)) {
+                return;
+            }
         }
     }
     panic!("{SEEDS_MAX} seeds did not find {}", mutant.name());
@@ -120,8 +122,7 @@ fn find(mutant: anchorhold_sim::Mutant, first: u64) -> String {
 /// Seeds of a mutant until it counts as not found: several times what the rarest takes on average.
 const SEEDS_MAX: u64 = 200;
 
-/// What finds each mutant. openraft's own checks count: they end a node by a panic, which a cluster
-/// then waits for in vain.
+/// What finds each mutant. A panic counts only if its message is named here.
 #[test]
 #[ignore = "slow: simulates a cluster for each mutant"]
 fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
@@ -157,8 +158,6 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
         if signs.is_empty() {
             continue;
         }
-        let said = find(*mutant, first);
-        let is_meant = said.contains("panicked") || signs.iter().any(|sign| said.contains(sign));
-        assert!(is_meant, "{}: {said}", mutant.name());
+        find(*mutant, first, signs);
     }
 }

@@ -129,7 +129,7 @@ async fn serve_link(
     answers: Answers,
     receipt_due: ReceiptDue,
 ) {
-    let mut sessions: BTreeMap<GroupId, Session> = BTreeMap::new();
+    let mut sessions: BTreeMap<(GroupId, bool), Session> = BTreeMap::new();
     let mut look = tokio::time::interval(LOOK_INTERVAL);
     loop {
         let frame = tokio::select! {
@@ -208,7 +208,7 @@ fn has_gap(append: &AppendRequest) -> bool {
 }
 
 async fn hand_on_append(
-    sessions: &mut BTreeMap<GroupId, Session>,
+    sessions: &mut BTreeMap<(GroupId, bool), Session>,
     replica: &Arc<Replica>,
     group: GroupId,
     question: LinkMessage,
@@ -243,14 +243,15 @@ async fn hand_on_append(
         return;
     }
     replica.note_append(append.request.vote.leader_id.term);
-    let current = sessions.get(&group).is_some_and(|session| session.number == append.session);
+    let key = (group, append.session & wire::URGENT_SESSION != 0);
+    let current = sessions.get(&key).is_some_and(|session| session.number == append.session);
     if !current {
         let (requests, queue) = mpsc::channel(SESSION_MAX.get());
         let replica = Arc::downgrade(replica);
         let run = run_session(replica.clone(), queue, answers.clone(), permit.clone());
         let task = tokio::spawn(permit.clone().unless_outdated(run));
         let session = Session { number: append.session, replica, requests, task };
-        if let Some(earlier) = sessions.insert(group, session)
+        if let Some(earlier) = sessions.insert(key, session)
             && earlier.number < append.session
         {
             // Who has begun a later one waits for no answer to this any more, and openraft may give none
@@ -258,7 +259,7 @@ async fn hand_on_append(
             earlier.task.abort();
         }
     }
-    if let Some(session) = sessions.get(&group)
+    if let Some(session) = sessions.get(&key)
         && let Err(mpsc::error::SendError((question, _))) =
             session.requests.send((question, append.request)).await
     {

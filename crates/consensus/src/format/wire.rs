@@ -247,6 +247,10 @@ pub(crate) fn log_entry(entry: &Entry) -> LogEntry {
     }
 }
 
+/// From format 7 on, this bit marks the number of a session that sends entries on the control stream. A
+/// heartbeat of its group does not replace it there.
+pub(crate) const URGENT_SESSION: u64 = 1 << 63;
+
 /// An append as it travels.
 pub(crate) struct AppendMessage {
     /// The addressed replica: one that has been replaced must not answer for its successor.

@@ -27,13 +27,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
+use crate::format::protocol::FORMAT_7;
 use crate::format::types::{
     AppendRequest, AppendResult, LogId, PeerNode, Snapshot, TypeConfig, Vote, VoteRequest,
     VoteResponse, log_id,
 };
 use crate::format::wire::{
-    self, AppendAnswer, AppendMessage, MessageKind, SnapshotHead, TransferMessage, VoteAnswer,
-    VoteMessage,
+    self, AppendAnswer, AppendMessage, MessageKind, SnapshotHead, TransferMessage, URGENT_SESSION,
+    VoteAnswer, VoteMessage,
 };
 use crate::health::Fitness;
 use crate::health::liveness::Verdict;
@@ -268,27 +269,25 @@ impl ReplicaClient {
         self.ask(&peer.control, question, timeout).await.map(drop)
     }
 
-    /// The catalog's entries go with the heartbeats, so that no revocation waits behind queued maps.
-    fn uses_control_stream(&self) -> bool {
-        self.heartbeat || ShardId(self.group.shard) == ShardId::CATALOG
-    }
-
-    /// What carries appends to a peer.
-    fn stream<'p>(&self, peer: &'p Peer) -> &'p LinkStream {
-        if self.uses_control_stream() { &peer.control } else { &peer.data }
+    /// Numbers a new pipeline of appends. The catalog's entries go with the heartbeats, so that no
+    /// revocation waits behind queued maps.
+    fn new_session(&self) -> u64 {
+        let is_urgent = !self.heartbeat
+            && ShardId(self.group.shard) == ShardId::CATALOG
+            && FORMAT_7 <= self.peers.stamp.version();
+        self.sessions.fetch_add(1, Ordering::Relaxed) | if is_urgent { URGENT_SESSION } else { 0 }
     }
 
     /// Sends one append; the returned future waits for its answer.
     fn send(
         &self,
-        stream: &LinkStream,
+        (peer, is_control): (&Peer, bool),
         (message, room): (Bytes, Room),
         timeout: Duration,
     ) -> Rpc<impl Future<Output = Rpc<AppendResult>> + Send + use<>> {
         let may_wait = self.heartbeat && !self.read_rounds.is_any();
         let question = self.question(MessageKind::Append, message, may_wait);
-        let answer = stream.ask(question).map_err(unreachable)?;
-        let is_control = self.uses_control_stream();
+        let answer = stream_of(peer, is_control).ask(question).map_err(unreachable)?;
         Ok(async move {
             let answer = content(if is_control {
                 answer.receive(timeout.into()).await
@@ -341,6 +340,10 @@ where
     })
 }
 
+fn stream_of(peer: &Peer, is_control: bool) -> &LinkStream {
+    if is_control { &peer.control } else { &peer.data }
+}
+
 fn content(answer: Result<(MessageKind, Bytes), String>) -> Rpc<Bytes> {
     match answer {
         Ok((MessageKind::Answer, content)) => Ok(content),
@@ -376,7 +379,8 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
     {
         async move {
             let peer = self.peer()?;
-            let session = self.sessions.fetch_add(1, Ordering::Relaxed);
+            let session = self.new_session();
+            let is_control = self.heartbeat || session & URGENT_SESSION != 0;
             let timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
             let client: &'s ReplicaClient = self;
             let input = if self.heartbeat {
@@ -393,16 +397,15 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
                 let (to, link) = (client.target, Arc::clone(&link));
                 async move {
                     let message = AppendMessage { to, session, request }.encode();
-                    let room = client.stream(&link).room(message.len()).await;
+                    let room = stream_of(&link, is_control).room(message.len()).await;
                     (message, room)
                 }
             });
-            let sent = packed.map(move |packed| {
-                match client.send(client.stream(&peer), packed, timeout) {
+            let sent =
+                packed.map(move |packed| match client.send((&peer, is_control), packed, timeout) {
                     Ok(answer) => answer.boxed(),
                     Err(error) => futures::future::ready(Err(error)).boxed(),
-                }
-            });
+                });
             // `buffered` keeps the order.
             Ok(sent.buffered(PIPELINE_MAX.get()).boxed())
         }

@@ -315,7 +315,7 @@ async fn a_spanned_account_is_served_without_its_home_region() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 10, 11, 20], in_regions).await;
     let key = create_account(&cluster, "north").await.api_key;
     let ids = write(&cluster, &key, 10, 1).await;
-    eventually("the span begins", || async { span(&cluster, &["south", "east"]).await.ok() }).await;
+    span(&cluster, &["south", "east"]).await.unwrap();
     let spanned = north_when(&cluster, 0, "every shard has five voters", |north| {
         north.shards_served == SHARDS && north.shards_without_copy == 0
     });
@@ -376,10 +376,7 @@ async fn a_pair_and_a_span_are_unset_under_load() {
         let listed = list(&cluster, 0).await.regions;
         assert!(listed.iter().all(|it| it.policy() == RegionPolicy::Single), "{listed:?}");
         if region == "south" {
-            eventually("the span begins", || async {
-                span(&cluster, &["south", "east"]).await.ok()
-            })
-            .await;
+            span(&cluster, &["south", "east"]).await.unwrap();
             let is_spread = |north: &RegionStatus| {
                 north.shards_served == SHARDS && north.shards_without_copy == 0
             };
