@@ -286,6 +286,12 @@ impl Run {
 
     /// Steps until all replicas of each group have applied the same, then compares them.
     fn settle(&mut self) -> Result<(), String> {
+        if !faults::gray_faults(self.world.seed).is_empty() {
+            // A node gets no new replica for 30 s after it was starved or its link was slow.
+            self.wait_for("becoming healthy", liveness::HEALTHY_WITHIN, |run| {
+                if run.are_level() { Ok(()) } else { run.check_healthy() }
+            })?;
+        }
         self.wait_for("catching up", liveness::SETTLED_WITHIN, |run| {
             if run.are_level() { Ok(()) } else { Err("replicas differ".to_owned()) }
         })?;

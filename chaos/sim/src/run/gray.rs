@@ -106,7 +106,7 @@ impl Run {
         Ok(())
     }
 
-    fn check_healthy(&self) -> Result<(), String> {
+    pub(super) fn check_healthy(&self) -> Result<(), String> {
         for (number, core) in self.cores() {
             let troubles = core.host.fitness_report().troubles;
             if !troubles.is_empty() {
