@@ -207,6 +207,17 @@ fn has_gap(append: &AppendRequest) -> bool {
     })
 }
 
+/// Whether an append would begin the log of a replica that was created after its shard's first epoch.
+/// Its empty state has the later bounds and members, so the old entries would have other outcomes than on
+/// the other replicas: writes from before a split would be rejected.
+fn replays_onto_later_epoch(replica: &Replica, append: &AppendRequest) -> bool {
+    append.prev_log_id.is_none()
+        && !append.entries.is_empty()
+        && replica.shard_id() != ShardId::CATALOG
+        && !replica.has_begun()
+        && !replica.state().descriptor.epoch.is_founding()
+}
+
 async fn hand_on_append(
     sessions: &mut BTreeMap<(GroupId, bool), Session>,
     replica: &Arc<Replica>,
@@ -240,6 +251,10 @@ async fn hand_on_append(
     }
     if !append.request.entries.is_empty() && !replica.takes_entries() {
         drop(answers.try_send(refusal(&question, "the disk of this node is full")));
+        return;
+    }
+    if replays_onto_later_epoch(replica, &append.request) {
+        drop(answers.try_send(refusal(&question, "the replica waits for its initial snapshot")));
         return;
     }
     replica.note_append(append.request.vote.leader_id.term);

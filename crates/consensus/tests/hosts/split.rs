@@ -560,3 +560,17 @@ async fn a_child_gets_a_leader_without_waiting_for_a_lease() {
     let child = split(&cluster, shard, 1).await;
     cluster.leader_of(child).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_missed_the_bootstrap_and_a_split_gets_the_writes_from_before_the_split() {
+    let mut cluster = TestCluster::start_with(3, still()).await;
+    cluster.nodes[2].crash(false).await;
+    let shard = cluster.create_account("late", Vec::new()).await[0];
+    let (whole, ids) = (whole_of(&cluster, shard), load(&cluster, 0, 60).await);
+    let child = split(&cluster, shard, 1).await;
+    let is_indexed = || cluster.nodes[0].host().catalog().borrow().shards.contains_key(&child);
+    eventually("the catalog knows of the split", || is_indexed().then_some(())).await;
+    cluster.restart(2).await;
+    assert_eq!(settle(&cluster, whole).await.len(), 2);
+    assert_all_there(&cluster, &ids).await;
+}

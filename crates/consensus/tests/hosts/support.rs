@@ -533,7 +533,16 @@ impl TestCluster {
     pub(crate) async fn create_account(&self, name: &str, cuts: Vec<Key>) -> Vec<ShardId> {
         let shards = self.create_account_unled(name, cuts).await;
         for shard in &shards {
-            self.leader_of(*shard).await;
+            let leader = self.nodes[self.leader_of(*shard).await].host();
+            let state = leader.replica(*shard).unwrap().state();
+            // A quorum elects a leader before the last voter has opened its replica.
+            for node in
+                self.nodes.iter().filter(|it| it.running.is_some() && !self.wires.has_cuts())
+            {
+                if state.descriptor.replica_on(node.identity.node_id).is_some() {
+                    eventually("each voter has its replica", || node.host().replica(*shard)).await;
+                }
+            }
         }
         shards
     }

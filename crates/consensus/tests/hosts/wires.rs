@@ -86,6 +86,10 @@ impl Wires {
         self.0.lock().generation += 1;
     }
 
+    pub(crate) fn has_cuts(&self) -> bool {
+        !self.0.lock().cut.is_empty()
+    }
+
     /// All links are whole again.
     pub(crate) fn heal(&self) {
         let mut state = self.0.lock();
