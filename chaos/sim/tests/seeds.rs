@@ -122,7 +122,7 @@ fn find(mutant: anchorhold_sim::Mutant, first: u64, signs: &[&str]) {
 /// Seeds of a mutant until it counts as not found: several times what the rarest takes on average.
 const SEEDS_MAX: u64 = 200;
 
-/// What finds each mutant. A panic counts only if its message is named here.
+/// What finds each mutant. A panic counts only if its place is named here.
 #[test]
 #[ignore = "slow: simulates a cluster for each mutant"]
 fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
@@ -131,7 +131,7 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
     let expected = |mutant: Mutant| -> (u64, &[&str]) {
         match mutant {
             Mutant::AcknowledgeBeforeSync => {
-                (8, &["election safety", "leader completeness", "log matching"])
+                (1, &["election safety", "leader completeness", "log matching"])
             }
             Mutant::ApplyBeforeSync => (0, &["sync before apply"]),
             Mutant::ReadWithoutQuorum | Mutant::ReadCountsLearner | Mutant::ReadIgnoresTerm => {
@@ -140,11 +140,12 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             Mutant::ApplySkipped => (0, &["state equality"]),
             Mutant::EpochUnchecked => (0, &["old routes"]),
             Mutant::OperationsForgotten => (1, &["state equality"]),
-            Mutant::StateTrusted => (4, &["state equality"]),
+            Mutant::StateTrusted => (2, &["state equality"]),
             Mutant::VoteNotPersisted => (29, &["election safety"]),
             Mutant::SnapshotHalf => (3, &["state equality"]),
             Mutant::StalenessUnchecked => (0, &["staleness"]),
-            Mutant::MembershipPlaceholder => (15, &["panicked"]),
+            // openraft finds no membership in the response to its change.
+            Mutant::MembershipPlaceholder => (53, &["src/raft/api/management.rs"]),
             // The simulation has one region; the host tests of `consensus` find these.
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
             // The simulation runs one release.

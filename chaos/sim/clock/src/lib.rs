@@ -46,7 +46,7 @@ impl Drop for SimulatedClock {
 
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
 mod interposed {
-    use super::NOW;
+    use super::{Duration, NOW};
 
     /// What the clock says at a simulation's beginning, in seconds: some code subtracts minutes.
     const BEGINNING_S: u64 = 1_000_000;
@@ -64,9 +64,11 @@ mod interposed {
         clock: libc::clockid_t,
         time: *mut libc::timespec,
     ) -> libc::c_int {
-        if clock == libc::CLOCK_MONOTONIC
+        if matches!(clock, libc::CLOCK_MONOTONIC | libc::CLOCK_REALTIME)
             && let Ok(Some(now)) = NOW.try_with(std::cell::Cell::get)
         {
+            // The wall clock stands still: hyper's `date` header would change the sizes of responses.
+            let now = if clock == libc::CLOCK_REALTIME { Duration::ZERO } else { now };
             let simulated = libc::timespec {
                 tv_sec: (BEGINNING_S + now.as_secs()).cast_signed(),
                 tv_nsec: i64::from(now.subsec_nanos()),

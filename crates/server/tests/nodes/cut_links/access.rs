@@ -244,7 +244,7 @@ async fn a_node_that_large_packets_do_not_reach_is_named_and_refuses_a_revoked_k
     let bad = scene.catalog_leader().await;
     let good = [(bad + 1) % 3, (bad + 2) % 3];
     scene.network.drop_large_packets(Some(bad));
-    let named = format!("node n{}: large messages", scene.id(bad));
+    let named = format!("node {}: large messages", core(&scene.cluster, bad).place.node);
     eventually("the status names the node", || async {
         let mut admin = ClusterServiceClient::new(scene.cluster.authorized(good[0], ADMIN_KEY));
         let status = admin.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await.ok()?;
