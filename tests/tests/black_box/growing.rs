@@ -20,8 +20,8 @@ async fn a_growing_shard_splits_by_itself_and_no_client_sees_an_error() {
     assert_eq!(shards(&admin, &account).await.len(), 1, "within the limit nothing is split");
     let growing = async {
         until("the halves are split too", || async {
-            let count = shards(&admin, &account).await.len();
-            if 4 <= count { Ok(()) } else { Err(count) }
+            let sizes = Vec::from_iter(shards(&admin, &account).await.iter().map(|it| it.anchors));
+            if 4 <= sizes.len() { Ok(()) } else { Err(sizes) }
         })
         .await;
     };

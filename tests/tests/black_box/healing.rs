@@ -109,6 +109,7 @@ async fn a_node_is_drained_and_leaves_under_load_and_no_client_sees_an_error() {
         TestCluster::start_topology(Topology::three_zones(2), IMPATIENT).await.unwrap();
     let account = cluster.account(SHARDS).await.unwrap();
     let (client, admin) = (client(&cluster, &account).await, operator(&cluster));
+    let client = client.with_deadline(anchorhold_tests::wait::LIVENESS_MAX);
     let leaving = {
         let address = cluster.nodes()[4].client_address.to_string();
         let nodes = listed_nodes(&cluster, &admin).await;

@@ -9,7 +9,7 @@ use anchorhold_localization::Query;
 use anchorhold_localization::synthetic::Recipe;
 use anchorhold_photos::{ExtractConfig, Model, Photo, PosedPhoto, extract};
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire};
-use anchorhold_tests::cluster::{TestCluster, shared};
+use anchorhold_tests::cluster::{TestCluster, reserve_nodes, shared};
 use anchorhold_tests::input::required_path;
 use nalgebra::{Isometry3, Matrix4, Point3, Vector3};
 use serde_json::Value;
@@ -52,6 +52,8 @@ pub(crate) async fn connect_with(cluster: &TestCluster, api_key: String) -> Clie
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ANCHORHOLD_ARKIT_FLOOR"]
 async fn an_anchor_hosted_from_one_arkit_capture_is_resolved_from_another() {
+    // Beside clusters under load, building this map can outlast the longest deadline.
+    let _permit = reserve_nodes(usize::MAX).await;
     let folder = required_path(CAPTURES_VARIABLE);
     let truth: Value =
         serde_json::from_slice(&std::fs::read(folder.join("truth.json")).unwrap()).unwrap();

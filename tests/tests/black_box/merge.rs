@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anchorhold_proto::{Reason, admin_v1};
-use anchorhold_tests::cluster::shared;
+use anchorhold_tests::cluster::{reserve_nodes, shared};
 use anchorhold_tests::wait::until;
 
 use crate::faults::client;
@@ -12,6 +12,7 @@ use crate::split::{check_all, fill, operator, shards, under_load};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: merges shards under load"]
 async fn shards_merge_under_load_and_no_client_sees_an_error() {
+    let _permit = reserve_nodes(3).await;
     let cluster = shared().await;
     let account = cluster.account(4).await.unwrap();
     let (client, admin) = (client(&cluster, &account).await, operator(&cluster));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientConfig};
 use anchorhold_proto::{Reason, admin_v1, v1};
-use anchorhold_tests::cluster::{TestAccount, TestCluster, shared};
+use anchorhold_tests::cluster::{TestAccount, TestCluster, reserve_nodes, shared};
 use anchorhold_tests::rpc::{geo_anchor, linearizable};
 use anchorhold_tests::wait::until;
 use tokio::time::Instant;
@@ -164,6 +164,7 @@ pub(crate) async fn check_all(client: &Client, anchors: &[v1::Anchor]) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: splits shards under load"]
 async fn a_shard_splits_under_load_and_no_client_sees_an_error() {
+    let _permit = reserve_nodes(3).await;
     let cluster = shared().await;
     let account = cluster.account(1).await.unwrap();
     let (client, admin) = (client(&cluster, &account).await, operator(&cluster));
