@@ -45,6 +45,14 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Well above the longest token, so that one that is too long gets its reason and not HTTP status 431.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
+/// h2's default for the calls that a client may cancel before they are read.
+const UNREAD_RESETS_MIN: usize = 20;
+/// h2 closes a connection that has more small unread DATA frames than one for every 512 bytes of its
+/// flow-control window. This allows two for each request.
+const WINDOW_BYTES_PER_REQUEST: u32 = 1 << 10;
+/// Bounds of a client connection's window. The lower one is hyper's default.
+const WINDOW_BYTES_MIN: u32 = 1 << 20;
+const WINDOW_BYTES_MAX: u32 = 64 << 20;
 /// The pause after the HTTP port has failed to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Flow-control windows of the peer port: entries and snapshots are large.
@@ -147,6 +155,21 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
     SERVICES.into_iter().fold(described, |described, name| described.with_service_name(name))
 }
 
+/// The HTTP settings of the client port. A connection survives as many calls that are canceled before a
+/// busy node has read them as it may have open.
+fn client_server(requests_max: usize) -> Server {
+    let streams_max = u32::try_from(requests_max).unwrap_or(u32::MAX);
+    let window_bytes = streams_max.saturating_mul(WINDOW_BYTES_PER_REQUEST);
+    Server::builder()
+        .accept_http1(true)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
+        .max_concurrent_streams(streams_max)
+        .initial_connection_window_size(window_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX))
+        .http2_max_pending_accept_reset_streams(Some(requests_max.max(UNREAD_RESETS_MIN)))
+}
+
 async fn serve_clients(
     core: Arc<Core>,
     listener: Listening,
@@ -176,7 +199,6 @@ async fn serve_clients(
         MultiplexServiceServer::new(Multiplexing::new(door.clone(), stopping.clone()))
             .accept_compressed(Gzip)
             .max_decoding_message_size(2 * MULTIPLEXED_REQUEST_BYTES_MAX);
-    let streams_max = u32::try_from(config.limits.connection_requests_max).unwrap_or(u32::MAX);
     let (v1, v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => (
             Some(v1.accept_compressed(Gzip).max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX)),
@@ -189,12 +211,7 @@ async fn serve_clients(
     };
     // As long on its way here as it may be worked on. Streams go on: only their beginning is waited for.
     let request_time_max = Duration::from_millis(config.limits.deadline_ms_max.saturating_mul(2));
-    let served = Server::builder()
-        .accept_http1(true)
-        .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-        .max_concurrent_streams(streams_max)
+    let served = client_server(config.limits.connection_requests_max)
         .layer(option_layer(cors::layer(&config.cors_origins)))
         .layer(console::layer(&config, console))
         .layer(connect::layer())
@@ -248,5 +265,67 @@ pub(super) async fn stopped(mut stopping: watch::Receiver<bool>) {
 fn report<E: std::fmt::Display>(port: &str, served: Result<(), E>) {
     if let Err(error) = served {
         tracing::error!(%error, port, "a port is not served any more");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::stream;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tonic::service::Routes;
+
+    use super::*;
+
+    // Frame types, from RFC 9113, section 6.
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GOAWAY: u8 = 7;
+
+    const END_HEADERS: u8 = 4;
+    const CANCEL: u32 = 8;
+    /// `POST`, `http` and `/`, from HPACK's static table.
+    const POST: [u8; 3] = [0x83, 0x86, 0x84];
+
+    fn frame(kind: u8, flags: u8, stream_id: u32, payload: &[u8]) -> Vec<u8> {
+        let mut frame = vec![0, 0, u8::try_from(payload.len()).unwrap(), kind, flags];
+        frame.extend_from_slice(&stream_id.to_be_bytes());
+        frame.extend_from_slice(payload);
+        frame
+    }
+
+    /// Whether a ping is answered after calls that were canceled before the server read anything.
+    async fn survives(requests_max: usize, canceled: u32) -> bool {
+        let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        sent.extend(frame(SETTINGS, 0, 0, &[]));
+        for stream_id in (0..canceled).map(|call| 2 * call + 1) {
+            sent.extend(frame(HEADERS, END_HEADERS, stream_id, &POST));
+            sent.extend(frame(DATA, 0, stream_id, &[0; 5]));
+            sent.extend(frame(RST_STREAM, 0, stream_id, &CANCEL.to_be_bytes()));
+        }
+        sent.extend(frame(PING, 0, 0, &[0; 8]));
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        client.write_all(&sent).await.unwrap();
+        let connections = stream::iter([std::io::Result::Ok(Connection::new(server))]);
+        let router = client_server(requests_max).add_routes(Routes::default());
+        tokio::spawn(router.serve_with_incoming(connections.chain(stream::pending()).boxed()));
+        loop {
+            let mut header = [0_u8; 9];
+            client.read_exact(&mut header).await.unwrap();
+            if matches!(header[3], PING | GOAWAY) {
+                return header[3] == PING;
+            }
+            let mut payload = vec![0_u8; usize::from(u16::from_be_bytes([header[1], header[2]]))];
+            client.read_exact(&mut payload).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_survives_as_many_canceled_calls_as_it_may_have_open() {
+        assert!(survives(1_024, 1_024).await);
+        assert!(survives(4_096, 4_096).await);
+        assert!(!survives(100, 101).await);
     }
 }
