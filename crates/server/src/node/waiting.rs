@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use anchorhold_proto::{Failure, Reason};
 use axum::Router;
-use axum::http::HeaderMap;
+use axum::extract::Request;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tonic::body::Body;
 
 use super::Bound;
 use super::http::Phase;
@@ -36,8 +37,9 @@ pub(super) async fn refuse_during<T>(
     if let Ok(joined) = tokio::time::timeout(GRACE, &mut joining).await {
         return (bound, joined);
     }
-    let calls = Router::new().fallback(|headers: HeaderMap| async move {
-        connect::unavailable(&headers, Failure::new(Reason::NodeStarting, PROBLEM).into())
+    let calls = Router::new().fallback(|request: Request| {
+        let failure = Failure::new(Reason::NodeStarting, PROBLEM);
+        connect::unavailable(request.map(Body::new), failure.into())
     });
     phase.send_replace(Phase::WaitingToJoin);
     // Dropping the sender closes the connections that were accepted meanwhile.

@@ -73,27 +73,37 @@ where
             return future::Either::Left(self.0.call(request));
         }
         let version = request.version();
-        let mut request = request.map(|body| upload::drained_when_dropped(body, version));
+        let (parts, body) = request.into_parts();
+        let (body, unread) = upload::drained_when_dropped(body, version);
+        let mut request = Request::from_parts(parts, body);
         let answer: BoxFuture<'static, _> = match to_grpc(&mut request) {
             Ok(transcoder) => {
                 let answer = self.0.call(request);
                 Box::pin(async move {
                     let mut answer = from_grpc(answer.await?, transcoder).await;
                     *answer.version_mut() = version;
+                    unread.discard().await;
                     Ok(answer)
                 })
             }
-            Err(refusal) => Box::pin(future::ok(*refusal)),
+            Err(refusal) => Box::pin(async move {
+                unread.discard().await;
+                Ok(*refusal)
+            }),
         };
         future::Either::Right(answer)
     }
 }
 
 /// UNAVAILABLE in the protocol of a request, for a port without this layer. gRPC's form is HTTP 200.
-pub(crate) fn unavailable(request: &HeaderMap, status: Status) -> Response<Body> {
-    if media_type(request).is_some_and(|kind| kind.starts_with("application/grpc")) {
+pub(crate) async fn unavailable(request: Request<Body>, status: Status) -> Response<Body> {
+    let (parts, body) = request.into_parts();
+    if media_type(&parts.headers).is_some_and(|kind| kind.starts_with("application/grpc")) {
         return status.into_http();
     }
+    let (body, unread) = upload::drained_when_dropped(body, parts.version);
+    drop(body);
+    unread.discard().await;
     error::of_protocol(StatusCode::SERVICE_UNAVAILABLE, &status)
 }
 
