@@ -474,12 +474,17 @@ impl Replica {
         }
     }
 
-    /// Whether its log is longer than one shard's may be.
-    pub(crate) fn set_log_full(&self, is_full: bool) {
+    /// Whether it refuses new data until its log is shorter.
+    pub fn is_log_full(&self) -> bool {
+        self.log_full.load(Ordering::Relaxed)
+    }
+
+    /// Pauses or resumes writes. `cause` names the bound that is in force.
+    pub(crate) fn set_log_full(&self, is_full: bool, cause: &str) {
         if self.log_full.swap(is_full, Ordering::Relaxed) != is_full {
             let shard = self.group.shard;
             if is_full {
-                tracing::warn!(shard, "writes paused: log over consensus.shard_log_bytes_max");
+                tracing::warn!(shard, "writes paused: {cause}");
             } else {
                 tracing::info!(shard, "writes resumed: the log was compacted");
             }
@@ -489,7 +494,7 @@ impl Replica {
     /// Refuses commands that add data while there is no room for it.
     fn admit(&self, commands: &[Command]) -> Result<(), ProposeError> {
         let admission = Admission::from_number(self.admission.load(Ordering::Relaxed));
-        let log_full = self.log_full.load(Ordering::Relaxed);
+        let log_full = self.is_log_full();
         if admission == Admission::All && !log_full || !commands.iter().any(adds_data) {
             return Ok(());
         }

@@ -206,6 +206,7 @@ pub mod name {
     pub const STATE_BYTES: &str = "anchorhold_state_disk_bytes";
     /// Gauge.
     pub const LOG_BYTES: &str = "anchorhold_log_disk_bytes";
+    pub const SHARDS_PAUSED: &str = "anchorhold_shards_paused";
     /// Counter.
     pub const LOG_ENTRIES_TOTAL: &str = "anchorhold_log_entries_total";
     /// Counter.
@@ -341,6 +342,7 @@ fn describe() {
     gauge!(name::ANCHORS, "Anchors in the replicas of this node");
     gauge!(name::STATE_BYTES, "Bytes of the state on disk");
     gauge!(name::LOG_BYTES, "Bytes of the shared log on disk");
+    gauge!(name::SHARDS_PAUSED, "Shards led here that refuse new data until their logs shrink");
     counter!(name::LOG_ENTRIES_TOTAL, "Entries appended to the shared log");
     counter!(name::LOG_FSYNCS_TOTAL, "Fsyncs of the shared log");
     counter!(name::LOG_FSYNC_MICROSECONDS_TOTAL, "Time spent in fsyncs of the shared log");

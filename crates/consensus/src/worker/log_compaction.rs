@@ -176,7 +176,12 @@ impl Round<'_> {
         let log_bytes = host.parts().seams.log.group_bytes(replica.group());
         // What cannot be read cannot be moved, and keeps all segments behind it.
         let is_damaged = damaged.contains(&replica.group());
-        replica.set_log_full(bounds.full <= log_bytes);
+        let cause = if log_bytes < host.parts().config.shard_log_bytes_max {
+            "the node's shared log is nearly full, and this shard has more than its share"
+        } else {
+            "log over consensus.shard_log_bytes_max"
+        };
+        replica.set_log_full(bounds.full <= log_bytes, cause);
         let (births, shard) = (host.births(), replica.shard_id());
         let is_large = match disk {
             DiskState::Normal => bounds.large <= log_bytes,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anchorhold_consensus::{BrokenReplica, Replica, Role};
+use anchorhold_model::ShardId;
 
 use super::Core;
 use crate::report::{NodeReport, ReplicaReport, ReportDifference, ReportMark};
@@ -32,6 +33,7 @@ impl Core {
         tls.problems
             .extend(self.purge_problem.lock().clone().into_iter().chain(self.join_problem()));
         tls.problems.extend(super::time_ahead::of_shards(self));
+        tls.problems.extend(self.pause_problem());
         tls.warnings.extend(super::time_ahead::of_catalog(self));
         let report = NodeReport {
             node: self.place.node,
@@ -58,6 +60,24 @@ impl Core {
         };
         self.stalled_members.lock().sample(&report, self.clock.monotonic());
         report
+    }
+
+    /// The shards that this node leads and that refuse new data until their logs are shorter.
+    pub(crate) fn paused_shards(&self) -> Vec<ShardId> {
+        let replicas = self.host.replicas().into_iter();
+        let paused = replicas.filter(|replica| replica.is_log_full() && replica.is_leader());
+        paused.map(|replica| replica.shard_id()).collect()
+    }
+
+    fn pause_problem(&self) -> Option<String> {
+        let paused = self.paused_shards();
+        (!paused.is_empty()).then(|| {
+            format!(
+                "writes are paused in {} until a snapshot shortens the Raft log; if this lasts, \
+                 check the disk's speed and free space",
+                super::quorum::name_shards(&paused)
+            )
+        })
     }
 
     /// A new cluster is not healthy before the nodes that `join` names are there, up to three of them.

@@ -195,6 +195,7 @@ impl Core {
         gauge!(name::FENCED).set(fenced.count() as f64);
         let quiesced = self.host.replicas().into_iter().filter(|replica| replica.is_quiesced());
         gauge!(name::QUIESCED).set(quiesced.count() as f64);
+        gauge!(name::SHARDS_PAUSED).set(self.paused_shards().len() as f64);
         gauge!(name::LEADERS).set(leads.count() as f64);
         gauge!(name::LEADERLESS).set(leaderless.count() as f64);
         for cause in ElectionCause::ALL {
