@@ -15,11 +15,10 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-use crate::cluster::{Channel, ClusterChoice};
-use crate::connection::Connection;
+use crate::cluster::ClusterChoice;
 use crate::download::Downloads;
-use crate::link::Link;
 use crate::method::Method;
+use crate::redial::{ConnectionSlot, Dialer};
 use crate::{ClientConfig, ClientError, RetryConfig};
 
 /// A fenced node takes a client with tonic's bare user agent for the `export` of release 0.2.0.
@@ -30,7 +29,7 @@ pub(crate) struct Node {
     /// `host:port`.
     pub(crate) address: String,
     /// The last one is for server streams.
-    connections: Vec<Connection>,
+    connections: Vec<ConnectionSlot>,
     next: AtomicUsize,
     /// Milliseconds since the pool's start until which it is passed over; 0 since it has answered.
     rests_until_ms: AtomicU64,
@@ -43,6 +42,8 @@ pub(crate) struct Node {
 pub(crate) struct Pool {
     config: RetryConfig,
     connections_per_node: usize,
+    /// The address of the given endpoint, if there is only one.
+    only_endpoint: Option<String>,
     /// `None` for plaintext.
     tls: Option<Connector>,
     start: Instant,
@@ -57,13 +58,13 @@ pub(crate) struct Pool {
 
 impl Node {
     /// A connection; they take turns.
-    pub(crate) fn connection(&self) -> &Connection {
+    pub(crate) fn connection(&self) -> &ConnectionSlot {
         &self.connections[self.next.fetch_add(1, Ordering::Relaxed) % (self.connections.len() - 1)]
     }
 
     /// The connection of server streams. Unread ones fill its flow-control window, which must not hold
     /// up calls.
-    pub(crate) fn stream_connection(&self) -> &Connection {
+    pub(crate) fn stream_connection(&self) -> &ConnectionSlot {
         &self.connections[self.connections.len() - 1]
     }
 
@@ -80,6 +81,10 @@ impl Pool {
         let pool = Self {
             config: config.retry,
             connections_per_node: config.connections_per_node,
+            only_endpoint: match config.endpoints.as_slice() {
+                [endpoint] => Some(address_of(endpoint).to_owned()),
+                _ => None,
+            },
             tls: tls
                 .map_err(|error| ClientError::local(Code::InvalidArgument, error.to_string()))?,
             start: Instant::now(),
@@ -90,8 +95,7 @@ impl Pool {
             next: AtomicUsize::new(turn),
         };
         for endpoint in &config.endpoints {
-            let address = endpoint.strip_prefix("http://").or(endpoint.strip_prefix("https://"));
-            let node = pool.node(address.unwrap_or(endpoint).trim_end_matches('/'))?;
+            let node = pool.node(address_of(endpoint))?;
             pool.choice.add_endpoint(&node.address);
             pool.seeds.write().push(node);
         }
@@ -160,19 +164,20 @@ impl Pool {
             .keep_alive_timeout(self.config.keepalive)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20);
-        let connections = (0..=self.connections_per_node).map(|_| match &self.tls {
-            Some(tls) => tls.channel(endpoint.clone()),
-            None => endpoint.connect_lazy(),
-        });
-        let connections = connections.map(|inner| Channel {
-            inner,
+        let dialer = Arc::new(Dialer {
             address: address.into(),
+            endpoint,
+            tls: self.tls.clone(),
             choice: Arc::clone(&self.choice),
+            downloads: Arc::clone(&self.downloads),
+            config: self.config,
+            runtime: tokio::runtime::Handle::current(),
+            is_only_endpoint: self.only_endpoint.as_deref() == Some(address),
         });
-        let link = || Link::new(&self.config, Arc::clone(&self.downloads));
+        let slots = (0..=self.connections_per_node).map(|_| ConnectionSlot::new(dialer.clone()));
         Ok(Node {
             address: address.to_owned(),
-            connections: connections.map(|it| Connection::new(it, link())).collect(),
+            connections: slots.collect(),
             next: AtomicUsize::new(0),
             rests_until_ms: AtomicU64::new(0),
             answered_ms: Default::default(),
@@ -246,6 +251,11 @@ impl Pool {
     fn now_ms(&self) -> u64 {
         millis(self.start.elapsed())
     }
+}
+
+fn address_of(endpoint: &str) -> &str {
+    let address = endpoint.strip_prefix("http://").or(endpoint.strip_prefix("https://"));
+    address.unwrap_or(endpoint).trim_end_matches('/')
 }
 
 /// All of a list, beginning somewhere.

@@ -66,7 +66,8 @@ pub struct RetryConfig {
     pub connect_timeout: Duration,
     /// A connection with requests in flight that is silent for this long is probed, and given up if
     /// it stays silent as long again. Large requests leave in pieces that take half of it each, so
-    /// that a probe never waits long behind them.
+    /// that a probe never waits long behind them. With only one endpoint, which may be a balancer, a try
+    /// that has waited for half of it also probes new connections, and the first to answer is used.
     pub keepalive: Duration,
 }
 

@@ -97,6 +97,11 @@ impl Connection {
             .map_err(|status| (Origin::Answered, ReceivedFailure::of_status(&status)))
     }
 
+    /// Whether a health check is answered, with whatever status.
+    pub(crate) fn answers(&self) -> BoxFuture<'static, bool> {
+        Box::pin(link::probe(self.channel.clone()))
+    }
+
     /// The cluster that the node names. Needs no credential, and does not choose the cluster.
     pub(crate) async fn cluster_id(&self) -> Option<String> {
         let mut grpc = Grpc::new(self.channel.inner.clone());

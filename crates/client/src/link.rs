@@ -75,6 +75,11 @@ impl Link {
         *self.moved_at.lock()
     }
 
+    /// Whether a slow transfer has made progress lately.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.moved_at().is_some_and(|at| at.elapsed() < self.stall_time)
+    }
+
     /// Notes the progress of a transfer that began at `begun`.
     pub(crate) fn note_progress(&self, begun: Instant) {
         if self.slow_after < begun.elapsed() {
@@ -147,7 +152,7 @@ impl Pacer {
 
 /// Whether the other side answers, with whatever status. If the connection has broken, the request
 /// itself reports it.
-async fn probe(channel: Channel) -> bool {
+pub(crate) async fn probe(channel: Channel) -> bool {
     let mut grpc = Grpc::new(channel.inner);
     if grpc.ready().await.is_err() {
         return false;

@@ -1,5 +1,6 @@
 //! Retries, redirects and deadlines against scripted nodes in this process.
 
+mod balancer;
 mod fake;
 mod hedging;
 mod hosting;

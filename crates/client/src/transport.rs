@@ -35,7 +35,7 @@ use crate::patience::Patience;
 use crate::retry::{self, METADATA_TLS, Origin, Tries, Verdict};
 use crate::routes::{Routes, Target};
 use crate::transfer::{Deadline, Stop, Transfer};
-use crate::upload::{Upload, Uploads};
+use crate::upload::{LARGE_BYTES, Upload, Uploads};
 use crate::{ClientConfig, ClientError, RetryConfig};
 
 /// What all handles of a client share.
@@ -445,15 +445,33 @@ impl Transport {
         Reply: Message + Default + Send + 'static,
     {
         let authorization = self.authorization.read().clone();
-        let (connection, key, body) = (node.connection(), &authorization, call.body.clone());
+        let slot = node.connection();
+        let (connection, key, body) = (slot.get(), &authorization, call.body.clone());
+        let abandoned = async {
+            slot.replaced(&connection, self.config.retry.keepalive / 2).await;
+            // What is costly or unsafe to repeat stays until a keepalive ping ends its connection.
+            let is_large = LARGE_BYTES <= call.body.len() || call.method.fetches_map();
+            if is_large || !call.method.may_be_hedged() {
+                std::future::pending::<()>().await;
+            }
+        };
         let is_small = self.config.multiplexed && body.len() <= MULTIPLEXED_REQUEST_BYTES_MAX;
         if let Some(method) = call.method.multiplexed.filter(|_| is_small) {
             let answer = timeout_at(end, connection.multiplexed(method, key, body, end, gate));
-            return answer.await.map_err(|_| Stop::TimedOut);
+            return tokio::select! {
+                biased;
+                answer = answer => answer.map_err(|_| Stop::TimedOut),
+                () = abandoned => Err(Stop::TimedOut),
+            };
         }
         let flow = transfer.begin(&connection.link, end);
         // Boxed, or every call would carry its kilobytes about.
-        let sent = Box::pin(flow.run(connection.unary(call.method, key, body, &flow, gate))).await;
+        let sending = Box::pin(flow.run(connection.unary(call.method, key, body, &flow, gate)));
+        let sent = tokio::select! {
+            biased;
+            sent = sending => sent,
+            () = abandoned => Err(Stop::TimedOut),
+        };
         let is_lost = match &sent {
             Ok(Err((origin, it))) => *origin == Origin::NoAnswer || is_timeout(it),
             Err(Stop::TimedOut) => true,

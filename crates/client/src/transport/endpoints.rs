@@ -68,7 +68,8 @@ impl Transport {
         }
         let time = self.config.retry.connect_timeout.min(self.config.deadline / 4);
         let asked = endpoints.into_iter().map(|node| async move {
-            let id = timeout(time, node.connection().cluster_id()).await.ok()??;
+            let connection = node.connection().get();
+            let id = timeout(time, connection.cluster_id()).await.ok()??;
             Some((node, id))
         });
         join_all(asked).await.into_iter().flatten().collect()

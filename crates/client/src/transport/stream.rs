@@ -10,6 +10,7 @@ use tonic::{Status, Streaming};
 use super::{Call, Progress, Transport};
 use crate::ClientError;
 use crate::channel::Node;
+use crate::redial::DIAL_SHARE;
 use crate::retry::{self, Origin};
 
 /// An open stream.
@@ -36,14 +37,22 @@ impl Transport {
                 self.config.retry.attempt_timeout.saturating_mul(1 << progress.timeouts.min(8));
             let try_end = Instant::now().checked_add(time).map_or(end, |at| at.min(end));
             let authorization = self.authorization.read().clone();
-            let opening = node.stream_connection().stream(call.method, authorization, &call.body);
-            let (origin, mut failure) = match timeout_at(try_end, opening).await {
-                Ok(Ok((first, replies))) => {
+            let connection = node.stream_connection().get();
+            let opening = connection.stream(call.method, authorization, &call.body);
+            // Short, because a watch that resumes has already waited for a keepalive ping.
+            let interval = self.config.retry.keepalive / DIAL_SHARE;
+            let opened = tokio::select! {
+                biased;
+                opened = timeout_at(try_end, opening) => opened.ok(),
+                () = node.stream_connection().replaced(&connection, interval) => None,
+            };
+            let (origin, mut failure) = match opened {
+                Some(Ok((first, replies))) => {
                     self.pool.wake(&node);
                     return Ok((first, OpenStream { node, replies }));
                 }
-                Ok(Err(status)) => retry::failed(&status),
-                Err(_) => {
+                Some(Err(status)) => retry::failed(&status),
+                None => {
                     let status = Status::deadline_exceeded("no answer");
                     (Origin::NoAnswer, ReceivedFailure::of_status(&status))
                 }
