@@ -197,10 +197,32 @@ impl Chain {
         observer: Observer<'_>,
     ) -> Result<usize, BackupError> {
         let accounts: Vec<_> = self.base.manifest.accounts.iter().collect();
-        let (mut check, all) =
-            (Check::new(location, &self.base, &accounts, observer), Selection::default());
+        let mut check = Check::new(location, &self.base, &accounts, observer);
+        self.run_check(&mut check, location, observer).await
+    }
+
+    /// As [`Self::verify`], but reads no feature map. Returns the maps with their sizes.
+    pub(crate) async fn verify_pages(
+        &self,
+        location: &Location,
+        observer: Observer<'_>,
+    ) -> Result<BTreeMap<Sha256, u64>, BackupError> {
+        let accounts: Vec<_> = self.base.manifest.accounts.iter().collect();
+        let mut check = Check::new(location, &self.base, &accounts, observer);
+        check.unread_maps = Some(BTreeMap::new());
+        self.run_check(&mut check, location, observer).await?;
+        Ok(check.unread_maps.unwrap_or_default())
+    }
+
+    async fn run_check(
+        &self,
+        check: &mut Check<'_>,
+        location: &Location,
+        observer: Observer<'_>,
+    ) -> Result<usize, BackupError> {
+        let all = Selection::default();
         check.note(crate::verify::read_accounts(location, &self.base).await)?;
-        for account in accounts {
+        for account in &self.base.manifest.accounts {
             check.account(account, &all).await?;
         }
         let increments = check.note(self.read(location, |_| true).await)?.unwrap_or_default();

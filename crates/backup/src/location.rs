@@ -31,6 +31,9 @@ pub struct Location {
     scratch: Option<Scratch>,
     /// The backup format of what is written through this handle.
     pub(crate) format: u32,
+    /// Bytes of feature maps that were read.
+    #[cfg(test)]
+    pub(crate) map_bytes_read: Arc<std::sync::atomic::AtomicU64>,
 }
 
 /// How a location is opened.
@@ -71,6 +74,8 @@ impl Location {
             retries,
             scratch: None,
             format: crate::manifest::FORMAT_1,
+            #[cfg(test)]
+            map_bytes_read: Arc::default(),
         })
     }
 
@@ -82,7 +87,15 @@ impl Location {
     /// The same location, with some temporary files on top.
     pub(crate) fn with_scratch(&self, scratch: Option<Scratch>) -> Self {
         let (name, store) = (self.name.clone(), Arc::clone(&self.store));
-        Self { name, store, retries: self.retries.clone(), scratch, format: self.format }
+        Self {
+            name,
+            store,
+            retries: self.retries.clone(),
+            scratch,
+            format: self.format,
+            #[cfg(test)]
+            map_bytes_read: Arc::clone(&self.map_bytes_read),
+        }
     }
 
     /// The same place, for a backup of this format.
@@ -140,6 +153,10 @@ impl Location {
         bytes: u64,
         sha256: Sha256,
     ) -> Result<Option<Bytes>, BackupError> {
+        #[cfg(test)]
+        if path.starts_with(crate::manifest::MAPS) {
+            self.map_bytes_read.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed);
+        }
         let read = || async {
             let file = self.store.get(&Path::from(path)).await?;
             if file.meta.size == bytes {

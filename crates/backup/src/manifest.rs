@@ -9,6 +9,7 @@
 //! | `backups/NAME/progress/KEY.json` | a finished [`Shard`], until then |
 //! | `maps/XX/SHA256` | the content of a feature map, shared by all backups |
 //! | `retired/TIME/SHA256` | a feature map that no backup needed at that time |
+//! | `damaged/SHA256` | a file that a prune found under `maps/` with other content |
 //!
 //! The module `chain` has the files that `follow` adds, and `latest` one that names the last point.
 //!
@@ -37,6 +38,7 @@ pub(crate) const FORMAT_1: u32 = 1;
 pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const MAPS: &str = "maps";
 pub(crate) const RETIRED: &str = "retired";
+pub(crate) const DAMAGED: &str = "damaged";
 /// Holds a JSON file for each backup that is being removed.
 pub(crate) const PRUNING: &str = "pruning";
 pub(crate) const MANIFEST: &str = "manifest.json";
@@ -209,6 +211,11 @@ pub(crate) fn map_path(sha256: Sha256) -> String {
 /// The path of a feature map that a prune has retired.
 pub(crate) fn retired_path(batch: &str, sha256: Sha256) -> String {
     format!("{RETIRED}/{batch}/{}", String::from(sha256))
+}
+
+/// The path of a damaged feature map that a prune has set aside.
+pub(crate) fn damaged_path(sha256: Sha256) -> String {
+    format!("{DAMAGED}/{}", String::from(sha256))
 }
 
 /// The name of a backup, such as `20260301T020000.123Z-5f3a`. Names sort by time.

@@ -4,14 +4,16 @@
 //! pruning/NAME.json ─▶ increments ─▶ head ─▶ backup ─▶ the mark goes
 //! ```
 //!
-//! Invariants: a chain goes only after a newer one that replaces it has been verified; whatever the
-//! clocks say, the chain that got a point last stays; readers pass over a marked chain, and the next prune
-//! finishes its removal.
+//! Invariants: a chain goes only after the manifest, increments and pages of a newer one that replaces it
+//! have been verified; whatever the clocks say, the chain that got a point last stays; readers pass over a
+//! marked chain, and the next prune finishes its removal.
 //!
-//! Not here: the feature maps (`maps`).
+//! Not here: collecting feature maps (`maps`), and checking them (`scrub`).
 
 pub(crate) mod maps;
+mod scrub;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{TryStreamExt as _, stream};
@@ -21,7 +23,7 @@ use crate::chain::{self, Chain, Head};
 use crate::clock::{FuturePoint, millis};
 use crate::inventory::Inventory;
 use crate::latest::Latest;
-use crate::manifest::{self, PRUNING};
+use crate::manifest::{self, PRUNING, Sha256};
 use crate::{BackupError, Event, Location, Observer};
 
 /// Files that are removed or moved at once.
@@ -65,6 +67,7 @@ pub struct Pruned {
 ///
 /// # Errors
 /// [`BackupError::Damaged`] if a backup that stays cannot be read; no feature map is touched then.
+/// Also if a feature map is missing or damaged, but only after the prune has finished.
 /// [`BackupError::Conflict`] if [`Keep::as_months`] may be meant; nothing is removed then.
 pub async fn prune(
     location: &Location,
@@ -74,7 +77,7 @@ pub async fn prune(
     let started = tokio::time::Instant::now();
     let mut backups_removed = location.json_names(PRUNING).await?;
     let mut inventory = Inventory::read(location).await?;
-    let expired = expired(location, &inventory, options, observer).await?;
+    let (expired, successor_maps) = expired(location, &inventory, options, observer).await?;
     inventory.chains.retain(|chain| !expired.contains(&chain.base.name));
     inventory.broken.retain(|broken| !expired.contains(&broken.name));
     backups_removed.extend(expired);
@@ -87,16 +90,17 @@ pub async fn prune(
     inventory.check(|_| true)?;
     let collector = maps::Collector { location, options, started, observer };
     let (maps_retired, maps_removed) = collector.collect(&inventory).await?;
+    scrub::check(location, successor_maps, options, observer).await?;
     Ok(Pruned { backups_removed, maps_retired, maps_removed })
 }
 
-/// The chains that may go, after verifying those that replace them.
+/// The chains that may go, after verifying those that replace them, and the unread maps of the latter.
 async fn expired(
     location: &Location,
     inventory: &Inventory,
     options: &PruneOptions,
     observer: Observer<'_>,
-) -> Result<Vec<String>, BackupError> {
+) -> Result<(Vec<String>, BTreeMap<Sha256, u64>), BackupError> {
     let PruneOptions { keep, now_ms, .. } = *options;
     let is_older = |head: &Head, age| head.period.end_time_ms < now_ms.saturating_sub(millis(age));
     let latest = Latest::backups(location).await?;
@@ -125,10 +129,11 @@ async fn expired(
         *is_needed = true;
         expired.push(name.clone());
     }
+    let mut successor_maps = BTreeMap::new();
     for (successor, _) in kept.into_iter().filter(|(_, is_needed)| *is_needed) {
-        successor.verify(location, observer).await?;
+        successor_maps.append(&mut successor.verify_pages(location, observer).await?);
     }
-    Ok(expired)
+    Ok((expired, successor_maps))
 }
 
 /// Whether a chain has a newer point of every account of another, except for deleted accounts.

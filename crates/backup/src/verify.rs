@@ -19,7 +19,7 @@ const MAPS_MAX: usize = 16;
 /// Checked maps that are remembered, at most. One that was forgotten is read again.
 const MAPS_REMEMBERED_MAX: usize = 200_000;
 /// The check ends after so many damaged files.
-const PROBLEMS_MAX: usize = 1_000;
+pub(crate) const PROBLEMS_MAX: usize = 1_000;
 /// Anchors in one file, at most.
 pub(crate) const PAGE_ANCHORS_MAX: usize = 8_192;
 
@@ -61,6 +61,8 @@ pub(crate) struct Check<'a> {
     pub(crate) holders: Option<Holders>,
     /// If set, it takes the maps that are missing or damaged, and they are no error.
     pub(crate) lost_maps: Option<BTreeSet<Sha256>>,
+    /// If set, it takes the maps with their sizes, and none is read.
+    pub(crate) unread_maps: Option<BTreeMap<Sha256, u64>>,
 }
 
 /// Reads every file of a backup.
@@ -111,6 +113,7 @@ impl<'a> Check<'a> {
             found,
             holders: None,
             lost_maps: None,
+            unread_maps: None,
         }
     }
 
@@ -173,6 +176,10 @@ impl<'a> Check<'a> {
         }
         let maps = anchors.iter().filter_map(|anchor| anchor.feature_map.as_ref());
         let maps = maps.map(|map| (Sha256(map.sha256), u64::from(map.bytes)));
+        if let Some(unread) = &mut self.unread_maps {
+            unread.extend(maps);
+            return Ok(0);
+        }
         let maps: Vec<_> = maps.filter(|map| self.maps_checked.insert(*map)).collect();
         let (location, count) = (self.location, maps.len() as u64);
         let reads =

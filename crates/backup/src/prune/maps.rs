@@ -14,7 +14,7 @@ use super::{PruneOptions, REQUESTS_MAX, remove_all};
 use crate::chain::Chain;
 use crate::cluster::random;
 use crate::inventory::Inventory;
-use crate::manifest::{self, MAPS, RETIRED, Sha256};
+use crate::manifest::{self, DAMAGED, MAPS, RETIRED, Sha256};
 use crate::verify::{map_of, read_accounts, read_map, read_page};
 use crate::{BackupError, Event, Location, Observer};
 
@@ -61,6 +61,11 @@ impl Collector<'_> {
                 if is_real {
                     remove_all(location, &directory).await?;
                 }
+            }
+        }
+        for sha256 in maps_in(location, DAMAGED).await? {
+            if is_real && (stored.contains(&sha256) || !needed.contains_key(&sha256)) {
+                location.remove(&manifest::damaged_path(sha256)).await?;
             }
         }
         stored.retain(|sha256| !needed.contains_key(sha256));

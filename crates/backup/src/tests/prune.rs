@@ -1,5 +1,6 @@
 //! What a prune removes, and what it must leave.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::chains::{Begun, Followed, app, state};
@@ -35,10 +36,12 @@ async fn a_chain_goes_when_its_last_point_is_old_and_a_verified_one_replaces_it(
         "it has a recent point"
     );
 
-    let (files, map) = (location.files("").await.unwrap(), manifest::map_path(Sha256::of(b"a3")));
-    location.write(&map, "xx".into()).await.unwrap();
+    let (files, pages) = (location.files("").await.unwrap(), format!("{}/anchors/", new.name()));
+    let page = files.keys().find(|path| path.contains(&pages)).unwrap();
+    let content = location.read(page).await.unwrap().unwrap();
+    location.write(page, "xx".into()).await.unwrap();
     assert!(matches!(prune_on(&location, 6, false).await, Err(BackupError::Damaged(_))));
-    location.write(&map, "a3".into()).await.unwrap();
+    location.write(page, content).await.unwrap();
     assert_eq!(prune_on(&location, 6, true).await.unwrap(), (vec![old.name()], 1, 0));
     assert_eq!(location.files("").await.unwrap(), files);
 
@@ -159,4 +162,50 @@ async fn minutes_that_may_be_months_remove_nothing_that_only_months_would_keep()
     let error = prune_at(1_002 * DAY).await.unwrap_err().to_string();
     assert!(error.contains("write min, months or d"), "{error}");
     assert_eq!(list(&location).await.unwrap().len(), 4);
+}
+
+#[tokio::test]
+async fn a_prune_reads_under_a_tenth_of_the_maps_and_a_month_of_prunes_reads_them_all() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    let anchors = Vec::from_iter((100..200).map(|number| app(number, &format!("m{number}"))));
+    Followed::new(&location, DAY, 1, &[]).await;
+    Followed::new(&location, 2 * DAY, 1, &anchors).await;
+    let stored: u64 = location.files(manifest::MAPS).await.unwrap().values().sum();
+    let mut total = 0;
+    for day in 10..=40 {
+        assert_eq!(prune_on(&location, day, day < 40).await.unwrap().0.len(), 1);
+        let read = location.map_bytes_read.swap(0, Ordering::Relaxed);
+        assert!(10 * read < stored, "{read} of {stored} bytes on day {day}");
+        total += read;
+    }
+    assert_eq!(total, stored);
+}
+
+#[tokio::test]
+async fn a_damaged_map_is_reported_and_set_aside_and_stops_no_prune() {
+    // The listing shows a wrong size on every day, and other damage shows on the map's own day.
+    for (content, days_expected) in [("x", 31), ("xx", 1)] {
+        let directory = tempfile::tempdir().unwrap();
+        let (location, map) = (open(&directory), manifest::map_path(Sha256::of(b"a1")));
+        Followed::new(&location, DAY, 1, &[app(1, "a1")]).await;
+        Followed::new(&location, 2 * DAY, 1, &[app(1, "a1")]).await;
+        location.write(&map, content.into()).await.unwrap();
+        let mut days = Vec::new();
+        for day in 10..=40 {
+            if prune_on(&location, day, true).await.is_err() {
+                days.push(day);
+            }
+        }
+        assert_eq!(days.len(), days_expected);
+        let error = prune_on(&location, days[0], false).await.unwrap_err().to_string();
+        assert!(error.contains(&map), "{error}");
+        assert_eq!(list(&location).await.unwrap().len(), 1);
+        assert_eq!(location.files(manifest::DAMAGED).await.unwrap().len(), 1);
+
+        Followed::new(&location, 50 * DAY, 1, &[app(1, "a1")]).await;
+        assert_eq!(state(&location, None, u64::MAX).await.unwrap(), "a1");
+        prune_on(&location, 51, false).await.unwrap();
+        assert!(location.files(manifest::DAMAGED).await.unwrap().is_empty());
+    }
 }
