@@ -67,6 +67,9 @@ pub enum Existing {
     MissingOnly,
     /// It also replaces those that differ, unless they were changed after the restore began.
     Overwrite,
+    /// It writes the feature maps again that stored anchors still name, which repairs lost ones. Those
+    /// anchors get new etags, and nothing else changes.
+    MapsOnly,
 }
 
 /// What a restore does about feature maps whose files are missing or damaged.

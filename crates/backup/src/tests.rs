@@ -290,3 +290,15 @@ async fn a_backup_that_begins_while_it_is_listed_is_not_called_damaged() {
         assert!(matches!(status, None | Some(Status::Unfinished(_))), "after {polls_before} polls");
     }
 }
+
+#[tokio::test]
+async fn a_map_that_the_cluster_has_lost_is_taken_from_the_retired_ones_or_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let (location, map) = (open(&directory), (Sha256::of(MAP), MAP.len() as u64));
+    let note = create::shard::keep_lost_map(&location, map, "ID").await.unwrap();
+    assert!(note.contains("of ID, and this location has no copy"), "{note}");
+    location.write(&manifest::retired_path("batch", map.0), MAP.into()).await.unwrap();
+    let note = create::shard::keep_lost_map(&location, map, "ID").await.unwrap();
+    assert!(note.contains("--maps-only --id ID"), "{note}");
+    assert_eq!(location.size(&manifest::map_path(map.0)).await.unwrap(), Some(map.1));
+}

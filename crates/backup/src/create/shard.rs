@@ -12,11 +12,12 @@ use anchorhold_proto::convert::{key_from_wire, range_to_wire};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
+use tonic::Code;
 
 use crate::chain::Layer;
 use crate::cluster::{self, failed, patiently};
 use crate::manifest::{self, AnchorFile, HexKey, PROGRESS, Sha256, Shard};
-use crate::verify::map_of;
+use crate::verify::{map_of, read_map};
 use crate::{BackupError, Event, Location, Observer};
 
 /// Views of one shard that may be lost in a row. Each leaves fewer feature maps to be copied.
@@ -179,7 +180,14 @@ impl Copier<'_> {
         }
         let request = admin_v1::ReadShardFeatureMapRequest { cursor: cursor.clone(), id };
         let read = self.call(|| self.admin.read_shard_feature_map(request.clone()));
-        let map = read.await.map_err(failed(format!("read the feature map of {}", request.id)))?;
+        let map = match read.await {
+            Err(error) if error.code() == Code::DataLoss => {
+                let note = keep_lost_map(self.location, (sha256, bytes), &request.id).await?;
+                (self.observer)(Event::Note(note));
+                return Ok(());
+            }
+            read => read.map_err(failed(format!("read the feature map of {}", request.id)))?,
+        };
         if Sha256::of(&map.content) != sha256 {
             return Err(BackupError::InvalidAnswer("a feature map with a wrong checksum"));
         }
@@ -192,6 +200,31 @@ impl Copier<'_> {
         tally.read += anchors;
         (self.observer)(Event::Advance(tally.read.saturating_sub(tally.told)));
         tally.told = tally.told.max(tally.read);
+    }
+}
+
+/// Brings back the retired copy of a map that the cluster has lost, if there is one. Returns the warning.
+///
+/// The page names the map in either case, so checks report it, and a later copy completes the backup.
+pub(crate) async fn keep_lost_map(
+    location: &Location,
+    map: (Sha256, u64),
+    id: &str,
+) -> Result<String, BackupError> {
+    let lost = format!("warning: the cluster has lost the feature map of {id}");
+    match read_map(location, map).await {
+        Ok(content) => {
+            location.write(&manifest::map_path(map.0), content).await?;
+            let name = location.name();
+            Ok(format!(
+                "{lost}; `anchorhold backup restore {name} --maps-only --id {id}` repairs it"
+            ))
+        }
+        Err(BackupError::Damaged(_)) => Ok(format!(
+            "{lost}, and this location has no copy: host the anchor again or delete it; a restore \
+             of this backup needs --allow-missing-maps"
+        )),
+        Err(error) => Err(error),
     }
 }
 

@@ -26,7 +26,7 @@ use crate::create::shard::{Copier, Purpose};
 use crate::create::{choose_accounts, missing_ranges};
 use crate::latest::Latest;
 use crate::manifest::{self, MANIFEST, Sha256, Shard};
-use crate::{BackupError, CreateOptions, Location, prune};
+use crate::{BackupError, CreateOptions, Event, Location, prune};
 
 /// Shards that are read at once. With the four of a full backup they stay below a node's 16 views.
 const SHARDS_MAX: usize = 8;
@@ -79,13 +79,18 @@ impl Writer {
         let (tasks, mut failures, asked_ms) = self.changed(admin, cluster, &accounts).await?;
         let (directory, maps_written) = (&self.chain.directory(), &AtomicU64::new(0));
         let (purpose, cluster_epoch) = (Purpose::Increment, cluster.epoch);
+        let pass_on = |event: Event| {
+            if let Event::Note(note) = event {
+                observer(FollowEvent::Note(note));
+            }
+        };
         let copier = Copier {
             admin,
             location,
             cluster_epoch,
             directory,
             purpose,
-            observer: &drop,
+            observer: &pass_on,
             maps_written,
         };
         let layers = copy(copier, &accounts, tasks, &mut failures).await?;

@@ -164,7 +164,7 @@ fn target_of(
             "exists: pass --missing-only to bring deleted anchors back, or --overwrite to undo changes too"
                 .to_owned(),
         ),
-        (None, Existing::MissingOnly | Existing::Overwrite) => Ok(Target::InUse),
+        (None, Existing::MissingOnly | Existing::Overwrite | Existing::MapsOnly) => Ok(Target::InUse),
     }
 }
 

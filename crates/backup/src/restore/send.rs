@@ -103,6 +103,9 @@ impl Sender<'_> {
         anchor: &mut v1::Anchor,
         stored: Option<&v1::Anchor>,
     ) -> Fate {
+        if self.options.existing == Existing::MapsOnly {
+            return prepare_map_repair(anchor, stored);
+        }
         let is_map_lost = map_of(anchor).is_some_and(|map| self.lost_maps.contains(&map.0));
         if is_map_lost && stored.is_some_and(|stored| stored.feature_map.is_some()) {
             // The cluster's map may be the last copy.
@@ -217,6 +220,17 @@ impl Sender<'_> {
             omissions.taken_aliases.insert(anchor.id.clone(), anchor.alias.clone());
         }
     }
+}
+
+/// Puts the stored anchor in the place of the backup's if both name the same map, so that the write undoes
+/// no later change.
+pub(crate) fn prepare_map_repair(anchor: &mut v1::Anchor, stored: Option<&v1::Anchor>) -> Fate {
+    let map = map_of(anchor);
+    let Some(stored) = stored.filter(|stored| map.is_some() && map_of(stored) == map) else {
+        return Fate::Kept;
+    };
+    anchor.clone_from(stored);
+    Fate::Overwritten
 }
 
 /// What is to become of an anchor of the backup, if nothing changes until it is written.

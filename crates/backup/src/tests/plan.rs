@@ -5,7 +5,7 @@ use anchorhold_client::admin_v1::RegionPolicy::{self, Pinned, Single};
 use super::*;
 use crate::cluster::Cluster;
 use crate::restore::plan::{self, Target};
-use crate::restore::send::decide;
+use crate::restore::send::{decide, prepare_map_repair};
 use crate::verify::CheckedFile;
 use crate::{CreateOptions, Existing, Fate, RestoreOptions};
 
@@ -143,4 +143,16 @@ fn a_repair_creates_opens_and_unpins_no_account_unasked() {
     assert!(plan(Some(here(2, "old")), pinned, named()).unwrap_err().contains("--region us"));
     let moved = RestoreOptions { region: Some("us".to_owned()), ..named() };
     assert_eq!(plan(Some(here(2, "old")), pinned, moved).unwrap(), [Target::InUse]);
+}
+
+#[test]
+fn a_repair_of_maps_writes_the_stored_anchor_and_only_if_it_names_the_same_map() {
+    for stored in [anchor(), v1::Anchor { tags: vec!["later".to_owned()], ..anchor() }] {
+        let mut written = anchor();
+        assert_eq!(prepare_map_repair(&mut written, Some(&stored)), Fate::Overwritten);
+        assert_eq!(written, stored);
+    }
+    for stored in [None, Some(super::chains::app(1, "another"))] {
+        assert_eq!(prepare_map_repair(&mut anchor(), stored.as_ref()), Fate::Kept);
+    }
 }

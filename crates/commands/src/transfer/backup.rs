@@ -113,6 +113,10 @@ struct RestoreArgs {
     /// In accounts that exist, also replace anchors that were changed since the backup
     #[arg(long)]
     overwrite: bool,
+    /// Write only the feature maps of the anchors of --id again, to repair maps that the cluster has lost
+    #[arg(long, requires = "id")]
+    #[arg(conflicts_with_all = ["missing_only", "overwrite", "range", "allow_missing_maps"])]
+    maps_only: bool,
     /// Only the anchor with this id, or with alias:TEXT in the backup; may be given several times
     #[arg(long, value_name = "ID", value_parser = AnchorRef::from_wire)]
     id: Vec<AnchorRef>,
@@ -222,6 +226,7 @@ impl RestoreArgs {
             existing: match (self.missing_only, self.overwrite) {
                 (_, true) => Existing::Overwrite,
                 (true, false) => Existing::MissingOnly,
+                (false, false) if self.maps_only => Existing::MapsOnly,
                 (false, false) => Existing::Refuse,
             },
             region: self.region,
@@ -240,7 +245,9 @@ impl RestoreArgs {
             anchorhold_backup::restore_with(&admin, location, backup, &options, maps, &show).await;
         let next =
             "run the command again to resume; accounts that it has created are closed until then";
-        report::restored(context.output, &point, &display.finish(restored, next)?, self.dry_run)
+        let restored = display.finish(restored, next)?;
+        report::restored(context.output, &point, &restored, self.dry_run)?;
+        if self.maps_only { report::check_maps_repaired(&restored.0) } else { Ok(()) }
     }
 
     async fn point(
@@ -256,7 +263,8 @@ impl RestoreArgs {
             return Ok(Point::of_backup(location, backup));
         }
         // The point of one account's interrupted restore must not be applied to all the others.
-        let repairs_all = account.is_none() && (self.missing_only || self.overwrite);
+        let repairs_all =
+            account.is_none() && (self.missing_only || self.overwrite || self.maps_only);
         let (resumes, allows_future) = (!repairs_all, self.allow_future);
         let options = PointOptions { account, at_ms, resumes, allows_future };
         Point::find(admin, location, options, show).await

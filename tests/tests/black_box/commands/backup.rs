@@ -231,7 +231,10 @@ async fn check_existing_account(app: &Client, shell: &Shell, location: &str, all
     shell.fails(&["backup", "restore", location], CONFLICT, "--missing-only");
     assert_eq!(restore(&["--overwrite", "--dry-run"]), [1, 1, 0]);
     assert_eq!(restore(&["--missing-only"]), [1, 0, 1]);
+    let repair = ["backup", "restore", location, "--maps-only", "--id", &old.id];
+    shell.fails(&repair, CONFLICT, "lacks the current feature map");
     assert_eq!(restore(&["--overwrite", "--id", &old.id]), [0, 1, 0]);
+    assert_eq!(restore(&["--maps-only", "--id", &old.id]), [0, 1, 0]);
     let now = stored(app).await;
     for old in [deleted, old] {
         let (etag, revision) = (old.etag.clone(), old.revision);

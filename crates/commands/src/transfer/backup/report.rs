@@ -251,6 +251,18 @@ pub(super) fn restored(
     tell_omissions(omissions).and(exceptions)
 }
 
+/// Fails if `--maps-only` had no map to write for one of its anchors.
+pub(super) fn check_maps_repaired(Restored { accounts }: &Restored) -> anyhow::Result<()> {
+    let kept: u64 = accounts.iter().map(|account| account.counts.kept).sum();
+    if kept == 0 {
+        return Ok(());
+    }
+    let problem =
+        format!("this point lacks the current feature map of {}", counted(kept, "anchor"));
+    let next = "--overwrite in place of --maps-only restores an anchor as the backup has it";
+    Err(Failure::new(Exit::Conflict, problem, next).into())
+}
+
 /// Counts the lost feature maps. Fails if a wrong clock has kept anchors out.
 fn tell_omissions(omissions: &Omissions) -> anyhow::Result<()> {
     if omissions.without_map != 0 {
