@@ -28,7 +28,7 @@ use crate::manifest::{
     self, ACCOUNTS, Account, Header, LeftOut, MANIFEST, Manifest, PROGRESS, Sha256, Shard,
     UNFINISHED,
 };
-use crate::{Backup, BackupError, Event, Location, Observer};
+use crate::{Backup, BackupError, Event, Location, Observer, source};
 
 /// Shards that are read at once.
 const SHARDS_MAX: usize = 4;
@@ -92,6 +92,7 @@ pub(crate) async fn create_as(
     }
     let location = &location.with_format(cluster.format);
     let (mut accounts, mut left_out) = choose_accounts(&cluster, options)?;
+    source::warn_of_other_writer(location, &cluster.id, observer).await;
     let (name, header, mut shards) = begin(creator, location, &cluster, options, observer).await?;
     let numbers: BTreeSet<u32> = accounts.iter().map(|one| one.account.number).collect();
     shards.retain(|start, _| numbers.contains(&start.account().0));

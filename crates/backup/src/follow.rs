@@ -23,7 +23,7 @@ use crate::create::{Creator, choose_accounts, create_as};
 use crate::inventory::Inventory;
 use crate::{
     BackupError, CreateOptions, Created, Event, Keep, Location, PruneOptions, Pruned, manifest,
-    prune,
+    prune, source,
 };
 
 /// The pause after a failed full backup. It doubles up to the second.
@@ -120,6 +120,10 @@ pub async fn follow(
         choose_accounts(&cluster, &follower.scope)?;
     }
     let writer = follower.adopt(&cluster).await?;
+    // Without a chain, the full backup warns.
+    if writer.is_some() {
+        source::warn_of_other_writer(location, &cluster.id, &|it| follower.pass_on(it)).await;
+    }
     let chain = writer.as_ref().map(|writer| writer.chain.clone());
     tokio::select! {
         never = follower.write_increments(writer) => Ok(never),

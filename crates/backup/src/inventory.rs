@@ -49,7 +49,9 @@ pub struct AccountStatus {
 pub struct Restorable {
     /// By name. Points in the future do not count.
     pub accounts: Vec<AccountStatus>,
-    /// The backups that have such points.
+    /// The ids of the clusters that wrote the points.
+    pub clusters: BTreeSet<String>,
+    /// The backups that have points in the future.
     pub future: Vec<FuturePoint>,
     /// The present that this was judged by, in milliseconds since the Unix epoch.
     pub now_ms: u64,
@@ -104,6 +106,12 @@ impl Inventory {
         for name in followed.into_iter().filter(|name| !marked.contains(name)) {
             inventory.add_head(location, name).await?;
         }
+        if let Some(id) = &location.only_cluster {
+            let is_of_it = |head: &Head| head.header.cluster_id == *id;
+            inventory.chains.retain(|chain| is_of_it(&chain.head));
+            inventory.broken.retain(|broken| broken.head.as_ref().is_none_or(is_of_it));
+            inventory.unfinished.retain(|(_, header)| header.cluster_id == *id);
+        }
         Ok(inventory)
     }
 
@@ -142,6 +150,15 @@ impl Inventory {
         let error = earlier.map_or(error, |at| self.broken.remove(at).error);
         self.broken.push(Broken { name, head, newest_ms: Some(newest_ms), error });
         Ok(())
+    }
+
+    /// The ids of the clusters that have points of this account or, with `None`, of any.
+    pub(crate) fn clusters(&self, account: Option<&str>) -> BTreeSet<String> {
+        let broken = self.broken.iter().filter_map(|broken| broken.head.as_ref());
+        let heads = self.chains.iter().map(|chain| &chain.head).chain(broken);
+        let heads =
+            heads.filter(|head| account.is_none_or(|name| head.accounts.contains_key(name)));
+        heads.map(|head| head.header.cluster_id.clone()).collect()
     }
 
     /// Fails with the error of the first broken chain that `matters`.
@@ -190,7 +207,8 @@ pub async fn status(location: &Location, now_ms: u64) -> Result<Restorable, Back
     };
     let accounts = periods.into_iter().map(describe).collect();
     let future = inventory.chains.iter().filter_map(|chain| FuturePoint::of(chain, now_ms));
-    Ok(Restorable { accounts, future: future.collect(), now_ms })
+    let clusters = inventory.clusters(None);
+    Ok(Restorable { accounts, clusters, future: future.collect(), now_ms })
 }
 
 /// Reads every file of a backup and of its increments. Without a name that is the newest backup, and also

@@ -28,6 +28,7 @@ mod point;
 mod prune;
 mod range;
 mod restore;
+mod source;
 mod verify;
 
 pub use alias::resolve_aliases;
@@ -47,6 +48,7 @@ pub use restore::{
     AccountReport, Counts, Existing, Fate, MissingMaps, Omissions, RestoreOptions, Restored,
     restore, restore_with,
 };
+pub use source::find_cluster;
 pub use verify::{Selection, verify};
 
 /// What long work tells while it runs.

@@ -31,6 +31,8 @@ pub struct Location {
     scratch: Option<Scratch>,
     /// The backup format of what is written through this handle.
     pub(crate) format: u32,
+    /// If set, an inventory through this handle holds only the chains of the cluster with this id.
+    pub(crate) only_cluster: Option<String>,
     /// Bytes of feature maps that were read.
     #[cfg(test)]
     pub(crate) map_bytes_read: Arc<std::sync::atomic::AtomicU64>,
@@ -74,6 +76,7 @@ impl Location {
             retries,
             scratch: None,
             format: crate::manifest::FORMAT_1,
+            only_cluster: None,
             #[cfg(test)]
             map_bytes_read: Arc::default(),
         })
@@ -84,7 +87,12 @@ impl Location {
         &self.name
     }
 
-    /// The same location, with some temporary files on top.
+    /// The same location with the points of one cluster, for [`crate::status`] and for choosing a point.
+    pub fn of_cluster(&self, cluster_id: &str) -> Self {
+        Self { only_cluster: Some(cluster_id.to_owned()), ..self.with_scratch(None) }
+    }
+
+    /// The whole location, with some temporary files on top.
     pub(crate) fn with_scratch(&self, scratch: Option<Scratch>) -> Self {
         let (name, store) = (self.name.clone(), Arc::clone(&self.store));
         Self {
@@ -93,6 +101,7 @@ impl Location {
             retries: self.retries.clone(),
             scratch,
             format: self.format,
+            only_cluster: None,
             #[cfg(test)]
             map_bytes_read: Arc::clone(&self.map_bytes_read),
         }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: damage in a chain that may hold a newer point is an error, never a reason to take an older.
 //!
-//! Not here: building the state of a point (`merge`).
+//! Not here: building the state of a point (`merge`), telling clusters apart (`source`).
 
 mod merge;
 
@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::inventory::Inventory;
 use crate::latest::Latest;
 use crate::manifest::Header;
-use crate::{Backup, BackupError, Event, Location, Observer, manifest};
+use crate::{Backup, BackupError, Event, Location, Observer, manifest, source};
 
 /// A restorable state, as a backup that [`crate::restore()`] takes.
 #[non_exhaustive]
@@ -40,6 +40,9 @@ pub struct Point {
 pub struct PointOptions<'a> {
     /// Only one that holds this account.
     pub account: Option<&'a str>,
+    /// Only one of the cluster whose id begins with this. By default, one of the cluster that is restored
+    /// into if the location has any, and otherwise of any cluster.
+    pub cluster: Option<&'a str>,
     /// The newest that had ended by this time, in milliseconds since the Unix epoch.
     pub at_ms: Option<u64>,
     /// Without a time, the point of a restore that was interrupted in the cluster comes first.
@@ -83,8 +86,71 @@ impl Point {
         options: PointOptions<'_>,
         observer: Observer<'_>,
     ) -> Result<Self, BackupError> {
-        let PointOptions { account, at_ms, resumes, allows_future } = options;
-        let cluster = Cluster::read(admin).await?;
+        Self::find_for(&Cluster::read(admin).await?, location, options, observer).await
+    }
+
+    /// The full backup with this name, without its increments, whichever cluster wrote it.
+    ///
+    /// # Errors
+    /// As [`crate::find`], or if the cluster does not answer.
+    pub async fn named(
+        admin: &AdminClient,
+        location: &Location,
+        name: &str,
+        account: Option<&str>,
+        observer: Observer<'_>,
+    ) -> Result<Self, BackupError> {
+        let backup = crate::find(location, Some(name), account, observer).await?;
+        let own = Cluster::read(admin).await?.id;
+        let clusters = Inventory::read(location).await?.clusters(account);
+        source::warn_of_choice(&clusters, &backup.manifest.header.cluster_id, &own, observer);
+        Ok(Self::of_backup(location, backup))
+    }
+
+    pub(crate) async fn find_for(
+        cluster: &Cluster,
+        location: &Location,
+        options: PointOptions<'_>,
+        observer: Observer<'_>,
+    ) -> Result<Self, BackupError> {
+        let inventory = Inventory::read(location).await?;
+        let only = match options.cluster {
+            Some(prefix) => Some(source::find_cluster(location, prefix).await?),
+            None => source::has_points(location, &inventory, &cluster.id, options.account)
+                .await?
+                .then(|| cluster.id.clone()),
+        };
+        let mut clusters = inventory.clusters(options.account);
+        drop(inventory);
+        let narrowed = only.as_ref().map(|id| location.of_cluster(id));
+        let found =
+            Self::find_in(cluster, narrowed.as_ref().unwrap_or(location), options, observer);
+        match (found.await, only) {
+            (Ok(point), _) => {
+                let taken = &point.backup.manifest.header.cluster_id;
+                source::warn_of_choice(&clusters, taken, &cluster.id, observer);
+                Ok(point)
+            }
+            (Err(BackupError::NotFound(problem)), Some(id))
+                if clusters.iter().any(|it| *it != id) =>
+            {
+                clusters.remove(&id);
+                Err(BackupError::NotFound(format!(
+                    "for the cluster {id}, {problem}; --cluster ID takes the points of another: {}",
+                    source::listed(&clusters)
+                )))
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    async fn find_in(
+        cluster: &Cluster,
+        location: &Location,
+        options: PointOptions<'_>,
+        observer: Observer<'_>,
+    ) -> Result<Self, BackupError> {
+        let PointOptions { account, at_ms, resumes, allows_future, .. } = options;
         let accounts = cluster.accounts.iter();
         let mut accounts = accounts.filter(|it| account.is_none_or(|name| name == it.account.name));
         if let (None, true, Some(begun)) = (at_ms, resumes, accounts.find_map(|it| it.restoring)) {

@@ -74,6 +74,8 @@ pub async fn prune(
     options: &PruneOptions,
     observer: Observer<'_>,
 ) -> Result<Pruned, BackupError> {
+    // All clusters of a location share its maps, so a handle for one of them must not hide the others.
+    let location = &location.with_scratch(None);
     let started = tokio::time::Instant::now();
     let mut backups_removed = location.json_names(PRUNING).await?;
     let mut inventory = Inventory::read(location).await?;

@@ -198,7 +198,7 @@ pub async fn restore_with(
         observer(Event::Note(note));
     }
     let mut planned = plan::accounts(accounts, backup_time, &cluster, options)?;
-    subjects::gather(location, backup_time.0, &cluster, &mut planned, observer).await?;
+    subjects::gather(location, &backup.manifest.header, &cluster, &mut planned, observer).await?;
     let (layouts, superseded, lost_maps) =
         check(location, backup, &planned, &options.selection, maps, cluster.time, observer).await?;
     for (one, layout) in planned.iter().zip(&layouts) {

@@ -5,6 +5,7 @@ mod clocks;
 mod completeness;
 mod plan;
 mod prune;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -2,6 +2,9 @@
 //!
 //! A subject is erased after the points that hold its anchors. So erasures are merged from the cluster and
 //! from the end of every chain that is not older than the point. Blocks are those of the newest point.
+//!
+//! A third cluster's chain may be that of a successor, or of a copy for tests. It never gives blocks, and
+//! gives no erasures to a cluster that is restored from its own point.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +22,7 @@ use crate::{BackupError, Event, Location, Observer, manifest};
 /// gets a warning: damage is the usual reason to restore an older point.
 pub(super) async fn gather(
     location: &Location,
-    begin_time_ms: u64,
+    point: &manifest::Header,
     cluster: &Cluster,
     planned: &mut [Planned],
     observer: Observer<'_>,
@@ -32,13 +35,17 @@ pub(super) async fn gather(
         one.subjects = records_of(&one.account)?;
     }
     let Inventory { mut chains, broken, .. } = Inventory::read(location).await?;
-    let newer = broken.iter().filter(|it| Some(begin_time_ms) < it.newest_ms);
+    let newer = broken.iter().filter(|it| Some(point.begin_time_ms) < it.newest_ms);
     newer.for_each(|broken| warn(&broken.name, &broken.error));
-    chains.retain(|chain| begin_time_ms <= chain.head.period.begin_time_ms);
+    chains.retain(|chain| point.begin_time_ms <= chain.head.period.begin_time_ms);
     chains.sort_by_key(|chain| chain.head.period);
     for chain in &chains {
+        let is_related = [&point.cluster_id, &cluster.id].contains(&&chain.head.header.cluster_id);
+        if !is_related && point.cluster_id == cluster.id {
+            continue;
+        }
         match last_records(location, chain, planned).await {
-            Ok(accounts) => merge(planned, &accounts)?,
+            Ok(accounts) => merge(planned, &accounts, is_related)?,
             Err(error @ (BackupError::Damaged(_) | BackupError::UnknownFormat { .. })) => {
                 warn(&chain.base.name, &error);
             }
@@ -66,15 +73,21 @@ pub(super) async fn gather(
     Ok(())
 }
 
-/// Takes the erasures of the same accounts, and their blocks in place of earlier ones.
-fn merge(planned: &mut [Planned], accounts: &[BackupAccount]) -> Result<(), BackupError> {
+/// Takes the erasures of the same accounts, and with `takes_blocks` their blocks in place of earlier ones.
+fn merge(
+    planned: &mut [Planned],
+    accounts: &[BackupAccount],
+    takes_blocks: bool,
+) -> Result<(), BackupError> {
     for account in accounts {
         // They are in the order of their numbers.
         let at = planned.binary_search_by_key(&account.number, |one| one.account.number);
         let Some(one) = at.ok().and_then(|at| planned.get_mut(at)) else { continue };
         if one.account.name == account.name {
             let SubjectRecords { blocks, erasures, .. } = records_of(account)?;
-            one.subjects.blocks = blocks;
+            if takes_blocks {
+                one.subjects.blocks = blocks;
+            }
             one.subjects.merge(erasures);
         }
     }

@@ -104,6 +104,10 @@ struct RestoreArgs {
     /// Take the newest point even if a wrong clock has dated it in the future
     #[arg(long, conflicts_with_all = ["backup", "at"])]
     allow_future: bool,
+    /// Take a point of the cluster whose id begins with this [default: this cluster if the location has
+    /// points of it, and otherwise any]
+    #[arg(long, value_name = "ID", conflicts_with = "backup")]
+    cluster: Option<String>,
     /// Only this account
     #[arg(long, value_name = "NAME")]
     account: Option<String>,
@@ -259,14 +263,14 @@ impl RestoreArgs {
     ) -> Result<Point, BackupError> {
         let account = self.account.as_deref();
         if let Some(name) = &self.backup {
-            let backup = anchorhold_backup::find(location, Some(name), account, show).await?;
-            return Ok(Point::of_backup(location, backup));
+            return Point::named(admin, location, name, account, show).await;
         }
         // The point of one account's interrupted restore must not be applied to all the others.
         let repairs_all =
             account.is_none() && (self.missing_only || self.overwrite || self.maps_only);
         let (resumes, allows_future) = (!repairs_all, self.allow_future);
-        let options = PointOptions { account, at_ms, resumes, allows_future };
+        let cluster = self.cluster.as_deref();
+        let options = PointOptions { account, cluster, at_ms, resumes, allows_future };
         Point::find(admin, location, options, show).await
     }
 

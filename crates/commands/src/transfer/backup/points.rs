@@ -22,6 +22,9 @@ pub(super) struct StatusArgs {
     /// The age that --check allows
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration::seconds, requires = "check")]
     max_age: Duration,
+    /// Only the points of the cluster whose id begins with this
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -38,34 +41,29 @@ pub(super) struct PruneArgs {
 
 impl StatusArgs {
     pub(super) async fn run(self, format: Format) -> anyhow::Result<()> {
-        let location = self.location.open(false).await?;
+        let mut location = self.location.open(false).await?;
+        if let Some(prefix) = &self.cluster {
+            let id = anchorhold_backup::find_cluster(&location, prefix).await;
+            location = location.of_cluster(&id.map_err(with_exit_code)?);
+        }
         let status =
             anchorhold_backup::status(&location, now_ms()).await.map_err(with_exit_code)?;
-        let Restorable { accounts, future, .. } = &status;
-        let value = |account: &AccountStatus| {
-            json!({
-                "name": account.name,
-                "oldest_time": time_text(account.oldest.end_time_ms),
-                "newest_time": time_text(account.newest.end_time_ms),
-                "newest_begin_time": time_text(account.newest.begin_time_ms),
-                "deleted": account.is_deleted,
-            })
-        };
-        let row = |account: &AccountStatus| {
-            let age =
-                humantime::format_duration(Duration::from_secs(status.age(account).as_secs()));
-            let age = if account.is_deleted { "deleted".to_owned() } else { age.to_string() };
-            let [oldest, newest] =
-                [account.oldest, account.newest].map(|it| time_text(it.end_time_ms));
-            [account.name.clone(), oldest, newest, age]
-        };
-        let value = json!({
-            "accounts": accounts.iter().map(value).collect::<Vec<_>>(),
-            "future_backups": future.iter().map(|point| &point.backup).collect::<Vec<_>>(),
-        });
-        output::print(format, &value, || {
-            output::table(["ACCOUNT", "OLDEST", "NEWEST", "AGE"], accounts.iter().map(row))
-        })?;
+        let Restorable { clusters, future, .. } = &status;
+        let mut by_cluster = Vec::new();
+        for id in clusters {
+            let own = match clusters.len() {
+                1 => Ok(status.clone()),
+                _ => anchorhold_backup::status(&location.of_cluster(id), now_ms()).await,
+            };
+            by_cluster.push((id.clone(), own.map_err(with_exit_code)?));
+        }
+        print_status(format, &status, &by_cluster)?;
+        if 1 < clusters.len() {
+            output::tell(
+                "warning: several clusters have points here, and --check accepts those of any; \
+                 --cluster ID checks one",
+            );
+        }
         for point in future.iter().skip(usize::from(self.check)) {
             output::tell(&format!("warning: {point}"));
         }
@@ -87,6 +85,47 @@ impl StatusArgs {
         };
         Err(Failure::new(Exit::Unhealthy, problem, next).into())
     }
+}
+
+fn print_status(
+    format: Format,
+    status: &Restorable,
+    by_cluster: &[(String, Restorable)],
+) -> anyhow::Result<()> {
+    let value = |account: &AccountStatus| {
+        json!({
+            "name": account.name,
+            "oldest_time": time_text(account.oldest.end_time_ms),
+            "newest_time": time_text(account.newest.end_time_ms),
+            "newest_begin_time": time_text(account.newest.begin_time_ms),
+            "deleted": account.is_deleted,
+        })
+    };
+    let row = |account: &AccountStatus| {
+        let age = humantime::format_duration(Duration::from_secs(status.age(account).as_secs()));
+        let age = if account.is_deleted { "deleted".to_owned() } else { age.to_string() };
+        let [oldest, newest] = [account.oldest, account.newest].map(|it| time_text(it.end_time_ms));
+        [account.name.clone(), oldest, newest, age]
+    };
+    let accounts = |of: &Restorable| Vec::from_iter(of.accounts.iter().map(value));
+    let clusters =
+        by_cluster.iter().map(|(id, own)| json!({"cluster_id": id, "accounts": accounts(own)}));
+    let value = json!({
+        "accounts": accounts(status),
+        "clusters": clusters.collect::<Vec<_>>(),
+        "future_backups": status.future.iter().map(|point| &point.backup).collect::<Vec<_>>(),
+    });
+    output::print(format, &value, || {
+        if by_cluster.len() <= 1 {
+            let header = ["ACCOUNT", "OLDEST", "NEWEST", "AGE"];
+            return output::table(header, status.accounts.iter().map(row));
+        }
+        let rows = by_cluster.iter().flat_map(|(id, own)| {
+            let rows = own.accounts.iter().map(row);
+            rows.map(move |[name, oldest, newest, age]| [name, oldest, newest, age, id.clone()])
+        });
+        output::table(["ACCOUNT", "OLDEST", "NEWEST", "AGE", "CLUSTER"], rows)
+    })
 }
 
 impl PruneArgs {

@@ -1,5 +1,6 @@
 //! What the `backup` commands print.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anchorhold_backup::manifest::{AnchorFile, Header, LeftOut, Manifest};
@@ -154,8 +155,18 @@ pub(super) fn listed(format: Format, listed: &[Listed]) -> anyhow::Result<()> {
     };
     let summaries: Vec<Summary> = listed.iter().map(summary).collect();
     output::print(format, &summaries, || {
-        let header = ["BACKUP", "STATE", "ACCOUNTS", "ANCHORS", "MAPS", "SIZE"];
-        output::table(header, summaries.iter().map(Summary::row))
+        let clusters =
+            BTreeSet::from_iter(summaries.iter().filter_map(|it| it.cluster_id.as_ref()));
+        if clusters.len() <= 1 {
+            let header = ["BACKUP", "STATE", "ACCOUNTS", "ANCHORS", "MAPS", "SIZE"];
+            return output::table(header, summaries.iter().map(Summary::row));
+        }
+        let rows = summaries.iter().map(|summary| {
+            let [name, state, accounts, anchors, maps, size] = summary.row();
+            let cluster = summary.cluster_id.as_deref().unwrap_or("-").to_owned();
+            [name, state, accounts, anchors, maps, size, cluster]
+        });
+        output::table(["BACKUP", "STATE", "ACCOUNTS", "ANCHORS", "MAPS", "SIZE", "CLUSTER"], rows)
     })
 }
 
@@ -223,6 +234,7 @@ pub(super) fn restored(
     };
     let value = json!({
         "backup": point.backup.name,
+        "cluster_id": point.backup.manifest.header.cluster_id,
         "point_time": time_text(point.period.end_time_ms),
         "point_begin_time": time_text(point.period.begin_time_ms),
         "dry_run": dry_run,
