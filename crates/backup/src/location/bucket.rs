@@ -13,7 +13,7 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 
-use super::{Access, invalid};
+use super::{Access, invalid, retry};
 use crate::BackupError;
 
 /// How long one request may take, unless `AWS_TIMEOUT` or its like says otherwise.
@@ -148,7 +148,15 @@ fn configure<Builder, Key: FromStr>(
 }
 
 fn built(service: &str, store: object_store::Result<impl ObjectStore>) -> Opened {
-    Ok(Box::new(store.map_err(|error| invalid(format!("cannot set up {service}: {error}")))?))
+    Ok(Box::new(store.map_err(|error| setup_error(service, &error))?))
+}
+
+fn setup_error(service: &str, error: &object_store::Error) -> BackupError {
+    let mut text = retry::text_of(error);
+    if text.contains("No CA certificates") {
+        text.push_str("; install the package ca-certificates, or name a PEM file in SSL_CERT_FILE");
+    }
+    invalid(format!("cannot set up {service}: {text}"))
 }
 
 fn client_options() -> ClientOptions {
@@ -224,4 +232,23 @@ fn check_endpoints(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As the HTTP client's error, it leaves its cause out of its text.
+    #[derive(Debug, thiserror::Error)]
+    #[error("builder error")]
+    struct BuilderError(#[source] std::io::Error);
+
+    #[test]
+    fn a_machine_without_ca_certificates_is_told_so() {
+        let cause = std::io::Error::other("No CA certificates were loaded from the system");
+        let source = Box::new(BuilderError(cause));
+        let error = object_store::Error::Generic { store: "HTTP client", source };
+        let text = setup_error("S3", &error).to_string();
+        assert!(text.contains("from the system; install the package ca-certificates"), "{text}");
+    }
 }
