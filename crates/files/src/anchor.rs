@@ -3,6 +3,7 @@
 //! The rules here hold for every format. [`Columns`] has decided which name gives which field.
 
 mod pose;
+mod signs;
 mod orientation;
 mod audience;
 mod values;
@@ -184,7 +185,7 @@ impl<'r> Fields<'r, '_> {
                 Role::Field(field, _) => self.coverage.fields[field as usize] = true,
                 Role::QuaternionPart(_) => self.coverage.fields[Field::Orientation as usize] = true,
                 Role::Property if value.is_absent() => self.note_empty(name),
-                Role::Property | Role::LeftOut => {}
+                Role::Property | Role::LeftOut | Role::Hemisphere(_) => {}
             }
         }
         let cells = self.record.cells.iter().zip(self.roles).filter(|((_, it), _)| !it.is_absent());
@@ -203,6 +204,7 @@ impl<'r> Fields<'r, '_> {
         for ((name, value), role) in cells {
             match *role {
                 Role::LeftOut | Role::QuaternionPart(_) => {}
+                Role::Hemisphere(_) => self.keep_unless_hemisphere((name, value))?,
                 Role::Property => self.add_property(name, value)?,
                 Role::Field(field, _) => match self.known[field as usize].replace((name, value)) {
                     Some((first, other)) if other.as_str() != value.as_str() => {

@@ -10,7 +10,7 @@ use crate::error::{Error, listed, quoted, shown};
 use crate::findings::Findings;
 use crate::names::{self, Field, Rank};
 use crate::options::{HeightUnit, Mapping};
-use crate::rotation;
+use crate::{hemisphere, rotation};
 
 /// What becomes of the values under a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +18,8 @@ pub(crate) enum Role {
     Field(Field, Rank),
     /// One number of the orientation: 0 to 3 for x, y, z and w.
     QuaternionPart(usize),
+    /// The sign of this coordinate or, with `None`, of those that its value names.
+    Hemisphere(Option<Field>),
     Property,
     LeftOut,
 }
@@ -125,6 +127,7 @@ impl<'a> Columns<'a> {
         }
         let mut roles = Vec::with_capacity(names.len());
         let parts = self.quaternion(names, shape, &claims, findings);
+        let hemispheres = self.hemispheres(names, shape, &claims);
         for (column, (name, claim)) in names.iter().zip(claims).enumerate() {
             let axis = parts.iter().flatten().position(|part| *part == column);
             let winner = claim.and_then(|(field, _)| winners[field as usize]);
@@ -136,7 +139,10 @@ impl<'a> Columns<'a> {
                     findings.note_passed_over(field, winner, name);
                     self.property(name)
                 }
-                _ => axis.map_or_else(|| self.property(name), Role::QuaternionPart),
+                _ => match hemispheres.iter().find(|it| it.0 == column) {
+                    Some((_, field)) => Role::Hemisphere(*field),
+                    None => axis.map_or_else(|| self.property(name), Role::QuaternionPart),
+                },
             };
             if matches!(role, Role::Field(Field::Height, _)) {
                 self.check_unit(name)?;
@@ -167,6 +173,26 @@ impl<'a> Columns<'a> {
             roles.push(role);
         }
         Ok(roles)
+    }
+
+    /// The columns that give the signs of a latitude and a longitude, which have columns of their own.
+    fn hemispheres(
+        &self,
+        names: &[String],
+        shape: Shape,
+        claims: &[Claim],
+    ) -> Vec<(usize, Option<Field>)> {
+        let column = |field: Field| {
+            let columns = claims.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?)));
+            columns.filter(|(_, it)| it.0 == field).min_by_key(|(_, it)| it.1).map(|(at, _)| at)
+        };
+        let coordinates = column(Field::Latitude).zip(column(Field::Longitude));
+        let Some((latitude, longitude)) = coordinates.filter(|_| !shape.is_export) else {
+            return Vec::new();
+        };
+        let mut found = hemisphere::columns(names, [latitude, longitude]);
+        found.retain(|(column, _)| !matches_any(&self.mapping.drop, &names[*column]));
+        found
     }
 
     /// The four columns that give the orientation, unless a single one does.

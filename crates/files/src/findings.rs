@@ -29,7 +29,7 @@ const LEFT_OUT: &str = "left_out";
 pub struct Column {
     /// Its name in the file.
     pub name: String,
-    /// The name of a field, `property`, or `left_out`.
+    /// The name of a field, `hemisphere`, `property`, or `left_out`.
     pub field: &'static str,
 }
 
@@ -61,6 +61,7 @@ pub(crate) enum Event {
     /// Counted for each geometry, not for each row.
     Outline,
     NoPosition,
+    NoHemisphere,
 }
 
 #[derive(Debug)]
@@ -121,6 +122,7 @@ impl Findings {
         let field = match role {
             Role::Field(field, _) => field.name(),
             Role::QuaternionPart(_) => Field::Orientation.name(),
+            Role::Hemisphere(_) => "hemisphere",
             Role::Property => PROPERTY,
             Role::LeftOut => LEFT_OUT,
         };
@@ -207,6 +209,7 @@ impl Findings {
         self.notes.iter().cloned().chain(counted).collect()
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table with one text for each event")]
     fn notice(&self, event: Event, tally: &Tally) -> Option<String> {
         let (count, line, detail) = (counted(tally.rows, "row"), tally.first_line, &tally.detail);
         let first = if tally.rows == 1 { "" } else { "the first on " };
@@ -274,6 +277,11 @@ impl Findings {
                 "{} left out beside a point (the first on line {line})",
                 counted(tally.rows, "outline")
             ),
+            Event::NoHemisphere => {
+                format!(
+                    "{detail} names no hemisphere in {rows}: the degrees are read as north or east"
+                )
+            }
             Event::NoPosition => {
                 format!("no position in {rows}: their anchors stay where they are")
             }

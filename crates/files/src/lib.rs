@@ -28,6 +28,7 @@ mod xml;
 mod layout;
 mod names;
 mod rotation;
+mod hemisphere;
 mod columns;
 mod number;
 mod geometry;

@@ -29,6 +29,7 @@ impl<'r> Fields<'r, '_> {
     pub(super) fn frame(&mut self, point: Option<Point>) -> Result<Option<v1::pose::Frame>, Fault> {
         let orientation = self.orientation()?;
         self.coverage.orientation = orientation;
+        let cells = [Field::Latitude, Field::Longitude].map(|field| self.known[field as usize]);
         let latitude = self.degrees(Field::Latitude)?.or(point.map(|it| ("latitude", it.latitude)));
         let longitude = self.degrees(Field::Longitude)?;
         let longitude = longitude.or(point.map(|point| ("longitude", point.longitude)));
@@ -36,7 +37,8 @@ impl<'r> Fields<'r, '_> {
         let [x_m, y_m, z_m] = [Field::X, Field::Y, Field::Z].map(|it| self.number(it, LOCAL_M));
         match (latitude, longitude, space, x_m?, y_m?, z_m?) {
             (Some(latitude), Some(longitude), None, None, None, None) => {
-                let (latitude_deg, longitude_deg) = self.on_earth(latitude, longitude)?;
+                let degrees = self.on_earth(latitude, longitude)?;
+                let (latitude_deg, longitude_deg) = self.signed(degrees, cells)?;
                 let height_m = self.height_m(point)?;
                 self.events.push(if height_m.is_some() { Event::Height } else { Event::NoHeight });
                 self.coverage.height_m = height_m;

@@ -95,3 +95,50 @@ fn a_rotation_that_is_not_used_is_named() {
     row("heading,q1,q2,q3,q4", "Chapter 1,1,2,3,4").says_nothing();
     row("heading,qx,qy,qz,qw", "90,0,0,0,1").says_nothing();
 }
+
+#[test]
+fn a_column_with_the_hemisphere_gives_the_sign() {
+    for names in [
+        "N/S,E/W",
+        "GPSLatitudeRef,GPSLongitudeRef",
+        "lat_dir,long_dir",
+        "N/S Indicator,E/W Indicator",
+        "Lat Hemisphere (N/S),Hemisphere of longitude",
+        "North or South,lonEW",
+    ] {
+        for values in ["S,W", "south, West", "South latitude,Oeste"] {
+            row(names, values).gives(&["2: -1 -2 3"]).says_nothing();
+        }
+        row(names, "N,e").gives(&["2: 1 2 3"]).says_nothing();
+    }
+    row("Hemisphere", "Southern").gives(&["2: -1 2 3"]);
+    row("Hemisphere", "NW").gives(&["2: 1 -2 3"]);
+    csv("lat,dir1,lon,dir2\n1°30',S,2,W\n").gives(&["2: -1.5 -2 0"]);
+    ndjson(r#"{"GPSLatitude":1,"GPSLatitudeRef":"S","GPSLongitude":2}"#).gives(&["1: -1 2 0"]);
+    csv("a,a_ref,lon\n1,S,2\n").column("latitude", "a").gives(&["2: -1 2 0"]);
+    row("N/S,E/W", "S,E").mapping(|it| it.swaps_lat_lon = true).gives(&["2: -2 1 3"]);
+    row("N/S,a", "S,b").mapping(|it| it.keep = vec!["a".into()]).gives(&["2: -1 2 3 a=b"]);
+}
+
+#[test]
+fn a_hemisphere_keeps_a_sign_that_agrees_and_refuses_one_that_does_not() {
+    csv("lat,NS,lon,EW\n-1,S,2 W,W\n0,S,2,E\n-1,N,2,E\n1 N,S,2,E\n1,W,2,S\n1,N,2,O\n").gives(&[
+        "2: -1 -2 0",
+        "3: 0 2 0",
+        "4! contradicts the latitude -1",
+        "5! contradicts the latitude 1",
+        "6! of the other coordinate",
+        "7! write E or W",
+    ]);
+    row("NS,lat_ref", "N,S").gives(&["2! contradicts"]);
+}
+
+#[test]
+fn other_directions_and_references_give_no_sign() {
+    for name in ["direction", "wind_dir", "ref", "GPSDestLatitudeRef"] {
+        row(name, "S").gives(&[&format!("2: 1 2 3 {name}=S")]);
+    }
+    row("lat_ref", "WGS84").gives(&["2: 1 2 3 lat_ref=WGS84"]).says("names no hemisphere");
+    row("NS,EW", ",W").gives(&["2: 1 -2 3"]).says("NS names no hemisphere");
+    row("NS", "S").mapping(|it| it.drop = vec!["NS".into()]).gives(&["2: 1 2 3"]);
+}
