@@ -62,6 +62,8 @@ pub(crate) enum Event {
     Outline,
     NoPosition,
     NoHemisphere,
+    Upright,
+    Tilted,
 }
 
 #[derive(Debug)]
@@ -215,7 +217,17 @@ impl Findings {
         let first = if tally.rows == 1 { "" } else { "the first on " };
         let rows = format!("{count} ({first}line {line})");
         Some(match event {
-            Event::Height => return None,
+            Event::Height | Event::Upright => return None,
+            Event::Tilted
+                if self.tallies.get(&Event::Upright).is_some_and(|it| tally.rows < it.rows) =>
+            {
+                return None;
+            }
+            Event::Tilted => format!(
+                "neither the y axis nor the z axis points up in {rows}: the quaternion is read as a \
+                 rotation to east-north-up, and may have other axes, such as ARCore's east-up-south; \
+                 convert it, or keep it as properties with --column orientation="
+            ),
             Event::NoHeight if self.tallies.contains_key(&Event::Height) => {
                 format!("no height in {rows}: stored at 0 m, which may be far from the others")
             }

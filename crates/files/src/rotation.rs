@@ -3,6 +3,8 @@
 //! A heading, Euler angles or a rotation in other axes are not converted: the file does not say which
 //! axis of the anchor points forward.
 
+use anchorhold_proto::v1;
+
 use crate::names;
 use crate::value::Value;
 
@@ -30,6 +32,16 @@ const ROTATIONS: [&str; 9] =
 /// Words that do so only as the whole name, or with a unit.
 const SHORT_ROTATIONS: [&str; 8] =
     ["hdg", "pitch", "roll", "rot", "kappa", "direction", "gpsimgdirection", "compass"];
+
+/// An axis within so many degrees of up counts as pointing up.
+const TILT_DEG_MAX: f64 = 35.0;
+
+/// Whether a rotation to east-north-up leaves the anchor's y axis or its z axis pointing roughly up.
+pub(crate) fn is_upright(v1::Quaternion { x, y, z, w }: v1::Quaternion) -> bool {
+    // From the last row of the rotation matrix.
+    let (y_up, z_up) = (2.0 * (y * z + w * x), 1.0 - 2.0 * (x * x + y * y));
+    TILT_DEG_MAX.to_radians().cos() <= y_up.max(z_up)
+}
 
 /// The columns of x, y, z and w, if the names have all parts of exactly one quaternion.
 pub(crate) fn quaternion_columns<'a>(

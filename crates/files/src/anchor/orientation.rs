@@ -8,7 +8,7 @@ use crate::columns::Role;
 use crate::error::{Fault, listed};
 use crate::findings::{Event, Findings};
 use crate::names::Field;
-use crate::rotation::is_angle;
+use crate::rotation::{is_angle, is_upright};
 use crate::value::Record;
 
 impl Fields<'_, '_> {
@@ -16,6 +16,13 @@ impl Fields<'_, '_> {
         let whole = self.optional(Field::Orientation, |_, it| values::orientation(it.0, it.1))?;
         let hint = || "--column orientation= keeps the columns as properties".to_owned();
         Ok(whole.or(self.quaternion_of_parts().map_err(|fault| fault.or_hint(hint))?))
+    }
+
+    /// Counts a row on Earth as upright or tilted. In other axes than ours, a heading becomes a tilt.
+    pub(super) fn note_tilt(&mut self, orientation: Option<v1::Quaternion>) {
+        if let Some(orientation) = orientation.filter(|_| !self.is_export) {
+            self.events.push(if is_upright(orientation) { Event::Upright } else { Event::Tilted });
+        }
     }
 
     /// An empty part is 0, as flattened protobuf has it. The norm shows if that is wrong.

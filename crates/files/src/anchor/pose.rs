@@ -39,6 +39,7 @@ impl<'r> Fields<'r, '_> {
             (Some(latitude), Some(longitude), None, None, None, None) => {
                 let degrees = self.on_earth(latitude, longitude)?;
                 let (latitude_deg, longitude_deg) = self.signed(degrees, cells)?;
+                self.note_tilt(orientation);
                 let height_m = self.height_m(point)?;
                 self.events.push(if height_m.is_some() { Event::Height } else { Event::NoHeight });
                 self.coverage.height_m = height_m;

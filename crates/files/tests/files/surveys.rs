@@ -142,3 +142,14 @@ fn other_directions_and_references_give_no_sign() {
     row("NS,EW", ",W").gives(&["2: 1 -2 3"]).says("NS names no hemisphere");
     row("NS", "S").mapping(|it| it.drop = vec!["NS".into()]).gives(&["2: 1 2 3"]);
 }
+
+#[test]
+fn quaternions_that_tilt_most_anchors_on_earth_may_have_other_axes() {
+    let parts = |rows: &[&str]| row("qx,qy,qz,qw", &rows.join("\n1,2,3,"));
+    // A heading in ARCore's axes, the same after the manual's conversion, and one about z.
+    let (tilted, y_up, z_up) = ("0,0.6,0,0.8", "0.5657,0.4243,0.4243,0.5657", "0,0,0.6,0.8");
+    parts(&[tilted, "0,0.96,0,-0.28", z_up]).says("points up in 2 rows");
+    parts(&[tilted, y_up, z_up]).says_nothing();
+    row("quaternion", "\"[0,0.6,0,0.8]\"").says("other axes");
+    csv(format!("space,x_m,y_m,z_m,qx,qy,qz,qw\n7,1,2,3,{tilted}\n")).says_nothing();
+}
