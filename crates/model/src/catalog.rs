@@ -234,6 +234,7 @@ impl Draft<'_> {
             }
             CatalogCommand::UpdateShard { descriptor } => self.update_shard(descriptor),
             CatalogCommand::ReserveShard { .. } => Ok(self.reserve_shard(cluster_epoch)),
+            CatalogCommand::AllowMerge { shard_id } => Ok(self.allow_merge(*shard_id)),
             CatalogCommand::UpdateShards { descriptors } => self.update_shards(descriptors),
             CatalogCommand::SetRegion { region, change } => self.set_region(region, change),
             CatalogCommand::FailOver { failover } => Ok(self.fail_over(failover)),

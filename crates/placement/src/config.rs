@@ -71,7 +71,7 @@ pub struct PlacementConfig {
     pub split_load_anchors_min: u64,
     /// How long a shard that was moved or split is not split.
     pub split_settle_ms: u64,
-    /// Whether small neighbours become one. Off unless asked for.
+    /// Whether any small neighbours become one, and not only those that the scheduler has split.
     pub merges: bool,
     /// Both neighbours are smaller than this to be merged, in bytes.
     pub merge_bytes_max: u64,

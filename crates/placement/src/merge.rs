@@ -1,4 +1,5 @@
-//! Makes one shard of two small neighbours. Off unless asked for, and never in a paired class.
+//! Makes one shard of two small neighbours, but never in a paired class. By default it only undoes the
+//! scheduler's own splits.
 //!
 //! The right one moves to the nodes of the left one first: one operator does both, so that balance
 //! does not pull them apart again in between, and no other operator touches either meanwhile.
@@ -31,9 +32,15 @@ pub(crate) fn plan(survey: &mut Survey<'_>, plan: &mut Plan, is_recovering: bool
         let is_settling = |entry: &ShardEntry| {
             survey.is_settling(entry.status.change_time, survey.config.merge_settle_ms)
         };
+        let has_settled = !is_settling(left) && !is_settling(right);
+        // By default, the halves of a recent split are not listed as waiting for a merge.
+        let is_due = survey.config.merges || (has_settled && view.mergeable().contains(&ids[1]));
+        if !is_due {
+            continue;
+        }
         let result = if is_recovering {
             Err(WhyNot::Recovering)
-        } else if is_settling(left) || is_settling(right) {
+        } else if !has_settled {
             Err(WhyNot::Settling)
         } else {
             merge(survey, left, right)

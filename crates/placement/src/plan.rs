@@ -44,7 +44,7 @@ pub fn plan(view: &ClusterView, config: &PlacementConfig, now: Timestamp, seed: 
         }
     }
     candidates.plan(&mut survey, &mut plan);
-    if config.merges {
+    if config.merges || (0 < config.merges_max && !view.mergeable().is_empty()) {
         merge::plan(&mut survey, &mut plan, is_recovering);
     }
     plan

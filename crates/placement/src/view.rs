@@ -168,6 +168,8 @@ pub struct ClusterView {
     avoided: BTreeSet<(NodeId, NodeId)>,
     /// Shards for which no split is planned.
     postponed_splits: BTreeSet<ShardId>,
+    /// Shards that may be merged into their left neighbours without `PlacementConfig::merges`.
+    mergeable: BTreeSet<ShardId>,
 }
 
 impl ClusterView {
@@ -182,6 +184,7 @@ impl ClusterView {
             in_flight: BTreeMap::new(),
             avoided: BTreeSet::new(),
             postponed_splits: BTreeSet::new(),
+            mergeable: BTreeSet::new(),
         }
     }
 
@@ -244,6 +247,15 @@ impl ClusterView {
     /// Plans no split of a shard. Its repairs and moves are planned as usual.
     pub fn postpone_split(&mut self, shard_id: ShardId) {
         self.postponed_splits.insert(shard_id);
+    }
+
+    /// Lets a shard be merged into its left neighbour once both are small: no user has asked for it.
+    pub fn allow_merge(&mut self, shard_id: ShardId) {
+        self.mergeable.insert(shard_id);
+    }
+
+    pub(crate) fn mergeable(&self) -> &BTreeSet<ShardId> {
+        &self.mergeable
     }
 
     pub(crate) fn is_split_postponed(&self, shard_id: ShardId) -> bool {

@@ -55,6 +55,8 @@ pub enum CatalogChange {
     Block(AccountNumber, super::SubjectHash, Option<Timestamp>),
     /// The erasure of an account's subject; `None` removes it. Needs format 5.
     Erasure(AccountNumber, super::SubjectHash, Option<super::Erasure>),
+    /// Whether the scheduler may merge a shard into its left neighbour by default. Needs format 7.
+    Mergeable(ShardId, bool),
 }
 
 impl CatalogChange {
@@ -69,10 +71,11 @@ impl CatalogChange {
             Self::Scheduler(scheduler) if *scheduler == SchedulerRecord::default() => None,
             Self::Access(access) if access.is_empty() => None,
             Self::Quota(record) if record.quota.is_empty() => None,
-            Self::Block(_, _, None) | Self::Erasure(_, _, None) => None,
+            Self::Block(_, _, None) | Self::Erasure(_, _, None) | Self::Mergeable(_, false) => None,
             Self::Cluster(_)
             | Self::Block(..)
             | Self::Erasure(..)
+            | Self::Mergeable(..)
             | Self::Access(_)
             | Self::Quota(_)
             | Self::Counters(_)
@@ -137,6 +140,7 @@ impl CatalogChange {
             Self::Erasure(account, subject, _) => {
                 with(23, &[&account.0.to_be_bytes()[..], subject].concat())
             }
+            Self::Mergeable(shard_id, _) => with(24, &shard_id.0.to_be_bytes()),
         }
     }
 }

@@ -253,6 +253,12 @@ pub enum CatalogCommand {
         /// The node.
         node_id: NodeId,
     },
+    /// Notes that the scheduler has split a shard off, and so may merge it into its left neighbour
+    /// again. Needs format 7.
+    AllowMerge {
+        /// The child of the split.
+        shard_id: ShardId,
+    },
 }
 
 /// What a command did.
@@ -493,6 +499,7 @@ impl CatalogCommand {
             | Self::SetNodeState { .. }
             | Self::SetNodeWish { .. }
             | Self::ForgetNode { .. }
+            | Self::AllowMerge { .. }
             | Self::StartOperators { .. }
             | Self::FinishOperator { .. }
             | Self::SetScheduler { .. }

@@ -139,6 +139,17 @@ impl Draft<'_> {
         CatalogOutcome::ShardReserved { shard_id }
     }
 
+    /// Marks a shard, whose descriptor may arrive later, and removes the marks of shards that are gone.
+    pub(super) fn allow_merge(&mut self, shard_id: ShardId) -> CatalogOutcome {
+        let state = self.state;
+        let gone = state.mergeable_shards.intersection(&state.removed_shards);
+        self.changes.extend(gone.map(|gone| CatalogChange::Mergeable(*gone, false)));
+        if !state.removed_shards.contains(&shard_id) {
+            self.changes.push(CatalogChange::Mergeable(shard_id, true));
+        }
+        CatalogOutcome::ShardUpdated
+    }
+
     pub(super) fn update_shards(
         &mut self,
         descriptors: &[ShardDescriptor],

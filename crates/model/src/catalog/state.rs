@@ -48,6 +48,8 @@ pub struct CatalogState {
     pub removed_shards: Arc<BTreeSet<ShardId>>,
     /// Those of them that became part of another shard, and of which.
     pub merged_shards: Arc<BTreeMap<ShardId, ShardId>>,
+    /// Shards that the scheduler has split off, and may merge again. Some may be gone.
+    pub mergeable_shards: Arc<BTreeSet<ShardId>>,
     /// Requests whose outcome is kept.
     pub operations: Arc<BTreeMap<RequestId, CatalogOperation>>,
     /// Operators under way.
@@ -110,6 +112,7 @@ impl CatalogState {
         let erasures = self.erasures.iter();
         let tail = tail
             .chain(erasures.map(|((of, subject), it)| Change::Erasure(*of, *subject, Some(*it))));
+        let tail = tail.chain(self.mergeable_shards.iter().map(|id| Change::Mergeable(*id, true)));
         head.map(|change| change.row()).chain(shards).chain(tail.map(|change| change.row()))
     }
 
@@ -159,6 +162,7 @@ impl CatalogState {
                 Arc::make_mut(&mut self.removed_shards).insert(*shard_id);
                 Arc::make_mut(&mut self.merged_shards).insert(*shard_id, *target);
             }
+            CatalogChange::Mergeable(shard_id, is_set) => self.set_mergeable(*shard_id, *is_set),
             CatalogChange::Operation(operation) => {
                 let operations = Arc::make_mut(&mut self.operations);
                 operations.insert(operation.request_id, operation.clone());
@@ -233,6 +237,15 @@ impl CatalogState {
         }
         if !shard.range.is_empty() {
             by_start.insert((shard.range.start, shard.shard_id));
+        }
+    }
+
+    fn set_mergeable(&mut self, shard_id: ShardId, is_mergeable: bool) {
+        let shards = Arc::make_mut(&mut self.mergeable_shards);
+        if is_mergeable {
+            shards.insert(shard_id);
+        } else {
+            shards.remove(&shard_id);
         }
     }
 

@@ -101,3 +101,23 @@ fn a_merge_that_is_asked_for_needs_a_left_neighbour_and_no_other_change() {
     // What a shard needs for itself comes first.
     assert!(operator_of("s1 c1 n1* n2 n3 range=0..5\ns2 c1 n1* n2 n3! range=5..9").is_err());
 }
+
+#[test]
+fn by_default_only_the_schedulers_own_splits_are_undone() {
+    let shards = "s1 c1 n1* n2 n3 size=1 range=0..5\ns2 c1 n1 n2* n3 size=1 range=5..9\n\
+                  s3 c1 n1 n2 n3* size=1 range=9..";
+    let merged = |merges_max: usize, marked: u64| {
+        let config = PlacementConfig {
+            merges_max,
+            balance_band_permille: 1_000,
+            ..PlacementConfig::default()
+        };
+        let mut view = view_of(&format!("{SIX}{shards}"), &config);
+        view.allow_merge(ShardId(marked));
+        let planned = plan(&view, &config, Timestamp(1_000_000_000), 1);
+        let merge = planned.operators.iter().find(|it| it.reason == Reason::Merge);
+        merge.map(|operator| operator.shard_id.0)
+    };
+    assert_eq!([1, 2, 3].map(|marked| merged(4, marked)), [None, Some(2), Some(3)]);
+    assert_eq!(merged(0, 2), None);
+}

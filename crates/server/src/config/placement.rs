@@ -73,8 +73,8 @@ pub struct PlacementSettings {
     /// At most this many shards switch over to the paired region at once. With a higher value a
     /// switchover finishes sooner, but each shard pauses longer.
     pub switchovers_max: usize,
-    /// If this is true, the scheduler merges small adjacent shards. Merging only reduces the number of
-    /// shards, and no other feature needs it.
+    /// The scheduler merges small adjacent shards that it has split itself. If this is true, it also
+    /// merges those that a user asked for, that were restored, or that are older than data format 7.
     pub merges: bool,
     /// Two shards are merged only if the records of each take fewer bytes than this. A value above half
     /// of `split_bytes` counts as that half.
@@ -84,7 +84,7 @@ pub struct PlacementSettings {
     pub merge_load_max: u64,
     /// Two shards are merged only if neither was split, merged or moved for this long.
     pub merge_settle_ms: u64,
-    /// At most this many merges run at once.
+    /// At most this many merges run at once. 0 turns merging off.
     pub merges_max: usize,
 }
 
@@ -191,7 +191,7 @@ impl PlacementSettings {
             merges: self.merges,
             merge_bytes_max: self.merge_bytes_max,
             merge_load_max: self.merge_load_max,
-            merge_settle_ms: self.merge_settle_ms,
+            merge_settle_ms: self.merge_settle_ms.max(self.split_settle_ms),
             merges_max: self.merges_max,
             ..PlacementConfig::default()
         }

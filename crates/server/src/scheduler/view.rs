@@ -47,6 +47,7 @@ pub fn cluster_view(
         let seen = seen.shards.get(&shard.descriptor.shard_id).copied().unwrap_or_default();
         view.set_shard(shard_status(&shard, seen, settings.absent_ms));
     }
+    catalog.mergeable_shards.iter().for_each(|shard_id| view.allow_merge(*shard_id));
     // Of a shard whose operator has ended since, the reports may say what was before it.
     let has_ended = |shard_id: &ShardId| !catalog.operators.contains_key(shard_id);
     let ended = survey.catalog.operators.iter().filter(|(shard_id, _)| has_ended(shard_id));

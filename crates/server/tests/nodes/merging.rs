@@ -66,6 +66,44 @@ async fn small_neighbours_are_merged_until_one_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the scheduler to split and merge a shard"]
+async fn by_default_the_scheduler_merges_what_it_has_split_and_nothing_else() {
+    let mut cluster = Cluster::start_with(1, |config| {
+        by_itself(config);
+        config.placement.merges = false;
+    })
+    .await;
+    let key = cluster.account("one", 2).await;
+    let ids = write(&cluster, &key, 40, 1).await;
+    let core = core(&cluster, 0);
+    let founded = in_order(&core, 2).await;
+    eventually("a user's split is made", || async {
+        let deadline = core.deadline(Duration::from_secs(30));
+        core.split_shard(founded[0], Some(1), None, &deadline).await.ok()
+    })
+    .await;
+    let asked_for = in_order(&core, 3).await;
+    let operator = Operator {
+        shard_id: founded[1],
+        epoch: core.catalog().shards[&founded[1]].epoch,
+        steps: vec![Step::Split],
+        reason: Reason::SplitSize,
+        live_voters: 1,
+    };
+    let (operators, deadline) = (vec![operator], Timestamp(u64::MAX));
+    start(&core, CatalogCommand::StartOperators { operators, deadline }).await;
+    eventually("the scheduler's split is undone", || async {
+        (!core.catalog().merged_shards.is_empty()).then_some(())
+    })
+    .await;
+    assert_eq!(in_order(&core, 3).await, asked_for);
+    assert!(asked_for.iter().all(|shard| !core.catalog().mergeable_shards.contains(shard)));
+    read_all(&cluster, 0, &key, &ids).await;
+    drop(core);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn neighbours_on_other_nodes_move_together_first() {
     let mut cluster = Cluster::start_with(5, by_itself).await;
     let key = cluster.account("one", 6).await;

@@ -68,3 +68,18 @@ fn a_part_of_an_account_is_cut_anew_between_its_neighbours() {
     let starts: Vec<Key> = ranges(&state).iter().skip(1).map(|range| range.start).collect();
     assert_eq!(starts, [0x20, 0x40, 0x50].map(|at| rebase_key(cut(at), account)));
 }
+
+#[test]
+fn marks_of_mergeable_shards_are_stored_and_do_not_pile_up() {
+    let mut state = three_zones();
+    let [left, first, second] = [1, 2, 3].map(ShardId);
+    run(&mut state, CatalogCommand::AllowMerge { shard_id: first });
+    state.absorb(&CatalogChange::ShardMerged(first, left));
+    for shard_id in [second, first] {
+        run(&mut state, CatalogCommand::AllowMerge { shard_id });
+        assert_eq!(Vec::from_iter(state.mergeable_shards.iter().copied()), [second]);
+    }
+    let rows: Vec<_> = state.rows().map(|(key, value)| (key, value.unwrap())).collect();
+    assert!(rows.is_sorted());
+    assert_eq!(CatalogState::from_rows(rows).unwrap(), state);
+}

@@ -135,6 +135,7 @@ fn commands() -> Vec<CatalogCommand> {
         C::SetQuota { request_id: Some(request_id), account, limits: Some(QUOTA) },
         recreate_account(),
         C::ForgetNode { node_id },
+        C::AllowMerge { shard_id: SHARD },
     ]
 }
 
@@ -310,6 +311,7 @@ fn changes() -> Vec<CatalogChange> {
         C::Quota(crate::catalog::QuotaRecord { account: ACCOUNT, quota: QUOTA, revision: 4 }),
         C::Block(ACCOUNT, [9; 16], Some(time)),
         C::Erasure(ACCOUNT, [9; 16], Some(ERASURE)),
+        C::Mergeable(SHARD, true),
     ]
 }
 
