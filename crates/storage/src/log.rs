@@ -148,7 +148,8 @@ impl Default for LogConfig {
             batch_bytes_max: 4 << 20,
             queued_bytes_max: 32 << 20,
             recent_bytes_max: 64 << 20,
-            disk_bytes_target: 1 << 30,
+            // With spare files, the next segment and the time that copies take, this stays below 1 GiB.
+            disk_bytes_target: 704 << 20,
             disk_bytes_max: 16 << 30,
             copy_bytes_max: 256 << 10,
             idle_marker: Duration::from_millis(100),
@@ -409,7 +410,13 @@ impl LogStore for SegmentedLog {
     }
 
     fn limit_spare_bytes(&self, bytes_max: u64) {
-        self.shared.state.lock().room.spare_bytes_max = bytes_max;
+        let mut state = self.shared.state.lock();
+        let before = std::mem::replace(&mut state.room.spare_bytes_max, bytes_max);
+        if bytes_max == 0 && before != 0 {
+            state.is_pressing = true;
+            drop(state);
+            self.shared.work.notify_all();
+        }
     }
 
     fn rewrite_files(&self) {
@@ -652,6 +659,7 @@ fn build(
         times_fsyncs: true,
         marked: false,
         short_of_space: false,
+        is_disk_almost_full: false,
         must_turn: false,
         rewrite: writer::Rewrite::default(),
         notes_left: 0,

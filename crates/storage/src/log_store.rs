@@ -237,7 +237,7 @@ pub trait LogStore: Send + Sync + 'static {
     fn unknown_groups_are_noted(&self);
 
     /// From now on the log keeps so many bytes at most of files that it does not need, to write them again;
-    /// one such file it may always keep.
+    /// one such file it may always keep. At 0 it also compacts mostly dead files, whatever its size.
     fn limit_spare_bytes(&self, bytes_max: u64);
 
     /// Begins to replace every file that exists now by new ones, which get the live entries alone. After

@@ -106,6 +106,8 @@ pub(super) struct Writer {
     pub(super) marked: bool,
     /// Whether the last attempt to prepare a segment failed for want of space.
     pub(super) short_of_space: bool,
+    /// Whether the disk can afford no spare files, and so no dead entries either.
+    pub(super) is_disk_almost_full: bool,
     /// The current segment is damaged: the next one's opening is to say again what there is,
     /// before an older one is removed.
     pub(super) must_turn: bool,

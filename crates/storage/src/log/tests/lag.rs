@@ -57,6 +57,31 @@ fn an_idle_log_shrinks_by_itself_after_a_purge() {
 }
 
 #[test]
+fn a_mostly_dead_log_below_its_target_is_compacted_on_an_almost_full_disk() {
+    let fs = Arc::new(MemoryFs::new());
+    let config = LogConfig { disk_bytes_target: 1 << 30, ..crowded() };
+    let (log, mut stepper) = SegmentedLog::open_stepped(fs, Path::new(DIR), config, false).unwrap();
+    let (idle, busy) = (group(1), group(2));
+    let appends = (0..1_000).map(|index| append(busy, 1, index..index + 1, 300));
+    let purge = LogWrite::Purge { group: busy, up_to: at(1, 999) };
+    for change in [append(idle, 1, 0..3, 300)].into_iter().chain(appends).chain([purge]) {
+        log.submit(change, Box::new(Result::unwrap));
+        stepper.step(usize::MAX);
+    }
+    let mut rest = || {
+        (0..100).for_each(|_| stepper.step(0));
+        log.stats()
+    };
+    assert!(300_000 < rest().disk_bytes, "nothing is copied while the disk has room");
+    log.limit_spare_bytes(0);
+    let settled = rest();
+    // The current segment, the next one and a spare.
+    assert!(settled.disk_bytes <= 3 * config.segment_bytes, "{settled:?}");
+    assert_eq!(rest().bytes_written, settled.bytes_written, "it goes on copying");
+    assert_eq!(read_all(&log, idle).len(), 3);
+}
+
+#[test]
 fn a_log_that_is_mostly_live_is_not_copied_for_ever() {
     let fs = Arc::new(MemoryFs::new());
     let opened = SegmentedLog::open_stepped(fs, Path::new(DIR), crowded(), false);

@@ -91,7 +91,8 @@ impl Writer {
     }
 
     /// Whether live entries keep the log above its target, and copying them would help: it would
-    /// not if most of what copies can fill were live. Or whether they hold up a rewrite.
+    /// not if most of what copies can fill were live. Or whether they hold up a rewrite, or keep mostly
+    /// dead segments on an almost full disk.
     fn copy_is_due(&self) -> bool {
         let uses = &self.written.uses;
         let Some(oldest) = uses.oldest() else { return false };
@@ -102,8 +103,14 @@ impl Writer {
         let unfilled_bytes = (self.copy_room() + self.reserve()) * uses.len() as u64;
         let is_oversized = self.config.disk_bytes_target < disk_bytes
             && uses.live_bytes() < disk_bytes.saturating_sub(unfilled_bytes) / 4 * 3;
+        let sealed_bytes = disk_bytes.saturating_sub(self.current.length);
+        let is_wasteful = self.is_disk_almost_full
+            && uses.live_bytes() < sealed_bytes.saturating_sub(unfilled_bytes) / 2;
         let is_rewritten = oldest.segment.number < self.rewrite.below;
-        1 < uses.len() && !exhausted && oldest.live_entries != 0 && (is_oversized || is_rewritten)
+        1 < uses.len()
+            && !exhausted
+            && oldest.live_entries != 0
+            && (is_oversized || is_wasteful || is_rewritten)
     }
 
     /// Takes room in the current segment for upkeep, unless the callers need it.
@@ -279,6 +286,7 @@ impl Writer {
     /// Prepares the next segment in good time, or makes it larger for a change that needs it.
     pub(in super::super) fn prepare_ahead(&mut self) -> io::Result<()> {
         let room = self.shared.state.lock().room;
+        self.is_disk_almost_full = room.spare_bytes_max == 0;
         self.advance_rewrite(&room)?;
         let is_awaited = self.must_turn || self.free(&room) < room.wanted;
         let made = match self.take_in(is_awaited) {
@@ -404,10 +412,12 @@ impl Writer {
         paced.clamp(config.segment_bytes, config.segment_bytes_max)
     }
 
-    /// Removes a spare file if there are too many for the disk, or for a log that is idle. One at a time: the
-    /// writer may have to wait for the errand.
+    /// Removes a spare file if there are too many for the disk, for the log's target, or for a log that is
+    /// idle. One at a time: the writer may have to wait for the errand.
     fn trim_spares(&mut self, room: &Room) -> io::Result<()> {
-        let is_surplus = self.marked || room.spare_bytes_max < self.spare_bytes();
+        let all_max = (self.config.disk_bytes_target / 4).saturating_mul(5);
+        let left = all_max.saturating_sub(self.written.uses.disk_bytes());
+        let is_surplus = self.marked || room.spare_bytes_max.min(left) < self.spare_bytes();
         if self.spares.len() <= 1 || !is_surplus {
             return Ok(());
         }
