@@ -52,8 +52,9 @@ pub struct ConsensusConfig {
     /// A replica keeps this many log entries from before its snapshot, so that a follower that lags a
     /// little can catch up from the log.
     pub snapshot_entries_kept: u64,
-    /// When a shard's log reaches this size, the replica takes a snapshot and removes all entries before
-    /// it, however few they are.
+    /// When a shard's log reaches this size, the replica takes a snapshot and keeps at most a quarter of
+    /// this size from before it. All logs of a node together keep about 1.5 times this size. Entries that
+    /// a live follower lacks stay longer.
     pub snapshot_log_bytes: u64,
     /// When a shard's log reaches this size, the shard refuses new data until the log has shrunk.
     pub shard_log_bytes_max: u64,

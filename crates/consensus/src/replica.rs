@@ -100,6 +100,8 @@ pub struct Replica {
     takes_entries: AtomicBool,
     /// Its log is longer than one shard's may be: no data until it has shrunk.
     log_full: AtomicBool,
+    /// Has a receiver for each new replica that is getting its first snapshot and is no member yet.
+    pub(crate) seeding: watch::Sender<()>,
     /// Why the replica no longer serves; empty while it does.
     stopped: ArcSwap<String>,
     /// Whether the log had lost something of it when it was opened and has not got it back yet.
@@ -310,6 +312,7 @@ impl Replica {
             admission: AtomicU8::default(),
             takes_entries: AtomicBool::new(true),
             log_full: AtomicBool::new(false),
+            seeding: watch::Sender::new(()),
             stopped: ArcSwap::default(),
             fenced: AtomicBool::new(fence.is_some()),
             caught_up: AtomicBool::new(false),

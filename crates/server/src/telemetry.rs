@@ -206,6 +206,7 @@ pub mod name {
     pub const STATE_BYTES: &str = "anchorhold_state_disk_bytes";
     /// Gauge.
     pub const LOG_BYTES: &str = "anchorhold_log_disk_bytes";
+    /// Gauge.
     pub const SHARDS_PAUSED: &str = "anchorhold_shards_paused";
     /// Counter.
     pub const LOG_ENTRIES_TOTAL: &str = "anchorhold_log_entries_total";

@@ -215,6 +215,8 @@ impl<'a> Base<'a> {
             return Ok(());
         }
         let version = self.replica.state().descriptor.epoch.version;
+        // Keeps the entries that follow its snapshot in the log.
+        let _seeding = self.replica.seeding.subscribe();
         self.host.seed(&self.replica, node, replica_id).await.map_err(refused)?;
         let state = self.replica.state();
         if state.merging.is_some() || state.descriptor.epoch.version != version {

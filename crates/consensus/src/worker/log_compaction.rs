@@ -1,6 +1,9 @@
 //! Checkpoints and snapshots, paced for the whole node.
 
+mod retention;
+
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +14,9 @@ use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
+use self::retention::{EntryAges, first_kept};
 use crate::config::ConsensusConfig;
+use crate::format::protocol::FORMAT_7;
 use crate::host::Host;
 use crate::host::merge;
 use crate::replica::Replica;
@@ -28,10 +33,23 @@ const ON_THEIR_WAY: u64 = 256;
 /// Time between two steps of [`LogPurge::run`].
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A round ends early once the log has grown by this much, so that purges keep up with large entries.
+const ROUND_BYTES_MAX: u64 = 32 << 20;
+/// Time between two checks of that growth.
+const GROWTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A shard with more bytes than this for each anchor consists mostly of maps,
+const MOSTLY_MAPS_BYTES: u64 = 64 << 10;
+/// and a snapshot without them is taken to be this many times smaller.
+const MAP_BYTES_PER_SNAPSHOT_BYTE: u64 = 16;
+
 /// Makes a checkpoint of the state now and then, and starts snapshots of the groups whose logs have
 /// grown; a few at a time, whatever the number of groups.
 pub(crate) async fn keep(host: Host) {
     let config = host.parts().config.clone();
+    let log = &*host.parts().seams.log;
+    // By default 384 MiB, well below the size at which the shared log copies entries forward.
+    let mut ages = EntryAges::new((config.snapshot_log_bytes / 2).saturating_mul(3), log);
     tokio::time::sleep(Duration::from_millis(config.checkpoint_interval_ms)).await;
     loop {
         if !checkpoint(&host).await {
@@ -55,7 +73,6 @@ pub(crate) async fn keep(host: Host) {
             }
         }
         let disk = host.fitness_report().disk;
-        let log = &host.parts().seams.log;
         // A newborn needs one file, once, and its parent shrinks only after that. Where many are to shrink,
         // the longest does so first: others may grow as fast as they shrink. Without much room on the disk
         // that goes for all: a newborn's file takes some.
@@ -64,8 +81,11 @@ pub(crate) async fn keep(host: Host) {
             let is_first = is_newborn && disk == DiskState::Normal;
             (!is_first, Reverse(log.group_bytes(replica.group())))
         });
-        let (damaged, bounds) = (log.damaged_groups(), Bounds::now(&config, &**log));
-        Round { host: &host, disk, damaged, bounds }.shrink_all(replicas).await;
+        // Before that format a snapshot rewrites all maps of its shard.
+        let has_map_store = host.protocol().has_format(FORMAT_7);
+        let expired = if has_map_store { ages.expire(log) } else { BTreeMap::new() };
+        let (damaged, bounds) = (log.damaged_groups(), Bounds::now(&config, log, has_map_store));
+        Round { host: &host, disk, damaged, bounds, expired }.shrink_all(replicas).await;
     }
 }
 
@@ -94,7 +114,9 @@ impl LogPurge {
 
     /// Bytes of the rows that the snapshot will hold.
     pub fn bytes(&self, host: &Host) -> u64 {
-        host.registry().replica_of_group(self.group).map_or(0, |replica| replica.state().bytes)
+        host.registry()
+            .replica_of_group(self.group)
+            .map_or(0, |replica| snapshot_bytes(host, &replica))
     }
 
     /// Waits for as long as it takes: for a split's child or a merge's target to have a snapshot of its own,
@@ -125,6 +147,8 @@ struct Round<'a> {
     disk: DiskState,
     damaged: Vec<GroupId>,
     bounds: Bounds,
+    /// The index up to which a group's entries are too old to stay.
+    expired: BTreeMap<GroupId, u64>,
 }
 
 impl Round<'_> {
@@ -146,8 +170,7 @@ impl Round<'_> {
                 waiting.push(replica);
             }
         }
-        let next_checkpoint =
-            tokio::time::sleep(Duration::from_millis(config.checkpoint_interval_ms));
+        let next_checkpoint = checkpoint_due(self.host);
         tokio::pin!(next_checkpoint);
         for replica in waiting {
             while builds_max <= builds.len() {
@@ -172,7 +195,7 @@ impl Round<'_> {
     /// Makes one log shorter if it should be, by a snapshot only if that `has_place` among those that are
     /// built. Returns whether one was started.
     async fn shrink(&self, replica: &Replica, has_place: bool) -> bool {
-        let Self { host, disk, damaged, bounds } = self;
+        let Self { host, disk, damaged, bounds, .. } = self;
         let log_bytes = host.parts().seams.log.group_bytes(replica.group());
         // What cannot be read cannot be moved, and keeps all segments behind it.
         let is_damaged = damaged.contains(&replica.group());
@@ -184,18 +207,20 @@ impl Round<'_> {
         replica.set_log_full(bounds.full <= log_bytes, cause);
         let (births, shard) = (host.births(), replica.shard_id());
         let is_large = match disk {
-            DiskState::Normal => bounds.large <= log_bytes,
+            DiskState::Normal => bounds.forced <= log_bytes,
             DiskState::AlmostFull | DiskState::Full => gives_room(host, replica, log_bytes),
         };
+        // Neither a paused log nor one on a disk without room gets further entries to wait for.
+        let is_stuck =
+            replica.is_log_full() || *disk != DiskState::Normal && SCARCE_BYTES <= log_bytes;
+        let is_due = if is_large { is_stuck } else { self.trim(replica).await };
         let entries = host.parts().config.snapshot_entries.min(bounds.entries);
         let wish = Wish {
-            entries: if is_damaged { 1 } else { entries },
+            entries: if is_damaged || is_due { 1 } else { entries },
             is_large: is_damaged || is_large,
             kept: bounds.entries,
             // However little room there is: it takes none.
-            may_purge: is_damaged
-                || is_large
-                || *disk != DiskState::Normal && SCARCE_BYTES <= log_bytes,
+            may_purge: is_damaged || is_large || is_stuck,
             // One that loads another state builds nothing before that, and would keep its place for as long.
             may_build: (has_place || shard == ShardId::CATALOG)
                 && !births.is_parent(shard)
@@ -209,6 +234,41 @@ impl Round<'_> {
         };
         shrink(host, replica, wish, is_wanted).await
     }
+
+    /// Purges the entries that have expired, or that exceed the bytes kept behind the snapshot, unless a
+    /// live follower lacks them. Returns whether a new snapshot is needed to purge the rest.
+    async fn trim(&self, replica: &Replica) -> bool {
+        let (log, group) = (&*self.host.parts().seams.log, replica.group());
+        let expired = self.expired.get(&group).copied().unwrap_or(0);
+        if expired == 0 && log.group_bytes(group) <= self.bounds.kept_bytes {
+            return false;
+        }
+        let Indexes { applied, snapshot, purged } = Indexes::of(replica);
+        let matched = matched_by_all(self.host, replica);
+        let surplus = first_kept(log, group, purged + 1..snapshot + 1, self.bounds.kept_bytes) - 1;
+        let up_to = surplus.max(expired).min(snapshot).min(matched);
+        if purged < up_to {
+            purge(replica, up_to).await;
+        }
+        // The log's size is out of date until that purge has run.
+        let is_large = up_to <= purged
+            && self.bounds.large <= log.group_bytes(group)
+            && snapshot + LARGE_ENTRIES_MIN <= applied;
+        self.disk == DiskState::Normal && snapshot < matched && (is_large || snapshot < expired)
+    }
+}
+
+/// Waits for the checkpoint interval, or until the log has grown by [`ROUND_BYTES_MAX`].
+async fn checkpoint_due(host: &Host) {
+    let log = &host.parts().seams.log;
+    let bytes_max = log.stats().bytes_given + ROUND_BYTES_MAX;
+    let grown = async {
+        while log.stats().bytes_given < bytes_max {
+            tokio::time::sleep(GROWTH_POLL_INTERVAL).await;
+        }
+    };
+    let interval = Duration::from_millis(host.parts().config.checkpoint_interval_ms);
+    drop(tokio::time::timeout(interval, grown).await);
 }
 
 /// Whether a replica's snapshot is being built.
@@ -232,6 +292,10 @@ async fn ended(mut builds: watch::Receiver<usize>) {
 struct Bounds {
     /// Bytes at which it is to be made shorter, however few its entries are.
     large: u64,
+    /// Bytes at which that waits for no follower. At most `full`.
+    forced: u64,
+    /// Bytes of entries that stay behind its last snapshot.
+    kept_bytes: u64,
     /// Bytes at which it takes no data until it is shorter.
     full: u64,
     /// Entries since its last snapshot, and as many before it.
@@ -242,11 +306,17 @@ impl Bounds {
     /// Those of the configuration, unless all logs together come near the bound of the disk: then those
     /// that take more than the mean shrink. At that bound nothing is taken any more, not even what
     /// would shrink a log.
-    fn now(config: &ConsensusConfig, log: &dyn LogStore) -> Self {
+    fn now(config: &ConsensusConfig, log: &dyn LogStore, has_map_store: bool) -> Self {
         let groups = log.groups();
+        let (large, full) = (config.snapshot_log_bytes, config.shard_log_bytes_max);
+        // With a store of maps, shards are large: sending one costs far more than keeping its log.
+        let (forced, kept_bytes) =
+            if has_map_store { (full / 4 * 3, large / 4) } else { (large.min(full), large / 16) };
         let own = Self {
-            large: config.snapshot_log_bytes,
-            full: config.shard_log_bytes_max,
+            large,
+            forced,
+            kept_bytes,
+            full,
             entries: entries_each(config.node_log_entries, log, &groups),
         };
         let stats = log.stats();
@@ -257,7 +327,7 @@ impl Bounds {
         let mean = (all / groups.len().max(1) as u64).max(1);
         let is_close = max / 4 * 3 < stats.disk_bytes;
         Self {
-            large: own.large.min(mean),
+            forced: own.forced.min(mean),
             full: if is_close { own.full.min(mean) } else { own.full },
             ..own
         }
@@ -280,17 +350,36 @@ fn entries_each(all_max: u64, log: &dyn LogStore, groups: &[GroupId]) -> u64 {
 /// purge what it needs next: as long as there are writes it would need one after the other. `kept` is how
 /// many entries stay for it.
 fn is_catching_up(host: &Host, replica: &Replica, kept: u64) -> bool {
-    let metrics = replica.raft().metrics().borrow_watched().clone();
-    let Some(matched) = &metrics.replication else { return false };
-    let applied = metrics.last_applied.map_or(0, |id| id.index);
-    let own = replica.replica_id().0;
     let lag_max = host.parts().config.snapshot_entries_kept.min(kept).max(ON_THEIR_WAY);
-    metrics.membership_config.membership().nodes().any(|(id, node)| {
-        let matched = matched.get(id).copied().flatten().map_or(0, |id| id.index);
-        *id != own
-            && matched.saturating_add(lag_max) < applied
-            && host.fitness().other(NodeId(node.node_id)).is_some()
-    })
+    let applied = Indexes::of(replica).applied;
+    matched_by_all(host, replica).saturating_add(lag_max) < applied
+}
+
+/// The last index that all followers on live nodes have, including learners and those about to be added.
+/// `u64::MAX` if there is none, or if this replica does not lead.
+fn matched_by_all(host: &Host, replica: &Replica) -> u64 {
+    let metrics = replica.raft().metrics().borrow_watched().clone();
+    let Some(matched) = &metrics.replication else { return u64::MAX };
+    if replica.seeding.receiver_count() != 0 {
+        return 0;
+    }
+    let own = replica.replica_id().0;
+    let live =
+        metrics.membership_config.membership().nodes().filter(|(id, node)| {
+            **id != own && host.fitness().other(NodeId(node.node_id)).is_some()
+        });
+    let indexes = live.map(|(id, _)| matched.get(id).copied().flatten().map_or(0, |at| at.index));
+    indexes.min().unwrap_or(u64::MAX)
+}
+
+/// Estimates the size of a replica's next snapshot file.
+fn snapshot_bytes(host: &Host, replica: &Replica) -> u64 {
+    let state = replica.state();
+    let is_mostly_maps = MOSTLY_MAPS_BYTES < state.bytes.checked_div(state.anchors).unwrap_or(0);
+    if is_mostly_maps && host.protocol().has_format(FORMAT_7) {
+        return state.bytes / MAP_BYTES_PER_SNAPSHOT_BYTE;
+    }
+    state.bytes
 }
 
 /// Whether a snapshot and the purge that follows leave more room on the disk than before, and the
@@ -298,7 +387,7 @@ fn is_catching_up(host: &Host, replica: &Replica, kept: u64) -> bool {
 fn gives_room(host: &Host, replica: &Replica, log_bytes: u64) -> bool {
     let before = host.parts().seams.snapshots.latest(replica.group());
     let before = before.ok().flatten().map_or(0, |file| file.bytes);
-    let taken = replica.state().bytes;
+    let taken = snapshot_bytes(host, replica);
     taken < host.fitness().spare_bytes()
         && taken.saturating_add(SCARCE_BYTES) <= log_bytes.saturating_add(before)
 }
@@ -320,29 +409,45 @@ struct Wish {
 /// Starts a snapshot if the log has grown or one is wanted anyway, or purges what one has made
 /// superfluous if that may go. Returns whether a snapshot was started.
 async fn shrink(host: &Host, replica: &Replica, wish: Wish, is_wanted: impl Fn() -> bool) -> bool {
-    let metrics = replica.raft().metrics();
-    let (applied, snapshot, purged) = {
-        let metrics = metrics.borrow_watched();
-        let index = |id: &crate::format::types::LogId| id.index;
-        (
-            metrics.last_applied.as_ref().map_or(0, index),
-            metrics.snapshot.as_ref().map_or(0, index),
-            metrics.purged.as_ref().map_or(0, index),
-        )
-    };
+    let Indexes { applied, snapshot, purged } = Indexes::of(replica);
     let is_catching_up = || is_catching_up(host, replica, wish.kept);
     let up_to = snapshot.saturating_sub(if wish.may_purge { 0 } else { wish.kept });
     if purged < up_to && (wish.may_purge || !is_catching_up()) {
-        // Who lags behind that gets the snapshot. Errors: the replica has stopped.
-        drop(replica.raft().trigger().purge_log(up_to).await);
-        // An append that waits for a node that is down holds up the purge.
-        replica.retry_appends(|_| true);
+        purge(replica, up_to).await;
         return false;
     }
     let since = applied.saturating_sub(snapshot);
     let is_grown = wish.entries <= since && (wish.is_large || !is_catching_up())
         || wish.is_large && LARGE_ENTRIES_MIN <= since;
     wish.may_build && (is_grown || is_wanted()) && replica.raft().trigger().snapshot().await.is_ok()
+}
+
+/// A follower that lacks one of the purged entries gets the snapshot.
+async fn purge(replica: &Replica, up_to: u64) {
+    // Errors: the replica has stopped.
+    drop(replica.raft().trigger().purge_log(up_to).await);
+    // An append that waits for a node that is down holds up the purge.
+    replica.retry_appends(|_| true);
+}
+
+/// The last entry that a replica has applied, put into a snapshot, and purged; 0 for none.
+struct Indexes {
+    applied: u64,
+    snapshot: u64,
+    purged: u64,
+}
+
+impl Indexes {
+    fn of(replica: &Replica) -> Self {
+        let metrics = replica.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let index = |id: &crate::format::types::LogId| id.index;
+        Self {
+            applied: metrics.last_applied.as_ref().map_or(0, index),
+            snapshot: metrics.snapshot.as_ref().map_or(0, index),
+            purged: metrics.purged.as_ref().map_or(0, index),
+        }
+    }
 }
 
 /// Returns whether the node may go on.

@@ -222,39 +222,52 @@ async fn stays_as_long(node: &TestNode, shard: ShardId, why: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_at_its_bound_takes_no_data_until_it_has_shrunk() {
-    let config = ConsensusConfig {
-        shard_log_bytes_max: BYTES_MAX,
-        // What makes room again are entries that are taken in spite of the bound.
-        snapshot_entries: 200,
-        snapshot_entries_kept: 0,
-        ..no_bounds()
-    };
+async fn a_log_at_its_bound_takes_no_data_and_shrinks_without_further_entries() {
+    const FULL_BYTES: u64 = 4 << 10;
+    let config = ConsensusConfig { shard_log_bytes_max: FULL_BYTES, ..no_bounds() };
     let cluster = TestCluster::start_with(1, config).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
-    let mut written = 0;
-    let refused = async {
-        while create(&cluster, shard, written).await.is_ok() {
-            written += 1;
-            assert!(written < 10 * ANCHORS, "nothing is refused");
-            // The bound is looked at once per checkpoint.
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, refused).await.expect("never refused");
-    assert!(BYTES_MAX <= log_bytes(&cluster.nodes[0], shard), "refused too early");
-    for number in 0..200 {
+    let node = &cluster.nodes[0];
+    let delete = async |number: u128| {
         let delete = Write::Delete { id: anchor(1_000_000).id, if_version: None };
         let outcome = try_write(&cluster, shard, 10_000 + number, delete).await.unwrap();
         assert!(matches!(outcome, Outcome::Rejected(Rejection::AnchorNotFound)), "{outcome:?}");
-    }
-    let taken_again = async {
-        while create(&cluster, shard, written).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
     };
-    tokio::time::timeout(PATIENCE, taken_again).await.expect("it is full for ever");
-    assert!(log_bytes(&cluster.nodes[0], shard) < BYTES_MAX);
+    cluster.write(shard, 0).await;
+    let replica = node.host().replica(shard).unwrap();
+    // No snapshot is built on such a disk.
+    node.host().set_disk_state(DiskState::AlmostFull, 0);
+    let mut deletes = 0;
+    while !replica.is_log_full() {
+        delete(deletes).await;
+        deletes += 1;
+        assert!(deletes < 100_000, "it is never paused");
+    }
+    assert!(FULL_BYTES <= log_bytes(node, shard), "paused too early");
+    assert!(create(&cluster, shard, 1).await.is_err());
+    delete(deletes).await;
+    node.host().set_disk_state(DiskState::Normal, u64::MAX);
+    eventually("it resumes", || (!replica.is_log_full()).then_some(())).await;
+    // Two such entries fill it again.
+    for item in 1..6 {
+        until("a write", || try_write(&cluster, shard, u128::from(item), large(item))).await;
+        eventually("its log is short", || (log_bytes(node, shard) < FULL_BYTES).then_some(()))
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_entries_behind_a_snapshot_are_bounded_by_bytes() {
+    let config = ConsensusConfig { snapshot_log_bytes: 4 * BYTES_MAX, ..no_bounds() };
+    let cluster = TestCluster::start_with(1, config).await;
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    for item in 0..ANCHORS {
+        create(&cluster, shard, item).await.unwrap();
+    }
+    let node = &cluster.nodes[0];
+    node.host().replica(shard).unwrap().renew_snapshot().await;
+    let is_short = || log_bytes(node, shard) < BYTES_MAX / 4 * 5;
+    eventually("its log is short", || is_short().then_some(())).await;
 }
 
 /// A log at the bound of the disk takes nothing any more, not even what would shrink it.

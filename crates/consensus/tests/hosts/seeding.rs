@@ -362,6 +362,33 @@ async fn a_replica_that_loads_for_long_needs_no_second_snapshot() {
     assert!(loads == 1 || leads.status().term != term, "{loads} snapshots");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends a snapshot at a low rate"]
+async fn a_large_log_is_not_purged_while_a_new_replica_gets_its_snapshot() {
+    let config = ConsensusConfig {
+        snapshot_log_bytes: 4 << 10,
+        snapshot_bytes_per_second_max: PAYLOAD / 4,
+        checkpoint_interval_ms: 20,
+        ..test_config()
+    };
+    let (cluster, shard) = with_a_large_shard(config).await;
+    let (leader, new) = (replica(&cluster, 1, shard), &cluster.nodes[3]);
+    let term = leader.status().term;
+    let add = MemberChange::AddLearner { node: new.identity.node_id, replica_id: NEW_ID };
+    let writes = async {
+        eventually("it is created", || new.host().replica(shard)).await;
+        for item in ANCHORS..2 * ANCHORS {
+            cluster.write(shard, item).await;
+        }
+    };
+    tokio::join!(change(&cluster, shard, &add), writes);
+    let learner = replica(&cluster, 3, shard);
+    eventually("it has all", || (learner.state().anchors == 2 * ANCHORS).then_some(())).await;
+    let bytes: u64 = (0..3).map(|from| sent(&cluster, from, 3)).sum();
+    // Another leader's log may begin later.
+    assert!(bytes < 2 * PAYLOAD || leader.status().term != term, "{bytes} bytes were sent");
+}
+
 /// Until it has loaded its snapshot it has no entries, and that is no reason to found its shard again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_that_comes_late_is_left_alone_while_it_loads() {
