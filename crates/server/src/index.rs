@@ -473,12 +473,25 @@ impl ShardIndex {
     /// The first ids of a range that are a filter's candidates, ascending. The index must be built.
     pub(crate) fn candidate_ids(
         &self,
-        range: KeyRange,
+        mut range: KeyRange,
         filter: &FilterSpec,
         count_max: usize,
     ) -> Vec<AnchorId> {
-        let selection = Selection::of(filter);
-        self.contents.lock().positions.ids(range, &selection, count_max)
+        let Some(creator) = filter.creator.as_deref().map(radio::hash_creator) else {
+            let selection = Selection::of(filter);
+            return self.contents.lock().positions.ids(range, &selection, count_max);
+        };
+        let mut ids = Vec::new();
+        while ids.len() < count_max {
+            let mut keys = self.contents.lock().radio.keys(creator, range, count_max);
+            let next = keys.get(count_max - 1).and_then(|last| last.next());
+            self.retain_candidates(&mut keys, filter);
+            ids.extend(keys.into_iter().filter_map(|key| AnchorId::from_key(key).ok()));
+            let Some(next) = next else { break };
+            range.start = next;
+        }
+        ids.truncate(count_max);
+        ids
     }
 
     /// How many anchors have an audience; 0 while it is being built.
@@ -521,6 +534,21 @@ impl ShardIndex {
         let mut keys = Vec::new();
         self.keys_of(radio::hash_creator(creator), range, &mut keys);
         keys
+    }
+
+    /// Whether the index is built and no anchor has this radio tag.
+    pub(crate) fn lacks_tag(&self, tag: &str) -> bool {
+        self.lacks(radio::hash(tag))
+    }
+
+    /// Whether the index is built and no anchor has this creator.
+    pub(crate) fn lacks_creator(&self, creator: &str) -> bool {
+        self.lacks(radio::hash_creator(creator))
+    }
+
+    fn lacks(&self, tag: u64) -> bool {
+        let contents = self.contents.lock();
+        !contents.is_building() && contents.radio.keys(tag, KeyRange::FULL, 1).is_empty()
     }
 
     /// The index is locked for a batch at a time, so that a common tag does not hold up writes.

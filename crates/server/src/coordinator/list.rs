@@ -1,4 +1,7 @@
 //! Listings in id order across shards.
+//!
+//! Shards are asked in waves, which double while they add little to the page. Answers are taken in key
+//! order, and those after the page's end are dropped.
 
 use std::sync::Arc;
 
@@ -6,6 +9,8 @@ use anchorhold_model::catalog::Failover;
 use anchorhold_model::{AccountNumber, Anchor, Key, KeyRange, Space, cover};
 use anchorhold_proto::Failure;
 use anchorhold_proto::convert::{FilterSpec, ReadSpec, RegionSpec};
+use futures::StreamExt as _;
+use futures::stream::FuturesOrdered;
 
 use super::Contributions;
 use super::router::{Asked, Router, keeps_changing, rounds};
@@ -13,6 +18,9 @@ use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::protocol::ListQuery;
 use crate::shard::{LIST_BYTES_MAX, size};
+
+/// Shards that one listing asks at once, at most: each takes one of a node's places for scans.
+const WAVE_SHARDS_MAX: usize = 8;
 
 /// What to list.
 #[derive(Clone, Debug)]
@@ -146,7 +154,7 @@ pub(crate) async fn scoped_page(
 }
 
 impl Core {
-    /// Lists anchors, shard after shard, until the page is full or the ranges are exhausted. A
+    /// Lists anchors, in key order, until the page is full or the ranges are exhausted. A
     /// shard that does not answer ends the page, unless it may be passed over; what was found before
     /// is kept.
     pub async fn page(&self, query: &PageQuery, deadline: &Deadline) -> Page {
@@ -156,6 +164,7 @@ impl Core {
         // Where few anchors pass, a page ends in time with what it has, if only with how far it came.
         let reserve = deadline.remaining() / 2;
         let mut reroutings = rounds(deadline);
+        let (mut width, width_max) = (1, self.limits.fan_out_max.clamp(1, WAVE_SHARDS_MAX));
         while let Some(first) = ranges.first().copied() {
             let has_advanced = begun != Some(first.start);
             let must_end = || !query.passes_over && has_advanced && deadline.remaining() < reserve;
@@ -163,10 +172,7 @@ impl Core {
                 page.next = first.start.0.checked_sub(1).map(Key);
                 return page;
             }
-            let bytes: usize = page.anchors.iter().map(|anchor| size(anchor)).sum();
-            // Only a listing by page can go on later.
-            let is_large = !query.passes_over && LIST_BYTES_MAX <= bytes;
-            if query.limit <= page.anchors.len() || is_large {
+            if is_full(query, &page) {
                 page.next = page.anchors.last().map(|anchor| anchor.id.key());
                 return page;
             }
@@ -174,8 +180,13 @@ impl Core {
             let share = query.passes_over.then(|| self.deadline(deadline.remaining() / 2));
             let deadline = share.as_ref().unwrap_or(deadline);
             let router = Router { core: self, read: &query.read, deadline };
-            match page_step(router, query, &ranges, &mut page).await {
-                Ok(rest) => ranges = rest,
+            let before = page.anchors.len();
+            let asked = ask_wave(router, query, width, &mut ranges, &mut page).await;
+            let (added, room) = (page.anchors.len() - before, query.limit - page.anchors.len());
+            width = if asked.is_ok() && 2 * added < room { width_max.min(2 * width) } else { 1 };
+            let first = ranges.first().copied().unwrap_or(first);
+            match asked {
+                Ok(()) => {}
                 Err(Asked::Moved) if must_end() || reroutings.next().is_some() => {}
                 Err(Asked::Moved) => {
                     if query.passes_over {
@@ -204,30 +215,53 @@ impl Core {
     }
 }
 
-/// Asks the shard of the first range. Returns the ranges that are left.
-async fn page_step(
+fn is_full(query: &PageQuery, page: &Page) -> bool {
+    let bytes = || page.anchors.iter().map(|anchor| size(anchor)).sum::<usize>();
+    // Only a listing by page can go on later.
+    query.limit <= page.anchors.len() || (!query.passes_over && LIST_BYTES_MAX <= bytes())
+}
+
+/// Asks the first `width` shards of the ranges at once, and removes from the ranges what it has added to
+/// the page. An error is that of the first range that is left.
+async fn ask_wave(
     router: Router<'_>,
     query: &PageQuery,
-    ranges: &[KeyRange],
+    width: usize,
+    ranges: &mut Vec<KeyRange>,
     page: &mut Page,
-) -> Result<Vec<KeyRange>, Asked> {
-    let Some(first) = ranges.first() else { return Ok(Vec::new()) };
-    let table = router.core.routes.table();
-    let shard = table.of_key(first.start).ok_or_else(|| Asked::Failed(router.unowned()))?;
-    let inside = ranges.iter().map(|range| range.intersect(&shard.range));
-    let inside = inside.filter(|range| !range.is_empty()).collect();
-    let list = |read| ListQuery {
-        ranges: inside,
-        space: query.space,
-        region: query.region,
-        filter: query.filter.clone(),
-        limit: query.limit - page.anchors.len(),
-        read,
-    };
-    let ((anchors, next), served) = router.ask(shard, list).await?;
-    page.anchors.extend(anchors);
-    page.contributions.note(served);
-    Ok(next.or(shard.range.end).map_or_else(Vec::new, |start| from(ranges, start)))
+) -> Result<(), Asked> {
+    let (table, limit) = (router.core.routes.table(), query.limit - page.anchors.len());
+    let (mut answers, mut unasked) = (FuturesOrdered::new(), ranges.clone());
+    for _ in 0..width {
+        let Some(first) = unasked.first() else { break };
+        let Some(shard) = table.of_key(first.start).cloned() else { break };
+        let inside = unasked.iter().map(|range| range.intersect(&shard.range));
+        let inside: Vec<KeyRange> = inside.filter(|range| !range.is_empty()).collect();
+        let end = shard.range.end;
+        unasked = end.map_or_else(Vec::new, |end| from(&unasked, end));
+        answers.push_back(async move {
+            let (space, region, filter) = (query.space, query.region, query.filter.clone());
+            let list = |read| ListQuery { ranges: inside, space, region, filter, limit, read };
+            let answer = router.ask(&shard, list).await;
+            (end, answer)
+        });
+    }
+    if answers.is_empty() {
+        return Err(Asked::Failed(router.unowned()));
+    }
+    while let Some((end, answer)) = answers.next().await {
+        let ((mut anchors, next), served) = answer?;
+        let room = query.limit - page.anchors.len();
+        let next = anchors.get(room).map(|anchor| anchor.id.key()).or(next);
+        anchors.truncate(room);
+        page.anchors.extend(anchors);
+        page.contributions.note(served);
+        *ranges = next.or(end).map_or_else(Vec::new, |start| from(ranges, start));
+        if next.is_some() || is_full(query, page) {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// What is left of ranges from a key on.

@@ -571,3 +571,25 @@ fn radio_tags_follow_the_records_through_a_build_and_beyond_one_batch() {
     assert_eq!(keys("radio:b", ACCOUNT), [tagged(0, "").id.key()]);
     assert_eq!([keys("plain", ACCOUNT), keys("radio:a", AccountNumber(0))], [[], []]);
 }
+
+#[test]
+fn a_listing_of_one_creator_has_only_that_creators_candidates() {
+    let made = |item: u32| {
+        let mut made = Anchor::clone(&anchor(item, 48.0, None));
+        made.creator = format!("user{}", item % 3);
+        Arc::new(made)
+    };
+    let mut anchors = Vec::from_iter((0..30).map(made));
+    anchors.sort_by_key(|anchor| anchor.id);
+    let own = Vec::from_iter(anchors.iter().filter(|it| it.creator == "user1").map(|it| it.id));
+    let bench = Bench::new();
+    bench.open(anchors);
+    let index = bench.indexes.shard(SHARD).unwrap();
+    assert!(!index.lacks_creator("user1"), "it is not built yet");
+    bench.run_work();
+    assert!(index.lacks_creator("user3") && !index.lacks_creator("user1"));
+    let filter = FilterSpec { creator: Some("user1".to_owned()), ..FilterSpec::default() };
+    assert_eq!(index.candidate_ids(KeyRange::FULL, &filter, 4), own[..4]);
+    let rest = KeyRange { start: own[4].key(), end: None };
+    assert_eq!(index.candidate_ids(rest, &filter, 99), own[4..]);
+}

@@ -56,12 +56,17 @@ pub(super) async fn search(
         let mut search =
             Search { replica, query, first, terms, deadline, sight, found: Vec::new() };
         let mut result = Ok(());
-        core.offload.in_place(&mut || {
-            result = match &index {
-                Some(index) => search.by_index(index),
-                None => search.by_scan(),
-            };
-        });
+        // Most shards have no match, and moving off the async thread costs more than this look.
+        let is_empty =
+            index.as_ref().is_some_and(|index| search.terms.iter().all(|it| index.lacks_tag(it)));
+        if !is_empty {
+            core.offload.in_place(&mut || {
+                result = match &index {
+                    Some(index) => search.by_index(index),
+                    None => search.by_scan(),
+                };
+            });
+        }
         result?;
         let Search { sight, found: mut anchors, .. } = search;
         if let Some(due) = sight.due.filter(|_| ticks < TICKS_MAX) {

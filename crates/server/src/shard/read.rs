@@ -144,8 +144,15 @@ impl Core {
                 let (revision, shard_time) = (view.shard.revision, view.shard.shard_time);
                 let index = self.indexes.shard(replica.shard_id());
                 let index = index.filter(|index| index.has_reached(revision, shard_time));
+                if let (Some(index), Some(creator)) = (&index, &query.filter.creator)
+                    && index.lacks_creator(creator)
+                {
+                    return Ok((Vec::new(), None));
+                }
+                let is_indexed =
+                    query.filter.feature_map_format.is_some() || query.filter.creator.is_some();
                 let skips_rows = |index: &&ShardIndex| {
-                    query.filter.feature_map_format.is_some() && !index.is_inheriting()
+                    is_indexed && !index.is_inheriting()
                         || query.filter.viewer.is_some()
                             && view.shard.anchors < index.restricted() * RESTRICTED_ONE_IN
                 };

@@ -83,6 +83,9 @@ async fn visit_creator(
     visit: &mut (dyn FnMut(Arc<Anchor>) -> ControlFlow<()> + Send),
 ) -> Result<(), ShardError> {
     let index = built_index(core, shard, deadline).await;
+    if index.as_ref().is_some_and(|index| index.lacks_creator(creator)) {
+        return Ok(());
+    }
     let _permit = match index {
         Some(_) => None,
         None => Some(core.wait_for_room(keys.start.account(), deadline).await?),

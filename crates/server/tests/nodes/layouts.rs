@@ -116,3 +116,26 @@ async fn a_write_that_stops_a_new_layout_halfway_leaves_no_shard_closed() {
     }
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_that_end_inside_a_wave_of_shards_miss_and_repeat_nothing() {
+    let mut cluster = Cluster::start(1).await;
+    let key = cluster.account("one", 16).await;
+    let mut ids = crate::healing::write(&cluster, &key, 30, 1).await;
+    ids.sort();
+    for page_size in [1_u32, 3, 7, 12, 100] {
+        let (mut pages, mut page_token) = (Vec::new(), String::new());
+        loop {
+            let request = v1::ListAnchorsRequest { page_size, page_token, ..Default::default() };
+            let page = cluster.anchors(0, &key).list_anchors(request).await.unwrap().into_inner();
+            assert!(page.anchors.len() <= page_size as usize);
+            pages.extend(page.anchors.into_iter().map(|anchor| anchor.id));
+            page_token = page.next_page_token;
+            if page_token.is_empty() {
+                break;
+            }
+        }
+        assert_eq!(pages, ids, "pages of {page_size}");
+    }
+    cluster.stop_all().await;
+}
