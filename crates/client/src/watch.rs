@@ -23,6 +23,7 @@ const REPEAT_TIME: Duration = Duration::from_secs(30);
 /// The changes of an account's anchors, from [`Client::watch`](crate::Client::watch).
 ///
 /// When its node stops or its connection breaks it resumes at another node: no event is lost or repeated.
+/// With `sparse_resume_tokens`, the events since the last token are repeated.
 ///
 /// ```no_run
 /// use std::collections::BTreeMap;
@@ -93,7 +94,9 @@ impl Watch {
             };
             self.close(&status)?;
         };
-        self.request.resume_token.clone_from(&response.resume_token);
+        if !response.resume_token.is_empty() {
+            self.request.resume_token.clone_from(&response.resume_token);
+        }
         Ok(response)
     }
 

@@ -103,7 +103,7 @@ namespace Anchorhold
                     if (change.Type is WatchEventType.Deleted or WatchEventType.Expired or WatchEventType.Left) anchors.Remove(change.Anchor.Id);
                     else anchors[change.Anchor.Id] = change.Anchor;
                 }
-                request.ResumeToken = response.ResumeToken;
+                if (response.ResumeToken.Length > 0) request.ResumeToken = response.ResumeToken;
                 if (response.ExistingPending || Closed || (Live && response.Events.Count == 0)) return;
                 (contents, listing, snapshot, Error, Live) = (anchors, null, null, null, true);
             }

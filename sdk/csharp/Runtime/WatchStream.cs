@@ -48,7 +48,7 @@ namespace Anchorhold
                 {
                     while (error == null)
                     {
-                        request.ResumeToken = next.ResumeToken;
+                        if (next.ResumeToken.Length > 0) request.ResumeToken = next.ResumeToken;
                         yield return next;
                         try
                         {

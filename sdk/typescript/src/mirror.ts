@@ -69,7 +69,7 @@ export class Mirror {
       if (anchor && REMOVALS.includes(type)) anchors.delete(anchor.id);
       else if (anchor) anchors.set(anchor.id, anchor);
     }
-    this.resumeToken = resumeToken;
+    if (resumeToken !== "") this.resumeToken = resumeToken;
     if (existingPending || this.closed) return;
     if (!this.live || events.length > 0) this.notify();
     [this.contents, this.listing, this.live, this.error] = [anchors, undefined, true, undefined];

@@ -82,7 +82,7 @@ export async function* watch(
     try {
       for (let response = first; ; response = await stream.next()) {
         options.signal?.throwIfAborted();
-        resumeToken = response.resumeToken;
+        if (response.resumeToken !== "") resumeToken = response.resumeToken;
         yield response;
       }
     } catch (error) {

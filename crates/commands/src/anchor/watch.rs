@@ -49,7 +49,14 @@ pub(super) async fn run(context: &Context, args: WatchArgs) -> anyhow::Result<()
     let stored = args.token_file.as_deref().map(read_token).transpose()?;
     let resume_token = args.resume.clone().or(stored).unwrap_or_default();
     let include_existing = args.existing;
-    let request = v1::WatchRequest { space, region, filter, include_existing, resume_token };
+    let request = v1::WatchRequest {
+        space,
+        region,
+        filter,
+        include_existing,
+        resume_token,
+        sparse_resume_tokens: false,
+    };
     let mut watch = context.client().await?.watch(request);
     let mut stop = std::pin::pin!(stop_signal()?);
     // The token of the last response that is printed in full.

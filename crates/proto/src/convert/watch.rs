@@ -24,6 +24,8 @@ pub struct WatchSpec {
     pub include_existing: bool,
     /// Where to go on; `None` starts a new watch.
     pub resume_token: Option<ResumeToken>,
+    /// Whether responses with events may leave out the resume token.
+    pub sparse_resume_tokens: bool,
     /// What resume tokens must be encoded for.
     pub query: QueryHash,
 }
@@ -40,7 +42,14 @@ pub fn watch_from_wire(
     viewer: Option<Arc<Viewer>>,
     request: v1::WatchRequest,
 ) -> Result<WatchSpec, FieldError> {
-    let v1::WatchRequest { space, region, filter, include_existing, resume_token } = request;
+    let v1::WatchRequest {
+        space,
+        region,
+        filter,
+        include_existing,
+        resume_token,
+        sparse_resume_tokens,
+    } = request;
     let filter = filter.filter(|filter| *filter != v1::Filter::default());
     let list = v1::ListAnchorsRequest { space, region, filter, ..Default::default() };
     let confined = scope.map_or([0.0; 4], |scope| match scope {
@@ -65,6 +74,7 @@ pub fn watch_from_wire(
         filter: FilterSpec { scope, viewer, ..list.filter },
         include_existing,
         resume_token: ResumeToken::decode(&resume_token, query)?,
+        sparse_resume_tokens,
         query,
     })
 }

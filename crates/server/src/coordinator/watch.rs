@@ -50,6 +50,8 @@ pub(crate) struct Watcher {
     token: ResumeToken,
     /// The token that the client sent.
     resumed: ResumeToken,
+    /// With sparse resume tokens, when the last one was sent, by the monotonic clock.
+    last_token_time: Option<Duration>,
     page: Option<HeldPage>,
     open: BTreeMap<Cursor, AbortHandle>,
     answers: FuturesUnordered<Abortable<BoxFuture<'static, (Cursor, Polled)>>>,
@@ -66,7 +68,15 @@ impl Watcher {
         spec: WatchSpec,
         deadline: &Deadline,
     ) -> Result<Self, Failure> {
-        let WatchSpec { space, region, filter, include_existing, resume_token, query } = spec;
+        let WatchSpec {
+            space,
+            region,
+            filter,
+            include_existing,
+            resume_token,
+            sparse_resume_tokens,
+            query,
+        } = spec;
         let scope = PageQuery {
             account,
             space,
@@ -88,6 +98,7 @@ impl Watcher {
                 token
             }
         };
+        let last_token_time = sparse_resume_tokens.then(|| polls.core().clock.monotonic());
         Ok(Self {
             polls,
             interest: events::interest(scope.clone()),
@@ -96,6 +107,7 @@ impl Watcher {
             query,
             token,
             resumed: resume_token.unwrap_or_default(),
+            last_token_time,
             page: None,
             open: BTreeMap::new(),
             answers: FuturesUnordered::new(),
@@ -121,6 +133,7 @@ impl Watcher {
     ) -> Result<v1::WatchResponse, Failure> {
         let mut silence = std::pin::pin!(tokio::time::sleep(silence_max));
         let mut events = Events::default();
+        let was_listing = self.token.unlisted.is_some();
         loop {
             self.start_polls();
             if let Some(first) = self.token.unlisted.filter(|_| self.page.is_none()) {
@@ -154,7 +167,16 @@ impl Watcher {
                 break;
             }
         }
-        Ok(v1::WatchResponse { events: events.into_wire(), ..self.mark() })
+        let events = events.into_wire();
+        if let Some(last) = self.last_token_time {
+            let now = self.polls.core().clock.monotonic();
+            // Resuming from before a page would drop the deletions of the anchors that it has delivered.
+            if !was_listing && !events.is_empty() && now.saturating_sub(last) < silence_max {
+                return Ok(v1::WatchResponse { events, ..Default::default() });
+            }
+            self.last_token_time = Some(now);
+        }
+        Ok(v1::WatchResponse { events, ..self.mark() })
     }
 
     /// Lets go of all that is fetched and not delivered, while the client does not read.

@@ -366,3 +366,31 @@ async fn watches_that_share_a_poll_miss_nothing_and_advance_without_events() {
     };
     tokio::time::timeout(PATIENCE, advanced).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sparse_tokens_come_with_existing_anchors_and_resume_without_a_gap() {
+    let mut cluster = Cluster::start(1).await;
+    let key = cluster.account("one", 2).await;
+    let existing = write(&cluster, &key, 1, 100).await;
+    let request = v1::WatchRequest {
+        include_existing: true,
+        sparse_resume_tokens: true,
+        ..Default::default()
+    };
+    let mut stream = Stream::open(&cluster, 0, &key, request).await.unwrap();
+    stream.expect_all(Type::Existing, &existing).await;
+    let token = stream.token.clone();
+    assert!(!token.is_empty());
+    let mut created = Vec::new();
+    // On a busy machine a token may be due with any one event.
+    while !stream.token.is_empty() {
+        assert!(created.len() < 20, "every event has a token");
+        let ids = create(&cluster, &key, vec![geo(1.0, 2.0, 0.0)]).await;
+        stream.expect_all(Type::Created, &ids).await;
+        created.extend(ids);
+    }
+    let mut resumed = Stream::open(&cluster, 0, &key, resuming(&token)).await.unwrap();
+    resumed.expect_all(Type::Created, &created).await;
+    drop((stream, resumed));
+    cluster.stop_all().await;
+}
