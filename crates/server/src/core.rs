@@ -57,6 +57,7 @@ use crate::limits::Limiters;
 use crate::localizer::Localizer;
 use crate::protocol::{self, NodeReply, NodeRequest};
 use crate::report::{KnownReports, Ledger, Seen, TlsReport};
+use crate::token::key_sets::KeySets;
 use crate::watch::Histories;
 
 // Keeps the public path `core::Calls`. Code in this crate imports it from `node`.
@@ -138,6 +139,8 @@ pub struct Core {
     /// Whether the node was ready for traffic at some moment since the start.
     pub(crate) was_ready: AtomicBool,
     pub(crate) localizer: Localizer,
+    /// The signing keys of the trusted OIDC issuers.
+    pub(crate) key_sets: Arc<KeySets>,
     /// What this node has admitted of the accounts that have a quota.
     pub(crate) quotas: quota::Ledgers,
     /// What backups read.
@@ -201,6 +204,7 @@ impl Core {
             admission: Admission::new(&parts.limits, Arc::clone(&parts.clock)),
             call_stats: CallStats::new(parts.clock.monotonic()),
             slow_calls: SlowCalls::default(),
+            key_sets: Arc::new(KeySets::new(Arc::clone(&parts.clock))),
             catalog: parts.host.catalog(),
             host: parts.host,
             indexes: parts.indexes,

@@ -16,6 +16,7 @@ mod dial_map;
 pub mod fault_injection;
 mod fencing;
 pub mod http;
+mod issuer_keys;
 pub mod listen;
 mod listeners;
 mod log_file_check;
@@ -218,6 +219,7 @@ impl Node {
     ) -> Result<Self, NodeError> {
         let addresses = bound.addresses();
         let Bound { client, peer, .. } = bound;
+        issuer_keys::open(&core, &data_dir);
         // First, because nodes that start together ask each other.
         let peer_port = tokio::spawn(ports::serve_peers(Arc::clone(&core), peer));
         if let Err(error) = fencing::check_at_start(&core.host, config.salvage).await {

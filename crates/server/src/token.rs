@@ -8,6 +8,7 @@
 
 mod fetch;
 pub(crate) mod key_sets;
+pub(crate) mod key_store;
 mod oidc;
 pub(crate) mod own;
 mod provider;
@@ -40,7 +41,7 @@ const CACHED_MAX: usize = 65_536;
 /// Verifies tokens for one node.
 pub(crate) struct Verifier {
     cache: Mutex<LruCache<[u8; 32], Arc<Verified>>>,
-    pub(crate) key_sets: KeySets,
+    pub(crate) key_sets: Arc<KeySets>,
 }
 
 /// A token whose signature was right.
@@ -59,7 +60,7 @@ enum Signer {
 }
 
 impl Verifier {
-    pub(crate) fn new(key_sets: KeySets) -> Self {
+    pub(crate) fn new(key_sets: Arc<KeySets>) -> Self {
         Self { cache: Mutex::new(LruCache::unbounded()), key_sets }
     }
 

@@ -257,6 +257,13 @@ pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The problems and notices of the cluster's status, for a command that has succeeded already. There are
+/// none if the status cannot be read.
+pub(super) async fn warnings(admin: &anchorhold_client::AdminClient) -> Vec<String> {
+    let status = admin.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await;
+    status.map(|status| [status.problems, status.notices].concat()).unwrap_or_default()
+}
+
 /// Runs `anchorhold node`.
 ///
 /// # Errors

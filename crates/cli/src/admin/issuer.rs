@@ -7,6 +7,7 @@ use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::{Context, output};
 use anchorhold_proto::limits::FEATURE_FORMAT_5;
+use anchorhold_server::report::issuer_fetch_failure;
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum as _};
 use serde::Serialize;
@@ -89,6 +90,9 @@ struct IssuerView {
     own: bool,
     known_ids: bool,
     maps: bool,
+    /// In a listing: a line for each node that cannot fetch its keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fetch_errors: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -115,8 +119,18 @@ pub(super) async fn run(
                 maps: it.maps,
                 ..IssuerView::new(it.issuer.unwrap_or_default(), it.own)
             });
-            let views: Vec<IssuerView> = plain.chain(own).chain(for_known_ids).collect();
-            output::print(context.output, &views, || table(&views))
+            let mut views: Vec<IssuerView> = plain.chain(own).chain(for_known_ids).collect();
+            let warnings = super::cluster::warnings(admin).await;
+            for view in &mut views {
+                let failure = issuer_fetch_failure(&view.url, &view.audience);
+                view.fetch_errors
+                    .extend(warnings.iter().filter(|it| it.contains(&failure)).cloned());
+            }
+            output::print(context.output, &views, || table(&views))?;
+            for error in views.iter().flat_map(|view| &view.fetch_errors) {
+                output::tell(&format!("warning: {error}"));
+            }
+            Ok(())
         }
         IssuerCommand::Remove(IssuerId { account, url, audience }) => {
             let account = account::number(admin, &account).await?;
@@ -262,6 +276,7 @@ impl IssuerView {
             own,
             known_ids: false,
             maps: true,
+            fetch_errors: Vec::new(),
         }
     }
 }

@@ -35,6 +35,10 @@ impl Core {
         tls.problems.extend(super::time_ahead::of_shards(self));
         tls.problems.extend(self.pause_problem());
         tls.warnings.extend(super::time_ahead::of_catalog(self));
+        for failure in self.key_sets.failures() {
+            let lines = if failure.locks_out { &mut tls.problems } else { &mut tls.warnings };
+            lines.push(failure.message);
+        }
         let report = NodeReport {
             node: self.place.node,
             started: self.started,

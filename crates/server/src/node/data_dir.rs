@@ -21,6 +21,7 @@ use crate::data_format;
 use crate::error::{DataDirError, with_causes};
 use crate::maintenance::alias_repair::RepairedUpTo;
 use crate::maintenance::expiry::grace::ClockReadings;
+use crate::token::key_store::StoredKeySet;
 
 /// Creates a data directory that only its owner can enter. One that exists keeps its mode.
 fn create(path: &Path) -> std::io::Result<()> {
@@ -173,6 +174,19 @@ impl DataDir {
         self.write(CLOCK_FILE, readings)
     }
 
+    /// If they cannot be read, the node has only the keys that it can fetch.
+    pub(super) fn issuer_keys(&self) -> Vec<Arc<StoredKeySet>> {
+        self.read(ISSUER_KEYS_FILE).ok().flatten().unwrap_or_default()
+    }
+
+    /// If the write fails, as on a full disk, the old file is removed: it may hold a withdrawn key.
+    pub(super) fn set_issuer_keys(&self, sets: &[Arc<StoredKeySet>]) -> Result<(), DataDirError> {
+        self.write(ISSUER_KEYS_FILE, &sets).inspect_err(|_| {
+            let removed = fs::remove_file(self.path.join(ISSUER_KEYS_FILE));
+            drop(removed.and_then(|()| File::open(&self.path)?.sync_all()));
+        })
+    }
+
     /// The format stamp, and the store for a higher one.
     pub(super) fn format(self: &Arc<Self>) -> Result<StoredFormat, DataDirError> {
         let store = Arc::new(StampFile(Arc::downgrade(self)));
@@ -232,6 +246,7 @@ const FAILOVERS_FILE: &str = "failovers";
 const PEERS_FILE: &str = "peers";
 const CLOCK_FILE: &str = "clock-readings";
 const ALIASES_FILE: &str = "repaired-aliases";
+const ISSUER_KEYS_FILE: &str = "issuer-keys";
 const INIT_FILE: &str = "bootstrap";
 
 fn checksum(content: &str) -> String {
@@ -281,6 +296,19 @@ mod tests {
             fs::write(&path, damaged).unwrap();
             assert!(matches!(data.failovers(), Err(DataDirError::Damaged { .. })));
         }
+    }
+
+    #[test]
+    fn issuer_keys_that_cannot_be_replaced_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::open(dir.path()).unwrap();
+        let json = r#"[{"url":"u","audience":"a","jwks_url":null,"ca_pem":null,"document":{}}]"#;
+        let sets: Vec<Arc<StoredKeySet>> = serde_json::from_str(json).unwrap();
+        data.set_issuer_keys(&sets).unwrap();
+        assert_eq!(data.issuer_keys().len(), 1);
+        fs::create_dir(dir.path().join("issuer-keys.new")).unwrap();
+        assert!(data.set_issuer_keys(&sets).is_err());
+        assert!(data.issuer_keys().is_empty());
     }
 
     #[test]

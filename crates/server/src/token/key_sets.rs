@@ -1,8 +1,9 @@
-//! The signing keys of OIDC issuers, cached in memory.
+//! The signing keys of OIDC issuers.
 //!
 //! Every node fetches an issuer's keys when an account begins to trust it, again every five minutes, and
 //! when none of its keys verifies a token. A failed fetch keeps the keys, however old they are: an issuer
-//! that is down stops nobody whose key is cached.
+//! that is down stops nobody whose key is cached. After a restart the stored keys serve only once a fetch
+//! has failed or is late, because the issuer may have withdrawn one of them in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::fetch;
+use super::key_store::KeyStore;
 use super::signing_key::SigningKey;
+use crate::report::issuer_fetch_failure;
 use crate::telemetry::name;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -34,6 +37,14 @@ const FETCH_WAIT_MAX: Duration = Duration::from_millis(1_800);
 pub(crate) struct KeySets {
     clock: Arc<dyn Clock>,
     sets: Mutex<BTreeMap<(String, String), Arc<KeySet>>>,
+    pub(crate) store: Arc<KeyStore>,
+}
+
+/// An issuer whose last fetch has failed.
+pub(crate) struct FetchFailure {
+    pub(crate) message: String,
+    /// Whether the node has none of its keys, and has had to reject a token for that.
+    pub(crate) locks_out: bool,
 }
 
 /// The keys of one issuer.
@@ -41,7 +52,10 @@ pub(crate) struct KeySet {
     pub(super) issuer: Issuer,
     clock: Arc<dyn Clock>,
     keys: ArcSwap<Keys>,
+    store: Arc<KeyStore>,
     is_retired: AtomicBool,
+    /// Whether a token was rejected with ISSUER_UNAVAILABLE.
+    has_rejected: AtomicBool,
     /// When the last fetch ended, by the monotonic clock. Locked during a fetch.
     fetched: Arc<tokio::sync::Mutex<Option<Duration>>>,
 }
@@ -58,7 +72,12 @@ pub(crate) struct Keys {
 
 impl KeySets {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, sets: Mutex::default() }
+        Self { clock, sets: Mutex::default(), store: Arc::default() }
+    }
+
+    /// The issuers whose keys this node cannot fetch.
+    pub(crate) fn failures(&self) -> Vec<FetchFailure> {
+        self.sets.lock().values().filter_map(|set| set.failure()).collect()
     }
 
     /// An issuer's set. It starts empty, and again if the source of its keys has changed.
@@ -78,7 +97,9 @@ impl KeySets {
             keys: ArcSwap::new(
                 known.filter(has_same_source).map(|set| set.keys()).unwrap_or_default(),
             ),
+            store: Arc::clone(&self.store),
             is_retired: AtomicBool::new(false),
+            has_rejected: AtomicBool::new(false),
             fetched: Arc::default(),
         });
         if let Some(replaced) = sets.insert(id, Arc::clone(&set)) {
@@ -102,9 +123,11 @@ impl KeySets {
                 let is_trusted = trusted.contains(id);
                 if !is_trusted {
                     set.retire();
+                    self.store.remove(&set.issuer);
                 }
                 is_trusted
             });
+            self.store.flush().await;
             tokio::select! {
                 biased;
                 changed = catalog.wait_for(|state| !Arc::ptr_eq(&state.access, &access)) => {
@@ -131,7 +154,7 @@ impl KeySet {
         self: &Arc<Self>,
         key_id: Option<&str>,
     ) -> Result<Arc<Keys>, Failure> {
-        let asked = self.clock.monotonic();
+        let (asked, had_none) = (self.clock.monotonic(), self.keys().keys.is_empty());
         let fetch = async {
             // Only a fetch that ends after the token has arrived can tell that its key does not exist.
             loop {
@@ -146,9 +169,14 @@ impl KeySet {
             }
         };
         let is_late = tokio::time::timeout(FETCH_WAIT_MAX, fetch).await.is_err();
+        if is_late {
+            self.use_stored_keys();
+        }
         let keys = self.keys();
-        let is_unknown = if keys.error.is_some() { !keys.has(key_id) } else { is_late };
+        let is_down = keys.error.is_some() || (is_late && had_none);
+        let is_unknown = if is_down { !keys.has(key_id) } else { is_late };
         if is_unknown {
+            self.has_rejected.store(true, Ordering::Relaxed);
             let message = "this node could not fetch the token's signing key from its issuer yet";
             return Err(Failure::new(Reason::IssuerUnavailable, message));
         }
@@ -170,9 +198,47 @@ impl KeySet {
         }
         let set = Arc::clone(self);
         tokio::spawn(async move {
-            set.record(fetch::key_set(&set.issuer).await.and_then(|set| SigningKey::all_of(&set)));
+            let keys = set.fetch_and_store().await;
+            if keys.is_err() {
+                set.use_stored_keys();
+            }
+            set.record(keys);
             *fetched = Some(set.clock.monotonic());
         });
+    }
+
+    async fn fetch_and_store(&self) -> Result<Vec<SigningKey>, String> {
+        let document = fetch::key_set(&self.issuer).await?;
+        let keys = SigningKey::all_of(&document)?;
+        if !self.is_retired.load(Ordering::Relaxed) {
+            self.store.put(&self.issuer, document);
+            self.store.flush().await;
+        }
+        Ok(keys)
+    }
+
+    /// Falls back on the keys from before the restart, if there are no others.
+    fn use_stored_keys(&self) {
+        self.keys.rcu(|before| {
+            let stored = self.store.get(&self.issuer).filter(|_| before.keys.is_empty());
+            match stored.and_then(|document| SigningKey::all_of(&document).ok()) {
+                Some(keys) => {
+                    Keys { version: before.version + 1, keys, error: before.error.clone() }
+                }
+                None => Keys::clone(before),
+            }
+        });
+    }
+
+    fn failure(&self) -> Option<FetchFailure> {
+        let keys = self.keys();
+        let (error, has_none) = (keys.error.as_ref()?, keys.keys.is_empty());
+        let what = issuer_fetch_failure(&self.issuer.url, &self.issuer.audience);
+        let effect = if has_none { "its tokens are rejected" } else { "the last ones stay in use" };
+        Some(FetchFailure {
+            message: format!("{what}, so {effect}: {error}"),
+            locks_out: has_none && self.has_rejected.load(Ordering::Relaxed),
+        })
     }
 
     fn record(&self, fetched: Result<Vec<SigningKey>, String>) {

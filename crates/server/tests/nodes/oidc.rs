@@ -332,3 +332,50 @@ async fn an_issuers_tokens_work_through_key_rotation_and_an_outage_until_trust_e
     assert_eq!(refused, Reason::CredentialInvalid);
     cluster.stop_all().await;
 }
+
+/// One node, and an account that trusts the issuer.
+async fn trusting(issuer: &Issuer) -> (Cluster, u32) {
+    let cluster = Cluster::start(1).await;
+    let account = cluster.who(0, &cluster.account("mine", 1).await).await.unwrap().account;
+    trust(&cluster, account, issuer.settings()).await.unwrap();
+    (cluster, account)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restarts a node three times"]
+async fn a_restart_keeps_the_keys_of_an_issuer_that_is_down_but_no_withdrawn_one() {
+    let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
+    let issuer = Issuer::start(vec![old.jwk()]).await;
+    let [withdrawn, valid] = [&old, &new].map(|key| key.sign(&issuer.claims(json!({}))));
+    let (mut cluster, _) = trusting(&issuer).await;
+    assert_eq!(role(&cluster, &withdrawn).await, Ok(AccessRole::Reader));
+
+    cluster.stop(0).await;
+    *issuer.keys.lock() = vec![new.jwk()];
+    cluster.restart(0).await;
+    eventually("the new key works", || async { cluster.who(0, &valid).await.ok() }).await;
+    assert_eq!(role(&cluster, &withdrawn).await, Err(Reason::CredentialInvalid));
+
+    issuer.server.abort();
+    cluster.stop(0).await;
+    cluster.restart(0).await;
+    eventually("the stored key works", || async { cluster.who(0, &valid).await.ok() }).await;
+    assert_eq!(cluster.who(0, &withdrawn).await, Err(Reason::IssuerUnavailable));
+    eventually("the node warns", || async {
+        let warnings = cluster.nodes[0].as_ref().unwrap().core().report().tls.warnings;
+        warnings.iter().any(|it| it.contains("the last ones stay in use")).then_some(())
+    })
+    .await;
+    cluster.wait_healthy().await;
+
+    cluster.stop(0).await;
+    std::fs::write(cluster.dir(0).join("issuer-keys"), "damaged").unwrap();
+    cluster.restart(0).await;
+    eventually("the lockout is a problem", || async {
+        assert!(cluster.who(0, &valid).await.is_err());
+        let problems = cluster.problems().await?;
+        problems.iter().any(|it| it.contains("its tokens are rejected")).then_some(())
+    })
+    .await;
+    cluster.stop_all().await;
+}

@@ -32,7 +32,6 @@ use crate::limits::fair_budget::Holder;
 use crate::limits::{OVERLOAD_PAUSE, overloaded};
 use crate::telemetry::{MethodMetrics, name};
 use crate::token::Verifier;
-use crate::token::key_sets::KeySets;
 
 /// What every service holds: the way in.
 #[derive(Clone)]
@@ -94,7 +93,7 @@ struct OpenCall<'a> {
 impl Door {
     /// The way into a node.
     pub fn new(core: Arc<Core>) -> Self {
-        let tokens = Arc::new(Verifier::new(KeySets::new(Arc::clone(&core.clock))));
+        let tokens = Arc::new(Verifier::new(Arc::clone(&core.key_sets)));
         Self { core, methods: Arc::default(), tokens, audit: None }
     }
 
