@@ -59,7 +59,8 @@ impl<'a> Credential<'a> {
         };
         bearer(value).and_then(Self::parse).ok_or_else(|| {
             let message =
-                "expected `Bearer ahk_<key id>_<secret>`, `Bearer aha_<secret>` or `Bearer <token>`";
+                "expected `Bearer ahk_<key id>_<secret>`, `Bearer aha_<secret>` or `Bearer <token>`; \
+                 an identity provider must issue its tokens as JWTs, not as opaque ones";
             Failure::new(Reason::CredentialInvalid, message)
         })
     }

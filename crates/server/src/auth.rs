@@ -79,6 +79,8 @@ pub struct Grant {
     pub viewer: Option<Arc<Viewer>>,
     /// Where the groups of an issuer's token were looked for.
     pub groups_claim: Option<String>,
+    /// The values of that claim that cannot be a group's name.
+    pub dropped_groups: BTreeSet<String>,
 }
 
 /// The role that the calls of a credential are checked against: a contributor that changes only its own
@@ -103,6 +105,7 @@ impl Grant {
             maps: false,
             viewer: None,
             groups_claim: None,
+            dropped_groups: BTreeSet::new(),
         }
     }
 

@@ -7,6 +7,7 @@
 //! Not here: what a grant allows (`auth`), the calls that create tokens and trust issuers (`api`).
 
 mod fetch;
+mod jwt;
 pub(crate) mod key_sets;
 pub(crate) mod key_store;
 mod oidc;
@@ -23,13 +24,11 @@ use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_proto::credential::check_token_length;
 use anchorhold_proto::{Failure, Reason};
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use lru::LruCache;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 
 pub(crate) use self::fetch::check_url;
+use self::jwt::decode;
 use self::key_sets::{KeySet, KeySets};
 use crate::auth::{self, Grant};
 
@@ -108,8 +107,7 @@ impl Verifier {
         token: &str,
     ) -> Result<Verified, Failure> {
         provider::install();
-        let header = jsonwebtoken::decode_header(token)
-            .map_err(|_| invalid("the token is no JWT, or is not signed"))?;
+        let header = jwt::header(token)?;
         // Unverified, and used only to choose the key.
         let claims: oidc::Claims = jsonwebtoken::dangerous::insecure_decode_claims(token)
             .map_err(|_| invalid("the token is no JWT with `iss`, `sub` and `exp`"))?;
@@ -134,33 +132,6 @@ impl Verified {
             }
         }
     }
-}
-
-/// Checks a token's signature, issuer and audience, or that it has none. Times are left to the node's own clock.
-fn decode<Claims: DeserializeOwned>(
-    token: &str,
-    (algorithm, key): (Algorithm, &DecodingKey),
-    issuer: &str,
-    audience: Option<&str>,
-) -> Result<Claims, Failure> {
-    let mut validation = Validation::new(algorithm);
-    validation.validate_exp = false;
-    validation.set_issuer(&[issuer]);
-    validation.set_required_spec_claims(&["iss", "sub", "exp"]);
-    if let Some(audience) = audience {
-        validation.set_audience(&[audience]);
-        validation.required_spec_claims.insert("aud".to_owned());
-    }
-    let decoded = jsonwebtoken::decode(token, key, &validation).map_err(|error| {
-        if matches!(error.kind(), ErrorKind::InvalidSignature) {
-            invalid("the token's signature is wrong")
-        } else if matches!(error.kind(), ErrorKind::InvalidAudience) {
-            invalid("the token is meant for another audience")
-        } else {
-            invalid("the token's algorithm or claims are not supported")
-        }
-    })?;
-    Ok(decoded.claims)
 }
 
 fn invalid(message: &str) -> Failure {

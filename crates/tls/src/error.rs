@@ -53,6 +53,9 @@ pub(crate) fn address_as_dns_name(address: IpAddr) -> String {
     )
 }
 
+const UNKNOWN_CA: &str = "the other side's certificate is not signed by a trusted CA: put the \
+                          cluster's CA certificate into the CA file";
+
 impl HandshakeError {
     /// The handshake error among the sources of `error`, if there is one.
     pub fn find<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Self> {
@@ -66,6 +69,11 @@ impl HandshakeError {
     /// The other side took too long.
     pub fn timeout() -> Self {
         Self { problem: "it timed out".to_owned(), cause: Cause::Timeout }
+    }
+
+    /// Whether no trusted CA has signed the other side's certificate.
+    pub fn is_unknown_ca(&self) -> bool {
+        self.problem == UNKNOWN_CA
     }
 
     /// Whether it will fail again until a certificate or a setting changes.
@@ -144,11 +152,7 @@ impl From<rustls::Error> for HandshakeError {
 #[expect(clippy::wildcard_enum_match_arm, reason = "rustls words the rest well enough")]
 fn describe_certificate(error: &CertificateError) -> String {
     match error {
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the other side's certificate is not signed by a trusted CA: put the cluster's CA \
-             certificate into the CA file"
-                .to_owned()
-        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => UNKNOWN_CA.to_owned(),
         CertificateError::NotValidForNameContext {
             expected: ServerName::IpAddress(address),
             presented,

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use anchorhold_client::{admin_v1, v1};
+use anchorhold_client::{AdminClient, admin_v1, v1};
 use anchorhold_commands::context::{ClientArgs, Context, output, seconds};
 use anchorhold_proto::convert::{duration_to_wire, group_name_mistake};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
@@ -130,6 +132,7 @@ struct Identity {
     maps: bool,
     groups: Vec<String>,
     groups_claim: Option<String>,
+    dropped_groups: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -147,12 +150,34 @@ pub(crate) async fn run(args: TokenArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
     match args.command {
         TokenCommand::Create(args) => create(&context, args).await,
-        TokenCommand::Show => {
-            let reply = context.any_caller()?.who_am_i(admin_v1::WhoAmIRequest {}).await?;
-            let identity = Identity::from(reply);
-            output::print(context.output, &identity, || identity.facts())
-        }
+        TokenCommand::Show => show(&context).await,
     }
+}
+
+async fn show(context: &Context) -> anyhow::Result<()> {
+    let (caller, token) = match context.client_config(1) {
+        Ok(config) => {
+            let token = config.api_key.clone();
+            (AdminClient::new(config)?, token)
+        }
+        Err(_) => (context.any_caller()?, String::new()),
+    };
+    let reply = caller.who_am_i(admin_v1::WhoAmIRequest {}).await;
+    if let Some(claims) = issuer_and_audience(&token) {
+        output::tell(&claims);
+    }
+    let identity = Identity::from(reply?);
+    output::print(context.output, &identity, || identity.facts())
+}
+
+/// The claims that select the account of an OIDC issuer's token. They are read without verification, so
+/// that a rejected token shows them too.
+fn issuer_and_audience(token: &str) -> Option<String> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: serde_json::Value = serde_json::from_slice(&bytes).ok()?;
+    let issuer = claims.get("iss").filter(|issuer| issuer.as_str() != Some("anchorhold"))?;
+    let name = if claims["aud"].is_null() { "client_id" } else { "aud" };
+    Some(format!("the token has `iss` {issuer} and `{name}` {}", claims[name]))
 }
 
 async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
@@ -230,6 +255,7 @@ impl From<admin_v1::WhoAmIResponse> for Identity {
             maps: !reply.admin && !known_ids,
             groups: reply.groups,
             groups_claim: given(reply.groups_claim),
+            dropped_groups: reply.dropped_groups,
         }
     }
 }
@@ -247,6 +273,8 @@ impl Identity {
                 "none: the token has no claim `{claim}`, or that names no group of 1 to 64 bytes"
             )
         });
+        let dropped = (!self.dropped_groups.is_empty())
+            .then(|| format!("{:?}: a group's name has 1 to 64 bytes", self.dropped_groups));
         let facts = [
             ("account", account.map(|(name, number)| format!("{name} ({number})"))),
             ("role", role.map(str::to_owned)),
@@ -260,9 +288,25 @@ impl Identity {
             ("reaches", self.known_ids.then(|| "only anchors whose ids it knows".to_owned())),
             ("downloads", (self.known_ids && self.maps).then(|| "their maps".to_owned())),
             ("groups", groups.or(no_groups)),
+            ("dropped groups", dropped),
             ("changes", self.own.then(|| "only its own anchors".to_owned())),
         ];
         let facts = facts.into_iter().filter_map(|(name, value)| Some((name, value?)));
         output::facts(&facts.collect::<Vec<_>>())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_issuer_and_audience_of_a_providers_token_are_shown() {
+        let claims = BASE64_URL_SAFE_NO_PAD.encode(r#"{"iss":"https://id.example","aud":["a"]}"#);
+        assert_eq!(
+            issuer_and_audience(&format!("e30.{claims}.AA")).unwrap(),
+            r#"the token has `iss` "https://id.example" and `aud` ["a"]"#
+        );
+        assert_eq!(issuer_and_audience("opaque"), None);
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anchorhold_model::catalog::Issuer;
-use anchorhold_tls::{Connector, http};
+use anchorhold_tls::{Connector, HandshakeError, http};
 use hyper::Uri;
 use serde_json::Value;
 
@@ -71,7 +71,13 @@ async fn get_json(issuer: &Issuer, url: &str) -> Result<Value, String> {
     let uri = check_url(url).map_err(|rule| format!("{url} {rule}"))?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let answer = http::get(&uri, path, MEDIA_TYPES, DOCUMENT_BYTES_MAX, connector(issuer));
-    let answer = answer.await.map_err(|error| format!("{url}: {error}"))?;
+    let answer = answer.await.map_err(|error| {
+        if HandshakeError::find(&error).is_some_and(HandshakeError::is_unknown_ca) {
+            format!("{url}: its certificate is not signed by a trusted CA: pass --issuer-ca-file")
+        } else {
+            format!("{url}: {error}")
+        }
+    })?;
     if !answer.status().is_success() {
         return Err(format!("{url}: HTTP status {}", answer.status()));
     }

@@ -90,6 +90,7 @@ pub(super) async fn verify(
         let message = format!("the token's claim `{claim}` names no {wanted}");
         Failure::new(Reason::PermissionDenied, message)
     })?;
+    let (groups, dropped_groups) = groups(issuer, &decoded);
     let grant = Grant {
         issuer: Some(issuer.url.clone()),
         expire_time: Some(timestamp(claims.exp)?),
@@ -97,7 +98,8 @@ pub(super) async fn verify(
         known_ids: issuer.known_ids,
         maps: issuer.maps,
         groups_claim: issuer.groups_claim.clone(),
-        ..Grant::of_key(account, "", role).held_by(subject(&claims.sub)?, groups(issuer, &decoded))
+        dropped_groups,
+        ..Grant::of_key(account, "", role).held_by(subject(&claims.sub)?, groups)
     };
     let not_before = timestamp(claims.nbf.unwrap_or(0.0))?.0.saturating_sub(NOT_BEFORE_LEEWAY_MS);
     let signer = Signer::Issuer { set, version: keys.version };
@@ -129,7 +131,7 @@ fn trusting_account<'a>(
     let mut trusting = audiences.iter().filter_map(|aud| catalog.issuer(&claims.iss, aud));
     let first = trusting
         .next()
-        .ok_or_else(|| invalid("no account trusts the token's issuer and audience"))?;
+        .ok_or_else(|| invalid("no account trusts the token's issuer and audience; `anchorhold token show` prints them"))?;
     if trusting.any(|(account, _)| account != first.0) {
         return Err(invalid("the token's audiences name several accounts"));
     }

@@ -30,11 +30,12 @@ pub(super) fn role(issuer: &Issuer, claims: &Value) -> Option<AccessRole> {
 }
 
 /// The names in the groups claim: a text, a whole number, a list of these, or the keys of an object.
-pub(super) fn groups(issuer: &Issuer, claims: &Value) -> BTreeSet<String> {
+/// The second set has those that cannot be a group's name.
+pub(super) fn groups(issuer: &Issuer, claims: &Value) -> (BTreeSet<String>, BTreeSet<String>) {
     let path = issuer.groups_claim.as_deref();
     let Some(claim) = path.and_then(|path| claims.get(path).or_else(|| member(claims, path)))
     else {
-        return BTreeSet::new();
+        return (BTreeSet::new(), BTreeSet::new());
     };
     let values = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
     let names = values.iter().flat_map(|value| match value {
@@ -49,7 +50,7 @@ pub(super) fn groups(issuer: &Issuer, claims: &Value) -> BTreeSet<String> {
             Vec::new()
         }
     });
-    names.filter(|name| is_group_name(name)).collect()
+    names.partition(|name| is_group_name(name))
 }
 
 /// The value at a path. Any dot may separate two names, or be part of one.

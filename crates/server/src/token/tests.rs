@@ -1,4 +1,8 @@
 use anchorhold_model::catalog::{AccessRole, Issuer};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use jsonwebtoken::{Algorithm, DecodingKey};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
 use super::signing_key::SigningKey;
@@ -180,7 +184,7 @@ fn keys_are_fetched_over_https_or_from_loopback_only() {
 fn groups_are_the_texts_whole_numbers_or_keys_of_the_named_claim() {
     let groups = |claim: Option<&str>, claims| {
         let issuer = Issuer { groups_claim: claim.map(str::to_owned), ..issuer("role") };
-        Vec::from_iter(roles::groups(&issuer, &claims))
+        Vec::from_iter(roles::groups(&issuer, &claims).0)
     };
     assert_eq!(groups(Some("teams"), json!({"teams": "red team"})), ["red team"]);
     let mixed =
@@ -191,4 +195,43 @@ fn groups_are_the_texts_whole_numbers_or_keys_of_the_named_claim() {
     assert_eq!(groups(Some(claim), keys), ["staff", "x"]);
     assert!(groups(Some("teams"), json!({"groups": ["a"]})).is_empty());
     assert!(groups(None, json!({"groups": ["a"]})).is_empty());
+}
+
+#[test]
+fn a_group_with_too_long_a_name_is_reported_as_dropped() {
+    let issuer = Issuer { groups_claim: Some("teams".to_owned()), ..issuer("role") };
+    let long = "x".repeat(65);
+    let (_, dropped) = roles::groups(&issuer, &json!({"teams": ["a", long]}));
+    assert_eq!(Vec::from_iter(dropped), [long]);
+}
+
+#[test]
+fn ed25519_is_a_name_of_eddsa_and_an_unsupported_algorithm_is_named() {
+    provider::install();
+    let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let point = BASE64.encode(pair.public_key());
+    let jwk = json!({"kty": "OKP", "crv": "Ed25519", "alg": "Ed25519", "x": point});
+    let keys = SigningKey::all_of(&json!({"keys": [jwk]})).unwrap();
+    let rejection = |header: Value, issuer: &str, audience: Option<&str>| {
+        let claims = json!({"iss": "id", "aud": ["app"]});
+        let signed = [header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
+        let token = format!("{signed}.{}", BASE64.encode(pair.sign(signed.as_bytes())));
+        let decoded = decode::<Value>(&token, (Algorithm::EdDSA, &keys[0].key), issuer, audience);
+        decoded.err().map(|failure| failure.message)
+    };
+    for name in ["Ed25519", "EdDSA"] {
+        assert_eq!(rejection(json!({"alg": name}), "id", Some("app")), None);
+        for (issuer, audience) in [("other", Some("app")), ("id", Some("other")), ("id", None)] {
+            assert!(rejection(json!({"alg": name}), issuer, audience).is_some());
+        }
+    }
+    for (header, words) in [
+        (json!({"alg": "ES512"}), "(ES512) is not supported"),
+        (json!({"alg": "any text"}), "(unknown) is not supported"),
+        (json!({"alg": "ES256"}), "not supported"),
+        (json!({"alg": "EdDSA", "crit": ["exp"]}), "extension"),
+        (json!(["alg"]), "no JWT"),
+    ] {
+        assert!(rejection(header, "id", Some("app")).unwrap().contains(words), "{words}");
+    }
 }

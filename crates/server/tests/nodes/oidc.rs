@@ -291,7 +291,7 @@ async fn an_issuers_tokens_work_through_key_rotation_and_an_outage_until_trust_e
     let ca_pem = Authority::new("another", 30).unwrap().certificate_pem().to_owned();
     let set =
         trust(&cluster, account, admin_v1::Issuer { ca_pem, ..issuer.settings() }).await.unwrap();
-    assert!(set.signing_keys == 0 && !set.fetch_error.is_empty(), "{set:?}");
+    assert!(set.signing_keys == 0 && set.fetch_error.contains("--issuer-ca-file"), "{set:?}");
     let set = trust(&cluster, account, issuer.settings()).await.unwrap();
     assert_eq!((set.signing_keys, &*set.fetch_error), (1, ""));
     assert_eq!(trust(&cluster, other, issuer.settings()).await, Err(Reason::IssuerConflict));

@@ -538,6 +538,7 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
         issuer: grant.issuer.unwrap_or_default(),
         own: grant.own,
         groups_claim: grant.groups_claim.unwrap_or_default(),
+        dropped_groups: grant.dropped_groups.into_iter().collect(),
         ..Default::default()
     }
 }
