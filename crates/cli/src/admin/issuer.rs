@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::{Context, output};
-use anchorhold_proto::limits::FEATURE_FORMAT_5;
+use anchorhold_proto::limits::{FEATURE_FORMAT_5, FEATURE_FORMAT_7};
 use anchorhold_server::report::issuer_fetch_failure;
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum as _};
@@ -69,6 +69,9 @@ pub(super) struct SetArgs {
     /// Let its tokens for known ids download their maps, to resolve on the device
     #[arg(long, requires = "known_ids")]
     maps: bool,
+    /// Accept tokens that are bound to a key (the claim `cnf`). No proof is checked, so a copied token works
+    #[arg(long)]
+    allow_bound_tokens: bool,
     /// URL of the issuer's signing keys [default: from its discovery document]
     #[arg(long, value_name = "URL")]
     jwks_url: Option<String>,
@@ -90,6 +93,7 @@ struct IssuerView {
     own: bool,
     known_ids: bool,
     maps: bool,
+    allow_bound_tokens: bool,
     /// In a listing: a line for each node that cannot fetch its keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fetch_errors: Vec<String>,
@@ -165,16 +169,21 @@ fn not_finalized(flag: &str) -> anyhow::Error {
     Failure::new(Exit::Conflict, format!("{flag} needs a finalized cluster"), next).into()
 }
 
+async fn require_feature(admin: &AdminClient, feature: &str, flag: &str) -> anyhow::Result<()> {
+    let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
+    if info.features.iter().any(|it| it == feature) { Ok(()) } else { Err(not_finalized(flag)) }
+}
+
 async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::Result<()> {
     // A node of release 0.1.0 would store the issuer without its map.
     if !args.role_map.is_empty() && !has_format_3(admin).await? {
         return Err(not_finalized("--role-map"));
     }
     if args.known_ids {
-        let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
-        if !info.features.iter().any(|it| it == FEATURE_FORMAT_5) {
-            return Err(not_finalized("--known-ids"));
-        }
+        require_feature(admin, FEATURE_FORMAT_5, "--known-ids").await?;
+    }
+    if args.allow_bound_tokens {
+        require_feature(admin, FEATURE_FORMAT_7, "--allow-bound-tokens").await?;
     }
     let ca_pem = args.issuer_ca_file.map(|path| {
         let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
@@ -189,6 +198,7 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
         default_role: args.default_role.map(Role::to_wire).unwrap_or_default(),
         role_map: args.role_map,
         groups_claim: args.groups_claim.unwrap_or_default(),
+        allow_bound_tokens: args.allow_bound_tokens.then_some(true),
     };
     let account = account::number(admin, &args.id.account).await?;
     let request = admin_v1::SetIssuerRequest {
@@ -276,6 +286,7 @@ impl IssuerView {
             own,
             known_ids: false,
             maps: true,
+            allow_bound_tokens: issuer.allow_bound_tokens.unwrap_or(false),
             fetch_errors: Vec::new(),
         }
     }

@@ -81,6 +81,8 @@ pub struct Issuer {
     pub known_ids: bool,
     /// With `known_ids`: whether they may download feature maps.
     pub maps: bool,
+    /// Whether tokens that are bound to a key (`cnf`) are accepted without a proof. Needs format 7.
+    pub allow_bound_tokens: bool,
 }
 
 /// The last position of an encoded [`Issuer`]. The first two variants have the bytes of the `Option` that
@@ -90,10 +92,16 @@ enum IssuerTail {
     NoDefaultRole,
     DefaultRole(AccessRole),
     Own(Option<AccessRole>),
-    Mapped { own: bool, default_role: Option<AccessRole>, role_map: BTreeMap<String, AccessRole> },
+    Mapped {
+        own: bool,
+        default_role: Option<AccessRole>,
+        role_map: BTreeMap<String, AccessRole>,
+    },
     Grouped(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
     KnownIds(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
     KnownIdsWithMaps(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
+    /// The last two are `known_ids` and `maps`.
+    Bound(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>, bool, bool),
 }
 
 impl Serialize for Issuer {
@@ -110,8 +118,17 @@ impl Serialize for Issuer {
             groups_claim,
             known_ids,
             maps,
+            allow_bound_tokens,
         } = self;
         let tail = match (*own, *default_role) {
+            (own, default_role) if *allow_bound_tokens => IssuerTail::Bound(
+                own,
+                default_role,
+                role_map.clone(),
+                groups_claim.clone(),
+                *known_ids,
+                *maps,
+            ),
             (own, default_role) if *known_ids && *maps => IssuerTail::KnownIdsWithMaps(
                 own,
                 default_role,
@@ -139,9 +156,12 @@ impl<'de> Deserialize<'de> for Issuer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (url, audience, jwks_url, ca_pem, role_claim, tail) =
             Deserialize::deserialize(deserializer)?;
-        let maps = matches!(tail, IssuerTail::KnownIdsWithMaps(..));
-        let (mut groups_claim, known_ids) =
-            (None, maps || matches!(tail, IssuerTail::KnownIds(..)));
+        let allow_bound_tokens = matches!(tail, IssuerTail::Bound(..));
+        let maps = matches!(tail, IssuerTail::KnownIdsWithMaps(..) | IssuerTail::Bound(.., true));
+        let (mut groups_claim, known_ids) = (
+            None,
+            maps || matches!(tail, IssuerTail::KnownIds(..) | IssuerTail::Bound(.., true, _)),
+        );
         let (own, default_role, role_map) = match tail {
             IssuerTail::NoDefaultRole => (false, None, BTreeMap::new()),
             IssuerTail::DefaultRole(role) => (false, Some(role), BTreeMap::new()),
@@ -149,7 +169,8 @@ impl<'de> Deserialize<'de> for Issuer {
             IssuerTail::Mapped { own, default_role, role_map } => (own, default_role, role_map),
             IssuerTail::Grouped(own, default_role, role_map, claim)
             | IssuerTail::KnownIds(own, default_role, role_map, claim)
-            | IssuerTail::KnownIdsWithMaps(own, default_role, role_map, claim) => {
+            | IssuerTail::KnownIdsWithMaps(own, default_role, role_map, claim)
+            | IssuerTail::Bound(own, default_role, role_map, claim, ..) => {
                 groups_claim = claim;
                 (own, default_role, role_map)
             }
@@ -166,6 +187,7 @@ impl<'de> Deserialize<'de> for Issuer {
             groups_claim,
             known_ids,
             maps,
+            allow_bound_tokens,
         })
     }
 }

@@ -102,7 +102,8 @@ pub(super) async fn verify(
         ..Grant::of_key(account, "", role).held_by(subject(&claims.sub)?, groups)
     };
     let not_before = timestamp(claims.nbf.unwrap_or(0.0))?.0.saturating_sub(NOT_BEFORE_LEEWAY_MS);
-    let signer = Signer::Issuer { set, version: keys.version };
+    let needs_proof = !decoded["cnf"].is_null() && !issuer.allow_bound_tokens;
+    let signer = Signer::Issuer { set, version: keys.version, needs_proof };
     Ok(Verified { grant: Arc::new(grant), not_before: Timestamp(not_before), signer })
 }
 

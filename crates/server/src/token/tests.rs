@@ -107,6 +107,7 @@ fn issuer(claim: &str) -> Issuer {
         groups_claim: None,
         known_ids: false,
         maps: false,
+        allow_bound_tokens: false,
     }
 }
 

@@ -379,3 +379,19 @@ async fn a_restart_keeps_the_keys_of_an_issuer_that_is_down_but_no_withdrawn_one
     .await;
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_that_is_bound_to_a_key_works_only_while_its_issuer_allows_that() {
+    let key = SigningKey::new("one");
+    let issuer = Issuer::start(vec![key.jwk()]).await;
+    let (mut cluster, account) = trusting(&issuer).await;
+    let bound = key.sign(&issuer.claims(json!({"cnf": {"jkt": "AAAA"}})));
+    assert_eq!(role(&cluster, &bound).await, Err(Reason::CredentialInvalid));
+    let allowing = admin_v1::Issuer { allow_bound_tokens: Some(true), ..issuer.settings() };
+    trust(&cluster, account, allowing).await.unwrap();
+    assert_eq!(role(&cluster, &bound).await, Ok(AccessRole::Reader));
+    trust(&cluster, account, issuer.settings()).await.unwrap();
+    assert_eq!(role(&cluster, &bound).await, Err(Reason::CredentialInvalid));
+    issuer.server.abort();
+    cluster.stop_all().await;
+}

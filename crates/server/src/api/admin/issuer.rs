@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4, FORMAT_5};
+use anchorhold_consensus::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_7};
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{AccessChange, AccessRole, AccountAccess, CatalogCommand, Issuer};
 use anchorhold_proto::convert::{access_role_from_wire, access_role_to_wire, request_id_from_wire};
@@ -85,6 +85,9 @@ async fn propose(
 
 /// Refuses an issuer that the previous release cannot read, until the upgrade is finalized.
 pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> {
+    if issuer.allow_bound_tokens {
+        require_finalized(&call.core, FORMAT_7, "Issuers with --allow-bound-tokens")?;
+    }
     if issuer.known_ids {
         require_finalized(&call.core, FORMAT_5, "Issuers with --known-ids")?;
     }
@@ -113,6 +116,7 @@ pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, Field
         default_role,
         role_map,
         groups_claim,
+        allow_bound_tokens,
     } = issuer;
     for (field, text) in [
         ("url", &url),
@@ -160,6 +164,7 @@ pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, Field
         groups_claim,
         known_ids: false,
         maps: false,
+        allow_bound_tokens: allow_bound_tokens.unwrap_or(false),
     })
 }
 
@@ -213,6 +218,7 @@ fn to_wire(issuer: &Issuer) -> wire::Issuer {
         maps: _,
         role_map,
         groups_claim,
+        allow_bound_tokens,
     } = issuer.clone();
     let mapping =
         |(value, role)| wire::RoleMapping { value, role: access_role_to_wire(role).into() };
@@ -225,6 +231,7 @@ fn to_wire(issuer: &Issuer) -> wire::Issuer {
         default_role: default_role.map(access_role_to_wire).unwrap_or_default().into(),
         role_map: role_map.into_iter().map(mapping).collect(),
         groups_claim: groups_claim.unwrap_or_default(),
+        allow_bound_tokens: allow_bound_tokens.then_some(true),
     }
 }
 
