@@ -203,6 +203,11 @@ impl Context {
                     context.is_guessed = true;
                 }
             }
+        } else if context.endpoints == args.endpoint && !context.has_admin_key() {
+            // The demo's `export` lines name its endpoints, but not its admin key.
+            let demo = find_demo(args.demo.as_deref()).ok().and_then(|file| file.read().ok()?);
+            let demo = demo.filter(|demo| are_among(&context.endpoints, &demo.endpoints()));
+            context.admin_key_file = demo.map(|demo| demo.admin_key_file);
         }
         Ok(context)
     }
@@ -521,6 +526,10 @@ impl ClientArgs {
             None => Ok(file),
         }
     }
+}
+
+fn are_among(endpoints: &[String], all: &[String]) -> bool {
+    endpoints.iter().all(|one| all.iter().any(|it| without_scheme(it) == without_scheme(one)))
 }
 
 /// `HOST:PORT` of an endpoint.
