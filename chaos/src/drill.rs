@@ -7,6 +7,7 @@
 //! Not here: the verdict (`judge`), signals and the terminal (`cli`).
 
 mod accounts;
+mod balance;
 mod config;
 mod ending;
 mod observer;
@@ -24,10 +25,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use self::accounts::DrillAccounts;
+pub use self::accounts::parse_id;
 pub use self::config::{Commands, DrillConfig, parse_budget};
 use self::observer::{Observer, Status};
 use crate::clock::RunClock;
-use crate::events::{EventKind, EventLog, RegionEvent};
+use crate::events::{EventKind, EventLog, RegionEvent, Sample};
 use crate::run::Lateness;
 use crate::run_directory::RunDirectory;
 use crate::workload::{self, Clients, RunningWorkload};
@@ -83,11 +85,12 @@ pub fn run(
         let (clock, admin) = (RunClock::start(), AdminClient::new(config.admin.clone())?);
         let status = Status::ask(&admin, clock).await.context("the drill cannot start")?;
         let accounts = DrillAccounts::new(admin.clone(), config.id);
-        for line in accounts.describe_others().await? {
+        if let Some(line) = accounts.describe_others().await? {
             show(DrillUpdate::Message(line));
         }
         let directory = RunDirectory::create(&config.directory)?;
         directory.describe(&config.description(&status))?;
+        let begun = EventKind::Drill(config.event(&status));
         let drill = Drill {
             events: Arc::new(EventLog::open(&directory.events_file(), clock)?),
             write_error: Mutex::default(),
@@ -101,6 +104,7 @@ pub fn run(
             interrupts,
             show,
         };
+        drill.note(begun);
         let recorded = drill.record().await;
         if let Err(error) = drill.accounts.delete().await {
             drill.tell(format!("warning: {error:#}"));
@@ -110,9 +114,18 @@ pub fn run(
     })
 }
 
+/// Deletes the accounts that a killed drill has left, and returns how many there were.
+///
+/// # Errors
+/// If the cluster does not list or delete them.
+pub fn clean_up(admin: AdminClient, id: u32) -> BoxFuture<'static, anyhow::Result<usize>> {
+    Box::pin(async move { DrillAccounts::new(admin, id).delete().await })
+}
+
 impl Drill {
     async fn record(&self) -> anyhow::Result<()> {
         let mut workloads = self.start_workloads().await?;
+        self.observer.lock().set_demo_names(self.config.demo_names.clone());
         let lateness = Lateness::start(self.clock, Arc::clone(&self.events))?;
         let rounds = tokio::select! {
             rounds = rounds::run(self) => rounds,
@@ -173,11 +186,13 @@ impl Drill {
 
     async fn poll(&self) {
         let status = Status::ask(&self.admin, self.clock).await.ok();
-        self.note(EventKind::Sample(status.as_ref().map(Status::sample).unwrap_or_default()));
+        let sample = status.as_ref().map(Status::sample).unwrap_or_default();
         if let Some(lag_ms) = status.as_ref().and_then(Status::sync_lag_ms) {
             self.note(EventKind::Region(RegionEvent::SyncLag { lag_ms }));
         }
         self.observer.lock().add(status, self.clock.now_ns());
+        let leaders_spread = Some(self.observer.lock().is_spread());
+        self.note(EventKind::Sample(Sample { leaders_spread, ..sample }));
     }
 
     async fn show_progress(&self, workloads: &[RunningWorkload]) -> std::convert::Infallible {

@@ -98,6 +98,8 @@ pub enum EventKind {
         /// Replicas that moved to another node.
         moves: u64,
     },
+    /// A drill begins.
+    Drill(DrillEvent),
     /// A flood is over.
     Flood(FloodEvent),
     /// Something happened to regions.
@@ -133,6 +135,17 @@ pub enum EventKind {
         /// What it said, if it did not read the data.
         error: Option<String>,
     },
+}
+
+/// What a drill was asked for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrillEvent {
+    /// The cluster's id and endpoints, for people.
+    pub cluster: String,
+    /// The number of rounds, if one was given.
+    pub rounds: Option<u32>,
+    /// Whether its faults need not show in the cluster's status.
+    pub is_delay_only: bool,
 }
 
 /// What a node used at one moment, by its metrics.
@@ -246,6 +259,12 @@ pub struct Sample {
     pub nodes_up: u32,
     /// Whether any node answered; all other figures are 0 if none did.
     pub answered: bool,
+    /// Whether the answering node saw a shard without a quorum. Only a drill records it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub quorum_lost: bool,
+    /// Whether the leaders were spread. Only a drill records it: its zones need not be alike.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leaders_spread: Option<bool>,
 }
 
 /// Appends to `events.jsonl`.

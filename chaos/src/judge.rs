@@ -17,6 +17,7 @@ mod overload;
 mod promises;
 mod regions;
 mod resources;
+mod summary;
 mod sums;
 mod timeline;
 mod traffic;

@@ -22,7 +22,7 @@ pub use self::errors::{ErrorCount, ErrorKind};
 pub use self::html::html;
 pub use self::junit::junit;
 pub use self::regions::{FailoverResult, RegionReport, SwitchoverResult, Table};
-pub(crate) use self::text::grouped;
+pub(crate) use self::text::{duration, grouped};
 
 /// Version of `report.json`.
 pub const REPORT_FORMAT: u32 = 1;
@@ -36,6 +36,9 @@ pub struct Report {
     pub run: RunFacts,
     /// What it comes to.
     pub verdict: Verdict,
+    /// The verdict in one sentence: what was down, for how long writes paused, and what was lost.
+    #[serde(default)]
+    pub summary: String,
     /// Why, most important first. Empty for a pass.
     pub reasons: Vec<String>,
     /// What else is worth knowing and decides nothing.
@@ -100,6 +103,9 @@ pub struct RunFacts {
     /// Bugs that were put in on purpose.
     #[serde(default)]
     pub mutants: Vec<String>,
+    /// The id and endpoints of a drill's cluster.
+    #[serde(default)]
+    pub cluster: Option<String>,
 }
 
 /// What a run comes to, as its exit code says.

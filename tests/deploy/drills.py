@@ -14,7 +14,9 @@ class Drill:
     def __init__(self, client: Container, out: Path) -> None:
         self.client, self.out = client, out
         flags = ("--out=/out", "--rate=20", f"--heal-timeout={WAIT_SECONDS_MAX // 2}")
-        client.start(["anchorhold", "chaos", "drill", *flags])
+        # On a busy machine, writes may pause beyond the default bound.
+        budget = f"--budget=shard_gap_ms_max={WAIT_SECONDS_MAX * 1000}"
+        client.start(["anchorhold", "chaos", "drill", *flags, budget])
         self.wait_for("the drill to begin", lambda: "break something now" in client.log.read_text())
 
     def wait_for(self, what: str, holds: Callable[[], object]) -> None:

@@ -10,6 +10,7 @@ use anyhow::ensure;
 
 use super::DRIVER;
 use super::observer::{Status, unix_ns, zone_name};
+use crate::events::DrillEvent;
 use crate::judge::{Budget, Invariant};
 use crate::report::grouped;
 use crate::run_directory::{AskedOfRun, RUN_FORMAT, RunDescription};
@@ -61,6 +62,10 @@ pub struct DrillConfig {
     pub heal_timeout: Duration,
     /// Bounds by name, as [`parse_budget`] returns them.
     pub budgets: BTreeMap<String, f64>,
+    /// Whether faults need not show in the cluster's status.
+    pub is_delay_only: bool,
+    /// If the cluster is a demo, the names of its nodes by client address.
+    pub demo_names: BTreeMap<String, String>,
 }
 
 /// Shell commands that break and repair the cluster.
@@ -150,6 +155,15 @@ impl DrillConfig {
             is_direct: self.admin.direct,
         };
         Clients { access, ca_file: self.admin.ca_file.clone(), account_prefix }
+    }
+
+    pub(super) fn event(&self, status: &Status) -> DrillEvent {
+        let endpoints = self.admin.endpoints.join(", ");
+        DrillEvent {
+            cluster: format!("{} at {endpoints}", status.cluster.cluster_id),
+            rounds: self.commands.as_ref().and_then(|commands| commands.rounds),
+            is_delay_only: self.is_delay_only,
+        }
     }
 
     pub(super) fn description(&self, status: &Status) -> RunDescription {

@@ -10,6 +10,7 @@ use anchorhold_client::{AdminClient, ClientError, admin_v1};
 use anchorhold_model::catalog::Failover;
 use anchorhold_model::{NodeId, Timestamp};
 
+use super::balance;
 use super::rounds::RoundTimes;
 use crate::clock::RunClock;
 use crate::events::{
@@ -31,12 +32,18 @@ pub(super) struct Status {
     /// Without removed ones.
     pub(super) nodes: Vec<admin_v1::Node>,
     pub(super) regions: admin_v1::ListRegionsResponse,
+    /// Asked for only if the cluster is healed and its nodes lead unequal shares.
+    pub(super) plan: Option<admin_v1::ExplainPlanResponse>,
 }
 
 /// What all polls have shown.
 #[derive(Debug, Default)]
 pub(super) struct Observer {
     latest: Option<Status>,
+    /// The names that a demo gives its nodes, by client address.
+    demo_names: BTreeMap<String, String>,
+    /// Polls in a row in which the scheduler had no leader to move.
+    idle_polls: u32,
     /// Every node that was listed, as it last reported.
     nodes: BTreeMap<u64, admin_v1::Node>,
     /// When the last status of a healed cluster was asked for, or an outage ended.
@@ -86,7 +93,16 @@ impl Status {
         .await?;
         let mut nodes = listed.nodes;
         nodes.retain(|node| node.state() != admin_v1::NodeState::Removed);
-        Ok(Self { asked_ns, round_trip_ns, cluster, nodes, regions })
+        let mut status = Self { asked_ns, round_trip_ns, cluster, nodes, regions, plan: None };
+        if status.is_healed() && !balance::is_even(&status) {
+            status.plan = admin.explain_plan(admin_v1::ExplainPlanRequest {}).await.ok();
+        }
+        Ok(status)
+    }
+
+    /// The catalog is not counted: its leader is not moved for balance.
+    pub(super) fn shards_led_by(&self, node: &admin_v1::Node) -> u32 {
+        node.leaders.saturating_sub(u32::from(node.node_id == self.cluster.catalog_leader_node_id))
     }
 
     pub(super) fn silent(&self) -> BTreeSet<u64> {
@@ -134,12 +150,19 @@ impl Status {
             replicas_missing: self.cluster.shards_degraded,
             nodes_up: self.cluster.nodes_up,
             answered: true,
+            quorum_lost: 0 < self.cluster.shards_without_quorum,
             ..Sample::default()
         };
-        for node in self.nodes.iter().filter(|node| 0 < node.leaders) {
-            sample.leaders_per_node.insert(NodeId(node.node_id).to_string(), node.leaders);
-            let catalog = u32::from(node.node_id == self.cluster.catalog_leader_node_id);
-            *sample.leaders_per_zone.entry(zone_name(node)).or_default() += node.leaders - catalog;
+        // Without a quorum a replica goes on calling itself the leader.
+        let mut left = self.cluster.shards.saturating_sub(self.cluster.shards_without_quorum);
+        for node in &self.nodes {
+            let leaders = node.leaders.min(left);
+            left -= leaders;
+            if 0 < leaders {
+                sample.leaders_per_node.insert(NodeId(node.node_id).to_string(), leaders);
+                let shards = self.shards_led_by(node).min(leaders);
+                *sample.leaders_per_zone.entry(zone_name(node)).or_default() += shards;
+            }
         }
         sample
     }
@@ -157,11 +180,18 @@ impl Observer {
         observer
     }
 
+    pub(super) fn set_demo_names(&mut self, names: BTreeMap<String, String>) {
+        self.demo_names = names;
+    }
+
     /// Takes the result of a poll that has just ended.
     pub(super) fn add(&mut self, status: Option<Status>, now_ns: u64) {
         let hit = status.as_ref().map(|it| self.add_nodes(it)).unwrap_or_default();
         status.iter().for_each(|it| self.add_failovers(it, now_ns));
         let healed_ns = status.as_ref().filter(|it| it.is_healed()).map(|it| it.asked_ns);
+        let is_idle =
+            hit.is_empty() && status.as_ref().is_some_and(|it| balance::pending(it).is_none());
+        self.idle_polls = if is_idle { self.idle_polls + 1 } else { 0 };
         self.latest = status;
         let is_unhealthy = healed_ns.is_none()
             && !self.is_catching_up
@@ -219,6 +249,20 @@ impl Observer {
         self.latest().is_some_and(|status| at_ns <= status.asked_ns && status.is_healed())
     }
 
+    /// Whether the cluster is healed, and its leaders are spread.
+    pub(super) fn is_spread(&self) -> bool {
+        let is_idle = balance::IDLE_POLLS_MIN <= self.idle_polls;
+        self.latest().is_some_and(|it| it.is_healed() && (is_idle || balance::is_even(it)))
+    }
+
+    /// Why the leaders are not spread.
+    pub(super) fn spread_problem(&self) -> String {
+        let Some(status) = self.latest().filter(|it| it.is_healed()) else {
+            return self.problems();
+        };
+        balance::pending(status).unwrap_or_else(|| "leaders have only just moved".to_owned())
+    }
+
     /// The cluster's worst problems, in its own words.
     pub(super) fn problems(&self) -> String {
         let Some(status) = self.latest() else { return NO_ANSWER.to_owned() };
@@ -238,7 +282,10 @@ impl Observer {
 
     fn describe(&self, node_ids: &BTreeSet<u64>) -> String {
         let nodes = node_ids.iter().filter_map(|node_id| self.nodes.get(node_id));
-        let names = nodes.map(|node| format!("{} ({})", NodeId(node.node_id), node.zone));
+        let names = nodes.map(|node| match self.demo_names.get(&node.client_address) {
+            Some(name) => format!("{name} ({})", NodeId(node.node_id)),
+            None => format!("{} ({})", NodeId(node.node_id), node.zone),
+        });
         names.collect::<Vec<_>>().join(", ")
     }
 
@@ -283,7 +330,7 @@ impl Observer {
             asked_ns,
             applied_ns: Some(asked_ns),
             healed_ns,
-            // A command without a symptom is neither counted nor an error: it may have added a delay.
+            // A command without a symptom is no error of the harness: it may have added a delay.
             canary: if shown.is_empty() { Canary::Overtaken } else { Canary::Took },
             detail: shown.first().map(|outage| outage.problems.clone()).unwrap_or_default(),
         }
@@ -384,6 +431,24 @@ mod tests {
         check("21 21 22", &[], &["node_down 0..1 n1", "node_down 2..3 n2"]);
         check("11! 11! 11! 11", &[], &["unhealthy 0..4 "]);
         check("? ? ? 22 -2", &[], &["node_down 0..4 n1,n2", "node_down 4.. n1"]);
+    }
+
+    #[test]
+    fn a_shard_without_a_quorum_is_led_in_no_zone() {
+        let mut lost = status(1, "1--");
+        (lost.nodes[0].leaders, lost.cluster.shards) = (3, 9);
+        assert_eq!(lost.sample().leaders_per_zone["north/"], 3);
+        lost.cluster.shards_without_quorum = 9;
+        assert!(lost.sample().quorum_lost && lost.sample().leaders_per_zone.is_empty());
+    }
+
+    #[test]
+    fn a_node_of_a_demo_has_both_its_names() {
+        let mut down = status(0, "1-");
+        down.nodes[1].client_address = "host:2".to_owned();
+        let mut observer = Observer::new(down);
+        observer.set_demo_names([("host:2".to_owned(), "b1".to_owned())].into());
+        assert_eq!(observer.summary(), "down: b1 (n2)");
     }
 
     #[test]

@@ -8,6 +8,9 @@ use crate::events::EventKind;
 
 /// Time without a fault before each round.
 const CALM: Duration = Duration::from_secs(2);
+/// The least time that leaders get to spread. By default a node that returns gets none for 60 s, and a
+/// leader that has moved stays for 30 s.
+const SPREAD_WAIT_MIN: Duration = Duration::from_secs(180);
 /// How long one command may run.
 const COMMAND_MAX: Duration = Duration::from_secs(3_600);
 
@@ -30,7 +33,7 @@ pub(super) async fn run(drill: &Drill) -> Vec<RoundTimes> {
     let Some(commands) = &config.commands else {
         drill.tell("the drill is running: break something now. Ctrl-C ends it with a verdict");
         drill.pause(config.duration.unwrap_or(config.duration_max())).await;
-        wait_healed(drill, "in the end").await;
+        wait_recovered(drill, "in the end").await;
         return Vec::new();
     };
     let (duration, mut rounds) = (config.duration.unwrap_or_default(), Vec::new());
@@ -45,7 +48,8 @@ pub(super) async fn run(drill: &Drill) -> Vec<RoundTimes> {
         }
         drill.pause(CALM).await;
         // A fault on top of another one could cost real users their quorum.
-        if !wait_healed(drill, &format!("before round {round}")).await || drill.is_interrupted(1) {
+        if !wait_recovered(drill, &format!("before round {round}")).await || drill.is_interrupted(1)
+        {
             return rounds;
         }
         let (times, goes_on) = run_round(drill, commands, round).await;
@@ -56,7 +60,7 @@ pub(super) async fn run(drill: &Drill) -> Vec<RoundTimes> {
     }
     if !left(duration).is_zero() {
         drill.pause(left(duration)).await;
-        wait_healed(drill, "in the end").await;
+        wait_recovered(drill, "in the end").await;
     }
     rounds
 }
@@ -74,7 +78,7 @@ async fn run_round(drill: &Drill, commands: &Commands, round: u32) -> (RoundTime
         goes_on &= run_command(drill, "--heal", heal, round, 3).await;
     }
     let healed_ns = drill.clock.now_ns();
-    goes_on &= wait_healed(drill, &format!("after {name}")).await;
+    goes_on &= wait_recovered(drill, &format!("after {name}")).await;
     drill.note(EventKind::PhaseEnd { name });
     let times = RoundTimes { asked_ns, healed_ns, end_ns: drill.clock.now_ns() };
     (times, goes_on && !drill.is_interrupted(1))
@@ -128,6 +132,28 @@ async fn remind(drill: &Drill, flag: &str, interrupts: u32) {
         }
         drill.tell(format!("{flag} is still running; it would hang if it asked for a password"));
     }
+}
+
+/// Waits until the cluster has healed, and then until its leaders are spread: a fault on a node that
+/// leads nothing would test no election.
+async fn wait_recovered(drill: &Drill, when: &str) -> bool {
+    if !wait_healed(drill, when).await {
+        return false;
+    }
+    let (since_ns, longest) =
+        (drill.clock.now_ns(), drill.config.heal_timeout.max(SPREAD_WAIT_MIN));
+    let is_spread = || drill.observer.lock().is_spread();
+    if !is_spread() {
+        drill.tell(format!("waiting up to {} s for the leaders to spread", longest.as_secs()));
+    }
+    if drill.wait_until(longest, 2, is_spread).await {
+        return true;
+    }
+    let seconds = (drill.clock.now_ns() - since_ns) / 1_000_000_000;
+    let problem = drill.observer.lock().spread_problem();
+    let text = format!("{when}: the leaders did not spread within {seconds} s: {problem}");
+    drill.note(EventKind::WaitMissed { text });
+    false
 }
 
 /// Waits for a status, asked from now on, that shows a healed cluster.

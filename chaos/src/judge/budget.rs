@@ -39,7 +39,8 @@ pub(super) fn faults(story: &Story, traffic: &Traffic, state: &FinalState) -> Ve
         let leaders = story.time_until_again(applied_ns, lost_ns_max, until_ns, are_led);
         let replication = replicated(fault, story);
         let rebuilt = rebuilt(fault, story);
-        let spread = rebuilt.and(fault.healed_ns).and_then(|healed_ns| {
+        let spreads = rebuilt.is_some() || story.drill.is_some();
+        let spread = fault.healed_ns.filter(|_| spreads).and_then(|healed_ns| {
             let until_ns = next_fault_ns(fault, story).unwrap_or(u64::MAX);
             story.time_until(healed_ns, until_ns, |sample| is_even(sample, zones))
         });
@@ -150,6 +151,9 @@ fn rebuilt(fault: &FaultEvent, story: &Story) -> Option<u64> {
 
 /// Whether each of so many zones leads its share: within a tenth, or as nearly as whole shards allow.
 fn is_even(sample: &Sample, zones: usize) -> bool {
+    if let Some(is_spread) = sample.leaders_spread {
+        return is_spread;
+    }
     let led: u32 = sample.leaders_per_zone.values().sum();
     let share = f64::from(led) / zones.max(1) as f64;
     let is_near = |led: &u32| {
@@ -460,6 +464,17 @@ mod tests {
         assert_eq!(measure_of(&found[0], "before_p99_ms"), Some(3.0));
         assert_eq!(measure_of(&found[0], "spreading_p99_ms"), Some(9.0));
         assert_eq!(measure_of(&found[0], "spreading_p99_percent"), Some(300.0));
+    }
+
+    #[test]
+    fn a_drill_says_itself_when_leaders_are_spread() {
+        let mut story = Story::of(&[fault(), sample(7, 0, [12, 12, 0]), sample(8, 0, [12, 9, 3])]);
+        story.drill = Some(crate::events::DrillEvent::default());
+        story.samples[1].1.leaders_spread = Some(true);
+        let found = faults(&story, &Traffic::default(), &FinalState::default());
+        assert_eq!(measure_of(&found[0], "spread_ms"), Some(2_000.0));
+        let asked = BTreeMap::from([("spread_ms_max".to_owned(), 2_000.0)]);
+        assert!(never_reached(&asked, &story, 3).is_empty());
     }
 
     #[test]

@@ -129,6 +129,7 @@ mod tests {
             format: REPORT_FORMAT,
             run: RunFacts::default(),
             verdict,
+            summary: String::new(),
             reasons: Vec::new(),
             notes: Vec::new(),
             totals: Totals { acknowledged: 10, faults: faults.len() as u64, ..Totals::default() },

@@ -6,8 +6,8 @@ use std::ops::Range;
 use super::deaths::Death;
 use super::upgrade::RollbackCheck;
 use crate::events::{
-    Canary, Event, EventKind, FaultEvent, FaultStage, FloodEvent, LogRecovery, RegionEvent,
-    Resources, Sample, UnreadLog,
+    Canary, DrillEvent, Event, EventKind, FaultEvent, FaultStage, FloodEvent, LogRecovery,
+    RegionEvent, Resources, Sample, UnreadLog,
 };
 use crate::report::{PhaseSpan, Second};
 
@@ -42,6 +42,9 @@ pub(super) struct Story {
     pub(super) phases_left_out: Vec<String>,
     pub(super) rollback_checks: Vec<RollbackCheck>,
     pub(super) resources: Vec<(u64, Resources)>,
+    pub(super) drill: Option<DrillEvent>,
+    /// When the workloads were last seen running.
+    pub(super) load_end_ns: u64,
     pub(super) end_ns: u64,
 }
 
@@ -79,7 +82,8 @@ impl Story {
                 self.lateness_ms.push((t_ns, *p99_us as f64 / 1_000.0));
             }
             EventKind::Resources(used) => self.resources.push((t_ns, used.clone())),
-            EventKind::Progress { .. } => {}
+            EventKind::Progress { .. } => self.load_end_ns = t_ns,
+            EventKind::Drill(drill) => self.drill = Some(drill.clone()),
             EventKind::ShardsChanged { asked_ns, splits, merges, moves } => {
                 let span_ns = asked_ns.unwrap_or(t_ns)..t_ns;
                 self.shard_changes.push((span_ns, [*splits, *merges, *moves]));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 
 use super::collect::{FinalState, histories, read_back_file, read_final_state};
+use super::summary::sentence;
 use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
@@ -136,8 +137,9 @@ fn assemble(
     regions.iter_mut().for_each(|regions| regions::add_leaders(regions, &phases, &timeline));
     let mut report = Report {
         format: REPORT_FORMAT,
-        run: facts(description, state, duration_ns),
+        run: facts(description, story, state, duration_ns),
         verdict: Verdict::Pass,
+        summary: String::new(),
         reasons: Vec::new(),
         notes,
         totals,
@@ -158,10 +160,28 @@ fn assemble(
             topology: description.topology_text.clone(),
         },
     };
-    let never = budget::never_reached(&description.budgets, story, budget::zones(story));
-    let missed = [story.missed.clone(), never].concat();
-    decide(&mut report, problems, missed, promises::is_testable(story));
+    conclude(&mut report, description, story, &traffic, problems);
     report
+}
+
+/// Adds what only a drill is held to, the verdict and its sentence.
+fn conclude(
+    report: &mut Report,
+    description: &RunDescription,
+    story: &Story,
+    traffic: &Traffic,
+    problems: Vec<String>,
+) {
+    let drill = if description.driver == crate::drill::DRIVER {
+        drill::judge(story, &traffic.writes, &description.zones, &mut report.budgets)
+    } else {
+        drill::DrillResult::default()
+    };
+    report.notes.extend(drill.notes);
+    let never = budget::never_reached(&description.budgets, story, budget::zones(story));
+    let missed = [story.missed.clone(), never, drill.missed].concat();
+    decide(report, problems, drill.open, missed, promises::is_testable(story));
+    report.summary = sentence(report, story, drill.pause_ms);
 }
 
 fn left_out(story: &Story) -> Option<String> {
@@ -190,7 +210,12 @@ fn summary(judged: &Judged) -> WorkloadSummary {
     }
 }
 
-fn facts(description: &RunDescription, state: &FinalState, duration_ns: u64) -> RunFacts {
+fn facts(
+    description: &RunDescription,
+    story: &Story,
+    state: &FinalState,
+    duration_ns: u64,
+) -> RunFacts {
     let zones: BTreeSet<&String> = description.zones.values().collect();
     RunFacts {
         scenario: description.scenario.clone(),
@@ -204,6 +229,7 @@ fn facts(description: &RunDescription, state: &FinalState, duration_ns: u64) -> 
         zones: zones.len(),
         shards: state.shards.len(),
         mutants: description.mutants.clone(),
+        cluster: story.drill.as_ref().map(|drill| drill.cluster.clone()),
     }
 }
 
@@ -285,11 +311,11 @@ fn left_open(workload: &WorkloadSummary) -> Option<String> {
 fn decide(
     report: &mut Report,
     problems: Vec<String>,
+    mut open: Vec<String>,
     mut missed: Vec<String>,
     has_power_cut: bool,
 ) {
     let mut broken = Vec::new();
-    let mut open = Vec::new();
     for one in &report.invariants {
         let name = one.invariant;
         match one.state {
@@ -376,6 +402,7 @@ mod tests {
             format: REPORT_FORMAT,
             run: RunFacts::default(),
             verdict: Verdict::Pass,
+            summary: String::new(),
             reasons: Vec::new(),
             notes: Vec::new(),
             totals: Totals::default(),
@@ -427,7 +454,7 @@ mod tests {
     #[track_caller]
     fn check(mut report: Report, problems: &[&str], missed: &[&str], exit_code: u8) {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        decide(&mut report, owned(problems), owned(missed), false);
+        decide(&mut report, owned(problems), Vec::new(), owned(missed), false);
         assert_eq!(report.verdict.exit_code(), exit_code, "{:?}", report.reasons);
         assert_eq!(report.reasons.is_empty(), exit_code == 0);
     }
@@ -443,6 +470,29 @@ mod tests {
         check(with(InvariantState::Undecided), &[], &[], 3);
         check(with(InvariantState::Untested), &[], &[], 3);
         check(with(InvariantState::Broken), &["a fault did not take"], &[], 1);
+    }
+
+    #[test]
+    fn one_sentence_says_what_was_down_how_long_writes_paused_and_what_was_lost() {
+        let (mut report, mut story) = (report(600.0, None), Story::default());
+        report.invariants[0].invariant = Invariant::NothingLost;
+        report.totals.acknowledged_writes = 900;
+        report.faults[0].nodes = vec!["a1".to_owned(), "a2".to_owned()];
+        assert_eq!(
+            sentence(&report, &story, None),
+            "Pass: 1 fault (kill) hit a1 and a2, the longest pause of writes was 500 ms, and none \
+             of 900 acknowledged writes was lost."
+        );
+        story.drill = Some(crate::events::DrillEvent { rounds: Some(5), ..Default::default() });
+        report.run.driver = crate::drill::DRIVER.to_owned();
+        report.faults[0].target = "n2 (b), n3 (c)".to_owned();
+        report.verdict = Verdict::InvariantBroken;
+        (report.invariants[0].state, report.invariants[0].broken) = (InvariantState::Broken, 2);
+        assert_eq!(
+            sentence(&report, &story, Some(33_000.0)),
+            "Invariant broken: 0 of 5 rounds ran, 1 fault took down n2 (b) and n3 (c), the longest \
+             pause of writes was 33.00 s, and the cluster lost 2 acknowledged writes."
+        );
     }
 
     #[test]
@@ -534,7 +584,7 @@ mod tests {
             report
                 .invariants
                 .push(InvariantResult { invariant: Invariant::PromisesKept, ..untested });
-            decide(&mut report, Vec::new(), Vec::new(), has_power_cut);
+            decide(&mut report, Vec::new(), Vec::new(), Vec::new(), has_power_cut);
             report.verdict
         };
         assert_eq!([false, true].map(verdict), [Verdict::Pass, Verdict::Inconclusive]);

@@ -50,6 +50,7 @@ fn tone(verdict: Verdict) -> &'static str {
 fn verdict(report: &Report) -> String {
     let run = &report.run;
     let mut facts = vec![
+        run.cluster.as_ref().map(|cluster| format!("cluster {cluster}")).unwrap_or_default(),
         format!("{} in {}", counted(run.nodes as u64, "node"), counted(run.zones as u64, "zone")),
         if run.shards == 0 { String::new() } else { counted(run.shards as u64, "shard") },
         format!("{} driver", run.driver),
@@ -63,10 +64,11 @@ fn verdict(report: &Report) -> String {
     }
     facts.retain(|fact| !fact.is_empty());
     let mut html = format!(
-        "<div class=\"card verdict {}\"><div class=\"badge\">{}</div><div><h1>{}</h1><p class=\"soft\">{}</p></div></div>",
+        "<div class=\"card verdict {}\"><div class=\"badge\">{}</div><div><h1>{}</h1><p>{}</p><p class=\"soft\">{}</p></div></div>",
         tone(report.verdict),
         report.verdict.text(),
         escaped(&run.scenario),
+        escaped(&report.summary),
         escaped(&facts.join(" · "))
     );
     let list = |items: &[String]| {

@@ -26,7 +26,7 @@ pub(super) fn escaped(text: &str) -> String {
 }
 
 /// Milliseconds with as many digits as matter: `0.42 ms`, `17 ms`, `1.34 s`.
-pub(super) fn duration(ms: f64) -> String {
+pub(crate) fn duration(ms: f64) -> String {
     match ms {
         ms if ms < 1.0 => format!("{ms:.2} ms"),
         ms if ms < 10.0 => format!("{ms:.1} ms"),

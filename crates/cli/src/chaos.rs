@@ -55,7 +55,8 @@ enum Command {
     /// the admin key.
     ///
     /// Exit codes: 0 passed, 1 an invariant was violated, 2 a budget was missed or the cluster did
-    /// not heal, 3 inconclusive, 4 the drill could not start, or one of your commands failed.
+    /// not serve, heal or rebalance, 3 inconclusive, as when a fault did not show, 4 the drill could
+    /// not start, or one of your commands failed.
     Drill(Box<drill::DrillArgs>),
     /// List the built-in scenarios, the faults or the failpoints
     #[command(visible_alias = "ls")]

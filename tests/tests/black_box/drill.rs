@@ -20,6 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// Only a broken drill takes so long.
 const WAIT_MAX: Duration = Duration::from_secs(400);
 const RUNNING: &str = "break something now";
+/// Leaders return to a node within seconds.
+const IMPATIENT: [&str; 2] = ["steady_ms=500", "leader_settle_ms=500"];
 
 /// A cluster with TLS, and the directory in which commands run.
 struct Site {
@@ -44,7 +46,7 @@ impl Site {
             binary: binary.clone(),
             topology,
             data_dir: directory.path().join("cluster"),
-            node_arguments: Vec::new(),
+            node_arguments: IMPATIENT.map(|it| format!("--set=placement.{it}")).into(),
             node_environment: Vec::new(),
             ready_timeout: WAIT_MAX,
             is_temporary: false,
@@ -186,9 +188,19 @@ async fn a_drill_passes_a_killed_zone_heals_after_ctrl_c_and_leaves_nothing_behi
         assert_eq!(state(&report, invariant), InvariantState::Kept, "{invariant}");
     }
     assert_eq!(state(&report, Invariant::NodesRunOn), InvariantState::Untested);
-    for words in [left, "longest gap", "nothing_lost (", "cannot check from outside"] {
+    for words in ["--clean-up 00000000", "longest gap", "cannot check from outside"] {
         assert!(drill.log().contains(words), "{words}: {}", drill.log());
     }
+    assert!(report.summary.starts_with("Pass: 1 round ran, "), "{}", report.summary);
+    assert_eq!(drill.log().lines().last(), Some(report.summary.as_str()));
+    assert!(report.run.cluster.is_some());
+    let mut events = read_events(&drill.out.join("events.jsonl")).unwrap();
+    events.retain(|event| event.t_ns <= report.phases[0].end_ns);
+    let is_spread = events.iter().rev().find_map(|event| {
+        let EventKind::Sample(sample) = &event.kind else { return None };
+        sample.leaders_spread
+    });
+    assert_eq!(is_spread, Some(true), "the round ended before the leaders had spread");
     let files = all_text(&drill.out);
     assert!(!files.contains(&key) && !files.contains("ahk_"));
     anchorhold_tests::wait::until("only the other drill's account", || async {
@@ -197,8 +209,26 @@ async fn a_drill_passes_a_killed_zone_heals_after_ctrl_c_and_leaves_nothing_behi
         if is_alone { Ok(()) } else { Err(listed) }
     })
     .await;
+    assert!(site.ask("chaos drill --clean-up 00000001", 0).await.contains("deleted 0 accounts"));
+    assert!(site.ask("chaos drill --clean-up 00000000", 0).await.contains("deleted 1 account"));
     site.ask("chaos check run", 0).await;
     assert!(site.ask("chaos replay run", 4).await.contains("cannot be replayed"));
+}
+
+#[tokio::test]
+async fn the_admin_key_of_a_demo_is_used_for_its_exported_endpoints_and_no_others() {
+    let site = Site::start(1, None).await;
+    let own = site.cluster.state().unwrap().endpoints().join(",");
+    let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mixed = format!("{own},https://{}", other.local_addr().unwrap());
+    for (endpoints, has_key) in [(own, true), (mixed, false)] {
+        let mut command = site.command("node list --timeout=5m");
+        command.env_remove("ANCHORHOLD_ADMIN_KEY_FILE").env("ANCHORHOLD_ENDPOINTS", endpoints);
+        command.env("ANCHORHOLD_DEMO", site.cluster.data_dir());
+        let output = command.output().await.unwrap();
+        let lacks_key = String::from_utf8_lossy(&output.stderr).contains("no admin key");
+        assert_eq!((output.status.success(), lacks_key), (has_key, !has_key), "{output:?}");
+    }
 }
 
 #[tokio::test]
@@ -212,6 +242,7 @@ async fn a_failed_fault_command_is_healed_and_ends_the_rounds() {
     assert_eq!(fs::read_to_string(site.path("healed")).unwrap(), "1\n2\n");
     assert!(report.reasons[0].contains("--fault command of round 2"), "{:?}", report.reasons);
     assert!(drill.log().contains("no such zone"));
+    assert!(report.summary.contains("2 of 3 rounds ran"), "{}", report.summary);
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! `anchorhold chaos drill`: its flags, signals and terminal.
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -44,12 +45,20 @@ pub(super) struct DrillArgs {
     /// Time between the two commands
     #[arg(long, value_name = "DURATION", default_value = "10s", requires = "fault", value_parser = run_time)]
     hold: Duration,
-    /// How long the cluster may take to heal, after each round and in the end
+    /// How long the cluster may take to heal, after each round and in the end. Its leaders then get
+    /// as long to spread, and at least 3m
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = run_time)]
     heal_timeout: Duration,
-    /// Bound on a measure, such as shard_gap_ms_max=2000; may be given several times
+    /// Bound on a measure, such as shard_gap_ms_max=60000 for a planned outage; may be given several
+    /// times [default: shard_gap_ms_max=5000, except during a failover]
     #[arg(long = "budget", value_name = "NAME=BOUND", value_parser = parse_budget)]
     budgets: Vec<(String, f64)>,
+    /// The fault only adds delay: pass even if it does not show in the cluster's status
+    #[arg(long)]
+    delay_only: bool,
+    /// Run no drill, but delete the accounts that the drills with these ids have left
+    #[arg(long, value_name = "ID", value_delimiter = ',', conflicts_with_all = ["fault", "duration"], value_parser = drill::parse_id)]
+    clean_up: Vec<u32>,
     /// Calls per second: 10 to 2,000
     #[arg(long, default_value_t = 50, value_parser = value_parser!(u32).range(10..=2_000))]
     rate: u32,
@@ -69,6 +78,9 @@ pub(super) struct DrillArgs {
 /// If it cannot start, or its files cannot be written.
 pub(super) async fn run(args: DrillArgs) -> anyhow::Result<ExitCode> {
     let (context, id) = (Context::resolve(&args.client)?, rand::random::<u32>());
+    if !args.clean_up.is_empty() {
+        return clean_up(&context, &args.clean_up).await;
+    }
     let DrillArgs { heal, hold, rounds, .. } = args;
     let interrupts = count_interrupts(heal.is_some())?;
     let config = DrillConfig {
@@ -81,6 +93,8 @@ pub(super) async fn run(args: DrillArgs) -> anyhow::Result<ExitCode> {
         commands: args.fault.map(|fault| Commands { fault, heal, hold, rounds }),
         heal_timeout: args.heal_timeout,
         budgets: args.budgets.into_iter().collect(),
+        is_delay_only: args.delay_only,
+        demo_names: demo_names(&args.client),
     };
     let (endpoints, directory) = (context.endpoints().join(", "), config.directory.display());
     output::tell(&format!("drilling {endpoints}; everything is kept in {directory}"));
@@ -102,6 +116,23 @@ pub(super) async fn run(args: DrillArgs) -> anyhow::Result<ExitCode> {
     super::run::narrate_verdict(&report, &directory, context.output)?;
     output::print_data(context.output, &report)?;
     Ok(ExitCode::from(report.verdict.exit_code()))
+}
+
+async fn clean_up(context: &Context, ids: &[u32]) -> anyhow::Result<ExitCode> {
+    let mut count = 0;
+    for id in ids {
+        count += drill::clean_up(context.admin()?, *id).await? as u64;
+    }
+    let text = || format!("deleted {}", output::counted(count, "account"));
+    output::print(context.output, &serde_json::json!({ "deleted_accounts": count }), text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The names of the running demo's nodes, by client address.
+fn demo_names(client: &ClientArgs) -> BTreeMap<String, String> {
+    let demo = client.find_demo().ok().and_then(|file| file.read().ok().flatten());
+    let nodes = demo.into_iter().flat_map(|demo| demo.nodes);
+    nodes.map(|node| (node.client_address.to_string(), node.name)).collect()
 }
 
 /// Counts the signals that ask for an end, which no longer end the process.
@@ -147,12 +178,10 @@ fn render(report: &Report) -> String {
     let totals = &report.totals;
     let calls = output::counted(totals.acknowledged, "call");
     let writes = output::counted(totals.acknowledged_writes, "write");
-    let mut facts = vec![
+    let facts = [
+        ("cluster", report.run.cluster.clone().unwrap_or_default()),
         ("acknowledged", format!("{calls}, {writes} among them")),
         ("faults that showed", totals.faults.to_string()),
     ];
-    let measures = report.faults.iter().flat_map(|fault| &fault.measures);
-    let gaps = measures.filter(|(name, _)| name == "shard_gap_ms").map(|(_, ms)| *ms);
-    facts.extend(gaps.reduce(f64::max).map(|ms| ("longest gap of a shard", format!("{ms:.0} ms"))));
     format!("\n{}{}", output::facts(&facts), super::judge::budgets(report))
 }

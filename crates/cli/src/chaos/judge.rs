@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anchorhold_chaos::judge;
-use anchorhold_chaos::report::{ErrorCount, InvariantResult, InvariantState, RegionReport, Report};
+use anchorhold_chaos::report::{ErrorCount, InvariantState, RegionReport, Report};
 use anchorhold_chaos::run_directory::RunDirectory;
 use anchorhold_commands::context::output::{self, Format};
 use clap::Args;
@@ -88,6 +88,7 @@ pub(super) fn summary(report: &Report) -> String {
     facts.extend(errors(report).map(|line| ("errors", line)));
     facts.extend(report.reasons.iter().map(|reason| ("because", reason.clone())));
     facts.extend(report.notes.iter().map(|note| ("note", note.clone())));
+    facts.push(("summary", report.summary.clone()));
     let (invariants, regions) = (output::table(header, rows), regions(report));
     format!("{invariants}{}{regions}\n\n{}", budgets(report), output::facts(&facts))
 }
@@ -110,23 +111,6 @@ pub(super) fn budgets(report: &Report) -> String {
     } else {
         format!("\n\n{}", output::table(["BUDGET", "FOUND", "AT MOST", ""], budgets.into_iter()))
     }
-}
-
-/// The invariants that were checked, with how often, and those that were not.
-pub(super) fn coverage(invariants: &[InvariantResult]) -> [(&'static str, String); 2] {
-    let (mut checked, mut unchecked) = (Vec::new(), Vec::new());
-    for one in invariants {
-        let (name, count) = (one.invariant, output::thousands(one.checked));
-        match one.state {
-            InvariantState::Kept => checked.push(format!("{name} ({count})")),
-            InvariantState::Broken => checked.push(format!("{name} (BROKEN)")),
-            InvariantState::Undecided => unchecked.push(format!("{name} (undecided)")),
-            InvariantState::Untested => unchecked.push(name.to_string()),
-        }
-    }
-    [("checked", checked), ("not checked", unchecked)].map(|(label, names)| {
-        (label, if names.is_empty() { "nothing".to_owned() } else { names.join(", ") })
-    })
 }
 
 /// A line for each kind of operation that failed: how often, why, and why that is allowed.

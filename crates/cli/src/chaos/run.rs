@@ -425,7 +425,7 @@ fn finish(
     Ok(report)
 }
 
-/// Prints the end of a run: its errors, what was checked, and the verdict with its reasons.
+/// Prints the end of a run: its errors, the reasons for its verdict, and the verdict in a sentence.
 pub(super) fn narrate_verdict(
     report: &Report,
     run: &RunDirectory,
@@ -439,12 +439,13 @@ pub(super) fn narrate_verdict(
         narrate(format, &format!("\nphases left out, because {NEEDS_BUILD}: {names}"))?;
     }
     let mut facts: Vec<_> = super::judge::errors(report).map(|line| ("errors", line)).collect();
-    facts.extend(super::judge::coverage(&report.invariants));
     facts.extend(report.notes.iter().map(|note| ("note", note.clone())));
-    narrate(format, &format!("\n{}", output::facts(&facts)))?;
-    let reasons = report.reasons.iter().map(|reason| format!("\n  {}", escape_controls(reason)));
-    let (verdict, reasons) = (report.verdict.text(), reasons.collect::<String>());
-    narrate(format, &format!("\n{verdict}{reasons}\n\nreport: {}", run.report_html().display()))
+    facts.extend(report.reasons.iter().map(|reason| ("problem", reason.clone())));
+    if !facts.is_empty() {
+        narrate(format, &format!("\n{}", output::facts(&facts)))?;
+    }
+    let summary = escape_controls(&report.summary);
+    narrate(format, &format!("\nreport: {}\n\n{summary}", run.report_html().display()))
 }
 
 /// Runs this very command again within user and network namespaces of its own. Returns only if that
