@@ -19,7 +19,7 @@ const LARGEST: usize = 1 << 20;
 const SHORT_LOG: &str = "[consensus]\nsnapshot_entries = 20\nsnapshot_entries_kept = 5\n\
                          checkpoint_interval_ms = 200\n";
 
-fn map(seed: u64, bytes: usize) -> v1::FeatureMap {
+pub(crate) fn map(seed: u64, bytes: usize) -> v1::FeatureMap {
     let mut state = 2 * seed + 1;
     let mut next = || {
         state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
@@ -52,7 +52,7 @@ async fn set(
     Ok(reply.into_inner().anchor.unwrap_or_default())
 }
 
-async fn get(
+pub(crate) async fn get(
     rpc: &Rpc,
     id: &str,
     read: v1::ReadOptions,

@@ -12,7 +12,7 @@ use anchorhold_tests::cluster::{TestAccount, TestCluster};
 use anchorhold_tests::rpc::{geo_anchor, request_id};
 use anchorhold_tests::wait::until;
 
-const ONE_NODE: &str =
+pub(crate) const ONE_NODE: &str =
     "name = 'one'\n[[region]]\nname = 'local'\n[[region.zone]]\nname = 'a'\nnodes = 1";
 /// The thresholds of a disk of some hundred megabytes.
 const SMALL_DISK: &str = "[disk]\nalmost_full_bytes = 4000000\nfull_bytes = 1000000\nballast_bytes = 0\n\
@@ -22,7 +22,7 @@ const SLOW_PURGES: &str =
     "purge_interval_s = 1\nrenew_interval_s = 1\nrenew_bytes_per_second = 5000000";
 const ERASED: &str = "erased-7f3a";
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     let paths = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path());
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }

@@ -1,0 +1,130 @@
+//! A damaged file of a feature map ends no node, and costs at most that map.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anchorhold_client::Client;
+use anchorhold_proto::v1;
+use anchorhold_tests::cluster::TestCluster;
+use anchorhold_tests::rpc::local;
+use anchorhold_tests::wait::{LIVENESS_MAX, until};
+use bytes::Bytes;
+use tonic::Code;
+
+use crate::faults::client;
+use crate::feature_maps::{get, map};
+use crate::growth::{one_node, purge, restart, store};
+use crate::purge::files;
+use crate::split::place;
+
+/// Enough for a file of its own.
+const MAP_BYTES: usize = 20_000;
+
+struct StoredMap {
+    id: String,
+    map: v1::FeatureMap,
+}
+
+impl StoredMap {
+    async fn new(client: &Client, seed: u32) -> Self {
+        let map = map(u64::from(seed), MAP_BYTES);
+        Self { id: store(client, place(seed), map.clone()).await, map }
+    }
+
+    /// Waits until a node has a file with all bytes of the map.
+    async fn file(&self, data_dir: &Path) -> PathBuf {
+        let is_whole = |path: &PathBuf| {
+            let bytes = fs::read(path).unwrap_or_default();
+            path.file_name().is_some_and(|name| name.len() == 64)
+                && bytes.windows(MAP_BYTES).any(|part| self.map.content[..] == *part)
+        };
+        until("the map has a whole file", || {
+            let found = files(&data_dir.join("maps")).into_iter().find(is_whole);
+            std::future::ready(found.ok_or("no such file"))
+        })
+        .await
+    }
+
+    async fn assert_readable(&self, client: &Client) {
+        let found = client.get_feature_map(self.id.as_str()).await.unwrap();
+        assert!(found.feature_map.as_ref() == Some(&self.map), "{} has another map", self.id);
+    }
+
+    async fn assert_lost(&self, client: &Client) {
+        let error = client.get_feature_map(self.id.as_str()).await.map(drop).unwrap_err();
+        assert_eq!(error.code(), Code::DataLoss, "{error}");
+        assert!(error.message().contains("restore"), "{error}");
+    }
+}
+
+fn flip_a_bit(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[MAP_BYTES / 2] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_or_missing_map_is_fetched_from_another_replica() {
+    let cluster = TestCluster::start("").await.unwrap();
+    let account = cluster.account(1).await.unwrap();
+    let client = client(&cluster, &account).await.with_deadline(LIVENESS_MAX);
+    let processes = cluster.process_ids().unwrap();
+    let mut maps = Vec::new();
+    for seed in 0..6 {
+        maps.push(StoredMap::new(&client, seed).await);
+    }
+    // Each node has both kinds of damage, so the leader has them too.
+    for (number, stored) in maps.iter().enumerate() {
+        let file = stored.file(&cluster.nodes()[number % 3].data_dir).await;
+        if number < 3 {
+            flip_a_bit(&file);
+        } else {
+            fs::remove_file(file).unwrap();
+        }
+    }
+    for (number, stored) in maps.iter().enumerate() {
+        stored.assert_readable(&client).await;
+        let rpc = cluster.account_rpc(number % 3, &account);
+        let found = until("a local read", || get(&rpc, &stored.id, local(Bytes::new()))).await;
+        assert!(found.feature_map.as_ref() == Some(&stored.map), "damaged bytes were served");
+    }
+    for (number, stored) in maps.iter().enumerate() {
+        stored.file(&cluster.nodes()[number % 3].data_dir).await;
+    }
+    assert_eq!(cluster.process_ids().unwrap(), processes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_loses_only_the_damaged_map_until_it_is_uploaded_again() {
+    let mut cluster = one_node().await;
+    let (account, dir) = (cluster.account(1).await.unwrap(), cluster.nodes()[0].data_dir.clone());
+    let client = client(&cluster, &account).await.with_deadline(LIVENESS_MAX);
+    let damaged = StoredMap::new(&client, 1).await;
+    let (kept, twin) = (StoredMap::new(&client, 2).await, StoredMap::new(&client, 2).await);
+    client.delete_anchor(twin.id.as_str()).await.unwrap();
+    kept.assert_readable(&client).await;
+    // After the purge the log has no copy of a map, and after the restart no cache has one.
+    purge(&mut cluster).await;
+    restart(&mut cluster, 0).await;
+    kept.assert_readable(&client).await;
+
+    flip_a_bit(&damaged.file(&dir).await);
+    damaged.assert_lost(&client).await;
+    kept.assert_readable(&client).await;
+    let later = StoredMap::new(&client, 3).await;
+
+    cluster.kill(0).unwrap();
+    fs::remove_dir_all(dir.join("state")).unwrap();
+    cluster.restart(0).unwrap();
+    cluster.wait_ready(&[0]).await.unwrap();
+    damaged.assert_lost(&client).await;
+    for stored in [kept, later, StoredMap::new(&client, 4).await] {
+        stored.assert_readable(&client).await;
+    }
+
+    let (id, feature_map) = (damaged.id.clone(), Some(damaged.map.clone()));
+    let upload = v1::SetFeatureMapRequest { id, feature_map, ..Default::default() };
+    client.set_feature_map(upload).await.unwrap();
+    damaged.assert_readable(&client).await;
+    damaged.file(&dir).await;
+}
