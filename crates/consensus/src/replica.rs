@@ -85,6 +85,8 @@ pub struct Replica {
     machine_ended: tokio::sync::Mutex<Option<oneshot::Receiver<()>>>,
     /// Held while a received snapshot is checked against the log and installed.
     installing: tokio::sync::Mutex<()>,
+    /// When the last chunk of a snapshot arrived, by the monotonic clock.
+    last_chunk_time: Mutex<Option<Duration>>,
     shared: Arc<MachineShared>,
     applied: watch::Receiver<Applied>,
     proposer: Proposer,
@@ -324,6 +326,7 @@ impl Replica {
             elections: parts.elections.clone(),
             quorum_lost_in: AtomicU64::default(),
             appended_term: AtomicU64::default(),
+            last_chunk_time: Mutex::new(None),
             is_active: AtomicBool::default(),
             is_idle: AtomicBool::default(),
         });
@@ -648,20 +651,6 @@ impl Replica {
                 row::decode_anchor(value).map(|anchor| visit(Arc::new(anchor))).map_err(damaged)
             }
             row::RowKey::Operation(..) | row::RowKey::FeatureMap(_) | row::RowKey::Claim(_) => {
-                Ok(ControlFlow::Continue(()))
-            }
-        })
-    }
-
-    /// Visits the ids of stored anchors and aliases of a range in order until `visit` breaks.
-    pub(crate) fn scan_ids(
-        &self,
-        range: KeyRange,
-        visit: &mut dyn FnMut(AnchorId) -> ControlFlow<()>,
-    ) -> Result<(), StateError> {
-        self.scan_rows(range, &mut |key, _| match key {
-            row::RowKey::Anchor(id) | row::RowKey::Claim(id) => Ok(visit(id)),
-            row::RowKey::Operation(..) | row::RowKey::FeatureMap(_) => {
                 Ok(ControlFlow::Continue(()))
             }
         })

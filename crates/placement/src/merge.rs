@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use anchorhold_model::apply::split::weight;
 use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
 
 use crate::plan::{explain, settle};
@@ -103,7 +104,7 @@ fn is_small(survey: &Survey<'_>, entry: &ShardEntry) -> bool {
     let (status, config) = (&entry.status, survey.config);
     let bytes_max = config.merge_bytes_max.min(config.split_bytes / 2);
     let load_max = config.merge_load_max.min(config.split_load / 2);
-    status.bytes < bytes_max
+    weight(status.bytes, status.map_bytes.unwrap_or(0)) < bytes_max
         && status.load < load_max
         && status.anchors < config.split_anchors / 2
         && !is_paired(survey, entry)

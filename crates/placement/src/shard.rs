@@ -1,5 +1,6 @@
 //! One shard as a plan sees it: what it needs, and the pieces that operators are made of.
 
+use anchorhold_model::apply::split::weight;
 use anchorhold_model::{NodeId, ReplicaRole};
 
 use crate::plan::rank;
@@ -250,7 +251,9 @@ impl<'a> Shard<'a> {
         if self.survey.view.is_split_postponed(status.shard_id) {
             return None;
         }
-        let is_large = config.split_bytes < status.bytes || config.split_anchors < status.anchors;
+        // Until its maps are counted, all of its bytes may be maps.
+        let weight_min = weight(status.bytes, status.map_bytes.unwrap_or(status.bytes));
+        let is_large = config.split_bytes < weight_min || config.split_anchors < status.anchors;
         // Aliases are not counted as anchors: they show as more bytes than one anchor can have.
         let has_aliases = || {
             let aliases = anchorhold_model::KeyRange::of_aliases(status.range.start.account());

@@ -194,6 +194,7 @@ fn read_shard(words: &[&str]) -> ShardStatus {
         is_joint: false,
         leader: None,
         bytes: 0,
+        map_bytes: Some(0),
         anchors: 0,
         load: 0,
         change_time: Timestamp(0),
@@ -208,6 +209,7 @@ fn read_shard(words: &[&str]) -> ShardStatus {
         };
         match name {
             "size" => shard.bytes = value.parse::<u64>().unwrap() * MIB,
+            "maps" => shard.map_bytes = value.parse::<u64>().ok().map(|maps| maps * MIB),
             "anchors" => shard.anchors = value.parse().unwrap(),
             "load" => shard.load = value.parse().unwrap(),
             "led" => shard.lead_time = Timestamp(value.parse().unwrap()),

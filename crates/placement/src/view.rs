@@ -94,6 +94,9 @@ pub struct ShardStatus {
     pub leader: Option<NodeId>,
     /// Bytes of its records.
     pub bytes: u64,
+    /// How many of them are feature maps that weigh less for splits and merges; `None` while that is
+    /// being counted.
+    pub map_bytes: Option<u64>,
     /// Anchors in it.
     pub anchors: u64,
     /// Requests per second.

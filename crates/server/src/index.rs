@@ -14,6 +14,7 @@ mod build_queue;
 pub mod contents;
 mod forest;
 mod lists;
+mod map_sizes;
 mod positions;
 mod projections;
 mod radio;
@@ -492,6 +493,13 @@ impl ShardIndex {
         }
         ids.truncate(count_max);
         ids
+    }
+
+    /// The bytes of the stored feature maps; `None` unless the index is built and at this revision.
+    pub(crate) fn map_bytes(&self, revision: u64) -> Option<u64> {
+        let contents = self.contents.lock();
+        let is_current = !contents.is_building() && self.reached.borrow().revision == revision;
+        is_current.then(|| contents.maps.total_bytes())
     }
 
     /// How many anchors have an audience; 0 while it is being built.

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, RegionSpec};
 
-use crate::report::{DeliveryReport, LinksReport, ReportDifference, ReportMark};
+use crate::report::{DeliveryReport, LinksReport, ReportDifference, ReportExtension, ReportMark};
 
 pub use self::encoding::{DecodeError, decode, encode};
 
@@ -185,6 +185,8 @@ pub enum NodeReply {
     Delivery(DeliveryReport),
     /// To `CheckCatalog`.
     CheckRequested,
+    /// To `Status`, if a replica's report has an extension. Needs format 7.
+    ExtendedStatus(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>),
 }
 
 /// Where a replica's log ends.

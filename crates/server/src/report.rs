@@ -133,6 +133,24 @@ pub struct ReplicaReport {
     pub bytes: u64,
     /// The shard as known here.
     pub descriptor: ShardDescriptor,
+    /// Sent beside the report, because the encoding of a released type is fixed.
+    #[serde(skip)]
+    pub extension: ReportExtension,
+}
+
+/// What format 7 adds to a [`ReplicaReport`]. Before that format it is the default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportExtension {
+    /// How many of the bytes stored are feature maps; `None` while they are being counted.
+    pub map_bytes: Option<u64>,
+    /// Whether a chunk of a snapshot has arrived within `placement.operator_ms_max`.
+    pub has_recent_chunk: bool,
+}
+
+impl Default for ReportExtension {
+    fn default() -> Self {
+        Self { map_bytes: Some(0), has_recent_chunk: false }
+    }
 }
 
 /// What the node that leads the catalog has seen over time.
@@ -199,6 +217,22 @@ pub struct ReportDifference {
 }
 
 impl ReportDifference {
+    /// The extensions that must be sent beside it: those that are not the default.
+    pub(crate) fn extensions(&self) -> Vec<(ShardId, ReportExtension)> {
+        let all = self.report.replicas.iter().map(|(shard, replica)| (*shard, replica.extension));
+        all.filter(|(_, extension)| *extension != ReportExtension::default()).collect()
+    }
+
+    /// Puts back the extensions that were sent beside it.
+    pub(crate) fn with_extensions(mut self, extensions: &[(ShardId, ReportExtension)]) -> Self {
+        for (shard, extension) in extensions {
+            if let Some(replica) = self.report.replicas.get_mut(shard) {
+                Arc::make_mut(replica).extension = *extension;
+            }
+        }
+        self
+    }
+
     /// The whole report, if this is a difference from `known` or from nothing.
     fn apply(mut self, known: Option<&Known>) -> Option<Known> {
         if let Some(base) = self.base {

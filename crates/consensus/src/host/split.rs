@@ -8,14 +8,17 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_model::apply::split::split_key;
+use anchorhold_model::apply::split::weighted_split_key;
+use anchorhold_model::row::RowKey;
 use anchorhold_model::{
-    Command, Epoch, Key, KeyRange, OperationId, Outcome, Rejection, RequestId, ShardDescriptor,
-    ShardId, Write,
+    Command, Epoch, Key, OperationId, Outcome, Rejection, RequestId, ShardDescriptor, ShardId,
+    Write,
 };
+use anchorhold_storage::StateError;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::error::ProposeError;
+use crate::format::{damaged, keys};
 use crate::host::Host;
 use crate::replica::Replica;
 use crate::seams::BoxFuture;
@@ -139,22 +142,41 @@ fn split(
     })
 }
 
-/// The key in the middle of a shard's anchors and aliases.
+/// The key in the middle of a shard's anchors and aliases, by their weight.
 async fn middle_of(host: &Host, replica: &Arc<Replica>) -> Result<Option<Key>, SplitError> {
     let (done, found) = tokio::sync::oneshot::channel();
     let scanned = Arc::clone(replica);
     let work = move || {
-        let mut keys: Vec<Key> = Vec::new();
-        let result = scanned.scan_ids(KeyRange::FULL, &mut |id| {
-            keys.push(id.key());
-            ControlFlow::Continue(())
-        });
-        drop(done.send(result.map(|()| split_key(&keys))));
+        drop(done.send(map_sizes(&scanned).map(|sizes| weighted_split_key(&sizes))));
     };
     host.parts().seams.offload.spawn(Box::new(work)).await;
     let unreadable = |reason: String| SplitError::Unreadable { reason };
     let found = found.await.map_err(|error| unreadable(error.to_string()))?;
     found.map_err(|error| unreadable(error.to_string()))
+}
+
+/// The keys of a shard's anchors and aliases in order, each with the bytes of its map. No map is read.
+fn map_sizes(replica: &Replica) -> Result<Vec<(Key, u64)>, StateError> {
+    let (start, end) = keys::records(replica.state().descriptor.range);
+    let mut sizes: Vec<(Key, u64)> = Vec::new();
+    let mut failed: Option<StateError> = None;
+    replica.shared().state.skim(&start[..]..&end[..], &mut |key, value| {
+        match RowKey::parse(&key[1..]) {
+            Ok(RowKey::Anchor(id) | RowKey::Claim(id)) => sizes.push((id.key(), 0)),
+            Ok(RowKey::FeatureMap(id)) => {
+                if let Some(last) = sizes.last_mut().filter(|last| last.0 == id.key()) {
+                    last.1 = value.bytes() as u64;
+                }
+            }
+            Ok(RowKey::Operation(..)) => {}
+            Err(error) => {
+                failed = Some(damaged(error));
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(())
+    })?;
+    failed.map_or(Ok(sizes), Err)
 }
 
 /// Waits until the replica here has counted, and the others had as much time.

@@ -69,8 +69,8 @@ const FULL_RETRY_PAUSE: Duration = Duration::from_secs(1);
 const DOWN_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How long the response to a request for a vote counts.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest transfer of one snapshot file: 64 MiB at 20 kB/s. One that stands still ends far sooner.
-pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Longest transfer of one snapshot file: 1 GiB at 20 kB/s. One that stands still ends far sooner.
+pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(16 * 3_600);
 /// A transfer in which nothing moves for longer is over.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for the sender, whose flow control window opens only once in eight chunks.

@@ -1,4 +1,5 @@
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use anchorhold_model::ShardDescriptor;
 use anchorhold_proto::peer_v1::SnapshotChunk;
@@ -32,6 +33,12 @@ fn first_contradiction(
 }
 
 impl Replica {
+    /// The time since the last chunk of a snapshot arrived; `None` if none has since the replica opened.
+    pub fn last_chunk_age(&self) -> Option<Duration> {
+        let time = *self.last_chunk_time.lock();
+        time.map(|time| self.seams.clock.monotonic().saturating_sub(time))
+    }
+
     /// Whether Raft takes in what it is sent. While it waits for the disk it reads nothing, and would keep
     /// every copy of what comes again and again.
     pub(crate) fn takes_messages(&self) -> bool {
@@ -196,6 +203,7 @@ impl Replica {
             let written =
                 self.seams.offload.blocking(|| receiver.write_at(chunk.offset, &chunk.data));
             written.map_err(|error| Status::internal(error.to_string()))?;
+            *self.last_chunk_time.lock() = Some(self.seams.clock.monotonic());
             if chunk.last {
                 return Ok(());
             }

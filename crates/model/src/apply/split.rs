@@ -2,6 +2,12 @@ use super::overlay::Overlay;
 use super::{Records, RowTotals};
 use crate::{Command, Key, KeyRange, Outcome, Rejection, ShardId, ShardState, id::CELL_KEY_MASK};
 
+/// For splits and merges, so many bytes of a feature map count as one. Maps are stored apart from the
+/// rows, so they add little to a shard's snapshots and nothing to its indexes.
+const MAP_BYTES_PER_WEIGHT: u64 = 16;
+/// What an anchor without a map weighs in the choice of a split key: about its row's bytes.
+const ANCHOR_WEIGHT: u64 = 400;
+
 impl<R: Records> Overlay<'_, R> {
     /// The refusal of a command that was routed by bounds that are no more.
     pub(super) fn stale_epoch(&self) -> Outcome {
@@ -66,6 +72,25 @@ impl<R: Records> Overlay<'_, R> {
         shard.bytes = shard.bytes.saturating_sub(bytes);
         Ok(outcome)
     }
+}
+
+/// The size by which a shard is split or merged, if `map_bytes` of its `bytes` are feature maps.
+pub fn weight(bytes: u64, map_bytes: u64) -> u64 {
+    let map_bytes = map_bytes.min(bytes);
+    bytes - map_bytes + map_bytes / MAP_BYTES_PER_WEIGHT
+}
+
+/// As [`split_key`], for distinct keys with the bytes of their maps: it halves their [`weight`], or their
+/// number if one of them weighs too much for that.
+pub fn weighted_split_key(anchors: &[(Key, u64)]) -> Option<Key> {
+    let mut keys = Vec::with_capacity(anchors.len());
+    for &(key, map_bytes) in anchors {
+        keys.extend((0..=map_bytes / MAP_BYTES_PER_WEIGHT / ANCHOR_WEIGHT).map(|_| key));
+    }
+    split_key(&keys).or_else(|| {
+        keys.dedup();
+        split_key(&keys)
+    })
 }
 
 /// Where to cut a range so that of these keys, which are in order and may repeat, at least a quarter

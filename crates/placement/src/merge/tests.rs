@@ -121,3 +121,30 @@ fn by_default_only_the_schedulers_own_splits_are_undone() {
     assert_eq!([1, 2, 3].map(|marked| merged(4, marked)), [None, Some(2), Some(3)]);
     assert_eq!(merged(0, 2), None);
 }
+
+#[test]
+fn a_map_counts_a_sixteenth_for_splits_and_merges() {
+    let config = PlacementConfig {
+        merges: true,
+        balance_band_permille: 1_000,
+        ..PlacementConfig::default()
+    };
+    for (size, expected) in [
+        ("size=65", Some(Reason::SplitSize)),
+        ("size=1000 maps=999", None),
+        ("size=1000 maps=990", Some(Reason::SplitSize)),
+        ("size=1040 maps=1040", Some(Reason::SplitSize)),
+        ("size=330 maps=330", None),
+        ("size=300 maps=299", Some(Reason::Merge)),
+        ("size=300 maps=unknown", None),
+        ("size=1040 maps=unknown", Some(Reason::SplitSize)),
+    ] {
+        let text = format!(
+            "{SIX}s1 c1 n1* n2 n3 size=1 range=0..5\ns2 c1 n1 n2* n3 {size} anchors=999 range=5..9"
+        );
+        let planned = plan(&view_of(&text, &config), &config, Timestamp(1_000_000_000), 1);
+        let mut reasons = planned.operators.iter().map(|operator| operator.reason);
+        let found = reasons.find(|reason| matches!(reason, Reason::SplitSize | Reason::Merge));
+        assert_eq!(found, expected, "{size}");
+    }
+}

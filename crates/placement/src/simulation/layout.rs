@@ -216,6 +216,7 @@ fn shard(number: u64, count: u64, region: u64, nodes: &[NodeId], bytes: u64) -> 
         is_joint: false,
         leader: nodes.first().copied(),
         bytes,
+        map_bytes: Some(0),
         anchors: bytes / 400,
         load: SHARD_LOAD,
         change_time: Timestamp(0),

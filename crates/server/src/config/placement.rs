@@ -35,8 +35,8 @@ pub struct PlacementSettings {
     /// unavailable, leaders are spread over the other zones. If the list is empty, leaders are spread
     /// over all zones.
     pub leader_zones: Vec<String>,
-    /// An operator (a scheduled change of a shard) is canceled if it takes longer than this. A copy to
-    /// the paired region gets a second more for each 20 kB.
+    /// An operator (a scheduled change of a shard) is canceled if it takes longer than this. One whose
+    /// snapshot keeps arriving, or that copies to the paired region, gets a second more for each 20 kB.
     pub operator_ms_max: u64,
     /// At most this many operators run at once.
     pub operators_max: usize,
@@ -55,7 +55,8 @@ pub struct PlacementSettings {
     /// The requests per second that one node can serve as a leader. The scheduler uses it to compute the
     /// cluster's headroom. It does not limit requests.
     pub load_max: u64,
-    /// A shard is split when its records take more than this many bytes. 0 turns splitting by size off.
+    /// A shard is split when its records take more than this many bytes. From data format 7 on, a feature
+    /// map counts as a sixteenth of its bytes, here and in `merge_bytes_max`. 0 turns splitting by size off.
     pub split_bytes: u64,
     /// A shard is split when it has more than this many anchors. 0 turns splitting by count off.
     pub split_anchors: u64,

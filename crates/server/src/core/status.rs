@@ -5,11 +5,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anchorhold_consensus::{BrokenReplica, Replica, Role};
+use anchorhold_consensus::{BrokenReplica, FORMAT_7, Replica, Role};
 use anchorhold_model::ShardId;
+use anchorhold_model::ShardState;
 
 use super::Core;
-use crate::report::{NodeReport, ReplicaReport, ReportDifference, ReportMark};
+use crate::report::{NodeReport, ReplicaReport, ReportDifference, ReportExtension, ReportMark};
 
 const RELOAD_FAILING: &str = "its configuration cannot be reloaded, so the last good one stays in \
                               use; its log and `anchorhold config check` say why";
@@ -57,7 +58,7 @@ impl Core {
             replicas: replicas
                 .map(|replica| {
                     let load = self.load.rate(&*self.clock, replica.shard_id());
-                    (replica.shard_id(), Arc::new(report_replica(&replica, load)))
+                    (replica.shard_id(), Arc::new(report_replica(self, &replica, load)))
                 })
                 .chain(broken)
                 .collect(),
@@ -112,7 +113,7 @@ impl Core {
     }
 }
 
-fn report_replica(replica: &Replica, load: u64) -> ReplicaReport {
+fn report_replica(core: &Core, replica: &Replica, load: u64) -> ReplicaReport {
     let status = replica.status();
     let state = replica.state();
     ReplicaReport {
@@ -134,7 +135,21 @@ fn report_replica(replica: &Replica, load: u64) -> ReplicaReport {
         anchors: state.anchors,
         bytes: state.bytes,
         descriptor: state.descriptor.clone(),
+        extension: report_extension(core, replica, &state),
     }
+}
+
+fn report_extension(core: &Core, replica: &Replica, state: &ShardState) -> ReportExtension {
+    if !core.host.protocol().has_format(FORMAT_7) {
+        return ReportExtension::default();
+    }
+    let map_bytes = match state.anchors {
+        0 => Some(0),
+        _ => core.indexes.shard(replica.shard_id()).and_then(|it| it.map_bytes(state.revision)),
+    };
+    let age_ms_max = u128::from(core.placement.operator_ms_max);
+    let has_recent_chunk = replica.last_chunk_age().is_some_and(|age| age.as_millis() < age_ms_max);
+    ReportExtension { map_bytes, has_recent_chunk }
 }
 
 fn report_broken(broken: BrokenReplica) -> ReplicaReport {
@@ -157,5 +172,6 @@ fn report_broken(broken: BrokenReplica) -> ReplicaReport {
         anchors: 0,
         bytes: 0,
         descriptor: broken.descriptor,
+        extension: ReportExtension::default(),
     }
 }

@@ -13,6 +13,7 @@ use anchorhold_model::{Anchor, AnchorId, Changes, Key, OperationId, RequestId, T
 use anchorhold_storage::StateError;
 
 use super::forest::{ForestKey, Snapshot};
+use super::map_sizes::{self, MapSizes};
 use super::positions::{Location, Positions, PositionsBuild};
 use super::projections::{ProjectionBuild, Projections, Scanned};
 use super::radio::{self, RadioIndex, RadioTags};
@@ -28,6 +29,8 @@ pub struct Contents {
     expiries: Expiries,
     /// Of all stored rows, expired ones included. Empty until the index is built.
     pub(super) radio: RadioIndex,
+    /// Of all stored rows too. Empty until the index is built.
+    pub(super) maps: MapSizes,
     operations: VecDeque<KeptOperation>,
     /// Dedup entries erased while the records are scanned: the scan may have met them before.
     erased: BTreeSet<(AnchorId, OperationId)>,
@@ -70,6 +73,7 @@ pub struct Loaded {
     positions: Positions,
     expiries: Expiries,
     radio: RadioIndex,
+    maps: MapSizes,
     operations: Vec<KeptOperation>,
 }
 
@@ -77,6 +81,7 @@ pub struct Loaded {
 struct Place {
     location: Location,
     radio: RadioTags,
+    map_bytes: Option<u32>,
     expire_time: Option<Timestamp>,
 }
 
@@ -107,6 +112,7 @@ impl Contents {
             positions: Positions::new(config, Projections::Unused),
             expiries: Expiries::default(),
             radio: RadioIndex::default(),
+            maps: MapSizes::default(),
             operations: VecDeque::new(),
             erased: BTreeSet::new(),
             pending: Some(BTreeMap::new()),
@@ -169,6 +175,7 @@ impl Contents {
         self.positions = loaded.positions;
         self.expiries = loaded.expiries;
         self.radio = loaded.radio;
+        self.maps = loaded.maps;
         // Entries that were applied during the scan are newer than what it saw, or the same.
         let met: BTreeSet<KeptOperation> = self.operations.iter().copied().collect();
         let erased = std::mem::take(&mut self.erased);
@@ -335,6 +342,7 @@ impl Contents {
         }
         let tags = place.as_mut().map(|place| std::mem::take(&mut place.radio));
         self.radio.set(id.key(), tags.unwrap_or_default());
+        self.maps.set(id, place.as_ref().and_then(|place| place.map_bytes));
         let expire_time = place.as_ref().and_then(|place| place.expire_time);
         self.expiries.set(id, expire_time);
         let place = place.filter(|_| expire_time.is_none_or(|time| shard_time < time));
@@ -370,7 +378,7 @@ impl Loaded {
         is_projected: bool,
     ) -> Result<Self, StateError> {
         let mut positions = PositionsBuild::new(config, is_projected);
-        let mut expiries = Expiries::default();
+        let (mut expiries, mut maps) = (Expiries::default(), MapSizes::default());
         let (mut radio, mut operations) = (RadioIndex::default(), Vec::new());
         source.scan(
             &mut |anchor| {
@@ -378,6 +386,7 @@ impl Loaded {
                     positions.add(frame, &anchor);
                     expiries.set(anchor.id, anchor.expire_time);
                     radio.set(anchor.id.key(), radio::tags_of(&anchor));
+                    maps.set(anchor.id, map_sizes::bytes_of(&anchor));
                 }
             },
             &mut |id, operation, time| operations.push(KeptOperation::new(id, operation, time)),
@@ -385,14 +394,15 @@ impl Loaded {
         let positions = positions
             .finish()
             .map_err(|error| StateError::Damaged { reason: error.to_string() })?;
-        Ok(Self { positions, expiries, radio, operations })
+        Ok(Self { positions, expiries, radio, maps, operations })
     }
 }
 
 impl Place {
     fn of(anchor: &Anchor, is_projected: bool) -> Self {
         let (location, radio) = (Location::of(anchor, is_projected), radio::tags_of(anchor));
-        Self { location, radio, expire_time: anchor.expire_time }
+        let map_bytes = map_sizes::bytes_of(anchor);
+        Self { location, radio, map_bytes, expire_time: anchor.expire_time }
     }
 }
 

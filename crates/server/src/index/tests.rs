@@ -593,3 +593,23 @@ fn a_listing_of_one_creator_has_only_that_creators_candidates() {
     let rest = KeyRange { start: own[4].key(), end: None };
     assert_eq!(index.candidate_ids(rest, &filter, 99), own[4..]);
 }
+
+#[test]
+fn the_bytes_of_maps_follow_changes_during_and_after_a_build() {
+    let hosted = |item: u32, bytes: usize| {
+        let map = anchorhold_model::FeatureMap::new("mine".to_owned(), &vec![0; bytes]);
+        let mut hosted = Anchor::clone(&anchor(item, 48.0, None));
+        hosted.feature_map = Some(map.summary());
+        Arc::new(hosted)
+    };
+    let mut bench = Bench::new();
+    bench.open(vec![hosted(1, 100), hosted(2, 20), hosted(3, 3)]);
+    let index = bench.indexes.shard(SHARD).unwrap();
+    bench.put(1, &hosted(1, 500));
+    assert_eq!(index.map_bytes(1), None);
+    bench.run_work();
+    assert_eq!(index.map_bytes(1), Some(523));
+    bench.put(2, &anchor(2, 48.0, None));
+    bench.apply(3, &[(hosted(1, 0).id, None)]);
+    assert_eq!((index.map_bytes(2), index.map_bytes(3)), (None, Some(3)));
+}

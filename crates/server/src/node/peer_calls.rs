@@ -48,7 +48,14 @@ impl Calls {
 
 async fn serve(core: &Arc<Core>, request: NodeRequest) -> NodeReply {
     match request {
-        NodeRequest::Status { known } => NodeReply::Status(Box::new(core.report_since(known))),
+        NodeRequest::Status { known } => {
+            let difference = Box::new(core.report_since(known));
+            let extensions = difference.extensions();
+            match extensions.is_empty() {
+                true => NodeReply::Status(difference),
+                false => NodeReply::ExtendedStatus(difference, extensions),
+            }
+        }
         NodeRequest::ReleaseBallast => NodeReply::BallastReleased(core.release_ballast()),
         NodeRequest::IsRenewing => NodeReply::IsRenewing(core.renewal_claim.is_made()),
         NodeRequest::LastIndexes { shards } => {

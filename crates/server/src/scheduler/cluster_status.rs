@@ -197,6 +197,9 @@ impl Core {
         let question = NodeRequest::Status { known: asked.mark() };
         match self.ask_node(node, &question, timeout).await {
             Ok(NodeReply::Status(difference)) => self.known_reports.answer(&asked, *difference),
+            Ok(NodeReply::ExtendedStatus(difference, extensions)) => {
+                self.known_reports.answer(&asked, difference.with_extensions(&extensions))
+            }
             Ok(_) | Err(_) => None,
         }
     }

@@ -15,8 +15,8 @@ use crate::scheduler::cluster_status::Survey;
 /// How long a switchover that copies nothing may take, in milliseconds. It is then planned anew, from the
 /// members, the nodes and the home as they are by then.
 const SWITCHOVER_MS_MAX: u64 = 20_000;
-/// The lowest rate at which a shard is expected to reach the paired region: 20 kB/s. Many snapshots share
-/// that link.
+/// The lowest rate at which a shard is expected to reach a new replica: 20 kB/s. Many snapshots may share
+/// a link.
 const COPY_BYTES_PER_MS_MIN: u64 = 20;
 
 /// Why an operator is given up; `None` if it goes on.
@@ -65,8 +65,9 @@ pub(super) fn why_hopeless(
     Some(format!("a merge needs every replica, and the one on {missing} is unavailable"))
 }
 
-/// The extra time of an operator that copies a shard to the paired region, in milliseconds. It gets none
-/// if the leader has not reached the target to create the replica, or if a voter needs an operator.
+/// The extra time of an operator that copies a shard, in milliseconds. It gets that while its snapshot
+/// keeps arriving, unless the shard has lost a voter since it was planned. A copy to the paired region also
+/// gets it while it waits for the link, if the target has created the replica and all voters are up.
 fn copy_time_ms(record: &OperatorRecord, survey: &Survey, catalog: &CatalogState) -> u64 {
     let operator = &record.operator;
     let Some(shard) = catalog.shards.get(&operator.shard_id) else { return 0 };
@@ -79,7 +80,17 @@ fn copy_time_ms(record: &OperatorRecord, survey: &Survey, catalog: &CatalogState
     let is_copying = operator.reason == Reason::MissingLearner
         && operator.added().any(has_replica)
         && shard.voters().all(|voter| is_up(voter.node_id) && has_replica(voter.node_id));
-    if !is_copying {
+    let is_receiving = |node: NodeId| match survey.reports.contains_key(&node) {
+        true => replica_on(node).is_some_and(|it| it.extension.has_recent_chunk),
+        false => is_up(node),
+    };
+    let is_live = |node: NodeId| {
+        let state = catalog.nodes.get(&node).map(|it| it.state);
+        !matches!(state, None | Some(NodeState::Down | NodeState::Removed)) && has_replica(node)
+    };
+    let is_advancing = operator.newcomers().any(is_receiving)
+        && operator.live_voters <= shard.voters().filter(|voter| is_live(voter.node_id)).count();
+    if !is_copying && !is_advancing {
         return 0;
     }
     let sizes = shard.voters().filter_map(|voter| replica_on(voter.node_id)).map(|it| it.bytes);
@@ -272,6 +283,29 @@ mod tests {
         set_state(&mut found, 2, NodeState::Up);
         found.reports.get_mut(&NodeId(3)).unwrap().replicas.remove(&SOURCE);
         assert!(is_given_up(&found, &record, 700_000), "the target was never reached");
+    }
+
+    #[test]
+    fn a_move_of_a_large_shard_goes_on_while_its_snapshot_arrives() {
+        const HOUR_MS: u64 = 3_600_000;
+        let (mut found, record) = growing();
+        let shard = found.catalog.shards[&TARGET].clone();
+        let report = |found: &mut Survey, node: u64, has_recent_chunk: bool| {
+            let mut held = replica(&shard, node, node == 1);
+            (held.bytes, held.extension.has_recent_chunk) = (1 << 30, has_recent_chunk);
+            found.reports.get_mut(&NodeId(node)).unwrap().replicas.insert(TARGET, Arc::new(held));
+        };
+        report(&mut found, 2, false);
+        report(&mut found, 3, false);
+        assert!(is_given_up(&found, &record, HOUR_MS), "nothing arrives");
+        report(&mut found, 3, true);
+        set_state(&mut found, 2, NodeState::Decommissioning);
+        assert!(!is_given_up(&found, &record, 14 * HOUR_MS));
+        assert!(is_given_up(&found, &record, 16 * HOUR_MS), "it begins again and again");
+        found.reports.remove(&NodeId(3));
+        assert!(!is_given_up(&found, &record, HOUR_MS), "one report is late");
+        set_state(&mut found, 2, NodeState::Down);
+        assert!(is_given_up(&found, &record, HOUR_MS), "a repair waits");
     }
 
     #[test]

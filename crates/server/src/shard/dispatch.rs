@@ -523,6 +523,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
         Ok(NodeReply::Shard(reply)) => reply,
         Ok(
             NodeReply::Status(_)
+            | NodeReply::ExtendedStatus(..)
             | NodeReply::BallastReleased(_)
             | NodeReply::Operated(_)
             | NodeReply::Digested(_)

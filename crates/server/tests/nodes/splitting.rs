@@ -7,6 +7,7 @@ use std::time::Duration;
 use anchorhold_model::catalog::{CatalogCommand, Operator, Reason, Step};
 use anchorhold_model::{Epoch, Key, KeyRange, ShardId, Timestamp};
 use anchorhold_proto::admin_v1::ExplainPlanRequest;
+use anchorhold_proto::v1;
 use anchorhold_server::NodeConfig;
 use anchorhold_server::core::Core;
 
@@ -99,6 +100,28 @@ async fn the_plan_says_which_shard_waits_before_it_is_split_again() {
     }
     assert_eq!(shards(&core(&cluster, 0)).await.unwrap().len(), 2);
     read_all(&cluster, 2, &key, &ids).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_hears_how_many_bytes_of_a_replica_are_maps() {
+    let mut cluster = Cluster::start_with(3, quick).await;
+    let key = cluster.account("one", 1).await;
+    for id in write(&cluster, &key, 2, 1).await {
+        let map = v1::FeatureMap { format: "mine".to_owned(), content: vec![7_u8; 50_000].into() };
+        let set = v1::SetFeatureMapRequest { id, feature_map: Some(map), ..Default::default() };
+        cluster.anchors(0, &key).set_feature_map(set).await.unwrap();
+    }
+    for node in 0..3 {
+        let core = core(&cluster, node);
+        eventually("three replicas report both maps", || async {
+            let survey = core.survey().await;
+            let replicas = survey.reports.values().flat_map(|report| report.replicas.values());
+            let count = replicas.filter(|it| it.extension.map_bytes == Some(100_000)).count();
+            (count == 3).then_some(())
+        })
+        .await;
+    }
     cluster.stop_all().await;
 }
 

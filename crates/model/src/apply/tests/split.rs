@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::apply::split::split_key;
+use crate::apply::split::{split_key, weighted_split_key};
 use crate::{AnchorId, Epoch, Key, ShardDescriptor, ShardId};
 
 const CHILD: ShardId = ShardId(9);
@@ -135,6 +135,16 @@ fn the_middle_is_a_cells_border_where_that_is_fair() {
     assert_eq!(gap(&one_cell, split_key(&one_cell[..2])), 1);
     assert_eq!(split_key(&one_cell[..1]), None);
     assert_eq!(split_key(&[]), None);
+}
+
+#[test]
+fn the_split_key_halves_the_maps_unless_one_outweighs_the_rest() {
+    let keys = keys_of_one_cell(9);
+    let cut = |maps: usize| {
+        let sizes = std::iter::repeat_n(800_000, maps).chain(std::iter::repeat(0));
+        gap(&keys, weighted_split_key(&Vec::from_iter(keys.iter().copied().zip(sizes))))
+    };
+    assert_eq!([0, 1, 2, 4, 9].map(cut), [4, 4, 1, 2, 4]);
 }
 
 #[test]

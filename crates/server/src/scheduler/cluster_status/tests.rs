@@ -27,6 +27,7 @@ pub(crate) fn replica(descriptor: &ShardDescriptor, node: u64, leads: bool) -> R
         anchors: 1,
         bytes: 1,
         descriptor: descriptor.clone(),
+        extension: crate::report::ReportExtension::default(),
     }
 }
 
