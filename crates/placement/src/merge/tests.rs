@@ -5,6 +5,10 @@ use crate::plan::tests::{SIX, check_with};
 use crate::testing::view_of;
 use crate::{PlacementConfig, Reason, Refusal, WhyNot, plan};
 
+/// Nodes between which no replica can be moved for balance.
+const NODES: &str =
+    "n1 north/a capacity=9000\nn2 north/b capacity=9000\nn3 north/c capacity=9000\n";
+
 #[test]
 fn small_neighbours_merge_only_if_asked_and_on_the_same_nodes() {
     let shards = "s1 c1 n1* n2 n3 size=1 range=0..5\ns2 c1 n1 n2* n6 size=1 range=5..9\n\
@@ -112,7 +116,7 @@ fn by_default_only_the_schedulers_own_splits_are_undone() {
             balance_band_permille: 1_000,
             ..PlacementConfig::default()
         };
-        let mut view = view_of(&format!("{SIX}{shards}"), &config);
+        let mut view = view_of(&format!("{NODES}{shards}"), &config);
         view.allow_merge(ShardId(marked));
         let planned = plan(&view, &config, Timestamp(1_000_000_000), 1);
         let merge = planned.operators.iter().find(|it| it.reason == Reason::Merge);
@@ -140,7 +144,7 @@ fn a_map_counts_a_sixteenth_for_splits_and_merges() {
         ("size=1040 maps=unknown", Some(Reason::SplitSize)),
     ] {
         let text = format!(
-            "{SIX}s1 c1 n1* n2 n3 size=1 range=0..5\ns2 c1 n1 n2* n3 {size} anchors=999 range=5..9"
+            "{NODES}s1 c1 n1* n2 n3 size=1 range=0..5\ns2 c1 n1 n2* n3 {size} anchors=999 range=5..9"
         );
         let planned = plan(&view_of(&text, &config), &config, Timestamp(1_000_000_000), 1);
         let mut reasons = planned.operators.iter().map(|operator| operator.reason);

@@ -68,7 +68,7 @@ async fn small_neighbours_are_merged_until_one_is_left() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: waits for the scheduler to split and merge a shard"]
 async fn by_default_the_scheduler_merges_what_it_has_split_and_nothing_else() {
-    let mut cluster = Cluster::start_with(1, |config| {
+    let mut cluster = Cluster::start_with(3, |config| {
         by_itself(config);
         config.placement.merges = false;
     })
@@ -88,11 +88,13 @@ async fn by_default_the_scheduler_merges_what_it_has_split_and_nothing_else() {
         epoch: core.catalog().shards[&founded[1]].epoch,
         steps: vec![Step::Split],
         reason: Reason::SplitSize,
-        live_voters: 1,
+        live_voters: 3,
     };
     let (operators, deadline) = (vec![operator], Timestamp(u64::MAX));
-    start(&core, CatalogCommand::StartOperators { operators, deadline }).await;
+    let split = CatalogCommand::StartOperators { operators, deadline };
     eventually("the scheduler's split is undone", || async {
+        // Another operator may be in its way. Its epoch lets it take effect once.
+        start(&core, split.clone()).await;
         (!core.catalog().merged_shards.is_empty()).then_some(())
     })
     .await;
