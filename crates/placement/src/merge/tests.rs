@@ -6,8 +6,12 @@ use crate::testing::view_of;
 use crate::{PlacementConfig, Reason, Refusal, WhyNot, plan};
 
 /// Nodes between which no replica can be moved for balance.
-const NODES: &str =
-    "n1 north/a capacity=9000\nn2 north/b capacity=9000\nn3 north/c capacity=9000\n";
+const NODES: &str = "
+n1 north/a capacity=9000
+n2 north/b capacity=9000
+n3 north/c capacity=9000
+c1 zonal home=north
+";
 
 #[test]
 fn small_neighbours_merge_only_if_asked_and_on_the_same_nodes() {
