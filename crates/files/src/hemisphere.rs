@@ -38,7 +38,7 @@ pub(crate) fn columns(names: &[String], coordinates: [usize; 2]) -> Vec<(usize, 
         (Field::Latitude, coordinates[0], NORTH_SOUTH.as_slice()),
         (Field::Longitude, coordinates[1], EAST_WEST.as_slice()),
     ];
-    let mut found = Vec::new();
+    let mut found: Vec<(usize, Option<Field>)> = Vec::new();
     for (column, key) in keys.iter().enumerate() {
         let axis = axes.into_iter().find(|&(field, own, letters)| {
             // If the rest is the name of another column, the hemisphere belongs to that one.
@@ -54,6 +54,10 @@ pub(crate) fn columns(names: &[String], coordinates: [usize; 2]) -> Vec<(usize, 
         if axis.is_some() || ["hemisphere", "hemispheres", "hemi"].contains(&without_number(key)) {
             found.push((column, axis.map(|(field, ..)| field)));
         }
+    }
+    // Alone, these are more often something else, such as a serial number.
+    if found.len() == 1 && ["sn", "we", "ow"].contains(&keys[found[0].0].as_str()) {
+        found.clear();
     }
     found
 }

@@ -138,6 +138,7 @@ fn other_directions_and_references_give_no_sign() {
     for name in ["direction", "wind_dir", "ref", "GPSDestLatitudeRef"] {
         row(name, "S").gives(&[&format!("2: 1 2 3 {name}=S")]);
     }
+    row("S/N", "4711").gives(&["2: 1 2 3 S/N=4711"]).says_nothing();
     row("lat_ref", "WGS84").gives(&["2: 1 2 3 lat_ref=WGS84"]).says("names no hemisphere");
     row("NS,EW", ",W").gives(&["2: 1 -2 3"]).says("NS names no hemisphere");
     row("NS", "S").mapping(|it| it.drop = vec!["NS".into()]).gives(&["2: 1 2 3"]);
