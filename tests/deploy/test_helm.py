@@ -60,7 +60,7 @@ def sources(objects, kind="StatefulSet"):
     return {
         it["name"]: it["secret"]["secretName"] if "secret" in it else it["configMap"]["name"]
         for it in volumes
-        if "emptyDir" not in it
+        if "secret" in it or "configMap" in it
     }
 
 
@@ -124,7 +124,19 @@ class Values(unittest.TestCase):
             self.assertEqual(spec["imagePullPolicy"], "Always")
             self.assertEqual(pod["imagePullSecrets"], [{"name": "login"}])
             self.assertEqual(pod["nodeSelector"], {"disk": "ssd"})
-            self.assertEqual(pod["tolerations"], [{"key": "storage"}])
+            own = template(render(BACKUP), kind)["spec"].get("tolerations", [])
+            self.assertEqual(pod["tolerations"], [*own, {"key": "storage"}])
+
+    def test_the_backup_leaves_a_lost_machine_within_seconds(self) -> None:
+        tolerations = template(render(BACKUP), "Deployment")["spec"]["tolerations"]
+        self.assertEqual(
+            {it["key"]: it["tolerationSeconds"] for it in tolerations},
+            {"node.kubernetes.io/unreachable": 5, "node.kubernetes.io/not-ready": 5},
+        )
+
+    def test_the_notes_wait_for_the_pod_before_init(self) -> None:
+        notes = helm("install", "anchorhold", CHART, "--dry-run=client").partition("NOTES:")[2]
+        self.assertRegex(notes, r"wait .*=Running .*pod/anchorhold-0\n.* anchorhold init")
 
     def test_more_replicas_restart_no_pod(self):
         objects = render("replicas=6")
@@ -372,6 +384,38 @@ class AnotherRelease(unittest.TestCase):
         # The certificate is for another domain.
         with self.assertRaisesRegex(AssertionError, "maps-anchorhold-0.*svc.cluster.local"):
             self.check_config(directory, render(release="maps", namespace="geo"))
+
+    def test_a_hook_refuses_an_upgrade_with_a_wrong_setting(self) -> None:
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.assertIn("not checked", self.run_hook(directory, "").stdout)
+        self.follow_notes(directory, "maps", "-n", "geo", "--set", "clusterDomain=k8s.test")
+        for values in (EVERYTHING, "config="):
+            done = self.run_hook(directory, values)
+            self.assertEqual(done.returncode, 0, done.stderr)
+            self.assertNotIn("not checked", done.stdout)
+        done = self.run_hook(directory, 'config=log_fromat = "json"')
+        self.assertEqual(done.returncode, 2)
+        self.assertIn("log_fromat", done.stderr)
+
+    def run_hook(self, directory: Path, values: str) -> subprocess.CompletedProcess[str]:
+        """Runs the command of the upgrade's hook with its variables and the volumes that exist."""
+        objects, root = self.render(values, "--is-upgrade"), Path(tempfile.mkdtemp(dir=directory))
+        annotations = objects["Job/maps-anchorhold-check"]["metadata"]["annotations"]
+        self.assertEqual(annotations["helm.sh/hook"], "pre-upgrade")
+        spec, variables = container(objects, "Job"), environment(objects, "Job")
+        of_node = environment(objects, pod="maps-anchorhold-0")
+        self.assertLessEqual(variables.items(), of_node.items())
+        mounts = {it["name"]: root / it["mountPath"].lstrip("/") for it in spec["volumeMounts"]}
+        for volume, source in sources(objects, "Job").items():
+            if (directory / "objects" / source).exists():
+                shutil.copytree(directory / "objects" / source, mounts[volume])
+        mounts["config"].mkdir(parents=True)
+        settings = template(objects, "Job")["metadata"]["annotations"]["anchorhold.toml"]
+        (mounts["config"] / "anchorhold.toml").write_text(settings)
+        (root / "anchorhold").symlink_to(BINARY)
+        variables = {name: re.sub("^/", f"{root}/", it) for name, it in variables.items()}
+        variables["PATH"] = f"{root}:{os.defpath}"
+        return subprocess.run(spec["command"], env=variables, capture_output=True, text=True)
 
     def follow_notes(self, directory, release, *flags):
         """Runs the notes' commands. Each secret and config map becomes a folder of `objects`."""

@@ -58,8 +58,7 @@ service:
 clusterDomain: cluster.local
 
 # The nodes' anchorhold.toml: see docs/reference/configuration.md. A change restarts the pods one at a time.
-# No pod starts with a wrong setting, so check the file first (`anchorhold config check FILE`), and
-# pass it with `--set-file config=FILE`.
+# Pass it with `--set-file config=FILE`. An upgrade with a wrong setting fails before it changes anything.
 config: |
   log_format = "json"
 

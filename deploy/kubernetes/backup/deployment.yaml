@@ -11,6 +11,10 @@ spec:
       automountServiceAccountToken: false
       # They would add ANCHORHOLD_* variables.
       enableServiceLinks: false
+      # By default a pod stays on a lost machine for 300 s. A second follower does no harm meanwhile.
+      tolerations:
+        - { key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5 }
+        - { key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5 }
       securityContext:
         runAsNonRoot: true
         runAsUser: 6480

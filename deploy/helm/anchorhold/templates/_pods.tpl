@@ -1,4 +1,4 @@
-{{/* Fields that the nodes' pods and the backup pod share. */}}
+{{/* Fields that all pods share. It reads only .Values. */}}
 {{- define "anchorhold.pod" -}}
 automountServiceAccountToken: false
 # They would add ANCHORHOLD_* variables.

@@ -20,7 +20,13 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      {{- include "anchorhold.pod" . | nindent 6 }}
+      {{- /* By default a pod stays on a lost machine for 300 s. The first toleration that matches counts. */}}
+      {{- $tolerations := list }}
+      {{- range list "unreachable" "not-ready" }}
+      {{- $tolerations = append $tolerations (dict "key" (printf "node.kubernetes.io/%s" .) "operator" "Exists" "effect" "NoExecute" "tolerationSeconds" 5) }}
+      {{- end }}
+      {{- $values := set (omit .Values "tolerations") "tolerations" (concat $tolerations (.Values.tolerations | default list)) }}
+      {{- include "anchorhold.pod" (dict "Values" $values) | nindent 6 }}
       {{- with include "anchorhold.backupServiceAccount" . }}
       serviceAccountName: {{ quote . }}
       {{- end }}
