@@ -19,6 +19,9 @@ use serde::{Deserialize, Serialize};
 /// Removed replicas that a node remembers; who knows less is told everything.
 const GONE_MAX: usize = 1_024;
 
+/// How a notice about accounts that are on a single disk begins.
+pub const UNREPLICATED: &str = "not replicated:";
+
 /// How the cluster's status begins to say that a node cannot fetch an issuer's keys.
 pub fn issuer_fetch_failure(url: &str, audience: &str) -> String {
     format!("cannot fetch the signing keys of issuer {url} (audience {audience})")

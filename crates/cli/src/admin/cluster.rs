@@ -9,6 +9,7 @@ use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::output::{self, Format, bytes, thousands};
 use anchorhold_commands::context::{ClientArgs, Context, lookup, seconds};
 use anchorhold_model::NodeId;
+use anchorhold_server::report::UNREPLICATED;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -250,7 +251,9 @@ pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
             let risks = zone.risks.join("; ");
             let problem =
                 format!("zone {} of region {} cannot be lost now: {risks}", zone.zone, zone.region);
-            let next = "`anchorhold cluster headroom` shows all zones";
+            let cause = view.notices.iter().find(|notice| notice.starts_with(UNREPLICATED));
+            let next =
+                cause.map_or("`anchorhold cluster headroom` shows all zones", String::as_str);
             return Err(Failure::new(Exit::Unhealthy, problem, next).into());
         }
     }

@@ -149,6 +149,16 @@ impl Explainer<'_> {
             };
             group.push(node.node_id);
         }
+        if let ([holder], [spare]) = (holding.as_slice(), others.as_slice())
+            && away.is_empty()
+            && full.is_empty()
+            && self.survey.region_of(*holder) == self.survey.region_of(*spare)
+            && self.survey.catalog.nodes.get(holder).is_some_and(|node| node.wish == Wish::Serve)
+        {
+            return format!(
+                "a shard grows from one replica to three, and {spare} is the only other node"
+            );
+        }
         let unsuitable = format!(
             " in an unsuitable zone or region, or would be over {} % full",
             self.config.target_usage_permille / 10
@@ -173,7 +183,7 @@ mod tests {
 
     use super::*;
     use crate::report::Seen;
-    use crate::scheduler::cluster_status::tests::survey;
+    use crate::scheduler::cluster_status::tests::{survey, with_one_replica};
     use crate::scheduler::view::cluster_view;
 
     fn explain(survey: &Survey, why: WhyNot) -> String {
@@ -189,6 +199,14 @@ mod tests {
         assert_eq!(
             explain(&survey(&[1, 2, 3]), WhyNot::NoRoom),
             "no other node can take the replica (n1, n2, n3 already hold a replica of the shard)"
+        );
+    }
+
+    #[test]
+    fn a_second_node_is_not_called_unsuitable_for_a_shard_with_one_replica() {
+        assert_eq!(
+            explain(&with_one_replica(&["here", "here"]), WhyNot::NoRoom),
+            "a shard grows from one replica to three, and n2 is the only other node"
         );
     }
 

@@ -10,8 +10,10 @@ use anchorhold_proto::convert::time_to_wire;
 
 use super::{Availability, Health, ShardSurvey, Shortfall, Survey, VOTERS};
 use crate::core::quorum::{QuorumLoss, REMEDY, name_shards};
-use crate::report::{NodeReport, ReplicaReport};
+use crate::report::{NodeReport, ReplicaReport, UNREPLICATED};
 use crate::scheduler::lost_nodes::Size;
+
+const PAUSED: &str = "the scheduler is paused and repairs nothing: `anchorhold scheduler resume`";
 
 impl Survey {
     /// How well it is, and why not better, worst first.
@@ -31,16 +33,14 @@ impl Survey {
             (true, true) => Health::Healthy,
         };
         if health != Health::Healthy && self.catalog.scheduler.is_paused {
-            let words =
-                "the scheduler is paused and repairs nothing: `anchorhold scheduler resume`";
-            problems.push(words.to_owned());
+            problems.push(PAUSED.to_owned());
         }
         problems.extend(degraded);
         problems.truncate(PROBLEMS_MAX);
         (health, problems)
     }
 
-    /// Drains, maintenances and decommissions that are in force, and the nodes' warnings about TLS.
+    /// What needs attention and leaves the cluster healthy, such as a drain or a node's warning.
     pub(crate) fn notices(&self) -> Vec<String> {
         let notice = |node: &NodeRecord| {
             let id = node.node_id;
@@ -61,7 +61,43 @@ impl Survey {
             report.tls.warnings.iter().map(move |warning| format!("node {node}: {warning}"))
         });
         let notices = self.nodes().filter_map(notice).chain(warnings).chain(self.links.notices());
-        notices.chain(self.links.delivery.notices()).take(PROBLEMS_MAX).collect()
+        // In a cluster that is not healthy it is among the problems.
+        let is_paused = self.catalog.scheduler.is_paused && self.health().0 == Health::Healthy;
+        let first = self.unreplicated().into_iter().chain(is_paused.then(|| PAUSED.to_owned()));
+        first.chain(notices).chain(self.links.delivery.notices()).take(PROBLEMS_MAX).collect()
+    }
+
+    /// A notice for each region in which shards have one replica, unless the cluster is a single node.
+    fn unreplicated(&self) -> Vec<String> {
+        if self.nodes().count() < 2 {
+            return Vec::new();
+        }
+        let mut by_region = BTreeMap::<&str, BTreeSet<&str>>::new();
+        for shard in self.catalog.shards.values() {
+            if let [only] = shard.replicas.as_slice()
+                && let Some(region) = self.region_of(only.node_id)
+                && let Some(account) = self.catalog.accounts.get(&shard.range.start.account())
+            {
+                by_region.entry(region).or_default().insert(account.name.as_str());
+            }
+        }
+        let notice = |(region, accounts): (&str, BTreeSet<&str>)| {
+            let accounts = Vec::from_iter(accounts);
+            let accounts = words::counted(accounts.len() as u64, "account", &accounts);
+            let cause = match self.nodes().filter(|node| node.region == region).count() {
+                0 | 1 => format!(
+                    "Replicas stay in their region, and region {region} has one node: add two with \
+                     `--region {region}`"
+                ),
+                2 => format!(
+                    "A shard grows from one replica to three, and region {region} has two nodes: add \
+                     a third with `--region {region}`"
+                ),
+                _ => "If this lasts, see `anchorhold plan explain`".to_owned(),
+            };
+            format!("{UNREPLICATED} anchors of {accounts} are on a single disk. {cause}")
+        };
+        by_region.into_iter().map(notice).collect()
     }
 
     /// The shards that cannot commit writes.

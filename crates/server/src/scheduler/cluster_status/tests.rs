@@ -1,4 +1,4 @@
-use anchorhold_model::catalog::CatalogChange;
+use anchorhold_model::catalog::{AccountRecord, AccountState, CatalogChange};
 use anchorhold_model::{Key, Timestamp};
 
 use super::*;
@@ -337,4 +337,54 @@ fn beside_a_sick_disk_only_its_own_node_may_stop() {
     let mut found = survey(&[1, 2, 3]);
     found.reports.values_mut().for_each(|report| report.troubles = vec![Trouble::DiskAlmostFull]);
     assert_eq!(at_risk(&found), [0; 3]);
+}
+
+#[test]
+fn a_paused_scheduler_is_a_notice_in_a_healthy_cluster() {
+    let mut found = survey(&[1, 2, 3]);
+    Arc::make_mut(&mut found.catalog).scheduler.is_paused = true;
+    assert!(found.notices()[0].contains("anchorhold scheduler resume"));
+}
+
+/// A node in each of these regions, and the account "maps", whose shard is on the first node alone.
+pub(crate) fn with_one_replica(regions: &[&str]) -> Survey {
+    let mut found = survey(&[1, 2, 3]);
+    let catalog = Arc::make_mut(&mut found.catalog);
+    for (index, node) in catalog.nodes.values_mut().enumerate() {
+        match regions.get(index) {
+            Some(region) => node.region = (*region).to_owned(),
+            None => node.state = NodeState::Removed,
+        }
+    }
+    let mut shard = catalog.shards[&ShardId(1)].clone();
+    shard.replicas.truncate(1);
+    catalog.absorb(&CatalogChange::Account(AccountRecord {
+        account: shard.range.start.account(),
+        name: "maps".to_owned(),
+        class: DEFAULT_CLASS,
+        state: AccountState::Active,
+        keys: Vec::new(),
+        create_time: Timestamp(0),
+    }));
+    catalog.absorb(&CatalogChange::Shard(shard.clone()));
+    for (node, report) in &mut found.reports {
+        report.replicas.remove(&ShardId(1));
+        if *node == NodeId(1) {
+            report.replicas.insert(ShardId(1), Arc::new(replica(&shard, 1, true)));
+        }
+    }
+    found
+}
+
+#[test]
+fn an_account_on_one_disk_of_several_is_named_with_the_cause() {
+    assert_eq!(
+        with_one_replica(&["here", "eu", "eu"]).notices(),
+        [
+            "not replicated: anchors of 1 account (maps) are on a single disk. Replicas stay in their \
+          region, and region here has one node: add two with `--region here`"
+        ]
+    );
+    assert!(with_one_replica(&["here", "here"]).notices()[0].contains("add a third"));
+    assert!(with_one_replica(&["here"]).notices().is_empty());
 }
