@@ -25,6 +25,7 @@ mod ports;
 pub mod preflight;
 mod health;
 mod process_metrics;
+mod readyz_layer;
 mod reload;
 pub mod system;
 mod tls;

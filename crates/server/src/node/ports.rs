@@ -28,6 +28,7 @@ use tonic_web::GrpcWebLayer;
 use tower::util::option_layer;
 
 use super::health::Health;
+use super::readyz_layer::ReadyzLayer;
 use super::{console, cors};
 use crate::api::middleware::{auth_layer, connect, status_layer};
 use crate::api::{
@@ -214,6 +215,7 @@ async fn serve_clients(
     let served = client_server(config.limits.connection_requests_max)
         .layer(option_layer(cors::layer(&config.cors_origins)))
         .layer(console::layer(&config, console))
+        .layer(ReadyzLayer::ClientPort(Arc::clone(door.core())))
         .layer(connect::layer())
         .layer(GrpcWebLayer::new())
         .layer(status_layer::layer(Arc::clone(&door.core().clock), request_time_max))
@@ -251,6 +253,7 @@ pub(super) async fn serve_peers(core: Arc<Core>, listener: Listening) {
         .http2_max_pending_accept_reset_streams(Some(PEER_STREAMS_MAX as usize))
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(PEER_KEEP_ALIVE_TIMEOUT))
+        .layer(ReadyzLayer::PeerPort)
         .add_service(core.host.peer_service())
         .serve_with_incoming(listener.connections)
         .await;

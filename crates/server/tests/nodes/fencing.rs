@@ -109,6 +109,7 @@ async fn assert_salvages(cluster: &Cluster, key: &str, anchor: &v1::Anchor) {
         routes.unwrap().into_inner().nodes.into_iter().map(|node| node.address).collect();
     assert_eq!(addresses, [node(cluster, 0).addresses().client.to_string()]);
     assert!(readyz(node(cluster, 0)).await.contains(" 503 "));
+    assert_eq!(crate::readiness::readyz_status(node(cluster, 0).addresses().client).await, 503);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,8 @@ use anchorhold_server::{DiskConfig, NodeConfig, NodeError, Stores};
 use anchorhold_storage::fs::FileSystem;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
+use tonic::transport::Endpoint;
+use tower::ServiceExt as _;
 
 use crate::cluster::{Cluster, Running, config, eventually, geo};
 
@@ -95,4 +97,22 @@ async fn a_shard_that_loses_its_quorum_takes_no_node_out_of_rotation() {
     })
     .await;
     assert_eq!(core.unready(), None);
+}
+
+/// The HTTP status of `/readyz` over HTTP/2.
+pub(crate) async fn readyz_status(address: SocketAddr) -> u16 {
+    let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
+    let request = hyper::Request::get("/readyz").body(tonic::body::Body::empty()).unwrap();
+    channel.oneshot(request).await.unwrap().status().as_u16()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_client_port_tells_the_readiness_and_the_peer_port_does_not() {
+    let mut cluster = Cluster::start(1).await;
+    let addresses = cluster.nodes[0].as_ref().unwrap().addresses();
+    let is_ready =
+        || async { get(addresses.client, "/readyz").await.filter(|it| it.contains(" 200 ")) };
+    eventually("it is ready", is_ready).await;
+    assert_eq!(readyz_status(addresses.peer).await, 404);
+    cluster.stop_all().await;
 }
