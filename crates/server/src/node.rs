@@ -56,6 +56,7 @@ use self::listen::{Listen, Listening};
 use self::listeners::Listeners;
 use self::peer_calls::Calls;
 use self::ports::Probes;
+use self::waiting::WaitCause;
 use crate::auth::Access;
 use crate::config::NodeConfig;
 use crate::core::disk::Disk;
@@ -160,8 +161,11 @@ impl Node {
         let registration = registration(&config, &bound.addresses());
         let consensus_seams = seams.consensus(&stores, random.random());
         let (snapshots, exit) = (Arc::clone(&stores.snapshots), Arc::clone(&seams.exit));
-        let identified = identify(&config, &data_dir, &registration, &consensus_seams, &mut random);
-        let (bound, identified) = waiting::refuse_during(bound, &probes.phase, identified).await;
+        let cause = WaitCause::default();
+        let joining =
+            identify(&config, &data_dir, &registration, &consensus_seams, &mut random, &cause);
+        let (bound, identified) =
+            waiting::refuse_during(bound, &probes.phase, &cause, joining).await;
         let (identity, peers) = identified?;
         let derived = Listeners::new(&config.limits, &seams.offload, &seams.clock);
         let calls = Calls::default();
@@ -454,6 +458,7 @@ async fn identify(
     registration: &NodeRegistration,
     seams: &Seams,
     random: &mut StdRng,
+    cause: &WaitCause,
 ) -> Result<(Identity, Vec<(NodeId, String)>), NodeError> {
     if let Some(identity) = data_dir.identity()? {
         if config.bootstrap.is_some() {
@@ -467,7 +472,8 @@ async fn identify(
         return Ok((identity, peers));
     }
     let instance = data_dir.instance(random.random())?;
-    let joined = bootstrap::join_or_create(config, data_dir, instance, registration, seams).await?;
+    let joined =
+        bootstrap::join_or_create(config, data_dir, instance, registration, seams, cause).await?;
     let (identity, peers, format) = if let Some(joined) = joined {
         let Joined { identity, peers, failovers, format, .. } = joined;
         if !failovers.is_empty() {

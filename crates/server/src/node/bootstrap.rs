@@ -20,6 +20,7 @@ use futures::future::join_all;
 use tokio::sync::watch;
 
 use super::data_dir::DataDir;
+use super::waiting::WaitCause;
 use crate::config::NodeConfig;
 use crate::error::NodeError;
 
@@ -35,6 +36,7 @@ pub(super) async fn join_or_create(
     instance: u128,
     registration: &NodeRegistration,
     seams: &Seams,
+    cause: &WaitCause,
 ) -> Result<Option<Joined>, NodeError> {
     if config.bootstrap.is_some() {
         return Ok(None);
@@ -68,6 +70,7 @@ pub(super) async fn join_or_create(
             Ok(joined) => return Ok(Some(joined)),
             Err(error) => error,
         };
+        cause.update(&error.reasons);
         let now = seams.clock.monotonic();
         if !timeout.is_zero() && timeout < now.saturating_sub(begun) {
             return Err(error.into());
@@ -76,7 +79,7 @@ pub(super) async fn join_or_create(
             .as_ref()
             .is_none_or(|(at, why)| *why != error.reasons || *at + WARNING_PAUSE < now)
         {
-            tracing::warn!(%error, "cannot join the cluster yet; retrying");
+            tracing::warn!(%error, hint = cause.message(), "cannot join the cluster yet; retrying");
             warned = Some((now, error.reasons));
         }
         tokio::time::sleep(JOIN_PAUSE).await;

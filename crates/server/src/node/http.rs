@@ -13,6 +13,7 @@ use axum::routing::get;
 use metrics::{counter, gauge};
 use tokio::sync::watch;
 
+use super::waiting::WaitCause;
 use crate::core::quorum::QuorumLoss;
 use crate::core::{Core, catalog_lag, isolation};
 use crate::telemetry::{self, name};
@@ -23,7 +24,7 @@ pub(super) enum Phase {
     /// It reads its log and its state, and loads snapshots.
     Opening,
     /// It belongs to no cluster yet.
-    WaitingToJoin,
+    WaitingToJoin(WaitCause),
     Serving(Arc<Core>),
 }
 
@@ -40,7 +41,7 @@ async fn ready(State(phase): State<watch::Receiver<Phase>>) -> Response {
     let phase = phase.borrow().clone();
     let unready = match phase {
         Phase::Opening => Some("this node is reading its data directory".to_owned()),
-        Phase::WaitingToJoin => Some(super::waiting::PROBLEM.to_owned()),
+        Phase::WaitingToJoin(cause) => Some(cause.message().to_owned()),
         Phase::Serving(core) => core.unready(),
     };
     match unready {
@@ -51,7 +52,7 @@ async fn ready(State(phase): State<watch::Receiver<Phase>>) -> Response {
 
 async fn render(State(phase): State<watch::Receiver<Phase>>) -> Response {
     let phase = phase.borrow().clone();
-    gauge!(name::WAITING_TO_JOIN).set(u8::from(matches!(phase, Phase::WaitingToJoin)));
+    gauge!(name::WAITING_TO_JOIN).set(u8::from(matches!(phase, Phase::WaitingToJoin(_))));
     let Phase::Serving(core) = phase else { return page("") };
     let lags = crate::scheduler::last_sync::gauges::publish(&core);
     let ((), usage) = tokio::join!(lags, crate::scheduler::usage::metrics(&core));
