@@ -141,8 +141,10 @@ impl MethodMetrics {
 }
 
 /// Upper bounds of latency buckets, in seconds.
-const SECONDS: [f64; 15] =
-    [0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0];
+const SECONDS: [f64; 18] = [
+    0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0,
+    20.0, 60.0, 120.0,
+];
 /// Upper bounds of count buckets.
 const ITEMS: [f64; 8] = [1.0, 2.0, 4.0, 8.0, 16.0, 64.0, 256.0, 1024.0];
 
@@ -164,6 +166,8 @@ pub mod name {
     pub const AUDIT_EVENTS_TOTAL: &str = "anchorhold_audit_events_total";
     /// Counter by result.
     pub const ISSUER_FETCHES_TOTAL: &str = "anchorhold_oidc_key_fetches_total";
+    /// Gauge.
+    pub const ISSUERS_FAILING: &str = "anchorhold_oidc_issuers_failing";
     /// Counter by kind.
     pub const FORWARDED_TOTAL: &str = "anchorhold_forwarded_total";
     /// Histogram.
@@ -254,6 +258,8 @@ pub mod name {
     pub const MERGES_TOTAL: &str = "anchorhold_shard_merges_total";
     /// Gauge.
     pub const OPERATORS: &str = "anchorhold_scheduler_operators_open";
+    /// Gauge.
+    pub const SCHEDULER_PAUSED: &str = "anchorhold_scheduler_paused";
     /// Counter.
     pub const SWEPT_TOTAL: &str = "anchorhold_swept_rows_total";
     /// Gauge by region.
@@ -488,6 +494,8 @@ fn describe_lifecycle() {
     );
     gauge!(name::ISOLATED, "1 while this node reaches no quorum of any shard, and is not ready");
     gauge!(name::PEER_UNREACHABLE, "1 while that node has not answered this one for 4 s");
+    gauge!(name::SCHEDULER_PAUSED, "1 while the scheduler is paused, as this node knows");
+    gauge!(name::ISSUERS_FAILING, "Trusted OIDC issuers whose keys this node cannot fetch");
     gauge!(name::PURGE_FAILING, "1 if the last purge of this node has failed");
     counter!(
         name::LOG_LINES_DROPPED_TOTAL,
@@ -512,14 +520,14 @@ fn describe_regions() {
     use metrics::describe_gauge as gauge;
     gauge!(
         name::REGION_SYNC_LAG,
-        "Age of the last sync time of a paired region's accounts; set in the region that keeps the copy"
+        "Age of the last sync time of a paired region's accounts; set in both regions of the pair"
     );
     gauge!(
         name::ACCOUNT_SYNC_LAG,
-        "Age of the last sync time of an account, by number; set in the region that keeps the copy"
+        "Age of the last sync time of an account, by number; set in both regions of the pair"
     );
     gauge!(
         name::SHARDS_WITHOUT_COPY,
-        "Shards of a paired region that have no copy; set in the region that keeps the copy"
+        "Shards of a paired region that have no copy; set in both regions of the pair"
     );
 }

@@ -15,4 +15,6 @@ pub(crate) struct SyncState {
     pub(crate) confirmed: Mutex<BTreeMap<(ShardId, ReplicaId), Timestamp>>,
     /// The gauges that the last scrape set.
     pub(crate) gauges: Mutex<BTreeSet<GaugeKey>>,
+    /// The last sync time behind each lag that the last scrape set.
+    pub(crate) scraped_times: Mutex<BTreeMap<GaugeKey, Timestamp>>,
 }

@@ -61,6 +61,14 @@ async fn render(State(phase): State<watch::Receiver<Phase>>) -> Response {
     gauge!(name::CONFIG_RELOAD_FAILING)
         .set(u8::from(core.is_reload_failing.load(Ordering::Relaxed)));
     gauge!(name::PURGE_FAILING).set(u8::from(core.purge_problem.lock().is_some()));
+    gauge!(name::SCHEDULER_PAUSED).set(u8::from(core.catalog().scheduler.is_paused));
+    let failing = core.key_sets.failures().len();
+    gauge!(name::ISSUERS_FAILING).set(u32::try_from(failing).unwrap_or(u32::MAX));
+    // Prometheus sees a counter's first increase only if it has scraped the 0 before it.
+    counter!(name::AUDIT_EVENTS_TOTAL, "result" => "lost").increment(0);
+    for result in ["found", "not_found"] {
+        counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(0);
+    }
     page(&usage)
 }
 
