@@ -191,8 +191,9 @@ class Localization:
     complete: bool
     linked: list[LinkedAnchor] = field(default_factory=list)
     linked_truncated: bool = False
-    # Only the requests of a `Resolver` get these.
-    _evidence: bytes = field(default=b"", repr=False, compare=False)
+    # Only the requests of a `Resolver` get these. The evidence is no field, because `asdict` would
+    # return its bytes, which JSON cannot hold.
+    _evidence = b""
     _progress: float = field(default=0.0, repr=False, compare=False)
     _hint: ResolverHint | None = field(default=None, repr=False, compare=False)
 
@@ -345,7 +346,7 @@ def _read_found(found: pb.LocalizedAnchor) -> LocalizedAnchor:
 
 
 def read_response(response: pb.LocalizeResponse) -> Localization:
-    return Localization(
+    result = Localization(
         anchors=[_read_found(found) for found in response.anchors],
         misses=[
             Miss(
@@ -368,7 +369,8 @@ def read_response(response: pb.LocalizeResponse) -> Localization:
             for it in response.linked
         ],
         linked_truncated=response.linked_truncated,
-        _evidence=response.evidence,
         _progress=response.progress,
         _hint=_HINTS.get(response.hint),
     )
+    object.__setattr__(result, "_evidence", response.evidence)
+    return result
