@@ -518,3 +518,160 @@ tests:
         eval_time: 10m
         exp_samples:
           - { value: 1, labels: '{alertname="AnchorholdPurgeFailing", instance="a"}' }
+
+  - name: the copy's region is lost at 2m, and the serving region reports it
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'up{job="anchorhold", instance="b", node_zone="south"}'
+        values: 1 1 0x20
+      - series: 'anchorhold_region_sync_lag_seconds{job="anchorhold", instance="b", region="north"}'
+        values: 0.8 0.8 stale
+      - series: 'anchorhold_region_shards_without_copy{job="anchorhold", instance="b", region="north"}'
+        values: 0 0 stale
+      - series: 'anchorhold_region_sync_lag_seconds{job="anchorhold", instance="a", region="north"}'
+        values: 0.8 0.8 60+60x20
+      - series: 'anchorhold_region_shards_without_copy{job="anchorhold", instance="a", region="north"}'
+        values: 0 0 4x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdZoneLost", node_zone="south"}' }
+          - { value: 1, labels: '{alertname="AnchorholdPairLagging", region="north"}' }
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdZoneLost", node_zone="south"}' }
+          - { value: 1, labels: '{alertname="AnchorholdNodeDown", instance="b", node_zone="south"}' }
+          - { value: 1, labels: '{alertname="AnchorholdPairLagging", region="north"}' }
+          - { value: 1, labels: '{alertname="AnchorholdShardWithoutCopy", region="north"}' }
+
+  - name: one node that does not reach the copy is no lagging pair
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_region_sync_lag_seconds{job="anchorhold", instance="a", region="north"}'
+        values: 0.8x20
+      - series: 'anchorhold_region_shards_without_copy{job="anchorhold", instance="a", region="north"}'
+        values: 0x20
+      - series: 'anchorhold_region_sync_lag_seconds{job="anchorhold", instance="b", region="north"}'
+        values: 60+60x20
+      - series: 'anchorhold_region_shards_without_copy{job="anchorhold", instance="b", region="north"}'
+        values: 4x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: []
+
+  - name: one node keeps restarting, and another restarts three times
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'process_start_time_seconds{job="anchorhold", instance="a"}'
+        values: 0+60x10
+      - series: 'process_start_time_seconds{job="anchorhold", instance="b"}'
+        values: 0 60 120 180x7
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdNodeRestarting", instance="a"}' }
+
+  - name: the scheduler stays paused
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_scheduler_paused{job="anchorhold", instance="a"}'
+        values: 1x70
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 59m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 60m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdSchedulerPaused"}' }
+
+  - name: a shard pauses briefly, and from 5m on under changing leaders
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_shards_paused{job="anchorhold", instance="a"}'
+        values: 1 1 0 0 0 1 1 1 0x5
+      - series: 'anchorhold_shards_paused{job="anchorhold", instance="b"}'
+        values: 0x7 1x5
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdShardsPaused"}' }
+
+  - name: one disk has 34 % free, and another 36 %
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_disk_free_bytes{job="anchorhold", instance="a"}'
+        values: 34x20
+      - series: 'anchorhold_disk_used_bytes{job="anchorhold", instance="a"}'
+        values: 66x20
+      - series: 'anchorhold_disk_free_bytes{job="anchorhold", instance="b"}'
+        values: 36x20
+      - series: 'anchorhold_disk_used_bytes{job="anchorhold", instance="b"}'
+        values: 64x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdDiskSpaceLow", instance="a"}' }
+
+  - name: an issuer is down, and an audit event is lost at 5m
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_oidc_issuers_failing{job="anchorhold", instance="a"}'
+        values: 1x10
+      - series: 'anchorhold_audit_events_total{job="anchorhold", instance="a", result="lost"}'
+        values: 0x4 1x5
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdIssuerKeyFetchFailing", instance="a"}' }
+          - { value: 1, labels: '{alertname="AnchorholdAuditEventsLost", instance="a"}' }
+
+  - name: one node repairs its maps, and another does not and is late with its scrub
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x200
+      - series: 'anchorhold_maps_damaged{job="anchorhold", instance="a"}'
+        values: 2x15
+      - series: 'anchorhold_maps_damaged{job="anchorhold", instance="b"}'
+        values: 2 1 0x13
+      - series: 'anchorhold_scrub_overdue_seconds{job="anchorhold", instance="a"}'
+        values: 60+60x15
+      - series: 'anchorhold_scrub_overdue_seconds{job="anchorhold", instance="b"}'
+        values: 0x15
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdMapsDamaged", instance="a"}' }
+          - { value: 1, labels: '{alertname="AnchorholdScrubOverdue", instance="a"}' }

@@ -77,6 +77,17 @@ groups:
             `--join`.
           runbook: docs/operate/operations.md#add-replace-and-remove-nodes
 
+      # A move to TLS takes three restarts.
+      - alert: AnchorholdNodeRestarting
+        expr: changes(process_start_time_seconds{job=~"anchorhold.*"}[15m]) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes."
+          remedy: >-
+            Read the end of its log from before a restart. If that names no cause, check its memory limit and
+            its liveness probe.
+          runbook: docs/operate/troubleshooting.md#a-node-exits-with-code-70
+
       - alert: AnchorholdNodeCutOff
         expr: anchorhold_node_isolated > 0
         for: 1m
@@ -134,6 +145,28 @@ groups:
             or disk space in the other zones.
           runbook: docs/operate/operations.md#when-a-node-or-zone-fails
 
+      - alert: AnchorholdSchedulerPaused
+        expr: max by (job) (anchorhold_scheduler_paused) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The scheduler has been paused for an hour, and repairs nothing."
+          remedy: >-
+            Run `anchorhold scheduler resume`.
+          runbook: docs/operate/operations.md#inspect-and-steer-the-scheduler
+
+      # Without the instance, which changes with a shard's leader.
+      - alert: AnchorholdShardsPaused
+        expr: sum by (job) (anchorhold_shards_paused) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Shards that refuse new data until their logs shrink: {{ $value }}."
+          remedy: >-
+            `anchorhold cluster status` names the shards and their nodes. Check the free space and the speed of
+            those disks.
+          runbook: docs/operate/troubleshooting.md#a-disk-is-full
+
       - alert: AnchorholdCallsFailing
         expr: |-
           sum by (job) (rate(anchorhold_rpc_server_calls_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|RESOURCE_EXHAUSTED|INTERNAL"}[5m]))
@@ -149,19 +182,20 @@ groups:
 
   - name: anchorhold-regions
     rules:
+      # The best view counts, because a node that is cut off sees no copy.
       - alert: AnchorholdPairLagging
-        expr: max by (job, region) (anchorhold_region_sync_lag_seconds) > 10
+        expr: min by (job, region) (anchorhold_region_sync_lag_seconds >= 0) > 10
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "A failover of region {{ $labels.region }} could lose the last {{ $value | humanizeDuration }} of writes."
           remedy: >-
             `anchorhold region status --accounts` shows what lags. Check the link between the regions and the
-            disks of the copy. If the region is lost, decide on a failover.
+            disks of the copy. If the serving region is lost, decide on a failover.
           runbook: docs/operate/disaster-recovery.md#a-paired-region-is-lost
 
       - alert: AnchorholdShardWithoutCopy
-        expr: max by (job, region) (anchorhold_region_shards_without_copy) > 0
+        expr: min by (job, region) (anchorhold_region_shards_without_copy >= 0) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -173,6 +207,18 @@ groups:
 
   - name: anchorhold-nodes
     rules:
+      - alert: AnchorholdDiskSpaceLow
+        expr: |-
+          anchorhold_disk_free_bytes / (anchorhold_disk_free_bytes + anchorhold_disk_used_bytes) < 0.35
+            unless anchorhold_disk_state > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Only {{ $value | humanizePercentage }} of the disk space of {{ $labels.instance }} is free."
+          remedy: >-
+            Enlarge the disk or add nodes. Compactions, purges and repairs need the room.
+          runbook: docs/operate/sizing.md#size-a-cluster
+
       - alert: AnchorholdDiskAlmostFull
         expr: anchorhold_disk_state == 1
         for: 1m
@@ -262,6 +308,26 @@ groups:
             `anchorhold account quota set`.
           runbook: docs/operate/quotas.md#when-a-quota-is-used-up
 
+      - alert: AnchorholdIssuerKeyFetchFailing
+        expr: anchorhold_oidc_issuers_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot fetch the signing keys of an OIDC issuer."
+          remedy: >-
+            `anchorhold cluster status` names the issuer and the error. Until it is fixed, the node learns of no
+            new or withdrawn key.
+          runbook: docs/operate/security.md#while-the-issuer-is-down
+
+      - alert: AnchorholdAuditEventsLost
+        expr: increase(anchorhold_audit_events_total{result="lost"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has lost audit events in the last hour."
+          remedy: >-
+            Check that the audit log's file can be written, and that its disk has room and keeps up.
+          runbook: docs/operate/security.md#audit-log
+
   - name: anchorhold-backup
     rules:
       # The second half fires for a day after a follower was last scraped.
@@ -315,6 +381,27 @@ groups:
           remedy: >-
             Its log names the shard, and `anchorhold shard compare SHARD` the node that disagrees. Stop that
             node, keep its directory for a bug report, and replace it.
+          runbook: docs/operate/troubleshooting.md#data-is-damaged
+
+      - alert: AnchorholdMapsDamaged
+        expr: anchorhold_maps_damaged > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has feature maps that are damaged or missing, and not repaired: {{ $value }}."
+          remedy: >-
+            Check that the other replicas run. If none has an intact copy, run `anchorhold backup restore
+            --maps-only`.
+          runbook: docs/operate/troubleshooting.md#data-is-damaged
+
+      - alert: AnchorholdScrubOverdue
+        expr: anchorhold_scrub_overdue_seconds > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The scrub of {{ $labels.instance }} is {{ $value | humanizeDuration }} overdue, so damage may go unnoticed."
+          remedy: >-
+            Check the disk's speed, the scrub's settings, and whether the node keeps restarting.
           runbook: docs/operate/troubleshooting.md#data-is-damaged
 
       - alert: AnchorholdPurgeFailing

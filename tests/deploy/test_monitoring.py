@@ -21,6 +21,51 @@ DASHBOARD = json.loads((ROOT / "deploy/grafana/anchorhold.json").read_text())
 # A metric's name, and its labels or matchers.
 SERIES = re.compile(r"\b((?:anchorhold|process)_\w+)(?:\{([^}]*)\})?")
 LABEL = re.compile(r'(\w+)(?:=~?|!=|!~)"')
+# For each fault: the series of the nodes that are left, and the values of panels. None is no data.
+FAULTS: dict[str, tuple[dict[str, float], dict[str, float | None]]] = {
+    "a lost zone": (
+        {"up": 1, "anchorhold_cluster_health": 1, "anchorhold_shards_without_quorum": 0},
+        {"Cluster health": 1, "Shards without quorum": 0},
+    ),
+    "a lost quorum": (
+        {"up": 1, "anchorhold_shards_without_quorum": 3},
+        {"Cluster health": 2, "Shards without quorum": 3},
+    ),
+    "a lost serving region": (
+        {"anchorhold_region_shards_without_copy": 0, "anchorhold_region_sync_lag_seconds": 90},
+        {"Lag of paired regions": 90},
+    ),
+    "a lost copy": ({"anchorhold_region_shards_without_copy": 4}, {"Lag of paired regions": -1}),
+    "all nodes down": ({"up": 0}, {"Cluster health": 2, "Shards without quorum": None}),
+    "all nodes starting": ({"up": 1}, {"Cluster health": None, "Shards without quorum": None}),
+}
+
+
+class Dashboard(unittest.TestCase):
+    def test_no_tile_is_green_without_data(self) -> None:
+        # Grafana gives a tile without data the colour of its first step.
+        for tile in (it for it in DASHBOARD["panels"] if it["type"] == "stat"):
+            steps = tile["fieldConfig"]["defaults"]["thresholds"]["steps"]
+            self.assertEqual(steps[0]["color"], "text", tile["title"])
+
+    def test_the_panels_show_each_fault(self) -> None:
+        panels = {it["title"]: it for it in DASHBOARD["panels"]}
+        tests = []
+        for name, (series, shown) in FAULTS.items():
+            given = [{"series": f'{it}{{job="$job"}}', "values": str(series[it])} for it in series]
+            checks = [
+                {
+                    "expr": panels[title]["targets"][0]["expr"],
+                    "exp_samples": [] if value is None else [{"labels": "{}", "value": value}],
+                }
+                for title, value in shown.items()
+            ]
+            tests.append(
+                {"name": name, "interval": "1m", "input_series": given, "promql_expr_test": checks}
+            )
+        path = Path(self.enterContext(tempfile.TemporaryDirectory())) / "panels.yml"
+        path.write_text(yaml.safe_dump({"tests": tests}))
+        run("promtool", "test", "rules", path)
 
 
 class Monitoring(unittest.TestCase):
