@@ -18,6 +18,7 @@ use futures::stream::{self, BoxStream};
 use metrics::{counter, gauge};
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::confinement;
@@ -33,6 +34,10 @@ use crate::telemetry::name;
 
 /// Time without events after which a progress mark is sent.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// In this header a client that cannot send pings asks for a shorter time, so that it notices a frozen
+/// node sooner. The response has the time that applies.
+const HEADER_PROGRESS_MS: &str = "anchorhold-progress-ms";
+const SILENCE_MIN: Duration = Duration::from_secs(1);
 /// How long a client may leave a response unread before what was fetched for it is dropped.
 const UNREAD_MAX: Duration = Duration::from_secs(1);
 /// When a client that found no room may come back.
@@ -56,6 +61,8 @@ struct Opening {
     holder: Holder,
     /// For the first response.
     deadline: Deadline,
+    /// Time between progress marks.
+    silence: Duration,
 }
 
 service! {
@@ -75,6 +82,7 @@ impl Watches {
         &self,
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<ResponseStream>, Status> {
+        let silence = silence_of(request.metadata());
         let work = |call: Call, request: v1::WatchRequest| async move {
             let account = call.account()?;
             let cluster_id = call.core.host.identity().cluster_id;
@@ -83,7 +91,7 @@ impl Watches {
             call.confine(&mut spec.filter)?;
             confinement::check_region(&call, spec.space, spec.region.as_ref())?;
             let holder = Holder::of(&call.caller);
-            let opening = Opening { account, spec, holder, deadline: call.deadline };
+            let opening = Opening { account, spec, holder, deadline: call.deadline, silence };
             let (sender, mut receiver) = mpsc::channel(1);
             tokio::spawn(self.clone().run(opening, sender));
             let broken = || Failure::new(Reason::Internal, "the watch ended without a response");
@@ -93,7 +101,10 @@ impl Watches {
             // From here on the gate counts the bytes.
             Ok(all.map(|next| next.map(|(response, _)| response).map_err(Status::from)).boxed())
         };
-        self.door.call(request, work).await
+        let mut response: Response<ResponseStream> = self.door.call(request, work).await?;
+        let silence_ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
+        response.metadata_mut().insert(HEADER_PROGRESS_MS, silence_ms.into());
+        Ok(response)
     }
 
     /// Serves one stream to its end.
@@ -136,7 +147,7 @@ impl Watches {
     }
 
     async fn stream(&self, opening: Opening, responses: &Responses) -> Result<Infallible, Failure> {
-        let Opening { account, spec, holder, deadline } = opening;
+        let Opening { account, spec, holder, deadline, silence } = opening;
         let events = counter!(name::WATCH_EVENTS_TOTAL);
         let mut watcher = Watcher::start(Arc::clone(&self.polls), account, spec, &deadline).await?;
         let mut response = watcher.mark();
@@ -154,9 +165,14 @@ impl Watches {
             events.increment(response.events.len() as u64);
             room.send(Ok((response, unread)));
             self.door.core.check_unread_of(&holder)?;
-            response = watcher.next(SILENCE_MAX).await?;
+            response = watcher.next(silence).await?;
         }
     }
+}
+
+fn silence_of(headers: &MetadataMap) -> Duration {
+    let asked = headers.get(HEADER_PROGRESS_MS).and_then(|it| it.to_str().ok()?.parse().ok());
+    asked.map_or(SILENCE_MAX, Duration::from_millis).clamp(SILENCE_MIN, SILENCE_MAX)
 }
 
 fn no_room(full: Full) -> Failure {
@@ -167,4 +183,20 @@ fn no_room(full: Full) -> Failure {
         }
     };
     overloaded(reason, message, FULL_PAUSE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_chooses_the_time_between_progress_marks_within_bounds() {
+        let silence_ms = |asked: &str| {
+            let mut headers = MetadataMap::new();
+            headers.insert(HEADER_PROGRESS_MS, asked.parse().unwrap());
+            silence_of(&headers).as_millis()
+        };
+        assert_eq!(["0", "1500", "9000", "soon"].map(silence_ms), [1_000, 1_500, 5_000, 5_000]);
+        assert_eq!(silence_of(&MetadataMap::new()), SILENCE_MAX);
+    }
 }
