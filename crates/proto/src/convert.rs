@@ -35,7 +35,7 @@ pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
 pub use filter::FilterSpec;
 pub use horizontal::HorizontalSpec;
 pub use link::{link_to_wire, links_from_wire};
-pub use localize::{LocalizeSpec, Prior, localize_from_wire};
+pub use localize::{LocalizeSpec, Prior, accuracy_warning, localize_from_wire};
 pub use mask::{EITHER_KEY_PREFIX, map_key};
 pub use query::{
     Criterion, ListSpec, LocateSpec, NearAnchorSpec, NearSpec, Place, ReadLevel, ReadSpec,

@@ -7,7 +7,7 @@ use anchorhold_client::{tilt_warning, v1};
 use anchorhold_device::convert::{landmark_map_to_wire, landmarks_max};
 use anchorhold_localization::{DescriptorKind, Gravity};
 use anchorhold_photos::{BuiltMap, Error, MapConfig, MapSummary, Model, Stage, build_map_at};
-use anchorhold_proto::convert::transform_from_wire;
+use anchorhold_proto::convert::{accuracy_warning, transform_from_wire};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
@@ -117,6 +117,7 @@ pub(crate) async fn run(context: &Context, args: BuildArgs) -> anyhow::Result<()
     let anchor = client.set_feature_map(request).await?.anchor.unwrap_or_default();
     let MapSummary { weak_photos, mut warnings, .. } = summary;
     warnings.extend(tilt.map(|tilt| tilt.replace("the orientation [", "--orientation [")));
+    warnings.extend(accuracy_warning(anchor.accuracy.and_then(|it| it.horizontal_m)));
     let built = Built {
         id: args.id,
         etag: anchor.etag,

@@ -112,6 +112,16 @@ pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, 
     })
 }
 
+/// A warning if an anchor's horizontal accuracy is beyond what a search by position counts.
+pub fn accuracy_warning(horizontal_m: Option<f64>) -> Option<String> {
+    let accuracy_m = horizontal_m.filter(|it| LOCALIZE_ANCHOR_ACCURACY_M_MAX < *it)?;
+    Some(format!(
+        "the anchor's position may be {accuracy_m:.0} m off, and a resolve by position allows for only \
+         {LOCALIZE_ANCHOR_ACCURACY_M_MAX} m of that, so it may miss the anchor: host it with a better fix, \
+         or resolve it by id or with a larger range"
+    ))
+}
+
 fn position_from_wire(prior: v1::PositionPrior) -> Result<NearSpec, FieldError> {
     if !(0.0..=ACCURACY_M_MAX).contains(&prior.accuracy_m) {
         return Err(FieldError::invalid("accuracy_m", "must be in [0, 1,000,000] meters"));

@@ -71,6 +71,26 @@ async fn an_anchor_appears_once_with_its_map_however_often_it_is_hosted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_fix_that_is_too_coarse_for_a_resolve_by_position_is_warned_of() {
+    let (cluster, key) = start().await;
+    for (number, accuracy_m, is_warned) in [(1, 50.0, false), (2, 600.0, true)] {
+        let accuracy = Some(v1::Accuracy { horizontal_m: Some(accuracy_m), vertical_m: None });
+        let request = v1::HostAnchorRequest {
+            anchor: Some(v1::Anchor { accuracy, ..geo(47.0, 8.5, 0.0) }),
+            request_id: request_id(number),
+            ..jpeg_request(&[-10.0, 0.0, 10.0])
+        };
+        let hosted = cluster.localizations(0, &key).host_anchor(request).await;
+        let warnings = hosted.unwrap().into_inner().summary.unwrap().warnings;
+        assert_eq!(
+            warnings.iter().any(|it| it.contains("a better fix")),
+            is_warned,
+            "{warnings:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_narrow_arc_is_warned_of_and_a_map_counts_against_the_quota() {
     let (cluster, key) = start().await;
     let narrow = cluster.localizations(0, &key).host_anchor(jpeg_request(&[-4.0, 0.0, 4.0])).await;

@@ -4,8 +4,8 @@ use anchorhold_consensus::{FORMAT_4, FORMAT_5};
 use anchorhold_device::convert::{MapParts, kind_to_wire};
 use anchorhold_model::{AnchorId, FeatureMap, MapQuality};
 use anchorhold_proto::convert::{
-    anchor_to_wire, feature_map_from_wire, pose_from_wire, read_from_wire, request_id_from_wire,
-    vector_to_wire,
+    accuracy_warning, anchor_to_wire, feature_map_from_wire, pose_from_wire, read_from_wire,
+    request_id_from_wire, vector_to_wire,
 };
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::upright::{set_upright, tilt_warning};
@@ -50,6 +50,7 @@ pub(super) async fn host_anchor(
         summary.warnings.extend(tilt_warning(&pose, down));
         new.draft.pose = pose_from_wire(Some(pose))?;
     }
+    summary.warnings.extend(accuracy_warning(new.draft.accuracy.horizontal_m));
     let id = AnchorId::derive(call.account()?, &new.draft.pose, request_id, 0, 0);
     let earlier = if is_given { hosted_earlier(&call, id, &map).await? } else { None };
     new.map = Some((map, quality(&summary)));
