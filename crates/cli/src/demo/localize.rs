@@ -111,10 +111,14 @@ impl Session {
             );
             let (model, params) = (camera.model().to_string(), camera.params().to_vec());
             let (width, height) = (camera.width(), camera.height());
+            // The scene has z up.
+            let rotation = anchor_from_camera.rotation.to_rotation_matrix();
+            let gravity: [f64; 3] = std::array::from_fn(|axis| -rotation[(2, axis)]);
             described.push(json!({
                 "file": file,
                 "camera": { "model": model, "width": width, "height": height, "params": params },
                 "tracking_from_camera": describe(pose),
+                "gravity": gravity,
             }));
             frames.push(v1::Observation {
                 camera: Some(v1::Camera { model, width, height, params, focal_length_sigma: 0.0 }),
