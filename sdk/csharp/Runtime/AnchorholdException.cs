@@ -9,6 +9,12 @@ namespace Anchorhold
     /// <summary>A call failed, after all retries that were safe.</summary>
     public sealed class AnchorholdException : Exception
     {
+        /// <summary>For FetchToken: your backend refuses the user, with a reason such as <see cref="Reasons.SubjectBlocked"/>.</summary>
+        public AnchorholdException(string reason, string message)
+            : this(new Failure { Code = "permission_denied", Reason = reason, Message = message, Retry = "never", Outcome = "not_applied" })
+        {
+        }
+
         internal AnchorholdException(Failure failure, Exception? cause = null)
             : base(failure.Reason.Length == 0 ? failure.Message : $"{failure.Reason}: {failure.Message}", cause)
         {

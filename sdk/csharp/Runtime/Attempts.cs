@@ -24,8 +24,10 @@ namespace Anchorhold
         private const double BuildTimeoutMs = 60_000;
         // Time for the first attempt. Each attempt that runs out of time doubles it.
         private const double AttemptMs = 5000;
-        // The slowest uplink that requests get time for: 256 kbit/s.
-        private const double BytesPerMsMin = 32;
+        // Time before a build is hedged.
+        private const double BuildLateMs = 20_000;
+        // After a timeout, an attempt is hedged when this share of its time is over, however large its request is.
+        private const double RetryShare = 0.75;
         private const int GzipAboveBytes = 16 << 10;
         private const double PauseMsMin = 20;
         private const double PauseMsMax = 1000;
@@ -56,6 +58,9 @@ namespace Anchorhold
         /// <summary>Takes over a successful response from an endpoint.</summary>
         public delegate Task<T> Reader<T>(HttpResponseMessage response, string endpoint, CancellationToken cancel);
 
+        /// <summary>For a mirror, which shows each failure of FetchToken and retries by itself.</summary>
+        public bool FetchesTokenOnce { get; set; }
+
         /// <summary>By two clocks: the monotonic one stops while a device sleeps, and the other can be set back.</summary>
         private double LeftMs => timeMs - Math.Max(running.ElapsedMilliseconds, (transport.Now() - started).TotalMilliseconds);
 
@@ -63,7 +68,7 @@ namespace Anchorhold
 
         private bool BuildsMap => path == Api.Methods.BuildMap.Path || path == Api.Methods.HostAnchor.Path;
 
-        private double UploadMs => transport.AddInFlight(0) / BytesPerMsMin;
+        private double UploadMs => transport.UploadMs;
 
         /// <summary>Whether an exception says that a connection broke, or carried no valid response.</summary>
         public static bool IsBreak(Exception error) =>
@@ -105,7 +110,7 @@ namespace Anchorhold
             while (true)
             {
                 ThrowIfEnded(cancel);
-                var fetching = transport.Token();
+                var fetching = transport.Credential.GetAsync(transport.Closed);
                 if (await TokenAsync(fetching, cancel).ConfigureAwait(false) is not { } token) continue;
                 // After every wait: a device that has slept must not send a request id that nodes have forgotten.
                 if (report != null && LeftMs <= 0) throw Final(report);
@@ -157,16 +162,17 @@ namespace Anchorhold
                 ThrowIfEnded(cancel);
             }
             if (fetching.Status == TaskStatus.RanToCompletion) return fetching.Result;
-            transport.Discard(fetching);
+            transport.Credential.Discard(fetching);
             var cause = fetching.Exception?.InnerException;
             var pauseMs = Math.Min(PauseMsMin * Math.Pow(2, failures++), PauseMsMax);
-            if (cause is not (ArgumentException or UnauthorizedAccessException or AnchorholdException { Failure: { Retry: "never" } }) && LeftMs > pauseMs)
+            if (!FetchesTokenOnce && transport.Credential.MayFetchAgain(cause) && LeftMs > pauseMs)
             {
                 await Task.Delay(TimeSpan.FromMilliseconds(pauseMs), cancel).ConfigureAwait(false);
                 return null;
             }
             var message = $"no token: {cause?.Message ?? "FetchToken did not finish in time"}";
-            throw Final(AnchorholdException.Local("unauthenticated", message, "never", "not_applied", cause));
+            var reason = (cause as AnchorholdException)?.Reason ?? "";
+            throw Final(new(new Failure { Code = "unauthenticated", Reason = reason, Message = message, Retry = "never", Outcome = "not_applied" }, cause));
         }
 
         private async Task<T> OnceAsync<T>(string endpoint, string token, Reader<T> read, CancellationToken cancel)
@@ -176,20 +182,9 @@ namespace Anchorhold
             var attemptMs = (int)Math.Max(1, Math.Min(firstMs * Math.Pow(2, timeouts), LeftMs));
             using var timeout = CancellationTokenSource.CreateLinkedTokenSource(cancel, transport.Closed);
             timeout.CancelAfter(attemptMs);
-            using var request = new HttpRequestMessage(HttpMethod.Post, endpoint + path) { Content = new PiecewiseContent(packed ?? body) };
-            if (packed != null) request.Content.Headers.ContentEncoding.Add("gzip");
-            if (!IsStream) request.Headers.Add("accept-encoding", "gzip");
-            request.Content.Headers.ContentType = new MediaTypeHeaderValue(IsStream ? "application/connect+json" : "application/json");
-            request.Headers.Authorization = new AuthenticationHeaderValue("Bearer", token);
-            if (!IsStream) request.Headers.Add("connect-timeout-ms", attemptMs.ToString(CultureInfo.InvariantCulture));
-            if (transport.Cluster is { } cluster) request.Headers.Add(ClusterId, cluster);
             try
             {
-                var response = await transport.Http.SendAsync(request, HttpCompletionOption.ResponseHeadersRead, timeout.Token).ConfigureAwait(false);
-                if (!response.IsSuccessStatusCode)
-                {
-                    throw AnchorholdException.Of(endpoint, (int)response.StatusCode, await BodyAsync(response, timeout.Token).ConfigureAwait(false));
-                }
+                var response = await HedgeAsync(endpoint, token, attemptMs, timeout.Token).ConfigureAwait(false);
                 if (!IsStream)
                 {
                     // A large response has the rest of the call's time.
@@ -207,12 +202,40 @@ namespace Anchorhold
             }
         }
 
+        private Task<HttpResponseMessage> HedgeAsync(string endpoint, string token, int attemptMs, CancellationToken cancel)
+        {
+            var isCostly = path == Api.Methods.Localize.Path || transport.AddInFlight(0) > GzipAboveBytes;
+            var lateMs = Math.Max(transport.Hedging.LateMs(path), BuildsMap ? BuildLateMs : isCostly ? AttemptMs : 0);
+            var delayMs = Math.Min(lateMs + UploadMs, timeouts > 0 ? attemptMs * RetryShare : attemptMs);
+            if (!transport.Redials) return PostAsync(endpoint, token, attemptMs, cancel);
+            return transport.Hedging.RaceAsync(path, delayMs < attemptMs ? delayMs : Timeout.Infinite, lateMs / 2, (isCopy, own) =>
+            {
+                mayHaveApplied |= isCopy;
+                return PostAsync(endpoint, token, attemptMs, own);
+            }, cancel);
+        }
+
+        private async Task<HttpResponseMessage> PostAsync(string endpoint, string token, int attemptMs, CancellationToken cancel)
+        {
+            using var request = new HttpRequestMessage(HttpMethod.Post, endpoint + path) { Content = new PiecewiseContent(packed ?? body) };
+            if (packed != null) request.Content.Headers.ContentEncoding.Add("gzip");
+            if (!IsStream) request.Headers.Add("accept-encoding", "gzip");
+            request.Content.Headers.ContentType = new MediaTypeHeaderValue(IsStream ? "application/connect+json" : "application/json");
+            request.Headers.Authorization = new AuthenticationHeaderValue("Bearer", token);
+            if (!IsStream) request.Headers.Add("connect-timeout-ms", attemptMs.ToString(CultureInfo.InvariantCulture));
+            if (transport.Cluster is { } cluster) request.Headers.Add(ClusterId, cluster);
+            if (IsStream && transport.Redials) request.Headers.Add(WatchStream.ProgressHeader, WatchStream.ProgressMs.ToString(CultureInfo.InvariantCulture));
+            var response = await transport.Http.SendAsync(request, HttpCompletionOption.ResponseHeadersRead, cancel).ConfigureAwait(false);
+            if (response.IsSuccessStatusCode) return response;
+            throw AnchorholdException.Of(endpoint, (int)response.StatusCode, await BodyAsync(response, cancel).ConfigureAwait(false));
+        }
+
         /// <summary>Chooses the next node. Returns the pause before asking it, or null to give up.</summary>
         private double? NextAttempt(string endpoint, Failure failure, Task<string> token)
         {
             var (hadRefreshed, nodes) = (hasRefreshed, transport.Endpoints.Length);
             hasRefreshed = failure.Retry == "new_credential";
-            if (hasRefreshed) return transport.Discard(token) && !hadRefreshed ? 0 : (double?)null;
+            if (hasRefreshed) return transport.Credential.Discard(token) && !hadRefreshed ? 0 : (double?)null;
             if (failure.Retry == "never") return null;
             if (failure.Retry != "same_node") transport.MoveOn(endpoint);
             if (failure.Retry == "other_region") return refusing.Add(endpoint) && refusing.Count == nodes ? (double?)null : 0;

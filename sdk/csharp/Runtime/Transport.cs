@@ -1,10 +1,8 @@
 // What the calls of a client share: the connections, the current node, the token and the cluster's id.
 #nullable enable
 using System;
-using System.Linq;
 using System.Net.Http;
 using System.Threading;
-using System.Threading.Tasks;
 
 namespace Anchorhold
 {
@@ -14,11 +12,11 @@ namespace Anchorhold
         public static readonly TimeSpan TimeoutMax = TimeSpan.FromMinutes(10);
         // How long it is remembered that nodes lack a feature.
         public static readonly TimeSpan Recheck = TimeSpan.FromMinutes(5);
+        // The slowest uplink that requests get time for: 256 kbit/s.
+        private const double BytesPerMsMin = 32;
 
         private readonly CancellationTokenSource closing = new();
-        private readonly Func<CancellationToken, Task<string>>? fetchToken;
         private readonly object gate = new();
-        private Task<string>? token;
         private int current;
         private long bytesInFlight;
         private DateTimeOffset plainUntil;
@@ -29,15 +27,15 @@ namespace Anchorhold
             {
                 throw new ArgumentException("Timeout must be positive, and at most 10 minutes");
             }
-            if ((options.Token == null) == (options.FetchToken == null)) throw new ArgumentException("set either Token or FetchToken");
-            (Endpoints, Timeout, Now, fetchToken) = (options.Urls(), options.Timeout, options.Now, options.FetchToken);
-            if (options.Token != null) token = Task.FromResult(Checked(options.Token));
+            (Credential, Endpoints, Timeout, Now) = (new(options), options.Urls(), options.Timeout, options.Now);
             current = new Random().Next(Endpoints.Length);
             Closed = closing.Token;
             Http = options.NewHttpClient();
         }
 
         public HttpClient Http { get; }
+        public Credential Credential { get; }
+        public Hedging Hedging { get; } = new();
         public string[] Endpoints { get; }
         public TimeSpan? Timeout { get; }
         public Func<DateTimeOffset> Now { get; }
@@ -48,6 +46,12 @@ namespace Anchorhold
 
         /// <summary>Calls stay with one node until it fails. Any node forwards a call to its shard's leader.</summary>
         public string Endpoint => Endpoints[current];
+
+        /// <summary>Whether the only way past a silent node is another connection to the same address.</summary>
+        public bool Redials => Endpoints.Length == 1;
+
+        /// <summary>What the bodies of all open calls take at the slowest rate.</summary>
+        public double UploadMs => AddInFlight(0) / BytesPerMsMin;
 
         /// <summary>Whether large requests are compressed.</summary>
         public bool Compresses
@@ -69,8 +73,8 @@ namespace Anchorhold
 
         /// <summary>Whether a call that has failed so may succeed later, as when the network is back. Offline, FetchToken fails too.</summary>
         public bool MayRecover(AnchorholdException error) =>
-            error.Failure.Retry == "new_credential" || (error.Code == "unauthenticated" && error.Reason.Length == 0)
-                ? fetchToken != null
+            error.Failure.Retry == "new_credential" || (error.Code == "unauthenticated" && (error.Reason.Length == 0 || error.InnerException != null))
+                ? Credential.IsFetched
                 : error.Failure.Retry != "never";
 
         /// <summary>Leaves an endpoint for the next one, unless another call has done so.</summary>
@@ -79,33 +83,12 @@ namespace Anchorhold
             lock (gate) current = Endpoint == endpoint ? (current + 1) % Endpoints.Length : current;
         }
 
-        /// <summary>Concurrent calls share one fetch.</summary>
-        public Task<string> Token()
-        {
-            lock (gate) return token ??= Task.Run(async () => Checked(await fetchToken!(Closed).ConfigureAwait(false)));
-        }
-
-        /// <summary>Returns whether there may be another token.</summary>
-        public bool Discard(Task<string> refused)
-        {
-            if (fetchToken == null) return false;
-            lock (gate) token = token == refused ? null : token;
-            return true;
-        }
-
         public void Dispose()
         {
             if (Closed.IsCancellationRequested) return;
             closing.Cancel();
             Http.Dispose();
             closing.Dispose();
-        }
-
-        private static string Checked(string? secret)
-        {
-            var word = secret?.Trim() ?? "";
-            if (word.Length > 0 && word.All(it => it is >= '!' and <= '~')) return word;
-            throw new ArgumentException("a key or token is one word of ASCII characters");
         }
     }
 }

@@ -5,6 +5,7 @@ using System.Buffers.Binary;
 using System.Collections.Generic;
 using System.Diagnostics;
 using System.IO;
+using System.Linq;
 using System.Net.Http;
 using System.Runtime.CompilerServices;
 using System.Threading;
@@ -17,7 +18,13 @@ namespace Anchorhold
     internal sealed class WatchStream : IDisposable
     {
         public const string Path = "/anchorhold.v1.WatchService/Watch";
-        // Silence after which a stream counts as broken. A node sends a progress mark after 5 s.
+        // The time between progress marks. A request asks for it, and a node that follows repeats it.
+        public const string ProgressHeader = "anchorhold-progress-ms";
+        // Behind a balancer: the time to ask for, and how late a mark may be.
+        public const int ProgressMs = 1500;
+        private const int ProgressLateMs = 1500;
+        private const int ProgressMsUsual = 5000;
+        // Silence after which a stream counts as broken.
         private const int SilenceMsMax = 15_000;
         // Two streams that break within this time are one problem.
         private const int RepeatMs = 30_000;
@@ -29,9 +36,19 @@ namespace Anchorhold
 
         private readonly HttpResponseMessage response;
         private readonly string endpoint;
+        private readonly Transport transport;
+        private readonly int progressMs;
         private Stream? content;
+        // A node sends no progress marks while it reads a page of the existing anchors.
+        private bool isListing = true;
 
-        private WatchStream(HttpResponseMessage response, string endpoint) => (this.response, this.endpoint) = (response, endpoint);
+        private WatchStream(Transport transport, HttpResponseMessage response, string endpoint)
+        {
+            (this.transport, this.response, this.endpoint) = (transport, response, endpoint);
+            progressMs = response.Headers.TryGetValues(ProgressHeader, out var named) && ushort.TryParse(named.First(), out var ms) ? ms : ProgressMsUsual;
+        }
+
+        private int SilenceMs => transport.Redials && !isListing ? (int)Math.Min(progressMs + ProgressLateMs + transport.UploadMs, SilenceMsMax) : SilenceMsMax;
 
         /// <summary>The timeout is for opening a stream, in place of the client's. The callback is called before the watch resumes.</summary>
         public static async IAsyncEnumerable<WatchResponse> FollowAsync(
@@ -90,7 +107,7 @@ namespace Anchorhold
             message.CopyTo(body, HeaderBytes);
             return new Attempts(transport, Path, body, timeout: timeout).RunAsync(async (response, endpoint, attempt) =>
             {
-                var stream = new WatchStream(response, endpoint);
+                var stream = new WatchStream(transport, response, endpoint);
                 try
                 {
                     return (stream, await stream.NextAsync(attempt).ConfigureAwait(false));
@@ -109,7 +126,12 @@ namespace Anchorhold
             var length = BinaryPrimitives.ReadUInt32BigEndian(header.AsSpan(1));
             if (length > MessageBytesMax) throw new IOException("the response is not a Connect stream");
             var message = await ReadAsync((int)length, cancel).ConfigureAwait(false);
-            if ((header[0] & EndOfStream) == 0) return Json.Read<WatchResponse>(message);
+            if ((header[0] & EndOfStream) == 0)
+            {
+                var next = Json.Read<WatchResponse>(message);
+                isListing = next.ExistingPending;
+                return next;
+            }
             if (Json.Read<End>(message).Error is { } failure) throw new AnchorholdException(failure);
             throw new IOException("the stream has ended");
         }
@@ -123,7 +145,7 @@ namespace Anchorhold
             var bytes = new byte[length];
             for (var filled = 0; filled < length;)
             {
-                silence.CancelAfter(SilenceMsMax);
+                silence.CancelAfter(SilenceMs);
                 var count = await stream.ReadAsync(bytes.AsMemory(filled), silence.Token).ConfigureAwait(false);
                 filled += count > 0 ? count : throw new IOException("the stream has ended");
             }

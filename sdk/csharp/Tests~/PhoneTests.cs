@@ -106,7 +106,7 @@ static class PhoneTests
         ["a mirror outlasts a token function that fails, but not a token that has expired"] = async () =>
         {
             var (node, count) = (new Node(Stream(Listed("a", false), Ended("SUBJECT_BLOCKED"))), 0);
-            var client = node.Client(it => (it.Token, it.FetchToken) = (null, _ => count++ == 0 ? throw new UnauthorizedAccessException() : Task.FromResult("t")));
+            var client = node.Client(it => (it.Token, it.FetchToken) = (null, _ => count++ == 0 ? throw new IOException() : Task.FromResult("t")));
             Equal(new[] { ("", false), ("a", true), ("a", false) }, await States(client));
             Equal(new[] { ("", false) }, await States(new Node(Reply("{'retry': 'new_credential'}", 401)).Client()));
         },

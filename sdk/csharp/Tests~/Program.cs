@@ -51,6 +51,27 @@ var tests = new Dictionary<string, Func<Task>>
         await node.Client(it => (it.Token, it.FetchToken) = (null, _ => ++count < 3 ? throw new IOException() : Task.FromResult("t"))).GetAnchorAsync("a");
         Equal((3, 1), (count, node.Requests.Count));
     },
+    ["a token function that is refused gets three tries, and then one for each call"] = async () =>
+    {
+        var count = 0;
+        Task<string> Refused(CancellationToken _)
+        {
+            count++;
+            return Reply("", 401)().EnsureSuccessStatusCode().Content.ReadAsStringAsync();
+        }
+        var client = new Node(stored).Client(it => (it.Token, it.FetchToken) = (null, Refused));
+        foreach (var expected in new[] { 3, 4 })
+        {
+            await Throws<AnchorholdException>(() => client.GetAnchorAsync("a"));
+            Equal(expected, count);
+        }
+    },
+    ["a token function's error keeps its reason"] = async () =>
+    {
+        var client = new Node(stored).Client(it => (it.Token, it.FetchToken) = (null, _ => throw new AnchorholdException(Reasons.SubjectBlocked, "erased")));
+        var error = await Throws<AnchorholdException>(() => client.GetAnchorAsync("a"));
+        Equal(("unauthenticated", Reasons.SubjectBlocked), (error.Code, error.Reason));
+    },
     ["a refused token is fetched again once"] = async () =>
     {
         var (node, count) = (new Node(expired, stored, expired), 0);

@@ -1,11 +1,12 @@
 """What is sent over a phone's network, and when. `sdk/tests` uses a real cluster."""
 
+import json
 import queue
 import sys
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from dataclasses import asdict, replace
 from unittest import mock
 
 import cv2
@@ -146,6 +147,11 @@ class Phone(unittest.TestCase):
         sent = [f"{it.time_s:.0f}{it.evidence.decode()}" for it in self.node.requests]
         self.assertEqual(sent, ["0", "0a", "10a", "20b", "30b", "40", "50", "60"])
 
+    def test_an_empty_result_can_be_logged_as_json(self) -> None:
+        client = self.connect(pb.LocalizeResponse(evidence=b"a"))
+        result = client.localize_frame(frame_at(0), near=NEAR)
+        self.assertEqual(json.loads(json.dumps(asdict(result)))["anchors"], [])
+
     def test_a_full_capture_of_keypoints_fits_a_request(self) -> None:
         camera = ah.Camera("PINHOLE", 640, 480, (200, 200, 320, 240))
         keypoints = np.random.default_rng(1).uniform(0, 480, (5000, 2))
@@ -183,7 +189,7 @@ class Phone(unittest.TestCase):
             self.assertEqual([it.resume_token for it in self.node.requests], ["", ""])
 
     def test_a_mirror_outlasts_a_token_function_that_fails_but_not_an_expired_token(self):
-        fetch = mock.Mock(side_effect=[ValueError, "t"])
+        fetch = mock.Mock(side_effect=[OSError, "t"])
         client = self.connect([listed("a", False), BLOCKED], token=fetch)
         self.assertEqual(self.states(client), [("", False), ("a", True), ("a", False)])
         self.assertEqual(self.states(self.connect(EXPIRED)), [("", False)])

@@ -16,7 +16,7 @@ const REMOVALS: WatchEventType[] = ["WATCH_EVENT_TYPE_DELETED", "WATCH_EVENT_TYP
 
 /** A local copy of the matching anchors, which catches up after any time offline. Make one with `Client.mirror`. */
 export class Mirror {
-  /** Whether `anchors` is complete and follows the changes. A silent network is noticed after 15 s. */
+  /** Whether `anchors` is complete and follows the changes. A silent network is noticed within 15 s. */
   live = false;
   /** Whether it has ended: by `close`, or by an `error` that no retry can fix. */
   closed = false;

@@ -2,8 +2,13 @@
 // what to do about it. All attempts of a write carry one request id, so together they have one effect.
 
 import { METHODS, type Methods } from "./api.gen.js";
+import { Credential, noToken } from "./credential.js";
 import { AnchorholdError, errorOf, unanswered } from "./error.js";
+import { type HedgePlan, Hedging } from "./hedge.js";
 import type { JpegEncoder } from "./jpeg.js";
+import { sleep } from "./sleep.js";
+
+export { sleep };
 
 /** A message of a request: any field may be left out. */
 export type Init<T> = T extends (infer Item)[] ? Init<Item>[]
@@ -13,8 +18,8 @@ export interface ClientOptions {
   /** URLs of nodes in different zones or of a balancer, as a list or separated by commas. */
   endpoints: string | string[];
   /**
-   * A token or key, or a function that fetches a token: at first, and whenever a node refuses it. If it throws, it is called
-   * again until the call's timeout, unless it throws an `AnchorholdError` that is never to be retried.
+   * A token or key, or a function that fetches a token: at first, and whenever a node refuses it. After an error of the network it
+   * is called again until the call's timeout, and after any other twice, except an `AnchorholdError` that is never to be retried.
    */
   token: string | (() => string | Promise<string>);
   /**
@@ -35,6 +40,11 @@ export interface CallOptions {
   timeoutMs?: number | undefined;
 }
 
+export interface RunOptions extends CallOptions {
+  /** For a mirror, which shows each failure of the token function and retries by itself. */
+  fetchesTokenOnce?: boolean;
+}
+
 /** Sends one attempt, which has `timeMs` for the response's headers. Its body has the call's time. */
 type Send = (body: BodyInit, headers: Record<string, string>, timeMs?: number) => Promise<Response>;
 
@@ -44,6 +54,12 @@ const BUILD_TIMEOUT_MS = 60_000;
 const TIMEOUT_MS_MAX = 600_000;
 /** Time for the first attempt. Each attempt that runs out of time doubles it. */
 const ATTEMPT_MS = 5000;
+/** Time before a build is hedged. */
+const BUILD_LATE_MS = 20_000;
+/** After a timeout, an attempt is hedged when this share of its time is over, however large its request is. */
+const RETRY_SHARE = 0.75;
+/** A browser sends all requests to an address over one HTTP/2 connection, and a page cannot ask for another. */
+const IS_BROWSER = "document" in globalThis || "importScripts" in globalThis;
 /** The slowest uplink that requests get time for: 256 kbit/s. */
 const BYTES_PER_MS_MIN = 32;
 const GZIP_ABOVE_BYTES = 16 * 1024;
@@ -55,19 +71,6 @@ const CLUSTER_ID = "anchorhold-cluster-id";
 
 export function pathOf(method: keyof Methods): string {
   return `/anchorhold.${METHODS[method][0]}/${method}`;
-}
-
-/** Resolves after `ms`, or as soon as `signal` is aborted. */
-export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  return new Promise((resolve) => {
-    const done = (): void => {
-      clearTimeout(timer);
-      signal?.removeEventListener("abort", done);
-      resolve();
-    };
-    const timer = setTimeout(done, signal?.aborted ? 0 : ms);
-    signal?.addEventListener("abort", done);
-  });
 }
 
 /** Counts down by two clocks: the monotonic one stops while a device sleeps, and the other can be set back. */
@@ -99,8 +102,9 @@ async function gzip(bytes: Uint8Array<ArrayBuffer>): Promise<Uint8Array<ArrayBuf
 /** The answer of a node of 0.2.0 to a compressed request. */
 class UnsupportedMediaType extends AnchorholdError {}
 
-/** No retry mends it. */
-class MalformedToken extends TypeError {}
+function buildsMap(method: keyof Methods): boolean {
+  return method === "BuildMap" || method === "HostAnchor";
+}
 
 function backoffMs(failures: number): number {
   return Math.min(PAUSE_MS_MIN * 2 ** (failures - 1), PAUSE_MS_MAX) * (0.5 + Math.random() / 2);
@@ -122,10 +126,13 @@ class Attempts {
 
 export class Transport {
   readonly retries: boolean;
+  /** Whether the only way past a silent node is another connection to the same address. */
+  readonly redials: boolean;
+  private readonly hedging = new Hedging();
   private readonly endpoints: string[];
   /** Calls stay with one node until it fails. Any node forwards a call to its shard's leader. */
   private current: number;
-  #token: Promise<string> | undefined;
+  readonly #credential: Credential;
   /** The cluster of the first response. Nodes of any other refuse requests that name it. */
   private cluster: string | null = null;
   /** The bodies of all open calls. They share one uplink, so a small call may have to wait for a large one. */
@@ -140,7 +147,9 @@ export class Transport {
     this.endpoints = [...new Set(listed.map((endpoint, index) => baseUrl(endpoint.trim(), index)))];
     this.current = Math.floor(Math.random() * this.endpoints.length);
     this.retries = options.retry ?? true;
+    this.redials = this.retries && this.endpoints.length === 1 && !IS_BROWSER;
     this.#options = options;
+    this.#credential = new Credential(options);
   }
 
   /** The client's, if it has one. */
@@ -156,10 +165,9 @@ export class Transport {
     const packed = body.length > GZIP_ABOVE_BYTES && performance.now() >= this.plainUntil ? await gzip(body) : undefined;
     const bytes = (packed ?? body).length;
     this.bytesInFlight += bytes;
-    const buildsMap = method === "BuildMap" || method === "HostAnchor";
-    const usualMs = Math.min((buildsMap ? BUILD_TIMEOUT_MS : TIMEOUT_MS) + this.uploadMs(), TIMEOUT_MS_MAX);
+    const usualMs = Math.min((buildsMap(method) ? BUILD_TIMEOUT_MS : TIMEOUT_MS) + this.uploadMs(), TIMEOUT_MS_MAX);
     // Stopping one of these early would waste its work, or leave its outcome unknown for good.
-    const needsAllTime = buildsMap || effect === "once" || !this.retries;
+    const needsAllTime = buildsMap(method) || effect === "once" || !this.retries;
     try {
       return await this.run(method, { ...options, timeoutMs: options.timeoutMs ?? this.timeoutMs ?? usualMs }, async (send): Promise<unknown> => {
         return (await this.post(send, body, packed, needsAllTime ? Infinity : ATTEMPT_MS + this.uploadMs())).json();
@@ -173,14 +181,14 @@ export class Transport {
   }
 
   /** Whether a call that has failed with `error` may succeed later, as when the network is back. */
-  mayRecover({ failure: { retry }, code, reason }: AnchorholdError): boolean {
+  mayRecover({ failure: { retry }, code, reason, cause }: AnchorholdError): boolean {
     if (retry === "new_credential") return typeof this.#options.token === "function";
     // Offline, the token function fails too.
-    return retry !== "never" || (code === "unauthenticated" && !reason && typeof this.#options.token === "function");
+    return retry !== "never" || (code === "unauthenticated" && (!reason || cause !== undefined) && typeof this.#options.token === "function");
   }
 
   /** Runs `attempt` with one node after another until it returns. */
-  async run<T>(method: keyof Methods, options: CallOptions, attempt: (send: Send) => Promise<T>): Promise<T> {
+  async run<T>(method: keyof Methods, options: RunOptions, attempt: (send: Send) => Promise<T>): Promise<T> {
     const [path, effect] = [pathOf(method), METHODS[method][1]];
     const { signal, timeoutMs = this.timeoutMs ?? TIMEOUT_MS } = options;
     const leftMs = countdown(timeoutMs);
@@ -190,26 +198,25 @@ export class Transport {
       return error;
     };
     for (;;) {
-      const fetching = (this.#token ??= this.fetchToken());
+      const fetching = this.#credential.get();
       const token = await within(fetching, leftMs(), signal).catch((cause: unknown) => {
         signal?.throwIfAborted();
-        if (this.#token === fetching) this.#token = undefined;
-        const isFinal = cause instanceof MalformedToken || (cause instanceof AnchorholdError && cause.failure.retry === "never");
+        this.#credential.discard(fetching);
+        const isFinal = options.fetchesTokenOnce === true || !this.#credential.mayFetchAgain(cause);
         const pauseMs = backoffMs(++tried.failures);
         if (this.retries && !isFinal && leftMs() > pauseMs) return sleep(pauseMs, signal);
-        const message = `no token: ${cause instanceof Error ? cause.message : "the token function failed"}`;
-        throw final(new AnchorholdError({ code: "unauthenticated", message, retry: "never", outcome: "not_applied" }, { cause }));
+        throw final(noToken(cause));
       });
       if (typeof token !== "string") continue;
       // After every wait: a device that has slept must not send a request id that nodes have forgotten.
       if (tried.report && leftMs() <= 0) throw final(tried.report);
       const endpoint = this.endpoints[this.current] ?? "";
-      const result = await this.once({ url: endpoint + path, token, leftMs, tried, signal, isStream: method === "Watch" }, attempt);
+      const result = await this.once({ method, url: endpoint + path, token, leftMs, tried, signal, isStream: method === "Watch" }, attempt);
       if (!(result instanceof AnchorholdError)) return result;
       const { retry, outcome } = result.failure;
       tried.mayHaveApplied ||= outcome === "unknown";
       if (result.reason || !tried.report?.reason) tried.report = result;
-      if (retry === "new_credential" && this.#token === fetching) this.#token = undefined;
+      if (retry === "new_credential") this.#credential.discard(fetching);
       // As after a restore into new nodes at the old addresses.
       if (result.metadata.cluster_id && tried.foreign.add(endpoint).size === this.endpoints.length) this.cluster = null;
       const maySend = this.retries && !(effect === "once" && tried.mayHaveApplied);
@@ -225,7 +232,8 @@ export class Transport {
     if (this.endpoints[this.current] === endpoint) this.current = (this.current + 1) % this.endpoints.length;
   }
 
-  private uploadMs(): number {
+  /** What the bodies of all open calls take at the slowest rate. */
+  uploadMs(): number {
     return this.bytesInFlight / BYTES_PER_MS_MIN;
   }
 
@@ -239,16 +247,8 @@ export class Transport {
     });
   }
 
-  private async fetchToken(): Promise<string> {
-    const source = this.#options.token;
-    const token: unknown = typeof source === "function" ? await source() : source;
-    if (typeof token === "string" && /^[!-~]+$/.test(token.trim())) return token.trim();
-    throw new MalformedToken("a key or token is one word of ASCII characters");
-  }
-
   private async once<T>(call: Target, attempt: (send: Send) => Promise<T>): Promise<T | AnchorholdError> {
     const timeout = new AbortController();
-    const signal = call.signal ? AbortSignal.any([call.signal, timeout.signal]) : timeout.signal;
     let timer: ReturnType<typeof setTimeout> | undefined;
     const abortIn = (ms: number): void => {
       clearTimeout(timer);
@@ -260,9 +260,15 @@ export class Transport {
       if (!call.isStream) headers["connect-timeout-ms"] = String(timeMs);
       if (this.cluster) headers[CLUSTER_ID] = this.cluster;
       abortIn(timeMs);
-      const response = await fetch(call.url, { method: "POST", headers, body, signal, redirect: "error" });
-      if (response.status === 415) throw new UnsupportedMediaType((await errorOf(response)).failure);
-      if (!response.ok) throw await errorOf(response);
+      const post = async (lost?: AbortSignal): Promise<Response> => {
+        const signal = AbortSignal.any([timeout.signal, call.signal, lost].filter((it) => it !== undefined));
+        const answer = await fetch(call.url, { method: "POST", headers, body, signal, redirect: "error" });
+        if (answer.status === 415) throw new UnsupportedMediaType((await errorOf(answer)).failure);
+        if (!answer.ok) throw await errorOf(answer);
+        return answer;
+      };
+      const plan = this.hedgePlan(call, timeMs);
+      const response = await (plan ? this.hedging.race(call.url, plan, post) : post());
       if (!call.isStream) {
         abortIn(call.leftMs());
         this.cluster ??= response.headers.get(CLUSTER_ID);
@@ -280,6 +286,17 @@ export class Transport {
     } finally {
       clearTimeout(timer);
     }
+  }
+
+  /** When an attempt of `timeMs` sends copies of its request, if it does. */
+  private hedgePlan({ method, url, tried }: Target, timeMs: number): HedgePlan | undefined {
+    const [service, effect] = METHODS[method];
+    // Only the first response to an administrator's write shows a new secret.
+    if (!this.redials || effect === "once" || (effect === "write" && service.startsWith("admin."))) return undefined;
+    const isCostly = method === "Localize" || this.bytesInFlight > GZIP_ABOVE_BYTES;
+    const lateMs = Math.max(this.hedging.lateMs(url), buildsMap(method) ? BUILD_LATE_MS : isCostly ? ATTEMPT_MS : 0);
+    const delayMs = Math.ceil(Math.min(lateMs + this.uploadMs(), tried.timeouts > 0 ? timeMs * RETRY_SHARE : Infinity));
+    return { delayMs, gapMs: lateMs / 2, onCopy: () => (tried.mayHaveApplied = true) };
   }
 
   /** Chooses the next node. Returns the pause before asking it, or nothing to give up. */
@@ -300,6 +317,7 @@ export class Transport {
 
 /** Where one attempt goes, and what bounds it. */
 interface Target {
+  method: keyof Methods;
   url: string;
   token: string;
   leftMs: () => number;

@@ -4,8 +4,14 @@ import type { WatchRequest, WatchResponse } from "./api.gen.js";
 import { AnchorholdError, isFailure, unanswered } from "./error.js";
 import { type CallOptions, finiteNumbers, type Init, pathOf, sleep, type Transport } from "./transport.js";
 
-/** Silence after which a stream counts as broken. A node sends a progress mark after 5 s. */
+/** Silence after which a stream counts as broken. */
 const SILENCE_MS_MAX = 15_000;
+/** The time between progress marks. A request asks for it, and a node that follows repeats it. */
+const PROGRESS_HEADER = "anchorhold-progress-ms";
+const PROGRESS_MS_USUAL = 5000;
+/** Behind a balancer: the time to ask for, and how late a mark may be. */
+const PROGRESS_MS = 1500;
+const PROGRESS_LATE_MS = 1500;
 /** Two streams that break within this time are one problem. */
 const REPEAT_MS = 30_000;
 const REOPEN_PAUSE_MS = 250;
@@ -18,8 +24,12 @@ class Stream {
   readonly endpoint: string;
   private readonly reader: ReadableStreamDefaultReader<Uint8Array>;
   private rest: Uint8Array = new Uint8Array();
+  private readonly progressMs: number;
+  /** A node sends no progress marks while it reads a page of the existing anchors. */
+  private isListing = true;
 
-  constructor(response: Response) {
+  constructor(private readonly transport: Transport, response: Response) {
+    this.progressMs = Number(response.headers.get(PROGRESS_HEADER)) || PROGRESS_MS_USUAL;
     this.endpoint = response.url.slice(0, -pathOf("Watch").length);
     this.reader = (response.body ?? new ReadableStream<Uint8Array>()).getReader();
   }
@@ -29,7 +39,11 @@ class Stream {
     try {
       const header = new DataView((await this.read(HEADER_BYTES)).buffer);
       const message: unknown = JSON.parse(new TextDecoder().decode(await this.read(header.getUint32(1))));
-      if (!(header.getUint8(0) & END_OF_STREAM)) return message as WatchResponse;
+      if (!(header.getUint8(0) & END_OF_STREAM)) {
+        const response = message as WatchResponse;
+        this.isListing = response.existingPending;
+        return response;
+      }
       const { error } = message as { error?: unknown };
       throw isFailure(error) ? new AnchorholdError(error) : new Error("the stream has ended");
     } catch (cause) {
@@ -42,11 +56,16 @@ class Stream {
     this.reader.cancel().catch(() => undefined);
   }
 
+  private silenceMs(): number {
+    if (!this.transport.redials || this.isListing) return SILENCE_MS_MAX;
+    return Math.min(this.progressMs + PROGRESS_LATE_MS + this.transport.uploadMs(), SILENCE_MS_MAX);
+  }
+
   private async read(length: number): Promise<Uint8Array> {
     const bytes = new Uint8Array(length);
     for (let filled = 0; filled < length;) {
       if (this.rest.length === 0) {
-        const silence = setTimeout(() => this.close(), SILENCE_MS_MAX);
+        const silence = setTimeout(() => this.close(), this.silenceMs());
         const { value } = await this.reader.read().finally(() => clearTimeout(silence));
         if (!value) throw new Error("the stream is silent or has ended");
         this.rest = value;
@@ -64,8 +83,10 @@ function open(transport: Transport, request: Init<WatchRequest>, options: CallOp
   const body = new Uint8Array(HEADER_BYTES + message.length);
   new DataView(body.buffer).setUint32(1, message.length);
   body.set(message, HEADER_BYTES);
+  const headers: Record<string, string> = { "content-type": "application/connect+json" };
+  if (transport.redials) headers[PROGRESS_HEADER] = String(PROGRESS_MS);
   return transport.run("Watch", options, async (send) => {
-    const stream = new Stream(await send(body, { "content-type": "application/connect+json" }));
+    const stream = new Stream(transport, await send(body, headers));
     return [stream, await stream.next()];
   });
 }

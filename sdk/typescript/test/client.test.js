@@ -51,7 +51,7 @@ test("a refused token is fetched again once", async (t) => {
   assert.deepEqual(requests.map((it) => it.headers.authorization.slice(7)), ["t1", "t2", "t2", "t3"]);
 });
 
-test("a token function that throws is called again until the timeout", async (t) => {
+test("a token function that lacks a network is called again until the timeout", async (t) => {
   let count = 0;
   const { client } = await scripted(t, [ANCHOR], { token: () => (++count < 3 ? Promise.reject(new TypeError("Failed to fetch")) : "t") });
   assert.equal((await client.getAnchor("a")).id, "a");

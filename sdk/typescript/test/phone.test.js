@@ -188,7 +188,7 @@ test("a mirror keeps its contents until a new listing is complete, and a final e
 
 test("a mirror outlasts a token function that fails, but not a token that has expired", async (t) => {
   const tokens = [undefined, "t"];
-  const { client } = await scripted(t, [stream(listed("a", false), ended("SUBJECT_BLOCKED"))], { token: () => tokens.shift() });
+  const { client } = await scripted(t, [stream(listed("a", false), ended("SUBJECT_BLOCKED"))], { token: () => tokens.shift().trim() });
   assert.deepEqual((await statesOf(client)).map(([ids]) => ids), ["", "a", "a"]);
   const fixed = await scripted(t, [fail("CREDENTIAL_EXPIRED", "new_credential", "not_applied")]);
   assert.deepEqual(await statesOf(fixed.client), [["", false, "CREDENTIAL_EXPIRED"]]);

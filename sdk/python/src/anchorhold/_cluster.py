@@ -11,11 +11,10 @@ from typing import Any
 
 import grpc
 
+from anchorhold._connection import PROBE
 from anchorhold._nodes import Node
 
 _HEADER = "anchorhold-cluster-id"
-# Any node answers it without a credential.
-_PROBE = "/grpc.health.v1.Health/Check"
 _log = logging.getLogger("anchorhold")
 
 
@@ -55,7 +54,7 @@ class ClusterChoice:
         """A node of another cluster than one that does not know the credential."""
         if self._chosen or len(nodes) < 2:
             return None
-        stubs: list[Any] = [node.channel.unary_unary(_PROBE) for node in nodes]
+        stubs: list[Any] = [node.usual.channel.unary_unary(PROBE) for node in nodes]
         calls = [stub.future(b"", timeout=timeout_s) for stub in stubs]
         named = {n: _named(c) for n, c in zip(nodes, calls, strict=True) if not c.exception()}
         own = named.get(refusing)

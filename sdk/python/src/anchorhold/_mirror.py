@@ -44,7 +44,7 @@ class Mirror:
         self.live = self.closed = False
         self.error: AnchorholdError | None = None
         timeout_s = min(transport.timeout_s or _OPEN_S_MAX, _OPEN_S_MAX)
-        self._transport = replace(transport, timeout_s=timeout_s)
+        self._transport = replace(transport, timeout_s=timeout_s, fetches_token_once=True)
         self._request, self._on_change = request, on_change
         self._lock, self._closing = threading.Lock(), threading.Event()
         self._contents: dict[str, Anchor] = {}

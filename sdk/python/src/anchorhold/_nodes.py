@@ -10,9 +10,12 @@ import sys
 import threading
 import time
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import grpc
+
+from anchorhold._connection import Connection
 
 _ENDPOINT = re.compile(r"(?:(https?)://)?((?:[\w.-]+|\[[0-9a-fA-F:.]+\]):(\d{1,5}))/?", re.ASCII)
 # How long a node that failed is passed over while others are there.
@@ -36,13 +39,13 @@ _UPLOAD_ABOVE_BYTES = 128 << 10
 @dataclass(eq=False)
 class Node:
     address: str
-    channel: grpc.Channel
+    usual: Connection
     # A second connection, so that other calls and their pings do not wait behind a large request.
-    upload_channel: grpc.Channel
+    upload: Connection
     rests_until: float = 0.0
 
-    def channel_for(self, request_bytes: int) -> grpc.Channel:
-        return self.upload_channel if request_bytes > _UPLOAD_ABOVE_BYTES else self.channel
+    def connection_for(self, request_bytes: int) -> Connection:
+        return self.upload if request_bytes > _UPLOAD_ABOVE_BYTES else self.usual
 
 
 def _parse(endpoint: str) -> tuple[str | None, str] | None:
@@ -72,6 +75,14 @@ def _tls(schemes: set[str | None], ca_pem: bytes | None) -> grpc.ChannelCredenti
     return grpc.ssl_channel_credentials(Path(system).read_bytes() if system else None)
 
 
+def _dial(address: str, ping_timeout_ms: int, tls: grpc.ChannelCredentials | None) -> grpc.Channel:
+    target, names = f"dns:///{address}", ("keepalive_timeout_ms", "http2.ping_timeout_ms")
+    options = [*_OPTIONS, *((f"grpc.{name}", ping_timeout_ms) for name in names)]
+    if tls is None:
+        return grpc.insecure_channel(target, options)
+    return grpc.secure_channel(target, tls, options)
+
+
 def _cooperate_with_gevent() -> None:
     """Under gevent's `patch_all`, a stream that waits in gRPC would stop every greenlet."""
     monkey = sys.modules.get("gevent.monkey")
@@ -98,8 +109,6 @@ class Nodes:
         self._ca_file = ca_file
         self.ca_pem = None if ca_file is None else _read_ca(ca_file)
         self._tls = _tls(schemes, self.ca_pem)
-        # Channels with earlier CAs, on which calls may still run.
-        self._retired: list[grpc.Channel] = []
         self._lock = threading.Lock()
         self._known: dict[str, Node] = {}
         self._ring = list(dict.fromkeys(self._node(address) for _, address in parsed))
@@ -109,20 +118,10 @@ class Nodes:
 
     def _node(self, address: str) -> Node:
         if address not in self._known:
-            self._known[address] = Node(address, *self._channels(address))
+            usual = Connection(partial(_dial, address, _PING_TIMEOUT_MS), self._tls)
+            upload = Connection(partial(_dial, address, _UPLOAD_PING_TIMEOUT_MS), self._tls)
+            self._known[address] = Node(address, usual, upload)
         return self._known[address]
-
-    def _channels(self, address: str) -> tuple[grpc.Channel, grpc.Channel]:
-        """Each connects at its first call."""
-        usual = self._channel(address, _PING_TIMEOUT_MS)
-        return usual, self._channel(address, _UPLOAD_PING_TIMEOUT_MS)
-
-    def _channel(self, address: str, ping_timeout_ms: int) -> grpc.Channel:
-        target, names = f"dns:///{address}", ("keepalive_timeout_ms", "http2.ping_timeout_ms")
-        options = [*_OPTIONS, *((f"grpc.{name}", ping_timeout_ms) for name in names)]
-        if self._tls is None:
-            return grpc.insecure_channel(target, options)
-        return grpc.secure_channel(target, self._tls, options)
 
     def reread_ca(self) -> None:
         """Makes new channels if the CA file has changed. An unusable file changes nothing."""
@@ -132,8 +131,8 @@ class Nodes:
             if (pem := _read_ca(self._ca_file)) != self.ca_pem:
                 self._tls = grpc.ssl_channel_credentials(pem)
                 for node in self._known.values():
-                    self._retired += node.channel, node.upload_channel
-                    node.channel, node.upload_channel = self._channels(node.address)
+                    node.usual.renew(self._tls)
+                    node.upload.renew(self._tls)
                 self.ca_pem = pem
 
     def addresses(self) -> list[str]:
@@ -176,8 +175,6 @@ class Nodes:
     def close(self) -> None:
         with self._lock:
             self.is_closed = True
-        for channel in self._retired:
-            channel.close()
         for node in self._known.values():
-            node.channel.close()
-            node.upload_channel.close()
+            node.usual.close()
+            node.upload.close()

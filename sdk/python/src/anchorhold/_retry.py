@@ -21,7 +21,9 @@ _TLS = re.compile(r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|[Vv]erificati
 
 def _advice(error: AnchorholdError) -> tuple[str, str]:
     """Where to retry, and the outcome, in the words of docs/apps/json.md."""
-    if error.reason:
+    # The reason of a token function's error is about another call.
+    is_of_token_function = error.code == "UNAUTHENTICATED" and error.__cause__ is not None
+    if error.reason and not is_of_token_function:
         newer = "any_node" if error.code == "UNAVAILABLE" else "never"
         return ADVICE.get(error.reason, (newer, "not_applied"))
     if _REFUSED.search(error.message):

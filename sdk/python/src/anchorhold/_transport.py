@@ -9,18 +9,19 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from time import time as wall_clock
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import grpc
 from google.protobuf.message import Message
 
 from anchorhold import _features, _retry
 from anchorhold._cluster import ClusterChoice
-from anchorhold._credential import Credential, may_fetch_again
+from anchorhold._connection import Connection
+from anchorhold._credential import Credential
 from anchorhold._errors import AnchorholdError, Unavailable, from_rpc, make_error, outcome_unknown
 from anchorhold._nodes import Node, Nodes
 from anchorhold.admin.v1 import cluster_service_pb2 as cluster_pb
@@ -45,6 +46,8 @@ _RECHECK_S = 300.0
 _REDIRECTS_MAX = 2
 # Time for the endpoints to name their clusters.
 _PROBE_S = 1.0
+# Silence after which the connection of a long attempt is checked.
+_SILENCE_S = 1.0
 _UNKNOWN_IDS_MAX = 100_000
 
 # From the asyncio client. Once the event is set, this thread's call sends nothing more.
@@ -82,12 +85,16 @@ class Uplink:
         self._lock = threading.Lock()
         self._size_bytes = 0
 
+    def time_s(self) -> float:
+        """What all bodies take at the slowest rate."""
+        return self._size_bytes / _BYTES_PER_S_MIN
+
     @contextmanager
     def carrying(self, size_bytes: int) -> Iterator[float]:
-        """Counts a body, and yields the seconds that all take at the slowest rate."""
+        """Counts a body, and yields `time_s`."""
         with self._lock:
             self._size_bytes += size_bytes
-            upload_s = self._size_bytes / _BYTES_PER_S_MIN
+            upload_s = self.time_s()
         try:
             yield upload_s
         finally:
@@ -107,6 +114,8 @@ class Transport:
     unknown_ids: UnknownIds = field(default_factory=UnknownIds)
     cluster: ClusterChoice = field(default_factory=ClusterChoice)
     uplink: Uplink = field(default_factory=Uplink)
+    # For a mirror, which shows each failure of the token function and retries by itself.
+    fetches_token_once: bool = False
 
 
 class Call:
@@ -127,6 +136,8 @@ class Call:
         self._ca_pem = transport.nodes.ca_pem
         self._redirect: Node | None = None
         self._has_compared_clusters = False
+        # What the request takes at the slowest rate.
+        self._upload_s = 0.0
         # An earlier call with this id counts as one attempt.
         self.unknown_attempts = int(request_id in transport.unknown_ids)
 
@@ -166,14 +177,31 @@ class Call:
             raise Unavailable("the call was canceled", code="CANCELLED")
         self.require_features(request)
         body = request.SerializeToString(deterministic=True)
+        self._upload_s = len(body) / _BYTES_PER_S_MIN
+        name = method.partition("/")[2]
+        builds_map, is_slow = name in ("BuildMap", "HostAnchor"), name.startswith(_SLOW_METHODS)
 
         def send(node: Node, metadata: Metadata, timeout_s: float) -> Reply:
-            channel = node.channel_for(len(body))
+            connection = node.connection_for(len(body))
+            if connection is node.upload:
+                # Once an upload has begun, a frozen node looks like a slow link.
+                connection.suspect(connection.channel)
             try:
+                channel = self.channel(node, connection)
+                timeout_s = min(timeout_s, self.left_s())
                 stub: grpc.UnaryUnaryMultiCallable[bytes, Reply] = channel.unary_unary(
                     f"/anchorhold.{package}.{method}", response_deserializer=reply.FromString
                 )
-                response, call = stub.with_call(body, timeout=timeout_s, metadata=metadata)
+                # Not for reads: a health check would wait behind their large responses.
+                if builds_map or (is_slow and self._request_id):
+                    call: Any = stub.future(body, timeout=timeout_s, metadata=metadata)
+                    response: Reply = self._result(call, node, connection, channel)
+                else:
+                    response, call = stub.with_call(body, timeout=timeout_s, metadata=metadata)
+            except grpc.RpcError as failure:
+                if failure.code() == grpc.StatusCode.DEADLINE_EXCEEDED:
+                    connection.suspect(channel)
+                raise
             except ValueError:
                 if not self._nodes.is_closed:
                     raise
@@ -181,11 +209,9 @@ class Call:
             self._transport.cluster.note_success(node, call)
             return response
 
-        name = method.partition("/")[2]
-        builds_map = name in ("BuildMap", "HostAnchor")
         with self._transport.uplink.carrying(len(body)) as upload_s:
             self._extend((_BUILD_TIMEOUT_S if builds_map else _TIMEOUT_S) + upload_s)
-            first_s = (_SLOW_ATTEMPT_S if name.startswith(_SLOW_METHODS) else _ATTEMPT_S) + upload_s
+            first_s = (_SLOW_ATTEMPT_S if is_slow else _ATTEMPT_S) + upload_s
             # A map takes seconds to compute, and another attempt would begin anew.
             return self.run(send, math.inf if builds_map else first_s)
 
@@ -195,12 +221,7 @@ class Call:
         report: AnchorholdError | None = None
         has_refreshed = False
         while True:
-            try:
-                secret = self._transport.credential.get()
-            except AnchorholdError as failure:
-                if may_fetch_again(failure) and self._sleep(self._pause_s(failure)):
-                    continue
-                raise self._final(failure) from failure.__cause__
+            secret = self._secret()
             # A machine that has slept must not send a request id that nodes have forgotten.
             if report is not None and self._is_over(0.0):
                 raise self._final(report)
@@ -234,6 +255,43 @@ class Call:
         self._nodes.move_on(self._nodes.current(), is_at_fault=False)
         return self._sleep(self._pause_s(error))
 
+    def left_s(self) -> float:
+        return max(self._deadline - time.monotonic(), 0.001)
+
+    def channel(self, node: Node, connection: Connection) -> grpc.Channel:
+        """The channel for an attempt. Its check may wait behind the uploads of other calls."""
+        others_s = self._transport.uplink.time_s() - self._upload_s
+        if (channel := connection.checked(self._time_s(_ATTEMPT_S + others_s))) is None:
+            raise Unavailable(f"{node.address} did not answer", code="DEADLINE_EXCEEDED")
+        return channel
+
+    def _result(self, call: Any, node: Node, connection: Connection, channel: grpc.Channel) -> Any:
+        """Waits for a long attempt, unless its connection turns out to be lost."""
+        begun, upload_s = time.monotonic(), 0.0
+        try:
+            while True:
+                with suppress(grpc.FutureTimeoutError):
+                    return call.result(_SILENCE_S)
+                # Twice the time: a check behind an unfinished upload would make it begin anew.
+                upload_s = max(upload_s, 2 * self._transport.uplink.time_s())
+                is_sent = begun + upload_s * (1 << min(self._timeouts, 8)) < time.monotonic()
+                if is_sent and connection.is_lost(channel, self.left_s()) and not call.done():
+                    raise Unavailable(f"{node.address} is silent", code="DEADLINE_EXCEEDED")
+        finally:
+            call.cancel()
+
+    def _secret(self) -> str:
+        credential, is_once = self._transport.credential, self._transport.fetches_token_once
+        while True:
+            if wait_s := credential.wait_s():
+                self._sleep(wait_s)
+            try:
+                return credential.get()
+            except AnchorholdError as failure:
+                may_retry = not is_once and credential.may_fetch_again(failure)
+                if not (may_retry and self._sleep(self._pause_s(failure))):
+                    raise self._final(failure) from failure.__cause__
+
     def _extend(self, timeout_s: float) -> None:
         """Lengthens the default timeout. One that the caller has chosen stays."""
         if self._transport.timeout_s is None:
@@ -260,11 +318,13 @@ class Call:
 
     def _time_s(self, first_s: float) -> float:
         """Time for an attempt. Half of what is left stays for another node, if this one hangs."""
-        left_s = max(self._deadline - time.monotonic(), 0.001)
+        left_s = self.left_s()
         if math.isinf(first_s):
             return left_s
         wanted_s = first_s * (1 << min(self._timeouts, 8))
-        return min(wanted_s, max(left_s / 2, _ATTEMPT_S), left_s)
+        # The default timeout has room for one slow upload, which half of it may not have.
+        least_s = _ATTEMPT_S + (self._upload_s if self._transport.timeout_s is None else 0.0)
+        return min(wanted_s, max(left_s / 2, least_s), left_s)
 
     def _next_attempt(self, node: Node, error: AnchorholdError) -> float | None:
         """Chooses the next node. Returns the pause before asking it, or `None` to give up."""

@@ -22,6 +22,8 @@ from anchorhold.v1 import watch_service_pb2 as pb
 
 # Silence after which a stream counts as broken. A node sends a progress mark after 5 s.
 _SILENCE_S_MAX = 60.0
+# Silence after which its connection is checked.
+_CHECK_AFTER_S = 2.0
 # Two streams that break within this time are one problem.
 _REPEAT_S = 30.0
 _REOPEN_PAUSE_S = 0.25
@@ -56,21 +58,43 @@ class Event:
 class _Stream:
     """One call of Watch. A thread reads it, because gRPC cannot wait for a message with a limit."""
 
-    def __init__(self, node: Node, request: pb.WatchRequest, metadata: Metadata) -> None:
-        self.node = node
-        self.waited_s = 0.0
+    def __init__(
+        self, node: Node, channel: grpc.Channel, request: pb.WatchRequest, metadata: Metadata
+    ) -> None:
+        self.node, self._channel = node, channel
+        self.is_lost = self._is_listing = False
+        self._heard_at = time.monotonic()
+        self.waited_s, self.check_after_s = 0.0, _CHECK_AFTER_S
         self.closed = threading.Event()
         self._queue: queue.Queue[pb.WatchResponse | AnchorholdError] = queue.Queue(maxsize=1)
-        self._call: Any = node.channel.unary_stream(
+        self._call: Any = channel.unary_stream(
             "/anchorhold.v1.WatchService/Watch",
             request_serializer=pb.WatchRequest.SerializeToString,
             response_deserializer=pb.WatchResponse.FromString,
         )(request, metadata=metadata)
         threading.Thread(target=self._read, name="anchorhold-watch", daemon=True).start()
 
+    def guard(self) -> None:
+        """Breaks the stream if its connection is lost. Runs until the stream is closed."""
+        # A ValueError says that the client is closed.
+        with suppress(ValueError):
+            while not self.closed.wait(max(self._check_at() - time.monotonic(), 0.0)):
+                if time.monotonic() < self._check_at():
+                    continue
+                before = self._heard_at = time.monotonic()
+                # On a slow link, a check would wait behind the pages of a listing.
+                is_lost = not self._is_listing and self.node.usual.is_lost(self._channel)
+                if is_lost and before == self._heard_at:
+                    self.is_lost = True
+                    return self._put(self.broken("is silent"))
+
+    def _check_at(self) -> float:
+        return self._heard_at + self.check_after_s
+
     def _read(self) -> None:
         try:
             for response in self._call:
+                self._heard_at, self._is_listing = time.monotonic(), response.existing_pending
                 self._put(response)
             self._put(self.broken("ended the stream"))
         except grpc.RpcError as failure:
@@ -120,6 +144,7 @@ class Watch(Iterator[Event]):
         self._stream: _Stream | None = None
         self._last_break: tuple[float, str] | None = None
         self._is_closed = False
+        self._check_after_s = _CHECK_AFTER_S
         Call(transport).require_features(request)
         self._open()
 
@@ -188,12 +213,17 @@ class Watch(Iterator[Event]):
         return self._stream is not None
 
     def _open(self) -> None:
+        call = Call(self._transport)
+
         def send(
             node: Node, metadata: Metadata, timeout_s: float
         ) -> tuple[_Stream, pb.WatchResponse]:
-            stream = _Stream(node, self._request, metadata)
+            channel = call.channel(node, node.usual)
+            stream = _Stream(node, channel, self._request, metadata)
             try:
-                first = stream.get(timeout_s) or stream.broken("did not answer")
+                if (first := stream.get(min(timeout_s, call.left_s()))) is None:
+                    node.usual.suspect(channel)
+                    raise stream.broken("did not answer")
                 if isinstance(first, AnchorholdError):
                     raise first
             except BaseException:
@@ -201,7 +231,9 @@ class Watch(Iterator[Event]):
                 raise
             return stream, first
 
-        stream, first = Call(self._transport).run(send)
+        stream, first = call.run(send)
+        stream.check_after_s = self._check_after_s
+        threading.Thread(target=stream.guard, daemon=True).start()
         # A watch that is dropped without `close` must not keep its stream and its thread.
         self._close_stream = weakref.finalize(self, stream.close)
         self._stream = stream
@@ -233,9 +265,13 @@ class Watch(Iterator[Event]):
                 self._open()
             elif isinstance(item := stream.get(timeout_s), AnchorholdError):
                 self._drop_stream()
+                if stream.is_lost:
+                    # It may have been a large response on a slow link, which must get through.
+                    self._check_after_s *= 2
                 self._note_break(stream.node, item)
                 self._on_break(item)
             elif item is not None:
+                self._check_after_s = stream.check_after_s = _CHECK_AFTER_S
                 self._accept(item)
         except (AnchorholdError, RuntimeError, ValueError):
             # Closing the client under a watch makes gRPC fail in one of these ways.

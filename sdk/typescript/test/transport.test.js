@@ -1,0 +1,56 @@
+// Errors of the token function, and connections that go silent.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { AnchorholdError } from "../dist/index.js";
+import { ANCHOR, BROKEN, fail, scripted } from "./scripted.js";
+
+const SILENT = () => undefined;
+
+test("a token function that is refused gets three tries, and then the whole client backs off", async (t) => {
+  let [now, count] = [0, 0];
+  t.mock.method(performance, "now", () => now);
+  const { client } = await scripted(t, [ANCHOR], { token: () => (++count <= 5 ? Promise.reject(new Error("401")) : "t"), timeoutMs: 600_000 });
+  for (const expected of [3, 4, 5, 5, 5]) {
+    await assert.rejects(client.getAnchor("a"), /no token: 401/);
+    assert.equal(count, expected);
+  }
+  now += 30_000;
+  assert.equal((await client.getAnchor("a")).id, "a");
+});
+
+test("a token function without a network gets more tries", async (t) => {
+  let count = 0;
+  const { client } = await scripted(t, [ANCHOR], { token: () => (++count <= 4 ? Promise.reject(new TypeError("fetch failed")) : "t") });
+  assert.equal((await client.getAnchor("a")).id, "a");
+});
+
+test("a token function's error keeps its reason", async (t) => {
+  const blocked = new AnchorholdError({ code: "permission_denied", reason: "SUBJECT_BLOCKED", message: "", retry: "never", outcome: "not_applied" });
+  const { client } = await scripted(t, [ANCHOR], { token: () => Promise.reject(blocked) });
+  await assert.rejects(client.getAnchor("a"), { code: "unauthenticated", reason: "SUBJECT_BLOCKED" });
+});
+
+test("a slow request stays open beside its copies", async (t) => {
+  let first;
+  const { client, requests } = await scripted(t, [(it) => (first = it), BROKEN, () => first.end(JSON.stringify(ANCHOR)), SILENT]);
+  assert.equal((await client.createAnchor({})).id, "a");
+  assert.equal(new Set(requests.map((it) => it.body.requestId)).size, 1);
+});
+
+test("the refusal of a copy leaves the outcome unknown", async (t) => {
+  const { client } = await scripted(t, [SILENT, fail("QUOTA_EXCEEDED", "never", "not_applied")]);
+  await assert.rejects(client.createAnchor({}), { reason: "QUOTA_EXCEEDED", outcomeUnknown: true });
+});
+
+test("a watch resumes when a progress mark is late", async (t) => {
+  const timers = t.mock.method(globalThis, "setTimeout");
+  const mark = (resumeToken) => (response) => {
+    const text = JSON.stringify({ events: [], resumeToken });
+    response.writeHead(200, { "anchorhold-progress-ms": 1 }).write(Buffer.concat([Uint8Array.of(0, 0, 0, 0, text.length), Buffer.from(text)]));
+  };
+  const { client, requests } = await scripted(t, [mark("a"), mark("b")]);
+  for await (const { resumeToken } of client.watch({})) if (resumeToken === "b") break;
+  assert.deepEqual([requests[0].headers["anchorhold-progress-ms"], requests.at(-1).body.resumeToken], ["1500", "a"]);
+  assert.ok(timers.mock.calls.some((it) => it.arguments[1] === 1501));
+});
