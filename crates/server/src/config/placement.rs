@@ -74,9 +74,9 @@ pub struct PlacementSettings {
     /// At most this many shards switch over to the paired region at once. With a higher value a
     /// switchover finishes sooner, but each shard pauses longer.
     pub switchovers_max: usize,
-    /// The scheduler merges small adjacent shards that it has split itself. If this is true, it also
-    /// merges those that a user asked for, that were restored, or that are older than data format 7.
-    pub merges: bool,
+    /// Whether the scheduler merges small adjacent shards. If it is unset, it merges those that it has split
+    /// itself, but none that a user asked for, that were restored, or that are older than data format 7.
+    pub merges: Option<bool>,
     /// Two shards are merged only if the records of each take fewer bytes than this. A value above half
     /// of `split_bytes` counts as that half.
     pub merge_bytes_max: u64,
@@ -119,7 +119,7 @@ impl Default for PlacementSettings {
             split_settle_ms: plan.split_settle_ms,
             splits_max: plan.splits_max,
             switchovers_max: plan.switchovers_max,
-            merges: plan.merges,
+            merges: None,
             merge_bytes_max: plan.merge_bytes_max,
             merge_load_max: plan.merge_load_max,
             merge_settle_ms: plan.merge_settle_ms,
@@ -189,11 +189,11 @@ impl PlacementSettings {
             split_settle_ms: self.split_settle_ms,
             splits_max: self.splits_max,
             switchovers_max: self.switchovers_max,
-            merges: self.merges,
+            merges: self.merges == Some(true),
             merge_bytes_max: self.merge_bytes_max,
             merge_load_max: self.merge_load_max,
             merge_settle_ms: self.merge_settle_ms.max(self.split_settle_ms),
-            merges_max: self.merges_max,
+            merges_max: if self.merges == Some(false) { 0 } else { self.merges_max },
             ..PlacementConfig::default()
         }
     }

@@ -23,7 +23,7 @@ fn by_hand(config: &mut NodeConfig) {
 
 fn by_itself(config: &mut NodeConfig) {
     by_hand(config);
-    config.placement.merges = true;
+    config.placement.merges = Some(true);
     config.placement.merge_settle_ms = 1_000;
     config.placement.settle_ms = 1_000;
 }
@@ -70,7 +70,7 @@ async fn small_neighbours_are_merged_until_one_is_left() {
 async fn by_default_the_scheduler_merges_what_it_has_split_and_nothing_else() {
     let mut cluster = Cluster::start_with(3, |config| {
         by_itself(config);
-        config.placement.merges = false;
+        config.placement.merges = None;
     })
     .await;
     let key = cluster.account("one", 2).await;
