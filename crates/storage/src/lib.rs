@@ -15,6 +15,7 @@ pub mod fs;
 mod limit;
 pub mod log;
 pub mod log_store;
+pub mod map_store;
 pub mod memory_state;
 pub mod overlay_fs;
 pub mod renewable_state;

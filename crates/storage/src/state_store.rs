@@ -11,6 +11,7 @@ pub mod conformance;
 use std::ops::{ControlFlow, Range};
 
 use crate::Limit;
+use crate::map_store::MapRef;
 
 /// A set of row changes that take effect together or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +35,9 @@ pub enum StateError {
         /// What does not fit.
         reason: String,
     },
+    /// The file of a feature map is damaged or missing. All other rows are unaffected.
+    #[error("the file maps/{} of a feature map is damaged or missing", .0.hash)]
+    MapMissing(MapRef),
     /// A row is longer than [`KEY_BYTES_MAX`] or [`VALUE_BYTES_MAX`]; nothing was written. Only a
     /// bug can cause this.
     #[error("a key of {key_bytes} bytes with a value of {value_bytes} is too long")]

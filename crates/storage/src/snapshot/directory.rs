@@ -14,7 +14,7 @@ use crate::log_store::GroupId;
 
 /// A directory of snapshot files.
 pub(super) struct Directory {
-    fs: Arc<dyn FileSystem>,
+    pub(super) fs: Arc<dyn FileSystem>,
     path: PathBuf,
     /// A node has thousands of groups: none of them reads the names of all others' files.
     files: RwLock<BTreeMap<GroupId, BTreeSet<PathBuf>>>,

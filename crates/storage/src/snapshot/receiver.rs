@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -76,6 +76,11 @@ impl SnapshotReceiver {
                 Err(SnapshotError::Io { path, source })
             }
         }
+    }
+
+    /// Where the file lies until it is finished.
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Bytes that are there: where the sender goes on.

@@ -23,6 +23,7 @@ use super::{
 use crate::durable;
 use crate::fs::{File, FileSystem};
 use crate::log_store::GroupId;
+use crate::map_store::{self, MapStore};
 
 /// The snapshot files of a node.
 pub struct SnapshotStore {
@@ -69,6 +70,15 @@ impl SnapshotStore {
     /// The directory.
     pub fn dir(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// Opens the maps that the rows of these files name, in the directory beside this one. A node does so once.
+    ///
+    /// # Errors
+    /// As [`MapStore::open`].
+    pub fn open_map_store(&self) -> io::Result<Arc<MapStore>> {
+        let dir = self.dir().with_file_name(map_store::DIRECTORY);
+        MapStore::open(Arc::clone(&self.directory.fs), &dir)
     }
 
     /// The file system on which it is.
