@@ -122,10 +122,20 @@ fn find(mutant: anchorhold_sim::Mutant, first: u64, signs: &[&str]) {
 /// Seeds of a mutant until it counts as not found: several times what the rarest takes on average.
 const SEEDS_MAX: u64 = 200;
 
-/// What finds each mutant. A panic counts only if its place is named here.
 #[test]
 #[ignore = "slow: simulates a cluster for each mutant"]
 fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
+    find_mutants(false);
+}
+
+#[test]
+#[ignore = "long: tries dozens of seeds after any change to the nodes' timing"]
+fn the_bugs_that_few_seeds_meet_are_found_too() {
+    find_mutants(true);
+}
+
+/// What finds each mutant. A panic counts only if its place is named here.
+fn find_mutants(rare: bool) {
     use anchorhold_sim::Mutant;
 
     let expected = |mutant: Mutant| -> (u64, &[&str]) {
@@ -152,11 +162,14 @@ fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
             Mutant::StampAtStart => (0, &[]),
             // The simulation loses no quorum for good; the host tests of `consensus` find this.
             Mutant::ForceBeforeFence => (0, &[]),
+            // Peers repair the damage; the host tests of `consensus` find these on a single node.
+            Mutant::MapRemovedEarly | Mutant::MapNamedBeforeSync => (0, &[]),
         }
     };
     for mutant in Mutant::ALL {
         let (first, signs) = expected(*mutant);
-        if signs.is_empty() {
+        let is_rare = matches!(mutant, Mutant::VoteNotPersisted | Mutant::MembershipPlaceholder);
+        if signs.is_empty() || is_rare != rare {
             continue;
         }
         find(*mutant, first, signs);

@@ -5,6 +5,7 @@
 
 pub(crate) mod header;
 pub(crate) mod keys;
+pub(crate) mod map_row;
 pub(crate) mod protocol;
 pub(crate) mod replica_record;
 pub(crate) mod types;

@@ -82,6 +82,10 @@ mutants! {
     ReadCountsLearner "read-counts-learner";
     /// A voter confirms a read whatever term the replica that asks is in.
     ReadIgnoresTerm "read-ignores-term";
+    /// A feature map's file is removed while a snapshot still names it.
+    MapRemovedEarly "map-removed-early";
+    /// A row names a feature map's file that is not durable.
+    MapNamedBeforeSync "map-named-before-sync";
 }
 
 impl Mutant {

@@ -43,6 +43,7 @@ use crate::config::{ConsensusConfig, Identity};
 use crate::error::{CallError, ProposeError};
 use crate::format::damaged;
 use crate::format::keys::{self, CATALOG_GROUP};
+use crate::format::protocol::FORMAT_7;
 use crate::health::clock::Stamper;
 use crate::health::liveness::Verdict;
 use crate::health::{Fitness, FitnessReport};
@@ -57,6 +58,7 @@ use crate::replica::batcher::Batcher;
 use crate::replica::stored_state::Standing;
 use crate::replica::{NodeParts, Replica};
 use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
+use crate::state_machine::maps::Maps;
 use crate::state_machine::pending_merges::Merges;
 use crate::state_machine::pending_splits::Births;
 use crate::state_machine::throttle::{Bulk, Pace};
@@ -183,7 +185,10 @@ impl Host {
         seams.log = log.clone();
         let fitness = Arc::new(Fitness::new(seams.clock.clone(), log, &start.config));
         let proposal_delay_max = Duration::from_millis(start.config.proposal_delay_ms_max);
+        let maps = open_maps(&seams, &peers)?;
+        seams.state = maps.clone();
         let parts = NodeParts {
+            maps,
             snapshot_pace: Arc::new(Pace::new(start.config.snapshot_bytes_per_second_max)),
             bulk: Arc::new(Bulk::new(seams.clock.clone(), start.config.bulk_rests)),
             batcher: Arc::new(Batcher::new(seams.clock.clone(), proposal_delay_max)),
@@ -540,6 +545,15 @@ async fn to_its_end(
     change: impl Future<Output = Result<(), String>> + Send + 'static,
 ) -> Result<(), String> {
     tokio::spawn(change).await.unwrap_or_else(|error| Err(error.to_string()))
+}
+
+fn open_maps(seams: &Seams, peers: &Arc<Peers>) -> Result<Arc<Maps>, StateError> {
+    let peers = Arc::clone(peers);
+    let is_enabled = Box::new(move || FORMAT_7 <= peers.stamp.version());
+    let maps = Maps::open(seams.state.clone(), &seams.snapshots, is_enabled)?;
+    #[cfg(debug_assertions)]
+    let maps = maps.with_hooks(seams.hooks.clone());
+    Ok(Arc::new(maps))
 }
 
 async fn open_catalog(parts: &NodeParts, identity: &Identity) -> Result<Arc<Replica>, StateError> {

@@ -5,14 +5,15 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use anchorhold_model::{KeyRange, ShardId, Timestamp, row};
+use anchorhold_model::{AnchorId, KeyRange, ShardId, Timestamp, row};
+use anchorhold_storage::map_store::MapRef;
 use anchorhold_storage::snapshot::SnapshotHeader;
-use anchorhold_storage::{GroupId, LogEntry, StateError, StateStore};
+use anchorhold_storage::{Glance, GroupId, LogEntry, StateError, StateStore};
 
 use crate::format::damaged;
 use crate::format::header::{Header, Record, read_record};
 use crate::format::keys::{self, CATALOG_GROUP, Place};
-use crate::format::wire;
+use crate::format::{map_row, wire};
 use crate::state_machine::snapshot::SnapshotContent;
 
 /// What a node's state holds.
@@ -64,6 +65,22 @@ pub fn read_state(state: &dyn StateStore) -> Result<StateSummary, StateError> {
     reader.finish()
 }
 
+/// The files of the map store that a range of the state names, each with its anchor.
+///
+/// # Errors
+/// If the state cannot be read.
+pub fn map_files(
+    state: &dyn StateStore,
+    range: KeyRange,
+) -> Result<Vec<(AnchorId, MapRef)>, StateError> {
+    Ok(map_row::scan(state, range)?.references)
+}
+
+/// The file of the map store that a row of the state names, with its anchor.
+pub fn map_file(key: &[u8], value: &[u8]) -> Option<(AnchorId, MapRef)> {
+    Some((map_row::anchor_of(key)?, map_row::Reference::parse(value)?.file))
+}
+
 #[derive(Default)]
 struct Reader {
     summary: StateSummary,
@@ -75,7 +92,7 @@ struct Reader {
 
 impl Reader {
     fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), StateError> {
-        self.summary.bytes += (key.len() + value.len()) as u64;
+        self.summary.bytes += (key.len() + map_row::inline_bytes(Glance::of(value))) as u64;
         match keys::place(key) {
             // Headers come before records: their keys are smaller.
             Some(Place::Header(shard)) => {

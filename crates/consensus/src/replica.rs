@@ -9,6 +9,7 @@ pub(crate) mod election;
 mod feature_map;
 pub(crate) mod leader;
 pub(crate) mod listener;
+pub(crate) mod map_fetch;
 pub(crate) mod network;
 mod progress;
 pub(crate) mod proposer;
@@ -66,6 +67,7 @@ use crate::replica::read_index::{Freshness, ReadRounds, RoundFailure, RoundsUnde
 use crate::replica::read_quorum::QuorumState;
 use crate::replica::stored_state::Standing;
 use crate::seams::Seams;
+use crate::state_machine::maps::Maps;
 use crate::state_machine::pending_merges::Merges;
 use crate::state_machine::pending_splits::Births;
 use crate::state_machine::snapshot;
@@ -139,6 +141,7 @@ pub(crate) struct NodeParts {
     pub(crate) config: ConsensusConfig,
     pub(crate) fitness: Arc<Fitness>,
     pub(crate) seams: Seams,
+    pub(crate) maps: Arc<Maps>,
     pub(crate) submitter: Arc<Submitter>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) listener: Arc<dyn Listener>,
@@ -170,6 +173,8 @@ fn open_shared(parts: &NodeParts, group: GroupId) -> Result<MachineShared, State
         log: parts.seams.log.clone(),
         state: state.clone(),
         snapshots: parts.seams.snapshots.clone(),
+        maps: parts.maps.clone(),
+        map_file_bytes: AtomicU64::default(),
         offload: parts.seams.offload.clone(),
         exit: parts.seams.exit.clone(),
         bulk: parts.bulk.clone(),

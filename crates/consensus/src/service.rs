@@ -28,7 +28,7 @@ use crate::format::wire::{
 };
 use crate::host::Host;
 use crate::host::{failover, initial_snapshot, recovery};
-use crate::replica::{Replica, read_quorum};
+use crate::replica::{Replica, map_fetch, read_quorum};
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
 use crate::transport::receipt::ReceiptDue;
@@ -395,6 +395,7 @@ async fn dispatch(
         CallKind::Failover => serve(&content, |call| failover::answer(host, call)).await,
         CallKind::Recovery => serve(&content, |call| recovery::call::answer(host, call)).await,
         CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
+        CallKind::FetchMap => map_fetch::answer(host.parts(), &content).await,
         CallKind::PairLog => serve(&content, |call| ready(pair::answer(registry, call))).await,
     }
 }
@@ -471,7 +472,7 @@ impl PeerService for PeerEndpoint {
         }
         replica.may_follow().map_err(Status::failed_precondition)?;
         let is_taken = |shard: &_| self.host.is_taken_for_good(shard);
-        let receive = replica.receive_snapshot(&first.header, chunks, is_taken);
+        let receive = replica.receive_snapshot(peer, &first.header, chunks, is_taken);
         let content = permit.unless_revoked(receive).await.ok_or_else(fenced_off)??;
         Ok(Response::new(InstallSnapshotReply { content }))
     }

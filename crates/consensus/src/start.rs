@@ -15,8 +15,8 @@ use crate::service::PeerEndpoint;
 use crate::transport::MESSAGE_BYTES_MAX;
 use crate::transport::receipt::WithReceipts;
 use crate::worker::{
-    catalog_voters, election, health_check, leader_poll, lift_fence, log_compaction, probe,
-    replica_repair, shard_report,
+    catalog_voters, election, health_check, leader_poll, lift_fence, log_compaction, map_collector,
+    map_repair, probe, replica_repair, shard_report,
 };
 
 impl Host {
@@ -57,6 +57,8 @@ impl Host {
         host.spawn_until_fenced(catalog_voters::keep);
         host.spawn(catalog_recovery::keep);
         host.spawn(log_compaction::keep);
+        host.spawn(map_collector::run);
+        host.spawn(map_repair::run);
         host.spawn(|host| health_check::ask_others(Arc::clone(host.registry())));
         host.spawn(|host| health_check::act(Arc::clone(host.registry())));
         host.spawn(|host| probe::keep(Arc::clone(host.registry())));

@@ -7,6 +7,7 @@
 //! Not here: deciding what an entry changes (`model`), snapshot files (`crate::snapshot`).
 
 pub(crate) mod digest;
+pub(crate) mod maps;
 pub(crate) mod pending_merges;
 pub(crate) mod pending_splits;
 mod row_count;
@@ -47,6 +48,7 @@ use crate::format::wire;
 use crate::hooks::{Hooks, Mutant};
 use crate::seams::{Exit, Offload};
 use crate::state_machine::digest::Wanted;
+use crate::state_machine::maps::Maps;
 use crate::state_machine::pending_merges::Merges;
 use crate::state_machine::pending_splits::Births;
 use crate::state_machine::row_count::RowCount;
@@ -79,6 +81,9 @@ pub(crate) struct MachineShared {
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) state: Arc<dyn StateStore>,
     pub(crate) snapshots: Arc<SnapshotStore>,
+    pub(crate) maps: Arc<Maps>,
+    /// Bytes of its rows that were in the map store at the last collection.
+    pub(crate) map_file_bytes: AtomicU64,
     pub(crate) offload: Arc<dyn Offload>,
     pub(crate) exit: Arc<dyn Exit>,
     pub(crate) bulk: Arc<Bulk>,
@@ -138,6 +143,7 @@ impl MachineShared {
             && self.views.is_empty()
             && self.count.try_lock().is_some_and(|count| count.is_none())
             && !self.state.commit_may_wait()
+            && !maps::has_map(&batch)
         {
             self.state.commit(batch)?;
             self.begin_wanted(&mut cut, header);

@@ -31,6 +31,7 @@ use crate::format::types::{Entry, EntryPayload, TypeConfig, log_id};
 use crate::log::GroupLogStorage;
 use crate::log::submitter::Submitter;
 use crate::seams::{BoxFuture, Clock, Exit, Offload};
+use crate::state_machine::maps::Maps;
 use crate::state_machine::throttle::Bulk;
 use crate::state_machine::{Applied, ApplyObserver, Machine, MachineShared, pending_splits};
 
@@ -108,6 +109,8 @@ fn shared(dir: &Path, log: Arc<dyn LogStore>, state: Arc<dyn StateStore>) -> Mac
         group: GroupId { shard: 5, incarnation: 1 },
         shard_id: ShardId(5),
         log,
+        maps: Arc::new(Maps::open(state.clone(), &snapshots, Box::new(|| false)).unwrap()),
+        map_file_bytes: 0.into(),
         state,
         snapshots: Arc::new(snapshots),
         offload: Arc::new(Silent),

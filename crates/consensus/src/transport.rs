@@ -332,6 +332,17 @@ impl Peers {
         self.call_over(|peer| &peer.forwards, node, CallKind::Server, content, wait).await
     }
 
+    /// A call with a large response, on the connection for snapshots.
+    pub(crate) async fn call_bulk(
+        &self,
+        node: NodeId,
+        kind: CallKind,
+        content: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.call_over(|peer| &peer.bulk, node, kind, content, Wait::For(timeout.into())).await
+    }
+
     /// Asks a peer which protocol versions it offers now.
     ///
     /// # Errors
@@ -445,10 +456,12 @@ pub(crate) enum CallKind {
     Recovery,
     /// Where the log of the other of two voters ends.
     PairLog,
+    /// The content of a feature map. Needs format 7.
+    FetchMap,
 }
 
 impl CallKind {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Server,
         Self::Catalog,
         Self::Vitals,
@@ -460,6 +473,7 @@ impl CallKind {
         Self::Failover,
         Self::Recovery,
         Self::PairLog,
+        Self::FetchMap,
     ];
 
     pub(crate) fn number(self) -> u32 {
@@ -476,6 +490,7 @@ impl CallKind {
             Self::Failover => 11,
             Self::Recovery => 12,
             Self::PairLog => 14,
+            Self::FetchMap => 15,
         }
     }
 

@@ -10,6 +10,8 @@ pub(crate) mod health_check;
 pub(crate) mod leader_poll;
 pub(crate) mod lift_fence;
 pub(crate) mod log_compaction;
+pub(crate) mod map_collector;
+pub(crate) mod map_repair;
 pub(crate) mod probe;
 pub(crate) mod replica_repair;
 pub(crate) mod shard_report;

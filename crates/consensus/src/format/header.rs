@@ -1,11 +1,14 @@
 //! The header row of a replica, and conversions of log ids, memberships, entries and record rows.
 
 use anchorhold_model::stored::Stored;
-use anchorhold_model::{Anchor, AnchorId, FeatureMap, Replica, ShardDescriptor, ShardState, row};
+use anchorhold_model::{
+    Anchor, AnchorId, FeatureMapSummary, Replica, ShardDescriptor, ShardState, row,
+};
 use anchorhold_storage::{LogPosition, StateError};
 use serde::{Deserialize, Serialize};
 
 use crate::format::damaged;
+use crate::format::map_row::Reference;
 use crate::format::types::Payload;
 use crate::format::wire::{self, WireLogId, WireStoredMembership};
 
@@ -48,7 +51,7 @@ pub(crate) enum Record {
     Anchor(Box<Anchor>),
     Operation,
     Claim,
-    FeatureMap(AnchorId, FeatureMap),
+    FeatureMap(AnchorId, FeatureMapSummary),
 }
 
 /// Reads a record's row, to see that it means something.
@@ -59,9 +62,10 @@ pub(crate) fn read_record(key: &[u8], value: &[u8]) -> Result<Record, StateError
         }
         row::RowKey::Operation(..) => row::decode_operation(value).map(|_| Record::Operation),
         row::RowKey::Claim(_) => row::decode_claim(value).map(|_| Record::Claim),
-        row::RowKey::FeatureMap(id) => {
-            row::decode_feature_map(value).map(|map| Record::FeatureMap(id, map))
-        }
+        row::RowKey::FeatureMap(id) => match Reference::parse(value) {
+            Some(reference) => Ok(Record::FeatureMap(id, reference.summary)),
+            None => row::decode_feature_map(value).map(|map| Record::FeatureMap(id, map.summary())),
+        },
     };
     read.map_err(damaged)
 }

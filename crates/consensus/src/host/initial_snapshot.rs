@@ -138,7 +138,7 @@ impl Host {
         // On a disk that is well the room is not even looked at.
         let is_short = || {
             self.fitness().report().disk != DiskState::Normal
-                && self.fitness().spare_bytes() <= replica.state().bytes
+                && self.fitness().spare_bytes() <= replica.row_bytes()
         };
         let file = current_snapshot(replica, seed, &*self.parts().seams.clock, is_short).await?;
         let term = file.header.position.map_or(0, |at| at.term).max(replica.status().term);
@@ -233,7 +233,7 @@ async fn current_snapshot(
 }
 
 /// Asks for a snapshot, and waits until it is built or refused.
-async fn build(replica: &Replica) -> Result<(), String> {
+pub(crate) async fn build(replica: &Replica) -> Result<(), String> {
     let mut builds = replica.shared().builds.subscribe();
     let start = async {
         replica.raft().trigger().snapshot().await.map_err(|error| error.to_string())?;

@@ -43,14 +43,14 @@ impl Reload {
         is_enough: &dyn Fn(u64) -> bool,
     ) -> Self {
         let mut all = host.replicas();
-        let sizes = all.iter().map(|replica| replica.state().bytes);
+        let sizes = all.iter().map(|replica| replica.row_bytes());
         // A split or a merge during the copy writes new snapshot files beside the old ones.
         let (half, reserve) = (sizes.clone().sum::<u64>() / 2, 2 * sizes.max().unwrap_or(0));
-        all.retain(|it| !is_enough(0) && 0 < it.state().bytes && may_stop(it.shard_id()));
+        all.retain(|it| !is_enough(0) && 0 < it.row_bytes() && may_stop(it.shard_id()));
         all.sort_by_cached_key(|it| {
             let state = it.state();
             let is_changing = !can_reload(host, it, &state.descriptor);
-            (is_changing, it.is_leader(), std::cmp::Reverse(state.bytes))
+            (is_changing, it.is_leader(), std::cmp::Reverse(it.row_bytes()))
         });
         let (mut ranges, mut bytes) = (Vec::new(), 0_u64);
         for replica in all {
@@ -58,7 +58,7 @@ impl Reload {
                 break;
             }
             let state = replica.state();
-            bytes += state.bytes;
+            bytes += replica.row_bytes();
             ranges.push(state.descriptor.range);
         }
         let (verified, ready) = (BTreeSet::new(), Vec::new());
@@ -117,11 +117,11 @@ impl Reload {
             {
                 self.ready.push((replica, state.descriptor.clone()));
             } else {
-                other_bytes += state.bytes;
+                other_bytes += replica.row_bytes();
             }
         }
         if self.ready.len() == open {
-            other_bytes = self.host.replicas().iter().map(|it| it.state().bytes).max().unwrap_or(0);
+            other_bytes = self.host.replicas().iter().map(|it| it.row_bytes()).max().unwrap_or(0);
         }
         (self.ready_ranges() != self.ranges).then_some(other_bytes)
     }

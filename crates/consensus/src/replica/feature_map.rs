@@ -1,13 +1,13 @@
 //! An anchor together with its feature map, which lies in another row.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use anchorhold_model::{Anchor, AnchorId, FeatureMap, row};
+use anchorhold_model::{Anchor, AnchorId, FeatureMap};
 use anchorhold_storage::StateError;
 
 use super::Replica;
 use crate::format::damaged;
-use crate::format::keys;
 
 /// Looks at the two rows, at most. Each but the last was overtaken by a change of the map.
 const LOOKS_MAX: usize = 100;
@@ -16,6 +16,11 @@ const LOOKS_MAX: usize = 100;
 pub type MappedAnchor = (Arc<Anchor>, Option<FeatureMap>);
 
 impl Replica {
+    /// Estimates the bytes that its rows take in the state or in a snapshot: all but the map store's files.
+    pub fn row_bytes(&self) -> u64 {
+        self.state().bytes.saturating_sub(self.shared.map_file_bytes.load(Ordering::Relaxed))
+    }
+
     /// A stored anchor, visible or not, and its feature map, as they were at one moment.
     ///
     /// # Errors
@@ -24,8 +29,12 @@ impl Replica {
         for _ in 0..LOOKS_MAX {
             let Some(anchor) = self.anchor(id)? else { return Ok(None) };
             let Some(summary) = &anchor.feature_map else { return Ok(Some((anchor, None))) };
-            let row = self.shared.state.get(&keys::record(&row::feature_map_key(id)))?;
-            let map = row.map(|row| row::decode_feature_map(&row).map_err(damaged)).transpose()?;
+            let maps = &self.shared.maps;
+            let row = maps.row(id)?;
+            let map = match row.as_ref().map(|row| maps.resolve(id, row)).transpose() {
+                Err(StateError::MapMissing(_)) if maps.row(id)? != row => continue,
+                read => read?,
+            };
             // Otherwise it was changed between the two looks.
             if let Some(map) = map.filter(|map| map.summary() == *summary) {
                 return Ok(Some((anchor, Some(map))));

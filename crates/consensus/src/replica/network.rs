@@ -42,6 +42,7 @@ use crate::log::mirror::RaftMirror;
 use crate::replica::NodeParts;
 use crate::replica::read_index::RoundsUnderWay;
 use crate::seams::Offload;
+use crate::state_machine::maps::Maps;
 use crate::state_machine::pending_splits::{self, Births};
 use crate::state_machine::snapshot::SnapshotContent;
 use crate::state_machine::throttle::Pace;
@@ -107,6 +108,7 @@ pub(crate) struct Network {
     pub(crate) sessions: Arc<AtomicU64>,
     pub(crate) snapshot_pace: Arc<Pace>,
     pub(crate) births: Arc<Births>,
+    pub(crate) maps: Arc<Maps>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) offload: Arc<dyn Offload>,
 }
@@ -126,6 +128,7 @@ pub(crate) struct ReplicaClient {
     sessions: Arc<AtomicU64>,
     snapshot_pace: Arc<Pace>,
     births: Arc<Births>,
+    maps: Arc<Maps>,
     snapshots: Arc<SnapshotStore>,
     offload: Arc<dyn Offload>,
 }
@@ -142,6 +145,7 @@ impl Network {
             sessions: parts.sessions.clone(),
             snapshot_pace: parts.snapshot_pace.clone(),
             births: parts.births.clone(),
+            maps: parts.maps.clone(),
             snapshots: parts.seams.snapshots.clone(),
             offload: parts.seams.offload.clone(),
         }
@@ -161,6 +165,7 @@ impl Network {
             sessions: self.sessions.clone(),
             snapshot_pace: self.snapshot_pace.clone(),
             births: self.births.clone(),
+            maps: self.maps.clone(),
             snapshots: self.snapshots.clone(),
             offload: self.offload.clone(),
         }
@@ -468,6 +473,10 @@ struct NotSent {
     blames_file: bool,
 }
 
+fn unreadable(error: SnapshotError) -> NotSent {
+    NotSent { reason: error.to_string(), blames_file: true }
+}
+
 impl From<String> for NotSent {
     fn from(reason: String) -> Self {
         Self { reason, blames_file: false }
@@ -526,6 +535,9 @@ impl ReplicaClient {
         if permit.clone().unless_revoked(self.holds_snapshot(vote, &file)).await == Some(true) {
             return Ok(SnapshotResponse::new(vote));
         }
+        // The receiver fetches the maps, and this node may replace the file meanwhile.
+        let pins = self.offload.blocking(|| self.maps.pin_snapshot(&self.snapshots, &file.path));
+        let _pins = pins.map_err(unreadable)?;
         let channel = peer.bulk_channel(self.peers.dialer())?;
         let mut client = PeerClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
         tracing::info!(
@@ -620,8 +632,6 @@ impl ReplicaClient {
         first: SnapshotChunk,
         chunks: mpsc::Sender<SnapshotChunk>,
     ) -> Result<(), NotSent> {
-        let unreadable =
-            |error: SnapshotError| NotSent { reason: error.to_string(), blames_file: true };
         let (shard_id, incarnation) = (first.shard_id, first.incarnation);
         let mut opened = None;
         self.offload.in_place(&mut || opened = Some(self.snapshots.source(&file.path)));

@@ -1,8 +1,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anchorhold_model::ShardDescriptor;
+use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_proto::peer_v1::SnapshotChunk;
+use anchorhold_storage::map_store::MapPins;
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotReceiver};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -14,7 +15,9 @@ use super::Replica;
 use crate::format::types::{AppendRequest, LogId, Snapshot, Vote};
 use crate::format::wire::{self, SnapshotHead, WireLogId, WireVote};
 use crate::log::fence::{self, Fence};
+use crate::replica::map_fetch::MapFetch;
 use crate::replica::network::CHUNK_TIMEOUT;
+use crate::state_machine::maps::SnapshotMaps;
 use crate::state_machine::snapshot;
 
 /// Entries that wait for room in the state, at most, beside those that were on their way.
@@ -95,6 +98,7 @@ impl Replica {
     /// says whether another replica on this node owns some of a shard's keys.
     pub(crate) async fn receive_snapshot(
         &self,
+        sender: NodeId,
         head: &[u8],
         mut chunks: Streaming<SnapshotChunk>,
         is_taken: impl Fn(&ShardDescriptor) -> bool,
@@ -112,13 +116,21 @@ impl Replica {
             // Late, and by a member that sends in the leader's name: openraft takes that for impossible.
             return Err(Status::failed_precondition("the replica leads by that vote itself"));
         }
-        if self.shared.births.is_parent(self.shard_id()) {
-            // Their beginning lies in this replica's file and log.
-            return Err(Status::unavailable("children of this shard have no snapshot file yet"));
-        }
-        if head.descriptor.as_ref().is_some_and(is_taken) {
-            return Err(Status::unavailable("another shard's replica here owns some of the keys"));
-        }
+        let check_keys = || {
+            if self.shared.births.is_parent(self.shard_id()) {
+                // Their beginning lies in this replica's file and log.
+                return Err(Status::unavailable(
+                    "children of this shard have no snapshot file yet",
+                ));
+            }
+            if head.descriptor.as_ref().is_some_and(&is_taken) {
+                return Err(Status::unavailable(
+                    "another shard's replica here owns some of the keys",
+                ));
+            }
+            Ok(())
+        };
+        check_keys()?;
         if !self.loads().is_multiple_of(2) {
             // Its leader hears nothing of it until then, and may take it for one that has nothing.
             return Err(Status::unavailable("the replica is loading a snapshot"));
@@ -128,8 +140,39 @@ impl Replica {
             || self.seams.snapshots.receive(self.group, SnapshotDigest(head.digest), head.bytes);
         let mut receiver = self.seams.offload.blocking(begin).map_err(|error| internal(&error))?;
         self.receive_chunks(&mut receiver, &mut chunks).await?;
+        let (receiver, _pins) =
+            match head.descriptor.as_ref().filter(|_| self.shared.maps.is_enabled()) {
+                Some(shard) => {
+                    let fetched = self.fetch_maps(sender, shard, receiver).await?;
+                    // That may have taken minutes.
+                    check_keys()?;
+                    fetched
+                }
+                None => (receiver, self.shared.maps.store.pins()),
+            };
         let vote = self.install_if_needed(vote, receiver).await?;
         Ok(wire::encode(&WireVote::from(&vote)))
+    }
+
+    /// Makes the maps durable that a snapshot names, before its file gets its final name.
+    async fn fetch_maps(
+        &self,
+        sender: NodeId,
+        shard: &ShardDescriptor,
+        receiver: SnapshotReceiver,
+    ) -> Result<(SnapshotReceiver, MapPins), Status> {
+        let offload = &self.seams.offload;
+        match offload.blocking(|| SnapshotMaps::read(&self.seams.snapshots, receiver.path())) {
+            Ok(named) => {
+                let pins = MapFetch(self).snapshot(sender, shard, named.references).await;
+                Ok((receiver, pins.map_err(Status::unavailable)?))
+            }
+            Err(error) => {
+                let removed = offload.blocking(|| receiver.abandon());
+                removed.map_err(|error| Status::internal(error.to_string()))?;
+                Err(Status::data_loss(error.to_string()))
+            }
+        }
     }
 
     /// Installs a snapshot that has arrived, unless the log already holds its last entry. Returns

@@ -61,7 +61,7 @@ impl PointInTimeView {
         let header: Header = wire::decode_stored("header", &stored).map_err(damaged)?;
         let shard = header.shard.ok_or(ViewError::ShardChanged)?;
         let range = range.intersect(&shard.descriptor.range);
-        let old = shared.views.open(keys::records(range));
+        let old = shared.views.open(keys::records(range), shared.maps.store.pins());
         drop(commits);
         let view = Self { replica, shard, range, loads, old };
         view.check().map(|()| view)
@@ -127,7 +127,8 @@ impl PointInTimeView {
             return Ok(None);
         }
         let value = self.row(&keys::record(&row::feature_map_key(id)))?;
-        Ok(value.map(|value| row::decode_feature_map(&value)).transpose().map_err(damaged)?)
+        let maps = &self.replica.shared().maps;
+        Ok(value.map(|value| maps.resolve(id, &value)).transpose()?)
     }
 
     /// A stored anchor at the view's moment, visible or not.

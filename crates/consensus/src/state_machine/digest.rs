@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use anchorhold_model::digest::{StateDigest, StateDigester};
 use anchorhold_model::{AnchorId, FeatureMapSummary};
-use anchorhold_storage::StateError;
 use anchorhold_storage::snapshot::SnapshotRow;
+use anchorhold_storage::{Glance, StateError};
 use tokio::sync::oneshot;
 
 use crate::format::damaged;
 use crate::format::header::{Header, Record, read_record};
 use crate::format::keys::{self, Place};
+use crate::format::map_row::{self, Reference};
 use crate::format::wire;
 use crate::state_machine::MachineShared;
 use crate::state_machine::snapshot::{Cut, CutMark};
@@ -91,7 +92,7 @@ impl MachineShared {
         let Some(Wanted { index, begun, mut owner }) = wanted.take() else { return };
         let begins = applied == index && cut.is_none();
         if begins {
-            let new = cut.insert(Cut::new(self.shard_id, header.clone()));
+            let new = cut.insert(Cut::new(self.shard_id, header.clone(), self.maps.store.pins()));
             owner.mark = Some(new.mark.clone());
         }
         if let Err(Some(mut owner)) = begun.send(begins.then_some(owner)) {
@@ -144,7 +145,7 @@ struct RowCounts {
 
 impl RowCounts {
     fn note(&mut self, key: &[u8], value: &[u8]) -> Result<(), StateError> {
-        self.bytes += (key.len() + value.len()) as u64;
+        self.bytes += (key.len() + map_row::inline_bytes(Glance::of(value))) as u64;
         match keys::place(key) {
             Some(Place::Catalog) => {}
             Some(Place::Record(record)) => match read_record(record, value)? {
@@ -156,7 +157,7 @@ impl RowCounts {
                 Record::Operation => self.operations += 1,
                 Record::Claim => {}
                 Record::FeatureMap(id, map) => {
-                    if self.map_due.take() != Some((id, map.summary())) {
+                    if self.map_due.take() != Some((id, map)) {
                         return Err(damaged("a feature map is not the one that its anchor names"));
                     }
                 }
@@ -190,6 +191,7 @@ pub(crate) async fn read(
     let prefix = keys::content_prefix(shared.shard_id).len();
     let mut digester = StateDigester::default();
     let mut found = RowCounts::default();
+    let has_references = shared.maps.is_enabled();
     loop {
         let (done, chunk) = oneshot::channel();
         let (worker, mark) = (Arc::clone(shared), mark.clone());
@@ -199,12 +201,17 @@ pub(crate) async fn read(
         if rows.is_empty() {
             break;
         }
-        let before = found.bytes;
         for (key, value) in &rows {
             found.note(key, value).map_err(DigestError::State)?;
-            digester.add_row(key.get(prefix..).unwrap_or_default(), value);
+            let is_map = has_references && map_row::anchor_of(key).is_some();
+            let reference = is_map.then(|| Reference::split(value)).flatten();
+            let reference = reference.map(|(reference, _)| reference.encode());
+            digester.add_row(
+                key.get(prefix..).unwrap_or_default(),
+                reference.as_ref().unwrap_or(value),
+            );
         }
-        let read = found.bytes - before;
+        let read: u64 = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         let micros = read.saturating_mul(1_000_000) / bytes_per_second.max(1);
         tokio::time::sleep(Duration::from_micros(micros)).await;
     }

@@ -11,6 +11,7 @@ use anchorhold_storage::{Glance, Limit, StateError, StateStore};
 
 use crate::format::damaged;
 use crate::format::keys;
+use crate::format::map_row::inline_bytes;
 
 /// Rows counted while apply waits, at most.
 const CHUNK_ROWS_MAX: Limit = Limit::new(2_048, 1);
@@ -61,7 +62,7 @@ impl RowCount {
         let (mut rows, mut last, mut failed) = (0, None, None);
         let (cursor, end) = (self.cursor.clone(), self.end.clone());
         state.skim(&cursor[..]..&end[..], &mut |key, value| {
-            if let Err(error) = self.add(key, value.bytes(), true) {
+            if let Err(error) = self.add(key, inline_bytes(value), true) {
                 failed = Some(error);
                 return ControlFlow::Break(());
             }
@@ -114,7 +115,7 @@ fn held_bytes(state: &dyn StateStore, key: &[u8]) -> Result<Option<usize>, State
     let mut found = None;
     let end = [key, &[0]].concat();
     state.skim(key..&end[..], &mut |_, value: Glance<'_>| {
-        found = Some(value.bytes());
+        found = Some(inline_bytes(value));
         ControlFlow::Break(())
     })?;
     Ok(found)

@@ -18,6 +18,7 @@ use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::stored::Stored;
 use anchorhold_model::{KeyRange, ShardDescriptor, ShardId, ShardState};
 use anchorhold_storage::fs::is_no_space;
+use anchorhold_storage::map_store::MapPins;
 use anchorhold_storage::snapshot::{
     SnapshotError, SnapshotFile, SnapshotHeader, SnapshotRow, SnapshotWriter,
 };
@@ -32,6 +33,7 @@ use crate::format::keys;
 use crate::format::types::{Snapshot, SnapshotMeta, TypeConfig};
 use crate::format::wire::{self, WireStoredMembership};
 use crate::state_machine::MachineShared;
+use crate::state_machine::maps::pin;
 use crate::state_machine::throttle::BulkTurn;
 
 /// Rows copied or loaded while apply waits, at most: the state engine takes a millisecond or two for them.
@@ -65,12 +67,14 @@ pub(crate) struct Cut {
     /// Rows in `[cursor, end)` that changed since the cut, as they were at the cut; and all rows from
     /// `end` on that were not copied when a split gave them away.
     before: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The maps of all rows that it has read.
+    pins: MapPins,
 }
 
 impl Cut {
-    pub(crate) fn new(shard_id: ShardId, header: Header) -> Self {
+    pub(crate) fn new(shard_id: ShardId, header: Header, pins: MapPins) -> Self {
         let (cursor, end) = content_bounds(shard_id, header.shard.as_ref());
-        Self { mark: CutMark::default(), header, cursor, end, before: BTreeMap::new() }
+        Self { mark: CutMark::default(), header, cursor, end, before: BTreeMap::new(), pins }
     }
 
     /// The replica's cut, if it is still the one with this mark.
@@ -98,7 +102,8 @@ impl Cut {
     ) -> Result<(), StateError> {
         for (key, _) in rows {
             if self.cursor <= *key && *key < self.end && !self.before.contains_key(key) {
-                self.before.insert(key.clone(), state.get(key)?);
+                let value = state.get(key)?.inspect(|value| pin(&mut self.pins, value));
+                self.before.insert(key.clone(), value);
             }
         }
         Ok(())
@@ -119,6 +124,7 @@ impl Cut {
         let before = &mut self.before;
         state.scan(&from[..]..&end[..], &mut |key, value| {
             if !before.contains_key(key) {
+                pin(&mut self.pins, value);
                 before.insert(key.to_vec(), Some(value.to_vec()));
             }
             ControlFlow::Continue(())
@@ -136,6 +142,7 @@ impl Cut {
         while rows.is_empty() && self.cursor < self.end {
             let (mut bytes, mut is_full) = (0, false);
             state.scan(&self.cursor[..]..&self.end[..], &mut |key, value| {
+                pin(&mut self.pins, value);
                 rows.insert(key.to_vec(), value.to_vec());
                 bytes += value.len();
                 is_full = CHUNK_ROWS_MAX.get() <= rows.len() || CHUNK_BYTES_MAX.get() <= bytes;
@@ -202,7 +209,7 @@ impl SnapshotBuilder {
             return None;
         }
         let header = Header::clone(&shared.header.load());
-        let new = cut.insert(Cut::new(shared.shard_id, header));
+        let new = cut.insert(Cut::new(shared.shard_id, header, shared.maps.store.pins()));
         shared.builds.send_modify(|builds| *builds += 1);
         Some(Self { shared: shared.clone(), cut: Some(new.mark.clone()) })
     }
@@ -520,8 +527,14 @@ pub(crate) fn load(
 mod tests {
     use anchorhold_model::{ClassId, Key};
     use anchorhold_storage::MemoryState;
+    use anchorhold_storage::fs::MemoryFs;
+    use anchorhold_storage::map_store::MapStore;
 
     use super::*;
+
+    fn pins() -> MapPins {
+        MapStore::open(Arc::new(MemoryFs::new()), "/maps".as_ref()).unwrap().pins()
+    }
 
     fn key(number: u128) -> Vec<u8> {
         keys::record(&(number << 64).to_be_bytes())
@@ -535,7 +548,7 @@ mod tests {
         let range = KeyRange { start: Key(0), end: Some(Key(10 << 64)) };
         let descriptor = ShardDescriptor::found(ShardId(5), range, ClassId(1), &[]);
         let header = Header { shard: Some(ShardState::new(descriptor)), ..Header::default() };
-        let mut cut = Cut::new(ShardId(5), header);
+        let mut cut = Cut::new(ShardId(5), header, pins());
         let mut copied = cut.next_chunk(&state).unwrap();
         // The rest as it was, whatever comes of it.
         let changed: Vec<_> = (0..10).map(|one| (key(one), None)).collect();
@@ -564,7 +577,7 @@ mod tests {
             let (_, child) = descriptor.split(Key(800 << 64), ShardId(6));
             let shard = Some(ShardState::new(descriptor));
             let header = Header { shard, ..Header::default() };
-            let mut cut = Cut::new(ShardId(5), header);
+            let mut cut = Cut::new(ShardId(5), header, pins());
             let mut copied = Vec::new();
             for _ in 0..copied_chunks {
                 copied.extend(cut.next_chunk(&state).unwrap());

@@ -12,10 +12,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use anchorhold_model::row::{Row, RowKey};
+use anchorhold_storage::map_store::MapPins;
 use anchorhold_storage::{StateError, StateStore};
 use parking_lot::Mutex;
 
 use crate::format::keys::{self, Place};
+use crate::state_machine::maps::pin;
 
 /// Bytes of old rows that one view keeps, at most.
 const KEPT_BYTES_MAX: usize = 32 << 20;
@@ -34,12 +36,18 @@ pub(crate) struct OldRows {
     /// `None` once they took more than [`KEPT_BYTES_MAX`].
     rows: Option<BTreeMap<Vec<u8>, Option<Vec<u8>>>>,
     bytes: usize,
+    /// The maps of the kept rows.
+    pins: MapPins,
 }
 
 impl Views {
     /// Begins to keep the rows between two keys, until the result is dropped.
-    pub(crate) fn open(&self, (start, end): (Vec<u8>, Vec<u8>)) -> Arc<Mutex<OldRows>> {
-        let old = OldRows { start, end, rows: Some(BTreeMap::new()), bytes: 0 };
+    pub(crate) fn open(
+        &self,
+        (start, end): (Vec<u8>, Vec<u8>),
+        pins: MapPins,
+    ) -> Arc<Mutex<OldRows>> {
+        let old = OldRows { start, end, rows: Some(BTreeMap::new()), bytes: 0, pins };
         let old = Arc::new(Mutex::new(old));
         self.0.lock().push(Arc::downgrade(&old));
         old
@@ -64,7 +72,7 @@ impl OldRows {
         for (key, _) in changed {
             let is_read = self.start <= *key && *key < self.end && row_key(key).is_some();
             if is_read && !rows.contains_key(key) {
-                let value = state.get(key)?;
+                let value = state.get(key)?.inspect(|value| pin(&mut self.pins, value));
                 self.bytes += size(key, value.as_deref());
                 rows.insert(key.clone(), value);
             }

@@ -38,11 +38,6 @@ const ROUND_BYTES_MAX: u64 = 32 << 20;
 /// Time between two checks of that growth.
 const GROWTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A shard with more bytes than this for each anchor consists mostly of maps,
-const MOSTLY_MAPS_BYTES: u64 = 64 << 10;
-/// and a snapshot without them is taken to be this many times smaller.
-const MAP_BYTES_PER_SNAPSHOT_BYTE: u64 = 16;
-
 /// Makes a checkpoint of the state now and then, and starts snapshots of the groups whose logs have
 /// grown; a few at a time, whatever the number of groups.
 pub(crate) async fn keep(host: Host) {
@@ -114,9 +109,7 @@ impl LogPurge {
 
     /// Bytes of the rows that the snapshot will hold.
     pub fn bytes(&self, host: &Host) -> u64 {
-        host.registry()
-            .replica_of_group(self.group)
-            .map_or(0, |replica| snapshot_bytes(host, &replica))
+        host.registry().replica_of_group(self.group).map_or(0, |replica| replica.row_bytes())
     }
 
     /// Waits for as long as it takes: for a split's child or a merge's target to have a snapshot of its own,
@@ -372,22 +365,12 @@ fn matched_by_all(host: &Host, replica: &Replica) -> u64 {
     indexes.min().unwrap_or(u64::MAX)
 }
 
-/// Estimates the size of a replica's next snapshot file.
-fn snapshot_bytes(host: &Host, replica: &Replica) -> u64 {
-    let state = replica.state();
-    let is_mostly_maps = MOSTLY_MAPS_BYTES < state.bytes.checked_div(state.anchors).unwrap_or(0);
-    if is_mostly_maps && host.protocol().has_format(FORMAT_7) {
-        return state.bytes / MAP_BYTES_PER_SNAPSHOT_BYTE;
-    }
-    state.bytes
-}
-
 /// Whether a snapshot and the purge that follows leave more room on the disk than before, and the
 /// disk has the room that the new file takes until then.
 fn gives_room(host: &Host, replica: &Replica, log_bytes: u64) -> bool {
     let before = host.parts().seams.snapshots.latest(replica.group());
     let before = before.ok().flatten().map_or(0, |file| file.bytes);
-    let taken = snapshot_bytes(host, replica);
+    let taken = replica.row_bytes();
     taken < host.fitness().spare_bytes()
         && taken.saturating_add(SCARCE_BYTES) <= log_bytes.saturating_add(before)
 }

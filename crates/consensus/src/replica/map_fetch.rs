@@ -1,0 +1,134 @@
+//! Fetches feature maps from other replicas by their hashes: those of an incoming snapshot, and those
+//! whose files are damaged.
+//!
+//! The response to a call is the map's content, nothing if the peer has no intact file, or the text of
+//! an error.
+
+use std::time::Duration;
+
+use anchorhold_model::{NodeId, ShardDescriptor};
+use anchorhold_storage::map_store::{MapHash, MapPins, MapRef};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::time::Instant;
+
+use super::{NodeParts, Replica};
+use crate::format::wire::{self, WireError};
+use crate::transport::CallKind;
+
+/// The largest map at under 5 kB/s. A call to a node that has failed ends far sooner.
+pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(240);
+/// Maps of one snapshot that are in flight at once.
+const FETCHES_MAX: usize = 4;
+
+/// The fields of a [`MapRef`].
+type FetchCall = ([u8; 32], u32, u32);
+
+/// Serves a peer's call, within the node's rate for snapshots.
+pub(crate) async fn answer(parts: &NodeParts, call: &[u8]) -> Result<Bytes, WireError> {
+    let (hash, bytes, crc): FetchCall = wire::decode("a map's name", call)?;
+    let file = MapRef { hash: MapHash(hash), bytes, crc };
+    if !parts.maps.store.contains(file.hash) {
+        return Ok(Bytes::new());
+    }
+    parts.snapshot_pace.take(bytes.into()).await;
+    Ok(match parts.seams.offload.blocking(|| parts.maps.store.read(&file)) {
+        Ok(content) => content.unwrap_or_default().into(),
+        Err(error) => error.to_string().into(),
+    })
+}
+
+/// Fetches maps for one replica.
+#[derive(Clone, Copy)]
+pub(crate) struct MapFetch<'a>(pub(crate) &'a Replica);
+
+impl MapFetch<'_> {
+    /// Stores the maps of an incoming snapshot that this node lacks, and pins all of them.
+    ///
+    /// A map that no member gives is left to the repair, so that it does not hold up the shard's others.
+    pub(crate) async fn snapshot(
+        self,
+        sender: NodeId,
+        shard: &ShardDescriptor,
+        files: Vec<MapRef>,
+    ) -> Result<MapPins, String> {
+        let (maps, group) = (&self.0.shared.maps, self.0.group);
+        // The second set outlives an interrupted transfer, so that the next one resumes.
+        let [pins, resumed] = [(); 2].map(|()| {
+            let mut pins = maps.store.pins();
+            files.iter().for_each(|file| pins.add(file.hash));
+            pins
+        });
+        maps.incoming.lock().insert(group, (Instant::now(), resumed));
+        let fetches = stream::iter(files).map(|file| async move {
+            if self.0.is_stopped() || !self.0.takes_entries() {
+                return Err("the replica has stopped, or its disk is full".to_owned());
+            }
+            if !maps.store.contains(file.hash) && !self.ask(sender, file).await? {
+                drop(self.ask_members(shard, file).await);
+            }
+            *self.0.last_chunk_time.lock() = Some(self.0.seams.clock.monotonic());
+            maps.incoming.lock().entry(group).and_modify(|(time, _)| *time = Instant::now());
+            Ok(())
+        });
+        fetches.buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
+        maps.incoming.lock().remove(&group);
+        Ok(pins)
+    }
+
+    /// Replaces a damaged file. Returns `false` if no replica has the map.
+    pub(crate) async fn repair(self, file: MapRef) -> Result<bool, String> {
+        let maps = &self.0.shared.maps;
+        let read = self.0.seams.offload.blocking(|| maps.store.read(&file));
+        let is_repaired = match read.map_err(|error| error.to_string())? {
+            // An operator may have copied it there, without a sync.
+            Some(content) => self.store(file, &content).map(|()| true)?,
+            None => self.ask_members(&self.0.state().descriptor, file).await?,
+        };
+        maps.damaged.lock().entry(file.hash).and_modify(|map| map.is_lost = !is_repaired);
+        Ok(is_repaired)
+    }
+
+    /// Returns `false` if all other members have answered that they lack the map.
+    async fn ask_members(self, shard: &ShardDescriptor, file: MapRef) -> Result<bool, String> {
+        let mut result = Ok(false);
+        for member in &shard.replicas {
+            if member.replica_id == self.0.replica_id {
+                continue;
+            }
+            if self.0.peers.is_lost(member.node_id) {
+                result = Err(format!("node {} is down", member.node_id));
+                continue;
+            }
+            match self.ask(member.node_id, file).await {
+                Ok(true) => return Ok(true),
+                Ok(false) => {}
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    /// Returns whether the node had the map, which is stored then.
+    async fn ask(self, node: NodeId, file: MapRef) -> Result<bool, String> {
+        let call: FetchCall = (file.hash.0, file.bytes, file.crc);
+        let response =
+            self.0.peers.call_bulk(node, CallKind::FetchMap, wire::encode(&call), FETCH_TIMEOUT);
+        let content = response.await.map_err(|error| error.to_string())?;
+        if content.is_empty() {
+            Ok(false)
+        } else if file.matches(&content) {
+            self.store(file, &content).map(|()| true)
+        } else if content.len() < file.bytes as usize {
+            Err(format!("node {node} cannot read a map: {}", String::from_utf8_lossy(&content)))
+        } else {
+            Err(format!("a map from node {node} fails its checksum"))
+        }
+    }
+
+    fn store(self, file: MapRef, content: &[u8]) -> Result<(), String> {
+        let maps = &self.0.shared.maps;
+        let write = || maps.write(&mut maps.store.pins(), file.hash, content);
+        self.0.seams.offload.blocking(write).map_err(|error| format!("cannot store a map: {error}"))
+    }
+}

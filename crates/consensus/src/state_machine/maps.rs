@@ -1,0 +1,223 @@
+//! The state store as replicas see it: a commit writes each large feature map to the map store, and
+//! puts a reference into its row.
+//!
+//! A map stays inline before format 7, and when its file cannot be written. So a full disk holds up
+//! apply no sooner than other rows do.
+//!
+//! Not here: removing files and converting inline rows (`worker::map_collector`), fetching maps from
+//! peers (`replica::map_fetch`).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anchorhold_model::{AnchorId, FeatureMap, row};
+use anchorhold_storage::map_store::{MapHash, MapPins, MapRef, MapStore};
+use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotError, SnapshotStore};
+use anchorhold_storage::{Batch, GroupId, StateError, StateLayer, StateStore};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::format::map_row::{self, INLINE_BYTES_MAX, Reference};
+use crate::format::{damaged, keys};
+#[cfg(debug_assertions)]
+use crate::hooks::{Hooks, Mutant};
+
+/// See the module.
+pub(crate) struct Maps {
+    pub(crate) store: Arc<MapStore>,
+    inner: Arc<dyn StateStore>,
+    is_enabled: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Commits of map rows share it, and a conversion holds it alone.
+    rows: RwLock<()>,
+    /// Whether a map row has changed since the last collection began.
+    pub(crate) has_changed: AtomicBool,
+    pub(crate) damaged: Mutex<BTreeMap<MapHash, DamagedMap>>,
+    pub(crate) damage_found: Notify,
+    /// The maps of each group's last incoming snapshot, and when one of them last arrived.
+    pub(crate) incoming: Mutex<BTreeMap<GroupId, (Instant, MapPins)>>,
+    /// Held by a collection. What the snapshot files name, so that each is read once.
+    pub(crate) collection: tokio::sync::Mutex<BTreeMap<SnapshotDigest, SnapshotMaps>>,
+    #[cfg(debug_assertions)]
+    pub(crate) hooks: Hooks,
+}
+
+/// A map that a row names, and whose file is damaged or missing.
+#[derive(Clone, Copy, Debug)]
+pub struct DamagedMap {
+    /// An anchor that has the map.
+    pub anchor: AnchorId,
+    /// Its file.
+    pub file: MapRef,
+    /// Whether all other replicas have answered that they lack it too.
+    pub is_lost: bool,
+}
+
+/// The large maps of a snapshot file.
+#[derive(Default)]
+pub(crate) struct SnapshotMaps {
+    pub(crate) references: Vec<MapRef>,
+    pub(crate) has_inline: bool,
+}
+
+impl SnapshotMaps {
+    pub(crate) fn read(snapshots: &SnapshotStore, path: &Path) -> Result<Self, SnapshotError> {
+        let mut found = Self::default();
+        for row in snapshots.read(path)?.skip_digest() {
+            let (key, value) = row?;
+            found.references.extend(Reference::parse(&value).map(|it| it.file));
+            found.has_inline |=
+                INLINE_BYTES_MAX < value.len() && map_row::anchor_of(&keys::record(&key)).is_some();
+        }
+        Ok(found)
+    }
+}
+
+/// Pins the file that a record's value names, if it names one.
+pub(crate) fn pin(pins: &mut MapPins, value: &[u8]) {
+    if let Some(reference) = Reference::parse(value) {
+        pins.add(reference.file.hash);
+    }
+}
+
+/// Whether a batch changes a feature map, so that its commit may wait for the disk.
+pub(crate) fn has_map(batch: &Batch) -> bool {
+    batch.rows.iter().any(|(key, _)| map_row::anchor_of(key).is_some())
+}
+
+impl Maps {
+    pub(crate) fn open(
+        inner: Arc<dyn StateStore>,
+        snapshots: &SnapshotStore,
+        is_enabled: Box<dyn Fn() -> bool + Send + Sync>,
+    ) -> Result<Self, StateError> {
+        Ok(Self {
+            store: snapshots.open_map_store().map_err(StateError::Io)?,
+            inner,
+            is_enabled,
+            rows: RwLock::default(),
+            has_changed: true.into(),
+            damaged: Mutex::default(),
+            damage_found: Notify::new(),
+            incoming: Mutex::default(),
+            collection: tokio::sync::Mutex::default(),
+            #[cfg(debug_assertions)]
+            hooks: Hooks::default(),
+        })
+    }
+
+    #[cfg(debug_assertions)]
+    pub(crate) fn with_hooks(self, hooks: Hooks) -> Self {
+        Self { hooks, ..self }
+    }
+
+    /// Whether the node's data format allows references.
+    pub(crate) fn is_enabled(&self) -> bool {
+        (self.is_enabled)()
+    }
+
+    /// The map of an anchor's row, in either form.
+    ///
+    /// # Errors
+    /// [`StateError::MapMissing`] if its file is damaged or gone, also because the row has changed.
+    pub(crate) fn resolve(&self, anchor: AnchorId, value: &[u8]) -> Result<FeatureMap, StateError> {
+        let Some(reference) = Reference::parse(value) else {
+            return row::decode_feature_map(value).map_err(damaged);
+        };
+        if let Some(content) = self.store.read(&reference.file).map_err(StateError::Io)? {
+            return row::decode_feature_map(&reference.join(&content)).map_err(damaged);
+        }
+        if self.row(anchor)?.as_deref() == Some(value) && self.note_damage(anchor, reference.file) {
+            tracing::error!(file = %reference.file.hash, "a feature map's file is damaged or missing");
+        }
+        Err(StateError::MapMissing(reference.file))
+    }
+
+    pub(crate) fn row(&self, anchor: AnchorId) -> Result<Option<Vec<u8>>, StateError> {
+        self.inner.get(&keys::record(&row::feature_map_key(anchor)))
+    }
+
+    /// Has a file repaired. Returns whether its damage was unknown.
+    pub(crate) fn note_damage(&self, anchor: AnchorId, file: MapRef) -> bool {
+        let mut damaged = self.damaged.lock();
+        let is_new = !damaged.contains_key(&file.hash);
+        if is_new {
+            damaged.insert(file.hash, DamagedMap { anchor, file, is_lost: false });
+            self.damage_found.notify_one();
+        }
+        is_new
+    }
+
+    /// Pins the maps that a snapshot file names.
+    pub(crate) fn pin_snapshot(
+        &self,
+        snapshots: &SnapshotStore,
+        path: &Path,
+    ) -> Result<MapPins, SnapshotError> {
+        let mut pins = self.store.pins();
+        if !self.store.is_empty() {
+            SnapshotMaps::read(snapshots, path)?.references.iter().for_each(|it| pins.add(it.hash));
+        }
+        Ok(pins)
+    }
+
+    /// Pins a map and stores it durably.
+    pub(crate) fn write(
+        &self,
+        pins: &mut MapPins,
+        hash: MapHash,
+        content: &[u8],
+    ) -> io::Result<()> {
+        #[cfg(debug_assertions)]
+        if self.hooks.has(Mutant::MapNamedBeforeSync) {
+            return pins.write_unsynced(hash, content);
+        }
+        pins.write(hash, content)?;
+        self.damaged.lock().remove(&hash);
+        Ok(())
+    }
+
+    /// Moves an anchor's inline map to the store, unless the row changes meanwhile.
+    pub(crate) fn convert(&self, anchor: AnchorId) -> Result<(), StateError> {
+        let Some(value) = self.row(anchor)? else { return Ok(()) };
+        let Some((reference, content)) = Reference::split(&value) else { return Ok(()) };
+        let mut pins = self.store.pins();
+        self.write(&mut pins, reference.file.hash, content).map_err(StateError::Io)?;
+        let _alone = self.rows.write();
+        if self.row(anchor)?.as_ref() != Some(&value) {
+            return Ok(());
+        }
+        let key = keys::record(&row::feature_map_key(anchor));
+        self.inner.commit(Batch { rows: vec![(key, Some(reference.encode()))] })
+    }
+}
+
+impl StateLayer for Maps {
+    fn inner(&self) -> &dyn StateStore {
+        &*self.inner
+    }
+
+    fn commit_through(&self, mut batch: Batch) -> Result<(), StateError> {
+        if !has_map(&batch) {
+            return self.inner.commit(batch);
+        }
+        let mut pins = self.store.pins();
+        let maps = batch.rows.iter_mut().filter(|(key, _)| map_row::anchor_of(key).is_some());
+        for value in maps.filter_map(|(_, value)| value.as_mut()) {
+            pin(&mut pins, value);
+            if self.is_enabled()
+                && let Some((reference, content)) = Reference::split(value)
+                && self.write(&mut pins, reference.file.hash, content).is_ok()
+            {
+                *value = reference.encode();
+            }
+        }
+        let _shared = self.rows.read();
+        self.inner.commit(batch)?;
+        self.has_changed.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+}

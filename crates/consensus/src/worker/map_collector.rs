@@ -1,0 +1,264 @@
+//! Garbage collection of the map store, by mark and sweep.
+//!
+//! A collection scans the state and the snapshot files for references, and removes the files that
+//! `map_store::fate` lets go. It keeps no counts, so a crash or a lost state leaves nothing to repair.
+//! It also finds missing files, moves inline maps to the store, and replaces snapshots that keep much
+//! garbage alive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anchorhold_model::{AnchorId, KeyRange, ShardId};
+use anchorhold_storage::map_store::{Fate, FileUse, MapHash, MapRef};
+use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile};
+use anchorhold_storage::{DiskState, GroupId, StateError, StateStore};
+
+use crate::format::keys::CATALOG_GROUP;
+use crate::format::map_row::{self, MapRows};
+#[cfg(debug_assertions)]
+use crate::hooks::Mutant;
+use crate::host::{Host, initial_snapshot};
+use crate::replica::map_fetch::FETCH_TIMEOUT;
+use crate::seams::BoxFuture;
+use crate::state_machine::maps::SnapshotMaps;
+
+/// While the disk has room, a scan of the state is followed by a pause that is so many times as long.
+const PAUSE_FACTOR: u32 = 50;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Inline maps that are converted between two collections.
+const CONVERSIONS_MAX: usize = 512;
+/// Maps that are on the disk twice until the next checkpoint.
+const CONVERSIONS_PER_CHECKPOINT: usize = 8;
+
+/// The maps that a node had deleted at some moment, and whose files are still there.
+pub struct MapPurge(BTreeSet<MapHash>);
+
+impl MapPurge {
+    /// Finds the files that no row names now. Gives an error if the disk cannot be used.
+    pub fn begin(host: &Host) -> BoxFuture<'_, Result<Self, StateError>> {
+        Box::pin(async move { Ok(Self(collect(host, &BTreeSet::new()).await?.retained)) })
+    }
+
+    /// Removes those files. Waits for as long as a backup or a transfer reads one of them.
+    pub fn finish(mut self, host: &Host) -> BoxFuture<'_, Result<(), StateError>> {
+        Box::pin(async move {
+            while !self.0.is_empty() {
+                let done = collect(host, &self.0).await?;
+                self.0.retain(|hash| done.retained.contains(hash));
+                if !self.0.is_empty() {
+                    tokio::time::sleep(done.pause.max(interval(host))).await;
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+fn interval(host: &Host) -> Duration {
+    Duration::from_millis(host.config().checkpoint_interval_ms)
+}
+
+/// Collects whenever a reference may have gone.
+pub(crate) async fn run(host: Host) {
+    let (maps, seams) = (&host.parts().maps, &host.parts().seams);
+    let snapshot_paths = || seams.offload.blocking(|| seams.snapshots.paths().ok());
+    let (mut last, mut paths, mut is_failing) = (Collected::default(), None, false);
+    loop {
+        tokio::time::sleep(interval(&host)).await;
+        maps.incoming.lock().retain(|_, (arrived, _)| arrived.elapsed() < FETCH_TIMEOUT);
+        last.pause = last.pause.saturating_sub(interval(&host));
+        let may_wait = last.inline.is_empty() && host.fitness_report().disk == DiskState::Normal;
+        if !maps.is_enabled() || may_wait && !last.pause.is_zero() {
+            continue;
+        }
+        let is_due = maps.has_changed.swap(false, Ordering::SeqCst)
+            || is_failing
+            || maps.store.has_unpinned()
+            || !last.retained.is_empty() && paths != snapshot_paths();
+        if !is_due {
+            continue;
+        }
+        paths = snapshot_paths();
+        let result = match collect(&host, &BTreeSet::new()).await {
+            Ok(done) => {
+                last = done;
+                convert(&host, &last.inline).await
+            }
+            Err(error) => Err(error),
+        };
+        if !std::mem::replace(&mut is_failing, result.is_err())
+            && let Err(error) = result
+        {
+            tracing::warn!(?error, "the garbage collection of feature maps failed; will retry");
+        }
+    }
+}
+
+/// The result of a collection.
+#[derive(Default)]
+struct Collected {
+    /// Files that stay although no row of the state names them.
+    retained: BTreeSet<MapHash>,
+    /// Anchors with a large inline map.
+    inline: Vec<AnchorId>,
+    pause: Duration,
+}
+
+/// Runs one collection. A snapshot that names one of the `purged` files is replaced whatever it costs.
+async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, StateError> {
+    let (maps, seams) = (&host.parts().maps, &host.parts().seams);
+    if !maps.is_enabled() {
+        return Ok(Collected::default());
+    }
+    let mut named = maps.collection.lock().await;
+    let (files, begun) = (maps.store.begin_collection(), seams.clock.monotonic());
+    let StateMaps { live, inline } = seams.offload.blocking(|| StateMaps::scan(host))?;
+    let pause = (seams.clock.monotonic().saturating_sub(begun) * PAUSE_FACTOR).min(PAUSE_MAX);
+    if files.is_empty() {
+        return Ok(Collected { retained: BTreeSet::new(), inline, pause });
+    }
+    let (snapshots, is_complete) = read_snapshots(host, &mut named).await;
+    let garbage = |file: &SnapshotFile| {
+        let references = named.get(&file.digest).into_iter().flat_map(|it| &it.references);
+        references.filter(|it| !live.contains_key(&it.hash)).copied().collect::<Vec<MapRef>>()
+    };
+    let retained = seams.offload.blocking(|| {
+        let in_snapshots: BTreeSet<_> =
+            snapshots.iter().flat_map(garbage).map(|it| it.hash).collect();
+        let found = |hash: &MapHash| FileUse {
+            in_state: live.contains_key(hash),
+            in_snapshot: !is_complete || in_snapshots.contains(hash),
+            is_checkpointed: false,
+        };
+        sweep(host, files.iter().map(|hash| (*hash, found(hash))).collect())
+    })?;
+    for file in &snapshots {
+        let Some(replica) = host.replica_of_group(file.header.group) else { continue };
+        let garbage = garbage(file);
+        let has_maps =
+            !garbage.is_empty() || named.get(&file.digest).is_some_and(|it| it.has_inline);
+        let freed = file.bytes + garbage.iter().map(|it| u64::from(it.bytes)).sum::<u64>();
+        // Also on a full disk, where only this frees the deleted maps.
+        let is_due = has_maps && 2 * replica.row_bytes() < freed
+            || garbage.iter().any(|it| purged.contains(&it.hash));
+        if is_due && replica.loads().is_multiple_of(2) {
+            // It fails if the replica has stopped. The next collection sees the result.
+            drop(initial_snapshot::build(&replica).await);
+            maps.has_changed.store(true, Ordering::SeqCst);
+        }
+    }
+    Ok(Collected { retained, inline, pause })
+}
+
+/// Removes the files that may go, and returns the retained ones. Blocks.
+fn sweep(host: &Host, files: Vec<(MapHash, FileUse)>) -> Result<BTreeSet<MapHash>, StateError> {
+    let maps = &host.parts().maps;
+    let is_checkpointed = files.iter().any(|(_, found)| !found.in_state);
+    if is_checkpointed {
+        maps.checkpoint()?;
+    }
+    let (mut retained, mut has_removed) = (BTreeSet::new(), false);
+    for (hash, found) in files {
+        let in_snapshot = found.in_snapshot;
+        #[cfg(debug_assertions)]
+        let in_snapshot = in_snapshot && !maps.hooks.has(Mutant::MapRemovedEarly);
+        let in_state = found.in_state;
+        let found = FileUse { in_state, in_snapshot, is_checkpointed };
+        match maps.store.collect(hash, found).map_err(StateError::Io)? {
+            Fate::Live => {}
+            Fate::Retained => retained.extend([hash]),
+            Fate::Removed => has_removed = true,
+        }
+    }
+    if has_removed {
+        maps.store.sync().map_err(StateError::Io)?;
+    }
+    Ok(retained)
+}
+
+/// The large maps of the state.
+struct StateMaps {
+    /// Each file that a row names, with one of its anchors.
+    live: BTreeMap<MapHash, AnchorId>,
+    inline: Vec<AnchorId>,
+}
+
+impl StateMaps {
+    /// Also updates the damaged files, and each replica's bytes in the store. Blocks.
+    fn scan(host: &Host) -> Result<Self, StateError> {
+        let maps = &host.parts().maps;
+        let MapRows { references: rows, inline } = map_row::scan(&**maps, KeyRange::FULL)?;
+        for replica in host.replicas() {
+            let range = replica.state().descriptor.range;
+            let own = rows[rows.partition_point(|(id, _)| id.key() < range.start)..].iter();
+            let own = own.take_while(|(id, _)| range.contains_id(*id));
+            let bytes = own.map(|(_, file)| u64::from(file.bytes)).sum();
+            replica.shared().map_file_bytes.store(bytes, Ordering::Relaxed);
+        }
+        let live: BTreeMap<_, _> = rows.iter().map(|(id, file)| (file.hash, *id)).collect();
+        maps.damaged.lock().retain(|hash, map| live.get(hash).map(|id| map.anchor = *id).is_some());
+        for (anchor, file) in rows.iter().filter(|(_, file)| !maps.store.contains(file.hash)) {
+            maps.note_damage(*anchor, *file);
+        }
+        Ok(Self { live, inline })
+    }
+}
+
+/// Lists the shards' snapshot files, and reads those that are not in `named`. Also returns whether all
+/// could be read.
+async fn read_snapshots(
+    host: &Host,
+    named: &mut BTreeMap<SnapshotDigest, SnapshotMaps>,
+) -> (Vec<SnapshotFile>, bool) {
+    let seams = &host.parts().seams;
+    let (mut known, mut all, mut is_complete) = (std::mem::take(named), Vec::new(), true);
+    let mut read = |group: GroupId| {
+        let files = seams.snapshots.list(group)?;
+        // A file whose header is damaged is not listed.
+        let has_lost_file = files.is_empty() && seams.snapshots.groups().contains(&group);
+        for file in files {
+            let read = || SnapshotMaps::read(&seams.snapshots, &file.path);
+            named.insert(file.digest, known.remove(&file.digest).map_or_else(read, Ok)?);
+            all.push(file);
+        }
+        Ok::<_, anchorhold_storage::snapshot::SnapshotError>(!has_lost_file)
+    };
+    for group in seams.snapshots.groups() {
+        if group == CATALOG_GROUP {
+            continue;
+        }
+        let result = seams.offload.blocking(|| read(group));
+        if !matches!(result, Ok(true)) {
+            is_complete = false;
+            host.parts().maps.has_changed.store(true, Ordering::SeqCst);
+            if result.err().is_none_or(|error| error.is_damage()) {
+                host.births().ask_for_file(ShardId(group.shard));
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    (all, is_complete)
+}
+
+/// Moves some inline maps to the store, and rests for as long as it works.
+async fn convert(host: &Host, inline: &[AnchorId]) -> Result<(), StateError> {
+    let (maps, seams) = (&host.parts().maps, &host.parts().seams);
+    let (now, later) = inline.split_at(inline.len().min(CONVERSIONS_MAX));
+    for anchors in now.chunks(CONVERSIONS_PER_CHECKPOINT) {
+        let begun = seams.clock.monotonic();
+        seams.offload.blocking(|| {
+            anchors.iter().try_for_each(|anchor| maps.convert(*anchor))?;
+            maps.checkpoint()
+        })?;
+        tokio::time::sleep(seams.clock.monotonic().saturating_sub(begun)).await;
+    }
+    if !now.is_empty() {
+        tracing::info!(
+            moved = now.len(),
+            left = later.len(),
+            "moved feature maps to the map store"
+        );
+    }
+    Ok(())
+}
