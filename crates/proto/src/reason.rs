@@ -293,7 +293,8 @@ reasons! {
         "The request's time was over before anything was proposed. Nothing was written. If it recurs, \
          give it a longer deadline.";
     ReplicaDamaged = "REPLICA_DAMAGED", DataLoss, Change,
-        "A replica's rows are not what it has applied. `anchorhold debug state verify` says what to do.";
+        "A replica's rows are not what it has applied. `anchorhold debug state verify` says what to do. \
+         Or no replica has an intact copy of the feature map: restore it from a backup, or upload it again.";
     Internal = "INTERNAL", Internal, Change,
         "A bug, or nodes of versions that do not fit. A write may have been done: read before you decide \
          again. The node's log says more; report it.";

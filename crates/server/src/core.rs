@@ -5,6 +5,7 @@ pub(crate) mod call_stats;
 pub mod catalog;
 pub(crate) mod catalog_lag;
 pub(crate) mod compaction_claim;
+mod damaged_maps;
 pub mod disk;
 pub(crate) mod distance_bounds;
 pub(crate) mod isolation;

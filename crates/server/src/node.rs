@@ -237,7 +237,7 @@ impl Node {
         phase.send_replace(http::Phase::Serving(Arc::clone(&core)));
         let mut ports = vec![ports::serve(&core, client, config, console, stop.subscribe())];
         ports.extend(task);
-        let scrub = Scrub::new(Arc::clone(&core), Arc::clone(&exit), &config.disk);
+        let scrub = Scrub::new(Arc::clone(&core), Arc::clone(&exit), config);
         let mut upkeep = start_upkeep(&core, &data_dir, scrub);
         upkeep.extend([peer_port, fencing::log_when_fenced(&core.host, config.salvage)]);
         let admin_key_files = Arc::new(Mutex::new(AdminKeyFiles::new(config)));

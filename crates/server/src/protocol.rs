@@ -635,6 +635,12 @@ pub enum ShardError {
         /// What it did not understand.
         reason: String,
     },
+    /// No replica has the feature map's file. Needs format 7.
+    #[error(
+        "the feature map is lost, because no replica has an intact copy: upload it again, or run \
+         `anchorhold backup restore LOCATION --maps-only --id ID`"
+    )]
+    MapLost,
 }
 
 impl ShardRequest {

@@ -238,6 +238,10 @@ pub mod name {
     pub const CLOCK_OFFSET: &str = "anchorhold_clock_offset_milliseconds";
     /// Counter.
     pub const SCRUB_ROUNDS_TOTAL: &str = "anchorhold_scrub_rounds_total";
+    /// Gauge.
+    pub const SCRUB_OVERDUE: &str = "anchorhold_scrub_overdue_seconds";
+    /// Gauge.
+    pub const MAPS_DAMAGED: &str = "anchorhold_maps_damaged";
     /// Counter by part.
     pub const SCRUB_BYTES_TOTAL: &str = "anchorhold_scrub_bytes_total";
     /// Counter by part.
@@ -496,6 +500,8 @@ fn describe_lifecycle() {
     gauge!(name::PEER_UNREACHABLE, "1 while that node has not answered this one for 4 s");
     gauge!(name::SCHEDULER_PAUSED, "1 while the scheduler is paused, as this node knows");
     gauge!(name::ISSUERS_FAILING, "Trusted OIDC issuers whose keys this node cannot fetch");
+    gauge!(name::SCRUB_OVERDUE, "Time since the scrub should have completed a round, or 0");
+    gauge!(name::MAPS_DAMAGED, "Files of feature maps that are damaged or missing");
     gauge!(name::PURGE_FAILING, "1 if the last purge of this node has failed");
     counter!(
         name::LOG_LINES_DROPPED_TOTAL,

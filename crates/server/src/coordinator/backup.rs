@@ -56,7 +56,11 @@ fn decode<Response: Message + Default>(
     let decode = |bytes: Vec<u8>| {
         Response::decode(bytes::Bytes::from(bytes)).map_err(|error| error.to_string())
     };
-    answer.and_then(decode).map_err(|why| Failure::new(Reason::ViewLost, why))
+    answer.and_then(decode).map_err(|why| match why.as_str() {
+        view::MAP_DAMAGED => Failure::new(Reason::ShardUnavailable, why),
+        view::MAP_LOST => Failure::new(Reason::ReplicaDamaged, why),
+        _ => Failure::new(Reason::ViewLost, why),
+    })
 }
 
 async fn forward(

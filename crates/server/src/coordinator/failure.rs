@@ -70,6 +70,8 @@ impl Core {
                 };
                 Failure::new(reason, error.to_string()).retry_after(OVERLOAD_PAUSE)
             }
+            // Restore the map.
+            ShardError::MapLost => Failure::new(Reason::ReplicaDamaged, error.to_string()),
             // Give it more time.
             ShardError::TimeUp => Failure::new(Reason::DeadlineExceeded, error.to_string()),
             // A bug, or nodes of releases that do not fit.

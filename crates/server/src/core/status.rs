@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anchorhold_consensus::{BrokenReplica, FORMAT_7, Replica, Role};
+use anchorhold_consensus::{BrokenReplica, FORMAT_7, MapRepair, Replica, Role};
 use anchorhold_model::ShardId;
 use anchorhold_model::ShardState;
 
@@ -40,6 +40,7 @@ impl Core {
             let lines = if failure.locks_out { &mut tls.problems } else { &mut tls.warnings };
             lines.push(failure.message);
         }
+        let maps = super::damaged_maps::describe(&MapRepair(&self.host).damaged());
         let report = NodeReport {
             node: self.place.node,
             started: self.started,
@@ -49,7 +50,7 @@ impl Core {
             disk: fitness.disk.number(),
             troubles: fitness.troubles,
             clock_offset_ms: fitness.clock_offset_ms,
-            damage: self.damage.lock().clone(),
+            damage: [self.damage.lock().clone(), maps].concat(),
             tls,
             seen: self.seen.lock().clone(),
             fsyncs: log.fsyncs,

@@ -12,6 +12,7 @@ use anchorhold_localization::{FeatureKind, PRESELECTED_MIN, Search, Votes};
 use anchorhold_model::{Anchor, AnchorId};
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::v1;
+use anchorhold_storage::StateError;
 
 use super::map_cache::{CachedMap, MapCache};
 use crate::protocol::ShardError;
@@ -103,6 +104,10 @@ impl Loader<'_> {
             return Ok(Ok((Arc::clone(anchor), map)));
         }
         let stored = self.replica.anchor_with_map(anchor.id);
+        if matches!(stored, Err(StateError::MapMissing(_))) {
+            // The read has started its repair, and the search goes on among the other maps.
+            return Ok(Err("this node's copy of the anchor's feature map is damaged".to_owned()));
+        }
         let stored = stored.map_err(|error| ShardError::Failed { reason: error.to_string() })?;
         let stored = stored.filter(|(anchor, _)| self.filter.passes(anchor));
         let Some((anchor, Some(map))) = stored else {

@@ -307,7 +307,7 @@ impl Renewal {
     fn row_bytes(&self) -> u64 {
         let replicas = self.core.host.replicas();
         let catalog = self.core.host.catalog_replica();
-        replicas.iter().chain([&catalog]).map(|replica| replica.state().bytes).sum()
+        replicas.iter().chain([&catalog]).map(|replica| replica.row_bytes()).sum()
     }
 
     /// Returns whether the copy has taken over.

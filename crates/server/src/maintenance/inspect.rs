@@ -13,15 +13,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anchorhold_consensus::inspect::{self, EntrySummary, StateSummary};
+use anchorhold_model::KeyRange;
 use anchorhold_storage::fs::RealLock;
 use anchorhold_storage::log_store::{GroupId, GroupLog, LogEntry, LogStore, ReadError};
 use anchorhold_storage::overlay_fs::OverlayFs;
 use anchorhold_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use anchorhold_storage::{
     LogConfig, LostGroup, OpenError, OpenReport, Opened, RenewableState, SegmentedLog, SledConfig,
+    StateError, map_store,
 };
 
 use crate::error::with_causes;
+
+const MAP_NEXT: &str = "Remove the file and start the node, which fetches the map from another replica. \
+                        If there is none, run `anchorhold backup restore --maps-only --id ID`.";
 
 /// Something that is not as it was written, in plain words.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -202,7 +207,13 @@ impl Inspection {
         if !dir.is_dir() {
             return Err(InspectError::NoDataDir { dir: self.dir.clone(), missing: "state" });
         }
-        copy(&dir, scratch).map_err(|source| InspectError::Io { path: dir, source })
+        // The maps are only read, so a link is enough.
+        let maps = std::path::absolute(self.dir.join(map_store::DIRECTORY));
+        let link = |maps| std::os::unix::fs::symlink(maps, scratch.join(map_store::DIRECTORY));
+        copy(&dir, scratch)
+            .and(maps)
+            .and_then(link)
+            .map_err(|source| InspectError::Io { path: dir, source })
     }
 }
 
@@ -217,12 +228,26 @@ pub fn verify_state_copy(copy: &Path) -> Result<Result<StateSummary, Damage>, In
     let state = match RenewableState::open(copy, config) {
         Ok((_, Opened::Discarded { reason })) => return Ok(Err(damage(reason))),
         Ok((state, Opened::New | Opened::Intact { .. })) => state,
-        Err(anchorhold_storage::StateError::Io(source)) => {
+        Err(StateError::Io(source)) => {
             return Err(InspectError::Io { path: copy.to_owned(), source });
         }
         Err(error) => return Ok(Err(damage(error.to_string()))),
     };
-    Ok(inspect::read_state(&state).map_err(|error| damage(error.to_string())))
+    let read = inspect::read_state(&state)
+        .and_then(|it| Ok((it, inspect::map_files(&state, KeyRange::FULL)?)));
+    let (summary, files) = match read {
+        Ok(read) => read,
+        Err(error) => return Ok(Err(damage(error.to_string()))),
+    };
+    let dir = copy.join(map_store::DIRECTORY);
+    for (anchor, file) in files {
+        let read = file.read(&OverlayFs::new(), &dir);
+        if read.map_err(|source| InspectError::Io { path: dir.clone(), source })?.is_none() {
+            let what = format!("anchor {anchor}: {}", StateError::MapMissing(file));
+            return Ok(Err(Damage { what, next: MAP_NEXT.to_owned() }));
+        }
+    }
+    Ok(Ok(summary))
 }
 
 /// What is said of a state whose check ended the process that made it.

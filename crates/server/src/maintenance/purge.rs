@@ -1,7 +1,8 @@
 //! Removes the bytes of deleted anchors from this node's files, at an interval.
 //!
 //! An idle node would keep them indefinitely: in log entries, in snapshots, and in the state's files. A
-//! round snapshots each shard and purges its log, rewrites the log's files, and compacts the state.
+//! round snapshots each shard and purges its log, removes the files of deleted feature maps, rewrites the log's
+//! files, and compacts the state.
 //!
 //! Invariant: what this node had deleted when its last complete round began is in none of its files. That
 //! time is stored in the file `purged`, and is the gauge. A round that fails or is interrupted begins anew.
@@ -10,14 +11,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anchorhold_consensus::{FORMAT_4, LogPurge};
+use anchorhold_consensus::{FORMAT_4, LogPurge, MapPurge};
 use anchorhold_model::Timestamp;
-use anchorhold_storage::{DiskState, replace_file};
+use anchorhold_storage::{DiskState, StateError, replace_file};
 use metrics::gauge;
 
 use super::compaction::{PurgeError, Renewal};
 use crate::core::Core;
 use crate::data_format::STAMP_FILE;
+use crate::error::with_causes;
 use crate::shard::millis;
 use crate::telemetry::name;
 
@@ -27,6 +29,8 @@ const FILE: &str = "purged";
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// How long the snapshots of all shards may take.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(6 * 60 * 60);
+/// How long deleted feature maps may stay in use.
+const MAPS_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
 /// How long the log's rewrite may take. One that waits for a large entry needs another snapshot.
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -95,8 +99,13 @@ impl Purge {
     }
 
     async fn round(&self, begun: Timestamp) -> Result<(), PurgeError> {
+        let failed = |error: StateError| PurgeError::Other(with_causes(&error));
+        let maps = MapPurge::begin(&self.core.host).await.map_err(failed)?;
         let purged = tokio::time::timeout(LOGS_TIMEOUT, self.purge_logs()).await;
         purged.map_err(|_| PurgeError::Other("a shard's log could not be purged".to_owned()))??;
+        let removed = tokio::time::timeout(MAPS_TIMEOUT, maps.finish(&self.core.host)).await;
+        let in_use = "a backup, a transfer or a damaged snapshot keeps deleted feature maps";
+        removed.map_err(|_| PurgeError::Other(in_use.to_owned()))?.map_err(failed)?;
         self.rewrite_log().await?;
         self.renewal.compact().await?;
         let (path, mut stored) = (self.data_dir.join(FILE), Ok(()));

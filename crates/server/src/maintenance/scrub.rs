@@ -1,7 +1,7 @@
 //! Reads again what lies on the disk, at a bounded rate, before somebody needs it, and compares the
 //! replicas of the shards that this node leads.
 //!
-//! A round reads every snapshot file, every row of the state and every live entry of the log; each
+//! A round reads every snapshot file, every row with its map, and every live entry of the log; each
 //! carries checksums. A damaged snapshot is replaced by a new one from the state. A damaged state
 //! ends the process: its next start discards it and rebuilds it. Damage in a log is told, and the
 //! group makes a snapshot and purges what is damaged (`consensus::worker::log_compaction`).
@@ -14,16 +14,22 @@
 //!
 //! Not here: the reading itself (`verify`), looking without a node (`inspect`).
 
+mod progress;
+
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{Exit, Replica};
+use anchorhold_consensus::{Exit, FORMAT_7, Replica, inspect};
 use anchorhold_model::ShardId;
+use anchorhold_storage::StateError;
 use anchorhold_storage::log_store::GroupId;
-use metrics::counter;
+use metrics::{counter, gauge};
+use parking_lot::Mutex;
 
-use crate::config::DiskConfig;
+use self::progress::ScrubProgress;
+use crate::config::NodeConfig;
 use crate::core::Core;
 use crate::maintenance::verify::{Reread, STEP_BYTES};
 use crate::telemetry::name;
@@ -32,6 +38,8 @@ use crate::telemetry::name;
 const COMPARE_BUDGET: Duration = Duration::from_secs(600);
 /// Parts that are named as damaged, at most.
 const DAMAGE_MAX: usize = 8;
+/// How often the progress is stored. A round that is due also waits this long after a start.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reads a node's disk, round after round.
 pub struct Scrub {
@@ -39,27 +47,59 @@ pub struct Scrub {
     exit: Arc<dyn Exit>,
     bytes_per_second: u64,
     pause: Duration,
+    data_dir: PathBuf,
+    progress: Mutex<ScrubProgress>,
 }
 
 impl Scrub {
     /// A scrub of a node's stores.
-    pub fn new(core: Arc<Core>, exit: Arc<dyn Exit>, config: &DiskConfig) -> Self {
+    pub fn new(core: Arc<Core>, exit: Arc<dyn Exit>, config: &NodeConfig) -> Self {
         // Seen from the start, or the first damage would be no increase.
-        for part in ["snapshot", "state", "log"] {
+        for part in ["snapshot", "state", "map", "log"] {
             counter!(name::SCRUB_DAMAGE_TOTAL, "part" => part).increment(0);
         }
+        let now = core.clock.wall();
+        let progress = ScrubProgress::read(&config.data_dir, now);
         Self {
+            progress: progress.unwrap_or_else(|| ScrubProgress::completed_at(now)).into(),
+            data_dir: config.data_dir.clone(),
             core,
             exit,
-            bytes_per_second: config.scrub_bytes_per_second,
-            pause: Duration::from_secs(config.scrub_pause_s),
+            bytes_per_second: config.disk.scrub_bytes_per_second,
+            pause: Duration::from_secs(config.disk.scrub_pause_s),
         }
     }
 
-    /// Goes round for ever; the first time after a pause.
+    /// Goes round for ever, from where the last process has stopped.
     pub async fn run(self) {
+        futures::future::join(self.rounds(), self.publish_progress()).await;
+    }
+
+    async fn publish_progress(&self) {
+        let mut saved = None;
         loop {
-            tokio::time::sleep(self.pause).await;
+            let (core, progress) = (&self.core, self.progress.lock().clone());
+            let reading =
+                Duration::from_secs(core.disk.used_bytes() / self.bytes_per_second.max(1));
+            gauge!(name::SCRUB_OVERDUE).set(progress.overdue(
+                core.clock.wall(),
+                self.pause,
+                reading,
+            ));
+            if saved.as_ref() != Some(&progress)
+                && core.host.protocol().has_format(FORMAT_7)
+                && core.offload.blocking(|| progress.write(&self.data_dir)).is_ok()
+            {
+                saved = Some(progress);
+            }
+            tokio::time::sleep(SAVE_INTERVAL.min(self.pause)).await;
+        }
+    }
+
+    async fn rounds(&self) {
+        loop {
+            let left = self.pause.saturating_sub(self.progress.lock().age(self.core.clock.wall()));
+            tokio::time::sleep(left.max(SAVE_INTERVAL.min(self.pause))).await;
             let damage = self.round().await;
             for found in &damage {
                 tracing::error!(
@@ -69,12 +109,14 @@ impl Scrub {
             }
             counter!(name::SCRUB_ROUNDS_TOTAL).increment(1);
             *self.core.damage.lock() = damage;
+            *self.progress.lock() = ScrubProgress::completed_at(self.core.clock.wall());
         }
     }
 
     /// Reads everything once. Gives what is damaged, for people.
     async fn round(&self) -> Vec<String> {
-        let mut damage = self.read_snapshots().await;
+        let is_resumed = !self.progress.lock().next_key.is_empty();
+        let mut damage = if is_resumed { Vec::new() } else { self.read_snapshots().await };
         damage.extend(self.read_state().await);
         damage.extend(self.read_log().await);
         damage.extend(self.compare_replicas().await);
@@ -134,28 +176,36 @@ impl Scrub {
     }
 
     async fn read_state(&self) -> Vec<String> {
-        let mut start = Vec::new();
+        let mut start = self.progress.lock().next_key.clone();
         loop {
             let (state, from) = (Arc::clone(&self.core.state), start.clone());
             let read = self.reread().step(move || {
-                let (mut bytes, mut last) = (0, None);
+                let (mut bytes, mut last, mut map) = (0, None, None);
                 let end = [u8::MAX; 64];
                 let scanned = state.scan(&from[..]..&end[..], &mut |key, value| {
                     bytes += key.len() + value.len();
                     last = Some(key.to_vec());
-                    if bytes < STEP_BYTES {
+                    map = inspect::map_file(key, value);
+                    if bytes < STEP_BYTES && map.is_none() {
                         ControlFlow::Continue(())
                     } else {
                         ControlFlow::Break(())
                     }
                 });
-                scanned.map(|()| (bytes, last))
+                scanned.map(|()| (bytes, last, map))
             });
             match read.await {
-                Some(Ok((bytes, last))) => {
+                Some(Ok((bytes, last, map))) => {
                     self.reread().pace("state", bytes).await;
+                    // The status shows a damaged map until it is repaired.
+                    if let Some(map) = map
+                        && let Err(StateError::MapMissing(_)) = self.reread().map(map).await
+                    {
+                        Self::note("map");
+                    }
                     match last {
-                        Some(last) if STEP_BYTES <= bytes => {
+                        Some(last) if STEP_BYTES <= bytes || map.is_some() => {
+                            self.progress.lock().advance(&last);
                             start = last;
                             start.push(0);
                         }

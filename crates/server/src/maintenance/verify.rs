@@ -6,9 +6,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_storage::ReadError;
+use anchorhold_consensus::{MapRepair, inspect};
+use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_storage::log_store::GroupId;
+use anchorhold_storage::map_store::MapRef;
 use anchorhold_storage::snapshot::{SnapshotError, SnapshotFile, SnapshotReader};
+use anchorhold_storage::{ReadError, StateError};
 use metrics::counter;
 use tokio::sync::oneshot;
 
@@ -86,6 +89,28 @@ impl<'a> Reread<'a> {
                 None => return Ok(found),
             }
         }
+    }
+
+    /// Reads a file of the map store. A damaged one is repaired in the background.
+    ///
+    /// # Errors
+    /// If it is not what was written, or cannot be read.
+    pub(crate) async fn map(self, (anchor, file): (AnchorId, MapRef)) -> Result<(), StateError> {
+        let read = self.core.offload.blocking(|| MapRepair(&self.core.host).verify(anchor));
+        self.pace("map", file.bytes as usize).await;
+        read
+    }
+
+    /// Reads the files of the map store that a key range names.
+    ///
+    /// # Errors
+    /// The first error of [`Self::map`], after all files were read.
+    pub(crate) async fn maps(self, range: KeyRange) -> Result<(), StateError> {
+        let mut result = Ok(());
+        for file in self.core.offload.blocking(|| inspect::map_files(&*self.core.state, range))? {
+            result = result.and(self.map(file).await);
+        }
+        result
     }
 
     /// Reads a snapshot file. `None` if it was replaced meanwhile.

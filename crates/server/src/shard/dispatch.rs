@@ -166,6 +166,7 @@ impl<'a> Dispatch<'a> {
                 | ShardError::DiskFull
                 | ShardError::NotSplit { .. }
                 | ShardError::NotMerged { .. }
+                | ShardError::MapLost
                 | ShardError::Misunderstood { .. } => {
                     return Err(if tries.unknown { ShardError::OutcomeUnknown } else { error });
                 }

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{NodeLiveness, ReadView, Replica};
+use anchorhold_consensus::{MapRepair, NodeLiveness, ReadView, Replica};
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardState, Timestamp};
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_storage::StateError;
@@ -116,16 +116,36 @@ impl Core {
         routed: &Routed,
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
-        let (found, view) = self
-            .read(replica, read, routed, deadline, None, &mut |_, sight| {
-                let mut found = Ok(None);
-                // It reads a file.
-                self.offload.in_place(&mut || found = replica.anchor_with_map(id));
-                Ok(found.map_err(failed)?.filter(|(anchor, _)| sight.sees(anchor)))
-            })
-            .await?;
-        let served = self.served(replica, &replica.state(), view.staleness, read.level);
-        Ok(ShardReply::GotFeatureMap { found, served })
+        let mut is_repaired = false;
+        loop {
+            let (found, view) = self
+                .read(replica, read, routed, deadline, None, &mut |_, sight| {
+                    // It reads a file.
+                    match self.offload.blocking(|| replica.anchor_with_map(id)) {
+                        Ok(found) => Ok(Ok(found.filter(|(anchor, _)| sight.sees(anchor)))),
+                        Err(StateError::MapMissing(file)) if !is_repaired => {
+                            let anchor = replica.anchor(id).map_err(failed)?;
+                            Ok(anchor
+                                .filter(|anchor| sight.sees(anchor))
+                                .map_or(Ok(None), |_| Err(file)))
+                        }
+                        Err(error) => Err(failed(error)),
+                    }
+                })
+                .await?;
+            let served = self.served(replica, &replica.state(), view.staleness, read.level);
+            let fetch = match found {
+                Ok(found) => return Ok(ShardReply::GotFeatureMap { found, served }),
+                Err(file) => {
+                    tokio::time::timeout(deadline.remaining(), MapRepair::fetch(replica, file))
+                }
+            };
+            match fetch.await.map_err(|_| ShardError::TimeUp)? {
+                Ok(true) => is_repaired = true,
+                Ok(false) => return Err(ShardError::MapLost),
+                Err(reason) => return Err(ShardError::Failed { reason }),
+            }
+        }
     }
 
     pub(super) async fn list(

@@ -1,16 +1,17 @@
 //! Executes a request to a point-in-time view on this node.
 //!
 //! An answer is the serialized response of the API, so that the node which the client talks to only
-//! passes it on. An error is a text for people, and always means the same: open another view.
+//! passes it on. An error is a text for people, and unless a map is damaged it means: open another view.
 //!
 //! Not here: choosing the node (`coordinator::backup`).
 
 mod changes;
 
-use anchorhold_consensus::{PointInTimeView, ViewError, is_far_ahead};
+use anchorhold_consensus::{MapRepair, PointInTimeView, ViewError, is_far_ahead};
 use anchorhold_model::{AnchorId, Key, KeyRange, NodeId, Timestamp};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::convert::{anchor_into_wire, range_to_wire, time_to_wire};
+use anchorhold_storage::StateError;
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -22,6 +23,9 @@ use crate::protocol::{Served, ViewRequest};
 /// Anchors in one page, at most.
 const PAGE_ANCHORS_MAX: usize = 8_192;
 const CLOSED: &str = "the view was closed, or its node has restarted";
+/// After these two errors the view stays open. Other nodes compare their texts.
+pub(crate) const MAP_DAMAGED: &str = "the feature map is being fetched from another replica";
+pub(crate) const MAP_LOST: &str = "no replica has an intact copy of the feature map";
 
 /// Names a page of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,6 +171,10 @@ fn page(core: &Core, id: u64, from: Key) -> Result<Vec<u8>, String> {
 fn feature_map(core: &Core, view: u64, id: AnchorId) -> Result<Vec<u8>, String> {
     let open = core.views.get(view).ok_or(CLOSED)?;
     let map = open.view.feature_map(id).map_err(|error| {
+        if let ViewError::State(StateError::MapMissing(file)) = &error {
+            let is_lost = MapRepair(&core.host).is_lost(file);
+            return if is_lost { MAP_LOST } else { MAP_DAMAGED }.to_owned();
+        }
         core.views.close(view);
         error.to_string()
     })?;

@@ -26,6 +26,9 @@ use crate::maintenance::verify::Reread;
 /// Bytes per second that are read, at most, if the request says nothing.
 const RATE_DEFAULT: u64 = 64 << 20;
 
+const MAP_NEXT: &str = "The node fetches the map from another replica, and `cluster status` says \
+                        if none has it. Check the disk.";
+
 /// What to do about a log that is not what was written, while its node runs.
 const LOG_NEXT: &str = "Nothing is lost as long as the other replicas are well (`shard compare`). \
     The node drops what it cannot read with the replica's next snapshot. Check its disk.";
@@ -227,6 +230,8 @@ async fn verify_replica(
             }
         }
     };
+    let maps = Reread::new(&call.core, rate).maps(replica.state().descriptor.range);
+    let map_error = within(&call, maps).await?.err();
     match within(&call, read).await? {
         Ok(found) => Ok(wire::VerifyReplicaResponse {
             applied_index: found.applied_index,
@@ -234,7 +239,7 @@ async fn verify_replica(
             operations: found.operations,
             bytes: found.bytes,
             digest: found.digest.to_string(),
-            damage: None,
+            damage: map_error.map(|error| damage(with_causes(&error), MAP_NEXT)),
         }),
         Err(DigestError::State(error)) => Ok(wire::VerifyReplicaResponse {
             damage: Some(damage(with_causes(&error), STATE_NEXT)),
