@@ -250,6 +250,8 @@ async fn third_region_has_the_same_catalog(prepare: impl FnOnce(&TestCluster)) -
         (scheduler.operators_max == Some(8)).then_some(())
     })
     .await;
+    // North's nodes end one by one, and the last two may elect a leader when the first refuses them.
+    cut_from_north(&cluster, 6);
     lose_north(&mut cluster).await;
     prepare(&cluster);
     fail_over(&cluster, 3).await;
