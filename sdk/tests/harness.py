@@ -9,6 +9,7 @@ import json
 import os
 import subprocess
 import sys
+import zlib
 from pathlib import Path
 
 import numpy as np
@@ -29,6 +30,8 @@ MONO_OLD_HANDLER = ["env", "MONO_PATH=old-handler", "mono"]
 if HAS_MONO:
     DRIVERS["csharp-mono"] = ["mono", "dotnet/mono/Driver.dll"]
     DRIVERS["csharp-mono-old"] = [*MONO_OLD_HANDLER, "dotnet/mono/Driver.dll", "old-handler"]
+# In the short tier, Mono with its usual handler runs only the cases of the runtime and the device.
+RUNTIMES = [name for name in DRIVERS if cluster.IS_LONG or name != "csharp-mono"]
 WIDTH, HEIGHT, FOCAL_PX, CENTER_PX = 320, 240, (280.0, 284.0), (157.0, 123.0)
 
 
@@ -36,6 +39,13 @@ WIDTH, HEIGHT, FOCAL_PX, CENTER_PX = 320, 240, (280.0, 284.0), (157.0, 123.0)
 def demo():
     # So that a few frames at once overload a node.
     return cluster.Cluster("--set", "limits.localize_queue_max=1")
+
+
+def in_tier(test_id: str, repetitions: list) -> list:
+    """All repetitions of a costly test in the long tier, and else one, which differs by test."""
+    if cluster.IS_LONG:
+        return repetitions
+    return [repetitions[zlib.crc32(test_id.encode()) % len(repetitions)]]
 
 
 def urls():

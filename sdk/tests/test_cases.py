@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import harness
 import numpy as np
-from harness import DRIVERS, Driver, Refused, demo
+from harness import RUNTIMES, Driver, Refused, demo
 
 import anchorhold as ah
 
@@ -36,7 +36,7 @@ class Cases(unittest.TestCase):
     def setUpClass(cls):
         harness.write_captures()
         cls.client = cls.enterClassContext(demo().client(timeout=120))
-        cls.drivers = [Driver(name) for name in DRIVERS]
+        cls.drivers = [Driver(name) for name in RUNTIMES]
         cls.hosted = {}
         for driver in cls.drivers:
             cls.addClassCleanup(driver.close)
@@ -97,7 +97,7 @@ class Cases(unittest.TestCase):
         other = self.enterContext(tempfile.TemporaryDirectory()) + "/other"
         demo().command("cert", "init", "--dir", other)
         trusting = dict.fromkeys(["ANCHORHOLD_CA_FILE", "NODE_EXTRA_CA_CERTS"], f"{other}/ca.crt")
-        for name in DRIVERS:
+        for name in RUNTIMES:
             with self.subTest(name):
                 driver, space = Driver(name, **trusting), next(SPACES)
                 self.addCleanup(driver.close)
