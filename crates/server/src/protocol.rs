@@ -109,6 +109,8 @@ pub enum NodeRequest {
     Delivery,
     /// Check whether your catalog is stale: it lacks a committed entry. Needs format 7.
     CheckCatalog,
+    /// The last key set of the OIDC issuer with this URL and audience. Needs format 7.
+    IssuerKeys(String, String),
 }
 
 /// What a backup asks of the node that holds a view.
@@ -187,6 +189,8 @@ pub enum NodeReply {
     CheckRequested,
     /// To `Status`, if a replica's report has an extension. Needs format 7.
     ExtendedStatus(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>),
+    /// To `IssuerKeys`: a `StoredKeySet` as JSON, if the node has one.
+    IssuerKeys(Option<String>),
 }
 
 /// Where a replica's log ends.

@@ -302,7 +302,7 @@ mod tests {
     fn issuer_keys_that_cannot_be_replaced_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
-        let json = r#"[{"url":"u","audience":"a","jwks_url":null,"ca_pem":null,"document":{}}]"#;
+        let json = r#"[{"url":"u","audience":"a","jwks_url":null,"ca_pem":null,"document":{},"fetch_time":1}]"#;
         let sets: Vec<Arc<StoredKeySet>> = serde_json::from_str(json).unwrap();
         data.set_issuer_keys(&sets).unwrap();
         assert_eq!(data.issuer_keys().len(), 1);

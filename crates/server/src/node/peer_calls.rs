@@ -92,6 +92,9 @@ async fn serve(core: &Arc<Core>, request: NodeRequest) -> NodeReply {
             NodeReply::CatalogReadIndex(catalog_lag::read_index(core).await)
         }
         NodeRequest::Delivery => NodeReply::Delivery(delivery::report(core)),
+        NodeRequest::IssuerKeys(url, audience) => {
+            NodeReply::IssuerKeys(core.key_sets.store.export(&url, &audience))
+        }
         NodeRequest::CheckCatalog => {
             catalog_lag::request_check(core);
             NodeReply::CheckRequested

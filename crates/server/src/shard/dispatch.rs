@@ -538,6 +538,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             | NodeReply::AnchorCounts(_)
             | NodeReply::CatalogReadIndex(_)
             | NodeReply::Delivery(_)
+            | NodeReply::IssuerKeys(_)
             | NodeReply::CheckRequested
             | NodeReply::ReplicaPositions(_)
             | NodeReply::PlacementSettings(_)

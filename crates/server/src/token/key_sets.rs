@@ -169,7 +169,7 @@ impl KeySet {
             }
         };
         let is_late = tokio::time::timeout(FETCH_WAIT_MAX, fetch).await.is_err();
-        if is_late {
+        if is_late && had_none {
             self.use_stored_keys();
         }
         let keys = self.keys();
@@ -208,20 +208,28 @@ impl KeySet {
     }
 
     async fn fetch_and_store(&self) -> Result<Vec<SigningKey>, String> {
-        let document = fetch::key_set(&self.issuer).await?;
+        let (known, began) = (self.keys(), self.clock.wall());
+        // Beside the fetch, so that the fallback is ready if the issuer hangs.
+        let fallback = async {
+            if known.keys.is_empty() || known.error.is_some() {
+                self.store.update_from_peers(&self.issuer).await;
+            }
+        };
+        let (document, ()) = tokio::join!(fetch::key_set(&self.issuer), fallback);
+        let document = document?;
         let keys = SigningKey::all_of(&document)?;
         if !self.is_retired.load(Ordering::Relaxed) {
-            self.store.put(&self.issuer, document);
+            self.store.put(&self.issuer, document, began);
             self.store.flush().await;
         }
         Ok(keys)
     }
 
-    /// Falls back on the keys from before the restart, if there are no others.
+    /// Falls back on the keys from before the restart, or from another node.
     fn use_stored_keys(&self) {
         self.keys.rcu(|before| {
-            let stored = self.store.get(&self.issuer).filter(|_| before.keys.is_empty());
-            match stored.and_then(|document| SigningKey::all_of(&document).ok()) {
+            let stored = self.store.get(&self.issuer).and_then(|set| SigningKey::all_of(&set).ok());
+            match stored.filter(|keys| *keys != before.keys) {
                 Some(keys) => {
                     Keys { version: before.version + 1, keys, error: before.error.clone() }
                 }

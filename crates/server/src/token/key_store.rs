@@ -1,13 +1,16 @@
 //! The last key set that each OIDC issuer has published, kept across restarts.
 //!
 //! Invariant: a fetched set is saved before it is used, so a restart never brings back a key that this
-//! node has seen withdrawn.
+//! node has seen withdrawn. Of the sets that the nodes hold, the one that was fetched last wins, so a node that
+//! was stopped learns of a withdrawal from the others.
 //!
-//! Not here: when stored keys are used (`key_sets`), the file (`node::issuer_keys`).
+//! Not here: when stored keys are used (`key_sets`), the file and the peer calls (`node::issuer_keys`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use anchorhold_consensus::seams::BoxFuture;
+use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::Issuer;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -15,56 +18,93 @@ use serde_json::Value;
 
 /// Replaces what is on disk, and returns whether it has.
 type Save = Box<dyn Fn(&[Arc<StoredKeySet>]) -> bool + Send + Sync>;
+/// Collects the other nodes' [`KeyStore::export`] of an issuer.
+type AskPeers = Box<dyn Fn(&Issuer) -> BoxFuture<'static, Vec<String>> + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct KeyStore {
     sets: Mutex<Vec<Arc<StoredKeySet>>>,
     is_dirty: AtomicBool,
     save: OnceLock<Save>,
+    ask_peers: OnceLock<AskPeers>,
     /// Held during a save, so that an older state never overwrites a newer one.
     saving: tokio::sync::Mutex<()>,
 }
 
 /// A JSON Web Key Set, and the settings with which it was fetched.
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct StoredKeySet {
     url: String,
     audience: String,
     jwks_url: Option<String>,
     ca_pem: Option<String>,
     document: Value,
+    /// When a node last fetched it. A later time alone is not worth a save.
+    fetch_time: Timestamp,
 }
 
 impl StoredKeySet {
     fn is_of(&self, issuer: &Issuer) -> bool {
         self.url == issuer.url && self.audience == issuer.audience
     }
+
+    /// Whether it is the issuer's, and the source of its keys has not changed since.
+    fn fits(&self, issuer: &Issuer) -> bool {
+        self.is_of(issuer) && self.jwks_url == issuer.jwks_url && self.ca_pem == issuer.ca_pem
+    }
 }
 
 impl KeyStore {
     /// Takes what is on disk. Call it once, before the first fetch.
-    pub(crate) fn open(&self, sets: Vec<Arc<StoredKeySet>>, save: Save) {
+    pub(crate) fn open(&self, sets: Vec<Arc<StoredKeySet>>, save: Save, ask_peers: AskPeers) {
         *self.sets.lock() = sets;
         drop(self.save.set(save));
+        drop(self.ask_peers.set(ask_peers));
     }
 
-    /// An issuer's last key set, unless the source of its keys has changed since.
     pub(super) fn get(&self, issuer: &Issuer) -> Option<Value> {
-        let sets = self.sets.lock();
-        let set = sets.iter().find(|set| set.is_of(issuer))?;
-        let has_same_source = set.jwks_url == issuer.jwks_url && set.ca_pem == issuer.ca_pem;
-        has_same_source.then(|| set.document.clone())
+        self.sets.lock().iter().find(|set| set.fits(issuer)).map(|set| set.document.clone())
     }
 
-    pub(super) fn put(&self, issuer: &Issuer, document: Value) {
+    /// An issuer's set as JSON, for another node.
+    pub(crate) fn export(&self, url: &str, audience: &str) -> Option<String> {
+        let sets = self.sets.lock();
+        let set = sets.iter().find(|set| set.url == url && set.audience == audience)?;
+        serde_json::to_string(set).ok()
+    }
+
+    /// Takes what this node has fetched, whatever the time of the set that it replaces.
+    pub(super) fn put(&self, issuer: &Issuer, document: Value, fetch_time: Timestamp) {
         let Issuer { url, audience, jwks_url, ca_pem, .. } = issuer.clone();
-        let set = Arc::new(StoredKeySet { url, audience, jwks_url, ca_pem, document });
+        let set = StoredKeySet { url, audience, jwks_url, ca_pem, document, fetch_time };
+        self.replace(&mut self.sets.lock(), issuer, set);
+    }
+
+    /// Takes the set of another node that has fetched it later than this one.
+    pub(super) async fn update_from_peers(&self, issuer: &Issuer) {
+        let Some(ask_peers) = self.ask_peers.get() else { return };
+        let exports = ask_peers(issuer).await;
+        for json in &exports {
+            self.import(issuer, json);
+        }
+        self.flush().await;
+    }
+
+    fn import(&self, issuer: &Issuer, json: &str) {
+        let Ok(set) = serde_json::from_str::<StoredKeySet>(json) else { return };
         let mut sets = self.sets.lock();
-        if !sets.contains(&set) {
-            sets.retain(|other| !other.is_of(issuer));
-            sets.push(set);
+        let own = sets.iter().find(|own| own.fits(issuer)).map(|own| own.fetch_time);
+        if set.fits(issuer) && own < Some(set.fetch_time) {
+            self.replace(&mut sets, issuer, set);
+        }
+    }
+
+    fn replace(&self, sets: &mut Vec<Arc<StoredKeySet>>, issuer: &Issuer, set: StoredKeySet) {
+        if !sets.iter().any(|own| own.fits(issuer) && own.document == set.document) {
             self.is_dirty.store(true, Ordering::SeqCst);
         }
+        sets.retain(|own| !own.is_of(issuer));
+        sets.push(Arc::new(set));
     }
 
     pub(super) fn remove(&self, issuer: &Issuer) {

@@ -333,9 +333,9 @@ async fn an_issuers_tokens_work_through_key_rotation_and_an_outage_until_trust_e
     cluster.stop_all().await;
 }
 
-/// One node, and an account that trusts the issuer.
-async fn trusting(issuer: &Issuer) -> (Cluster, u32) {
-    let cluster = Cluster::start(1).await;
+/// A cluster, and an account that trusts the issuer.
+async fn trusting(nodes: usize, issuer: &Issuer) -> (Cluster, u32) {
+    let cluster = Cluster::start(nodes).await;
     let account = cluster.who(0, &cluster.account("mine", 1).await).await.unwrap().account;
     trust(&cluster, account, issuer.settings()).await.unwrap();
     (cluster, account)
@@ -347,7 +347,7 @@ async fn a_restart_keeps_the_keys_of_an_issuer_that_is_down_but_no_withdrawn_one
     let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
     let issuer = Issuer::start(vec![old.jwk()]).await;
     let [withdrawn, valid] = [&old, &new].map(|key| key.sign(&issuer.claims(json!({}))));
-    let (mut cluster, _) = trusting(&issuer).await;
+    let (mut cluster, _) = trusting(1, &issuer).await;
     assert_eq!(role(&cluster, &withdrawn).await, Ok(AccessRole::Reader));
 
     cluster.stop(0).await;
@@ -384,7 +384,7 @@ async fn a_restart_keeps_the_keys_of_an_issuer_that_is_down_but_no_withdrawn_one
 async fn a_token_that_is_bound_to_a_key_works_only_while_its_issuer_allows_that() {
     let key = SigningKey::new("one");
     let issuer = Issuer::start(vec![key.jwk()]).await;
-    let (mut cluster, account) = trusting(&issuer).await;
+    let (mut cluster, account) = trusting(1, &issuer).await;
     let bound = key.sign(&issuer.claims(json!({"cnf": {"jkt": "AAAA"}})));
     assert_eq!(role(&cluster, &bound).await, Err(Reason::CredentialInvalid));
     let allowing = admin_v1::Issuer { allow_bound_tokens: Some(true), ..issuer.settings() };
@@ -393,5 +393,24 @@ async fn a_token_that_is_bound_to_a_key_works_only_while_its_issuer_allows_that(
     trust(&cluster, account, issuer.settings()).await.unwrap();
     assert_eq!(role(&cluster, &bound).await, Err(Reason::CredentialInvalid));
     issuer.server.abort();
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restarts one of three nodes"]
+async fn a_node_that_missed_a_rotation_gets_the_keys_from_the_others_while_the_issuer_is_down() {
+    let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
+    let issuer = Issuer::start(vec![old.jwk()]).await;
+    let [withdrawn, valid] = [&old, &new].map(|key| key.sign(&issuer.claims(json!({}))));
+    let (mut cluster, _) = trusting(3, &issuer).await;
+    eventually("the old key works", || async { cluster.who(2, &withdrawn).await.ok() }).await;
+
+    cluster.stop(2).await;
+    *issuer.keys.lock() = vec![new.jwk()];
+    eventually("the new key works", || async { cluster.who(0, &valid).await.ok() }).await;
+    issuer.server.abort();
+    cluster.restart(2).await;
+    eventually("the node has the new key", || async { cluster.who(2, &valid).await.ok() }).await;
+    assert_eq!(cluster.who(2, &withdrawn).await, Err(Reason::IssuerUnavailable));
     cluster.stop_all().await;
 }
