@@ -106,11 +106,11 @@ class Compose(EngineTest):
         self.assertEqual(own, ["cluster.json", "log.json"])
 
     def check_dashboard(self):
-        """Every panel has data, but for those of paired regions and of `backup follow`."""
+        """Every panel has data, but for those of paired regions, backups and hosting."""
         dashboard = json.loads((ROOT / "deploy/grafana/anchorhold.json").read_text())
         for target in (it for panel in dashboard["panels"] for it in panel.get("targets", [])):
             query = target["expr"].replace("$job", "anchorhold").replace("$__rate_interval", "1m")
-            if "anchorhold_region_" in query or "anchorhold_backup_" in query:
+            if any(it in query for it in ("anchorhold_region_", "anchorhold_backup_", "method=~")):
                 self.assertEqual(self.query(query), [])
             else:
                 wait_for(query, lambda query=query: self.query(query))
