@@ -104,9 +104,9 @@ async fn a_feature_map_is_a_part_of_its_anchor_with_a_call_of_its_own() {
     rpc(0).get(&anchor.id, linearizable()).await.unwrap();
 }
 
-/// Files of long values that a node keeps.
+/// Files of feature maps that a node keeps.
 fn files(data_dir: &Path) -> usize {
-    std::fs::read_dir(data_dir.join("state/packed/values")).unwrap().count()
+    std::fs::read_dir(data_dir.join("maps")).unwrap().count()
 }
 
 #[tokio::test(flavor = "multi_thread")]

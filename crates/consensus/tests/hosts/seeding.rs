@@ -523,13 +523,14 @@ async fn a_snapshot_that_a_few_large_entries_follow_is_rebuilt_for_a_new_replica
         held.renew_snapshot().await;
         eventually("it has a file", || latest_file(&cluster, number, shard)?.header.position).await;
     }
+    let before = replica(&cluster, 0, shard).status().last_index.unwrap();
     write_maps(&cluster, shard, id).await;
     let last = cluster.write(shard, 1).await;
     eventually("the sender has all", || replica(&cluster, 0, shard).anchor(last).unwrap()).await;
     let node = cluster.nodes[3].identity.node_id;
     change(&cluster, shard, &MemberChange::AddLearner { node, replica_id: NEW_ID }).await;
-    let bytes = latest_file(&cluster, 3, shard).unwrap().bytes;
-    assert!(1_000_000 < bytes, "it began with {bytes} bytes, and so without the map");
+    let index = latest_file(&cluster, 3, shard).unwrap().header.position.unwrap().index;
+    assert!(before + 10 <= index, "it began at entry {index}, and so without the ten maps");
 }
 
 #[cfg(debug_assertions)]
