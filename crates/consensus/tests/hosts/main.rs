@@ -18,6 +18,7 @@ mod fitness;
 mod followers;
 mod gray_failures;
 mod log_bytes;
+mod map_store;
 mod members;
 mod merge;
 mod power;

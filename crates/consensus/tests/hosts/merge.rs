@@ -70,7 +70,7 @@ pub(crate) async fn freeze(
     MergeStep::Absorb { merge, source, conf_version }
 }
 
-async fn merge(
+pub(crate) async fn merge(
     cluster: &TestCluster,
     target: ShardId,
     source: ShardId,

@@ -445,12 +445,22 @@ impl TestCluster {
 
     /// Adds a node in a region, which joins at node `at`. Returns its number.
     pub(crate) async fn add_node(&mut self, region: &str, at: usize) -> usize {
+        self.add_node_on(region, at, None).await
+    }
+
+    /// As [`Self::add_node`], on this disk.
+    pub(crate) async fn add_node_on(
+        &mut self,
+        region: &str,
+        at: usize,
+        durable: Option<DurableDisk>,
+    ) -> usize {
+        let disk = Disk { durable, ..Disk::new() };
         let number = self.nodes.len();
         let (zone, instance) = (format!("zone-{}", number % 3), 1 + number as u128);
         let (place, at) = ((region, zone.as_str()), Some(self.nodes[at].address.as_str()));
         let node =
-            TestNode::first_start(place, at, &self.config, instance, Disk::new(), &self.wires)
-                .await;
+            TestNode::first_start(place, at, &self.config, instance, disk, &self.wires).await;
         self.nodes.push(node);
         number
     }

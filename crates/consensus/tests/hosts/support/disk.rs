@@ -174,6 +174,8 @@ pub(crate) struct DurableDisk {
     pub(crate) fs: MemoryFs,
     pub(crate) log: LogConfig,
     pub(crate) state: tempfile::TempDir,
+    /// Stands in for sled if it is there.
+    pub(crate) other_state: Option<Arc<dyn StateStore>>,
     /// The mistake of answering before the fsync.
     pub(crate) answers_early: bool,
 }
@@ -195,12 +197,15 @@ pub(crate) const SMALL_LOG: LogConfig = LogConfig {
 impl DurableDisk {
     pub(crate) fn new() -> Self {
         let state = tempfile::tempdir().unwrap();
-        Self { fs: MemoryFs::new(), log: SMALL_LOG, state, answers_early: false }
+        Self { fs: MemoryFs::new(), log: SMALL_LOG, state, other_state: None, answers_early: false }
     }
 
     pub(super) fn open(&self) -> (Arc<dyn LogStore>, Arc<dyn StateStore>) {
         let fs = Arc::new(self.fs.clone());
         let log = SegmentedLog::open(fs, Path::new("/log"), self.log).unwrap();
+        if let Some(state) = &self.other_state {
+            return (Arc::new(log), Arc::clone(state));
+        }
         let config = SledConfig { cache_bytes_max: 8 << 20 };
         let (state, _) = SledState::open(self.state.path(), config).unwrap();
         if self.answers_early {
