@@ -11,6 +11,7 @@ use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use bytes::Bytes;
 use tonic::Code;
 
+use crate::commands::Shell;
 use crate::faults::client;
 use crate::feature_maps::{get, map};
 use crate::growth::{one_node, purge, restart, store};
@@ -127,4 +128,38 @@ async fn a_single_node_loses_only_the_damaged_map_until_it_is_uploaded_again() {
     client.set_feature_map(upload).await.unwrap();
     damaged.assert_readable(&client).await;
     damaged.file(&dir).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restarts a node and takes two backups"]
+async fn a_lost_map_fails_verification_stops_no_backup_and_is_restored_alone() {
+    const DAMAGED: i32 = 7;
+    let mut cluster = one_node().await;
+    let (account, dir) = (cluster.account(1).await.unwrap(), cluster.nodes()[0].data_dir.clone());
+    let client = client(&cluster, &account).await.with_deadline(LIVENESS_MAX);
+    let (lost, kept) = (StoredMap::new(&client, 1).await, StoredMap::new(&client, 2).await);
+    let shell = Shell::new(&cluster, &account);
+    let backups = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [before, after] = backups.each_ref().map(|it| it.path().to_str().unwrap());
+    shell.json(&["backup", "create", before]);
+    purge(&mut cluster).await;
+    restart(&mut cluster, 0).await;
+    lost.assert_readable(&client).await;
+
+    cluster.kill(0).unwrap();
+    flip_a_bit(&lost.file(&dir).await);
+    let offline = ["debug", "state", "verify", "--data-dir", dir.to_str().unwrap()];
+    shell.fails(&offline, DAMAGED, &lost.id);
+    cluster.restart(0).unwrap();
+    cluster.wait_ready(&[0]).await.unwrap();
+    lost.assert_lost(&client).await;
+    let online = ["debug", "state", "verify", "--node", "1"];
+    shell.fails(&online, DAMAGED, "feature map");
+
+    shell.json(&["backup", "create", after]);
+    assert_eq!(files(&Path::new(after).join("maps")).len(), 1);
+    shell.json(&["backup", "restore", before, "--maps-only", "--id", &lost.id]);
+    lost.assert_readable(&client).await;
+    kept.assert_readable(&client).await;
+    shell.json(&online);
 }

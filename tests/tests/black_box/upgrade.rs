@@ -217,6 +217,24 @@ fn check_erasure(cluster: &ProcessCluster, directory: &Path) {
     assert!(account["erased"] == 1 && account["restored"] == 0, "{restored}");
 }
 
+/// Waits until the first region's nodes have each large map in a file, and compares all maps again.
+async fn check_conversion(cluster: &ProcessCluster, directory: &Path) {
+    let recorded = files(&directory.join("maps"));
+    for node in ["a1", "b1", "c1"] {
+        until("the large maps are converted", || async {
+            let paths = crate::purge::files(&directory.join(node).join("maps"));
+            let stored: Vec<_> = paths.iter().filter_map(|path| fs::read(path).ok()).collect();
+            let large = recorded.values().filter(|map| 16_384 < map.len());
+            let left = large.filter(|map| !stored.contains(map)).count();
+            if left == 0 { Ok(()) } else { Err(format!("{node} lacks {left} files")) }
+        })
+        .await;
+    }
+    let export = ["export", "--feature-maps=maps-converted"];
+    until("an export", || async { run_with_key(cluster, directory, "api.key", &export) }).await;
+    assert!(files(&directory.join("maps-converted")) == recorded, "converted feature maps");
+}
+
 /// The data format of a node's directory.
 fn stamp(directory: &Path, node: &str) -> u64 {
     let Ok(stamp) = fs::read(directory.join(node).join("format")) else { return 1 };
@@ -252,7 +270,9 @@ async fn check_data(directory: &Path) {
     if 5 <= recorded {
         check_erasure(&cluster, directory);
     }
+    assert!(nodes.iter().all(|node| !directory.join(&node.name).join("maps").exists()));
     run(&["cluster", "finalize"]).unwrap();
+    check_conversion(&cluster, directory).await;
     for node in &nodes {
         assert_eq!(stamp(directory, &node.name), 7, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
