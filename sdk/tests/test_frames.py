@@ -122,7 +122,8 @@ class Wall(WithDrivers):
     def setUpClass(cls):
         harness.write_captures()
         cls.client = cls.enterClassContext(demo().client(timeout=120))
-        cls.drivers = [cls.start(name) for name in DRIVERS if IS_LONG or "mono" not in name]
+        names = DRIVERS if IS_LONG else ["python", "typescript", "csharp"]
+        cls.drivers = [cls.start(name) for name in names]
         cls.shots = [wall_shot(harness.HOSTING, degrees) for degrees in (-15, 0, 15)]
         cls.later = wall_shot(harness.RESOLVING, 8)
         frames = [frame(cls.drivers[0], shot) for shot in cls.shots]

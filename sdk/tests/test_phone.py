@@ -20,7 +20,7 @@ from datetime import UTC, datetime
 import arkit_floor
 import harness
 import numpy as np
-from harness import ANCHOR, DRIVERS, HOSTING, PROJECTS, RESOLVING, Driver, Refused, demo, rigid
+from harness import ANCHOR, HOSTING, PROJECTS, RESOLVING, RUNTIMES, Driver, Refused, demo, rigid
 from PIL import Image
 from proxy import Proxy
 from test_frames import FILES, Shot, WithDrivers, display_frame, frame, numbers, wall_shot
@@ -54,6 +54,8 @@ def until(condition):
 
 class Phone(WithDrivers):
     names = ONE_OF_EACH
+    # Whether the short tier runs each test with only one of them.
+    is_costly = False
 
     @classmethod
     def setUpClass(cls):
@@ -64,7 +66,7 @@ class Phone(WithDrivers):
         cls.later = wall_shot(RESOLVING, 8)
 
     def each(self, case):
-        for driver in self.drivers:
+        for driver in harness.in_tier(self.id(), self.drivers) if self.is_costly else self.drivers:
             with self.subTest(driver.name):
                 case(driver)
 
@@ -197,7 +199,7 @@ class Session(Phone):
 
 
 class Network(Phone):
-    names = DRIVERS
+    names = RUNTIMES
 
     @classmethod
     def start(cls, name):
@@ -284,6 +286,6 @@ class Network(Phone):
             self.assertLess(6 * max(sizes), 300_000)
 
         for driver in self.drivers:
-            if driver.name in ONE_OF_EACH:
+            if driver.name in harness.in_tier(self.id(), ONE_OF_EACH):
                 with self.subTest(driver.name):
                     case(driver)

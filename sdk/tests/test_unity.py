@@ -295,7 +295,8 @@ class Sample(unittest.TestCase):
     @arkit_floor.required
     def test_real_frames_are_hosted_in_each_screen_orientation_and_resolved_in_another(self):
         screens = list(arkit_floor.SCREENS)
-        for hosting, resolving in zip(screens, screens[1:] + screens[:1], strict=True):
+        pairs = list(zip(screens, screens[1:] + screens[:1], strict=True))
+        for hosting, resolving in harness.in_tier(self.id(), pairs):
             with self.subTest(f"{hosting} to {resolving}"):
                 self.setUp()
                 self.capture(arkit_floor.placed(), arkit_floor.shots("host", 960), hosting)

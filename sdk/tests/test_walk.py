@@ -120,6 +120,8 @@ class Walker:
 
 
 class Walks(Phone):
+    is_costly = True
+
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
@@ -290,6 +292,8 @@ class Walks(Phone):
 
 
 class RealWalks(Phone):
+    is_costly = True
+
     @classmethod
     def start(cls, name):
         cls.proxy = cls.__dict__.get("proxy") or cls.enterClassContext(Proxy())
