@@ -57,9 +57,15 @@ pub fn run(
     for (at, why) in &findings.misses {
         let may_solve =
             why.fault.is_none() && anchors.len() < Search::RESULTS_MAX && !should_stop();
-        match may_solve.then(|| judge.carry(*at, None)?.trusted).flatten() {
-            Some(found) => anchors.push(judge.to_wire(*at, &found, None)),
-            None => misses.push(miss_to_wire(maps[*at].0.id, why)),
+        let step = may_solve.then(|| judge.carry(*at, None)).flatten().unwrap_or_default();
+        let own = miss_to_wire(maps[*at].0.id, why);
+        match (step.trusted, step.doubt) {
+            (Some(found), _) => anchors.push(judge.to_wire(*at, &found, None)),
+            (None, Some(doubt)) => {
+                let (reason, message) = (v1::MissReason::Inconsistent.into(), doubt.to_string());
+                misses.push(v1::LocalizeMiss { reason, message, ..own });
+            }
+            (None, None) => misses.push(own),
         }
     }
     anchors.sort_by_key(|found| std::cmp::Reverse(found.inliers));

@@ -58,7 +58,8 @@ pub struct Ray {
 pub struct Step {
     /// A pose that is safe to show, also with the anchor out of view. Its inliers are the newest frame's.
     pub trusted: Option<Localization>,
-    /// Why the single frame's pose must not be trusted, whatever [`Trust`](crate::Trust) says.
+    /// Why the single frame's pose must not be trusted, whatever [`Trust`](crate::Trust) says. Without
+    /// such a pose, it is [`Doubt::LookAlike`] if the pose of all frames has failed only that test.
     pub doubt: Option<Doubt>,
     /// The best pose's inliers, the oldest first. Give them to the next step unless a pose was trusted:
     /// results must be independent to confirm each other.
@@ -97,8 +98,12 @@ pub fn step(
         agreeing.map_or_else(|| problem.describe(best, &covariance), |(found, _)| (*found).clone())
     });
     // The repeats of a flat pattern are also triangulated with each other, which gives it false depth.
-    let trusted = trusted.filter(|found| !trust::has_repeat(query, candidate.map, found));
-    let doubt = single.and_then(|(found, pose)| checks::doubt(&problem, found, &pose, &poses));
+    let mut trusted = trusted.filter(|found| !trust::has_repeat(query, candidate.map, found));
+    let refused = trusted.take_if(|found| !trust::recognizes_enough(query, candidate.map, found));
+    let doubt = match single {
+        Some((found, pose)) => checks::doubt(&problem, found, &pose, &poses),
+        None => refused.map(|_| Doubt::LookAlike),
+    };
     let mut rays = Vec::from_iter(best.inliers(pairs).map(|pair| pair.ray));
     rays.drain(..rays.len().saturating_sub(RAYS_MAX));
     Some(Step { trusted, doubt, rays, places: best.places })

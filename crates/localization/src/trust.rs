@@ -63,6 +63,12 @@ const NEAR_RADIUS_SHARE: f64 = 0.5;
 const ALIKED_INLIERS_MIN: usize = 40;
 const ALIKED_CLOSE_MATCHES_MIN: f64 = 0.5;
 const ALIKED_CLOSE_SHARE: f64 = 1.0 / 320.0;
+/// A landmark in the image is expected to match within this angle of its view direction.
+const EXPECTED_DEG_MAX: f64 = 15.0;
+/// A pose needs one inlier for this many expected landmarks, or this many inliers. Poses at the wrong
+/// door of a real corridor have reached one for 27.
+const EXPECTED_PER_INLIER_MAX: usize = 20;
+const RECOGNIZED_INLIERS: usize = 40;
 
 /// How far a pose can be relied on.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -95,7 +101,8 @@ pub enum Doubt {
     /// The frame fails [`check_tracked_frame`].
     #[error("the frame's intrinsics or pose cannot be those of a tracked camera")]
     Frame,
-    /// Too few of the matches of ALIKED features agree with the pose.
+    /// The frame matches too few of the landmarks that the pose expects in it, or too few of the matches
+    /// of ALIKED features agree with the pose.
     #[error(
         "too little of the image agrees with the map to rule out a place that looks alike: move \
          towards where the anchor was hosted"
@@ -126,6 +133,8 @@ impl Trust {
             Some(Doubt::LookAlike)
         } else if found.inliers.len() < inliers_min {
             Some(Doubt::FewInliers)
+        } else if !recognizes_enough(query, map, found) {
+            Some(Doubt::LookAlike)
         } else if is_in_view(query, map, found) {
             (!sight.beats_rivals(found, &sample(map), target(map), true)).then_some(Doubt::Repeats)
         } else {
@@ -156,6 +165,19 @@ pub(crate) fn is_in_view(query: &Query, map: &PreparedMap, found: &Localization)
         || is_much && sight.is_within(pose, middle, CENTER_SHARE)
         || (!is_much || STRONG_INLIERS <= found.inliers.len())
             && KEYPOINT_SHARE_MIN <= sight.coverage(&in_view)
+}
+
+/// Whether the frame matches enough of the landmarks that the pose sees from where they were mapped. At a
+/// like door further along a corridor, only the door matches. A map without view directions passes.
+pub(crate) fn recognizes_enough(query: &Query, map: &PreparedMap, found: &Localization) -> bool {
+    let camera = refined_camera(query, found);
+    let (sight, pose) = (Sight { query, map, camera: &camera }, &found.anchor_from_camera);
+    let (inliers, cosine_min) = (found.inliers.len(), EXPECTED_DEG_MAX.to_radians().cos());
+    let faced = (0..map.len()).filter(|landmark| {
+        map.view_cosine(*landmark, &pose.translation.vector).is_some_and(|it| cosine_min < it)
+    });
+    RECOGNIZED_INLIERS <= inliers
+        || sight.project(pose, faced).len() <= EXPECTED_PER_INLIER_MAX * inliers
 }
 
 /// Whether the image also fits the pose when that is shifted by a repeat.

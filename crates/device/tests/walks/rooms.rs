@@ -1,4 +1,4 @@
-//! Rendered walks along wallpaper, and through a room whose cabinet has moved. y is up.
+//! Rendered walks along wallpaper and a corridor, and through a room whose cabinet has moved. y is up.
 
 use anchorhold_device::build::{Build, check_request};
 use anchorhold_device::convert::observation_from_wire;
@@ -157,4 +157,27 @@ fn on_wallpaper_evidence_adds_no_trust_and_a_user_who_faces_the_anchor_gets_no_w
         assert!(!marks.contains('X'), "seed {seed}: {marks}");
     }
     assert!(0 < right);
+}
+
+/// Two bays, 6 m apart along x. They share a door and the pillar beside it, and differ in the rest.
+fn corridor() -> Vec<Cuboid> {
+    let mut cuboids = vec![Cuboid::new([-3.0, -1.3, 0.0], [12.0, 2.6, 3.0], 1.6, 40)];
+    for x in [0.0, 6.0] {
+        cuboids.push(Cuboid::new([x - 0.3, -1.3, 0.0], [0.6, 2.0, 0.05], 0.6, 50));
+        cuboids.push(Cuboid::new([x + 0.5, -1.3, 0.0], [0.3, 2.6, 0.5], 0.6, 60));
+    }
+    cuboids
+}
+
+#[test]
+fn in_a_corridor_the_anchor_is_found_at_its_own_door_and_not_at_a_like_one() {
+    let cuboids = corridor();
+    let render = |pose: &Isometry3<f64>| render(&cuboids, pose);
+    let past = |door_x: f64, count: u8| {
+        shares(count).map(move |at| look([door_x - 0.8 + 1.6 * at, 0.2, 2.6], [door_x, 0.0, 0.0]))
+    };
+    let hosted = host(&render, past(0.0, 8));
+    for marks in play(&hosted, &render, past(6.0, 9).chain(past(0.0, 3))) {
+        assert_eq!(marks, ".........+++");
+    }
 }

@@ -19,12 +19,17 @@ struct Walk {
 
 #[expect(clippy::cast_possible_truncation, reason = "maps and keypoints are single precision")]
 impl Walk {
+    /// The map was made from 40 degrees higher up, so few matches are expected.
     fn new(seed: u64, depth_m: f64) -> Self {
+        Self::mapped_from([0, -82, -97], seed, depth_m)
+    }
+
+    fn mapped_from(view: [i8; 3], seed: u64, depth_m: f64) -> Self {
         let mut random = Random::new(seed);
         let ranges = [(-3.0, 3.0), (-1.0, 1.0), (6.0, 6.0 + depth_m)];
         let points = (0..LANDMARKS).map(|_| ranges.map(|(a, b)| random.between(a, b) as f32));
         let rows = descriptors(KIND, LANDMARKS, 0, 0).0;
-        let map = LandmarkMap::new(KIND, points.collect(), rows, vec![[0, 0, -127]; LANDMARKS]);
+        let map = LandmarkMap::new(KIND, points.collect(), rows, vec![view; LANDMARKS]);
         let [shift, turn] = [0; 2].map(|_| Vector3::from_fn(|_, _| random.normal()));
         let (map, tracking_from_anchor) =
             (PreparedMap::new(map.unwrap()), Isometry3::new(shift, turn));
@@ -74,6 +79,16 @@ fn frames_of_six_true_matches_add_up_to_a_trusted_pose() {
         let mut walk = Walk::new(seed, 2.0);
         assert_eq!(walk.first_trusted(3, 6), None, "seed {seed}");
         assert!(walk.first_trusted(8, 6).unwrap() < 0.1, "seed {seed}");
+    }
+}
+
+#[test]
+fn from_where_the_map_was_made_the_newest_frame_needs_more_matches_and_the_rays_are_kept() {
+    for seed in 0..5 {
+        let mut walk = Walk::mapped_from([0, 0, -127], seed, 2.0);
+        assert_eq!(walk.first_trusted(11, 6), None, "seed {seed}");
+        assert!(PLACES_MIN < walk.rays.len(), "seed {seed}");
+        assert!(walk.first_trusted(1, 35).unwrap() < 0.1, "seed {seed}");
     }
 }
 

@@ -1,7 +1,8 @@
-//! The walk through the lounge as an app meets it: hosted through a `Capture`, and drawn by a `Resolver`.
+//! Walks through a lounge and along corridors as an app meets them: hosted through a `Capture`, and drawn by a `Resolver`.
 //!
 //! A play is the walk without an anchor's hosting and 3 s to each side. Each anchor has four: forward and
-//! backward, from the start and from the middle. Gravity is half a degree off.
+//! backward, from the start and from the middle. Gravity is half a degree off. In the corridors the gap is 2 s,
+//! and an anchor has the first two plays.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -27,13 +28,42 @@ use super::lounge::{FRAME_TIME, WALK_VARIABLE};
 use super::{REVISIT_VARIABLE, Scene, truth};
 use crate::hosting::connect_with;
 
-/// In frames of the recording: 8 s and 3 s.
-const SURROUNDINGS: u32 = 80;
-const GAP: u32 = 30;
-const SHORT_TIER: [&str; 2] = ["at 16", "at 268"];
+const LOUNGE: Recording = Recording {
+    variable: WALK_VARIABLE,
+    name: "lounge",
+    frame_time: FRAME_TIME,
+    surroundings: 80,
+    gap: 30,
+    plays: 4,
+    short_tier: &["at 16", "at 268"],
+};
+const CORRIDOR: Recording = Recording {
+    variable: "ANCHORHOLD_BUILDING",
+    name: "corridor",
+    frame_time: Duration::from_millis(521),
+    surroundings: 15,
+    gap: 4,
+    plays: 2,
+    short_tier: &["at 36"],
+};
 const BYTES_PER_S_MAX: f64 = 35_000.0;
 
+struct Recording {
+    /// Names the folder that holds `name`.
+    variable: &'static str,
+    name: &'static str,
+    frame_time: Duration,
+    /// The frames of 8 s.
+    surroundings: u32,
+    /// The frames that a play leaves out to each side of a hosting.
+    gap: u32,
+    /// Of each anchor.
+    plays: usize,
+    short_tier: &'static [&'static str],
+}
+
 struct Walk {
+    recording: Recording,
     scene: Scene,
     /// By number.
     frames: BTreeMap<u32, v1::Observation>,
@@ -65,10 +95,10 @@ fn numbers(names: &Value) -> Vec<u32> {
 }
 
 /// The frames from 8 s before the anchor's own. What the recording lacks there is taken after them.
-fn hosting(anchor: &Value) -> RangeInclusive<u32> {
+fn hosting(anchor: &Value, surroundings: u32) -> RangeInclusive<u32> {
     let own = numbers(&anchor["host"]);
     let (first, last) = (*own.iter().min().unwrap(), *own.iter().max().unwrap());
-    first.saturating_sub(SURROUNDINGS)..=last + SURROUNDINGS.saturating_sub(first)
+    first.saturating_sub(surroundings)..=last + surroundings.saturating_sub(first)
 }
 
 fn by_id(id: &str) -> v1::LocalizeRequest {
@@ -81,24 +111,31 @@ fn record() -> v1::Anchor {
 }
 
 impl Walk {
-    fn read() -> Self {
-        let folder = required_path(WALK_VARIABLE);
-        let scene = Scene::read(&folder.join("lounge"), Some([0.0, -1.0, 0.0]));
+    fn read(recording: Recording) -> Self {
+        let folder = required_path(recording.variable);
+        let scene = Scene::read(&folder.join(recording.name), Some([0.0, -1.0, 0.0]));
         let names = scene.visits["frames"].as_object().unwrap().keys();
         let frames = names.map(|it| (it[..3].parse().unwrap(), scene.frame(&it.as_str().into())));
-        Self { frames: frames.collect(), played: numbers(&scene.visits["walk"]["frames"]), scene }
+        Self {
+            frames: frames.collect(),
+            played: numbers(&scene.visits["walk"]["frames"]),
+            scene,
+            recording,
+        }
     }
 
     fn anchors(&self) -> impl Iterator<Item = &Value> {
         let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
         let all = self.scene.visits["anchors"].as_array().unwrap().iter();
-        all.filter(move |it| is_long || SHORT_TIER.iter().any(|name| it["name"] == *name))
+        all.filter(move |it| {
+            is_long || self.recording.short_tier.iter().any(|name| it["name"] == *name)
+        })
     }
 
     async fn host(&self, client: &Client, anchor: &Value) -> String {
         let (mut capture, at) = (Capture::new(Axes::OpenCv), transform_to_wire(&truth(anchor)));
         let tap = numbers(&anchor["host"]).into_iter().min().unwrap();
-        for (number, frame) in self.frames.range(hosting(anchor)) {
+        for (number, frame) in self.frames.range(hosting(anchor, self.recording.surroundings)) {
             if *number == tap {
                 capture.place(at);
             }
@@ -110,9 +147,10 @@ impl Walk {
 
     /// The tracking jumps by `jump_m` every 5 s. Panics if a wrong pose is trusted.
     async fn play(&self, mut resolver: Resolver, anchor: &Value, jump_m: f64, tally: &mut Tally) {
-        let (play, hosted) = (tally.marks.len() % 4, hosting(anchor));
+        let Recording { frame_time, surroundings, gap, plays, .. } = self.recording;
+        let (play, hosted) = (tally.marks.len() % plays, hosting(anchor, surroundings));
         let is_apart =
-            |number: &u32| number + GAP <= *hosted.start() || hosted.end() + GAP <= *number;
+            |number: &u32| number + gap <= *hosted.start() || hosted.end() + gap <= *number;
         let mut order = Vec::from_iter(self.played.iter().copied().filter(is_apart));
         if play % 2 == 1 {
             order.reverse();
@@ -126,7 +164,8 @@ impl Walk {
         let (mut in_view, mut drawn) = (None, None);
         for number in order {
             // Where frames are left out, a second passes.
-            (time, before) = (time + FRAME_TIME * number.abs_diff(before).min(10), number);
+            time += (frame_time * number.abs_diff(before)).min(Duration::from_secs(1));
+            before = number;
             let shift = aside * jump_m * (time.as_secs() / 5) as f64;
             let tracking = Isometry3::new(shift, aside * 0.5_f64.to_radians());
             let mut frame = self.frames[&number].clone();
@@ -208,7 +247,7 @@ async fn play_another_room(mut resolver: Resolver) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ANCHORHOLD_WALK and ANCHORHOLD_REVISIT"]
 async fn four_of_five_plays_end_drawn_right_on_a_node_and_on_the_device() {
-    let walk = Walk::read();
+    let walk = Walk::read(LOUNGE);
     let cluster = shared().await;
     let key = cluster.account(0).await.unwrap().key;
     let client = connect_with(&cluster, key.clone()).await;
@@ -238,9 +277,26 @@ async fn four_of_five_plays_end_drawn_right_on_a_node_and_on_the_device() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_BUILDING"]
+async fn in_real_corridors_no_anchor_is_drawn_at_a_like_door() {
+    let (walk, cluster) = (Walk::read(CORRIDOR), shared().await);
+    let client = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
+    let mut tally = Tally::default();
+    for anchor in walk.anchors() {
+        let request = by_id(&walk.host(&client, anchor).await);
+        for _ in 0..CORRIDOR.plays {
+            let resolver = Resolver::new(&client, request.clone(), Axes::OpenCv);
+            walk.play(resolver, anchor, 0.0, &mut tally).await;
+        }
+    }
+    println!("{} of {} plays, {tally:?}", tally.right(), tally.marks.len());
+    assert!(0 < tally.right() && 2 * tally.marks.len() <= 5 * tally.right());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "manual: a measurement that stores 180 MB of maps"]
 async fn plays_by_position_among_256_maps() {
-    let (walk, cluster) = (Walk::read(), shared().await);
+    let (walk, cluster) = (Walk::read(LOUNGE), shared().await);
     let client = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
     let recipe =
         Recipe { landmarks: 5_000, ..Recipe::new(anchorhold_mapping::synthetic::camera(640, 480)) };

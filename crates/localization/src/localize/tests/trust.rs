@@ -113,3 +113,16 @@ fn of_two_tiles_that_fit_alike_a_tracked_frame_gets_the_one_that_shows_the_ancho
         (0.0, None)
     );
 }
+
+#[test]
+fn a_pose_needs_a_twentieth_of_the_landmarks_that_it_expects_or_40() {
+    for (landmarks, inliers, is_refused) in
+        [(560, 30, false), (700, 30, true), (2_000, 39, true), (2_000, 40, false)]
+    {
+        let case = Case::new(&room(landmarks, 0), 1);
+        let mut found = case.run().unwrap();
+        found.inliers.truncate(inliers);
+        let doubt = Trust::of(&case.query(), &case.map(), &found).doubt;
+        assert_eq!(doubt == Some(Doubt::LookAlike), is_refused, "{inliers} of {landmarks}");
+    }
+}
