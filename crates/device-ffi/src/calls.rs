@@ -1,5 +1,7 @@
 //! The calls of the ABI: reads their JSON, runs them on the crate `device`, and writes the replies.
 
+use std::collections::BTreeMap;
+
 use anchorhold_device::build::{Build, check_request, stored_map};
 use anchorhold_device::{
     Cache, Call, Downloaded, Engine, EngineConfig, EngineStatus, Fallback, MAX_AGE_MS_DEFAULT,
@@ -56,6 +58,8 @@ struct Answer<'a> {
     stop: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lack: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -67,16 +71,20 @@ struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     damage: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    lack: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     held: Option<Saved>,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Saved {
     version: u64,
     keys: Vec<String>,
     anchors: Vec<v1::Anchor>,
     /// The ids of those whose maps are held.
     mapped: Vec<String>,
+    /// By id and alias.
+    states: BTreeMap<String, &'static str>,
 }
 
 pub(crate) struct Device {
@@ -175,7 +183,8 @@ impl Device {
             }
         };
         let response = self.engine.cache.localize(request, fallback, Timestamp(header.now_ms))?;
-        Ok(Answer { response: response.as_ref().and_then(write), ..Answer::default() })
+        let (response, lack) = (response.as_ref().and_then(write), self.engine.lack());
+        Ok(Answer { response, lack, ..Answer::default() })
     }
 
     fn build_step(&mut self, header: Header) -> Result<Answer<'static>, Failure> {
@@ -205,8 +214,8 @@ impl Device {
 
     fn status(&mut self, known_version: u64) -> Vec<u8> {
         let EngineStatus { news, clears, may_reach_node, damage, .. } = self.engine.status();
-        let held = self.held(known_version);
-        message_of(&Status { news, clears, may_reach_node, damage, held }, &[])
+        let (held, lack) = (self.held(known_version), self.engine.lack());
+        message_of(&Status { news, clears, may_reach_node, damage, lack, held }, &[])
     }
 
     /// `None` if the caller has this version.
@@ -216,7 +225,10 @@ impl Device {
             return None;
         }
         let keys = self.engine.cache.map_keys().into_iter().collect();
-        let mut saved = Saved { version, keys, anchors: Vec::new(), mapped: Vec::new() };
+        let mut saved = Saved { version, keys, ..Saved::default() };
+        for (name, state) in self.engine.cache.map_states() {
+            saved.states.insert(name, state.as_str());
+        }
         for (anchor, has_map) in self.engine.cache.anchors() {
             saved.mapped.extend(has_map.then(|| anchor.id.clone()));
             saved.anchors.push(anchor);

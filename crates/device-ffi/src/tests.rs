@@ -1,5 +1,6 @@
 //! The ABI's calls, with a scripted node and rendered frames.
 
+mod map_state;
 mod mutation;
 mod store;
 

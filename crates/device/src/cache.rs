@@ -20,6 +20,7 @@ use anchorhold_proto::{FieldError, v1};
 use prost::Message as _;
 
 use crate::convert::MapPart;
+use crate::map_state::{MapState, names_of};
 
 /// How every key begins that a device puts into the app's store.
 pub const KEY_PREFIX: &str = "anchorhold-";
@@ -66,7 +67,8 @@ impl Index {
         let entries = self.entries.into_iter().filter_map(|stored| {
             let anchor = Arc::new(anchor_from_wire(stored.anchor?).ok()?);
             let (confirmed, root) = (Timestamp(stored.confirmed_ms), stored.root);
-            Some((anchor.id, Entry { anchor, confirmed, is_in_use: true, is_hidden: false, root }))
+            let (is_in_use, is_hidden, is_too_old) = (true, false, false);
+            Some((anchor.id, Entry { anchor, confirmed, is_in_use, is_hidden, is_too_old, root }))
         });
         entries.collect()
     }
@@ -116,7 +118,8 @@ pub(crate) struct Entry {
     /// Whether it was a result or linked to one since, or was loaded from the store.
     pub(crate) is_in_use: bool,
     /// Whether it, or each root that it is linked with, has expired or is too old by the device's clock.
-    is_hidden: bool,
+    pub(crate) is_hidden: bool,
+    pub(crate) is_too_old: bool,
     pub(crate) root: Option<Root>,
 }
 
@@ -162,6 +165,10 @@ pub struct Cache {
     pub(crate) entries: Entries,
     /// By root. It is not saved.
     pub(crate) listings: BTreeMap<AnchorId, Vec<ListedPage>>,
+    /// The ids and aliases that are evicted or gone. It is not saved.
+    pub(crate) absent: BTreeMap<String, MapState>,
+    /// The names of the last frame that had no map for some.
+    pub(crate) unsearched: Vec<String>,
     pub(crate) map_bytes_max: u64,
     maps: BTreeMap<[u8; 32], Map>,
     /// The keys that the store had at the last sync.
@@ -170,7 +177,7 @@ pub struct Cache {
     pub(crate) requests: u64,
     max_age_ms: u64,
     uses: u64,
-    version: u64,
+    pub(crate) version: u64,
 }
 
 impl Cache {
@@ -181,6 +188,8 @@ impl Cache {
         Self {
             entries,
             listings,
+            absent: BTreeMap::new(),
+            unsearched: Vec::new(),
             map_bytes_max,
             maps,
             max_age_ms,
@@ -290,11 +299,14 @@ impl Cache {
         Ok(Some(key_of(&sha256)))
     }
 
-    /// Drops an anchor's map and the anchors that only it is linked with. `None` drops everything.
+    /// Drops the map of an id or alias, and the anchors that only it is linked with. `None` drops everything.
     pub fn drop_map(&mut self, anchor_id: Option<&str>, now: Timestamp) {
-        let id = anchor_id.map(str::parse::<AnchorId>);
-        let is_meant =
-            |other: &AnchorId| id.as_ref().is_none_or(|id| id.as_ref().ok() == Some(other));
+        let id = anchor_id.map(|name| self.entry_named(name).map(|it| it.anchor.id));
+        let is_meant = |other: &AnchorId| id.is_none_or(|id| id == Some(*other));
+        if anchor_id.is_none() {
+            self.absent.clear();
+        }
+        self.unsearched.clear();
         self.entries.iter_mut().filter(|(id, _)| is_meant(id)).for_each(|(_, it)| it.root = None);
         self.version += 1;
         self.prune(now);
@@ -312,7 +324,8 @@ impl Cache {
         self.version += u64::from(!old.as_ref().is_some_and(is_same));
         let is_hidden = old.as_ref().is_some_and(|old| old.is_hidden);
         let (anchor, root) = (Arc::new(anchor), old.and_then(|old| old.root));
-        let entry = Entry { anchor, confirmed: now, is_in_use: false, is_hidden, root };
+        let entry =
+            Entry { anchor, confirmed: now, is_in_use: false, is_hidden, is_too_old: false, root };
         self.entries.insert(entry.anchor.id, entry);
     }
 
@@ -322,6 +335,7 @@ impl Cache {
         self.put(anchor, now);
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.root.get_or_insert_default().is_own |= is_own;
+            names_of(&entry.anchor).iter().for_each(|name| _ = self.absent.remove(name));
         }
         self.note_use(id);
         self.prune(now);
@@ -336,6 +350,7 @@ impl Cache {
         if let Some(entry) = self.entries.get_mut(&id) {
             let root = entry.root.get_or_insert_default();
             (root.linked_filter, root.listed_ms) = (linked_filter, 0);
+            names_of(&entry.anchor).iter().for_each(|name| _ = self.absent.remove(name));
             self.requests += 1;
             self.version += 1;
             self.note_use(id);
@@ -356,6 +371,7 @@ impl Cache {
         roots.sort_by_key(|entry| Reverse(entry.root.as_ref().map(|root| root.used)));
         // Counts and bytes: of all roots so far, and of those whose maps are here.
         let mut sums = [(0, 0); 2];
+        let mut evicted = Vec::new();
         for entry in roots {
             let size = entry.wanted().map_or(0, |map| u64::from(map.bytes));
             let is_here = entry.wanted().is_some_and(|map| {
@@ -370,8 +386,10 @@ impl Cache {
             let (count, bytes) = sums[usize::from(is_here)];
             if LOCALIZE_CANDIDATES_MAX < count || self.map_bytes_max < size.max(bytes) {
                 entry.root = None;
+                evicted.push(entry.anchor.id.to_string());
             }
         }
+        evicted.iter().for_each(|id| self.note_absent(id, MapState::Evicted));
     }
 
     /// Restores the invariant, and hides what has expired or is too old.
@@ -381,9 +399,9 @@ impl Cache {
         let hashes =
             BTreeSet::from_iter(self.entries.values().filter_map(|it| Some(it.wanted()?.sha256)));
         // A clock that was set back must not show an anchor for good.
+        let is_too_old = |entry: &Entry| self.max_age_ms < now.0.abs_diff(entry.confirmed.0);
         let is_current = |entry: &Entry| {
-            entry.anchor.expire_time.is_none_or(|end| now < end)
-                && now.0.abs_diff(entry.confirmed.0) <= self.max_age_ms
+            entry.anchor.expire_time.is_none_or(|end| now < end) && !is_too_old(entry)
         };
         let is_linked = linked_with_roots(&self.entries, &|_| true);
         let is_linked_with_current = linked_with_roots(&self.entries, &is_current);
@@ -392,7 +410,7 @@ impl Cache {
             let is_root = entry.root.is_some();
             let is_shown = is_current(entry) && (is_root || is_linked_with_current(&entry.anchor));
             self.version += u64::from(entry.is_hidden == is_shown);
-            entry.is_hidden = !is_shown;
+            (entry.is_hidden, entry.is_too_old) = (!is_shown, is_too_old(entry));
             let is_linked = !is_root && is_linked(&entry.anchor);
             linked += usize::from(is_linked);
             is_root || is_linked && linked <= LINKED_MAX

@@ -17,6 +17,7 @@ use anchorhold_proto::v1::locate_request::Criterion;
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
 use crate::cache::{Cache, Entry, LINKED_MAX, ListedPage};
+use crate::map_state::MapState;
 use crate::search::unusable;
 
 /// A check reads a linked anchor that is not in use after this time.
@@ -292,11 +293,15 @@ impl Download {
                         .feature_map
                         .as_ref()
                         .is_some_and(|it| it.format == LANDMARK_MAP_FORMAT);
-                    self.report.missing.extend((self.query.is_some() && !has_map).then_some(id));
+                    if self.query.is_some() && !has_map {
+                        cache.note_absent(&id, MapState::Gone);
+                        self.report.missing.push(id);
+                    }
                     anchors.push(anchor);
                 }
                 Some(Item::Error(error)) => match Reason::from_wire(&error.reason) {
                     Some(reason) if GONE.contains(&reason) => {
+                        cache.note_absent(&id, MapState::Gone);
                         id.parse().into_iter().for_each(|id| cache.remove(id));
                         self.report.missing.extend(self.query.is_some().then_some(id));
                     }
@@ -376,6 +381,7 @@ impl Download {
     fn make_roots(&mut self, cache: &mut Cache, now: Timestamp) {
         let Some(OpenQuery { filter, linked_filter, found }) = self.query.take() else { return };
         self.others = cache.root_ids();
+        cache.unsearched.clear();
         // The nearest is the last to give way.
         for anchor in found.into_iter().rev() {
             let (id, is_root) = (anchor.id, unusable(&anchor).is_none() && filter.passes(&anchor));

@@ -183,6 +183,12 @@ impl Engine {
         EngineStatus { damage: self.store.damaged.take().map(describe), ..self.status.clone() }
     }
 
+    /// For the app, while it lasts: a map is too old, or a frame needs one that no node can stand in for.
+    /// Ask after each frame and each [`Self::status`].
+    pub fn lack(&self) -> Option<String> {
+        self.cache.lack(self.status.may_reach_node)
+    }
+
     fn note_clear(&mut self) {
         self.download = Download::ended((!self.is_check).then(cleared));
         self.status.clears += 1;

@@ -18,6 +18,7 @@ pub mod links;
 pub mod build;
 pub mod aliked_part;
 mod cache;
+mod map_state;
 mod download;
 mod localize;
 mod store;
@@ -28,4 +29,5 @@ pub use cache::{Cache, INDEX_KEY, KEY_PREFIX, MAP_BYTES_MAX, MAX_AGE_MS_DEFAULT}
 pub use download::{Call, Download, Downloaded, Reply};
 pub use engine::{Engine, EngineConfig, EngineStatus};
 pub use localize::Fallback;
+pub use map_state::MapState;
 pub use store::{StoreCall, StoreReply};

@@ -20,7 +20,7 @@ use crate::evidence::Evidence;
 use crate::search::{self, blame_blank_image, general_miss, miss};
 use crate::{frame, jpeg, links};
 
-const NOT_HELD: &str = "the device has no map of this anchor: download it while there is a network";
+const ABSENT: &str = "there is no such anchor with a map, or it does not pass the filter";
 
 /// When a frame that gives no trusted pose on the device goes to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,10 +102,11 @@ impl Cache {
             untried.map(|(it, _)| miss(it.id, MissReason::NotTried, why.to_owned())),
         );
         response.truncated |= !untried.is_empty() || asks_node && may_lack;
-        let reason = if asks_node { MissReason::NotTried } else { MissReason::AnchorNotFound };
-        let not_held =
-            |anchor_id| v1::LocalizeMiss { anchor_id, ..general_miss(reason, NOT_HELD.to_owned()) };
-        response.misses.extend(untried.into_iter().chain(lacking.into_iter().map(not_held)));
+        response.misses.extend(untried);
+        response.misses.extend(lacking.iter().map(|name| self.miss_without_map(name, asks_node)));
+        if !lacking.is_empty() {
+            self.unsearched = lacking;
+        }
         if response.anchors.is_empty() && response.misses.is_empty() {
             let why =
                 "the device has no other map for this query: download while there is a network";
@@ -113,6 +114,15 @@ impl Cache {
         }
         self.add_linked(spec.include_linked.then_some(&spec.linked_filter), &mut response);
         Ok(Some(response))
+    }
+
+    /// A resolver stops searching for an anchor that is not found, and goes on for one that is not tried.
+    fn miss_without_map(&self, name: &str, asks_node: bool) -> v1::LocalizeMiss {
+        let lack = self.map_state(name).lack();
+        let may_exist = asks_node || lack.is_some();
+        let reason = if may_exist { MissReason::NotTried } else { MissReason::AnchorNotFound };
+        let message = lack.unwrap_or(ABSENT).to_owned();
+        v1::LocalizeMiss { anchor_id: name.to_owned(), ..general_miss(reason, message) }
     }
 
     fn candidates(&self, spec: &LocalizeSpec) -> Vec<(&Anchor, &Map)> {
